@@ -240,13 +240,18 @@ export class Backups implements AsyncDisposable {
       dir: dirOf(volume),
       parent: newestBackup(catalog)?.snapshot,
     }));
-    const { atMs, snapshots } = await backUpConsistently(sources, {
+    const { atMs: clockMs, snapshots } = await backUpConsistently(sources, {
       restic,
       nowMs,
       signal,
       ...(workload !== undefined && { whilePaused: (work) => manager.whilePaused(workload.id, work) }),
     });
     if (workload === undefined) await this.#requireUnused(volumes);
+    // Retention and restores order backups by their time, so it must increase even if a clock was ahead.
+    const atMs = Math.max(
+      clockMs,
+      ...open.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0) + 1),
+    );
     const earlier = this.#incomplete.get(key);
     // Otherwise, frequent retries would evict older backups.
     const isRetry = earlier !== undefined && atMs - earlier.atMs < plan.everySeconds * 1000;

@@ -113,6 +113,17 @@ Deno.test("a retry replaces the backup whose second copy failed", async () => {
   assert.deepEqual(stored().n2, ["4", "5"]);
 });
 
+Deno.test("a backup after the clock was set back counts as the newest", async () => {
+  const { backups, stored, pass } = scene(["n2"]);
+  const day = 86_400_000;
+  pass(day);
+  const ahead = await backups.backUp("pg", signal);
+  pass(-day);
+  const later = await backups.backUp("pg", signal);
+  assert(later.atMs > ahead.atMs, "retention and restores order backups by their time");
+  assert.equal(stored().n2.length, 2);
+});
+
 Deno.test("backups move to another node if the disk of theirs is full", async () => {
   const full = new Set<string>();
   const { backups, stored } = scene(["n2"], full);
