@@ -91,12 +91,17 @@ export class Enrollers {
     );
   }
 
-  /** Reports whether all enrollers of a node lead to one of `lineage`, or to one whose enrollers are unknown. */
-  #isRelated(id: string, lineage: ReadonlySet<string>, seen = new Set<string>()): boolean {
-    if (lineage.has(id)) return true;
+  /**
+   * Reports whether all enrollers of a node lead to one of `related`, or to one whose enrollers are unknown. Adds such nodes to
+   * `related`.
+   */
+  #isRelated(id: string, related: Set<string>, seen = new Set<string>()): boolean {
+    if (related.has(id)) return true;
     if (seen.has(id)) return false;
     seen.add(id);
-    return this.#known.get(id)?.every((by) => this.#isRelated(by, lineage, seen)) ?? false;
+    if (!this.#known.get(id)?.every((by) => this.#isRelated(by, related, seen))) return false;
+    related.add(id);
+    return true;
   }
 
   /** Returns this node, its enrollers, theirs, and so on. */

@@ -92,6 +92,18 @@ Deno.test("members that only enrolled each other are suspected, old ones are not
   await enrollers.flush();
 });
 
+Deno.test("a member whose two enrollers have the same origin is not suspected", async () => {
+  const own = await node();
+  await using view = new View(own);
+  const enrollers = await view.open();
+  enrollers.adopt(
+    Object.entries({ a: [own.id], b: ["a"], c: ["b", "a"], d: ["c"], e: ["c", "unknown"] }).map((
+      [nodeId, enrolledBy],
+    ) => create(EnrolResponse_MemberSchema, { nodeId, enrolledBy })),
+  );
+  assert.deepEqual(["a", "b", "c", "d", "e"].filter((id) => enrollers.isFrom(id, "revoked")), ["e"]);
+});
+
 Deno.test("rule 8: the number of members with known enrollers is limited", async () => {
   const own = await node();
   await using view = new View(own);
