@@ -6,6 +6,8 @@ import { closeQuietly, writeAll } from "../sink.ts";
 export const DATAGRAM_IDLE_MS = 60_000;
 /** Maximum size of the pending datagrams on a socket or a stream to another node, bytes; further ones are dropped. */
 export const MAX_PENDING_BYTES = 256 * 1024;
+/** Memory of a pending datagram besides its content, bytes; an estimate. It counts towards the limit, so that empty datagrams reach it. */
+export const PENDING_OVERHEAD_BYTES = 128;
 /** Size of a buffer that fits any datagram (RFC 768), bytes. */
 export const DATAGRAM_BYTES = 64 * 1024;
 const LENGTH_BYTES = 2;
@@ -63,9 +65,10 @@ export class DatagramSender {
   constructor(private readonly socket: Pick<Deno.DatagramConn, "send">) {}
 
   send(datagram: Uint8Array, to: Deno.NetAddr): void {
-    if (this.#pendingBytes + datagram.length > MAX_PENDING_BYTES) return;
-    this.#pendingBytes += datagram.length;
-    const done = () => void (this.#pendingBytes -= datagram.length);
+    const bytes = datagram.length + PENDING_OVERHEAD_BYTES;
+    if (this.#pendingBytes + bytes > MAX_PENDING_BYTES) return;
+    this.#pendingBytes += bytes;
+    const done = () => void (this.#pendingBytes -= bytes);
     // After an error, the client retries.
     this.#sent = this.#sent.then(() => this.socket.send(datagram, to)).then(done, done);
   }
@@ -115,12 +118,13 @@ export class StreamDatagrams implements Datagrams {
 
   send(datagram: Uint8Array): void {
     const frame = new Uint8Array(LENGTH_BYTES + datagram.length);
-    if (this.#pendingBytes + frame.length > MAX_PENDING_BYTES) return;
+    const bytes = frame.length + PENDING_OVERHEAD_BYTES;
+    if (this.#pendingBytes + bytes > MAX_PENDING_BYTES) return;
     frame.set([datagram.length >> 8, datagram.length & 0xff]);
     frame.set(datagram, LENGTH_BYTES);
-    this.#pendingBytes += frame.length;
+    this.#pendingBytes += bytes;
     this.#written = this.#written.then(() => writeAll(this.stream, frame)).then(
-      () => void (this.#pendingBytes -= frame.length),
+      () => void (this.#pendingBytes -= bytes),
       () => this.close(),
     );
   }

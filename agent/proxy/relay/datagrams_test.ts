@@ -9,6 +9,7 @@ import {
   exchangeDatagrams,
   GuestDatagrams,
   MAX_PENDING_BYTES,
+  PENDING_OVERHEAD_BYTES,
   StreamDatagrams,
 } from "./datagrams.ts";
 import { MAX_UDP_CLIENTS, UdpPort } from "./udp_port.ts";
@@ -24,6 +25,18 @@ Deno.test("rule 8: datagrams for a stalled link are dropped beyond the limit, ot
   assert.deepEqual(await receiver.receive(), Uint8Array.of(1));
   sender.close();
   receiver.close();
+});
+
+Deno.test("rule 8: empty datagrams for a slow link are limited too", async () => {
+  const sizes: number[] = [];
+  const sender = new DatagramSender({ send: (datagram) => Promise.resolve(sizes.push(datagram.length)) });
+  const to = { transport: "udp", hostname: "127.0.0.1", port: 7 } as const;
+  const accepted = MAX_PENDING_BYTES / PENDING_OVERHEAD_BYTES;
+  for (let i = 0; i < 2 * accepted; i++) sender.send(new Uint8Array(), to);
+  await until("the link is free", () => sizes.length >= accepted);
+  sender.send(Uint8Array.of(1), to);
+  await until("a later datagram is sent", () => sizes.at(-1) === 1);
+  assert.equal(sizes.length, accepted + 1);
 });
 
 Deno.test("rule 8: datagrams for a slow link are limited, and keep their order", async () => {
