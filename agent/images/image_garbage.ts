@@ -15,9 +15,9 @@ const MARGIN = 0.05;
 
 /** Images that the cluster needs besides those of this node's workloads, as returned by {@linkcode imageKey}. */
 export interface RequiredImages {
-  /** Images of schedules, and of the current and previous versions of applications. */
+  /** Images of workloads and schedules, and of the current and previous versions of applications. */
   current: ReadonlySet<string>;
-  /** Images of all workloads, and of all revisions of applications. Needed only if they cannot be pulled again. */
+  /** Images of ended workloads, and of all revisions of applications. Needed only if they cannot be pulled again. */
   history: ReadonlySet<string>;
 }
 

@@ -1,5 +1,6 @@
 import type { ConnectRouter } from "@connectrpc/connect";
 import { BlobService } from "../../proto/gen/hypercore/v1/blob_pb.ts";
+import { hasEnded } from "../cluster/core/copies.ts";
 import { blobService } from "../images/blob_service.ts";
 import { Fetchers } from "../images/fetchers.ts";
 import { imageKey, type RequiredImages } from "../images/image_garbage.ts";
@@ -27,8 +28,11 @@ export function requiredImages(
   { core, schedules, apps }: Pick<SharedParts, "core" | "schedules" | "apps">,
 ): RequiredImages {
   const current = new Set(schedules.list().map(({ request }) => imageKey(request)));
-  // If the node of a workload fails, this node may have the only other copy of its image.
-  const history = new Set(core.list().map(({ workload }) => workload.sourceRequest?.imageDigest ?? ""));
+  const history = new Set<string>();
+  // If the node of a workload fails, this node may have the only other copy of its image, even if it has pulled that from the member.
+  for (const { workload } of core.list()) {
+    (hasEnded(workload) ? history : current).add(workload.sourceRequest?.imageDigest ?? "");
+  }
   for (const application of apps.names) {
     const versions = new Map<string, Set<string>>();
     for (const { value } of apps.revisions(application)) {

@@ -22,6 +22,8 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
     await bench.store.load(ReadableStream.from([ociLayoutTar([{ image, name }])]));
   };
   const names = ["unused:1", "unused:2", "running:1", "scheduled:1", "app:1", "app:2", "app:3", "copy:1"];
+  // Possibly copied from the member that runs it, and in no registry.
+  const elsewhere = await pull("elsewhere:1");
   const [old, older, running, scheduled, app1, app2, app3, copy] = await Promise.all(names.map(pull));
   const [built1, built2, built3] = ["1", "2", "3"].map(build);
   for (const image of [built1, built2, built3]) await load(image, "docker.io/test/built:latest");
@@ -40,7 +42,10 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
     required: () =>
       requiredImages(
         {
-          core: { list: () => [] },
+          core: {
+            list:
+              () => [{ workload: { sourceRequest: request("any", build("elsewhere:1").manifest.digest) } }],
+          },
           schedules: { list: () => [{ request: request(scheduled) }] },
           apps: {
             names: new Set(["shop"]),
@@ -69,7 +74,7 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
   used.percent = 90;
   await garbage.collect();
   assert.deepEqual(all.difference(await present()), new Set([old, older, app1]));
-  assert.deepEqual((await present()).isSupersetOf(new Set([running, scheduled, app2, app3, copy])), true);
+  assert((await present()).isSupersetOf(new Set([running, elsewhere, scheduled, app2, app3, copy])));
   assert.deepEqual(notes, [
     'node "n1" has deleted 3 unused images to free space on its disk, which was 90 % full',
   ]);
