@@ -10,6 +10,7 @@ import type { ClusterView } from "../cluster/cluster_view.ts";
 import { fieldsOf, seeFirst } from "../lib/first_message.ts";
 import { ACCESS, callName } from "./access_table.ts";
 import { CLIENT, type Principal } from "./principal.ts";
+import { type Privileges, weakerContainment } from "./weaker_containment.ts";
 
 /** Matches names that could be mistaken for the prefix of a workload id. */
 const LIKE_ID = /^[0-9a-f]+$/;
@@ -59,21 +60,24 @@ export class Scope {
 
   /**
    * Checks a spawn request, and prefixes its request id with the scope, so that it cannot collide with request ids of other scopes.
-   * Throws `denied` for a name, volume, network or secret outside the scope, and for devices.
+   * Throws `denied` for a name, volume, network or secret outside the scope, for devices, and for weaker containment.
    */
-  spawn<R extends Pick<VmSpawnRequest, "name" | "requestId"> & Partial<Resources>>(request: R): R {
+  spawn<R extends Pick<VmSpawnRequest, "name" | "requestId"> & Partial<Resources & Privileges>>(
+    request: R,
+  ): R {
     if (this.#scope === undefined) return request;
     if (!this.#covers(request.name)) {
       throw denied(`spawn workload "${request.name.slice(0, 64)}"`, `the name ${this.#rule}`);
     }
     this.#checkResources(request);
+    checkContainment(request);
     if (request.requestId !== "") request.requestId = `${this.#scope}/${request.requestId}`;
     return request;
   }
 
   /**
    * Throws `denied` if the name of an application is outside the scope. If `given` is a complete application, also checks the
-   * volumes, networks, secrets and devices of its services.
+   * volumes, networks, secrets, devices and containment of its services.
    */
   application(given: string | Application | undefined): void {
     const { name, services } = typeof given === "object" ? given : { name: given, services: [] };
@@ -81,7 +85,10 @@ export class Scope {
     if (!this.#covers(name)) {
       throw denied(`use application "${name?.slice(0, 64)}"`, `the name ${this.#rule}`);
     }
-    for (const { template } of services) if (template !== undefined) this.#checkResources(template);
+    for (const { template = {} } of services) {
+      this.#checkResources(template);
+      checkContainment(template);
+    }
   }
 
   /** Throws `denied` if a request uses a volume, network, secret or file content outside the scope, or any device. */
@@ -148,6 +155,13 @@ export class Scope {
 
 /** Fields of a spawn request that give a workload access to volumes, networks, devices and secrets. */
 type Resources = Pick<VmSpawnRequest, "mounts" | "networks" | "devices" | "files" | "secretEnv">;
+
+/** Throws `denied` if a request weakens the containment of its workload, from which it could then reach others. */
+function checkContainment(request: Partial<Privileges>): void {
+  const option = weakerContainment(request);
+  if (option === undefined) return;
+  throw denied(`use ${option}`, "workloads must keep their containment; use a token without a scope");
+}
 
 function denied(action: string, rule: string): RuntimeError {
   return new RuntimeError("denied", `Cannot ${action}: with this token ${rule}`);

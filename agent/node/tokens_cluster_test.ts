@@ -1,8 +1,12 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
+import type { MessageInitShape } from "@bufbuild/protobuf";
 import { type Client, createClient } from "@connectrpc/connect";
 import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node";
-import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  ClusterService,
+  type VmSpawnRequestSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
@@ -14,6 +18,61 @@ import { startNodes, type TestNode } from "./testing.ts";
 
 const LOCAL = "the-token-in-the-data-dir";
 const PACKAGES = ["hypercore.v1", "cluster.services.api"];
+
+/** Calls that need no token. These lists do not come from the access table, so that the test notices a change of it. */
+const PUBLIC = words("/ /dashboard.css /dashboard.js /dashboard.svg /healthz /logout /readyz");
+/** Calls that the role `read` permits. */
+const READ = words(`
+  /list /login /metrics /openapi.json
+  AppService/List
+  BeaconService/Attest BeaconService/List
+  CertificateService/List
+  ClusterAdminService/Members ClusterAdminService/Reachability ClusterAdminService/Rtt ClusterAdminService/WatchCluster
+  ClusterService/List
+  DashboardService/CreateLogin DashboardService/ReadHistory DashboardService/Watch
+  IdentityService/Show
+  ImageService/ListImages
+  NodeService/Info
+  PolicyService/Explain PolicyService/Get
+  ProofService/Export ProofService/Show ProofService/Verify
+  SecretService/List
+  StatsService/Read
+  VolumeService/List
+  WorkloadService/Inspect WorkloadService/WatchEvents
+`);
+/** Calls that the role `operate` permits in addition. All others need the role `admin`. */
+const OPERATE = words(`
+  /logs /spawn /stop
+  AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
+  BackupService/Create BackupService/RemoveAll BackupService/Restore
+  CertificateService/Renew
+  ClusterAdminService/Move
+  ClusterService/Logs ClusterService/Spawn ClusterService/Stop
+  FileService/Read FileService/Stat FileService/Write
+  ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
+  ScheduleService/Create
+  SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set
+  VolumeService/Export VolumeService/Import VolumeService/Remove
+  WorkloadService/Attach WorkloadService/Exec WorkloadService/Restart WorkloadService/Spawn WorkloadService/StreamLogs
+`);
+
+/** Fields of a spawn request that weaken the containment of a workload, with the error for a token with a scope. */
+const WEAKENING: [MessageInitShape<typeof VmSpawnRequestSchema>, RegExp][] = [
+  [{ userns: "host" }, /Cannot use user namespace "host"/],
+  [{ seccomp: "unconfined" }, /Cannot use seccomp profile "unconfined"/],
+  [{ seccomp: '{"defaultAction":"SCMP_ACT_ALLOW"}' }, /Cannot use seccomp profile "\{/],
+  [{ apparmor: "unconfined" }, /Cannot use AppArmor profile "unconfined"/],
+  [{ newPrivileges: true }, /Cannot use security option "no-new-privileges=false"/],
+  [{ capAdd: ["NET_ADMIN", "cap_sys_admin"] }, /Cannot use capability "cap_sys_admin"/],
+  [{ capAdd: ["all"], runtime: { name: "runsc" } }, /Cannot use capability "all"/],
+  [{ ulimits: [{ name: "rtprio", soft: 0n, hard: 99n }] }, /Cannot use ulimit "rtprio"/],
+  [{ runtime: { name: "io.containerd.runc.v1" } }, /Cannot use runtime "io.containerd.runc.v1"/],
+  [{ runtime: { name: "hypercore.example" } }, /Cannot use runtime "hypercore.example"/],
+];
+
+function words(text: string): string[] {
+  return text.trim().split(/\s+/);
+}
 
 interface Clients extends Disposable {
   apps: Client<typeof AppService>;
@@ -78,9 +137,10 @@ Deno.test("each token can do what its role and scope say, on every node", async 
   await until("n2 knows the tokens", async () => await statusOf(n2, "NodeService/Info", shop) === 200);
 
   await t.step("roles, for every method and path", async () => {
-    for (const [call, { role }] of Object.entries(ACCESS)) {
-      if (role === "none") continue;
-      const isRefused = { read: role !== "read", operate: role === "admin" };
+    assert.deepEqual([...PUBLIC, ...READ, ...OPERATE].filter((call) => !(call in ACCESS)), []);
+    for (const call of Object.keys(ACCESS)) {
+      if (PUBLIC.includes(call)) continue;
+      const isRefused = { read: !READ.includes(call), operate: ![...READ, ...OPERATE].includes(call) };
       for (const each of ["read", "operate"] as const) {
         // Prometheus needs no token on loopback.
         const status = await statusOf(n2, call, tokens[each]);
@@ -88,6 +148,7 @@ Deno.test("each token can do what its role and scope say, on every node", async 
         assert.notEqual(status, 401, call);
       }
     }
+    assert.deepEqual(Object.keys(ACCESS).filter((call) => ACCESS[call].role === "none").sort(), PUBLIC);
     using eve = clientsOf(n2, admin);
     assert.deepEqual((await eve.tokens.list({})).tokens.map(({ name, role }) => `${name} ${role}`), [
       "ann read",
@@ -151,6 +212,9 @@ Deno.test("each token can do what its role and scope say, on every node", async 
       assert.match(await response.text(), /Cannot find workload/);
     }
     assert.equal(await statusOf(n2, "ClusterAdminService/Members", shop), 403);
+    for (const call of Object.keys(ACCESS).filter((call) => /^(Backup|Secret|Volume)Service/.test(call))) {
+      assert.equal(await statusOf(n2, call, shop), 403, call);
+    }
     const answers = await messages(ci.workloads.exec(execOf("shop-web")));
     assert.deepEqual(answers.map(({ response }) => response.case), ["started", "stdout", "exitCode"]);
     await ci.cluster.stop({ id: "shop-web" });
@@ -184,6 +248,35 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     }
     await assert.rejects(messages(ci.apps.remove({ application: "blog" })), { code: 7 });
     assert.deepEqual((await ci.apps.list({})).applications, []);
+  });
+
+  await t.step("a scope does not permit weaker containment", async () => {
+    using ci = clientsOf(n2, shop);
+    using bob = clientsOf(n2, tokens.operate);
+    const request = { imageRef: "web:1", name: "shop-db", dryRun: true };
+    const deploy = ({ apps }: Clients, fields: object) => {
+      const services = [{ name: "web", template: { imageRef: "web:1", ...fields } }];
+      return messages(apps.deploy({ application: { name: "shop", services }, dryRun: true }));
+    };
+    for (const [fields, message] of WEAKENING) {
+      await deploy(bob, fields);
+      await assert.rejects(deploy(ci, fields), { code: 7, message });
+      await assert.rejects(ci.cluster.spawn(Object.assign({}, request, fields)), { code: 7, message });
+    }
+    const response = await fetch(`http://127.0.0.1:${n2.running.httpAddress.port}/spawn`, {
+      method: "POST",
+      headers: { "content-type": "application/json", authorization: `Bearer ${shop}` },
+      body: JSON.stringify({ ...request, userns: "host" }),
+    });
+    assert.match(await response.text(), /Cannot use user namespace/);
+    const contained = {
+      capAdd: ["chown", "CAP_NET_ADMIN"],
+      capDrop: ["ALL"],
+      ulimits: [{ name: "rtprio" }, { name: "core", soft: 1n, hard: 1n }],
+      runtime: { name: "runc" },
+    };
+    await deploy(ci, contained);
+    await ci.cluster.spawn({ ...request, ...contained });
   });
 
   await t.step("a removed token ends its open calls and is refused everywhere", async () => {

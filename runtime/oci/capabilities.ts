@@ -68,6 +68,11 @@ export function addedCapabilities(capabilities: readonly string[] = []): string[
   return capabilities.filter((name) => !CONTAINER_CAPABILITIES.includes(name));
 }
 
+/** Reports whether a value of `--cap-add` is a capability that affects only the container. False for `ALL` and unknown names. */
+export function affectsOnlyContainer(text: string): boolean {
+  return [...CONTAINER_CAPABILITIES, ...NAMESPACED].includes(fullName(text));
+}
+
 /**
  * Checks the capabilities of a container that shares the host's kernel. Returns the first one that is not permitted, with the
  * reason; undefined if all are permitted. `hasHostUsers` is true for a container without a user namespace.
@@ -90,9 +95,13 @@ export function refusedCapability(
 }
 
 function capabilitiesOf(text: string): readonly string[] {
-  const upper = text.toUpperCase();
-  if (upper === "ALL") return ALL_CAPABILITIES;
-  const name = upper.startsWith("CAP_") ? upper : `CAP_${upper}`;
+  if (text.toUpperCase() === "ALL") return ALL_CAPABILITIES;
+  const name = fullName(text);
   if (ALL_CAPABILITIES.includes(name)) return [name];
   throw new Error("there is no such capability");
+}
+
+function fullName(text: string): string {
+  const upper = text.toUpperCase();
+  return upper.startsWith("CAP_") ? upper : `CAP_${upper}`;
 }

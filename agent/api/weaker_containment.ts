@@ -1,0 +1,31 @@
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { affectsOnlyContainer } from "../../runtime/oci/capabilities.ts";
+
+/** Fields of a spawn request that determine how a workload is separated from its node. */
+export type Privileges = Pick<
+  VmSpawnRequest,
+  "userns" | "seccomp" | "apparmor" | "newPrivileges" | "capAdd" | "ulimits" | "runtime"
+>;
+
+/**
+ * Returns the first option of a request that weakens the containment of its workload, for example `capability "SYS_ADMIN"`;
+ * undefined if there is none.
+ */
+export function weakerContainment(request: Partial<Privileges>): string | undefined {
+  const { userns, seccomp, apparmor, newPrivileges, capAdd = [], ulimits = [], runtime } = request;
+  if (userns) return named("user namespace", userns);
+  if (seccomp) return named("seccomp profile", seccomp);
+  if (apparmor) return named("AppArmor profile", apparmor);
+  if (newPrivileges) return named("security option", "no-new-privileges=false");
+  const capability = capAdd.find((name) => !affectsOnlyContainer(name));
+  if (capability !== undefined) return named("capability", capability);
+  // The CPU limit of a workload does not apply to real-time processes.
+  if (ulimits.some(({ name, hard }) => name === "rtprio" && hard !== 0n)) return named("ulimit", "rtprio");
+  // A runtime that is selected by its name in containerd may have no user namespace, and its options name files of the node.
+  if (runtime?.name.includes(".")) return named("runtime", runtime.name);
+  return undefined;
+}
+
+function named(kind: string, name: string): string {
+  return `${kind} "${name.slice(0, 64).replace(/\s+/g, " ")}"`;
+}
