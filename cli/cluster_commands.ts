@@ -176,7 +176,7 @@ function addKeyCommands(program: Command, io: Io, finish: Finish): void {
         ["show", "list", "install", "use", "remove", "rotate"] as const,
       ),
     )
-    .argument("[key]", "base64; for install, use and remove; rotate makes one without it")
+    .argument("[key]", "base64, or @file; for install, use and remove; rotate makes one without it")
     .addOption(jsonOption())
     .action(async (operation, key, options) => {
       const { keys } = await import("./commands/keys.ts");

@@ -123,7 +123,10 @@ export function apiPinOption() {
 
 /** `--token`: API token. */
 export function tokenOption() {
-  return new Option("--token <token>", "the agent's API token");
+  return new Option(
+    "--token <token>",
+    "the agent's API token; HYPERCORE_TOKEN keeps it out of process lists",
+  );
 }
 
 /** `--data-dir`: data directory of the agent, which contains its API token. */

@@ -1,7 +1,8 @@
-/** Flags whose whole value is secret, unless it references a file as `@path`. */
-const SECRET_FLAGS = new Set(["--encrypt", "--token"]);
-/** Matches a join token, or a gossip key of 16, 24 or 32 bytes in base64, before the `@` of an address to join. */
-const JOIN_KEY = /(?:hcj_[A-Za-z0-9_-]{32}|[A-Za-z0-9+/]{22}==|[A-Za-z0-9+/]{43}=|[A-Za-z0-9+/]{32})(?=@)/g;
+/** Pattern of a gossip key of 16, 24 or 32 bytes in base64. */
+const KEY = "[A-Za-z0-9+/]{22}==|[A-Za-z0-9+/]{43}=|[A-Za-z0-9+/]{32}";
+const WHOLE_KEY = new RegExp(`^(?:${KEY})$`);
+/** Matches a join token or a gossip key before the `@` of an address to join. */
+const JOIN_KEY = new RegExp(`(?:hcj_[A-Za-z0-9_-]{32}|${KEY})(?=@)`, "g");
 
 /** Indexes of `arg_start` and `arg_end` in `/proc/PID/stat`, counted from the field after the program's name. */
 const [ARG_START, ARG_END] = [45, 46];
@@ -9,18 +10,16 @@ const [ARG_START, ARG_END] = [45, 46];
 /** Returns command-line arguments with each byte of a key or token replaced by `*`. */
 export function maskSecrets(args: readonly string[]): string[] {
   return args.map((arg, i) => {
-    const equals = arg.indexOf("=");
-    if (SECRET_FLAGS.has(args[i - 1]) && !arg.startsWith("@")) return stars(arg);
-    if (SECRET_FLAGS.has(arg.slice(0, equals)) && arg[equals + 1] !== "@") {
-      return arg.slice(0, equals + 1) + stars(arg.slice(equals + 1));
-    }
+    if (isSecret(args[i - 1], arg) || (args[0] === "keys" && WHOLE_KEY.test(arg))) return stars(arg);
+    const [, flag, value] = /^(--\w+)=(.*)$/s.exec(arg) ?? [];
+    if (isSecret(flag, value)) return `${flag}=${stars(value)}`;
     return arg.replace(JOIN_KEY, stars);
   });
 }
 
 /**
  * Masks keys and tokens in this process's arguments, which all local users can read in the process list.
- * Returns false if that failed.
+ * Returns false if that failed. Idempotent. Needs all of Deno's permissions, which tools/launcher.sh grants for such arguments.
  */
 export function hideSecretArguments(args: readonly string[]): boolean {
   const masked = maskSecrets(args);
@@ -33,14 +32,20 @@ export function hideSecretArguments(args: readonly string[]): boolean {
     const present = new Uint8Array(end - start);
     memory.seekSync(start, Deno.SeekMode.Start);
     memory.readSync(present);
-    const given = encode(args);
+    const [given, wanted] = [encode(args), encode(masked)];
     const position = present.length - given.length;
-    if (position < 0 || !present.subarray(position).every((byte, i) => byte === given[i])) return false;
+    const isExpected = (byte: number, i: number) => byte === given[i] || byte === wanted[i];
+    if (position < 0 || !present.subarray(position).every(isExpected)) return false;
     memory.seekSync(start + position, Deno.SeekMode.Start);
-    return memory.writeSync(encode(masked)) === given.length;
+    return memory.writeSync(wanted) === given.length;
   } catch {
     return false; // no /proc, or no right to write there
   }
+}
+
+/** Reports whether the whole value of a flag is secret. `--encrypt @path` names a file. */
+function isSecret(flag: string | undefined, value: string): boolean {
+  return flag === "--token" || (flag === "--encrypt" && !value.startsWith("@"));
 }
 
 function stars(text: string): string {

@@ -12,10 +12,14 @@ Deno.test("keys and tokens are masked in arguments, and nothing else is", () => 
     [["agent", "--join", `${KEY}@n1:7946,n2`], ["agent", "--join", `${hidden}@n1:7946,n2`]],
     [["agent", "--join", `${TOKEN}@n1`], ["agent", "--join", `${"*".repeat(TOKEN.length)}@n1`]],
     [["agent", `${KEY}@n1`, "--token", "söcret"], ["agent", `${hidden}@n1`, "--token", "*******"]],
+    [["logs", "-f", "web", "--token=@abc"], ["logs", "-f", "web", "--token=****"]],
+    [["events", "--token", "@abc"], ["events", "--token", "****"]],
+    [["keys", "--json", "install", KEY], ["keys", "--json", "install", hidden]],
   ];
   for (const [args, masked] of table) assert.deepEqual(maskSecrets(args), masked);
   const plain = ["agent", "--encrypt", "@/etc/key", "--encrypt=@key", "--data-dir=/x", "a@sha256:00"];
-  assert.deepEqual(maskSecrets(plain), plain);
+  const publicKey = ["proof", "verify", "--public-key", KEY, "--tokens"];
+  for (const args of [plain, publicKey, ["keys", "use", "@key"]]) assert.deepEqual(maskSecrets(args), args);
 });
 
 Deno.test("the process list does not show the cluster's key once the agent has started", async () => {
@@ -26,7 +30,7 @@ Deno.test("the process list does not show the cluster's key once the agent has s
     await Deno.writeTextFile(
       script,
       `import { hideSecretArguments } from "${module}";
-      const isHidden = hideSecretArguments(Deno.args);
+      const isHidden = hideSecretArguments(Deno.args) && hideSecretArguments(Deno.args);
       console.log(isHidden, Deno.args[1], Deno.readTextFileSync("/proc/self/cmdline"));`,
     );
     const args = ["run", "-A", "--no-config", script, "--join", `${KEY}@n1`, "--node-name", "ö"];

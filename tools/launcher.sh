@@ -100,6 +100,8 @@ case ${1:-} in
   install) allow=--allow-all; export HYPERCORE_EXECUTABLE="$0" ;;
   *) allow='--allow-net --allow-read --allow-env --allow-sys' ;;
 esac
+# A command hides a token or key from the process list by writing to /proc/self/mem, which Deno permits only with --allow-all.
+case " $* " in ' keys '* | *' --token '* | *' --token='*) allow=--allow-all ;; esac
 export DENO_DIR="$dir/deno" DENO_NO_UPDATE_CHECK=1
 # shellcheck disable=SC2086
 exec "$dir/hypercore" run $allow --no-prompt --no-config --no-lock --no-remote --no-npm --cached-only \

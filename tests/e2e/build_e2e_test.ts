@@ -128,6 +128,7 @@ Deno.test("the build is one self-contained executable", async (t) => {
       try {
         const connection = await listener.accept();
         assert.equal(Deno.readTextFileSync(`/proc/${child.pid}/comm`), "hypercore\n");
+        assert.doesNotMatch(Deno.readTextFileSync(`/proc/${child.pid}/cmdline`), /--allow-all/);
         const umask = (pid: string | number) =>
           Deno.readTextFileSync(`/proc/${pid}/status`).match(/^Umask:.*$/m)?.[0];
         assert.equal(umask(child.pid), umask("self"));
@@ -136,6 +137,20 @@ Deno.test("the build is one self-contained executable", async (t) => {
         listener.close();
         child.kill();
         await child.status;
+      }
+    });
+    await t.step("the process list does not show the token or key of a running command", async () => {
+      const key = new Uint8Array(32).toBase64();
+      for (const args of [["events", "--token", key], ["list", `--token=${key}`], ["keys", "install", key]]) {
+        using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+        await using child = new Deno.Command(hypercore, {
+          args: [...args, "--api", `127.0.0.1:${listener.addr.port}`],
+          env: { HYPERCORE_CACHE_DIR: join(dir, "b") },
+          stderr: "null",
+        }).spawn();
+        using _connection = await listener.accept();
+        const line = Deno.readTextFileSync(`/proc/${child.pid}/cmdline`);
+        assert(line.includes(args.join("\0").replace(key, "*".repeat(key.length))), line);
       }
     });
     await t.step("the build is reproducible", async () => {
