@@ -1,9 +1,11 @@
 import { agentConfig } from "../agent_config.ts";
 import type { AgentOptions } from "../agent_options.ts";
+import { disableCoreDumps } from "../core_dumps.ts";
 import { exitCode } from "../exit.ts";
 import type { Io } from "../io.ts";
 import { agentLog } from "../log.ts";
 import { hideSecretArguments } from "../process_arguments.ts";
+import { envName } from "../settings.ts";
 import { notifyReady } from "../systemd.ts";
 import { versionInfo } from "../version.ts";
 import { trustMachineAuthorities } from "../../runtime/deno/machine_authorities.ts";
@@ -22,6 +24,13 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   if (!hideSecretArguments(Deno.args)) {
     log.warn("the process list shows a key or token of this command line; --encrypt @FILE keeps it out");
   }
+  try {
+    disableCoreDumps();
+  } catch (error) {
+    log.warn("a core file of the agent would contain its keys", { error: reasonOf(error) });
+  }
+  // containerd and its shims would inherit these secrets, and can dump core.
+  for (const flag of ["encrypt", "join", "token"]) Deno.env.delete(envName(flag));
   const notifySocket = io.env("NOTIFY_SOCKET");
   // Child processes such as containerd must not inherit the variable, because they would notify systemd too.
   Deno.env.delete("NOTIFY_SOCKET");

@@ -36,6 +36,8 @@ export interface LiveAgentOptions {
   isUrgent?: boolean;
   /** File mode creation mask; that of a hardened machine by default. */
   umask?: string;
+  /** Command that runs the agent, such as `env NAME=value`; none by default. */
+  wrapper?: readonly string[];
   /** Whether the agent has an inspector, at {@linkcode INSPECTOR_PORT}. */
   inspector?: boolean;
   /** Directory with containerd and its shims; those on the PATH by default. */
@@ -64,6 +66,8 @@ export class LiveAgent implements AsyncDisposable {
   flags: readonly string[];
   /** Directory with another containerd; changes apply from the next start. */
   containerdDir?: string;
+  /** Command that runs the agent; changes apply from the next start. */
+  wrapper: readonly string[];
   readonly #ownsHost: boolean;
   readonly #engineFlags: readonly string[];
   readonly #bundle?: string;
@@ -82,6 +86,7 @@ export class LiveAgent implements AsyncDisposable {
     this.#isUrgent = options.isUrgent ?? false;
     this.#bundle = options.bundle;
     this.#umask = options.umask ?? "077";
+    this.wrapper = options.wrapper ?? [];
     this.#engineFlags = options.inspector ? [`--inspect=127.0.0.1:${INSPECTOR_PORT}`] : [];
   }
 
@@ -128,6 +133,7 @@ export class LiveAgent implements AsyncDisposable {
       this.#umask,
       this.logFile,
       ...this.#isUrgent ? ["nice", "-n", "-15"] : [],
+      ...this.wrapper,
       Deno.execPath(),
       ...denoArgs(this.agentArgs, this.#engineFlags, this.#bundle),
     ], {
