@@ -7,6 +7,7 @@ import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
 import { DENIED_PREFIX } from "../records/core/record.ts";
 import type { KeysId } from "./cluster_keyring.ts";
 import { EnrolError, type Enrolment, requestEnrolment } from "./enrol_client.ts";
+import { judgeDenials } from "./reported_denials.ts";
 
 /** Maximum number of concurrent requests to members. */
 export const MAX_CONCURRENT_QUESTIONS = 32;
@@ -20,6 +21,7 @@ export interface CatchUpOptions {
   /** Version and digest of this node's current cluster keys. */
   keysId: KeysId;
   isMember: (nodeId: string) => boolean;
+  isDenied: (nodeId: string) => boolean;
   /** Merges records of members and revoked nodes into this node's copy. */
   merge: (records: Record[]) => Promise<unknown>;
   /** Aborts pending requests. */
@@ -33,14 +35,16 @@ export interface CaughtUp {
   answers: Enrolment[];
   /** Whether a member reports that this node was revoked. */
   isRevoked: boolean;
+  /** Ids of nodes that revoke each other, without a majority for either side. If there are any, no response was used. */
+  disputed: string[];
 }
 
 /**
- * Fetches records and keys from members, in case they have changed while this node was offline. Merges revocations first, so that
- * responses of revoked nodes are ignored.
+ * Fetches records and keys from members, in case they have changed while this node was offline. Decides first which nodes were
+ * revoked, see {@linkcode judgeDenials}, and ignores their responses and the records that they signed.
  */
 export async function catchUp(addresses: readonly HostPort[], options: CatchUpOptions): Promise<CaughtUp> {
-  const { isMember, merge, log } = options;
+  const { isMember, isDenied, merge, log } = options;
   const places = new Semaphore(MAX_CONCURRENT_QUESTIONS);
   const denying: string[] = [];
   const answers = await Promise.all(
@@ -52,9 +56,23 @@ export async function catchUp(addresses: readonly HostPort[], options: CatchUpOp
     ),
   );
   const given = answers.filter((answer) => answer !== undefined);
-  const denials = given.flatMap(({ records }) => records.filter(({ key }) => key.startsWith(DENIED_PREFIX)));
-  if (denials.length > 0) await merge(denials);
-  const valid = given.filter(({ nodeId }) => isMember(nodeId));
-  await merge(valid.flatMap(({ records }) => records));
-  return { answers: valid, isRevoked: denying.some(isMember) };
+  const reported = given.flatMap(({ nodeId: reporter, records }) =>
+    records.filter(isDenial).filter(({ writer }) => !isDenied(writer))
+      .map(({ key, writer }) => ({ target: key.slice(DENIED_PREFIX.length), writer, reporter }))
+  );
+  const { revoked, disputed } = judgeDenials(reported, addresses.length);
+  if (disputed.length > 0) return { answers: [], isRevoked: false, disputed };
+  const isTrusted = (nodeId: string) => !revoked.has(nodeId) && isMember(nodeId);
+  const trusted = () => given.filter(({ nodeId }) => isTrusted(nodeId));
+  const received = () =>
+    trusted().flatMap(({ records }) => records).filter(({ writer }) => !revoked.has(writer));
+  // Denials are merged first, because a node that reports its own revocation is no longer trusted afterwards.
+  await merge(received().filter(isDenial));
+  const valid = trusted();
+  await merge(received());
+  return { answers: valid, isRevoked: denying.some(isTrusted), disputed };
+}
+
+function isDenial({ key }: Record): boolean {
+  return key.startsWith(DENIED_PREFIX);
 }

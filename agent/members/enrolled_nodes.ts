@@ -99,6 +99,11 @@ export class EnrolledNodes {
     return this.#parts.records.get(`${DENIED_PREFIX}${nodeId}`) !== undefined;
   }
 
+  /** Ids of all revoked nodes. */
+  get denied(): string[] {
+    return this.#parts.records.list(DENIED_PREFIX).map(({ key }) => key.slice(DENIED_PREFIX.length));
+  }
+
   /**
    * Like {@linkcode isMember}, but waits up to {@linkcode ENROLLED_WAIT_MS} for the record of a node that another member has just
    * enrolled.

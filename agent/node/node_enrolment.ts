@@ -3,7 +3,7 @@ import { reasonOf } from "../../runtime/reason.ts";
 import type { HostPort } from "../config.ts";
 import type { GossipKeys } from "../cluster/gossip_keys.ts";
 import { writeGossipKeys } from "../cluster/gossip_keys.ts";
-import { catchUp } from "../members/catch_up.ts";
+import { catchUp, type CaughtUp } from "../members/catch_up.ts";
 import { ClusterKeyring, isLater } from "../members/cluster_keyring.ts";
 import { EnrolServer } from "../members/enrol_server.ts";
 import { EnrolledNodes, isMemberKey } from "../members/enrolled_nodes.ts";
@@ -40,10 +40,10 @@ const START_ANSWER_MS = 2_000;
  */
 const CHECK_INTERVAL_MS = 2_000;
 /**
- * Number of enrolment checks per request for newer keys. The requests are necessary because this node may have missed a key
- * rotation during a partition.
+ * Number of enrolment checks per request to the other members. During a partition, this node may have missed a key rotation or a
+ * revocation, and trusts the revoked node until it asks. Before the cluster has enrolment, it may have missed the migration.
  */
-const CHECKS_PER_QUESTION = 10;
+const CHECKS_PER_QUESTION = { partition: 2, migration: 10 };
 
 /** Options of {@linkcode NodeEnrolment.open}. */
 export interface NodeEnrolmentOptions extends NodeKeys {
@@ -77,6 +77,8 @@ export class NodeEnrolment {
   #cluster: Cluster | undefined;
   #network: PeerNetwork | undefined;
   #checks = 0;
+  /** Whether a member has reported that this node was revoked. */
+  #isRevoked = false;
   /** Called after each change of the secrets that enrolled nodes share. */
   onKeys: () => void = () => {};
 
@@ -125,7 +127,7 @@ export class NodeEnrolment {
 
   /**
    * Fetches changes of keys and members that this node missed while it was offline, then adds this node to the list of members.
-   * Throws an Error if this node was revoked.
+   * Throws an Error if this node was revoked, or cannot decide which of the members were.
    */
   static async open(options: NodeEnrolmentOptions): Promise<NodeEnrolment> {
     const { node, dir, records, enrolment, log } = options;
@@ -141,9 +143,12 @@ export class NodeEnrolment {
       await options.secrets!.replace(enrolment.keys);
     }
     if (!own.enrolled.isEnforced) return own;
-    for (const { key } of records.list(DENIED_PREFIX)) await records.dropOf(key.slice(DENIED_PREFIX.length));
-    const isMember = enrolment !== undefined || await own.#catchUp(addresses.all.keys(), START_ANSWER_MS);
-    if (!isMember || own.enrolled.isDenied(node.id)) {
+    for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId);
+    const asked = enrolment === undefined ? addresses.all.keys() : [];
+    const { isRevoked, disputed } = await own.#catchUp(asked, START_ANSWER_MS);
+    if (disputed.length > 0) throw new Error(`Cannot start: ${describeDispute(disputed)}`);
+    for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId, isMemberKey);
+    if (isRevoked || own.enrolled.isDenied(node.id)) {
       throw new Error(
         "Cannot start: the cluster has revoked this node; a new data directory makes it a new one",
       );
@@ -227,24 +232,26 @@ export class NodeEnrolment {
     const isEnforced = enrolled.isEnforced;
     const parts = { ...this.#options, core, membership, enrolled, keyring, network: this.#network! };
     if (!isEnforced && await introduceEnrolment(parts)) return;
-    if (++this.#checks % CHECKS_PER_QUESTION !== 0) return;
+    if (++this.#checks % CHECKS_PER_QUESTION[isEnforced ? "partition" : "migration"] !== 0) return;
     const known = [...this.#addresses.all.keys()];
     const statusOf = (id: string) => membership.members().get(id)?.status ?? "failed";
     const asked = known.filter((id) => statusOf(id) === (isEnforced ? "failed" : "alive"));
     // During a partition, a node requests newer keys only if it sees at least half of the other members as failed.
     if (asked.length === 0 || asked.length * 2 < known.length) return;
-    const isMember = await this.#catchUp(asked, START_ANSWER_MS);
-    if (!isMember) {
+    const { isRevoked, disputed } = await this.#catchUp(asked, START_ANSWER_MS);
+    if (disputed.length > 0) throw new Error(describeDispute(disputed));
+    if (isRevoked && !this.#isRevoked) {
+      this.#isRevoked = true;
       this.#options.log.error("the cluster has revoked this node: its members refuse it from now on");
     }
   }
 
-  /** Fetches missed changes of keys and members. Returns false if this node was revoked. */
-  async #catchUp(nodeIds: Iterable<string>, timeoutMs: number): Promise<boolean> {
+  /** Fetches missed changes of keys and members. */
+  async #catchUp(nodeIds: Iterable<string>, timeoutMs: number): Promise<Omit<CaughtUp, "answers">> {
     const { records, log } = this.#options;
     const addresses = [...nodeIds].flatMap((id) => this.#addresses.all.get(id) ?? []);
-    if (addresses.length === 0) return true;
-    const { answers, isRevoked } = await catchUp(addresses, {
+    if (addresses.length === 0) return { isRevoked: false, disputed: [] };
+    const { answers, ...outcome } = await catchUp(addresses, {
       ...this.#options,
       keysId: this.keyring!.id,
       recordsDigest: memberDigest(records),
@@ -252,6 +259,7 @@ export class NodeEnrolment {
       isMember: (nodeId) =>
         this.enrolled.isMember(nodeId) ||
         (this.#addresses.all.has(nodeId) && !this.enrolled.isDenied(nodeId)),
+      isDenied: (nodeId) => this.enrolled.isDenied(nodeId),
       merge: (received) => records.merge(received),
       signal: AbortSignal.timeout(timeoutMs),
     });
@@ -260,7 +268,7 @@ export class NodeEnrolment {
       log.info("received the keys that the cluster changed while this node was away", { from: nodeId });
       this.#cluster?.membership.keepJoining([host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`]);
     }
-    return !isRevoked;
+    return outcome;
   }
 
   /**
@@ -290,4 +298,10 @@ export class NodeEnrolment {
     Deno.unrefTimer(timer);
     return true;
   }
+}
+
+function describeDispute(nodeIds: readonly string[]): string {
+  // The ids come from a node that may be hostile.
+  const named = nodeIds.slice(0, 8).map((id) => JSON.stringify(id.slice(0, 40))).join(", ");
+  return `the nodes ${named} have revoked each other; stop or block the one that you revoked`;
 }

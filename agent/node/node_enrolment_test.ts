@@ -1,0 +1,37 @@
+import assert from "node:assert/strict";
+import { silentLog } from "../../runtime/log.ts";
+import { ClusterSecrets, newSecret } from "../members/cluster_secrets.ts";
+import { TestMember } from "../members/test_member.ts";
+import { NodeEnrolment } from "./node_enrolment.ts";
+
+Deno.test("a node does not start while it cannot tell which member was revoked", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = await Deno.makeTempDir({ prefix: "hc-dispute-" });
+  stack.defer(() => Deno.remove(dir, { recursive: true }));
+  const [one, other, away] = await Promise.all([1, 2, 3].map(() => TestMember.open()));
+  await one.deny(other);
+  await other.deny(one);
+  const addresses = [];
+  for (const member of [one, other]) addresses.push([member.id, stack.use(await member.serve()).address]);
+  await Deno.writeTextFile(`${dir}/addresses.json`, JSON.stringify(addresses));
+  const secrets = await ClusterSecrets.open(dir);
+  await secrets.replace({ version: 1n, secrets: [newSecret()] });
+  const opening = NodeEnrolment.open({
+    node: { id: away.id, name: "away" },
+    dataDir: dir,
+    dir,
+    identity: away.identity,
+    records: away.records,
+    ring: { keys: [], isNew: false },
+    secrets,
+    allowsOriginals: false,
+    joins: [],
+    pinned: () => [],
+    log: silentLog,
+  });
+  await assert.rejects(opening, {
+    message:
+      `Cannot start: the nodes "${other.id}", "${one.id}" have revoked each other; stop or block the one that you revoked`,
+  });
+  assert.deepEqual(away.records.list(""), []);
+});
