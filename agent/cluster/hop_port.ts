@@ -15,6 +15,8 @@ export interface HopPortOptions {
   gossip: HostPort;
   certificate: PeerCertificate;
   clusterKeys: () => readonly Uint8Array[];
+  /** Returns the ids of the revoked nodes. */
+  revoked: () => readonly string[];
   log: Log;
 }
 
@@ -52,7 +54,7 @@ export class HopPort {
 
   /**
    * Renews the secrets with which the proxies of the nodes authenticate each other. Call it after a change of the cluster keys,
-   * from which the secrets are derived.
+   * from which the secrets are derived, and after a revocation.
    */
   renew(): void {
     const { port } = this;
@@ -65,12 +67,13 @@ export class HopPort {
   }
 
   #set(port: number): Promise<void> {
-    const { nodeId, proxy, gossip, certificate, clusterKeys } = this.#options;
+    const { nodeId, proxy, gossip, certificate, clusterKeys, revoked } = this.#options;
     const keys = clusterKeys();
     return proxy.setHop({
       node: nodeId,
       certificate: { cert: certificate.certPem, key: certificate.keyPem },
       secrets: keys.length === 0 ? [hopSecret()] : keys.map(hopSecret),
+      revoked: revoked(),
       bindHosts: [gossip.host],
       port,
     });

@@ -11,6 +11,7 @@ import { DurableFacts } from "../cluster/durable.ts";
 import { loadPeerCertificate, PeerMetrics, PeerNetwork } from "../peer/mod.ts";
 import { HopPort } from "../cluster/hop_port.ts";
 import type { HopEnd } from "../proxy/mod.ts";
+import { DENIED_PREFIX } from "../records/core/record.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { NodeEnrolment } from "./node_enrolment.ts";
 import type { NodeKeys } from "./node_keys.ts";
@@ -105,8 +106,11 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
     }),
   );
   const { proxy } = options;
-  const hop = new HopPort({ nodeId, proxy, gossip: network.address, certificate, clusterKeys, log });
+  const revoked = () => enrolment.enrolled.denied;
+  const hop = new HopPort({ nodeId, proxy, gossip: network.address, certificate, clusterKeys, revoked, log });
   await hop.open();
+  enrolment.onKeys = () => hop.renew();
+  stack.defer(records.listen(DENIED_PREFIX, () => hop.renew()));
   const member = await Cluster.open({
     ...options,
     signer: new IdentitySigner(options.identity),
@@ -136,7 +140,6 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
       knownAddresses: enrolment.knownAddresses,
     },
   });
-  enrolment.onKeys = () => hop.renew();
   member.membership.serf.listen((event) => {
     if (event.kind !== "keyring") return;
     hop.renew();

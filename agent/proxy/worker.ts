@@ -41,6 +41,7 @@ class ProxyWorker {
   #listeners?: Listeners;
   #hops?: HopListener;
   #dialer?: HopDialer;
+  #sessions?: HopSessions;
   #relays?: { open: Relays; listeners: RelayListeners };
   #baseDomain?: string;
   readonly #balancer = new Balancer({ now: () => performance.now(), random: Math.random });
@@ -125,6 +126,7 @@ class ProxyWorker {
     const dialer = this.#dialer = new HopDialer(closer);
     const windows = new WindowBudget();
     const hops = new HopSessions({ dialer, limits, buffers, deadlines, closer, budget: windows, now });
+    this.#sessions = hops;
     const guests = new Guests({
       limits,
       now,
@@ -250,6 +252,7 @@ class ProxyWorker {
     try {
       await hops.setIdentity(identity, fingerprint);
       dialer.setIdentity(identity);
+      this.#sessions!.setRevoked(identity.revoked ?? []);
       return [];
     } catch (error) {
       return [{ hostPort: identity.port, reason: reasonOf(error) }];

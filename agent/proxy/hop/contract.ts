@@ -1,6 +1,6 @@
 /** Credentials with which a node authenticates to the proxies of other nodes. Plain data, because they are sent to every worker. */
 export interface HopIdentity {
-  /** This node's id, for the logs of its peers. At most 64 characters of printable ASCII. */
+  /** This node's id, which its peers compare with their revoked nodes. At most 64 characters of printable ASCII. */
   node: string;
   /**
    * This node's certificate and key, PEM. Requirements for the certificate:
@@ -15,6 +15,8 @@ export interface HopIdentity {
    * incoming ones may use any.
    */
   secrets: readonly string[];
+  /** Ids of the revoked nodes. Connections with them are closed and refused. */
+  revoked?: readonly string[];
   /** Listen addresses for connections from other nodes; `::` includes IPv4. */
   bindHosts: readonly string[];
   /** Listen port for connections from other nodes (hop port). It may differ per node, so it is announced to the members. */
@@ -59,7 +61,8 @@ export interface StaleRoute {
 export interface HopEnd {
   /**
    * Sets or replaces this node's identity for connections between nodes. Connections that were authenticated with a removed cluster
-   * key are drained. If the port cannot be opened, throws an Error that names it, and the previous identity stays in use.
+   * key are drained; if any node is revoked, they are closed after `shutdownGraceMs`. If the port cannot be opened, throws an Error
+   * that names it, and the previous identity stays in use.
    */
   setHop(identity: HopIdentity): Promise<void>;
 }

@@ -38,12 +38,18 @@ export interface HopListenerOptions {
   budget: WindowBudget;
 }
 
+/** An authenticated peer. The secret is proved, but any holder of the secret can claim any node id. */
+interface Claimant {
+  node: string;
+  secret: string;
+}
+
 /** Accepts connections from other nodes' proxies on the hop port, in one worker. */
 export class HopListener {
   #identity?: HopIdentity;
   #accepting: Accepting[] = [];
-  /** Open connections, each with the secret that authenticated it; the secret is undefined before authentication. */
-  readonly #connections = new Map<Connection, string | undefined>();
+  /** Open connections, each with its peer; the peer is undefined before authentication. */
+  readonly #connections = new Map<Connection, Claimant | undefined>();
 
   readonly #openings: UnauthenticatedConnections;
   readonly #streams: StreamCount;
@@ -54,8 +60,8 @@ export class HopListener {
   }
 
   /**
-   * Sets the identity of this node and the fingerprint of its certificate. Drains connections that were authenticated with a
-   * removed secret. Throws an Error and changes nothing if a listener cannot be opened or the certificate is not usable.
+   * Sets the identity of this node and the fingerprint of its certificate. Ends the connections of revoked nodes and of
+   * removed secrets. Throws an Error and changes nothing if a listener cannot be opened or the certificate is not usable.
    */
   async setIdentity(identity: HopIdentity, fingerprint: string): Promise<void> {
     const before = this.#identity;
@@ -67,8 +73,8 @@ export class HopListener {
       await stopAccepting(old);
     }
     this.#identity = identity;
-    for (const [connection, secret] of this.#connections) {
-      if (secret !== undefined && !identity.secrets.includes(secret)) connection.drain();
+    for (const [connection, peer] of this.#connections) {
+      if (connection instanceof HopConnection) this.#endIfInvalid(connection, peer!);
     }
   }
 
@@ -79,6 +85,15 @@ export class HopListener {
     for (const connection of this.#connections.keys()) connection.drain();
     await stopAccepting(accepting);
     await closeAll(this.#connections, graceMs);
+  }
+
+  #endIfInvalid(connection: HopConnection, { node, secret }: Claimant): void {
+    const { secrets, revoked = [] } = this.#identity!;
+    if (revoked.includes(node)) return connection.close();
+    if (secrets.includes(secret)) return;
+    connection.drain();
+    // The peer may be a revoked node with a false id, which could prolong a drain for ever.
+    if (revoked.length > 0) connection.closeAfter(this.options.context.limits.shutdownGraceMs);
   }
 
   async #listen(identity: HopIdentity, fingerprint: string): Promise<Accepting[]> {
@@ -115,7 +130,7 @@ export class HopListener {
       opening.close();
     });
     const source = new Source(conn, context.buffers);
-    let connection: Connection | undefined;
+    let connection: HopConnection | undefined;
     try {
       const { alpnProtocol } = await (conn as Deno.TlsConn).handshake();
       if (alpnProtocol !== HOP_ALPN) return;
@@ -125,14 +140,14 @@ export class HopListener {
       const client = { address: "", hostPort: 0, secure: true, hop: { node: member.node } };
       const streams = this.#streams;
       connection = new HopConnection(conn, source, { context, relays, client, budget, streams });
-      this.#connections.set(connection, member.secret);
+      this.#connections.set(connection, member);
       opening.done();
       this.#connections.delete(opening);
       // The keys may have changed or the listener closed in the meantime.
-      if (this.#accepting.length === 0 || !this.#identity?.secrets.includes(member.secret)) {
-        connection.drain();
-      }
-      await connection.run();
+      if (this.#accepting.length === 0) connection.drain();
+      const running = connection.run();
+      this.#endIfInvalid(connection, member);
+      await running;
     } catch (error) {
       if (!isPeerFailure(error)) context.notices.fault(error);
     } finally {
@@ -150,13 +165,13 @@ export class HopListener {
 
   /**
    * Authenticates a peer: sends the greeting and verifies the peer's claim of membership. Returns the peer's node id and the secret
-   * that it used; undefined if the claim is invalid.
+   * that it used; undefined if the claim is invalid or names a revoked node.
    */
   async #member(
     conn: Deno.Conn,
     source: Source,
     serverFingerprint: string,
-  ): Promise<{ node: string; secret: string } | undefined> {
+  ): Promise<Claimant | undefined> {
     const { counters } = this.options.context;
     const nonce = crypto.getRandomValues(new Uint8Array(NONCE_BYTES));
     await writeAll(conn, encodeGreeting(nonce));
@@ -172,7 +187,8 @@ export class HopListener {
       if (length === 0) break;
     }
     const claim = source.buffer.subarray(source.start, source.start + length!);
-    const member = await checkClaim(claim, { nonce, serverFingerprint }, this.#identity?.secrets ?? []);
+    const peer = await checkClaim(claim, { nonce, serverFingerprint }, this.#identity?.secrets ?? []);
+    const member = peer && this.#identity?.revoked?.includes(peer.node) ? undefined : peer;
     source.start += length!;
     if (!member) counters.hopsRefused++;
     await writeAll(conn, Uint8Array.of(member ? CLAIM_ACCEPTED : CLAIM_REFUSED));

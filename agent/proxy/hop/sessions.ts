@@ -33,6 +33,16 @@ export interface HopSessionsOptions {
   now: () => number;
 }
 
+const REVOKED = "the node was revoked";
+
+/** State that all nodes of a pool share. */
+interface Shared {
+  /** All open sessions, including those with removed nodes, each with the id of its node. */
+  readonly nodeOf: Map<KeptSession, string>;
+  revoked: readonly string[];
+  onGoingAway(): void;
+}
+
 /**
  * Pool of one worker's multiplexed sessions with the proxies of other nodes. Each request uses a stream, so
  * only the first request to a node waits for a handshake.
@@ -41,6 +51,7 @@ export class HopSessions {
   /** Called when a node drains a session. The callback must close the session's idle streams in the upstream pool. */
   onGoingAway = () => {};
   readonly #peers = new Map<string, Peer>();
+  readonly #shared: Shared = { nodeOf: new Map(), revoked: [], onGoingAway: () => this.onGoingAway() };
 
   constructor(private readonly options: HopSessionsOptions) {}
 
@@ -51,7 +62,7 @@ export class HopSessions {
   async open(upstream: PeerUpstream, signal: AbortSignal): Promise<MuxStream> {
     const key = keyOfPeer(upstream);
     let peer = this.#peers.get(key);
-    if (!peer) this.#peers.set(key, peer = new Peer(upstream, this.options, () => this.onGoingAway()));
+    if (!peer) this.#peers.set(key, peer = new Peer(upstream, this.options, this.#shared));
     return await peer.open(signal);
   }
 
@@ -63,6 +74,14 @@ export class HopSessions {
       if (kept.has(key)) continue;
       this.#peers.delete(key);
       peer.retire();
+    }
+  }
+
+  /** Sets the ids of the revoked nodes. Closes the sessions with them, including open streams, and opens no new ones. */
+  setRevoked(revoked: readonly string[]): void {
+    this.#shared.revoked = revoked;
+    for (const [{ session }, node] of this.#shared.nodeOf) {
+      if (revoked.includes(node)) session.fail(new Error(REVOKED));
     }
   }
 }
@@ -82,7 +101,7 @@ class Peer {
   constructor(
     private readonly upstream: PeerUpstream,
     private readonly options: HopSessionsOptions,
-    private readonly onGoingAway: () => void,
+    private readonly shared: Shared,
   ) {}
 
   async open(signal: AbortSignal): Promise<MuxStream> {
@@ -139,10 +158,20 @@ class Peer {
   }
 
   #keep(conn: Deno.Conn): void {
+    const { nodeOf, revoked, onGoingAway } = this.shared;
+    // Checked after the handshake, during which the node may have been revoked.
+    if (revoked.includes(this.upstream.node)) {
+      this.options.closer.end(conn);
+      throw new Error(REVOKED);
+    }
     const kept = new KeptSession(conn, this.options, {
-      onEnd: () => this.#sessions.delete(kept),
-      onGoingAway: this.onGoingAway,
+      onEnd: () => {
+        this.#sessions.delete(kept);
+        nodeOf.delete(kept);
+      },
+      onGoingAway,
     });
+    nodeOf.set(kept, this.upstream.node);
     if (this.#isRetired) kept.retire();
     this.#sessions.add(kept);
   }

@@ -3,6 +3,8 @@ import { Buffer } from "node:buffer";
 import { seededRandom } from "../../../gossip/random.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { until } from "../../../tests/support/until.ts";
+import type { HopIdentity } from "../hop/contract.ts";
+import { hopSecret } from "../hop/protocol.ts";
 import { TestNode, type TestNodeOptions } from "../hop/test_node.ts";
 import { TestRelay } from "../hop/test_relay.ts";
 import { exchangeRaw, RawConnection, socketsOf, TestUpstream } from "../test_support.ts";
@@ -120,6 +122,51 @@ Deno.test("if a workload does not accept a connection, the next target is used",
   });
   await nodes.publish(stopped, refusing);
   assert.equal(await ask(), "");
+});
+
+Deno.test("a revoked node loses its relayed connections and gets no new ones", async (t) => {
+  await using upstream = new TestUpstream(mirror);
+  await using nodes = await scene(upstream);
+  const { a, b } = nodes;
+  const set = (node: TestNode, changes: Partial<HopIdentity>) =>
+    node.proxy.setHop({ ...node.identity, ...changes });
+  const works = async (client: RawConnection) => {
+    await client.send("ping");
+    await client.until(/ping/);
+  };
+  const open = async () => {
+    const client = await RawConnection.open(nodes.hostPort);
+    await works(client);
+    return client;
+  };
+  const isCutOff = async (client: RawConnection) => {
+    await until("the relay ends", async () => (await b.proxy.stats()).relays.open === 0);
+    assert.equal(await client.rest(), "");
+    const { accepted } = upstream;
+    using late = await RawConnection.open(nodes.hostPort);
+    assert.equal(await late.rest(), "");
+    assert.equal(upstream.accepted, accepted);
+  };
+
+  for (const [role, node, other] of [["client", b, a], ["server", a, b]] as const) {
+    await t.step(`as the ${role}, before the secret is replaced`, async () => {
+      using client = await open();
+      await set(node, { revoked: ["another"] });
+      await works(client);
+      await set(node, { revoked: ["another", other.identity.node] });
+      await isCutOff(client);
+    });
+    await set(node, {});
+  }
+
+  await t.step("with a false id, once the secret is replaced", async () => {
+    const secrets = [hopSecret(new Uint8Array(32).fill(1))];
+    using client = await open();
+    await set(b, { secrets });
+    await works(client); // a rotation alone ends no relayed connection
+    await set(b, { secrets, revoked: ["its-true-id"] });
+    await isCutOff(client);
+  });
 });
 
 Deno.test("relayed connections may be idle, and end with their workload", async () => {
