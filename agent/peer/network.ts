@@ -133,9 +133,10 @@ export class PeerNetwork implements AsyncDisposable {
     this.#resolve = resolve;
   }
 
-  /** Closes connections to nodes that have left, or whose address or certificate has changed. */
+  /** Closes connections to nodes that have left, or whose address or certificate has changed, and those from revoked nodes. */
   changed(): void {
     this.#clients.refresh();
+    this.#server?.closeFormerMembers();
   }
 
   /** Closes the clients and the server for calls between nodes. Gossip continues. */

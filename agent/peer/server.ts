@@ -136,6 +136,13 @@ export class PeerServer implements AsyncDisposable {
     }
   }
 
+  /** Closes the connections of nodes that are no longer members, including their calls in flight. */
+  closeFormerMembers(): void {
+    for (const connection of this.#connections.values()) {
+      if (!this.#isMember(connection.caller.nodeId)) destroy(connection);
+    }
+  }
+
   /** Stops accepting calls, waits up to the drain timeout for calls in flight, and closes all connections. */
   async [Symbol.asyncDispose](): Promise<void> {
     if (this.#isClosing) return;
