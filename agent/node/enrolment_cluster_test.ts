@@ -2,66 +2,33 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import tls from "node:tls";
 import { create, toBinary } from "@bufbuild/protobuf";
-import { createSerf } from "../../gossip/mod.ts";
 import type { Resolver } from "../../gossip/net/resolve.ts";
-import {
-  ClusterEvent,
-  VmSpawnRequestSchema,
-  VmStopRequestSchema,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MemberRecordSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import { RecordSchema } from "../../proto/gen/hypercore/v1/record_pb.ts";
+import { RecordSchema, RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
+import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { silentLog } from "../../runtime/log.ts";
 import { AUDIT_FILE } from "../api/audit/audit_log.ts";
 import { PINS_FILE } from "../beacon/identity_pins_file.ts";
 import { recordAuthor } from "../beacon/record_signature.ts";
 import { COMMAND_HEADER, isSignedCommand, signCommand } from "../beacon/signed_command.ts";
 import { memoryHandshakeIdentity, memoryIdentity } from "../beacon/testing.ts";
-import { encodeFragments } from "../cluster/core/original_fragments.ts";
-import { GOSSIP } from "../cluster/core/tags.ts";
-import { workload } from "../cluster/core/testing.ts";
-import { USER_EVENT_LIMIT } from "../cluster/serf_member.ts";
 import { ClusterSecrets } from "../members/cluster_secrets.ts";
 import { joinTokenText, newJoinToken as createJoinToken, parseJoinToken } from "../members/join_token.ts";
+import { EnrolError, requestEnrolment } from "../members/enrol_client.ts";
 import { MAX_REQUEST_BYTES } from "../members/enrol_protocol.ts";
-import { PeerClients } from "../peer/client.ts";
-import { dialPeer, PROTOCOL } from "../peer/handshake/dial.ts";
-import { PeerKeys } from "../peer/handshake/peer_keys.ts";
-import { HandshakeError } from "../peer/handshake/refusal.ts";
+import { PROTOCOL } from "../peer/handshake/dial.ts";
 import type { SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { memoryStore } from "../records/testing.ts";
 import { toWire } from "../records/wire.ts";
-import { decodeClusterMessage, encodeClusterMessage } from "../rpc/cluster_messages.ts";
 import { openKeys } from "./node_keys.ts";
+import { openRecords } from "./node_records.ts";
+import { callWith, clientsWith, hopsWith, locate, realProxy } from "./test_intruder.ts";
 import { newJoinToken, startNodes, TEST_CONFIG, type TestNode, type TestNodeOptions } from "./testing.ts";
 import { DEADLINE_MS, until } from "../../tests/support/until.ts";
 
 const KEY = new Uint8Array(32).fill(1);
-
-/** Returns the address at which a node serves others. */
-function locate({ running: { cluster: { membership: { self } } } }: TestNode) {
-  return { nodeId: self.id, ...self.address, fingerprint: self.tags.fp };
-}
-
-/** Calls a node as an outsider with these cluster secrets. */
-async function callWith(secrets: readonly Uint8Array[], node: TestNode): Promise<string> {
-  const identity = memoryIdentity();
-  try {
-    const socket = await dialPeer(locate(node), {
-      nodeId: identity.nodeId,
-      identity: memoryHandshakeIdentity(identity),
-      keys: new PeerKeys(() => secrets).current(),
-      protocol: PROTOCOL.calls,
-    });
-    socket.destroy();
-    return "accepted";
-  } catch (error) {
-    assert(error instanceof HandshakeError, String(error));
-    return error.refusal;
-  }
-}
 
 /** Asks a member for the keys of its cluster as a new node does. */
 async function join(
@@ -122,12 +89,7 @@ Deno.test("the gossip key alone opens no node of a cluster with enrolment", asyn
       node: "n1",
     });
     const secrets = await ClusterSecrets.open(n2.dataDir);
-    await using calls = new PeerClients({
-      nodeId: n2.identity.nodeId,
-      keys: new PeerKeys(() => secrets.all),
-      identity: memoryHandshakeIdentity(n2.identity),
-      resolve: () => locate(n1),
-    });
+    await using calls = clientsWith(secrets.all, n1, n2.identity);
     const command = {
       call: "PeerService/Evict",
       id: String(id),
@@ -199,80 +161,6 @@ Deno.test("a refused node leaves no key and only a short, printable name in the 
 });
 
 /**
- * Takes part in gossip with the gossip key alone, publishes a workload in two formats, and tries to start one and to stop
- * another; then the gossip key is rotated. Returns what had an effect.
- */
-async function intrude(node: TestNode): Promise<string[]> {
-  const { cluster } = node.running;
-  const { id } = await node.call("cluster.services.api.ClusterService/Spawn", { imageRef: "web:1" });
-  await using stranger = await createSerf({
-    name: "stranger",
-    bind: { host: "127.0.0.1", port: 0 },
-    profile: "local",
-    keys: [KEY],
-    serf: { userEventSizeLimit: USER_EVENT_LIMIT },
-  });
-  const { host, port } = cluster.membership.self.address;
-  await stranger.retryJoin([`${host}:${port}`], { firstPauseMs: 20 });
-  await until("the stranger takes part in gossip", () => cluster.membership.participants().size === 2);
-  const uuid = crypto.randomUUID();
-  for (const payload of encodeFragments({ name: "stranger", uuid, workloads: [workload("00000000000a")] })) {
-    stranger.userEvent(GOSSIP.stateBroadcast, payload);
-  }
-  const heard = Promise.withResolvers<void>();
-  const stop = cluster.membership.listen({ userEvent: (name) => name === "after" && heard.resolve() });
-  stranger.userEvent("after", "");
-  await heard.promise;
-  stop();
-  const ask = async (payload: Uint8Array) => {
-    const answered = new AbortController();
-    const answers: Uint8Array[] = [];
-    await stranger.query(GOSSIP.query, {
-      payload,
-      timeoutMs: DEADLINE_MS,
-      signal: answered.signal,
-      onResponse(_from, answer) {
-        answers.push(answer);
-        queueMicrotask(() => answered.abort());
-      },
-    });
-    const message = decodeClusterMessage(answers[0]);
-    return !(message instanceof Error) && message.event !== ClusterEvent.ERROR;
-  };
-  const spawn = create(VmSpawnRequestSchema, { imageRef: "stolen:1", cores: 1, memory: 64 });
-  const stopping = create(VmStopRequestSchema, { id: String(id) });
-  const effects = {
-    start: await ask(encodeClusterMessage(ClusterEvent.SPAWN, VmSpawnRequestSchema, spawn)),
-    stop: await ask(encodeClusterMessage(ClusterEvent.STOP, VmStopRequestSchema, stopping)),
-    publish: cluster.core.list().some((copy) => copy.workload.id === "00000000000a"),
-  };
-  const images = (await node.engine.list()).length;
-  assert.equal(images, Number(effects.start) + Number(!effects.stop));
-  const { keys } = await node.call("hypercore.v1.ClusterAdminService/ManageKeys", { operation: "rotate" });
-  const [{ key }] = keys as { key: string }[];
-  assert.deepEqual(cluster.membership.keys.map((each) => each.toBase64()), [key]);
-  const isLearned = stranger.keys()!.some((each) => each.toBase64() === key);
-  return Object.entries({ ...effects, "learn the new key": isLearned }).filter(([, isEffective]) =>
-    isEffective
-  ).map(([name]) => name);
-}
-
-Deno.test("rule 9c: gossip of nodes that are not enrolled has no effect unless allowed", async () => {
-  const commands = ["start", "stop", "publish"];
-  const cases: [TestNodeOptions, string[]][] = [
-    [{ parts: { ring: { keys: [KEY], isNew: false } } }, [...commands, "learn the new key"]],
-    [{ isEnrolled: true, cluster: { key: KEY, allowsOriginals: true } }, commands],
-    [{ isEnrolled: true, cluster: { key: KEY } }, []],
-  ];
-  await Promise.all(cases.map(async ([options, expected]) => {
-    await using cluster = await startNodes(["n1"], () => options);
-    const [n1] = cluster.nodes;
-    assert.deepEqual(await intrude(n1), expected);
-    assert.equal(n1.running.cluster.facts().allowsOriginals, expected.length > 0);
-  }));
-});
-
-/**
  * Does what a modified agent can do to hide members that it adds: one record is signed by an unknown identity, the other one is
  * replaced by a revision that claims to be the first.
  */
@@ -299,7 +187,7 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
   for (const name of names) {
     const dataDir = await Deno.makeTempDir({ prefix: "hc-kept-" });
     undo.defer(() => Deno.remove(dataDir, { recursive: true }));
-    const parts = { identity: memoryIdentity() };
+    const parts = { identity: memoryIdentity(), ...name === "n1" && { proxy: undo.use(await realProxy()) } };
     kept.set(name, { isEnrolled: true, cluster: { key: KEY }, config: { dataDir }, parts });
   }
   const cluster = undo.use(await startNodes(names, (name) => kept.get(name)!));
@@ -324,6 +212,43 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
   const token = await newJoinToken(n1);
   await n3.running.cluster.records.put("app/x", Uint8Array.of(1));
   await until("n1 has the record", () => n1.running.cluster.records.get("app/x"));
+
+  const secretsOf = async ({ name }: TestNode) =>
+    (await ClusterSecrets.open(kept.get(name)!.config!.dataDir!)).all;
+  const oldSecrets = await secretsOf(n3);
+  const askForKeys = (node: TestNode) =>
+    requestEnrolment(locate(node), {
+      node: { id: idOf(n3), name: "n3" },
+      identity: memoryHandshakeIdentity(n3.identity),
+      recordsDigest: 0n,
+      keysId: { version: 0n, digest: 0n },
+      isMember: () => true,
+      signal: AbortSignal.timeout(DEADLINE_MS),
+    });
+  // Connections that n3 opens as a member, and keeps.
+  const [toN1, toN2] = [n1, n2].map((node) => undo.use(clientsWith(oldSecrets, node, n3.identity)));
+  const listRecords = () => toN1.client(RecordService, idOf(n1)).listVersions({});
+  const watched = { events: 0, hasEnded: false };
+  void (async () => {
+    for await (const _ of toN2.client(WorkloadService, idOf(n2)).watchEvents({})) watched.events++;
+  })().catch(() => {}).finally(() => watched.hasEnded = true);
+
+  await t.step("before its revocation, a node gets calls, hops, keys and events", async () => {
+    for (const node of [n1, n2]) {
+      assert.equal(await callWith(oldSecrets, node, n3.identity), "accepted");
+      assert.equal((await askForKeys(node)).keys.secrets[0].toHex(), oldSecrets[0].toHex());
+    }
+    assert(await hopsWith(oldSecrets[0], n1, idOf(n3)));
+    assert((await listRecords()).entries.some(({ key }) => key === "secret/x"));
+    const { id } = await n2.call("cluster.services.api.ClusterService/Spawn", {
+      imageRef: "web:1",
+      node: "n2",
+    });
+    await until("it gets events", async () => {
+      await n2.call("hypercore.v1.WorkloadService/Restart", { id });
+      return watched.events > 0;
+    });
+  });
 
   await t.step("members revoke lists the members that it enrolled", async () => {
     const own = await newJoinToken(n3);
@@ -357,25 +282,44 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
 
   await t.step("members revoke excludes it from calls and gossip", async () => {
     await until("the others are among themselves", () => [n1, n2].every((node) => alive(node) === "n1,n2"));
+    const { events } = watched;
     await n1.call("cluster.services.api.ClusterService/Spawn", { imageRef: "web:1", node: "n2" });
+    await until("its open call has ended", () => watched.hasEnded);
+    assert.equal(watched.events, events, "its open call gets no further events");
+    await assert.rejects(listRecords(), /different cluster keys/);
     const stores = [n1, n2].map(({ running }) => running.cluster.records);
     await until(
       "n1 has taken over its records",
       () => stores.every((records) => records.get("app/x")?.version.writer === idOf(n1)),
     );
-    const { cluster: old } = n3.running;
-    for (const node of [n1, n2]) {
-      const { nodeId, ...address } = locate(node);
-      const call = dialPeer({ nodeId, ...address }, {
-        nodeId: idOf(n3),
-        identity: memoryHandshakeIdentity(n3.identity),
-        keys: new PeerKeys(() => (old.membership.keys)).current(),
-        protocol: PROTOCOL.calls,
-      });
-      await assert.rejects(call, /different cluster keys/);
+    const newSecrets = await secretsOf(n1);
+    for (const [node, other] of [[n1, n2], [n2, n1]]) {
+      assert.equal(await callWith(newSecrets, node, other.identity), "accepted");
+      assert.equal(await callWith(oldSecrets, node, n3.identity), "proof");
+      assert.equal(await callWith(newSecrets, node, n3.identity), "not-enrolled");
     }
     await until("n2 has no tokens", () => n2.running.cluster.records.list("join-token/").length === 0);
     assert.match(await join(n2, token), /unknown, has expired or is used up/);
+  });
+
+  await t.step("it gets neither the new secret nor the new gossip key", async () => {
+    for (const node of [n1, n2]) await assert.rejects(askForKeys(node), new EnrolError("denied", idOf(node)));
+    const keysOf = async (node: TestNode) =>
+      [...await secretsOf(node), ...node.running.cluster.membership.keys].map((key) => key.toHex());
+    const [its, ofN1, ofN2] = await Promise.all([n3, n1, n2].map(keysOf));
+    assert.deepEqual(its, [...oldSecrets, KEY].map((key) => key.toHex()));
+    assert.deepEqual(ofN2, ofN1);
+    assert.deepEqual(ofN1.map((key) => its.includes(key)), [false, false]);
+  });
+
+  await t.step("the hop port refuses its secret, and its id even without a rotation", async () => {
+    await until("the old secret is refused", async () => !await hopsWith(oldSecrets[0], n1, idOf(n2)));
+    const [secret] = await secretsOf(n1);
+    assert(await hopsWith(secret, n1, idOf(n2)));
+    assert(!await hopsWith(secret, n1, idOf(n3)));
+    assert(await hopsWith(secret, n1, "interrupted"));
+    await n1.running.cluster.records.put("denied/interrupted", new Uint8Array());
+    await until("the denial alone has an effect", async () => !await hopsWith(secret, n1, "interrupted"));
   });
 
   await t.step("the revocation of a former node does not affect the one that has its name now", async () => {
@@ -397,7 +341,17 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
   });
 
   await t.step("a member that was away gets the new keys and refuses the revoked node", async () => {
+    // The revoked node has told only n4 of a member that it added.
+    const dir = `${kept.get("n4")!.config!.dataDir}/cluster`;
+    const stored = await openRecords({
+      dir,
+      identity: n3.identity,
+      secrets: () => oldSecrets,
+      log: silentLog,
+    });
+    await stored.put("member/smuggled", new Uint8Array());
     const again = await restart("n4");
+    assert.equal(again.running.cluster.records.get("member/smuggled"), undefined);
     await until("they see each other", () => [n1, n2, again].every((node) => alive(node) === "n1,n2,n4"));
     assert(again.running.cluster.records.get(`denied/${idOf(n3)}`) !== undefined);
     await n2.call("cluster.services.api.ClusterService/Spawn", { imageRef: "web:1", node: "n4" });

@@ -1,0 +1,77 @@
+import assert from "node:assert/strict";
+import { silentLog } from "../../runtime/log.ts";
+import { DEADLINE_MS } from "../../tests/support/until.ts";
+import type { NodeIdentity } from "../beacon/identity.ts";
+import { memoryHandshakeIdentity, memoryIdentity } from "../beacon/testing.ts";
+import { TAG } from "../cluster/core/tags.ts";
+import { PeerClients } from "../peer/client.ts";
+import { dialPeer, PROTOCOL } from "../peer/handshake/dial.ts";
+import { PeerKeys } from "../peer/handshake/peer_keys.ts";
+import { HandshakeError } from "../peer/handshake/refusal.ts";
+import { ClaimRefused, HopDialer } from "../proxy/hop/dialer.ts";
+import { hopSecret, openProxy, type Proxy } from "../proxy/mod.ts";
+import { closeQuietly } from "../proxy/sink.ts";
+import type { TestNode } from "./testing.ts";
+
+/** Returns the address at which a node serves others. */
+export function locate({ running: { cluster: { membership: { self } } } }: TestNode) {
+  return { nodeId: self.id, ...self.address, fingerprint: self.tags.fp };
+}
+
+/** Connects to a node for calls with these cluster secrets, by default as an outsider. Returns "accepted" or the refusal. */
+export async function callWith(
+  secrets: readonly Uint8Array[],
+  node: TestNode,
+  identity: NodeIdentity = memoryIdentity(),
+): Promise<string> {
+  try {
+    const socket = await dialPeer(locate(node), {
+      nodeId: identity.nodeId,
+      identity: memoryHandshakeIdentity(identity),
+      keys: new PeerKeys(() => secrets).current(),
+      protocol: PROTOCOL.calls,
+    });
+    socket.destroy();
+    return "accepted";
+  } catch (error) {
+    assert(error instanceof HandshakeError, String(error));
+    return error.refusal;
+  }
+}
+
+/** Returns clients for calls to a node with these cluster secrets, by default as an outsider. */
+export function clientsWith(
+  secrets: readonly Uint8Array[],
+  node: TestNode,
+  identity: NodeIdentity = memoryIdentity(),
+): PeerClients {
+  return new PeerClients({
+    nodeId: identity.nodeId,
+    keys: new PeerKeys(() => secrets),
+    identity: memoryHandshakeIdentity(identity),
+    resolve: () => locate(node),
+  });
+}
+
+/** Opens a real proxy for a test node, so that the node has a hop port. */
+export function realProxy(): Promise<Proxy> {
+  const limits = { shutdownGraceMs: 200 };
+  return openProxy({ bindHosts: ["127.0.0.1"], workers: 1, log: silentLog, limits });
+}
+
+/** Connects to the hop port of a node with a cluster secret, and claims the id `claimed`. Returns whether the node accepts that. */
+export async function hopsWith(secret: Uint8Array, node: TestNode, claimed: string): Promise<boolean> {
+  const { nodeId, host: hostname, fingerprint } = locate(node);
+  const port = Number(node.running.cluster.membership.self.tags[TAG.hopPort]);
+  const dialer = new HopDialer({ end: closeQuietly });
+  const unused = { certificate: { cert: "", key: "" }, bindHosts: [], port: 0 };
+  dialer.setIdentity({ ...unused, node: claimed, secrets: [hopSecret(secret)] });
+  try {
+    const peer = { kind: "peer", node: nodeId, hostname, port, fingerprint } as const;
+    (await dialer.dial(peer, AbortSignal.timeout(DEADLINE_MS))).close();
+    return true;
+  } catch (error) {
+    assert(error instanceof ClaimRefused, String(error));
+    return false;
+  }
+}
