@@ -4,6 +4,7 @@ import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-no
 import { AuditService } from "../../proto/gen/hypercore/v1/audit_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { AUDIT_FILE } from "../api/audit/audit_log.ts";
+import { local, workload } from "../cluster/core/testing.ts";
 import { until } from "../../tests/support/until.ts";
 import { startNodes, type TestNode } from "./testing.ts";
 
@@ -80,19 +81,31 @@ Deno.test("each node records who did what, also through other nodes", async (t) 
 Deno.test("a member that ends another node's workload by gossip is recorded there", async () => {
   await using cluster = await startNodes(["n1", "n2"], () => ({ isEnrolled: true }));
   const [n1, n2] = cluster.nodes;
-  const { id } = await n1.call("cluster.services.api.ClusterService/Spawn", {
-    imageRef: "web:1",
-    node: "n1",
-  });
-  await until("n2 lists it", () => n2.running.cluster.core.list().length === 1);
-  // A modified agent claims in its state that the workload was stopped.
-  n2.running.cluster.core.tombstone(Date.now(), { id: String(id), generation: 1n });
-  await until("n1 has ended it", async () => (await n1.engine.list()).length === 0);
-  const entry = await until("it is recorded", () => {
+  const spawn = async () => {
+    const { id } = await n1.call("cluster.services.api.ClusterService/Spawn", {
+      imageRef: "web:1",
+      node: "n1",
+    });
+    return String(id);
+  };
+  const [stopped, replaced] = [await spawn(), await spawn()];
+  const { core } = n2.running.cluster;
+  await until("n2 lists them", () => core.list().length === 2);
+  // A modified agent claims in its state that one workload was stopped, and that it runs a later generation of the other.
+  core.tombstone(Date.now(), { id: stopped, generation: 1n });
+  const claimed = local([workload(replaced, { generation: 9n })]);
+  const publish = core.localChanged.bind(core);
+  core.localChanged = (nowMs) => publish(nowMs, claimed);
+  n2.running.cluster.localChanged();
+  await until("n1 has ended them", async () => (await n1.engine.list()).length === 0);
+  const entries = await until("both are recorded", () => {
     const lines = Deno.readTextFileSync(`${n1.dataDir}/${AUDIT_FILE}`).trim().split("\n");
-    return lines.map((line) => JSON.parse(line)).find(({ from }) => from === "gossip");
+    const found = lines.map((line) => JSON.parse(line)).filter(({ from }) => from === "gossip");
+    return found.length >= 2 ? found : undefined;
   });
-  const { at: _, ...rest } = entry;
-  const who = `node/${n2.identity.nodeId}`;
-  assert.deepEqual(rest, { who, from: "gossip", call: "state/end-stopped", object: id, result: "ok" });
+  const common = { who: `node/${n2.identity.nodeId}`, from: "gossip", result: "ok" };
+  assert.deepEqual(entries.map(({ at: _, ...rest }) => rest).sort((a, b) => a.call.localeCompare(b.call)), [
+    { ...common, call: "state/end-duplicate", object: replaced },
+    { ...common, call: "state/end-stopped", object: stopped },
+  ]);
 });
