@@ -64,7 +64,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   Deno.umask(0o022);
   await using stack = new AsyncDisposableStack();
   // Acquired first and released last, because everything below uses the locked directories.
-  stack.use(lockAgent(config));
+  stack.use(await lockAgent(config));
   // Opened early to shorten the DNS outage of running containers while the agent restarts.
   const nameServer = stack.use(await NameServer.open({ ...config, log }));
   const token = config.insecure ? undefined : config.token ?? await loadToken(config.dataDir);

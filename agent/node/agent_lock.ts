@@ -1,4 +1,5 @@
 import { dirname } from "node:path";
+import { setTimeout as delay } from "node:timers/promises";
 import type { AgentConfig } from "../config.ts";
 import { openCLibrary } from "../../runtime/deno/c_library.ts";
 
@@ -15,6 +16,13 @@ const SYMBOLS = {
 const [O_RDWR, O_CLOEXEC] = [0o2, 0o2000000];
 const [LOCK_EX, LOCK_NB] = [2, 4];
 
+/**
+ * Maximum wait for the lock of an agent that has ended, milliseconds. The child processes that create namespaces share the agent's files,
+ * and outlive a killed agent by up to two seconds.
+ */
+const ORPHANED_LOCK_MS = 10_000;
+const RETRY_MS = 20;
+
 /** Directories and containerd namespace that an agent locks for exclusive use. */
 export type LockedParts = Pick<
   AgentConfig,
@@ -26,26 +34,26 @@ export type LockedParts = Pick<
  * of a containerd. The kernel releases the locks when the process ends. Throws an Error with the pid of the
  * agent that holds a lock.
  */
-export function lockAgent(config: LockedParts): Disposable {
+export async function lockAgent(config: LockedParts): Promise<Disposable> {
   const { dataDir, stateDir, containerdSocket, containerdNamespace } = config;
   using stack = new DisposableStack();
   Deno.mkdirSync(dataDir, { recursive: true });
-  lock(stack, `${dataDir}/${LOCK_FILE}`, `use the data directory "${dataDir}"`);
+  await lock(stack, `${dataDir}/${LOCK_FILE}`, `use the data directory "${dataDir}"`);
   Deno.mkdirSync(stateDir, { recursive: true, mode: 0o711 });
-  lock(stack, `${stateDir}/${LOCK_FILE}`, `use the state directory "${stateDir}"`);
+  await lock(stack, `${stateDir}/${LOCK_FILE}`, `use the state directory "${stateDir}"`);
   // If the socket's directory does not exist, the agent starts its own containerd in the data directory, which is already locked.
   if (exists(dirname(containerdSocket))) {
     const what = `use the namespace "${containerdNamespace}" of containerd at "${containerdSocket}"`;
-    lock(stack, `${containerdSocket}.${containerdNamespace}.lock`, what);
+    await lock(stack, `${containerdSocket}.${containerdNamespace}.lock`, what);
   }
   return stack.move();
 }
 
 /**
- * Locks a file until `stack` is disposed. Throws immediately if another process holds the lock. Calls the C library, because
- * `Deno.FsFile.lock` would wait until the lock is free.
+ * Locks a file until `stack` is disposed. Throws immediately if a running agent holds the lock. Calls the C library, because
+ * `Deno.FsFile.lock` would wait without a timeout.
  */
-function lock(stack: DisposableStack, path: string, action: string): void {
+async function lock(stack: DisposableStack, path: string, action: string): Promise<void> {
   try {
     Deno.openSync(path, { write: true, create: true, mode: 0o600 }).close(); // unlike open(2), reports the reason of a failure
   } catch (error) {
@@ -57,9 +65,12 @@ function lock(stack: DisposableStack, path: string, action: string): void {
   const fd = symbols.open(new TextEncoder().encode(`${path}\0`), O_RDWR | O_CLOEXEC);
   if (fd < 0) throw new Error(`Cannot ${action}: the lock file "${path}" cannot be opened`);
   stack.defer(() => symbols.close(fd));
-  if (symbols.flock(fd, LOCK_EX | LOCK_NB) !== 0) {
+  for (let waitedMs = 0; symbols.flock(fd, LOCK_EX | LOCK_NB) !== 0; waitedMs += RETRY_MS) {
     const pid = Deno.readTextFileSync(path).trim();
-    throw new Error(`Cannot ${action}: an agent is already running (pid ${pid || "unknown"})`);
+    if (waitedMs >= ORPHANED_LOCK_MS || exists(`/proc/${Number(pid)}`)) {
+      throw new Error(`Cannot ${action}: an agent is already running (pid ${pid || "unknown"})`);
+    }
+    await delay(RETRY_MS);
   }
   Deno.writeTextFileSync(path, `${Deno.pid}\n`);
 }

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
-import { lockAgent, type LockedParts } from "./agent_lock.ts";
+import { LOCK_FILE, lockAgent, type LockedParts } from "./agent_lock.ts";
 
 const HOLDER = `
 import { lockAgent } from "${new URL("./agent_lock.ts", import.meta.url)}";
-lockAgent(JSON.parse(Deno.args[0]));
+await lockAgent(JSON.parse(Deno.args[0]));
 console.log("locked");
 setInterval(() => {}, 1e6);
 `;
@@ -23,16 +23,36 @@ Deno.test("two agents share no data directory, state directory or containerd nam
     const running = new RegExp(`^Cannot use .*an agent is already running \\(pid ${holder.pid}\\)$`);
     for (const shared of ["dataDir", "stateDir", "containerdNamespace"] as const) {
       const tried = parts({ ...other, [shared]: parts()[shared] });
-      assert.throws(() => lockAgent(tried), { message: running }, shared);
+      await assert.rejects(() => lockAgent(tried), { message: running }, shared);
     }
-    lockAgent(parts(other))[Symbol.dispose]();
+    (await lockAgent(parts(other)))[Symbol.dispose]();
     holder.kill("SIGKILL");
     await holder.status;
-    using _lock = lockAgent(parts());
-    assert.throws(() => lockAgent(parts()), { message: new RegExp(`pid ${Deno.pid}`) });
+    using _lock = await lockAgent(parts());
+    await assert.rejects(() => lockAgent(parts()), { message: new RegExp(`pid ${Deno.pid}`) });
   } finally {
     await Deno.remove(dir, { recursive: true });
   }
+});
+
+Deno.test("an agent waits for the lock that a child of a killed agent still holds", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const killed = new Deno.Command("true").spawn();
+  await killed.status;
+  const file = `${dir}/${LOCK_FILE}`;
+  await Deno.writeTextFile(file, `${killed.pid}\n`);
+  using child = await Deno.open(file);
+  await child.lock(true);
+  const locking = lockAgent({
+    dataDir: dir,
+    stateDir: `${dir}/state`,
+    containerdSocket: `${dir}/containerd.sock`,
+    containerdNamespace: "a",
+  });
+  await child.unlock();
+  using _lock = await locking;
+  assert.equal(await Deno.readTextFile(file), `${Deno.pid}\n`);
 });
 
 /** Starts a process that holds the locks. */
