@@ -1,3 +1,4 @@
+import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
 import type { SecurityOptions } from "../../runtime/engine.ts";
 import { addedCapabilities } from "../../runtime/oci/capabilities.ts";
 import { formatPorts, includesPort, type PortRange } from "../../runtime/network/rules.ts";
@@ -68,6 +69,13 @@ export function requestFindings(
   }
   if (permissions.denyHostUserns && request.hasHostUsers) {
     add("deny_host_userns", "root in the workload would be the host's (--userns host)");
+  }
+  const { name: runtime } = request.runtime;
+  if (permissions.denyHostUserns && runtime.includes(".") && !hasOwnKernel(runtime)) {
+    add(
+      "deny_host_userns",
+      `runtime "${shown(runtime)}" is named as in containerd, and may have no user namespace`,
+    );
   }
   securityFindings(permissions, request.security, add);
   for (const patterns of permissions.allowedDevices) {

@@ -84,7 +84,10 @@ const rows: Record<
   "no root of the host": {
     rule: { deny_host_userns: true },
     admits: [{}, { hasHostUsers: false }],
-    refuses: [[{ hasHostUsers: true }, /deny_host_userns: root in the workload would be the host's/]],
+    refuses: [[{ hasHostUsers: true }, /deny_host_userns: root in the workload would be the host's/], [
+      { runtime: { name: "example.other.v1" } },
+      /deny_host_userns: runtime "example.other.v1" .* may have no user namespace/,
+    ]],
   },
   "the default confinement": {
     rule: { deny_security_opt: true },
