@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { isUnified, readCgroup } from "../support/cgroup.ts";
+import { cgroupFile, isUnified, readCgroup } from "../support/cgroup.ts";
 import { busyboxImage } from "../support/images.ts";
 import { until } from "../support/until.ts";
 import { LiveAgent } from "./live_agent.ts";
@@ -140,10 +140,15 @@ Deno.test("a workload runs as Docker's options say, also after a restart", async
       refused.err,
       /^hypercore: Cannot use device ".*\/fuse": this node allows only .*--allow-device\)\n$/,
     );
-    const file = isUnified() ? "memory.low" : "memory.soft_limit_in_bytes";
-    assert.equal(
-      readCgroup({ namespace: agent.namespace, id }, { controller: "memory", file }),
-      String(16 << 20),
-    );
+    await using containerd = agent.containerd();
+    const { container } = await containerd.containers.get({ id });
+    const { memory } = JSON.parse(new TextDecoder().decode(container!.spec!.value)).linux.resources;
+    assert.equal(memory.reservation, 16 << 20);
+    // Linux 7.3 accepts the soft limit of cgroups v1 without storing it, so the reference is what the kernel makes of the same value.
+    const cgroup = { namespace: agent.namespace, id };
+    const place = { controller: "memory", file: isUnified() ? "memory.low" : "memory.soft_limit_in_bytes" };
+    const reservation = readCgroup(cgroup, place);
+    Deno.writeTextFileSync(cgroupFile(cgroup, place), String(16 << 20), { create: false });
+    assert.equal(reservation, readCgroup(cgroup, place));
   });
 });

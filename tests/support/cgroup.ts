@@ -25,13 +25,15 @@ export function isUnified(): boolean {
   return readIfThere(`${ROOT}/cgroup.controllers`) !== undefined;
 }
 
-/**
- * Reads a file of a container's cgroup; undefined if it is missing. With cgroup v1 each controller has its
- * own hierarchy.
- */
-export function readCgroup(of: CgroupOf, place: { controller: string; file: string }): string | undefined {
+/** Returns the path of a file of a container's cgroup. With cgroup v1 each controller has its own hierarchy. */
+export function cgroupFile(of: CgroupOf, place: { controller: string; file: string }): string {
   const hierarchy = isUnified() ? ROOT : `${ROOT}/${place.controller}`;
-  return readIfThere(`${hierarchy}/${of.namespace}/${of.id}/${place.file}`)?.trim();
+  return `${hierarchy}/${of.namespace}/${of.id}/${place.file}`;
+}
+
+/** Reads a file of a container's cgroup; undefined if it is missing. */
+export function readCgroup(of: CgroupOf, place: { controller: string; file: string }): string | undefined {
+  return readIfThere(cgroupFile(of, place))?.trim();
 }
 
 /** Reads the limits of a container from the kernel. Throws if there is no such cgroup. */
