@@ -58,7 +58,7 @@ const PROGRAM_TIMEOUT_MS = 10_000;
 const KNOWN_RUNTIMES: readonly { name: string; program?: string }[] = [
   { name: DEFAULT_RUNTIME, program: "runc" },
   { name: CRUN_RUNTIME, program: "crun" },
-  { name: GVISOR_RUNTIME, program: "runsc" },
+  { name: GVISOR_RUNTIME }, // resolving it runs its program
   { name: "kata" },
   { name: "cloud-hypervisor" },
   { name: "firecracker", program: "firecracker" },
@@ -217,8 +217,9 @@ export class RuntimeCatalog {
     return undefined;
   }
 
-  /** Writes a file atomically, because several containers may be created concurrently. */
+  /** Writes a file unless it is up to date; atomically, because several containers may be created concurrently. */
   async #write(path: string, text: string): Promise<void> {
+    if (isFile(path, { isExecutable: true }) && Deno.readTextFileSync(path) === text) return;
     await Deno.mkdir(this.#options.dir, { recursive: true, mode: 0o755 });
     await writeAtomically(path, text, { mode: 0o755 });
   }

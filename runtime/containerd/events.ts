@@ -32,8 +32,11 @@ const RETRY_MS = { first: 20, last: 1_000 };
 /** Codes of retryable errors: containerd is unreachable, so the client subscribes again. */
 const RETRIED: ReadonlySet<RuntimeErrorCode> = new Set(["unavailable", "timeout"]);
 
-/** Interval at which the marker event of {@linkcode taskEvents} is published until it is received, milliseconds. */
-const MARKER_INTERVAL_MS = 50;
+/**
+ * Exponential backoff between the marker events of {@linkcode taskEvents}, milliseconds. The first marker usually arrives just before
+ * the subscription, and is lost.
+ */
+const MARKER_MS = { first: 2, last: 50 };
 
 /**
  * Maximum number of events that are buffered until the subscription is known to be active. Further events are dropped. No
@@ -109,10 +112,10 @@ async function* subscription(client: EventSource, signal: AbortSignal): AsyncGen
 }
 
 async function publishUntil(client: EventSource, topic: string, signal: AbortSignal): Promise<void> {
-  while (!signal.aborted) {
+  for (let ms = MARKER_MS.first; !signal.aborted; ms = Math.min(ms * 2, MARKER_MS.last)) {
     try {
       await client.events.publish({ topic, event: MARKER }, { signal });
-      await delay(MARKER_INTERVAL_MS, undefined, { signal });
+      await delay(ms, undefined, { signal });
     } catch (error) {
       if (!signal.aborted) throw error;
     }

@@ -1,5 +1,5 @@
 import { spawn } from "node:child_process";
-import { closeSync, openSync } from "node:fs";
+import { closeSync, openSync, readdirSync } from "node:fs";
 import process from "node:process";
 import { setTimeout as delay } from "node:timers/promises";
 import { RuntimeError } from "../errors.ts";
@@ -61,12 +61,11 @@ export class PrivateContainerd {
   /** Returns the private containerd that an earlier agent started, if it still runs. */
   async running(): Promise<ContainerdProcess | undefined> {
     const noted = Number(await readIfThere(this.#pidFile));
-    if (await this.#isOurs(noted)) return containerdProcess(noted, this.#endOf(noted));
+    if (this.#isOurs(noted)) return containerdProcess(noted, this.#endOf(noted));
     if (await readIfThere(this.#configFile) === undefined) return undefined; // No agent has started one yet.
     // The earlier agent may have been killed before it wrote the pid file.
-    for await (const { name } of Deno.readDir("/proc")) {
-      const pid = Number(name);
-      if (!await this.#isOurs(pid)) continue;
+    for (const pid of readdirSync("/proc").map(Number)) {
+      if (!this.#isOurs(pid)) continue;
       await this.#note(pid);
       return containerdProcess(pid, this.#endOf(pid));
     }
@@ -90,7 +89,7 @@ export class PrivateContainerd {
       await Deno.writeTextFile(this.#configFile, config, { mode: 0o600 });
       log = openSync(this.logFile, "a", 0o600);
     } catch (error) {
-      throw new RuntimeError("precondition", `Cannot start containerd in "${dir}": ${messageOf(error)}`, {
+      throw new RuntimeError("precondition", `Cannot start containerd in "${dir}": ${reasonOf(error)}`, {
         cause: error,
       });
     }
@@ -168,17 +167,29 @@ export class PrivateContainerd {
     await Deno.writeTextFile(this.#pidFile, String(pid), { mode: 0o600 });
   }
 
-  /** Reports whether the pid belongs to a running containerd with this configuration file. */
-  async #isOurs(pid: number): Promise<boolean> {
+  /**
+   * Reports whether the pid belongs to a running containerd with this configuration file. Synchronous, because each start calls it for
+   * all processes.
+   */
+  #isOurs(pid: number): boolean {
     if (!(pid > 1)) return false;
-    const args = (await readIfThere(`/proc/${pid}/cmdline`))?.split("\0") ?? [];
-    const at = args.indexOf(CONFIG_FLAG);
-    return at > 0 && args[at + 1] === this.#configFile;
+    try {
+      const args = Deno.readTextFileSync(`/proc/${pid}/cmdline`).split("\0");
+      const at = args.indexOf(CONFIG_FLAG);
+      return at > 0 && args[at + 1] === this.#configFile;
+    } catch (error) {
+      if (isAbsent(error)) return false;
+      throw error;
+    }
   }
 
   async #endOf(pid: number): Promise<void> {
-    // A failed read, for example because of too many open files, does not mean that the process has ended.
-    while (await this.#isOurs(pid).catch(() => true)) {
+    for (;;) {
+      try {
+        if (!this.#isOurs(pid)) return;
+      } catch {
+        // A failed read, for example because of too many open files, does not mean that the process has ended.
+      }
       await delay(LIVENESS_INTERVAL_MS, undefined, { ref: false });
     }
   }
@@ -209,15 +220,14 @@ export async function readIfThere(path: string): Promise<string | undefined> {
   try {
     return await Deno.readTextFile(path);
   } catch (error) {
-    if (error instanceof Deno.errors.NotFound || error instanceof Deno.errors.NotADirectory) return undefined;
-    // If a process ends while its /proc file is read, the read fails with ESRCH, for which Deno has no error class.
-    if (/ESRCH|os error 3\b/.test(messageOf(error))) {
-      return undefined;
-    }
+    if (isAbsent(error)) return undefined;
     throw error;
   }
 }
 
-function messageOf(error: unknown): string {
-  return reasonOf(error);
+/** Reports whether a read failed because the file does not exist. */
+function isAbsent(error: unknown): boolean {
+  // If a process ends while its /proc file is read, the read fails with ESRCH, for which Deno has no error class.
+  return error instanceof Deno.errors.NotFound || error instanceof Deno.errors.NotADirectory ||
+    /ESRCH|os error 3\b/.test(reasonOf(error));
 }

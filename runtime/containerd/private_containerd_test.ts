@@ -4,7 +4,7 @@ import { PrivateContainerd } from "./private_containerd.ts";
 
 Deno.test("a containerd of an earlier agent is still watched after a failed look at it", async () => {
   const dataDir = await Deno.makeTempDir({ prefix: "hypercore-containerd-" });
-  const { readTextFile } = Deno;
+  const { readTextFileSync } = Deno;
   const keepAlive = setInterval(() => {}, 1_000); // the watch does not keep the process alive
   await using child = new Deno.Command("sh", {
     args: ["-c", "read line", "sh", "--config", `${dataDir}/containerd/config.toml`],
@@ -23,18 +23,18 @@ Deno.test("a containerd of an earlier agent is still watched after a failed look
     const found = await new PrivateContainerd(options).running();
     assert.equal(found?.pid, child.pid);
     await new Promise<void>((resolve) => {
-      Deno.readTextFile = () => {
+      Deno.readTextFileSync = () => {
         resolve();
-        return Promise.reject(new Error("Too many open files (os error 24)"));
+        throw new Error("Too many open files (os error 24)");
       };
     });
-    Deno.readTextFile = readTextFile;
+    Deno.readTextFileSync = readTextFileSync;
     await setImmediate(); // until the failure is handled
     assert.equal(found.hasEnded, false);
     await child.stdin.close();
     await found.ended;
   } finally {
-    Deno.readTextFile = readTextFile;
+    Deno.readTextFileSync = readTextFileSync;
     clearInterval(keepAlive);
     await Deno.remove(dataDir, { recursive: true });
   }

@@ -1,3 +1,4 @@
+import { allDone } from "../all_done.ts";
 import { RuntimeError } from "../errors.ts";
 import type { CommandRequest, RunCommand } from "./command.ts";
 import { conntrack } from "./conntrack.ts";
@@ -37,14 +38,18 @@ export class Forwarding {
 
   /** Inserts missing rules; returns whether any was missing. Throws `failed`. */
   async ensure(signal?: AbortSignal): Promise<boolean> {
-    let isComplete = true;
-    for (const [chain, rules] of Object.entries(this.#rules)) {
-      const listing = await this.#iptables(["-S", chain], signal);
-      const missing = rules.filter((rule) => !listing.includes(`-A ${chain} ${rule}\n`));
-      for (const rule of missing) await this.#iptables(["-I", chain, ...rule.split(" ")], signal);
-      isComplete &&= missing.length === 0;
-    }
-    return !isComplete;
+    const missing = await allDone(
+      Object.entries(this.#rules).map(async ([chain, rules]) => {
+        const listing = await this.#iptables({ program: "iptables", args: ["-S", chain], signal });
+        return rules.filter((rule) => !listing.includes(`-A ${chain} ${rule}\n`))
+          .map((rule) => `-I ${chain} ${rule}\n`).join("");
+      }),
+    ).then((lines) => lines.join(""));
+    if (missing === "") return false;
+    // One transaction, because each takes about as long as that of all rules.
+    const stdin = `*filter\n${missing}COMMIT\n`;
+    await this.#iptables({ program: "iptables-restore", args: ["--noflush"], stdin, signal });
+    return true;
   }
 
   /**
@@ -57,14 +62,9 @@ export class Forwarding {
     for (const flows of unmaskedFlows(listing)) await conntrack(this.#run, ["-D", ...flows.split(" ")]);
   }
 
-  async #iptables(args: string[], signal?: AbortSignal): Promise<string> {
-    const request: CommandRequest = {
-      program: "iptables",
-      args: ["-w", LOCK_WAIT_S, ...args],
-      timeoutMs: TIMEOUT_MS,
-      signal,
-    };
-    const { code, stdout, stderr } = await this.#run(request);
+  async #iptables(request: Omit<CommandRequest, "timeoutMs">): Promise<string> {
+    const args = ["-w", LOCK_WAIT_S, ...request.args];
+    const { code, stdout, stderr } = await this.#run({ ...request, args, timeoutMs: TIMEOUT_MS });
     if (code === 0) return stdout;
     throw new RuntimeError(
       "failed",
