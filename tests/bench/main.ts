@@ -17,11 +17,12 @@ import { proxyMemoryBench } from "./proxy_memory.ts";
 import { pullsBench } from "./pulls.ts";
 import { relayBench } from "./relay.ts";
 import { sleepBench } from "./sleep.ts";
-import { spawnBench } from "./spawn.ts";
+import { spawnBench, spawnChangeBench } from "./spawn.ts";
 import { wakeBench } from "./wake.ts";
 
 const BENCHES = {
   spawn: { title: "Spawn", run: () => spawnBench() },
+  before: { title: "Spawn, compared with an earlier build", run: spawnChangeBench },
   node: { title: "Node", run: nodeBench },
   cycles: { title: "Spawn and stop, again and again", run: cyclesBench },
   sleep: { title: "Sleep and wake", run: sleepBench },

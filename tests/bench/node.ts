@@ -1,5 +1,6 @@
 import { denoArgs } from "../e2e/deno_args.ts";
-import { LiveAgent } from "../e2e/live_agent.ts";
+import { HTTP_PORT, LiveAgent } from "../e2e/live_agent.ts";
+import { isListening } from "../e2e/processes.ts";
 import { agentPid, cpuMs, residueOf, rssMiB } from "../e2e/residue.ts";
 import { collectedHeap, machineFacts, measureInside, startBenchAgent } from "./support/agent.ts";
 import { median, quantile } from "./support/stats.ts";
@@ -11,6 +12,7 @@ const SETTLE_MS = 5_000;
 /** Number of memory readings during the cycles. */
 const BATCHES = 10;
 const START_DEADLINE_MS = 60_000;
+const POLL_MS = 5;
 /** Number of `hypercore list` processes. */
 const COMMANDS = 20;
 const ROOT = new URL("../../", import.meta.url).pathname;
@@ -40,7 +42,9 @@ async function start(program: string, args: readonly string[]): Promise<{ first:
       ...args,
       ...place.agentArgs,
     ], { stdin: "null" });
-    while (!await place.isReady()) {
+    // `curl` runs only once the port is open, because it would take one of the CPUs from the agent.
+    while (!isListening(child.pid, HTTP_PORT) || !await place.isReady()) {
+      await pause(POLL_MS);
       if (performance.now() - beganMs > START_DEADLINE_MS) {
         throw new Error(`Cannot start "${program}": ${await Deno.readTextFile(log)}`);
       }

@@ -78,14 +78,16 @@ export async function proxyBench(options: ProxyBenchOptions = {}): Promise<strin
     await using upstream = await startUpstream({ dir, port: freePort(), root: dir });
     {
       await using peers = await startAll(dir, upstream.port, effort);
-      rows.push(...await throughput("100 B", peers.all, "http", "/small", effort));
+      await using bare = await startBareRelay(upstream.port);
+      rows.push(...await throughput("100 B", [...peers.all, bare], "http", "/small", effort));
       rows.push(...await throughput("1 MiB", peers.all, "http", "/large", effort));
       rows.push(...await latency([{ ...upstream, name: "none: upstream alone" }, ...peers.all], effort));
     }
     {
       const tls = await writeCertificate(dir, "app.test");
       await using peers = await startAll(dir, upstream.port, effort, tls);
-      rows.push(...await throughput("100 B, TLS", peers.all, "https", "/small", effort));
+      await using bare = await startBareRelay(upstream.port, tls);
+      rows.push(...await throughput("100 B, TLS", [...peers.all, bare], "https", "/small", effort));
       rows.push(...await throughput("1 MiB, TLS", peers.all, "https", "/large", effort));
     }
   } finally {
@@ -230,6 +232,17 @@ async function startOurs(
     [Deno.execPath(), "run", "-A", "--unstable-net", ...args],
     port,
   );
+}
+
+/** Starts the lower bound for small responses: a relay in Deno that parses nothing. */
+async function startBareRelay(
+  upstreamPort: number,
+  tls?: { certFile: string; keyFile: string },
+): Promise<Peer> {
+  const port = freePort();
+  const script = new URL("./support/bare_relay_process.ts", import.meta.url).pathname;
+  const args = [script, `${port}`, `${upstreamPort}`, ...tls ? [tls.certFile, tls.keyFile] : []];
+  return await start("bare relay in Deno", [Deno.execPath(), "run", "-A", ...args], port);
 }
 
 // Stand-alone: `deno run -A --unstable-net tests/bench/proxy.ts`, with ROUNDS, SECONDS and CADDY as options;

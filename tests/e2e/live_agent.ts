@@ -13,7 +13,7 @@ import { DEADLINE_MS, until } from "../support/until.ts";
 /** Port of an agent's inspector within the agent's network. */
 export const INSPECTOR_PORT = 9229;
 /** Port of an agent's HTTP server within the agent's network. */
-const HTTP_PORT = 8001;
+export const HTTP_PORT = 8001;
 
 /** Output and exit code of a command. */
 export interface Outcome {

@@ -1,5 +1,6 @@
-import { create } from "@bufbuild/protobuf";
+import { create, fromBinary } from "@bufbuild/protobuf";
 import { AnySchema } from "@bufbuild/protobuf/wkt";
+import { OptionsSchema } from "../../../proto/gen/containerd/runc/v1/options_pb.ts";
 import type { ContainerdClient } from "../../../runtime/containerd/client.ts";
 import { CniDriver, type CniPlugin, type CniResult } from "../../../runtime/network/cni.ts";
 import { guestLink, pluginChain } from "../../../runtime/network/chain.ts";
@@ -22,6 +23,9 @@ export async function serves(address: string): Promise<void> {
     }
   }
 }
+
+/** Runs one step of a start. */
+type RunStep = <T>(name: string, work: () => Promise<T>) => Promise<T>;
 
 /** Options of {@linkcode Floor}. */
 export interface FloorOptions {
@@ -85,9 +89,8 @@ export class Floor {
     const parent = JSON.parse(model.labels["hypercore.engine/chainId"]);
     const text = new TextDecoder().decode(model.spec!.value);
     const key = `floor-${id}`;
-    const netnsPath = `/run/netns/${key}`;
     const steps: Record<string, number> = {};
-    const timed = async <T>(name: string, work: () => Promise<T>): Promise<T> => {
+    const timed: RunStep = async (name, work) => {
       const beganMs = performance.now();
       const result = await work();
       steps[name] = performance.now() - beganMs;
@@ -99,17 +102,7 @@ export class Floor {
       "Snapshots.Prepare",
       () => client.snapshots.prepare({ snapshotter: SNAPSHOTTER, key, parent, labels }),
     );
-    await timed("ip netns add", () => this.#ip("add", key));
-    let result: CniResult | undefined;
-    await timed(
-      "CNI loopback",
-      () => this.#call("ADD", { type: "loopback" }, { key, netnsPath, ifName: "lo" }),
-    );
-    for (const plugin of this.#plugins) {
-      await timed(`CNI ${plugin.type}`, async () => {
-        result = await this.#call("ADD", plugin, { key, netnsPath, ifName: "eth0", prevResult: result });
-      });
-    }
+    const { netnsPath, result } = await this.#connect(key, timed);
     await timed("Containers.Create", async () => {
       const spec = JSON.parse(text);
       spec.linux.cgroupsPath = spec.linux.cgroupsPath.replace(template, key);
@@ -141,6 +134,31 @@ export class Floor {
     return { key, netnsPath, result, steps: { ...steps, spawn: performance.now() - beganMs }, createTask };
   }
 
+  /**
+   * Returns a function that starts a container with `ctr run`, after the same CNI calls as {@linkcode start}. The container has the
+   * template's runtime, limits and seccomp profile.
+   */
+  async ctrRunner(): Promise<(id: string) => Promise<FloorContainer>> {
+    const { client, dir, template } = this.#options;
+    const model = (await client.containers.get({ id: template })).container!;
+    const { seccomp, resources: { cpu, memory } } =
+      JSON.parse(new TextDecoder().decode(model.spec!.value)).linux;
+    const { binaryName, root } = fromBinary(OptionsSchema, model.runtime!.options!.value);
+    await Deno.writeTextFile(`${dir}/seccomp.json`, JSON.stringify(seccomp));
+    return async (id) => {
+      const key = `floor-${id}`;
+      const network = await this.#connect(key, (_name, work) => work());
+      await this.#command("ctr", [
+        ...["--address", client.socket, "--namespace", client.namespace, "run", "--detach"],
+        ...["--runc-binary", binaryName || "runc", "--runc-root", root],
+        ...["--with-ns", `network:${network.netnsPath}`, "--log-uri", `file://${dir}/${key}.log`],
+        ...["--cpus", `${cpu.quota / cpu.period}`, "--memory-limit", `${memory.limit}`],
+        ...["--seccomp", "--seccomp-profile", `${dir}/seccomp.json`, model.image, key],
+      ]);
+      return network;
+    };
+  }
+
   /** Stops and removes a container. */
   async remove({ key, netnsPath, result }: FloorContainer): Promise<void> {
     const { client, dir } = this.#options;
@@ -149,10 +167,26 @@ export class Floor {
     for (const plugin of this.#plugins.toReversed()) {
       await this.#call("DEL", plugin, { key, netnsPath, ifName: "eth0", prevResult: result });
     }
-    await this.#ip("delete", key);
+    await this.#command("ip", ["netns", "delete", key]);
     await client.snapshots.remove({ snapshotter: SNAPSHOTTER, key });
     await client.containers.delete({ id: key });
     await Deno.remove(`${dir}/${key}.log`);
+  }
+
+  /** Creates the network of a container. */
+  async #connect(key: string, step: RunStep): Promise<FloorContainer> {
+    const netnsPath = `/run/netns/${key}`;
+    await step("ip netns add", () => this.#command("ip", ["netns", "add", key]));
+    await step(
+      "CNI loopback",
+      () => this.#call("ADD", { type: "loopback" }, { key, netnsPath, ifName: "lo" }),
+    );
+    let result: CniResult | undefined;
+    for (const plugin of this.#plugins) {
+      const target = { key, netnsPath, ifName: "eth0", prevResult: result };
+      result = await step(`CNI ${plugin.type}`, () => this.#call("ADD", plugin, target));
+    }
+    return { key, netnsPath, result };
   }
 
   async #kill(key: string): Promise<void> {
@@ -171,9 +205,8 @@ export class Floor {
     return this.#cni.call({ verb, network: NETWORK, plugin, containerId: key, ...rest });
   }
 
-  async #ip(verb: "add" | "delete", name: string): Promise<void> {
-    const args = ["netns", verb, name];
-    const { code, stderr } = await this.#run({ program: "ip", args, timeoutMs: COMMAND_TIMEOUT_MS });
-    if (code !== 0) throw new Error(`Cannot ${verb} netns "${name}": ${stderr}`);
+  async #command(program: string, args: string[]): Promise<void> {
+    const { code, stderr } = await this.#run({ program, args, timeoutMs: COMMAND_TIMEOUT_MS });
+    if (code !== 0) throw new Error(`Cannot run "${program} ${args.join(" ")}": ${stderr}`);
   }
 }

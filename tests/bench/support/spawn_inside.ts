@@ -1,6 +1,6 @@
 import { ContainerdClient } from "../../../runtime/containerd/client.ts";
 import { BenchApi } from "./agent.ts";
-import { Floor, serves } from "./floor.ts";
+import { Floor, type FloorContainer, serves } from "./floor.ts";
 
 /** Durations of one round, milliseconds. */
 export interface SpawnRound {
@@ -17,8 +17,11 @@ export interface SpawnRound {
 /** Result of all measurements. */
 export interface SpawnTimes {
   rounds: SpawnRound[];
-  /** Time until {@linkcode CROWD} containers run that are started at once, through the API and by hand, milliseconds. */
-  crowds: { api: number; floor: number }[];
+  /**
+   * Time until {@linkcode CROWD} containers run that are started at once, milliseconds: through the API, by `ctr run`, and by calls of
+   * containerd.
+   */
+  crowds: { api: number; ctr: number; floor: number }[];
 }
 
 /** Number of containers that are started at once. */
@@ -48,9 +51,13 @@ try {
     measured.push({ spawn: spawnedMs - beganMs, stop: stoppedMs - beganStopMs, restart, floor: byHand });
   }
   const together: SpawnTimes["crowds"] = [];
+  const runByCtr = await floor.ctrRunner();
   for (let i = 0; i < Number(crowds); i++) {
-    const api = await startCrowd();
-    together.push({ api, floor: await startCrowdByHand(floor) });
+    together.push({
+      api: await startCrowd(),
+      ctr: await startCrowdByHand(floor, runByCtr),
+      floor: await startCrowdByHand(floor, (id) => floor.start(id)),
+    });
   }
   await api.stop(template);
   console.log(JSON.stringify({ rounds: measured, crowds: together } satisfies SpawnTimes));
@@ -84,10 +91,13 @@ async function startCrowd(): Promise<number> {
   return tookMs;
 }
 
-async function startCrowdByHand(floor: Floor): Promise<number> {
+async function startCrowdByHand(
+  floor: Floor,
+  start: (id: string) => Promise<FloorContainer>,
+): Promise<number> {
   const beganMs = performance.now();
   const all = await Promise.all(
-    Array.from({ length: CROWD }, () => floor.start(crypto.randomUUID().slice(0, 8))),
+    Array.from({ length: CROWD }, () => start(crypto.randomUUID().slice(0, 8))),
   );
   const tookMs = performance.now() - beganMs;
   await Promise.all(all.map((container) => floor.remove(container)));
