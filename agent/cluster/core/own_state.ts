@@ -51,6 +51,8 @@ interface Own extends PublishedWorkload {
   given: WorkloadState;
   /** Digest of the published workload without its proof and `changedAtMs`, to detect changes. */
   content: string;
+  /** A later local state that differs only in its proof, whose publication is deferred. */
+  deferred?: WorkloadState;
 }
 
 /** Workloads and tombstones that changed in a version of the state. */
@@ -333,6 +335,11 @@ export class OwnState {
   #changed(given: WorkloadState, options: { isLoud: boolean; wallMs: number }): Own | undefined {
     const old = this.#workloads.get(given.id);
     if (old?.given === given) return undefined;
+    // Otherwise, each change of any workload would encode and hash all workloads with a new proof again.
+    if (old?.deferred === given && !options.isLoud) {
+      this.#isQuietPending = true;
+      return undefined;
+    }
     const bare = publishedWorkload(
       create(WorkloadStateSchema, { ...given, proof: undefined, changedAtMs: 0n }),
     );
@@ -343,6 +350,7 @@ export class OwnState {
         return undefined;
       }
       if (!options.isLoud) {
+        old.deferred = given;
         this.#isQuietPending = true;
         return undefined;
       }
