@@ -6,7 +6,7 @@ import { collectedHeap, machineFacts, measureInside, startBenchAgent } from "./s
 import { median, quantile } from "./support/stats.ts";
 
 /** Environment variables that set the extent of the measurements, with their defaults. */
-const DEFAULTS = { STARTS: 5, WORKLOADS: 100, IDLE_SECONDS: 30, LISTS: 200, CYCLES: 1000, LANES: 4 };
+const DEFAULTS = { STARTS: 5, WORKLOADS: 100, IDLE_SECONDS: 60, LISTS: 200, CYCLES: 1000, LANES: 4 };
 /** Time for background work after a spawn or stop, milliseconds. */
 const SETTLE_MS = 5_000;
 /** Number of memory readings during the cycles. */
@@ -77,18 +77,24 @@ async function starts(): Promise<string[]> {
   return lines;
 }
 
-/** Measures memory and CPU use of an idle agent and its containerd. */
-async function idle(agent: LiveAgent, name: string): Promise<string> {
-  await pause(SETTLE_MS);
+/**
+ * Measures memory and CPU use of an idle agent and its containerd in two periods, because V8 collects the garbage of earlier work in the
+ * first one. Returns their table rows.
+ */
+async function idle(agent: LiveAgent, name: string): Promise<string[]> {
   const pids = [agentPid(agent), agent.containerdPid];
-  const before = pids.map(cpuMs);
-  const ms = effort("IDLE_SECONDS") * 1000;
-  await pause(ms);
-  const cells = pids.flatMap((pid, i) => [
-    `${rssMiB(pid).toFixed(0)} MiB`,
-    `${((cpuMs(pid) - before[i]) / ms * 100).toFixed(2)} %`,
-  ]);
-  return `| ${name} | ${cells.join(" | ")} |`;
+  const seconds = effort("IDLE_SECONDS");
+  const rows = [];
+  for (const period of ["first", "next"]) {
+    const before = pids.map(cpuMs);
+    await pause(seconds * 1000);
+    const cells = pids.flatMap((pid, i) => [
+      `${rssMiB(pid).toFixed(0)} MiB`,
+      `${((cpuMs(pid) - before[i]) / seconds / 10).toFixed(2)} %`,
+    ]);
+    rows.push(`| ${name}, ${period} ${seconds} s | ${cells.join(" | ")} |`);
+  }
+  return rows;
 }
 
 /** Returns the milliseconds that a command takes as a process of its own. */
@@ -130,8 +136,8 @@ export async function nodeBench(): Promise<string> {
     "",
     "| idle | agent RSS | agent CPU | containerd RSS | containerd CPU |",
     "|---|---|---|---|---|",
-    none,
-    full,
+    ...none,
+    ...full,
     "",
     `List of ${count} workloads through the API: ${times(lists)}`,
     `\`hypercore list\` as a process: ${times(commands)}`,
