@@ -121,16 +121,8 @@ export class RuntimeCatalog {
     let program = this.#program(name, "crun");
     this.#program(name, shimProgram(RUNC_SHIM));
     if (cgroupMode(await Deno.readTextFile("/proc/self/mountinfo"))?.mode === "hybrid") {
-      // crun cannot start containers while both cgroup versions are mounted, so a wrapper unmounts v2 in a private mount
-      // namespace.
-      const script = `umount -l ${UNIFIED_CGROUPS} && exec "$0" "$@"`;
       const wrapper = `${this.#options.dir}/crun`;
-      await this.#write(
-        wrapper,
-        `#!/bin/sh\nexec unshare --mount --propagation slave -- sh -c '${script}' ${
-          shellWord(program)
-        } "$@"\n`,
-      );
+      await this.#write(wrapper, hybridCrun(program));
       program = wrapper;
     }
     return { name: RUNC_SHIM, isVm: false, options: this.#runcOptions(program), hasUserNamespaces: true };
@@ -223,6 +215,20 @@ export class RuntimeCatalog {
     await Deno.mkdir(this.#options.dir, { recursive: true, mode: 0o755 });
     await writeAtomically(path, text, { mode: 0o755 });
   }
+}
+
+/**
+ * Returns a wrapper script for crun, which cannot create processes while both cgroup versions are mounted. The script unmounts v2 in a
+ * private mount namespace. That takes milliseconds, so it is omitted for `start`, which only releases the created process. The
+ * shim passes three options with their values before the command.
+ */
+function hybridCrun(crun: string): string {
+  const program = shellWord(crun);
+  const unmounted = `umount -l ${UNIFIED_CGROUPS} && exec "$0" "$@"`;
+  return `#!/bin/sh
+[ $# = 8 ] && [ "$7" = start ] && exec ${program} "$@"
+exec unshare --mount --propagation slave -- sh -c '${unmounted}' ${program} "$@"
+`;
 }
 
 /** Returns the absolute directories of a PATH, followed by the standard directories for programs. */

@@ -47,18 +47,23 @@ export async function restartContainer(
   id: string,
   options: RestartContainerOptions,
 ): Promise<Restarted> {
-  const container = await findContainer(context, id, options.signal);
+  const { signal } = options;
+  const [container, task] = await allDone([
+    findContainer(context, id, signal),
+    findTask(context, id, signal),
+  ]);
   const record = container && decodeRecord(container);
   if (container === undefined || record?.phase !== "ready") {
     throw new RuntimeError("not-found", `Cannot restart container "${id}": not found`);
   }
-  return await new Restart(context, { container, record, options }).run();
+  return await new Restart(context, { container, record, task, options }).run();
 }
 
 class Restart {
   readonly #context: EngineContext;
   readonly #container: Container;
   readonly #record: EngineRecord;
+  readonly #previous: Process | undefined;
   readonly #options: RestartContainerOptions;
   #spec: Record<string, unknown>;
   #runtime!: ResolvedRuntime;
@@ -73,15 +78,17 @@ class Restart {
 
   constructor(
     context: EngineContext,
-    { container, record, options }: {
+    { container, record, task, options }: {
       container: Container;
       record: EngineRecord;
+      task: Process | undefined;
       options: RestartContainerOptions;
     },
   ) {
     this.#context = context;
     this.#container = container;
     this.#record = record;
+    this.#previous = task;
     this.#options = options;
     this.#spec = originalSpec(decodeJson(container.spec!) as Record<string, unknown>);
   }
@@ -143,7 +150,7 @@ class Restart {
     const { mounts, runtimes } = this.#context;
     const { id } = this.#container;
     const { hasUserNamespace, userNamespaceNeed, runtime } = this.#record;
-    const task = await findTask(this.#context, id, signal);
+    const task = this.#previous;
     if (task !== undefined && isAlive(task) && task.status !== Status.CREATED) {
       throw new RuntimeError("precondition", `Cannot restart container "${id}": it is running`);
     }

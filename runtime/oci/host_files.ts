@@ -1,3 +1,4 @@
+import { allDone } from "../all_done.ts";
 import { type ExtraHost, HOST_GATEWAY } from "../engine.ts";
 import type { HostFiles } from "./mounts.ts";
 import { guestResolvConf, UPSTREAM_RESOLV_CONF } from "./resolv_conf.ts";
@@ -52,15 +53,16 @@ export async function writeHostFiles(options: HostFileOptions): Promise<void> {
   const hostAddresses = Deno.networkInterfaces().map(({ address }) => address);
   const text = guestResolvConf({ candidates, servers: dns, gateway, hostAddresses });
   const owner = options.firstHostId ?? 0;
-  await write(files.resolvConf, { text, owner });
-  await write(files.hosts, { text: hostsFile(options), owner });
-  await write(files.hostname, { text: `${options.hostname}\n`, owner });
+  await allDone([
+    write(files.resolvConf, { text, owner }),
+    write(files.hosts, { text: hostsFile(options), owner }),
+    write(files.hostname, { text: `${options.hostname}\n`, owner }),
+  ]);
 }
 
 /** Writes a file with mode 0644, regardless of the agent's umask. `owner` is the host uid and gid of the container's root. */
 async function write(path: string, { text, owner }: { text: string; owner: number }): Promise<void> {
-  await Deno.writeTextFile(path, text);
-  await Deno.chmod(path, 0o644);
+  await Deno.writeTextFile(path, text, { mode: 0o644 }); // Deno also calls chmod
   await Deno.chown(path, owner, owner);
 }
 

@@ -1,3 +1,4 @@
+import { allDone } from "../all_done.ts";
 import { RuntimeError } from "../errors.ts";
 import { type LayerAccess, readLayeredFile } from "./layered_fs.ts";
 import type { UserFiles } from "./user.ts";
@@ -48,7 +49,7 @@ export async function readUserFiles(
     );
   }
   const read = (path: string) => readLayeredFile(layers, path, options.layerFiles);
-  const [passwd, group] = [await read("/etc/passwd"), await read("/etc/group")];
+  const [passwd, group] = await allDone([read("/etc/passwd"), read("/etc/group")]);
   return { passwd: passwd ?? "", group: group ?? "" };
 }
 
