@@ -25,7 +25,10 @@ export async function startUpstream(options: { dir: string; port: number; root: 
 
 export async function startNginxProxy(options: PeerOptions): Promise<Peer> {
   const { dir, port, upstreamPort, tls } = options;
-  const secure = tls ? `ssl_certificate ${tls.certFile}; ssl_certificate_key ${tls.keyFile};` : "";
+  // TLS 1.3 like the other proxies, which nginx 1.22 does not offer by default. With it, wrk counts its own handshakes as latency.
+  const secure = tls
+    ? `ssl_certificate ${tls.certFile}; ssl_certificate_key ${tls.keyFile}; ssl_protocols TLSv1.3;`
+    : "";
   return await startNginx("nginx", {
     dir,
     port,
