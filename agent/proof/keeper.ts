@@ -261,7 +261,8 @@ export class ProofKeeper implements AsyncDisposable {
     const facts = occasion.facts ?? tracked.facts ?? (tail && factsOf(tail));
     if (facts === undefined) return; // the workload never ran
     tracked.facts = facts;
-    const running = kind === "interval" && { pid: facts.pid, runtime: facts.hypervisorType };
+    const running = (kind === "interval" || kind === "start") &&
+      { pid: facts.pid, runtime: facts.hypervisorType };
     const options = { signal: this.#closing.signal, ...running };
     const metrics = kind === "gone"
       ? undefined
