@@ -144,7 +144,7 @@ class Supervisor implements Proxy {
   async reserve(hostPort: number): Promise<{ release(): Promise<void> }> {
     await this.#serially(async () => {
       this.#reserved.set(hostPort, (this.#reserved.get(hostPort) ?? 0) + 1);
-      const failure = (await this.#distribute()).find((one) => one.hostPort === hostPort);
+      const failure = (await this.#updatePorts()).find((one) => one.hostPort === hostPort);
       if (!failure) return;
       this.#unreserve(hostPort);
       throw new Error(`Cannot open host port "${hostPort}": ${failure.reason}`);
@@ -156,7 +156,7 @@ class Supervisor implements Proxy {
         released = true;
         await this.#serially(async () => {
           this.#unreserve(hostPort);
-          await this.#distribute();
+          await this.#updatePorts();
         });
       },
     };
@@ -270,14 +270,23 @@ class Supervisor implements Proxy {
     return this.#slots.flatMap(({ handle }) => handle?.isStarted ? [handle] : []);
   }
 
-  /** Opens and closes ports on all workers. A port is open on all of them or, after a failure, on none. */
-  async #distribute(): Promise<PortFailure[]> {
+  #wantedPorts(): Set<number> {
     const destinations = this.#isInternal ? [] : [...this.#routes, ...this.#outages];
-    const wanted = new Set([
+    return new Set([
       ...destinations.map(({ hostPort }) => hostPort),
       ...this.#reserved.keys(),
       ...this.#challengePorts(),
     ]);
+  }
+
+  /** Opens and closes ports. Unlike `#distribute`, sends nothing if the wanted ports are the open ones. */
+  async #updatePorts(): Promise<PortFailure[]> {
+    return this.#wantedPorts().symmetricDifference(this.#ports).size === 0 ? [] : await this.#distribute();
+  }
+
+  /** Sends the routes to all workers, and opens and closes ports. A port is open on all of them or, after a failure, on none. */
+  async #distribute(): Promise<PortFailure[]> {
+    const wanted = this.#wantedPorts();
     const before = this.#ports;
     const added = [...wanted.difference(before)].map((hostPort) => ({ hostPort, protocol: "tcp" as const }));
     const published = portsOf(this.#relays);
