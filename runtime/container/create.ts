@@ -28,6 +28,9 @@ import type { PreparedMounts } from "../volumes/container_mounts.ts";
 /** Progress messages by name of the creation step. Other steps are not reported. */
 const ANNOUNCED: Record<string, string> = { snapshot: "unpacking", network: "network", task: "starting" };
 
+/** Wait for an image after which the lease is created again, milliseconds, because a pull can take until the lease has expired. */
+const RENEW_LEASE_MS = 1_000;
+
 /**
  * Creates and starts a container in steps. After a failure, the steps are rolled back in reverse order. Until the process has
  * started, the container's record has the phase `creating`, so that garbage collection can find interrupted creations.
@@ -107,13 +110,9 @@ class Creation {
     const { id } = this.#spec;
     return [
       { name: "check", run: (signal) => this.#check(signal) },
+      { name: "lease", run: (signal) => this.#beginLease(signal), undo: () => this.#endLease() },
       { name: "image", run: (signal) => this.#ensureImage(signal) },
       { name: "streams", run: () => this.#openStreams(), undo: () => this.#closeStreams() },
-      {
-        name: "lease",
-        run: (signal) => this.#beginLease(signal),
-        undo: () => this.#endLease(),
-      },
       {
         name: "snapshot",
         run: (signal) => this.#prepareSnapshot(signal),
@@ -155,7 +154,11 @@ class Creation {
   async #ensureImage(signal: AbortSignal): Promise<void> {
     const { image, imageDigest: digest, signatures } = this.#spec;
     const options = { digest, signatures, signal, onProgress: this.#options.onPull };
+    const beganMs = performance.now();
     this.#image = await this.#context.images.ensure(image, options);
+    if (performance.now() - beganMs < RENEW_LEASE_MS) return;
+    await this.#endLease();
+    await this.#beginLease(signal);
   }
 
   #openStreams(): Promise<void> {

@@ -8,9 +8,9 @@ import { assertClean, EngineBench } from "./testing.ts";
 
 const CREATE_STEPS = [
   "check",
+  "lease",
   "image",
   "streams",
-  "lease",
   "snapshot",
   "network",
   "spec",
