@@ -1,5 +1,6 @@
 import { machineFacts, measureInside, startBenchAgent } from "./support/agent.ts";
 import { debianLayer } from "../support/debian_layer.ts";
+import { TestHost } from "../support/host.ts";
 import { busyboxImage } from "../support/images.ts";
 import type { ContainRound } from "./support/contain_inside.ts";
 import { median } from "./support/stats.ts";
@@ -15,6 +16,9 @@ const NGINX_IMAGE = "docker.io/bench/nginx:1";
 /** Default number of rounds per script, and seconds per measurement; overridden by ROUNDS and SECONDS. ONLY selects resources. */
 const [ROUNDS, SECONDS] = [6, 4];
 
+/** An address in the network of a test host at which nothing answers, so that connections stay open. */
+const SILENT = "10.9.0.77";
+
 /** Scripts of workloads that take all they can get, by resource. */
 const SCRIPTS = {
   CPU: "while :; do :; done",
@@ -22,7 +26,7 @@ const SCRIPTS = {
   memory: "while :; do tail /dev/zero; done",
   disk: "while :; do dd if=/dev/zero of=/file bs=1M count=256; done",
   "open files": 'while :; do i=3; while [ $i -lt 1000 ]; do eval "exec $i</dev/null"; i=$((i+1)); done; done',
-  connections: "while :; do nc -w 1 10.255.255.1 80 & done 2>/dev/null",
+  connections: `while :; do nc -w 1 ${SILENT} 80 & done 2>/dev/null`,
 };
 
 /**
@@ -31,7 +35,9 @@ const SCRIPTS = {
  */
 export async function containBench(): Promise<string> {
   const { ROUNDS: rounds = ROUNDS, SECONDS: seconds = SECONDS, ONLY: only } = Deno.env.toObject();
+  await using outside = await TestHost.create();
   await using agent = await startBenchAgent();
+  await agent.host.connect(outside, { address: "10.9.0.1", peerAddress: "10.9.0.2" });
   const nginx = busyboxImage({
     layers: [await debianLayer({ programs: ["/usr/sbin/nginx"] }), {
       "nginx.conf": { content: NGINX },
