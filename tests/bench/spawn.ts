@@ -5,7 +5,7 @@ import { median, quantile } from "./support/stats.ts";
 /** Default number of spawns of each kind, and of starts of 50 containers at once; overridden by ROUNDS and CROWDS. */
 const [ROUNDS, CROWDS] = [30, 3];
 /** Extent of the comparison with an earlier build. */
-const [TURNS, SPAWNS_PER_TURN] = [4, 6];
+const [TURNS, SPAWNS_PER_TURN] = [10, 5];
 
 /**
  * Measures the overhead of engine, agent and API: compares spawns through the API with the same containerd
