@@ -29,6 +29,8 @@ const SCRIPTS = {
   connections: `while :; do nc -w 1 ${SILENT} 80 & done 2>/dev/null`,
 };
 
+const COLUMNS = [["neighbor", "p50Ms"], ["neighbor", "p99Ms"], ["control", "p99Ms"]] as const;
+
 /**
  * Measures the latency of a workload's responses alone and beside a workload that exhausts a resource, in turns.
  * Returns Markdown.
@@ -58,9 +60,9 @@ export async function containBench(): Promise<string> {
       String(seconds),
       NGINX_IMAGE,
     ]);
-    const cells = (["p50Ms", "p99Ms"] as const).flatMap((quantile) => {
+    const cells = COLUMNS.flatMap(([server, quantile]) => {
       const [alone, beside] = (["alone", "beside"] as const).map((when) =>
-        median(measured.map((round) => round[when][quantile]))
+        median(measured.map((round) => round[when][server][quantile]))
       );
       return [alone.toFixed(2), beside.toFixed(2), (beside / alone).toFixed(2)];
     });
@@ -69,8 +71,8 @@ export async function containBench(): Promise<string> {
   return [
     `${facts}; medians of ${rounds} rounds of ${seconds} s, in turns`,
     "",
-    "| exhausted | p50 alone, ms | beside it | ratio | p99 alone, ms | beside it | ratio |",
-    "|---|---|---|---|---|---|---|",
+    "| exhausted | p50 alone, ms | beside it | ratio | p99 alone, ms | beside it | ratio | control: p99 alone, ms | beside it | ratio |",
+    "|---|---|---|---|---|---|---|---|---|---|",
     ...rows,
   ].join("\n");
 }

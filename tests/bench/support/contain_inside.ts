@@ -1,16 +1,21 @@
 import { TimeSlices } from "../../../runtime/deno/time_slices.ts";
+import { freePort } from "../../support/free_port.ts";
 import { BENCH_IMAGE, BenchApi } from "./agent.ts";
 import { constantRate } from "./constant_rate.ts";
+import { startUpstream } from "./proxy_peers.ts";
 import { quantile } from "./stats.ts";
 
-/** Latencies of the neighbor's responses, milliseconds. */
+/** Latencies of responses, milliseconds. */
 export interface Latency {
   p50Ms: number;
   p99Ms: number;
 }
 
+/** Latencies of the neighbor through the proxy, and of a control: nginx as a plain process, without a proxy. */
+type Latencies = Record<"neighbor" | "control", Latency>;
+
 /** Measurements of one round: alone, and beside the misbehaving workload. */
-export type ContainRound = Record<"alone" | "beside", Latency>;
+export type ContainRound = Record<"alone" | "beside", Latencies>;
 
 const RATE_PER_SECOND = 200;
 /** Time for the misbehaving workload to reach its limits, milliseconds. */
@@ -22,9 +27,19 @@ const api = new BenchApi(dataDir);
 using slices = new TimeSlices();
 slices.shorten();
 
-async function measure(): Promise<Latency> {
+await using stack = new AsyncDisposableStack();
+const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+await Deno.writeTextFile(`${dir}/index.html`, "Hello.\n");
+// It inherits the short time slices.
+const control = stack.use(await startUpstream({ dir, port: freePort(), root: dir }));
+
+async function measure(): Promise<Latencies> {
+  return { neighbor: await measurePort(8080), control: await measurePort(control.port) };
+}
+
+async function measurePort(port: number): Promise<Latency> {
   const load = {
-    port: 8080,
+    port,
     path: "/",
     ratePerSecond: RATE_PER_SECOND,
     seconds: Number(seconds),
@@ -35,7 +50,7 @@ async function measure(): Promise<Latency> {
 }
 
 /** Measures beside a workload that runs the script. */
-async function measureBeside(): Promise<Latency> {
+async function measureBeside(): Promise<Latencies> {
   const id = await api.spawn({
     image_ref: BENCH_IMAGE,
     memory: 128,
