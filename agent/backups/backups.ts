@@ -14,7 +14,7 @@ import { volumeNames } from "../workloads/mounts.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { BackupSchedule, type Scheduled } from "./backup_schedule.ts";
-import { newestBackup } from "./catalog.ts";
+import { MAX_DATE_MS, newestBackup } from "./catalog.ts";
 import { backUpConsistently } from "./consistent_backup.ts";
 import type { LostVolumes } from "./lost_volumes.ts";
 import type { Restic } from "./restic.ts";
@@ -35,6 +35,7 @@ export interface BackupsParts {
 }
 
 export interface CompletedBackup {
+  /** Time of the backup by this node's clock, milliseconds since the epoch. */
   atMs: number;
   /** Names of the nodes that store the backup. */
   nodes: string[];
@@ -248,10 +249,8 @@ export class Backups implements AsyncDisposable {
     });
     if (workload === undefined) await this.#requireUnused(volumes);
     // Retention and restores order backups by their time, so it must increase even if a clock was ahead.
-    const atMs = Math.max(
-      clockMs,
-      ...open.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0) + 1),
-    );
+    const newestMs = Math.max(...open.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0)));
+    const atMs = Math.max(clockMs, Math.min(newestMs + 1, MAX_DATE_MS));
     const earlier = this.#incomplete.get(key);
     // Otherwise, frequent retries would evict older backups.
     const isRetry = earlier !== undefined && atMs - earlier.atMs < plan.everySeconds * 1000;
@@ -267,7 +266,7 @@ export class Backups implements AsyncDisposable {
     }
     this.#incomplete.delete(key);
     return {
-      atMs,
+      atMs: clockMs,
       nodes: [...new Set(open.flatMap(({ places }) => places.map(({ nodeName }) => nodeName)))],
     };
   }

@@ -6,6 +6,9 @@ import type { Backup, BackupCatalog } from "../../proto/gen/hypercore/v1/backup_
  */
 export const FORMER_VOLUME_MS = 30 * 86_400_000;
 
+/** Latest time that a Date can have, milliseconds since the epoch. */
+export const MAX_DATE_MS = 8_640_000_000_000_000;
+
 /** Returns the newest backup of a catalog that was made at `atMs` or before; undefined if there is none. */
 export function newestBackup(
   { backups }: Pick<BackupCatalog, "backups">,

@@ -1,11 +1,9 @@
 import { type BackupCatalog, RepositoryService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
+import { MAX_DATE_MS } from "./catalog.ts";
 import { isSnapshot, type RepositoryFiles } from "./repository.ts";
 import { remoteFiles } from "./repository_service.ts";
 import type { CatalogChange, RepositoryStore } from "./repository_store.ts";
-
-/** Maximum value of a Date, milliseconds since the epoch. */
-const MAX_DATE_MS = 8_640_000_000_000_000n;
 
 /** Options of calls to a node. */
 interface CallOptions {
