@@ -1,4 +1,3 @@
-import { allDone } from "../all_done.ts";
 import { RuntimeError } from "../errors.ts";
 import type { CommandRequest, RunCommand } from "./command.ts";
 import { conntrack } from "./conntrack.ts";
@@ -38,13 +37,13 @@ export class Forwarding {
 
   /** Inserts missing rules; returns whether any was missing. Throws `failed`. */
   async ensure(signal?: AbortSignal): Promise<boolean> {
-    const missing = await allDone(
-      Object.entries(this.#rules).map(async ([chain, rules]) => {
-        const listing = await this.#iptables({ program: "iptables", args: ["-S", chain], signal });
-        return rules.filter((rule) => !listing.includes(`-A ${chain} ${rule}\n`))
-          .map((rule) => `-I ${chain} ${rule}\n`).join("");
-      }),
-    ).then((lines) => lines.join(""));
+    let missing = "";
+    for (const [chain, rules] of Object.entries(this.#rules)) {
+      const listing = await this.#iptables({ program: "iptables", args: ["-S", chain], signal });
+      for (const rule of rules) {
+        if (!listing.includes(`-A ${chain} ${rule}\n`)) missing += `-I ${chain} ${rule}\n`;
+      }
+    }
     if (missing === "") return false;
     // One transaction, because each takes about as long as that of all rules.
     const stdin = `*filter\n${missing}COMMIT\n`;
