@@ -2,6 +2,7 @@ import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
 import type { HostPort } from "../config.ts";
+import type { EnrolledNodes } from "./enrolled_nodes.ts";
 
 /**
  * Last known addresses of the other members by node id. They are stored on disk, so that this node can fetch missed changes from
@@ -36,9 +37,16 @@ export class KnownAddresses {
     return this.#addresses;
   }
 
-  /** Adds addresses, and removes those of nodes that are not members. Writes changes to the disk in the background. */
-  update(found: ReadonlyMap<string, HostPort>, isMember: (nodeId: string) => boolean): void {
-    const addresses = new Map([...this.#addresses, ...found].filter(([id]) => isMember(id)));
+  /**
+   * Adds the addresses of members, and removes those of revoked nodes. Writes changes to the disk in the background.
+   *
+   * A known node without a member record is kept: if a revoked node signed the record, this node must ask for the one that replaced it.
+   */
+  update(found: ReadonlyMap<string, HostPort>, enrolled: Pick<EnrolledNodes, "isMember" | "isDenied">): void {
+    const addresses = new Map([
+      ...[...this.#addresses].filter(([id]) => !enrolled.isDenied(id)),
+      ...[...found].filter(([id]) => enrolled.isMember(id)),
+    ]);
     const text = JSON.stringify([...addresses].sort());
     if (text === JSON.stringify([...this.#addresses].sort())) return;
     this.#addresses = addresses;

@@ -194,7 +194,7 @@ export class NodeEnrolment {
     const note = () => {
       const others = [...membership.members().values()].filter(({ id }) => id !== membership.self.id);
       const found = new Map(others.map(({ id, address }) => [id, address]));
-      this.#addresses.update(found, (id) => this.enrolled.isMember(id));
+      this.#addresses.update(found, this.enrolled);
     };
     const dropping = new Set<ReturnType<typeof setTimeout>>();
     const stopDropping = this.#options.records.listen(DENIED_PREFIX, ({ key }) => {
@@ -303,5 +303,5 @@ export class NodeEnrolment {
 function describeDispute(nodeIds: readonly string[]): string {
   // The ids come from a node that may be hostile.
   const named = nodeIds.slice(0, 8).map((id) => JSON.stringify(id.slice(0, 40))).join(", ");
-  return `the nodes ${named} have revoked each other; stop or block the one that you revoked`;
+  return `the nodes ${named} have revoked each other; stop or block the wrong one, and all members that accept its revocation`;
 }

@@ -31,7 +31,7 @@ Deno.test("a node does not start while it cannot tell which member was revoked",
   });
   await assert.rejects(opening, {
     message:
-      `Cannot start: the nodes "${other.id}", "${one.id}" have revoked each other; stop or block the one that you revoked`,
+      `Cannot start: the nodes "${other.id}", "${one.id}" have revoked each other; stop or block the wrong one, and all members that accept its revocation`,
   });
   assert.deepEqual(away.records.list(""), []);
 });
