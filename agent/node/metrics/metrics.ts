@@ -1,5 +1,5 @@
-import { monitorEventLoopDelay } from "node:perf_hooks";
 import { Counter, Gauge, Histogram, Registry } from "prom-client";
+import { EventLoopLag } from "../../../runtime/deno/event_loop_lag.ts";
 import type { MetricsRegistry } from "../../../gossip/mod.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { SerfMember } from "../../cluster/serf_member.ts";
@@ -37,13 +37,12 @@ export interface ClusterFigures {
 }
 
 const SPAWN_BUCKETS = [0.05, 0.1, 0.15, 0.2, 0.3, 0.5, 1, 2, 5, 10, 30, 60, 300];
-const LAG_RESOLUTION_MS = 20;
-const NANOSECONDS = 1e9;
+const LAG_QUANTILES = [0.5, 0.99, 1];
 
 /** Prometheus metrics of an agent. Each agent has its own registry, so that several agents can run in one process. */
 export class AgentMetrics implements Disposable {
   readonly #registry = new Registry();
-  readonly #lag = monitorEventLoopDelay({ resolution: LAG_RESOLUTION_MS });
+  readonly #lag = new EventLoopLag();
   readonly #spawn: Histogram;
   readonly #restarts: Counter;
   readonly #changes: Counter;
@@ -75,7 +74,6 @@ export class AgentMetrics implements Disposable {
       labelNames: ["version", "node", "deno"],
       registers,
     }).set({ version: options.version, node: options.nodeName, deno: Deno.version.deno }, 1);
-    this.#lag.enable();
     this.#addProcess();
   }
 
@@ -261,7 +259,7 @@ export class AgentMetrics implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#lag.disable();
+    this.#lag[Symbol.dispose]();
     this.#registry.clear();
   }
 
@@ -285,10 +283,9 @@ export class AgentMetrics implements Disposable {
       labelNames: ["quantile"],
       registers: [this.#registry],
       collect() {
-        this.set({ quantile: "0.5" }, lag.percentile(50) / NANOSECONDS);
-        this.set({ quantile: "0.99" }, lag.percentile(99) / NANOSECONDS);
-        this.set({ quantile: "1" }, lag.max / NANOSECONDS);
-        lag.reset();
+        for (const [i, lagMs] of lag.take(LAG_QUANTILES).entries()) {
+          this.set({ quantile: `${LAG_QUANTILES[i]}` }, lagMs / 1000);
+        }
       },
     });
   }

@@ -1,0 +1,43 @@
+/** Interval between samples, milliseconds. Each one wakes the thread, so 50 per second would take most of an idle agent's CPU time. */
+const SAMPLE_MS = 500;
+/** Maximum number of kept samples; the oldest is dropped for a new one. */
+export const MAX_LAG_SAMPLES = 1_200;
+
+/**
+ * Measures how late this thread's timers fire, until disposal.
+ *
+ * In Deno 2.9.6, `monitorEventLoopDelay` of node:perf_hooks reports microseconds even if the thread is blocked for a second. Remove
+ * when findings/deno-event-loop-delay-blind.sh fails.
+ */
+export class EventLoopLag implements Disposable {
+  readonly #now: () => number;
+  readonly #timer = setInterval(() => this.sample(), SAMPLE_MS);
+  readonly #lagsMs: number[] = [];
+  #sampledMs: number;
+
+  /** `now` returns a steady time in milliseconds. */
+  constructor(now = () => performance.now()) {
+    Deno.unrefTimer(this.#timer);
+    this.#now = now;
+    this.#sampledMs = now();
+  }
+
+  /** Records the delay of the timer. */
+  sample(): void {
+    const nowMs = this.#now();
+    if (this.#lagsMs.push(Math.max(0, nowMs - this.#sampledMs - SAMPLE_MS)) > MAX_LAG_SAMPLES) {
+      this.#lagsMs.shift();
+    }
+    this.#sampledMs = nowMs;
+  }
+
+  /** Returns the quantiles (0 to 1) of the delays since the previous call, in milliseconds; 0 without samples. */
+  take(quantiles: readonly number[]): number[] {
+    const sorted = this.#lagsMs.splice(0).sort((a, b) => a - b);
+    return quantiles.map((share) => sorted[Math.ceil(share * sorted.length) - 1] ?? 0);
+  }
+
+  [Symbol.dispose](): void {
+    clearInterval(this.#timer);
+  }
+}
