@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { freePort } from "../../tests/support/free_port.ts";
 import { pair } from "./hop/test_node.ts";
+import { latin1Bytes } from "./http1/bytes.ts";
 import { APP, withSession } from "./http2_test_support.ts";
+import { writeAll } from "./sink.ts";
 import { appRoute, proxyTo, RawConnection, TestUpstream } from "./test_support.ts";
 import { until } from "../../tests/support/until.ts";
 
@@ -83,18 +85,17 @@ Deno.test("timeouts of a route override the proxy's", async () => {
 });
 
 Deno.test("a client that does not read interim responses is disconnected after the timeout", async () => {
-  const hint = `HTTP/1.1 103 Early Hints\r\nLink: ${"x".repeat(30_000)}\r\n\r\n`;
+  const hint = latin1Bytes(`HTTP/1.1 103 Early Hints\r\nLink: ${"x".repeat(30_000)}\r\n\r\n`);
   await using upstream = new TestUpstream(async (connection) => {
-    for (;;) {
-      await connection.until(/\r\n\r\n/);
-      await connection.send(hint.repeat(15) + "HTTP/1.1 204 No Content\r\n\r\n");
-    }
+    await connection.until(/\r\n\r\n/);
+    for (;;) await writeAll(connection.conn, hint);
   });
-  const limits = { shutdownGraceMs: 200, responseTimeoutMs: 200, lingerTimeoutMs: 200 };
-  await using proxied = await proxyTo(upstream, { limits });
+  const timeouts = { shutdownGraceMs: 200, responseTimeoutMs: 200, lingerTimeoutMs: 200, idleTimeoutMs: 200 };
+  await using proxied = await proxyTo(upstream, { limits: { ...timeouts, maxInterimResponses: 1e6 } });
   using client = await RawConnection.open(proxied.port);
-  await client.send("GET / HTTP/1.1\r\nHost: app\r\n\r\n".repeat(100));
-  await until("the proxy is connected", async () => (await proxied.proxy.stats()).openConnections === 1);
+  // If the upstream pauses before the client's buffers are full, a request ends with 504, and the next one fills them further.
+  await client.send("GET / HTTP/1.1\r\nHost: app\r\n\r\n".repeat(500));
+  await until("the proxy has forwarded a request", () => upstream.accepted > 0);
   await until(
     "the client is disconnected",
     async () => (await proxied.proxy.stats()).openConnections === 0,
