@@ -11,7 +11,7 @@ import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts"
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_session.ts";
 import { until } from "../../tests/support/until.ts";
-import { clientOf, startNodes, type TestNode } from "./testing.ts";
+import { clientOf, isolate, startNodes, type TestNode } from "./testing.ts";
 
 const SPAWN = "cluster.services.api.ClusterService/Spawn";
 const STOP = "cluster.services.api.ClusterService/Stop";
@@ -245,10 +245,10 @@ Deno.test("an application is deployed, updated and removed through any node", as
 });
 
 Deno.test("of two revisions deployed on both sides of a partition, one runs everywhere", async () => {
-  const [key, otherKey] = [1, 2].map((fill) => new Uint8Array(32).fill(fill));
+  const key = new Uint8Array(32).fill(1);
   await using cluster = await startNodes(["n1", "n2", "n3"], () => ({ isEnrolled: true, cluster: { key } }));
   const { nodes } = cluster;
-  const [n1, , n3] = nodes;
+  const [n1, n2, n3] = nodes;
   for (const { engine } of nodes) engine.onExec = withoutShell();
   const deploy = (node: TestNode, image: string) =>
     follow(
@@ -264,16 +264,14 @@ Deno.test("of two revisions deployed on both sides of a partition, one runs ever
     const { events } = running.cluster;
     events.emit = (_node, event) => void (event?.case === "note" && notes.push(event.value!));
   }
-  // A transfer of records that is still due would ignore the partition.
   await until("all have the same records", () => {
-    return nodes.every(({ running }) => running.cluster.recordSync.differing === 0);
+    return new Set(nodes.map(({ running }) => running.cluster.records.table.digest)).size === 1;
   });
-  const { serf } = n3.running.cluster.membership;
-  serf.replaceKeys([otherKey]);
+  const heal = isolate(n3, [n1, n2]);
   await until("they miss each other", () => nodes.map(alive).join() === "2,2,1");
-  const both = await Promise.all([deploy(n1, "web:2"), deploy(n3, "web:3")]);
+  const both = [await deploy(n1, "web:2"), await deploy(n3, "web:3")];
   assert.deepEqual(both.map(({ problem, outcome }) => [problem, outcome!.revision]), [["", 2n], ["", 2n]]);
-  serf.replaceKeys([key]);
+  heal();
   await until("they find each other", () => nodes.map(alive).join() === "3,3,3");
   await until("one revision runs everywhere", async () => {
     const images = await runningOn(nodes);

@@ -69,6 +69,28 @@ export async function startNodes(
   return { nodes, [Symbol.asyncDispose]: () => owned.disposeAsync() };
 }
 
+/**
+ * Cuts off `node` from `others`: gossip and calls between the two sides fail. The cluster must have a gossip key. Returns a function
+ * that ends the partition.
+ */
+export function isolate(node: TestNode, others: readonly TestNode[]): () => void {
+  const membershipOf = ({ running }: TestNode) => running.cluster.membership;
+  const sides = [[node, others], ...others.map((other) => [other, [node]] as const)] as const;
+  const restorers = sides.map(([near, far]) => {
+    const membership = membershipOf(near), { locate } = membership;
+    const unreachable = new Set(far.map((each) => membershipOf(each).self.id));
+    membership.locate = (id) => unreachable.has(id) ? undefined : locate.call(membership, id);
+    membership.membersChanged();
+    return () => membership.locate = locate;
+  });
+  const { serf, keys } = membershipOf(node);
+  serf.replaceKeys([crypto.getRandomValues(new Uint8Array(32))]);
+  return () => {
+    restorers.forEach((restore) => restore());
+    serf.replaceKeys(keys);
+  };
+}
+
 /** Returns a client for a service of a node's API. */
 export function clientOf<S extends DescService>({ running }: TestNode, service: S): Client<S> {
   const baseUrl = `http://127.0.0.1:${running.apiAddress.port}`;
