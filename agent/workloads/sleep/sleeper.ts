@@ -162,6 +162,8 @@ export class Sleeper implements WorkloadSleeper {
         return;
       }
       using _place = await this.#sleeps.acquire(closing.signal);
+      // Backpressure: held requests go first. Otherwise an overloaded node stops workloads faster than it wakes them.
+      await this.#wakes.run(() => Promise.resolve(), closing.signal);
       delayMs = await queue.run(id, () => this.#sleep(watch));
     } finally {
       if (this.#watches.get(id) === watch) this.#checkIn(watch, delayMs);

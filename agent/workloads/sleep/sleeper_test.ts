@@ -204,6 +204,28 @@ Deno.test("rule 8: few workloads fall asleep or wake at a time, in the order of 
   assert.equal(asleep(), 0);
 });
 
+Deno.test("no workload falls asleep while requests wait for their turn to wake others", async () => {
+  const { manager, engine, proxy, clock } = await startManager();
+  await using _manager = manager;
+  const spawn = () => manager.spawn(request({ sleepAfterMs: SLEEP_AFTER_MS, milliCpus: 100, memory: 64 }));
+  const wanted = [];
+  for (let i = 0; i < 9; i++) wanted.push(await spawn());
+  clock.advance(SLEEP_AFTER_MS);
+  await settle();
+  const idle = await spawn();
+  const gate = Promise.withResolvers<void>();
+  const { start } = engine;
+  engine.start = (...args) => gate.promise.then(() => start.apply(engine, args));
+  for (const { container } of wanted) proxy.guests.held.get(container!.address!)!();
+  await settle();
+  clock.advance(SLEEP_AFTER_MS);
+  await settle();
+  assert.equal(idle.phase, "running");
+  gate.resolve();
+  await settle();
+  assert.deepEqual([idle.phase, ...new Set(wanted.map(({ phase }) => phase))], ["sleeping", "running"]);
+});
+
 Deno.test("a sleeping workload needs no CPU while it moves, and stays asleep on a full node", async () => {
   await using test = await withWorkload({ milliCpus: 8000 });
   const { manager, clock, proxy, engine, workload } = test;
