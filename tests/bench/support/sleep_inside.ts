@@ -16,7 +16,7 @@ export interface SleepRun {
 }
 
 /**
- * Spawns `COUNT` workloads that sleep, and sends them random requests until each has slept `ROUNDS` times or `MINUTES` have passed.
+ * Spawns `COUNT` workloads that sleep, and sends them random requests until each has slept `ROUNDS` times, `MINUTES` have passed or one fails.
  * Arguments: data directory and namespace of an agent, `COUNT`, `ROUNDS`, `MINUTES`, the names of the nodes, and the addresses of
  * their proxies (both separated by commas). Prints a {@linkcode SleepRun} as JSON.
  */
@@ -79,17 +79,17 @@ async function look(): Promise<void> {
 async function use(id: string): Promise<void> {
   run.sent[id] = [];
   const endMs = beganMs + Number(minutes) * 60_000;
-  for (let round = 0; round < Number(rounds) && performance.now() < endMs; round++) {
+  const isLate = () => performance.now() > endMs || run.failures.length > 0;
+  for (let round = 0; round < Number(rounds) && !isLate(); round++) {
     if (Math.random() < STRAY) {
       await pause(Math.random() * 2000);
       await burst(id, run.awakeMs);
     }
-    const isLate = () => performance.now() > endMs;
     while (generations.get(id)?.status !== "sleeping" && !isLate()) await pause(LOOK_MS / 2);
     const { generation, status } = generations.get(id)!;
     await pause(Math.random() * 1000);
     await burst(id, status === "sleeping" ? run.wakeMs : run.awakeMs);
-    // The list may still show the earlier status. After a failed request, the workload may sleep on.
+    // The list may still show the earlier status.
     while (generations.get(id)!.generation === generation && !isLate()) await pause(LOOK_MS / 2);
   }
 }
