@@ -103,6 +103,8 @@ esac
 # A command hides a token or key from the process list by writing to /proc/self/mem, which Deno permits only with --allow-all.
 case " $* " in ' keys '* | *' --token '* | *' --token='*) allow=--allow-all ;; esac
 export DENO_DIR="$dir/deno" DENO_NO_UPDATE_CHECK=1
+# Otherwise the agent sets this itself and starts again; see runtime/deno/socket_polling.ts.
+export DENO_TOKIO_EVENT_INTERVAL=1
 # shellcheck disable=SC2086
 exec "$dir/hypercore" run $allow --no-prompt --no-config --no-lock --no-remote --no-npm --cached-only \
   --unstable-net --unstable-no-legacy-abort @V8_FLAGS@ "$dir/main.js" "$@"

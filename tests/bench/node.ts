@@ -1,4 +1,4 @@
-import { denoArgs } from "../e2e/deno_args.ts";
+import { denoArgs, LAUNCHER_ENV } from "../e2e/deno_args.ts";
 import { HTTP_PORT, LiveAgent } from "../e2e/live_agent.ts";
 import { isListening } from "../e2e/processes.ts";
 import { agentPid, cpuMs, residueOf, rssMiB } from "../e2e/residue.ts";
@@ -41,7 +41,7 @@ async function start(program: string, args: readonly string[]): Promise<{ first:
       program,
       ...args,
       ...place.agentArgs,
-    ], { stdin: "null" });
+    ], { stdin: "null", env: LAUNCHER_ENV });
     // `curl` runs only once the port is open, because it would take one of the CPUs from the agent.
     while (!isListening(child.pid, HTTP_PORT) || !await place.isReady()) {
       await pause(POLL_MS);

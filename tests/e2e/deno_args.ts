@@ -1,7 +1,11 @@
+import { POLL_INTERVAL_VARIABLE } from "../../runtime/deno/socket_polling.ts";
+
 const ROOT = new URL("../../", import.meta.url).pathname;
 
 /** Flags with which users run it, as in tools/build.sh. */
 export const V8_FLAGS = "--v8-flags=--min-semi-space-size=8";
+/** Environment with which users run it, as in tools/launcher.sh. */
+export const LAUNCHER_ENV = { [POLL_INTERVAL_VARIABLE]: "1" };
 
 /**
  * Returns the arguments with which Deno runs `hypercore`: the bundle in the directory $HYPERCORE_BUNDLE, as users run it

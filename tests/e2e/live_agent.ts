@@ -5,7 +5,7 @@ import { ociLayoutTar, type TestImage } from "../support/images.ts";
 import { CliProcess } from "./cli_process.ts";
 import { listedWorkloads } from "./listed.ts";
 import { type Inventory, inventoryOf } from "./inventory.ts";
-import { denoArgs } from "./deno_args.ts";
+import { denoArgs, LAUNCHER_ENV } from "./deno_args.ts";
 import { childrenOf, commandLine, isListening, killAndWait } from "./processes.ts";
 import { makeStateDir } from "../support/state_dir.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
@@ -138,7 +138,10 @@ export class LiveAgent implements AsyncDisposable {
       ...denoArgs(this.agentArgs, this.#engineFlags, this.#bundle),
     ], {
       stdin: "null",
-      env: this.containerdDir === undefined ? {} : { PATH: `${this.containerdDir}:${Deno.env.get("PATH")}` },
+      env: {
+        ...LAUNCHER_ENV,
+        ...this.containerdDir !== undefined && { PATH: `${this.containerdDir}:${Deno.env.get("PATH")}` },
+      },
     });
     let ended = false;
     void this.#process.status.then(() => ended = true);

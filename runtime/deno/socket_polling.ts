@@ -1,0 +1,33 @@
+import { openCLibrary } from "./c_library.ts";
+
+/** Variable with the number of tasks that Deno's scheduler runs between two polls of the sockets. Deno reads it when a thread starts. */
+export const POLL_INTERVAL_VARIABLE = "DENO_TOKIO_EVENT_INTERVAL";
+
+/**
+ * Makes the event loop poll its sockets in every turn. If the variable for this is not set, replaces the process with the same command
+ * (execv(3)), so it must be called before the program has any effect. Continues with Deno's default if that fails.
+ *
+ * Deno 2.9.6 polls sockets when the event loop is idle, and otherwise only after about 30 turns. Timers and file operations continue in
+ * between. An overloaded agent then reads no gossip for seconds while its probes time out, and live nodes are declared failed. This
+ * file can be removed when Deno polls in every turn by default, or has an option for it in `deno compile`.
+ */
+export function pollSocketsEveryTurn(): void {
+  if (Deno.env.get(POLL_INTERVAL_VARIABLE) !== undefined) return;
+  Deno.env.set(POLL_INTERVAL_VARIABLE, "1");
+  try {
+    const library = openCLibrary({ execv: { parameters: ["buffer", "buffer"], result: "i32" } });
+    // Unlike `Deno.args`, this includes the options of Deno.
+    const words = Deno.readFileSync("/proc/self/cmdline");
+    library.symbols.execv(new TextEncoder().encode(`${Deno.execPath()}\0`), argumentVector(words));
+    library.close();
+  } catch {
+    // No /proc or no C library.
+  }
+}
+
+/** Returns a null-terminated array of pointers to the null-terminated strings in `words`. */
+function argumentVector(words: Uint8Array<ArrayBuffer>): BigUint64Array<ArrayBuffer> {
+  const address = Deno.UnsafePointer.value(Deno.UnsafePointer.of(words));
+  const starts = [...words.keys()].filter((offset) => offset === 0 || words[offset - 1] === 0);
+  return BigUint64Array.from([...starts.map((offset) => address + BigInt(offset)), 0n]);
+}
