@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { POLL_INTERVAL_VARIABLE } from "../../runtime/deno/socket_polling.ts";
 import { busyboxImage } from "../support/images.ts";
 import { IMAGE } from "./api_by_curl.ts";
 import { LiveAgent } from "./live_agent.ts";
@@ -85,9 +86,19 @@ Deno.test("the keys and data of an agent stay with root", async (t) => {
       "4242\n",
     );
     await agent.end("SIGTERM");
-    agent.wrapper = ["setpriv", ...inGroup];
+    // Without this variable of the launcher, the agent executes itself again.
+    agent.wrapper = ["setpriv", ...inGroup, "env", "-u", POLL_INTERVAL_VARIABLE];
+    agent.flags = ["--encrypt", KEY];
     await agent.run();
     assert.match(Deno.readTextFileSync(`/proc/${agent.pid}/status`), /^Gid:\t4242\t4242\t/m);
     assert.equal(Deno.statSync(`/proc/${agent.pid}/status`).gid, 0);
+  });
+
+  await t.step("an agent that has executed itself again hides its key", () => {
+    const [environment, line] = ["environ", "cmdline"].map((file) =>
+      Deno.readTextFileSync(`/proc/${agent.pid}/${file}`).split("\0")
+    );
+    assert.ok(environment.includes(`${POLL_INTERVAL_VARIABLE}=1`));
+    assert.equal(line[line.indexOf("--encrypt") + 1], "*".repeat(KEY.length));
   });
 });
