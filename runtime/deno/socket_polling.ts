@@ -4,7 +4,7 @@ import { openCLibrary } from "./c_library.ts";
 export const POLL_INTERVAL_VARIABLE = "DENO_TOKIO_EVENT_INTERVAL";
 
 /**
- * Makes the event loop poll its sockets in every turn. If the variable for this is not set, replaces the process with the same command
+ * Makes the main thread's event loop poll its sockets in every turn. If the variable for this is not set, replaces the process with the same command
  * (execv(3)), so it must be called before the program has any effect. Continues with Deno's default if that fails.
  *
  * Deno 2.9.6 polls sockets when the event loop is idle, and otherwise only after about 30 turns. Timers and file operations continue in
@@ -12,8 +12,16 @@ export const POLL_INTERVAL_VARIABLE = "DENO_TOKIO_EVENT_INTERVAL";
  * file can be removed when Deno polls in every turn by default, or has an option for it in `deno compile`.
  */
 export function pollSocketsEveryTurn(): void {
-  if (Deno.env.get(POLL_INTERVAL_VARIABLE) !== undefined) return;
-  Deno.env.set(POLL_INTERVAL_VARIABLE, "1");
+  if (Deno.env.get(POLL_INTERVAL_VARIABLE) === undefined) {
+    Deno.env.set(POLL_INTERVAL_VARIABLE, "1");
+    executeAgain();
+  }
+  // Workers keep the default. Nearly all their work comes from sockets, so they become idle unless they poll.
+  Deno.env.delete(POLL_INTERVAL_VARIABLE);
+}
+
+/** Replaces the process with the same command. Returns only if that fails. */
+function executeAgain(): void {
   try {
     const library = openCLibrary({ execv: { parameters: ["buffer", "buffer"], result: "i32" } });
     // Unlike `Deno.args`, this includes the options of Deno.
