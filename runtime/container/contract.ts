@@ -15,7 +15,7 @@ export interface EngineParts {
   specs: SpecBuilder;
   runtimes: Runtimes;
   io: Io;
-  mounts: Pick<ContainerMounts, "prepare" | "check" | "usage">;
+  mounts: Pick<ContainerMounts, "prepare" | "find" | "check" | "usage">;
   userNamespaces: Namespaces;
   ramFiles: Pick<RamFiles, "mount" | "release" | "owners">;
   timeSlices: Pick<TimeSlices, "shorten">;

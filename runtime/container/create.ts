@@ -1,29 +1,32 @@
+import { isDeepStrictEqual } from "node:util";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
-import type { ContainerInfo, ContainerSpec, CreateOptions } from "../engine.ts";
+import type { ContainerInfo, ContainerSpec, CreateOptions, StandbyOptions } from "../engine.ts";
 import { RuntimeError } from "../errors.ts";
 import type { MountedFiles } from "../files/ram_files.ts";
 import { allDone } from "../all_done.ts";
 import { type EngineContext, findContainer, snapshotKey } from "./context.ts";
 import { limitLayer } from "./disk_quota.ts";
 import { createTask, TASK_TIMEOUT_MS } from "./create_task.ts";
+import { EarlyMounts } from "./early_mounts.ts";
 import { endTask } from "./end_task.ts";
 import type { GuestNetwork } from "../network/mod.ts";
 import type { UnpackedImage } from "./contract.ts";
+import { updateLabels } from "./labels.ts";
 import { endLostProcesses } from "./lost_processes.ts";
-import { containerInfo, decodeRecord, encodeRecord, type EngineRecord } from "./record.ts";
+import { containerInfo, decodeRecord, encodeRecord, type EngineRecord, recordLabels } from "./record.ts";
 import { removeContainer } from "./remove.ts";
 import { setPhase } from "./phase.ts";
 import { stopSignalNumber } from "./signals.ts";
 import { checkUserNamespace, TaskNamespace } from "./task_namespace.ts";
 import { createLease, deleteLease, newLeaseId, prepareSnapshot, removeSnapshot } from "./snapshot.ts";
-import { runOrRollBack, type Step } from "./steps.ts";
+import { rollBack, runOrRollBack, type Step } from "./steps.ts";
 import { userNamespaceNeed } from "../oci/mod.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import { untilDone } from "../containerd/until_done.ts";
 import { execStartError } from "../io/mod.ts";
-import type { PreparedMounts } from "../volumes/container_mounts.ts";
+import type { MountRequest, PreparedMounts } from "../volumes/container_mounts.ts";
 
 /** Progress messages by name of the creation step. Other steps are not reported. */
 const ANNOUNCED: Record<string, string> = { snapshot: "unpacking", network: "network", task: "starting" };
@@ -31,26 +34,21 @@ const ANNOUNCED: Record<string, string> = { snapshot: "unpacking", network: "net
 /** Wait for an image after which the lease is created again, milliseconds, because a pull can take until the lease has expired. */
 const RENEW_LEASE_MS = 1_000;
 
-/**
- * Creates and starts a container in steps. After a failure, the steps are rolled back in reverse order. Until the process has
- * started, the container's record has the phase `creating`, so that garbage collection can find interrupted creations.
- */
-export function createContainer(
-  context: EngineContext,
-  spec: ContainerSpec,
-  options: CreateOptions & { signal: AbortSignal },
-): Promise<ContainerInfo> {
-  return new Creation(context, spec, options).run();
-}
-
 type Reachable = Pick<GuestNetwork, "netnsPath" | "address" | "gateway" | "firstHostId">;
 
-/** State of a container's creation. Each step sets the fields that later steps use. */
-class Creation {
+/**
+ * Creates and starts a container in steps. Each step sets the fields that later steps use. After a failure, the steps are rolled
+ * back in reverse order. Until the process has started, the container's record has the phase `creating`, so that garbage
+ * collection can find interrupted creations.
+ */
+export class Creation {
   readonly #context: EngineContext;
-  readonly #spec: ContainerSpec;
-  readonly #options: CreateOptions & { signal: AbortSignal };
   readonly #leaseId: string;
+  readonly #done: Step[] = [];
+  #spec: ContainerSpec;
+  #options: CreateOptions & { signal: AbortSignal };
+  /** Mounts of a standby's task; absent if the task is created right before its start. */
+  #early: EarlyMounts | undefined;
   #runtime!: ResolvedRuntime;
   #image!: UnpackedImage;
   #openingStreams: ReturnType<EngineContext["io"]["prepare"]> | undefined;
@@ -78,14 +76,81 @@ class Creation {
     this.#leaseId = newLeaseId(spec.id);
   }
 
+  /** Performs all remaining steps. */
   async run(): Promise<ContainerInfo> {
+    await this.#run(this.#steps().slice(this.#done.length));
+    return this.#info();
+  }
+
+  /** Performs the steps that are safe while another container writes to the volumes. {@linkcode resume} continues the creation. */
+  async standBy({ isIncoming }: Pick<StandbyOptions, "isIncoming">): Promise<void> {
+    const stepsBefore = (name: string) => {
+      const steps = this.#steps();
+      return steps.slice(this.#done.length, steps.findIndex((step) => step.name === name));
+    };
+    await this.#run(stepsBefore("spec"));
+    await this.#attempt("mounts", async () => {
+      // Runtimes with their own kernel may cache the files of volumes.
+      if (!this.#runtime.hasUserNamespaces) return;
+      const mounts = await this.#context.mounts.find({ ...this.#mountRequest, isIncoming });
+      this.#early = mounts && await EarlyMounts.of(mounts, { spec: this.#spec, image: this.#image.config });
+    });
+    if (this.#early !== undefined) await this.#run(stepsBefore("start"));
+    await this.#attempt("standby", async () => {
+      await allDone([this.#attaching, this.#preparing, this.#openingStreams]);
+      await this.#early?.watch(this.#pid);
+      await allDone([this.#namespace?.[Symbol.asyncDispose](), this.#files?.[Symbol.asyncDispose]()]);
+    });
+  }
+
+  /**
+   * Prepares a standby for {@linkcode run} with the final `spec`, whose signature rules are checked again. If the standby no longer
+   * fits, rolls it back and throws the reason.
+   */
+  async resume(spec: ContainerSpec, options: CreateOptions & { signal: AbortSignal }): Promise<void> {
+    const [before, { digest }] = [this.#spec, this.#image];
+    [this.#spec, this.#options] = [spec, options];
+    await this.#attempt("resume", async (signal) => {
+      const fixed = { labels: undefined, signatures: undefined, imageDigest: undefined };
+      if (!isDeepStrictEqual({ ...before, ...fixed }, { ...spec, ...fixed })) {
+        throw new Error("its settings have changed");
+      }
+      const asked = {
+        digest: spec.imageDigest,
+        signatures: spec.signatures,
+        signal,
+        onProgress: options.onPull,
+      };
+      const image = await this.#context.images.ensure(spec.image, asked);
+      if (image.digest !== digest) throw new Error("its image has changed");
+      if (this.#early === undefined) return;
+      const snapshot = await this.#preparing!;
+      this.#ownMounts = await this.#context.mounts.prepare({ ...this.#mountRequest, snapshot });
+      this.#built.spec = await this.#early.confirm(this.#built.spec, this.#ownMounts.mounts);
+    });
+  }
+
+  /** Rolls back the completed steps of a standby. */
+  rollBack(): Promise<void> {
+    const { log, onLeft } = this.#context;
+    return rollBack(this.#done, { log, onLeft: (error) => onLeft?.(this.#spec.id, error) });
+  }
+
+  /** Performs work that needs no rollback of its own. If it fails, the completed steps are rolled back. */
+  async #attempt(name: string, run: Step["run"]): Promise<void> {
+    await this.#run([{ name, run }]);
+    this.#done.pop();
+  }
+
+  async #run(steps: readonly Step[]): Promise<void> {
     const { log, onLeft, observe } = this.#context;
     const { id } = this.#spec;
     const { signal, onStep } = this.#options;
     try {
-      await runOrRollBack(this.#steps(), {
+      await runOrRollBack(steps, {
         signal,
         log,
+        done: this.#done,
         onLeft: (error) => onLeft?.(id, error),
         async onStep(step) {
           if (step in ANNOUNCED) onStep?.(ANNOUNCED[step]);
@@ -96,7 +161,13 @@ class Creation {
       const isOfCommand = error instanceof RuntimeError && error.message.includes('exec: "');
       throw isOfCommand ? execStartError(error, this.#command, id) : error;
     }
-    return this.#info();
+    this.#done.push(...steps);
+  }
+
+  get #mountRequest(): Omit<MountRequest, "snapshot"> {
+    const { mountDeclared, signal } = this.#options;
+    const declared = Object.keys(this.#image.config.Volumes ?? {});
+    return { container: this.#spec, declared, mountDeclared, signal };
   }
 
   /** The program that the container runs. */
@@ -120,7 +191,7 @@ class Creation {
       },
       // `detach` waits for the attach, which may still be running in the background.
       { name: "network", run: (signal) => this.#attachNetwork(signal), undo: () => network.detach(id) },
-      { name: "spec", run: (signal) => this.#buildSpec(signal), undo: () => this.#releaseSpec() },
+      { name: "spec", run: () => this.#buildSpec(), undo: () => this.#releaseSpec() },
       {
         name: "container",
         run: () => this.#createRecord(),
@@ -225,17 +296,12 @@ class Creation {
     this.#guest = await (isVm ? complete : Promise.race([complete, reachable.promise]));
   }
 
-  async #buildSpec(signal: AbortSignal): Promise<void> {
+  async #buildSpec(): Promise<void> {
     const { netnsPath, address, gateway, firstHostId } = this.#guest;
     this.#namespace = new TaskNamespace(this.#context, this.#spec.id, this.#guest);
     const mounts = await this.#preparing!;
-    this.#ownMounts = await this.#context.mounts.prepare({
-      container: this.#spec,
-      declared: Object.keys(this.#image.config.Volumes ?? {}),
-      mountDeclared: this.#options.mountDeclared,
-      snapshot: mounts,
-      signal,
-    });
+    const request = { ...this.#mountRequest, snapshot: mounts };
+    const own = this.#early ?? (this.#ownMounts = await this.#context.mounts.prepare(request));
     const files = this.#files = await this.#context.ramFiles.mount(this.#spec.id, {
       files: this.#spec.files ?? [],
       firstHostId,
@@ -248,7 +314,7 @@ class Creation {
       gateway,
       firstHostId,
       mounts,
-      ownMounts: [...this.#ownMounts.mounts, ...files.mounts],
+      ownMounts: [...own.mounts, ...files.mounts],
     });
     this.#taskSpec = this.#namespace.adapt(this.#built.spec, { snapshot: mounts });
   }
@@ -309,7 +375,7 @@ class Creation {
     const { id } = this.#spec;
     const { hasShortSlices } = this.#record;
     const task = { containerId: id, rootfs, options, ...stdio };
-    const pid = await createTask(this.#context, task, { hasShortSlices, signal });
+    const pid = this.#pid = await createTask(this.#context, task, { hasShortSlices, signal });
     this.#namespace!.giveOutput(pid, stdio);
     this.#context.io.connect(id, pid);
   }
@@ -328,14 +394,23 @@ class Creation {
     await allDone([
       this.#context.client.tasks.start({ containerId: id }, { signal, timeoutMs: TASK_TIMEOUT_MS })
         .then((started) => this.#pid = started.pid),
-      setPhase(this.#context, id, {
-        phase: "ready",
-        ...(this.#namespace!.hasNamespace && { spec: this.#built.spec }),
-      }),
+      this.#storeReady(),
       this.#namespace![Symbol.asyncDispose](),
       this.#files![Symbol.asyncDispose](),
       deleteLease(this.#context, this.#leaseId),
     ]);
+  }
+
+  /** Stores the phase `ready`. A standby gets its labels and the final paths of its volumes in the same write. */
+  async #storeReady(): Promise<void> {
+    const { id, labels: given } = this.#spec;
+    const { spec } = this.#built;
+    if (this.#early === undefined) {
+      const { hasNamespace } = this.#namespace!;
+      return await setPhase(this.#context, id, { phase: "ready", ...(hasNamespace && { spec }) });
+    }
+    const labels = { ...given, ...recordLabels({ phase: "ready" }) };
+    this.#container = await updateLabels(this.#context, id, { labels, spec, container: this.#container });
   }
 
   #info(): ContainerInfo {

@@ -19,6 +19,7 @@ import type {
   MetricsOptions,
   ProcessSession,
   RestartOptions,
+  StandbyOptions,
 } from "../engine.ts";
 import { RuntimeError } from "../errors.ts";
 import { ContainerFiles } from "../files/container_files.ts";
@@ -33,7 +34,6 @@ import {
   listContainers,
   listTasks,
 } from "./context.ts";
-import { createContainer } from "./create.ts";
 import { TASK_TIMEOUT_MS } from "./create_task.ts";
 import { diskUsage, SnapshotDisk } from "./disk_usage.ts";
 import { endTask } from "./end_task.ts";
@@ -46,6 +46,7 @@ import { containerInfo, decodeJson, decodeRecord, recordLabels } from "./record.
 import { removeContainer } from "./remove.ts";
 import { restartContainer } from "./restart.ts";
 import { retireContainer } from "./retire.ts";
+import { Standbys } from "./standbys.ts";
 import { KeptFiles } from "./kept_files.ts";
 import { measureContainers } from "./usage.ts";
 import { reasonOf } from "../reason.ts";
@@ -73,6 +74,7 @@ export class ContainerdEngine implements ContainerEngine {
   readonly #mutex = new KeyedLock();
   readonly #stopped = new AbortController();
   readonly #leftovers: Leftovers;
+  readonly #standbys: Standbys;
   /**
    * Ids of containers whose rollback is incomplete because containerd was unreachable. A garbage collection is requested at the
    * end of the operation.
@@ -89,14 +91,26 @@ export class ContainerdEngine implements ContainerEngine {
     this.files = new ContainerFiles(options);
     const cgroupMoves = new CgroupMoves({ log });
     this.#context = { ...options, metrics: this.#metrics, cgroupMoves, onLeft };
+    this.#standbys = new Standbys(this.#context);
     this.#leftovers = new Leftovers({ client, collect: () => this.collectGarbage(), log });
   }
 
   create(spec: ContainerSpec, options: CreateOptions = {}): Promise<ContainerInfo> {
     return this.#change("create", spec.id, {
       signal: options.signal,
-      work: (signal) => createContainer(this.#context, spec, { ...options, signal }),
+      work: (signal) => this.#standbys.start(spec, { ...options, signal }),
     });
+  }
+
+  createStandby(spec: ContainerSpec, options: StandbyOptions = {}): Promise<void> {
+    return this.#change("create", spec.id, {
+      signal: options.signal,
+      work: (signal) => this.#standbys.create(spec, { ...options, signal }),
+    });
+  }
+
+  removeStandby(id: string): Promise<void> {
+    return this.#change("remove", id, { work: () => this.#standbys.remove(id) });
   }
 
   restart(
@@ -156,7 +170,10 @@ export class ContainerdEngine implements ContainerEngine {
   remove(id: string, options: { graceMs?: number; signal?: AbortSignal } = {}): Promise<void> {
     return this.#change("remove", id, {
       signal: options.signal,
-      work: (signal) => removeContainer(this.#context, id, { ...options, signal }),
+      work: async (signal) => {
+        await this.#standbys.remove(id);
+        await removeContainer(this.#context, id, { ...options, signal });
+      },
     });
   }
 
@@ -293,7 +310,7 @@ export class ContainerdEngine implements ContainerEngine {
   }
 
   collectGarbage(): Promise<GarbageReport> {
-    return collectGarbage(this.#context, this.#mutex);
+    return collectGarbage(this.#context, this.#mutex, this.#standbys.ids);
   }
 
   async runtimes(): Promise<string[]> {
@@ -306,11 +323,12 @@ export class ContainerdEngine implements ContainerEngine {
     return { version, socket: client.socket, isPrivate, usernsObstacle: userNamespaces.obstacle };
   }
 
-  /** Cancels pending operations (creations are rolled back) and waits for them. Containers keep running. */
+  /** Cancels pending operations (creations are rolled back), waits for them, and removes standbys. Containers keep running. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#stopped.abort(new RuntimeError("canceled", "The container engine is closed"));
     await this.#leftovers[Symbol.asyncDispose]();
     await this.#mutex.idle();
+    await Promise.all(this.#standbys.ids.map((id) => this.#standbys.remove(id)));
     await this.#context.cgroupMoves.idle();
     this.files[Symbol.dispose]();
     this.#counters[Symbol.dispose]();

@@ -6,7 +6,8 @@ import { decodeLabels, encodeLabels } from "./record.ts";
 
 /**
  * Merges `labels` into a container's labels. With `spec`, also replaces the container's OCI spec. `container` is the container's
- * current record; if it is absent, the function reads it from containerd. The caller must prevent concurrent changes.
+ * current record; if it is absent, the function reads it from containerd. The caller must prevent concurrent changes. Returns the
+ * new record.
  */
 export async function updateLabels(
   context: Pick<EngineContext, "client">,
@@ -17,14 +18,14 @@ export async function updateLabels(
     container?: Container;
     signal?: AbortSignal;
   },
-): Promise<void> {
+): Promise<Container> {
   const { labels, spec, signal } = options;
   const container = options.container ?? await findContainer(context, id, signal);
   if (container === undefined) {
     throw new RuntimeError("not-found", `Cannot label container "${id}": not found`);
   }
   const encoded = encodeLabels(id, { ...decodeLabels(container), ...labels });
-  await context.client.containers.update(
+  const updated = await context.client.containers.update(
     {
       container: {
         id,
@@ -36,4 +37,5 @@ export async function updateLabels(
     },
     { signal },
   );
+  return updated.container!;
 }

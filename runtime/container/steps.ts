@@ -17,6 +17,8 @@ export interface StepOptions {
   signal: AbortSignal;
   log: Log;
   onStep?: StepObserver;
+  /** Steps that an earlier call has completed. A failure rolls them back too. */
+  done?: readonly Step[];
   /** Called with the error of each rollback that fails. */
   onLeft?: (error: unknown) => void;
 }
@@ -28,7 +30,7 @@ export interface StepOptions {
  * collection removes the leftovers.
  */
 export async function runOrRollBack(steps: readonly Step[], options: StepOptions): Promise<void> {
-  const begun: Step[] = [];
+  const begun = [...options.done ?? []];
   try {
     for (const step of steps) {
       options.signal.throwIfAborted();
@@ -38,13 +40,17 @@ export async function runOrRollBack(steps: readonly Step[], options: StepOptions
     }
   } catch (error) {
     if (error instanceof RuntimeError && error.code === "already-exists") begun.pop();
-    await undo(begun, options);
+    await rollBack(begun, options);
     throw error;
   }
 }
 
-async function undo(begun: Step[], { log, onLeft }: StepOptions): Promise<void> {
-  for (const step of begun.reverse()) {
+/** Rolls back steps in reverse order. Logs failures instead of throwing them. */
+export async function rollBack(
+  steps: readonly Step[],
+  { log, onLeft }: Pick<StepOptions, "log" | "onLeft">,
+): Promise<void> {
+  for (const step of steps.toReversed()) {
     try {
       await step.undo?.();
     } catch (error) {

@@ -5,6 +5,7 @@ import { KeyedLock } from "../keyed_lock.ts";
 import { type LayerAccess, snapshotLayers, type SnapshotMount, type SpecMount } from "../oci/mod.ts";
 import { fillVolume } from "./fill_volume.ts";
 import { anonymousName } from "./names.ts";
+import { TakenVolumes } from "./taken_volumes.ts";
 import { kernelDirectory, MAX_MOUNTS, targetProblem } from "./targets.ts";
 import { volumeSize } from "./volume_size.ts";
 import type { VolumeStore } from "./volume_store.ts";
@@ -52,29 +53,7 @@ export class ContainerMounts {
    * image's files at the mount path. Throws `not-found` for a volume that does not exist.
    */
   async prepare(request: MountRequest): Promise<PreparedMounts> {
-    const { container, declared } = request;
-    const given = container.mounts ?? [];
-    const targets = declared.map((path) => posix.normalize(`/${path}`).replace(/(.)\/$/, "$1"))
-      .filter((target, at, all) =>
-        // Images with systemd declare /sys/fs/cgroup, where an empty volume would only hide the kernel's files.
-        kernelDirectory(target) === undefined && all.indexOf(target) === at &&
-        !given.some((each) => each.target === target)
-      );
-    if (given.length + targets.length > MAX_MOUNTS) {
-      throw refusal(container.id, `it has more than ${MAX_MOUNTS} mounts`);
-    }
-    const problem = targets.map(targetProblem).find((each) => each !== undefined);
-    if (problem !== undefined) {
-      throw refusal(container.id, `a volume of the image has no valid path: ${problem}`);
-    }
-    const named = targets.length > 0 ? await request.mountDeclared?.(targets) : undefined;
-    const implicit = named !== undefined ? [] : targets.map((target): ContainerMount => ({
-      type: "volume",
-      name: anonymousName(container.id, target),
-      target,
-      isReadOnly: false,
-    }));
-    const mounts = [...given, ...named ?? [], ...implicit].sort((a, b) => a.target < b.target ? -1 : 1);
+    const { mounts, implicit } = await allMounts(request);
     const created = new Set<string>();
     const undo = async () => {
       for (const name of created) await this.#volumes.remove(name);
@@ -91,6 +70,23 @@ export class ContainerMounts {
       throw error;
     }
     return { mounts: prepared, anonymous: implicit.map(({ target }) => target), undo };
+  }
+
+  /**
+   * Returns the mounts that {@linkcode prepare} would return, without changing any volume; undefined if a volume has no data yet.
+   * With `isIncoming`, the mounts refer to the incomplete copies that this node is receiving.
+   */
+  async find(
+    request: Omit<MountRequest, "snapshot"> & { isIncoming?: boolean },
+  ): Promise<SpecMount[] | undefined> {
+    const volumes = request.isIncoming ? new TakenVolumes(this.#volumes) : this.#volumes;
+    const found: SpecMount[] = [];
+    for (const mount of (await allMounts(request)).mounts) {
+      const resolved = await resolveMount(mount, request.container, ({ name }) => volumes.dataPath(name));
+      if (isDirectoryMount(resolved) && !await exists(resolved.source)) return undefined;
+      found.push(resolved);
+    }
+    return found;
   }
 
   /**
@@ -121,17 +117,11 @@ export class ContainerMounts {
     return bytes;
   }
 
-  async #prepare(mount: ContainerMount, request: VolumeRequest): Promise<SpecMount> {
-    const { target, isReadOnly } = mount;
-    const { memoryBytes } = request.container;
-    if (mount.type === "tmpfs") {
-      const size = `size=${mount.sizeBytes ?? Math.floor(memoryBytes / 2)}`;
-      return specMount("tmpfs", { source: "tmpfs", target, isReadOnly }, ["noexec", "mode=1777", size]);
-    }
-    const source = mount.type === "bind"
-      ? mount.source
-      : await this.#filling.run(mount.name, () => this.#volume(mount, request), { signal: request.signal });
-    return specMount("bind", { source, target, isReadOnly }, ["rbind", "rprivate"]);
+  #prepare(mount: ContainerMount, request: VolumeRequest): Promise<SpecMount> {
+    const { container, signal } = request;
+    return resolveMount(mount, container, (volume) => {
+      return this.#filling.run(volume.name, () => this.#volume(volume, request), { signal });
+    });
   }
 
   /**
@@ -162,9 +152,57 @@ export class ContainerMounts {
       const layers = snapshotLayers(snapshot) ?? [];
       await fillVolume(path, { layers, source: target, layerFiles: this.#layerFiles, signal });
     }
-    await this.#volumes.put({ ...volume, workload: container.name ?? container.hostname, target });
+    const workload = container.name ?? container.hostname;
+    // The write waits for the disk, which would prolong the gap between a replica and its successor.
+    const isRecorded = volume.workload === workload && volume.target === target && !volume.isProvisional;
+    if (!isRecorded) await this.#volumes.put({ ...volume, workload, target });
     return path;
   }
+}
+
+/** Returns all mounts of a container, ordered by target. `implicit` are those of its anonymous volumes. */
+async function allMounts(
+  request: Omit<MountRequest, "snapshot">,
+): Promise<{ mounts: ContainerMount[]; implicit: ContainerMount[] }> {
+  const { container, declared } = request;
+  const given = container.mounts ?? [];
+  const targets = declared.map((path) => posix.normalize(`/${path}`).replace(/(.)\/$/, "$1"))
+    .filter((target, at, all) =>
+      // Images with systemd declare /sys/fs/cgroup, where an empty volume would only hide the kernel's files.
+      kernelDirectory(target) === undefined && all.indexOf(target) === at &&
+      !given.some((each) => each.target === target)
+    );
+  if (given.length + targets.length > MAX_MOUNTS) {
+    throw refusal(container.id, `it has more than ${MAX_MOUNTS} mounts`);
+  }
+  const problem = targets.map(targetProblem).find((each) => each !== undefined);
+  if (problem !== undefined) {
+    throw refusal(container.id, `a volume of the image has no valid path: ${problem}`);
+  }
+  const named = targets.length > 0 ? await request.mountDeclared?.(targets) : undefined;
+  const implicit = named !== undefined ? [] : targets.map((target): ContainerMount => ({
+    type: "volume",
+    name: anonymousName(container.id, target),
+    target,
+    isReadOnly: false,
+  }));
+  const mounts = [...given, ...named ?? [], ...implicit].sort((a, b) => a.target < b.target ? -1 : 1);
+  return { mounts, implicit };
+}
+
+/** Returns a mount for the OCI spec. `volumePath` returns the directory of a volume's data. */
+async function resolveMount(
+  mount: ContainerMount,
+  { memoryBytes }: MountRequest["container"],
+  volumePath: (volume: ContainerMount & { type: "volume" }) => Promise<string> | string,
+): Promise<SpecMount> {
+  const { target, isReadOnly } = mount;
+  if (mount.type === "tmpfs") {
+    const size = `size=${mount.sizeBytes ?? Math.floor(memoryBytes / 2)}`;
+    return specMount("tmpfs", { source: "tmpfs", target, isReadOnly }, ["noexec", "mode=1777", size]);
+  }
+  const source = mount.type === "bind" ? mount.source : await volumePath(mount);
+  return specMount("bind", { source, target, isReadOnly }, ["rbind", "rprivate"]);
 }
 
 interface VolumeRequest extends MountRequest {

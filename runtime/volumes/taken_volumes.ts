@@ -43,7 +43,12 @@ export class TakenVolumes {
     await remove(`${dir}/${TAKEN_FROM_FILE}`);
     await Deno.utime(dir, new Date(), new Date()); // so that `clean` keeps it
     const since = await Deno.readTextFile(`${dir}/${SINCE_FILE}`).catch(() => "0"); // no pass was made
-    return { path: `${dir}/data`, sinceMs: Number(since) };
+    return { path: this.dataPath(name), sinceMs: Number(since) };
+  }
+
+  /** Returns the directory of an incomplete copy's files. {@linkcode complete} renames its parent, so mounts of it stay valid. */
+  dataPath(name: string): string {
+    return `${this.#incoming(name)}/data`;
   }
 
   /** Stores the start time of an rsync pass. {@linkcode begin} returns it for the next pass. */
