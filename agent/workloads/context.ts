@@ -51,7 +51,17 @@ export interface WorkloadManagerOptions {
   /** Manages the volumes of this node; absent if workloads cannot use volumes. */
   volumes?: Pick<
     NodeVolumes,
-    "check" | "acquire" | "list" | "remove" | "of" | "areOwn" | "areGivenUp" | "accept" | "discard" | "taken"
+    | "check"
+    | "acquire"
+    | "resolve"
+    | "list"
+    | "remove"
+    | "of"
+    | "areOwn"
+    | "areGivenUp"
+    | "accept"
+    | "discard"
+    | "taken"
   >;
   /** Decrypts the secrets of workloads; absent if workloads cannot use secrets. */
   secrets?: Pick<WorkloadSecrets, "open">;
@@ -170,7 +180,7 @@ export class WorkloadContext {
   }
 
   /** Decrypts a workload's secrets for a start. Throws `invalid` if a secret does not exist. */
-  async openSecrets({ spec }: Workload, signal: AbortSignal): Promise<OpenedSecrets> {
+  async openSecrets({ spec }: Pick<Workload, "spec">, signal: AbortSignal): Promise<OpenedSecrets> {
     return await this.options.secrets?.open(spec.secrets, signal) ?? { files: [], env: [] };
   }
 

@@ -19,6 +19,7 @@ import { dryRun, spawnWorkload, type WorkloadStart } from "./spawner.ts";
 import { Sleeper } from "./sleep/sleeper.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
 import type { WorkloadSpec } from "./spec.ts";
+import { Standbys, type StandbyStart } from "./standbys.ts";
 import { type StopOptions, stopWorkload } from "./stopper.ts";
 import { giveWorkload, holdWorkload, releaseWorkload, renewHold } from "./transfer/hold.ts";
 import type { Successor } from "./transfer/successor.ts";
@@ -41,12 +42,14 @@ export class WorkloadManager implements AsyncDisposable {
   readonly #context: WorkloadContext;
   readonly #caretaker: Caretaker;
   readonly #sleeper: Sleeper;
+  readonly #standbys: Standbys;
   #caring?: Promise<void>;
 
   constructor(options: WorkloadManagerOptions) {
     this.#context = new WorkloadContext(options);
     this.#caretaker = new Caretaker(this.#context);
     this.#sleeper = new Sleeper(this.#context);
+    this.#standbys = new Standbys(this.#context);
   }
 
   /** Adopts running workloads and begins to handle containerd's events. Resolves after the first reconciliation with containerd. */
@@ -72,8 +75,25 @@ export class WorkloadManager implements AsyncDisposable {
    * Spawns a workload. Resolves once it is running and its routes are open. If a step fails, rolls back and throws
    * {@linkcode RuntimeError}.
    */
-  spawn(request: VmSpawnRequest, options: CreateOptions & WorkloadStart = {}): Promise<Workload> {
-    return spawnWorkload(this.#context, request, options);
+  async spawn(request: VmSpawnRequest, options: CreateOptions & WorkloadStart = {}): Promise<Workload> {
+    try {
+      return await spawnWorkload(this.#context, request, options);
+    } finally {
+      if (options.id !== undefined) await this.#standbys.remove(options.id);
+    }
+  }
+
+  /**
+   * Creates the container of a workload that will be spawned here soon, without starting it; see {@linkcode Standbys}. Returns
+   * whether the workload has a standby. Never throws, because a spawn does not need one.
+   */
+  standBy(request: VmSpawnRequest, options: StandbyStart): Promise<boolean> {
+    return this.#standbys.create(request, options);
+  }
+
+  /** Removes the standby of a workload that will not be spawned, if it has one. Never throws. */
+  removeStandby(id: string): Promise<void> {
+    return this.#standbys.remove(id);
   }
 
   /**
@@ -278,6 +298,7 @@ export class WorkloadManager implements AsyncDisposable {
     closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
     for (const workload of workloads.values()) workload.setTimer(undefined);
     this.#sleeper[Symbol.dispose]();
+    await this.#standbys[Symbol.asyncDispose]();
     await this.#context.health[Symbol.asyncDispose]();
     await this.#caring;
     await queue.idle();

@@ -125,14 +125,20 @@ export class NodeVolumes {
         await store.put(volume);
         await this.#announce(volume);
       }
-      const resolved = mounts.map(async (mount) =>
-        mount.type === "bind" ? { ...mount, source: await this.#realPath(mount.source) } : mount
-      );
-      return { mounts: await Promise.all(resolved), undo };
+      return { mounts: await this.resolve(mounts), undo };
     } catch (error) {
       await undo();
       throw error;
     }
+  }
+
+  /** Returns the mounts with symbolic links in the sources of bind mounts resolved. Throws `precondition` for a forbidden source. */
+  resolve(mounts: readonly ContainerMount[]): Promise<ContainerMount[]> {
+    return Promise.all(
+      mounts.map(async (mount) =>
+        mount.type === "bind" ? { ...mount, source: await this.#realPath(mount.source) } : mount
+      ),
+    );
   }
 
   /**

@@ -5,6 +5,19 @@ import { slotVolumeName } from "../../runtime/volumes/names.ts";
 import type { WorkloadContext } from "./context.ts";
 import type { Workload } from "./workload.ts";
 
+/** Returns the mounts of a slot's volumes for the paths that an image declares as volumes. */
+export function slotMounts(
+  slotId: string,
+  targets: readonly string[],
+): (ContainerMount & { type: "volume" })[] {
+  return targets.map((target) => ({
+    type: "volume",
+    name: slotVolumeName(slotId, target),
+    target,
+    isReadOnly: false,
+  }));
+}
+
 /**
  * Creates the volumes that a replica's image declares. The volumes are named after the replica's slot, so that the next replica of
  * the slot reuses the data. They are added to the mounts of the request, so that the workload stays on the node with the data.
@@ -26,12 +39,7 @@ export class SlotVolumes {
   async mount(targets: readonly string[]): Promise<ContainerMount[]> {
     const { options: { volumes }, ledger } = this.#context;
     const { id, spec, record } = this.#workload;
-    const mounts = targets.map((target): ContainerMount & { type: "volume" } => ({
-      type: "volume",
-      name: slotVolumeName(spec.replica!.slotId, target),
-      target,
-      isReadOnly: false,
-    }));
+    const mounts = slotMounts(spec.replica!.slotId, targets);
     const whole = { ...spec, mounts: [...spec.mounts, ...mounts] };
     ledger.change(id, whole);
     this.#workload.spec = whole;

@@ -124,7 +124,8 @@ async function admit(
   }
   // No await until the workload is recorded, so that concurrent spawns cannot both get the last resources.
   const admission = policies?.admit(chosen?.own, { ...spec, id });
-  context.ledger.reserve(id, spec);
+  // Replaces the allocation of the workload's standby, if there is one.
+  context.ledger.change(id, spec);
   const kept = chosen === undefined ? request : withPolicy(request, chosen.policyJson);
   const workload = new Workload(id, spec, newRecord(kept, options, nowMs()), context.changed);
   context.workloads.set(id, workload);
@@ -191,7 +192,7 @@ async function createAndRoute(
 async function createContainer(
   context: WorkloadContext,
   workload: Workload,
-  { secrets: { files, env }, ...options }: CreateOptions & Admission & { secrets: OpenedSecrets },
+  { secrets, ...options }: CreateOptions & Admission & { secrets: OpenedSecrets },
 ): Promise<ContainerInfo> {
   const { ledger, options: { engine, volumes } } = context;
   const { id, spec, record } = workload;
@@ -201,9 +202,9 @@ async function createContainer(
   });
   const slot = spec.replica && new SlotVolumes(context, workload);
   const mounts = acquired?.mounts ?? spec.mounts;
-  const given = containerSpec(workload, { ...options, capacity: ledger.capacity });
+  const given = containerSpec(workload, { ...options, secrets, mounts, capacity: ledger.capacity });
   try {
-    return await engine.create({ ...given, env: [...given.env, ...env], files, mounts }, {
+    return await engine.create({ ...given, labels: encodeLabels(record) }, {
       ...options,
       ...(slot !== undefined && { mountDeclared: (targets) => slot.mount(targets) }),
     });
@@ -263,9 +264,12 @@ function withPolicy(request: VmSpawnRequest, policyJson: string): VmSpawnRequest
   return create(VmSpawnRequestSchema, { ...request, policy: "", policyJson });
 }
 
-function containerSpec(
-  { id, spec, record }: Workload,
-  { networkRules, signatures, capacity }: Admission & { capacity: Capacity },
+/** Returns the spec of a workload's container, without labels. */
+export function containerSpec(
+  { id, spec }: Pick<Workload, "id" | "spec">,
+  { networkRules, signatures, capacity, secrets, mounts }:
+    & Admission
+    & { capacity: Capacity; secrets: OpenedSecrets; mounts: ContainerSpec["mounts"] },
 ): ContainerSpec {
   return {
     id,
@@ -280,7 +284,9 @@ function containerSpec(
     openFilesLimit: spec.openFilesLimit,
     diskBytes: spec.diskBytes,
     diskBytesPerSecond: spec.diskBytesPerSecond,
-    env: spec.env,
+    env: [...spec.env, ...secrets.env],
+    files: secrets.files,
+    mounts,
     args: spec.args,
     process: spec.process,
     security: spec.security,
@@ -302,7 +308,7 @@ function containerSpec(
     runtime: spec.runtime,
     ...(networkRules !== undefined && { networkRules }),
     ...(signatures !== undefined && { signatures }),
-    labels: encodeLabels(record),
+    labels: {},
   };
 }
 
