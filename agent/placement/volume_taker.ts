@@ -45,7 +45,7 @@ const HOLD_TIMEOUT_MS = MAX_GRACE_MS + 60_000;
 export interface VolumeTakerParts {
   network: Pick<PeerNetwork, "client" | "streams">;
   identity: Pick<NodeIdentity, "nodeId" | "sign">;
-  manager: Pick<WorkloadManager, "dryRun">;
+  manager: Pick<WorkloadManager, "dryRun" | "standBy" | "removeStandby">;
   images: {
     ensure(
       ref: string,
@@ -79,8 +79,8 @@ export interface TakenWorkload extends AsyncDisposable {
 }
 
 /**
- * Transfers the volumes of workloads that move to this node: copies them while the workload runs, then stops it and copies the
- * changes. After a failure the workload stays on the source node, and the next attempt resumes the transfer.
+ * Transfers the volumes of workloads that move to this node: copies them while the workload runs, creates its standby, then
+ * stops it and copies the changes. After a failure the workload stays on the source node, and the next attempt resumes the transfer.
  */
 export class VolumeTaker {
   readonly #parts: VolumeTakerParts;
@@ -126,7 +126,7 @@ export class VolumeTaker {
     options: TakeOptions & { source: Client<typeof TransferService>; volumes: TransferredVolume[] },
   ): Promise<TakenWorkload> {
     const { manager, images, restic, volumes: own } = this.#parts;
-    const { volumes, signal, onPull: onProgress } = options;
+    const { id, volumes, signal, onPull: onProgress } = options;
     const check = () => manager.dryRun(withoutVolumes(request));
     // The checks and the image pull come first, so that their failure does not interrupt the workload.
     await requireRsync();
@@ -141,7 +141,10 @@ export class VolumeTaker {
       if (performance.now() - startMs < SHORT_PASS_MS) break;
     }
     await check();
-    const hold = new SourceHold(options.source, { ...options, identity: this.#parts.identity });
+    // The last pass changes files in place, so the container can already mount the copies.
+    await manager.standBy(request, { id, isIncoming: true, signal });
+    const onEnd = () => manager.removeStandby(id);
+    const hold = new SourceHold(options.source, { ...options, identity: this.#parts.identity, onEnd });
     try {
       await hold.begin();
       for (const volume of volumes) {
@@ -193,17 +196,23 @@ export class VolumeTaker {
   }
 }
 
+interface HoldOptions extends TakeOptions {
+  identity: VolumeTakerParts["identity"];
+  /** Called at disposal, after the lease has ended. */
+  onEnd(): Promise<void>;
+}
+
 /** Lease that keeps a workload stopped on its source node. It is renewed until disposal. */
 class SourceHold implements TakenWorkload {
   generation: number;
   readonly #source: Client<typeof TransferService>;
-  readonly #options: TakeOptions & { identity: VolumeTakerParts["identity"] };
+  readonly #options: HoldOptions;
   readonly #lost = new AbortController();
   readonly #scope: AbortScope;
 
   constructor(
     source: Client<typeof TransferService>,
-    options: TakeOptions & { identity: VolumeTakerParts["identity"] },
+    options: HoldOptions,
   ) {
     this.generation = options.generation;
     this.#source = source;
@@ -234,6 +243,7 @@ class SourceHold implements TakenWorkload {
     this.#scope[Symbol.dispose]();
     // Ends the lease immediately. If this call fails, the lease ends when it expires.
     await this.#source.renew(this.#lease(0), { timeoutMs: RENEW_MS }).catch(() => {});
+    await this.#options.onEnd();
   }
 
   async #renew(): Promise<void> {

@@ -99,6 +99,7 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
   await table.insertDuring(n1.ok("move", "db", "--to", "n3"));
   await table.isComplete();
   assert.deepEqual(await holders(), ["n3"]);
+  assert.match(await Deno.readTextFile(n3.logFile), /container started from its standby/);
 
   const running = () => [n1, n3].filter((node) => node.workloadPids(table.id).length > 0);
   /** Starts a move between n1 and n3, and lets it fail while only the old node can decide who has the database. */
