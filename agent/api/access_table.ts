@@ -171,6 +171,7 @@ export const ACCESS: Readonly<Record<string, AccessRule>> = {
 /** Settings for recording calls from other nodes in the audit log, by method. Other methods are not recorded. */
 export const RECORDED_PEER_CALLS: Readonly<Record<string, Recorded>> = {
   "PeerService/Place": { fields: ["id"] },
+  "PeerService/StandBy": { fields: ["id"] },
   "PeerService/FetchImage": { fields: ["imageRef"] },
   "PeerService/Evict": { fields: ["id"] },
   "PeerService/FetchRequest": { fields: ["id"] },

@@ -59,6 +59,15 @@ export function peerService(parts: PeerServiceParts): ServiceImpl<typeof PeerSer
       await parts.recordSync.require(callerOf(context).nodeId, records, context.signal);
       yield* place(local, request, context.signal);
     },
+    async standBy({ request, id, records }, context) {
+      const { signal } = context;
+      requireSigned({ call: "PeerService/StandBy", id, generation: 0 }, { parts, context });
+      if (request === undefined || !ID.test(id)) {
+        throw new RuntimeError("invalid", `Cannot create standby "${id.slice(0, 40)}": no request, or no id`);
+      }
+      await parts.recordSync.require(callerOf(context).nodeId, records, signal);
+      return { created: await local.standBy(request, { id, signal }) };
+    },
     async fetchImage({ imageRef, imageDigest }, { signal }) {
       await parts.images.ensure(parseImage(imageRef), { digest: imageDigest || undefined, signal });
       return {};

@@ -6,7 +6,7 @@ import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import type { ClusterMoves } from "../placement/cluster_moves.ts";
-import type { Placer } from "../placement/placer.ts";
+import type { StandbyPlacer } from "../placement/standby_placer.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import type { AppChanges } from "./app_changes.ts";
 import type { AppGarbage } from "./app_garbage.ts";
@@ -59,7 +59,7 @@ export interface AppControllerParts {
   view: AppsView;
   changes: Pick<AppChanges, "replace">;
   garbage: Pick<AppGarbage, "collect">;
-  placer: Pick<Placer, "place">;
+  placer: Pick<StandbyPlacer, "place" | "standBy">;
   moves: Pick<ClusterMoves, "evict">;
   states: Pick<StateFetcher, "catchUp">;
   calls: WorkloadCalls;
@@ -136,9 +136,12 @@ export class AppController implements Disposable {
         if (placed.nodeId !== nodeId) await states.catchUp(placed.nodeId);
         return;
       }
-      case "pull":
-        await calls.pullImage(step.nodeId, step, { by });
+      case "pull": {
+        const { id, nodeId: to, standby } = step;
+        await calls.pullImage(to, step, { by });
+        if (standby !== undefined) await placer.standBy(standby, { id, to, signal, by });
         return;
+      }
       case "stop":
         await calls.stopReplica(step.id, { by });
         return;

@@ -4,7 +4,12 @@ import { fromBase64 } from "./identity_rotation.ts";
 
 /** Command about a workload from one node to another, signed by the sender. */
 export interface Command {
-  call: "PeerService/Place" | "PeerService/Evict" | "TransferService/Hold" | "TransferService/Give";
+  call:
+    | "PeerService/Place"
+    | "PeerService/StandBy"
+    | "PeerService/Evict"
+    | "TransferService/Hold"
+    | "TransferService/Give";
   id: string;
   generation: number;
   /** Id of the node that receives the command. */

@@ -212,6 +212,8 @@ Deno.test("an application is deployed, updated and removed through any node", as
       await settled(["pg:2", "web:1", "web:2"]);
       const { "pg:1": _old, ...same } = before;
       assert.deepEqual(await places(), { ...same, "pg:2": before[data] });
+      const host = nodes.find(({ name }) => name === before[data])!.engine;
+      assert.equal((await host.get(host.fromStandby.at(-1)!)).image, "pg:2");
 
       const { name: to } = nodes.find(({ name }) => name !== before["web:1"])!;
       assert.equal((await follow(first.scale({ application: "shop", replicas: { worker: 0 } }))).problem, "");
@@ -294,3 +296,20 @@ async function runningOn(nodes: readonly TestNode[]): Promise<string[]> {
   const all = (await Promise.all(nodes.map(({ engine }) => engine.list()))).flat();
   return all.filter(({ status }) => status === "running").map(({ image }) => image).sort();
 }
+
+Deno.test("replicas that stop first start from standbys on the nodes of their predecessors", async () => {
+  await using cluster = await startNodes(["n1", "n2"], () => ({ isEnrolled: true }));
+  const { nodes } = cluster;
+  for (const { engine } of nodes) engine.onExec = withoutShell();
+  const deploy = async (image: string) => {
+    const shop = application("shop", { web: { image, replicas: 2, stopFirst: true } });
+    assert.equal((await follow(clientOf(nodes[0], AppService).deploy({ application: shop }))).problem, "");
+    return await Promise.all(
+      nodes.map(async ({ engine }) => (await engine.list()).map(({ id }) => id).sort()),
+    );
+  };
+  const before = await deploy("web:1");
+  const after = await deploy("web:2");
+  assert.deepEqual(after.map((ids) => ids.length), before.map((ids) => ids.length));
+  assert.deepEqual(nodes.map(({ engine }) => engine.fromStandby.toSorted()), after);
+});

@@ -16,6 +16,7 @@ import { LiveAppsView } from "../apps/app_view.ts";
 import { isUnimplemented } from "../peer/errors.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import { RequestFinder } from "../placement/request_finder.ts";
+import { StandbyPlacer } from "../placement/standby_placer.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { parseImage } from "../workloads/parse_spawn.ts";
 import type { SharedParts } from "./cluster_parts.ts";
@@ -50,6 +51,7 @@ export function startApps(
   const controller = new AppController({
     ...parts,
     view: new LiveAppsView(parts),
+    placer: new StandbyPlacer(parts),
     changes,
     garbage: new AppGarbage(parts),
     calls: new ReplicaCalls(shared, calls),

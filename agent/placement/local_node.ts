@@ -159,6 +159,13 @@ export class LocalNode {
     return taken === undefined ? answer : { ...answer, hasHealthCheck: false };
   }
 
+  /** Creates the standby of a replica that will start on this node. Returns whether it has one. Never throws. */
+  async standBy(request: VmSpawnRequest, options: { id: string; signal?: AbortSignal }): Promise<boolean> {
+    const { manager, core } = this.#parts;
+    if (this.isCordoned || core.isStopped(options.id)) return false;
+    return await manager.standBy(this.#addressed(request), options);
+  }
+
   /** Returns the published state of this node. */
   state(): LocalState {
     const { manager, config, policyContext, beacon } = this.#parts;

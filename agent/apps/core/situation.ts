@@ -26,8 +26,18 @@ export interface Situation {
 
 /** A step of a rollout or removal. */
 export type AppStep =
-  /** Pulls the image of a new replica to a node while the old replica is still running there. This shortens the downtime. */
-  | { kind: "pull"; id: string; imageRef: string; imageDigest: string; nodeId: string }
+  /**
+   * Pulls the image of a new replica to a node while the old replica is still running there. With `standby`, the replica's request,
+   * also creates its container there. Both shorten the downtime.
+   */
+  | {
+    kind: "pull";
+    id: string;
+    imageRef: string;
+    imageDigest: string;
+    nodeId: string;
+    standby?: VmSpawnRequest;
+  }
   /** Starts a replica. If a node already has the replica's volumes, `to` is the id of that node. */
   | { kind: "start"; id: string; request: VmSpawnRequest; generation: number; to?: string }
   /** Stops a workload permanently. */

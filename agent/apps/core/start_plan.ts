@@ -81,17 +81,23 @@ export class StartPlan {
 
   /**
    * Reports whether the old replicas can be stopped: none of them receives requests, or the new image has been pulled. Otherwise,
-   * adds a step that pulls the image while the old replica continues to serve.
+   * adds a step that pulls the image and creates a standby while the old replica continues to serve.
    */
   #hasImage(replica: Replica, others: readonly ListedCopy[]): boolean {
-    const { memory, nowMs, rollout } = this.#situation;
-    const serving = others.find(({ workload }) => rollout.servingIds.includes(workload.id));
-    const step = `pull ${replica.id}`;
+    const { application, memory, nowMs, rollout } = this.#situation;
+    const { id, slot, release: { service } } = replica;
+    const all = others.filter(({ workload }) => rollout.servingIds.includes(workload.id));
+    const ownSlot = slotId({ application, service: service!.name, slot });
+    const predecessor = all.find(({ workload }) => workload.sourceRequest?.replica?.slotId === ownSlot);
+    const serving = predecessor ?? all.at(0);
+    const step = `pull ${id}`;
     if (serving === undefined || memory.hasDone(step)) return true;
     if (!memory.isBackingOff(step, nowMs)) {
-      const { imageRef } = replica.release.service!.template!;
-      const { nodeId } = serving;
-      this.steps.push({ kind: "pull", id: replica.id, imageRef, imageDigest: this.#digest(replica), nodeId });
+      const request = this.#request(replica);
+      const { imageRef, imageDigest } = request;
+      // The node of an additional replica is not known yet.
+      const standby = predecessor && request;
+      this.steps.push({ kind: "pull", id, imageRef, imageDigest, nodeId: serving.nodeId, standby });
     }
     return false;
   }

@@ -18,7 +18,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/peer.proto.
  */
 export const file_hypercore_v1_peer: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxImQKEkluc3RhbGxLZXlzUmVxdWVzdBInCgRrZXlzGAEgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYAiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkIhUKE0luc3RhbGxLZXlzUmVzcG9uc2UiJQoRQ2hlY2tOb2Rlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiMgoSQ2hlY2tOb2Rlc1Jlc3BvbnNlEhwKFHVucmVhY2hhYmxlX25vZGVfaWRzGAEgAygJIjkKEUZldGNoU3RhdGVSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEg8KB3ZlcnNpb24YAiABKAQiFAoSRmV0Y2hTdGF0ZXNSZXF1ZXN0ItsBCgtTdGF0ZVVwZGF0ZRI2CgVzdGF0ZRgBIAEoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlEhQKDGJhc2VfdmVyc2lvbhgCIAEoBBIPCgdyZW1vdmVkGAMgAygJEgwKBGhhc2gYBCABKAYSEwoLc2FtZV9oZWFkZXIYBSABKAgSOQoQa25vd25fdG9tYnN0b25lcxgGIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIPCgdyZWNvcmRzGAcgASgGImEKCUhlYXJ0YmVhdBIPCgdub2RlX2lkGAEgASgJEhMKC2luY2FybmF0aW9uGAIgASgEEg8KB3ZlcnNpb24YAyABKAQSDAoEaGFzaBgEIAEoBhIPCgdyZWNvcmRzGAUgASgGIuUBCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbiJiCgxFdmljdFJlcXVlc3QSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIVCghncmFjZV9tcxgDIAEoDUgAiAEBEg4KBnJlYXNvbhgEIAEoCUILCglfZ3JhY2VfbXMiIAoNRXZpY3RSZXNwb25zZRIPCgdzdG9wcGVkGAEgASgIIiEKE0ZldGNoUmVxdWVzdFJlcXVlc3QSCgoCaWQYASABKAkiTQoURmV0Y2hSZXF1ZXN0UmVzcG9uc2USNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0ImoKDkVudHJ1c3RSZXF1ZXN0EgoKAmlkGAEgASgJEhUKDW93bmVyX25vZGVfaWQYAiABKAkSNQoHcmVxdWVzdBgDIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0IhEKD0VudHJ1c3RSZXNwb25zZSI8ChFGZXRjaEltYWdlUmVxdWVzdBIRCglpbWFnZV9yZWYYASABKAkSFAoMaW1hZ2VfZGlnZXN0GAIgASgJIhQKEkZldGNoSW1hZ2VSZXNwb25zZSIhCg1Db3Jkb25SZXF1ZXN0EhAKCGNvcmRvbmVkGAEgASgIIhAKDkNvcmRvblJlc3BvbnNlImAKDENsYWltUmVxdWVzdBILCgNrZXkYASABKAkSEAoIY2xhaW1hbnQYAiABKAkSDgoGaG9sZGVyGAMgASgJEhAKCGxlYXNlX21zGAQgASgNEg8KB25vZGVfaWQYBSABKAkiQQoNQ2xhaW1SZXNwb25zZRIPCgdncmFudGVkGAEgASgIEg4KBmhvbGRlchgCIAEoCRIPCgdub2RlX2lkGAMgASgJMpoHCgtQZWVyU2VydmljZRJICgpGZXRjaFN0YXRlEh8uaHlwZXJjb3JlLnYxLkZldGNoU3RhdGVSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlN0YXRlVXBkYXRlEkwKC0ZldGNoU3RhdGVzEiAuaHlwZXJjb3JlLnYxLkZldGNoU3RhdGVzUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZTABElQKBU9mZmVyEiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QaJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2USPwoFUGxhY2USGi5oeXBlcmNvcmUudjEuUGxhY2VSZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlNwYXduRXZlbnQwARJPCgpGZXRjaEltYWdlEh8uaHlwZXJjb3JlLnYxLkZldGNoSW1hZ2VSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkZldGNoSW1hZ2VSZXNwb25zZRJACgVFdmljdBIaLmh5cGVyY29yZS52MS5FdmljdFJlcXVlc3QaGy5oeXBlcmNvcmUudjEuRXZpY3RSZXNwb25zZRJVCgxGZXRjaFJlcXVlc3QSIS5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVxdWVzdBoiLmh5cGVyY29yZS52MS5GZXRjaFJlcXVlc3RSZXNwb25zZRJGCgdFbnRydXN0EhwuaHlwZXJjb3JlLnYxLkVudHJ1c3RSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkVudHJ1c3RSZXNwb25zZRJDCgZDb3Jkb24SGy5oeXBlcmNvcmUudjEuQ29yZG9uUmVxdWVzdBocLmh5cGVyY29yZS52MS5Db3Jkb25SZXNwb25zZRJACgVDbGFpbRIaLmh5cGVyY29yZS52MS5DbGFpbVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2xhaW1SZXNwb25zZRJPCgpDaGVja05vZGVzEh8uaHlwZXJjb3JlLnYxLkNoZWNrTm9kZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkNoZWNrTm9kZXNSZXNwb25zZRJSCgtJbnN0YWxsS2V5cxIgLmh5cGVyY29yZS52MS5JbnN0YWxsS2V5c1JlcXVlc3QaIS5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxImQKEkluc3RhbGxLZXlzUmVxdWVzdBInCgRrZXlzGAEgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYAiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkIhUKE0luc3RhbGxLZXlzUmVzcG9uc2UiJQoRQ2hlY2tOb2Rlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiMgoSQ2hlY2tOb2Rlc1Jlc3BvbnNlEhwKFHVucmVhY2hhYmxlX25vZGVfaWRzGAEgAygJIjkKEUZldGNoU3RhdGVSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEg8KB3ZlcnNpb24YAiABKAQiFAoSRmV0Y2hTdGF0ZXNSZXF1ZXN0ItsBCgtTdGF0ZVVwZGF0ZRI2CgVzdGF0ZRgBIAEoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlEhQKDGJhc2VfdmVyc2lvbhgCIAEoBBIPCgdyZW1vdmVkGAMgAygJEgwKBGhhc2gYBCABKAYSEwoLc2FtZV9oZWFkZXIYBSABKAgSOQoQa25vd25fdG9tYnN0b25lcxgGIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIPCgdyZWNvcmRzGAcgASgGImEKCUhlYXJ0YmVhdBIPCgdub2RlX2lkGAEgASgJEhMKC2luY2FybmF0aW9uGAIgASgEEg8KB3ZlcnNpb24YAyABKAQSDAoEaGFzaBgEIAEoBhIPCgdyZWNvcmRzGAUgASgGIuUBCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbiKBAQoOU3RhbmRCeVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEiwKB3JlY29yZHMYAyADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbiIiCg9TdGFuZEJ5UmVzcG9uc2USDwoHY3JlYXRlZBgBIAEoCCJiCgxFdmljdFJlcXVlc3QSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIVCghncmFjZV9tcxgDIAEoDUgAiAEBEg4KBnJlYXNvbhgEIAEoCUILCglfZ3JhY2VfbXMiIAoNRXZpY3RSZXNwb25zZRIPCgdzdG9wcGVkGAEgASgIIiEKE0ZldGNoUmVxdWVzdFJlcXVlc3QSCgoCaWQYASABKAkiTQoURmV0Y2hSZXF1ZXN0UmVzcG9uc2USNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0ImoKDkVudHJ1c3RSZXF1ZXN0EgoKAmlkGAEgASgJEhUKDW93bmVyX25vZGVfaWQYAiABKAkSNQoHcmVxdWVzdBgDIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0IhEKD0VudHJ1c3RSZXNwb25zZSI8ChFGZXRjaEltYWdlUmVxdWVzdBIRCglpbWFnZV9yZWYYASABKAkSFAoMaW1hZ2VfZGlnZXN0GAIgASgJIhQKEkZldGNoSW1hZ2VSZXNwb25zZSIhCg1Db3Jkb25SZXF1ZXN0EhAKCGNvcmRvbmVkGAEgASgIIhAKDkNvcmRvblJlc3BvbnNlImAKDENsYWltUmVxdWVzdBILCgNrZXkYASABKAkSEAoIY2xhaW1hbnQYAiABKAkSDgoGaG9sZGVyGAMgASgJEhAKCGxlYXNlX21zGAQgASgNEg8KB25vZGVfaWQYBSABKAkiQQoNQ2xhaW1SZXNwb25zZRIPCgdncmFudGVkGAEgASgIEg4KBmhvbGRlchgCIAEoCRIPCgdub2RlX2lkGAMgASgJMuIHCgtQZWVyU2VydmljZRJICgpGZXRjaFN0YXRlEh8uaHlwZXJjb3JlLnYxLkZldGNoU3RhdGVSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlN0YXRlVXBkYXRlEkwKC0ZldGNoU3RhdGVzEiAuaHlwZXJjb3JlLnYxLkZldGNoU3RhdGVzUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZTABElQKBU9mZmVyEiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QaJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2USPwoFUGxhY2USGi5oeXBlcmNvcmUudjEuUGxhY2VSZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlNwYXduRXZlbnQwARJGCgdTdGFuZEJ5EhwuaHlwZXJjb3JlLnYxLlN0YW5kQnlSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlN0YW5kQnlSZXNwb25zZRJPCgpGZXRjaEltYWdlEh8uaHlwZXJjb3JlLnYxLkZldGNoSW1hZ2VSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkZldGNoSW1hZ2VSZXNwb25zZRJACgVFdmljdBIaLmh5cGVyY29yZS52MS5FdmljdFJlcXVlc3QaGy5oeXBlcmNvcmUudjEuRXZpY3RSZXNwb25zZRJVCgxGZXRjaFJlcXVlc3QSIS5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVxdWVzdBoiLmh5cGVyY29yZS52MS5GZXRjaFJlcXVlc3RSZXNwb25zZRJGCgdFbnRydXN0EhwuaHlwZXJjb3JlLnYxLkVudHJ1c3RSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkVudHJ1c3RSZXNwb25zZRJDCgZDb3Jkb24SGy5oeXBlcmNvcmUudjEuQ29yZG9uUmVxdWVzdBocLmh5cGVyY29yZS52MS5Db3Jkb25SZXNwb25zZRJACgVDbGFpbRIaLmh5cGVyY29yZS52MS5DbGFpbVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2xhaW1SZXNwb25zZRJPCgpDaGVja05vZGVzEh8uaHlwZXJjb3JlLnYxLkNoZWNrTm9kZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkNoZWNrTm9kZXNSZXNwb25zZRJSCgtJbnN0YWxsS2V5cxIgLmh5cGVyY29yZS52MS5JbnN0YWxsS2V5c1JlcXVlc3QaIS5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.InstallKeysRequest
@@ -302,6 +302,54 @@ export const PlaceRequestSchema: GenMessage<PlaceRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 8);
 
 /**
+ * @generated from message hypercore.v1.StandByRequest
+ */
+export type StandByRequest = Message<"hypercore.v1.StandByRequest"> & {
+  /**
+   * @generated from field: cluster.services.api.VmSpawnRequest request = 1;
+   */
+  request?: VmSpawnRequest | undefined;
+
+  /**
+   * @generated from field: string id = 2;
+   */
+  id: string;
+
+  /**
+   * As in PlaceRequest.
+   *
+   * @generated from field: repeated hypercore.v1.RecordVersion records = 3;
+   */
+  records: RecordVersion[];
+};
+
+/**
+ * Describes the message hypercore.v1.StandByRequest.
+ * Use `create(StandByRequestSchema)` to create a new message.
+ */
+export const StandByRequestSchema: GenMessage<StandByRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 9);
+
+/**
+ * @generated from message hypercore.v1.StandByResponse
+ */
+export type StandByResponse = Message<"hypercore.v1.StandByResponse"> & {
+  /**
+   * False if the callee has created nothing, for example because it has no room.
+   *
+   * @generated from field: bool created = 1;
+   */
+  created: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.StandByResponse.
+ * Use `create(StandByResponseSchema)` to create a new message.
+ */
+export const StandByResponseSchema: GenMessage<StandByResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 10);
+
+/**
  * @generated from message hypercore.v1.EvictRequest
  */
 export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
@@ -335,7 +383,7 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
  * Use `create(EvictRequestSchema)` to create a new message.
  */
 export const EvictRequestSchema: GenMessage<EvictRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 9);
+  messageDesc(file_hypercore_v1_peer, 11);
 
 /**
  * @generated from message hypercore.v1.EvictResponse
@@ -354,7 +402,7 @@ export type EvictResponse = Message<"hypercore.v1.EvictResponse"> & {
  * Use `create(EvictResponseSchema)` to create a new message.
  */
 export const EvictResponseSchema: GenMessage<EvictResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 10);
+  messageDesc(file_hypercore_v1_peer, 12);
 
 /**
  * @generated from message hypercore.v1.FetchRequestRequest
@@ -371,7 +419,7 @@ export type FetchRequestRequest = Message<"hypercore.v1.FetchRequestRequest"> & 
  * Use `create(FetchRequestRequestSchema)` to create a new message.
  */
 export const FetchRequestRequestSchema: GenMessage<FetchRequestRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 11);
+  messageDesc(file_hypercore_v1_peer, 13);
 
 /**
  * @generated from message hypercore.v1.FetchRequestResponse
@@ -388,7 +436,7 @@ export type FetchRequestResponse = Message<"hypercore.v1.FetchRequestResponse"> 
  * Use `create(FetchRequestResponseSchema)` to create a new message.
  */
 export const FetchRequestResponseSchema: GenMessage<FetchRequestResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 12);
+  messageDesc(file_hypercore_v1_peer, 14);
 
 /**
  * @generated from message hypercore.v1.EntrustRequest
@@ -415,7 +463,7 @@ export type EntrustRequest = Message<"hypercore.v1.EntrustRequest"> & {
  * Use `create(EntrustRequestSchema)` to create a new message.
  */
 export const EntrustRequestSchema: GenMessage<EntrustRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 13);
+  messageDesc(file_hypercore_v1_peer, 15);
 
 /**
  * @generated from message hypercore.v1.EntrustResponse
@@ -428,7 +476,7 @@ export type EntrustResponse = Message<"hypercore.v1.EntrustResponse"> & {
  * Use `create(EntrustResponseSchema)` to create a new message.
  */
 export const EntrustResponseSchema: GenMessage<EntrustResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 14);
+  messageDesc(file_hypercore_v1_peer, 16);
 
 /**
  * @generated from message hypercore.v1.FetchImageRequest
@@ -452,7 +500,7 @@ export type FetchImageRequest = Message<"hypercore.v1.FetchImageRequest"> & {
  * Use `create(FetchImageRequestSchema)` to create a new message.
  */
 export const FetchImageRequestSchema: GenMessage<FetchImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 15);
+  messageDesc(file_hypercore_v1_peer, 17);
 
 /**
  * @generated from message hypercore.v1.FetchImageResponse
@@ -465,7 +513,7 @@ export type FetchImageResponse = Message<"hypercore.v1.FetchImageResponse"> & {
  * Use `create(FetchImageResponseSchema)` to create a new message.
  */
 export const FetchImageResponseSchema: GenMessage<FetchImageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 16);
+  messageDesc(file_hypercore_v1_peer, 18);
 
 /**
  * @generated from message hypercore.v1.CordonRequest
@@ -482,7 +530,7 @@ export type CordonRequest = Message<"hypercore.v1.CordonRequest"> & {
  * Use `create(CordonRequestSchema)` to create a new message.
  */
 export const CordonRequestSchema: GenMessage<CordonRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 17);
+  messageDesc(file_hypercore_v1_peer, 19);
 
 /**
  * @generated from message hypercore.v1.CordonResponse
@@ -495,7 +543,7 @@ export type CordonResponse = Message<"hypercore.v1.CordonResponse"> & {
  * Use `create(CordonResponseSchema)` to create a new message.
  */
 export const CordonResponseSchema: GenMessage<CordonResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 18);
+  messageDesc(file_hypercore_v1_peer, 20);
 
 /**
  * Serializes operations on one name or one workload across the cluster.
@@ -544,7 +592,7 @@ export type ClaimRequest = Message<"hypercore.v1.ClaimRequest"> & {
  * Use `create(ClaimRequestSchema)` to create a new message.
  */
 export const ClaimRequestSchema: GenMessage<ClaimRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 19);
+  messageDesc(file_hypercore_v1_peer, 21);
 
 /**
  * @generated from message hypercore.v1.ClaimResponse
@@ -575,7 +623,7 @@ export type ClaimResponse = Message<"hypercore.v1.ClaimResponse"> & {
  * Use `create(ClaimResponseSchema)` to create a new message.
  */
 export const ClaimResponseSchema: GenMessage<ClaimResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 20);
+  messageDesc(file_hypercore_v1_peer, 22);
 
 /**
  * Calls between nodes, on mutually authenticated connections. Calls are never forwarded to a third node. Nodes also
@@ -624,6 +672,17 @@ export const PeerService: GenService<{
     methodKind: "server_streaming";
     input: typeof PlaceRequestSchema;
     output: typeof SpawnEventSchema;
+  },
+  /**
+   * Creates the container of a workload without starting it, so that a later Place with the same id is faster. The
+   * callee removes the container if no such call follows within a minute.
+   *
+   * @generated from rpc hypercore.v1.PeerService.StandBy
+   */
+  standBy: {
+    methodKind: "unary";
+    input: typeof StandByRequestSchema;
+    output: typeof StandByResponseSchema;
   },
   /**
    * Pulls an image unless the callee has it. Returns once it is there.

@@ -1,0 +1,78 @@
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { RuntimeError } from "../../runtime/errors.ts";
+import type { Log } from "../../runtime/log.ts";
+import { reasonOf } from "../../runtime/reason.ts";
+import { signCommand } from "../beacon/signed_command.ts";
+import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
+import { requiredRecords } from "../secrets/requested_secrets.ts";
+import { STANDBY_MS } from "../workloads/limits.ts";
+import type { LocalNode } from "./local_node.ts";
+import type { Placed, PlaceOptions, Placer, PlacerParts } from "./placer.ts";
+
+/** Dependencies of {@linkcode StandbyPlacer}. */
+export interface StandbyPlacerParts extends Pick<PlacerParts, "nodeId" | "network" | "identity" | "records"> {
+  placer: Pick<Placer, "place">;
+  local: Pick<LocalNode, "standBy">;
+  log: Log;
+}
+
+/** Options of {@linkcode StandbyPlacer.standBy}. */
+export interface PlaceStandby extends OnBehalf {
+  /** Id with which the workload will be placed. */
+  id: string;
+  /** Id of the node for the standby. */
+  to: string;
+  signal?: AbortSignal;
+}
+
+/** Creates standbys on nodes, and places workloads where their standbys are. */
+export class StandbyPlacer {
+  readonly #parts: StandbyPlacerParts;
+  /** Node of each standby and the time of its expiry (monotonic, milliseconds), by workload id. */
+  readonly #standbys = new Map<string, { nodeId: string; endMs: number }>();
+
+  constructor(parts: StandbyPlacerParts) {
+    this.#parts = parts;
+  }
+
+  /**
+   * Asks a node to create a workload's standby. Never throws: if the node has no room, does not answer or is of an earlier version,
+   * the container is created at its start.
+   */
+  async standBy(request: VmSpawnRequest, options: PlaceStandby): Promise<void> {
+    const { id, to } = options;
+    const nowMs = performance.now();
+    for (const [other, { endMs }] of this.#standbys) if (endMs < nowMs) this.#standbys.delete(other);
+    try {
+      if (await this.#ask(request, options)) {
+        this.#standbys.set(id, { nodeId: to, endMs: nowMs + STANDBY_MS });
+      }
+    } catch (error) {
+      this.#parts.log.info("a workload gets no standby", { id, reason: reasonOf(error) });
+    }
+  }
+
+  /** Like {@linkcode Placer.place}, but first tries the node with the workload's standby. */
+  async place(request: VmSpawnRequest, options: PlaceOptions): Promise<Placed> {
+    const { placer } = this.#parts;
+    const to = this.#standbys.get(options.id)?.nodeId;
+    this.#standbys.delete(options.id);
+    if (to !== undefined && options.to === undefined) {
+      try {
+        return await placer.place(request, { ...options, to });
+      } catch (error) {
+        if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
+      }
+    }
+    return await placer.place(request, options);
+  }
+
+  async #ask(request: VmSpawnRequest, { id, to, by, signal }: PlaceStandby): Promise<boolean> {
+    const { nodeId, local, network, identity, records } = this.#parts;
+    if (to === nodeId) return await local.standBy(request, { id, signal });
+    const command = { call: "PeerService/StandBy", id, generation: 0, to } as const;
+    const headers = { ...onBehalfOf(by), ...signCommand(identity, command, Date.now()) };
+    const given = { request, id, records: requiredRecords(request, records) };
+    return (await network.peer(to).standBy(given, { signal, headers, timeoutMs: STANDBY_MS })).created;
+  }
+}
