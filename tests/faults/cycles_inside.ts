@@ -1,9 +1,11 @@
+import { existsSync } from "node:fs";
 import { pageOf } from "../bench/support/page.ts";
 import { BenchApi } from "../bench/support/agent.ts";
 
 /**
- * Spawns workloads that sleep, wakes and stops them, `COUNT` times in all, while the agent is killed again and again. Arguments: data
- * directory and namespace of the agent, `COUNT`, and the number of workloads at a time. Prints the ids as JSON.
+ * Spawns workloads that sleep, wakes and stops them, `COUNT` times in all, while the agent is killed again and again. Meanwhile
+ * replaces a replica with a volume through standbys. Arguments: data directory and namespace of the agent, `COUNT`, and the number
+ * of workloads at a time. Prints the ids as JSON.
  */
 
 const [dataDir, , count, lanes] = Deno.args;
@@ -16,6 +18,10 @@ const DEADLINE_MS = 300_000;
 const EARLY = 0.3;
 /** Idle time after which the workloads sleep, milliseconds. */
 const SLEEP_AFTER_MS = 1_000;
+/** Writes its revision to the volume, and leaves a mark at its end if another revision has started meanwhile. */
+const ALONE = `echo "$REVISION" >/data/owner
+trap 'grep -qx "$REVISION" /data/owner || : >/data/shared; exit 0' TERM
+sleep 9999 & wait`;
 
 const pause = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 const api = new BenchApi(dataDir);
@@ -25,11 +31,12 @@ let left = Number(count);
 
 const over = new AbortController();
 const looking = look();
+const replacing = replace();
 await Promise.all(Array.from({ length: Number(lanes) }, async () => {
   while (left-- > 0) await cycle();
 }));
 over.abort();
-await looking;
+await Promise.all([looking, replacing]);
 console.log(JSON.stringify(ids));
 Deno.exit(0);
 
@@ -41,6 +48,17 @@ async function look(): Promise<void> {
     sleeping = new Set(workloads.filter(({ status }) => status === "sleeping").map(({ id }) => id));
     await pause(LOOK_MS);
   }
+}
+
+/** Updates an application until all cycles are over. Throws if two of its processes have run at once. */
+async function replace(): Promise<void> {
+  for (let revision = 0; !over.signal.aborted; revision++) {
+    await again("deploy", () => api.deploy("shop", `${revision}`, { args: ["/bin/sh", "-c", ALONE] }));
+    if (existsSync(`${dataDir}/volumes/shop_data/data/shared`)) {
+      throw new Error("two processes had the volume");
+    }
+  }
+  await again("remove", () => api.remove("shop").catch(ignoreUnknown));
 }
 
 async function cycle(): Promise<void> {
@@ -68,6 +86,11 @@ async function page(id: string): Promise<void> {
 /** An earlier call has stopped the workload, but the agent was killed before it answered. */
 function ignoreNotFound(error: Error): void {
   if (!/ 404 /.test(error.message)) throw error;
+}
+
+/** Likewise for the removal of an application. */
+function ignoreUnknown(error: Error): void {
+  if (!error.message.includes('"not_found"')) throw error;
 }
 
 /** Repeats a call until it succeeds. Throws all different errors after the deadline. */

@@ -60,6 +60,48 @@ export class BenchApi {
     return JSON.parse(text);
   }
 
+  /**
+   * Deploys an application with one service, `web`, whose replica is replaced by stopping it first. It runs {@linkcode BENCH_IMAGE}
+   * with the variable REVISION and the volume `APPLICATION_data` at /data.
+   * `fields` override those of its spawn request. Resolves once the rollout has succeeded.
+   */
+  deploy(application: string, revision: string, fields: Record<string, unknown> = {}): Promise<void> {
+    const template = {
+      memory: 16,
+      image_ref: BENCH_IMAGE,
+      ports: { 8080: 8080 },
+      env: [`REVISION=${revision}`],
+      mounts: [{ type: "volume", source: `${application}_data`, target: "/data" }],
+      health: { test: ["CMD", "true"] },
+      ...fields,
+    };
+    return this.#rollOut("Deploy", {
+      application: { name: application, services: [{ name: "web", template }] },
+    });
+  }
+
+  /** Removes an application with its volumes. */
+  remove(application: string): Promise<void> {
+    return this.#rollOut("Remove", { application, remove_volumes: true });
+  }
+
+  /** Calls a streaming method of AppService. Throws unless the stream reports a successful outcome. */
+  async #rollOut(method: string, body: unknown): Promise<void> {
+    const json = new TextEncoder().encode(JSON.stringify(body));
+    // Connect's envelope: a byte of flags, the length, the message.
+    const framed = new Uint8Array([0, 0, 0, 0, 0, ...json]);
+    new DataView(framed.buffer).setUint32(1, json.length);
+    const response = await fetch(`${API}/hypercore.v1.AppService/${method}`, {
+      method: "POST",
+      headers: { ...this.#headers, "content-type": "application/connect+json" },
+      body: framed,
+    });
+    const text = await response.text();
+    if (!text.includes('{"outcome":') || text.includes('"problem":')) {
+      throw new Error(`Cannot call "${method}": ${response.status} ${text}`);
+    }
+  }
+
   /** Spawns a workload from {@linkcode BENCH_IMAGE} and returns its id. */
   async spawn(fields: Record<string, unknown> = {}): Promise<string> {
     const request = { cores: 1, memory: 16, image_ref: BENCH_IMAGE, ports: { 8080: 8080 }, ...fields };

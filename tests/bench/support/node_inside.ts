@@ -1,9 +1,9 @@
 import { BenchApi } from "./agent.ts";
 
 /**
- * Sends requests to an agent from within its network. The third argument is the task: `fill COUNT` and `cycle
- * COUNT LANES` print the ids of the spawned workloads as JSON, `list COUNT`, `stats COUNT` and `spawns COUNT RUNTIME` the
- * milliseconds of each call; `empty` stops all workloads.
+ * Sends requests to an agent from within its network. The third argument is the task: `fill COUNT` and `cycle COUNT LANES` print
+ * the ids of the spawned workloads as JSON, `replace COUNT` those of a replica with a volume and its successors, `list COUNT`,
+ * `stats COUNT` and `spawns COUNT RUNTIME` the milliseconds of each call; `empty` stops all workloads.
  */
 
 const [dataDir, _namespace, task, count, option] = Deno.args;
@@ -61,6 +61,14 @@ switch (task) {
       output.push(id);
       await api.stop(id);
     });
+    break;
+  case "replace":
+    for (let i = 0; i <= Number(count); i++) {
+      await api.deploy("shop", `${i}`);
+      const { states } = await api.call<{ states: { workloads: { id: string }[] }[] }>("List", {});
+      output.push(states[0].workloads[0].id);
+    }
+    await api.remove("shop");
     break;
   default:
     throw new Error(`Cannot do "${task}": no such task`);
