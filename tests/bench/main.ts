@@ -18,6 +18,7 @@ import { pullsBench } from "./pulls.ts";
 import { relayBench } from "./relay.ts";
 import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
+import { standbyBench } from "./standby.ts";
 import { wakeBench } from "./wake.ts";
 
 const BENCHES = {
@@ -36,6 +37,7 @@ const BENCHES = {
   certificates: { title: "Certificates", run: certificatesBench },
   peer: { title: "Calls between nodes", run: () => peerBench() },
   move: { title: "Move of a database", run: () => moveBench() },
+  standby: { title: "Gaps of updates and moves", run: () => standbyBench() },
   image: { title: "Images between nodes", run: () => imageBench() },
   pulls: { title: "An image for many nodes", run: () => pullsBench() },
   hop: { title: "Remote hop", run: () => hopBench() },

@@ -16,6 +16,8 @@ export interface LiveClusterOptions {
   cableOf?: (i: number) => WireOptions | undefined;
   /** Number of hosts without an agent, which follow those of the agents in {@linkcode LiveCluster.lan}; none by default. */
   spareHosts?: number;
+  /** Directory with the bundle of another build. */
+  bundle?: string;
 }
 
 /**
@@ -47,6 +49,7 @@ export class LiveCluster implements AsyncDisposable {
           host: lan.hosts[i],
           name: `n${i + 1}`,
           isUrgent: options.isUrgent,
+          bundle: options.bundle,
           flags: [
             ...["--cluster-bind-addr", `${TestLan.address(i)}:7946`, ...join],
             ...options.flags ?? [],
