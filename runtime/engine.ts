@@ -55,8 +55,11 @@ export interface ContainerEngine extends AsyncDisposable {
    * `created`.
    */
   prepare(id: string, options?: RestartOptions): Promise<ContainerInfo>;
-  /** Starts the task that {@linkcode prepare} has created. Takes about 10 ms. Throws if there is no created task. */
-  start(id: string, options?: { signal?: AbortSignal }): Promise<void>;
+  /**
+   * Starts the task that {@linkcode prepare} has created. Takes about 10 ms. Returns the milliseconds for which its process has waited,
+   * which {@linkcode ContainerMetrics.ageMs} includes. Throws if there is no created task.
+   */
+  start(id: string, options?: { signal?: AbortSignal }): Promise<number>;
   /** Stops a container (stop signal, SIGKILL after `graceMs`) without removing it. It can be restarted. */
   end(id: string, options: { graceMs: number; signal?: AbortSignal }): Promise<void>;
   /**

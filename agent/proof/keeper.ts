@@ -218,6 +218,7 @@ export class ProofKeeper implements AsyncDisposable {
       node: this.#options.identity.nodeId,
       generation: record.generation,
       startedAtMs: record.startedAtMs,
+      waitedMs: record.waitedMs,
       restarts: record.restarts,
       image: spec.image,
       imageDigest: container?.imageDigest ?? "",

@@ -167,6 +167,32 @@ Deno.test("the proofs of a workload that uses idle CPUs are valid", () =>
     await node.stop();
   }));
 
+Deno.test("the duration of a run excludes the sleep before it, also after a restart of the agent", () =>
+  inTempDir(async (dir) => {
+    const first = await startKeeper(dir);
+    const { id, container } = await first.manager.spawn(request({ sleepAfterMs: 3 * INTERVAL_MS }));
+    const { clock, engine, identity, proxy } = first;
+    await first.pass(3 * INTERVAL_MS);
+    await first.pass(100 * INTERVAL_MS);
+    proxy.guests.held.get(container!.address!)!();
+    await first.quiet();
+    await first.pass(INTERVAL_MS);
+    await first.stop();
+    const second = await startKeeper(dir, { clock, engine, identity, proxy });
+    await second.pass(INTERVAL_MS);
+    engine.exit(id, 1);
+    await second.quiet();
+    await second.pass(1_000);
+    await second.pass(INTERVAL_MS);
+    const bodies = await second.bodies(id);
+    const durations = (run: number) =>
+      bodies.filter(({ generation }) => generation === run).map(({ wall_ms }) => wall_ms);
+    assert.deepEqual(durations(2), [0, 60_000, 60_000, 120_000, 120_000]);
+    assert.deepEqual(durations(3), [0, 60_000]);
+    assert.equal((await second.keeper.verify(id)).result, "VALID");
+    await second.stop();
+  }));
+
 Deno.test("a restarted agent continues the hash chain", () =>
   inTempDir(async (dir) => {
     const first = await startKeeper(dir);

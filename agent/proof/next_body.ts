@@ -7,6 +7,8 @@ export interface RunFacts {
   node: string;
   generation: number;
   startedAtMs: number;
+  /** Time for which the process existed before the run began, milliseconds. */
+  waitedMs?: number;
   restarts: number;
   image: string;
   imageDigest: string;
@@ -99,8 +101,8 @@ type GrowingField =
   | "oom_kills";
 
 /**
- * Returns the duration of a run, milliseconds. While the process runs, this is its age according to the kernel. Afterwards it is
- * calculated from the duration in the previous proof.
+ * Returns the duration of a run, milliseconds. While the process runs, this is its age according to the kernel, without the
+ * wait for its start. Afterwards it is calculated from the duration in the previous proof.
  */
 function wallMs(
   facts: RunFacts,
@@ -109,7 +111,7 @@ function wallMs(
 ): number {
   const { before, ageMs } = known;
   const { kind, nowMs, sinceLastMs, endedAtMs } = moment;
-  if (ageMs !== undefined) return Math.max(before?.wall_ms ?? 0, ageMs);
+  if (ageMs !== undefined) return Math.max(before?.wall_ms ?? 0, ageMs - (facts.waitedMs ?? 0));
   if (kind === "gone") return before?.wall_ms ?? 0;
   // The run has ended; the backoff before the restart does not count.
   if (before?.kind === "exit") return before.wall_ms;

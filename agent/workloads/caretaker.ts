@@ -214,6 +214,7 @@ export class Caretaker {
       isAsleep: false,
       health: undefined,
       startedAtMs: nowMs(),
+      waitedMs: undefined,
     };
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
     const { signal } = scope;

@@ -31,6 +31,8 @@ export interface WorkloadRecord {
   failures: number;
   createdAtMs: number;
   startedAtMs: number;
+  /** Time for which the process of the latest run waited for its start while the workload slept, milliseconds. */
+  waitedMs?: number;
   /** Exit code of the last completed run. */
   exitCode?: number;
   /** Reason for the end of the last run, for example `unhealthy`; absent if only the exit code is known. */
@@ -96,6 +98,7 @@ export function encodeState(record: Omit<WorkloadRecord, "request">): Record<str
     failures: record.failures,
     "created-at-ms": record.createdAtMs,
     "started-at-ms": record.startedAtMs,
+    "waited-ms": record.waitedMs ?? "",
     "exit-code": record.exitCode ?? "",
     "exit-reason": record.exitReason ?? "",
     notice: record.notice ?? "",
@@ -159,6 +162,7 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
       failures: count(labels, "failures"),
       createdAtMs: count(labels, "created-at-ms"),
       startedAtMs: count(labels, "started-at-ms"),
+      ...(count(labels, "waited-ms") > 0 && { waitedMs: count(labels, "waited-ms") }),
       ...(exitCode !== "" && { exitCode: Number(exitCode) }),
       ...(exitReason !== "" && { exitReason }),
       ...(notice !== "" && { notice }),

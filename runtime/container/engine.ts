@@ -42,6 +42,7 @@ import { TaskMetrics } from "./metrics.ts";
 import { KeyedLock } from "../keyed_lock.ts";
 import { Leftovers } from "./leftovers.ts";
 import { updateLabels } from "./labels.ts";
+import { processAgeMs } from "./process_age.ts";
 import { containerInfo, decodeJson, decodeRecord, recordLabels } from "./record.ts";
 import { removeContainer } from "./remove.ts";
 import { restartContainer } from "./restart.ts";
@@ -136,12 +137,15 @@ export class ContainerdEngine implements ContainerEngine {
     });
   }
 
-  start(id: string, options: { signal?: AbortSignal } = {}): Promise<void> {
+  start(id: string, options: { signal?: AbortSignal } = {}): Promise<number> {
     return this.#change("start", id, {
       signal: options.signal,
       work: async (signal) => {
         const { tasks } = this.#context.client;
-        await tasks.start({ containerId: id }, { signal, timeoutMs: TASK_TIMEOUT_MS });
+        const beganMs = performance.now();
+        const { pid } = await tasks.start({ containerId: id }, { signal, timeoutMs: TASK_TIMEOUT_MS });
+        // The program may have run for most of this call.
+        return Math.max(0, Math.round((processAgeMs(pid) ?? 0) - (performance.now() - beganMs)));
       },
     });
   }

@@ -167,7 +167,8 @@ const CONTRACT: Readonly<Record<string, (under: EngineUnderTest) => Promise<void
     const { status, pid, address, labels } = await engine.prepare(a, { labels: { k: "v" } });
     assert.deepEqual([status, address, labels], ["created", before.address, { k: "v" }]);
     assert.deepEqual([(await engine.metrics(a)).pid, (await engine.metrics(a)).isLast], [before.pid, true]);
-    await engine.start(a);
+    const waitedMs = await engine.start(a);
+    assert.ok(waitedMs >= 0 && waitedMs <= (await engine.metrics(a)).ageMs!);
     assert.deepEqual([(await engine.get(a)).status, (await engine.get(a)).pid], ["running", pid]);
     await assert.rejects(engine.start(a), RuntimeError);
     await engine.end(a, { graceMs: 0 });

@@ -42,6 +42,7 @@ interface Entry {
   info: ContainerInfo;
   log: MemoryLog;
   startedAtMs: number;
+  waitedMs?: number;
   removedAtMs?: number;
 }
 
@@ -149,7 +150,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     return this.#restart("prepare", id, options);
   }
 
-  start(id: string, options: { signal?: AbortSignal } = {}): Promise<void> {
+  start(id: string, options: { signal?: AbortSignal } = {}): Promise<number> {
     return this.#lock.run(id, async () => {
       await this.#begin("start", id, options.signal);
       const entry = this.#entry("start", id);
@@ -157,7 +158,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
         throw new RuntimeError("failed", `Cannot start container "${id}": it is ${entry.info.status}`);
       }
       entry.info.status = "running";
-      entry.startedAtMs = this.#nowMs();
+      return entry.waitedMs = this.#nowMs() - entry.startedAtMs;
     });
   }
 
@@ -174,7 +175,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       await this.#steps(verb, id, options);
       Object.assign(info, { status: verb === "restart" ? "running" : "created", pid: this.#nextPid++ });
       info.address ??= `${this.network}.${this.#nextAddress++}`;
-      entry.startedAtMs = this.#nowMs();
+      [entry.startedAtMs, entry.waitedMs] = [this.#nowMs(), 0];
       delete info.exitCode;
       delete info.exitedAtMs;
       return copy(info);
@@ -386,9 +387,9 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   #keepLast(id: string): void {
     const entry = this.#entries.get(id);
     if (entry === undefined || ["no-task", "created"].includes(entry.info.status)) return;
-    const { info, startedAtMs } = entry;
+    const { info, startedAtMs, waitedMs } = entry;
     this.#last.set(id, {
-      ...memoryMetrics(info, { startedAtMs, nowMs: this.#nowMs() }),
+      ...memoryMetrics(info, { startedAtMs, waitedMs, nowMs: this.#nowMs() }),
       ...this.#used.get(id),
     });
   }

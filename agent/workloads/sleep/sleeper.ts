@@ -257,7 +257,12 @@ export class Sleeper implements WorkloadSleeper {
     using _place = await this.#place(id, signal);
     const secrets = await this.#context.openSecrets(workload, signal);
     // Stored before the start, so that the next agent finds the generation of the new run if this one is killed.
-    const labels = encodeState({ ...record, isAsleep: true, generation: record.generation + 1 });
+    const labels = encodeState({
+      ...record,
+      isAsleep: true,
+      generation: record.generation + 1,
+      waitedMs: undefined,
+    });
     const container = await engine.prepare(id, { signal, labels, ...secrets });
     signal.throwIfAborted();
     workload.container = container;
@@ -270,9 +275,10 @@ export class Sleeper implements WorkloadSleeper {
     const { id, container } = workload;
     const secrets = await this.#context.openSecrets(workload, signal);
     const isPrepared = container !== undefined && isDeepStrictEqual(this.#prepared.get(id), secrets);
-    const labels = encodeState(next);
-    if (isPrepared && await this.#startPrepared(id, signal)) {
-      workload.run({ ...container, status: "running" }, next);
+    const waitedMs = isPrepared ? await this.#startPrepared(id, signal) : undefined;
+    const record = { ...next, waitedMs }, labels = encodeState(record);
+    if (waitedMs !== undefined) {
+      workload.run({ ...container!, status: "running" }, record);
       // Even if this fails, the next agent adopts the running process.
       return this.#context.background("cannot store that a workload is awake", id, () => {
         return engine.setLabels(id, labels);
@@ -285,15 +291,14 @@ export class Sleeper implements WorkloadSleeper {
     if (created.address !== container?.address) await this.#context.syncRoutes();
   }
 
-  /** Tries to start the created task of a sleeping workload. Returns whether it was started. */
-  async #startPrepared(id: string, signal: AbortSignal): Promise<boolean> {
+  /** Tries to start the created task of a sleeping workload. Returns the milliseconds that it has waited; undefined after a failure. */
+  async #startPrepared(id: string, signal: AbortSignal): Promise<number | undefined> {
     const { engine, log } = this.#context.options;
     try {
-      await engine.start(id, { signal });
-      return true;
+      return await engine.start(id, { signal });
     } catch (error) {
       log.warn("cannot start a prepared process, creating another", { id, error: reasonOf(error) });
-      return false;
+      return undefined;
     } finally {
       signal.throwIfAborted();
     }
@@ -315,6 +320,7 @@ export class Sleeper implements WorkloadSleeper {
       isAsleep: false,
       generation: record.generation + 1,
       startedAtMs: nowMs(),
+      waitedMs: undefined,
     };
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
     const { signal } = scope;
