@@ -1,7 +1,6 @@
 import { createHash } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import {
-  type Offer,
   type VmSpawnRequest,
   VmSpawnRequestSchema,
   type VmSpawnResponse,
@@ -31,23 +30,12 @@ import { parseSpawn } from "../workloads/parse_spawn.ts";
 import type { WorkloadStart } from "../workloads/spawner.ts";
 import { placementCandidates } from "./candidates.ts";
 import type { Claim } from "./claims.ts";
-import type { ClusterPolicies, JudgedRequest } from "./cluster_policies.ts";
+import type { ClusterPolicies } from "./cluster_policies.ts";
 import type { LocalNode } from "./local_node.ts";
-import { askForOffers } from "./offers.ts";
 import { OriginalNodes } from "./original_nodes.ts";
-import { OfferRanking, type PlacementCandidate } from "./offer_ranking.ts";
+import { NO_IMAGE, Round, type RoundOptions } from "./round.ts";
 import type { Uniqueness } from "./uniqueness.ts";
 import type { VolumeNodes } from "./volume_nodes.ts";
-import { withoutVolumes } from "./volume_taker.ts";
-import { reasonOf } from "../../runtime/reason.ts";
-
-/** Timeout for the nodes' offers, milliseconds. The wait ends earlier once enough nodes have responded. */
-export const OFFER_WAIT_MS = 400;
-/**
- * Timeouts of the retries for nodes that sent no offer in time, milliseconds. Retries happen only if no other node accepts the
- * workload.
- */
-export const ASK_AGAIN_MS: readonly number[] = [1_000, 4_000];
 
 /** Codes of non-retryable errors: they would occur on any node. */
 const FINAL: readonly RuntimeError["code"][] = [
@@ -57,9 +45,6 @@ const FINAL: readonly RuntimeError["code"][] = [
   "canceled",
   "already-exists",
 ];
-
-/** Codes of errors with which a registry rejects a pull. Nodes that already have the image are still tried. */
-const NO_IMAGE: readonly RuntimeError["code"][] = ["not-found", "unauthenticated"];
 
 /** Dependencies of {@linkcode Placer}. */
 export interface PlacerParts {
@@ -256,162 +241,6 @@ function isUncertain(error: unknown): boolean {
 
 function isFinal(error: unknown): boolean {
   return error instanceof ExecStartError || (error instanceof RuntimeError && FINAL.includes(error.code));
-}
-
-/** Options of {@linkcode Round}. */
-interface RoundOptions {
-  signal?: AbortSignal;
-  exclude?: ReadonlySet<string>;
-  to?: string;
-  dataFrom?: string;
-  lostNodeId?: string;
-  isSure?: boolean;
-  /** Id of the workload; absent if it will not be started. */
-  id?: string;
-}
-
-/** Placement of one workload: collects offers and returns the nodes to try, in order of preference. */
-class Round {
-  readonly offers = new Map<string, Offer | undefined>();
-  readonly isAlone: boolean;
-  readonly #parts: PlacerParts;
-  readonly #judged: JudgedRequest;
-  /**
-   * Spawn request that is sent to nodes to request their offers. If the placement has a target node, the `node` field contains its
-   * id.
-   */
-  readonly #question: VmSpawnRequest;
-  readonly #signal: AbortSignal | undefined;
-  readonly #ranking: OfferRanking;
-  readonly #names: ReadonlyMap<string, string>;
-  /**
-   * Whether the workload will be started on the selected node; false for a dry run. If this node is the only candidate, an offer is
-   * requested only for a dry run.
-   */
-  readonly #isSure: boolean;
-  /** Error with which this node refused the workload; thrown unchanged if there is no other candidate. */
-  #ownRefusal: unknown;
-  readonly #tried = new Set<string>();
-  /** Number of retries so far for nodes that did not respond. */
-  #timesAgain = 0;
-
-  constructor(
-    parts: PlacerParts,
-    judged: JudgedRequest,
-    options: RoundOptions & { candidates: readonly PlacementCandidate[]; isAlone: boolean },
-  ) {
-    const { candidates, isAlone, to } = options;
-    const { request, policy } = judged;
-    this.isAlone = isAlone;
-    this.#isSure = options.isSure ?? false;
-    this.#parts = parts;
-    this.#judged = judged;
-    const isElsewhere = (options.dataFrom ?? options.lostNodeId) !== undefined;
-    const checked = isElsewhere ? withoutVolumes(request) : request;
-    const question = options.id === undefined ? checked : { ...checked, workloadId: options.id };
-    this.#question = to === undefined ? question : { ...question, node: to };
-    this.#signal = options.signal;
-    this.#names = new Map(candidates.map(({ id, name }) => [id, name]));
-    try {
-      const { random } = parts;
-      this.#ranking = new OfferRanking({ request: this.#question, candidates, policy, random });
-    } catch (error) {
-      throw new RuntimeError("invalid", reasonOf(error), {
-        cause: error,
-      });
-    }
-  }
-
-  /** Spawn request to send to the selected node. */
-  get request(): VmSpawnRequest {
-    return this.#judged.request;
-  }
-
-  /** Logs the permissive policies that the selected node violates. */
-  chosen(nodeId: string): void {
-    this.#judged.chosen?.(nodeId);
-  }
-
-  nameOf(nodeId: string): string {
-    return this.#names.get(nodeId) ?? nodeId;
-  }
-
-  /**
-   * Handles a failed start. If the registry rejected the pull, excludes all nodes without the image, because their pulls would be
-   * rejected as well. Returns false for other errors, or if no untried node has the image.
-   */
-  onlyWithImage(error: unknown): boolean {
-    if (!(error instanceof RuntimeError && NO_IMAGE.includes(error.code))) return false;
-    const untried = [...this.offers].filter(([nodeId]) => !this.#tried.has(nodeId));
-    if (!untried.some(([, offer]) => offer?.imagePresent)) return false;
-    for (const [nodeId, offer] of untried) if (!offer?.imagePresent) this.failed(nodeId, error);
-    return true;
-  }
-
-  failed(nodeId: string, error: unknown): void {
-    this.#ranking.refused(nodeId, reasonOf(error));
-  }
-
-  /** Returns the next node to try. Throws if there is none left. */
-  async next(): Promise<string> {
-    for (;;) {
-      const nodeId = this.#ranking.next();
-      if (nodeId !== undefined) {
-        this.#tried.add(nodeId);
-        return nodeId;
-      }
-      const asked = this.#ranking.ask();
-      const silent = asked.length === 0 ? this.#ranking.silent() : [];
-      if (silent.length > 0 && this.#timesAgain < ASK_AGAIN_MS.length) {
-        await this.#ask(new Set(silent), ASK_AGAIN_MS[this.#timesAgain++]);
-        continue;
-      }
-      if (asked.length === 0) {
-        if (this.isAlone && this.#ownRefusal !== undefined) throw this.#ownRefusal;
-        throw new RuntimeError("exhausted", this.#ranking.error().message);
-      }
-      if (this.isAlone && this.#isSure) return asked[0];
-      await this.#ask(new Set(asked), OFFER_WAIT_MS);
-    }
-  }
-
-  async #ask(asked: ReadonlySet<string>, timeoutMs: number): Promise<void> {
-    const { nodeId: selfId, local, membership, network } = this.#parts;
-    const ranking = this.#ranking;
-    const own = asked.has(selfId)
-      ? local.offer(this.#question).then(
-        ({ offer }) => this.#offered(selfId, offer),
-        (error) => {
-          this.#ownRefusal = error;
-          this.failed(selfId, error);
-        },
-      )
-      : Promise.resolve();
-    const members = [...membership.members().values()].filter(({ id, status }) => {
-      return id !== selfId && status === "alive" && asked.has(id);
-    });
-    await Promise.all([
-      own,
-      askForOffers(membership, this.#question, {
-        members,
-        timeoutMs,
-        signal: this.#signal,
-        call: ({ id }, request, signal) => network.peer(id).offer(request, { signal }),
-        onAnswer: (answer) => {
-          if (answer.kind === "offer") this.#offered(answer.member.id, answer.offer);
-          else ranking.refused(answer.member.id, answer.reason);
-          if (ranking.isSettled) return "settled";
-          return ranking.isGoodEnough ? "enough" : "open";
-        },
-      }),
-    ]);
-    this.#signal?.throwIfAborted();
-  }
-
-  #offered(nodeId: string, offer: Offer | undefined): void {
-    this.offers.set(nodeId, offer);
-    this.#ranking.offered(nodeId, offer);
-  }
 }
 
 /** Derives a workload's id from a request id. The result is the same on every node. */

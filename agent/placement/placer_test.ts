@@ -11,7 +11,8 @@ import { type AskOptions, seededRandom } from "../../gossip/mod.ts";
 import { member } from "../cluster/core/testing.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import { encodeClusterMessage, encodeRefusal } from "../rpc/cluster_messages.ts";
-import { ASK_AGAIN_MS, OFFER_WAIT_MS, Placer, type PlacerParts } from "./placer.ts";
+import { Placer, type PlacerParts } from "./placer.ts";
+import { ASK_AGAIN_MS, OFFER_WAIT_MS } from "./round.ts";
 
 const REQUEST = create(VmSpawnRequestSchema, { imageRef: "web:1", memory: 64 });
 const OFFER = encodeClusterMessage(

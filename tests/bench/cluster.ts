@@ -2,7 +2,7 @@ import { LiveCluster } from "../e2e/live_cluster.ts";
 import type { LiveAgent } from "../e2e/live_agent.ts";
 import { measureAgent, measureGossip } from "../sim/cluster_scale.ts";
 import { measurePlacement } from "../sim/placement_scale.ts";
-import { OFFER_WAIT_MS } from "../../agent/placement/placer.ts";
+import { OFFER_WAIT_MS } from "../../agent/placement/round.ts";
 import { busyboxImage } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { BENCH_IMAGE, machineFacts, measureInside, startBenchAgent } from "./support/agent.ts";
