@@ -29,6 +29,8 @@ export interface OfferRankingOptions {
   request: VmSpawnRequest;
   candidates: readonly PlacementCandidate[];
   policy?: PlacementPolicy;
+  /** Id of the node with the workload's standby. */
+  standbyOn?: string;
   random: Random;
 }
 
@@ -43,6 +45,8 @@ export const WEIGHT = {
   siblings: -8,
   /** Weight of the fraction of memory that stays free once the workload runs. */
   freeMemory: 4,
+  /** Weight of the workload's standby on the node. Spreading replicas is more important. */
+  standby: 1.5,
   /** Weight of the image's presence on the node. */
   imagePresent: 1,
   /**
@@ -151,7 +155,7 @@ export class OfferRanking {
    *
    * - responses from at least half of the queried nodes
    * - at least one offer
-   * - no pending node with a higher policy score than the best offer
+   * - no pending node with a higher policy score than the best offer, or with the same score and the standby
    */
   get isGoodEnough(): boolean {
     if (this.#offers.size === 0) return false;
@@ -250,11 +254,16 @@ export class OfferRanking {
     return group + WEIGHT.freeMemory * (free / Number(capacity.memoryBytes));
   }
 
-  /** Returns the weighted policy score of a node that has not made an offer yet. */
+  #standbyPoints({ id }: PlacementCandidate): number {
+    return id === this.#options.standbyOn ? WEIGHT.standby : 0;
+  }
+
+  /** Returns the weighted policy score of a node that has not made an offer yet, with the points for a standby. */
   #preference(candidate: PlacementCandidate): number {
     const { request, policy } = this.#options;
     const judgement = policy?.judge(request, candidate, undefined);
-    return judgement !== undefined && "score" in judgement ? policyPoints(judgement.score) : 0;
+    const points = judgement !== undefined && "score" in judgement ? policyPoints(judgement.score) : 0;
+    return points + this.#standbyPoints(candidate);
   }
 
   #score(offered: Offered, offers: readonly Offered[]): number {
@@ -268,7 +277,7 @@ export class OfferRanking {
     if (mostSiblings > 0) score += WEIGHT.siblings * (candidate.siblings / mostSiblings);
     if (offer?.imagePresent) score += WEIGHT.imagePresent;
     if (this.#options.request.spread !== "") score += WEIGHT.spread * this.#groupSize(candidate);
-    return score;
+    return score + this.#standbyPoints(candidate);
   }
 
   /**

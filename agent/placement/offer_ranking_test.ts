@@ -209,6 +209,20 @@ Deno.test("policy scores outweigh memory and images, but not spreading", () => {
   assert.deepEqual(order({ spread: "node" }), ["d", "c", "a", "b"]);
 });
 
+Deno.test("the node with a standby is awaited and preferred, unless replicas would not be spread", () => {
+  const first = (init: Partial<PlacementCandidate>, request: Partial<VmSpawnRequest> = {}) => {
+    const placing = placement([candidate("a"), candidate("b", init)], request, { standbyOn: "b" });
+    placing.ask();
+    placing.offered("a", offer(8, { imagePresent: true }));
+    assert.equal(placing.isGoodEnough, false);
+    placing.offered("b", offer(7, { imagePresent: true, sameImage: init.sameImage }));
+    return placing.next();
+  };
+  assert.equal(first({}), "b");
+  assert.equal(first({ siblings: 1 }), "a");
+  assert.equal(first({ sameImage: 1 }, { spread: "node" }), "a");
+});
+
 Deno.test("in a large cluster nodes with the best policy scores are asked first", () => {
   const many = Array.from({ length: 3 * MAX_ASKED }, (_, i) => candidate(`${i}`));
   const policy: OfferRankingOptions["policy"] = {

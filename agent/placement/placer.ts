@@ -76,6 +76,8 @@ export interface PlaceOptions extends CreateOptions, WorkloadStart, OnBehalf {
   exclude?: ReadonlySet<string>;
   /** Id of the target node; by default, any node is allowed. */
   to?: string;
+  /** Id of the node with the workload's standby, which is preferred to otherwise similar nodes. */
+  standbyOn?: string;
   /** In a move: id of the node from which the workload's volumes are transferred. */
   dataFrom?: string;
   /** In a reschedule: id of the failed node whose volumes are restored from backups. */

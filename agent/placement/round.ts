@@ -35,6 +35,7 @@ export interface RoundOptions {
   signal?: AbortSignal;
   exclude?: ReadonlySet<string>;
   to?: string;
+  standbyOn?: string;
   dataFrom?: string;
   lostNodeId?: string;
   isSure?: boolean;
@@ -72,7 +73,7 @@ export class Round {
     judged: JudgedRequest,
     options: RoundOptions & { candidates: readonly PlacementCandidate[]; isAlone: boolean },
   ) {
-    const { candidates, isAlone, to } = options;
+    const { candidates, isAlone, to, standbyOn } = options;
     const { request, policy } = judged;
     this.isAlone = isAlone;
     this.#isSure = options.isSure ?? false;
@@ -86,7 +87,7 @@ export class Round {
     this.#names = new Map(candidates.map(({ id, name }) => [id, name]));
     try {
       const { random } = parts;
-      this.#ranking = new OfferRanking({ request: this.#question, candidates, policy, random });
+      this.#ranking = new OfferRanking({ request: this.#question, candidates, policy, standbyOn, random });
     } catch (error) {
       throw new RuntimeError("invalid", reasonOf(error), {
         cause: error,

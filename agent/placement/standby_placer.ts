@@ -1,5 +1,4 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { signCommand } from "../beacon/signed_command.ts";
@@ -25,7 +24,7 @@ export interface PlaceStandby extends OnBehalf {
   signal?: AbortSignal;
 }
 
-/** Creates standbys on nodes, and places workloads where their standbys are. */
+/** Creates standbys on nodes, and prefers these nodes in the placement of their workloads. */
 export class StandbyPlacer {
   readonly #parts: StandbyPlacerParts;
   /** Node of each standby and the time of its expiry (monotonic, milliseconds), by workload id. */
@@ -52,19 +51,11 @@ export class StandbyPlacer {
     }
   }
 
-  /** Like {@linkcode Placer.place}, but first tries the node with the workload's standby. */
-  async place(request: VmSpawnRequest, options: PlaceOptions): Promise<Placed> {
-    const { placer } = this.#parts;
-    const to = this.#standbys.get(options.id)?.nodeId;
+  /** Like {@linkcode Placer.place}, but prefers the node with the workload's standby. */
+  place(request: VmSpawnRequest, options: PlaceOptions): Promise<Placed> {
+    const standbyOn = this.#standbys.get(options.id)?.nodeId;
     this.#standbys.delete(options.id);
-    if (to !== undefined && options.to === undefined) {
-      try {
-        return await placer.place(request, { ...options, to });
-      } catch (error) {
-        if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
-      }
-    }
-    return await placer.place(request, options);
+    return this.#parts.placer.place(request, { ...options, standbyOn });
   }
 
   async #ask(request: VmSpawnRequest, { id, to, by, signal }: PlaceStandby): Promise<boolean> {
