@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { setTimeout } from "node:timers/promises";
 import { fromJson, type JsonValue } from "@bufbuild/protobuf";
 import {
   type Application,
@@ -297,10 +298,14 @@ async function runningOn(nodes: readonly TestNode[]): Promise<string[]> {
   return all.filter(({ status }) => status === "running").map(({ image }) => image).sort();
 }
 
-Deno.test("replicas that stop first start from standbys on the nodes of their predecessors", async () => {
+Deno.test("a service that stops first waits for the standbys of all replicas, and starts from them", async () => {
   await using cluster = await startNodes(["n1", "n2"], () => ({ isEnrolled: true }));
   const { nodes } = cluster;
-  for (const { engine } of nodes) engine.onExec = withoutShell();
+  for (const { engine } of nodes) {
+    engine.onExec = withoutShell();
+    // Each replica has a volume, which keeps it on its node.
+    for (const image of ["web:1", "web:2"]) engine.declared.set(image, ["/data"]);
+  }
   const deploy = async (image: string) => {
     const shop = application("shop", { web: { image, replicas: 2, stopFirst: true } });
     assert.equal((await follow(clientOf(nodes[0], AppService).deploy({ application: shop }))).problem, "");
@@ -309,7 +314,20 @@ Deno.test("replicas that stop first start from standbys on the nodes of their pr
     );
   };
   const before = await deploy("web:1");
+  /** Images of the running containers at the end of each creation of a standby. */
+  const running: string[][] = [];
+  let created = 0;
+  for (const { engine } of nodes) {
+    const { createStandby } = engine;
+    engine.createStandby = async (...args) => {
+      // The second standby is slow.
+      if (++created === 2) await setTimeout(1_000);
+      await createStandby.apply(engine, args);
+      running.push(await runningOn(nodes));
+    };
+  }
   const after = await deploy("web:2");
+  assert.deepEqual(running, [["web:1", "web:1"], ["web:1", "web:1"]]);
   assert.deepEqual(after.map((ids) => ids.length), before.map((ids) => ids.length));
   assert.deepEqual(nodes.map(({ engine }) => engine.fromStandby.toSorted()), after);
 });

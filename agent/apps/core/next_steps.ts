@@ -86,7 +86,7 @@ function roll(situation: Situation): AppStep[] {
     }
   }
   if (starts.refusal !== undefined) return [failed(situation, starts.refusal.replica, starts.refusal.reason)];
-  return areReady ? [succeeded(situation, desired)] : starts.steps;
+  return areReady ? [succeeded(situation, desired)] : starts.finish();
 }
 
 /** Returns the ids of the new replicas that continue to run although their rollout has failed. */
@@ -127,8 +127,9 @@ function keep(
     const { id } = copy.workload;
     if (!isDesired.has(id) && !tolerated.has(id)) starts.stop(copy, delayOf(situation, copy));
   }
+  const steps: AppStep[] = [];
   for (const { id } of rollout.halted) {
-    if (!isDesired.has(id) && !copies.has(id) && !isStopped(id)) starts.steps.push({ kind: "stop", id });
+    if (!isDesired.has(id) && !copies.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
   }
   const stopped: string[] = [];
   for (const replica of desired) {
@@ -139,12 +140,13 @@ function keep(
     if (isStopped(id)) stopped.push(id);
     else starts.start(replica);
   }
-  if (stopped.length > 0) starts.steps.push({ kind: "replace", ids: stopped });
+  steps.push(...starts.finish());
+  if (stopped.length > 0) steps.push({ kind: "replace", ids: stopped });
   const completedIds = desired.map(({ id }) => id).filter((id) => hasCompleted(situation, id));
   if (completedIds.some((id) => !rollout.completedIds.includes(id))) {
-    starts.steps.push({ kind: "write", rollout: { ...rollout, completedIds } });
+    steps.push({ kind: "write", rollout: { ...rollout, completedIds } });
   }
-  return starts.steps;
+  return steps;
 }
 
 /**

@@ -19,17 +19,21 @@ import { type AppStep, type Replica, replicasIn, type Situation } from "./situat
  * use these volumes have stopped.
  */
 export class StartPlan {
-  readonly steps: AppStep[] = [];
   /**
    * Replica that cannot start because the node with its volumes is cordoned, with the reason as text. Undefined if no replica is
    * blocked.
    */
   refusal: { replica: Replica; reason: string } | undefined;
+  readonly #steps: AppStep[] = [];
   readonly #situation: Situation;
   readonly #desired: ReadonlySet<string>;
   /** Volume names of each replica of the desired and the serving revision, by workload id. */
   readonly #volumes = new Map<string, readonly string[]>();
   readonly #starting: Replica[];
+  /** Replicas that can start once `others` have stopped. */
+  readonly #blocked: { replica: Replica; others: readonly ListedCopy[] }[] = [];
+  /** Names of the services with a replica whose image or standby is not ready yet. */
+  readonly #pulling = new Set<string>();
 
   constructor(situation: Situation, desired: readonly Replica[]) {
     this.#situation = situation;
@@ -45,11 +49,19 @@ export class StartPlan {
     this.#starting = desired.filter(({ id }) => memory.isBusy(`start ${id}`));
   }
 
+  /** Returns all steps. A service with `stopFirst` stops as a whole, so it waits for the pulls of all its replicas. */
+  finish(): AppStep[] {
+    for (const { replica: { release: { service } }, others } of this.#blocked.splice(0)) {
+      if (!service!.stopFirst || !this.#pulling.has(service!.name)) this.#clear(others);
+    }
+    return this.#steps;
+  }
+
   /** Stops a replica permanently once it has been obsolete for `delayMs`. */
   stop({ workload: { id, status } }: ListedCopy, delayMs: number): void {
     const { memory, nowMs } = this.#situation;
     if (status === "stopping" || !memory.hasHeld(`unwanted ${id}`, delayMs, nowMs)) return;
-    if (!memory.isBackingOff(`stop ${id}`, nowMs)) this.steps.push({ kind: "stop", id });
+    if (!memory.isBackingOff(`stop ${id}`, nowMs)) this.#steps.push({ kind: "stop", id });
   }
 
   /** Starts a replica as soon as its volumes are free. */
@@ -64,13 +76,17 @@ export class StartPlan {
       this.refusal = { replica, reason: `node "${closed.nodeName}" has its volumes and is cordoned` };
       return;
     }
-    if (others.length > 0) return this.#hasImage(replica, others) ? this.#clear(others) : undefined;
+    if (others.length > 0) {
+      if (this.#hasImage(replica, others)) this.#blocked.push({ replica, others });
+      else this.#pulling.add(release.service!.name);
+      return;
+    }
     if (this.#starting.some((other) => this.#mustWaitFor(replica, other))) return;
     this.#starting.push(replica);
     const halted = rollout.halted.find((each) => each.id === id);
     const known = halted?.generation ?? copies.get(id)?.workload.generation ?? 0n;
     const data = halted ?? this.#predecessor(replica);
-    this.steps.push({
+    this.#steps.push({
       kind: "start",
       id,
       request: this.#request(replica),
@@ -97,7 +113,7 @@ export class StartPlan {
       const { imageRef, imageDigest } = request;
       // The node of an additional replica is not known yet.
       const standby = predecessor && request;
-      this.steps.push({ kind: "pull", id, imageRef, imageDigest, nodeId: serving.nodeId, standby });
+      this.#steps.push({ kind: "pull", id, imageRef, imageDigest, nodeId: serving.nodeId, standby });
     }
     return false;
   }
@@ -132,14 +148,14 @@ export class StartPlan {
     for (const { nodeId, workload: { id, status, generation } } of copies) {
       if (status === "stopping") continue;
       const isRecorded = rollout.halted.some((each) => each.id === id && each.generation === generation);
-      if (!rollout.servingIds.includes(id)) this.steps.push({ kind: "stop", id });
-      else if (isRecorded) this.steps.push({ kind: "halt", id, generation: Number(generation), nodeId });
+      if (!rollout.servingIds.includes(id)) this.#steps.push({ kind: "stop", id });
+      else if (isRecorded) this.#steps.push({ kind: "halt", id, generation: Number(generation), nodeId });
       else unrecorded.push(create(HaltedReplicaSchema, { id, generation, nodeId }));
     }
     if (unrecorded.length === 0 || memory.isBusy("write")) return;
     const isNew = ({ id }: HaltedReplica) => !unrecorded.some((each) => each.id === id);
     const halted = [...rollout.halted.filter(isNew), ...unrecorded];
-    this.steps.push({ kind: "write", rollout: { ...rollout, halted } });
+    this.#steps.push({ kind: "write", rollout: { ...rollout, halted } });
   }
 
   /**
