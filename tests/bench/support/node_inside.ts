@@ -65,8 +65,9 @@ switch (task) {
   case "replace":
     for (let i = 0; i <= Number(count); i++) {
       await api.deploy("shop", `${i}`);
-      const { states } = await api.call<{ states: { workloads: { id: string }[] }[] }>("List", {});
-      output.push(states[0].workloads[0].id);
+      type Listed = { id: string; sourceRequest?: { replica?: unknown } };
+      const { states } = await api.call<{ states: { workloads: Listed[] }[] }>("List", {});
+      output.push(states[0].workloads.find(({ sourceRequest }) => sourceRequest?.replica)!.id);
     }
     await api.remove("shop");
     break;
