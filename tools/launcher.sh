@@ -104,7 +104,7 @@ esac
 case " $* " in ' keys '* | *' --token '* | *' --token='*) allow=--allow-all ;; esac
 export DENO_DIR="$dir/deno" DENO_NO_UPDATE_CHECK=1
 # Otherwise the agent sets this itself and starts again; see runtime/deno/socket_polling.ts.
-export DENO_TOKIO_EVENT_INTERVAL=1
+case ${1:-} in agent | cluster) export DENO_TOKIO_EVENT_INTERVAL=1 ;; esac
 # shellcheck disable=SC2086
 exec "$dir/hypercore" run $allow --no-prompt --no-config --no-lock --no-remote --no-npm --cached-only \
   --unstable-net --unstable-no-legacy-abort @V8_FLAGS@ "$dir/main.js" "$@"

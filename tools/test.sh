@@ -8,8 +8,6 @@ tools/setup.sh test
 
 # Number of test files that run at the same time. Most of them wait more than they compute.
 export DENO_JOBS=4
-# Nodes that run in the process of a test poll their sockets like agents; see runtime/deno/socket_polling.ts.
-export DENO_TOKIO_EVENT_INTERVAL=1
 
 passed=0 failed=0
 logs=$(mktemp -d)

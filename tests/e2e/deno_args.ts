@@ -4,7 +4,7 @@ const ROOT = new URL("../../", import.meta.url).pathname;
 
 /** Flags with which users run it, as in tools/build.sh. */
 export const V8_FLAGS = "--v8-flags=--min-semi-space-size=8";
-/** Environment with which users run it, as in tools/launcher.sh. */
+/** Environment with which users run the agent, as in tools/launcher.sh. */
 export const LAUNCHER_ENV = { [POLL_INTERVAL_VARIABLE]: "1" };
 
 /**
