@@ -28,6 +28,15 @@ Deno.test("two sides of a partition that both changed their keys find each other
     cluster.nodes.map(({ running }) => running.cluster.membership.keys.map((key) => key.toHex()).join());
   await until("they have the same keys", () => new Set(rings()).size === 1);
   for (const records of stores) assert.deepEqual(records.open(records.get("secret/x")!), Uint8Array.of(1));
-  await n1.call("cluster.services.api.ClusterService/Spawn", { imageRef: "web:1", node: "n3" });
+  // A suspicion from the time in which their keys differed can still make n3 count as failed for a moment.
+  await until(
+    "n3 takes a workload",
+    () =>
+      n1.call("cluster.services.api.ClusterService/Spawn", { imageRef: "web:1", node: "n3" }).catch(
+        (error) => {
+          if (!/there is no node "n3"/.test(error.message)) throw error;
+        },
+      ),
+  );
   assert.equal((await n3.engine.list()).length, 1);
 });
