@@ -1,4 +1,3 @@
-import { DEADLINE_MS } from "../support/until.ts";
 import type { Outcome } from "./live_agent.ts";
 
 /** A command line for `cli_host.ts`. */
@@ -44,11 +43,11 @@ export class CliProcess {
     return this.#isOver;
   }
 
-  async run(args: readonly string[], env: Record<string, string>): Promise<Outcome> {
+  async run(args: readonly string[], env: Record<string, string>, deadlineMs: number): Promise<Outcome> {
     const { promise, resolve } = Promise.withResolvers<Outcome>();
     const request: CliRequest = { id: this.#count++, args, env };
     this.#waiting.set(request.id, resolve);
-    const timer = setTimeout(() => this.kill(), DEADLINE_MS);
+    const timer = setTimeout(() => this.kill(), deadlineMs);
     await this.#requests.write(new TextEncoder().encode(`${JSON.stringify(request)}\n`));
     const outcome = await promise;
     clearTimeout(timer);

@@ -50,6 +50,8 @@ export interface LiveAgentOptions {
 export interface CliOptions {
   stdin?: string | Uint8Array;
   env?: Record<string, string>;
+  /** Time after which the command counts as hanging and is killed, milliseconds; {@linkcode DEADLINE_MS} by default. */
+  deadlineMs?: number;
   cwd?: string;
 }
 
@@ -245,14 +247,14 @@ export class LiveAgent implements AsyncDisposable {
   /** Runs the command line on this node. */
   async cli(args: readonly string[], options: CliOptions = {}): Promise<Outcome> {
     // The agent itself, and what depends on the process, needs one of its own.
-    const { stdin, cwd, env } = options;
+    const { stdin, cwd, env, deadlineMs = DEADLINE_MS } = options;
     if (stdin === undefined && cwd === undefined && env?.PATH === undefined && args[0] !== "agent") {
       if (this.#cli === undefined || this.#cli.isOver) {
         this.#cli = new CliProcess((args, options) =>
           this.host.spawn(Deno.execPath(), args, { ...options, cwd: this.dir })
         );
       }
-      return await this.#cli.run(args, this.cliEnv(env));
+      return await this.#cli.run(args, this.cliEnv(env), deadlineMs);
     }
     const child = this.host.spawn(Deno.execPath(), denoArgs(args), {
       cwd: options.cwd ?? this.dir,
@@ -268,7 +270,7 @@ export class LiveAgent implements AsyncDisposable {
       // A command may exit before it has read its input completely.
       await writer.write(bytes).then(() => writer.close()).catch(() => {});
     }
-    const timer = setTimeout(() => child.kill("SIGKILL"), DEADLINE_MS);
+    const timer = setTimeout(() => child.kill("SIGKILL"), deadlineMs);
     const { code, stdout, stderr } = await child.output();
     clearTimeout(timer);
     return { code, out: new TextDecoder().decode(stdout), err: new TextDecoder().decode(stderr) };
@@ -333,8 +335,12 @@ export class LiveAgent implements AsyncDisposable {
   /** Loads an image from an OCI layout under a name. */
   async load(image: TestImage, name: string): Promise<void> {
     const file = `${this.dir}/image-${crypto.randomUUID()}.tar`;
-    await Deno.writeFile(file, ociLayoutTar([{ name, image }]));
-    await this.ok("image", "load", file);
+    const tar = ociLayoutTar([{ name, image }]);
+    await Deno.writeFile(file, tar);
+    // A further second per MiB, because the image of a database takes several seconds of CPU time.
+    const deadlineMs = DEADLINE_MS + 1_000 * (tar.length >> 20);
+    const { code, err } = await this.cli(["image", "load", file], { deadlineMs });
+    if (code !== 0) throw new Error(`loading "${name}" ended with ${code}: ${err}`);
     await Deno.remove(file);
   }
 
