@@ -1,4 +1,5 @@
 import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";
+import { reasonOf } from "../runtime/reason.ts";
 import { denoIo, type Io } from "./io.ts";
 import { run } from "./main.ts";
 import { hideSecretArguments } from "./process_arguments.ts";
@@ -6,7 +7,11 @@ import { hideSecretArguments } from "./process_arguments.ts";
 /** Runs the command line of this process. Returns the exit code. */
 export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
   // `cluster` is an alias of `agent`. First, because this can start the process again with its arguments.
-  if (["agent", "cluster"].includes(Deno.args[0])) pollSocketsEveryTurn();
+  try {
+    if (["agent", "cluster"].includes(Deno.args[0])) pollSocketsEveryTurn();
+  } catch (error) {
+    console.error(`hypercore: under load the agent may read gossip late: ${reasonOf(error)}`);
+  }
   hideSecretArguments(Deno.args);
   return run(Deno.args, { ...denoIo(), ...hooks });
 }

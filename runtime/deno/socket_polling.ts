@@ -4,33 +4,33 @@ import { openCLibrary } from "./c_library.ts";
 export const POLL_INTERVAL_VARIABLE = "DENO_TOKIO_EVENT_INTERVAL";
 
 /**
- * Makes the main thread's event loop poll its sockets in every turn. If the variable for this is not set, replaces the process with the same command
- * (execv(3)), so it must be called before the program has any effect. Continues with Deno's default if that fails.
+ * Makes the main thread's event loop poll its sockets in every turn. If the variable for this is not set, replaces the process with the
+ * same command (execv(3)), so it must be called before the program has any effect. Throws if that fails; Deno's default then remains.
  *
  * Deno 2.9.6 polls sockets when the event loop is idle, and otherwise only after about 30 turns. Timers and file operations continue in
  * between. An overloaded agent then reads no gossip for seconds while its probes time out, and live nodes are declared failed. This
  * file can be removed when Deno polls in every turn by default, or has an option for it in `deno compile`.
  */
 export function pollSocketsEveryTurn(): void {
-  if (Deno.env.get(POLL_INTERVAL_VARIABLE) === undefined) {
+  try {
+    if (Deno.env.get(POLL_INTERVAL_VARIABLE) !== undefined) return;
     Deno.env.set(POLL_INTERVAL_VARIABLE, "1");
     executeAgain();
+  } finally {
+    // Workers keep the default. Nearly all their work comes from sockets, so they become idle unless they poll.
+    Deno.env.delete(POLL_INTERVAL_VARIABLE);
   }
-  // Workers keep the default. Nearly all their work comes from sockets, so they become idle unless they poll.
-  Deno.env.delete(POLL_INTERVAL_VARIABLE);
 }
 
-/** Replaces the process with the same command. Returns only if that fails. */
-function executeAgain(): void {
-  try {
-    const library = openCLibrary({ execv: { parameters: ["buffer", "buffer"], result: "i32" } });
-    // Unlike `Deno.args`, this includes the options of Deno.
-    const words = Deno.readFileSync("/proc/self/cmdline");
-    library.symbols.execv(new TextEncoder().encode(`${Deno.execPath()}\0`), argumentVector(words));
-    library.close();
-  } catch {
-    // No /proc or no C library.
-  }
+/** Replaces the process with the same command. Throws if that fails. */
+function executeAgain(): never {
+  const program = Deno.execPath();
+  // Unlike `Deno.args`, this includes the options of Deno.
+  const words = Deno.readFileSync("/proc/self/cmdline");
+  const library = openCLibrary({ execv: { parameters: ["buffer", "buffer"], result: "i32" } });
+  library.symbols.execv(new TextEncoder().encode(`${program}\0`), argumentVector(words));
+  library.close();
+  throw new Error(`Cannot execute "${program}": the kernel refuses it`);
 }
 
 /** Returns a null-terminated array of pointers to the null-terminated strings in `words`. */
