@@ -287,7 +287,7 @@ export class Sleeper implements WorkloadSleeper {
     using _place = await starts.acquire(signal);
     const created = await engine.restart(id, { signal, labels, ...secrets });
     signal.throwIfAborted();
-    workload.run(created, next);
+    workload.run(created, record);
     if (created.address !== container?.address) await this.#context.syncRoutes();
   }
 
@@ -320,7 +320,6 @@ export class Sleeper implements WorkloadSleeper {
       isAsleep: false,
       generation: record.generation + 1,
       startedAtMs: nowMs(),
-      waitedMs: undefined,
     };
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
     const { signal } = scope;
