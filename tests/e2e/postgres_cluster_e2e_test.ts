@@ -116,7 +116,10 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
     await repair(from, to);
     await cluster.isWhole();
     await cluster.until("one node runs it, with the only copy of its data", async () => {
-      return running().length === 1 && `${await holders()}` === running()[0].name;
+      // A standby that the failed move has left counts as running until its node removes it, which can happen at any moment.
+      const holding = await holders();
+      const nodes = running();
+      return nodes.length === 1 && `${holding}` === nodes[0].name;
     });
     await table.isComplete();
   };
