@@ -1,4 +1,3 @@
-import { allDone } from "../all_done.ts";
 import { RuntimeError } from "../errors.ts";
 import { KeyedLock } from "../keyed_lock.ts";
 import type { Log } from "../log.ts";
@@ -24,7 +23,7 @@ import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
 import { RelayRoute } from "./relay_route.ts";
 import { type GuestRecord, GuestRecords, isolatedGuest, readLeases } from "./records.ts";
 import type { NetworkRules } from "./rules.ts";
-import { type HostAccess, type IsolatedGuest, tableName } from "./ruleset.ts";
+import { type HostAccess, tableName } from "./ruleset.ts";
 import { parseSubnet, type Subnet } from "./subnet.ts";
 import { vethSettings, type WriteSysctl, writeSysctl } from "./sysctl.ts";
 import { HostWatch } from "./host_watch.ts";
@@ -327,44 +326,33 @@ export class GuestNetworks implements Network {
         `Cannot attach network of "${id}": CNI plugin ${first.type} gave no address`,
       );
     }
-    // Stored before the firewall rules are added, so that the next agent process can remove them if this one is killed.
-    await this.#records.write({ ...record, result });
     const guest = this.#guest(record, link);
     options.onAddress?.(guest);
-    const isolated = this.#isolate(isolatedGuest({ ...record, result })!, signal);
-    const chained = (async () => {
-      for (const plugin of rest) {
-        result = await call({ verb: "ADD", plugin, prevResult: result }) ?? result;
-      }
-    })();
-    await allDone([isolated, chained]);
+    for (const [name, value] of vethSettings(link.hostInterface)) await this.#writeSysctl(name, value);
+    await this.#addGuest({ ...record, result }, signal);
+    for (const plugin of rest) result = await call({ verb: "ADD", plugin, prevResult: result }) ?? result;
     await this.#records.write({ ...record, result, complete: true });
     return guest;
   }
 
   async #setRules(id: string, rules: NetworkRules | undefined): Promise<void> {
     const record = await this.#records.read(id);
-    const guest = record && isolatedGuest(record);
-    if (record === undefined || guest === undefined) {
+    if (record === undefined || isolatedGuest(record) === undefined) {
       throw new RuntimeError("not-found", `Cannot set network rules of "${id}": it has no network`);
     }
     if (JSON.stringify(record.rules) === JSON.stringify(rules)) return;
-    await this.#addGuest({ ...guest, rules }, { record: { ...record, rules } });
+    await this.#addGuest({ ...record, rules });
   }
 
-  async #isolate(guest: IsolatedGuest, signal?: AbortSignal): Promise<void> {
-    for (const [name, value] of vethSettings(guest.hostInterface)) await this.#writeSysctl(name, value);
-    await this.#addGuest(guest, { signal });
-  }
-
-  /** Adds a container to the nft table, after storing its new `record`, if any. */
-  async #addGuest(
-    guest: IsolatedGuest,
-    { record, signal }: { record?: GuestRecord; signal?: AbortSignal },
-  ): Promise<void> {
+  /**
+   * Adds a container that has an address to the nft table. Stores its record first, so that the next agent process can remove the
+   * rules if this one is killed.
+   */
+  async #addGuest(record: GuestRecord, signal?: AbortSignal): Promise<void> {
+    const guest = isolatedGuest(record)!;
     // Record and rules change under one lock, so that no check finds a difference between them.
     const failure = await this.#tableLock.share(async () => {
-      if (record !== undefined) await this.#records.write(record);
+      await this.#records.write(record);
       return await this.#isolation.add(guest, signal).then(() => undefined, (error) => ({ error }));
     });
     if (failure === undefined) return;

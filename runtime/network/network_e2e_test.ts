@@ -291,6 +291,20 @@ Deno.test("flushed rules are detected and restored for all guests", async () => 
   await assertCutOff(a.netnsPath, { host: a.gateway, what: "put back by the next attach" });
 });
 
+Deno.test("a check of the rules during an attach finds them intact", async () => {
+  await using site = await Site.create();
+  const restored: boolean[] = [];
+  const networks = site.networks({
+    async writeSysctl(name, value) {
+      if (name.endsWith("/rp_filter")) restored.push(await networks.ensureHost());
+      return await site.host.writeSysctl(name, value);
+    },
+  });
+  await networks.ensureHost();
+  await networks.attach(site.id("a"));
+  assert.deepEqual(restored, [false]);
+});
+
 Deno.test("twenty guests attached concurrently get unique addresses and leave no trace", async () => {
   await using site = await Site.create();
   const networks = site.networks();

@@ -1,9 +1,8 @@
 import assert from "node:assert/strict";
 import { TestHost } from "../../tests/support/host.ts";
-import { type Log, silentLog } from "../log.ts";
+import { silentLog } from "../log.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
-import type { RunCommand } from "./command.ts";
-import { GuestNetworks } from "./network.ts";
+import { GuestNetworks, type GuestNetworksOptions } from "./network.ts";
 
 const CNI_PATH = ["/usr/lib/cni"];
 /** Subnet of the test containers. */
@@ -40,7 +39,7 @@ export class Site implements AsyncDisposable {
   }
 
   networks(
-    options: { run?: RunCommand; cniPath?: readonly string[]; subnet?: string; log?: Log } = {},
+    options: Partial<Pick<GuestNetworksOptions, "run" | "writeSysctl" | "cniPath" | "subnet" | "log">> = {},
   ): GuestNetworks {
     return new GuestNetworks({
       dataDir: this.dir,
