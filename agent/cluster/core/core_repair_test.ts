@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { fromBinary } from "@bufbuild/protobuf";
-import { NodeStateResponseSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { NodeStateResponseSchema, Standing } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ClusterCore } from "./cluster_core.ts";
 import { encodeFragments } from "./original_fragments.ts";
 import { HEARTBEAT_MS, QUORUM_REGAINED_MS, TAKEOVER_MS } from "./limits.ts";
@@ -380,6 +380,20 @@ Deno.test("a workload is found by id, name and unique id prefix", () => {
   assert.deepEqual(find("bb"), ["bb1111111111", "bb2222222222"]);
   assert.equal(find("cc"), undefined);
   assert.equal(find(""), undefined);
+});
+
+Deno.test("a restarted workload is found where it runs, not where its move has failed", () => {
+  const bench = new Bench();
+  const [a, b] = ["a", "b"].map((id) => bench.add(id));
+  const id = "aaaaaaaaaaaa";
+  bench.feed("b", b.localChanged(bench.nowMs, local([workload(id, { generation: 2n, status: "starting" })])));
+  const resumed = (generation: bigint) => workload(id, { generation, standing: Standing.RESUMED });
+  bench.feed("a", a.localChanged(bench.nowMs, local([resumed(1n)])));
+  const listed = () => [a, b].map((each) => each.list()[0].nodeId);
+  assert.deepEqual(listed(), ["b", "b"], "a successor is listed while it starts");
+  bench.feed("a", a.localChanged(bench.nowMs, local([resumed(2n)])));
+  bench.advance(1_000);
+  assert.deepEqual(listed(), ["a", "a"]);
 });
 
 Deno.test("a copy does not end in favor of one that its node cannot confirm", () => {

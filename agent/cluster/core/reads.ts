@@ -1,6 +1,7 @@
 import type { NodeStateResponse, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CoreContext } from "./context.ts";
 import type { ClusterMember, StateVersion } from "./contract.ts";
+import { isRunning } from "./copies.ts";
 import { headerDigest, stateRoot } from "./state_digest.ts";
 import type { Life, NodeView } from "./state_table.ts";
 
@@ -102,15 +103,24 @@ export class Reads {
   }
 
   /**
-   * Returns all copies of a workload, sorted by three criteria: copies on live nodes first, then copies that are not being stopped,
-   * then the highest rank.
+   * Returns all copies of a workload, sorted by these criteria: copies on live nodes first, then copies that are not being stopped,
+   * then those that are not left from a failed move, then the highest rank.
    */
   copies(id: string): ListedCopy[] {
     const { copies } = this.#context;
     const listed = copies.ranked(copies.of(id)).map((copy) => this.#listed(copy.nodeId, copy.state));
-    return listed.sort((a, b) =>
+    if (listed.length < 2) return listed;
+    // After a failed move, the target's copy counts as starting until it learns that the source has restarted the workload. It ranks
+    // higher if the source was down.
+    const isAbandoned = ({ workload: { status, generation } }: ListedCopy) =>
+      status === "starting" &&
+      listed.some(({ isLive, workload }) =>
+        isLive && isRunning(workload) && workload.generation >= generation
+      );
+    return listed.toSorted((a, b) =>
       Number(b.isLive) - Number(a.isLive) ||
-      Number(a.workload.status === "stopping") - Number(b.workload.status === "stopping")
+      Number(a.workload.status === "stopping") - Number(b.workload.status === "stopping") ||
+      Number(isAbandoned(a)) - Number(isAbandoned(b))
     );
   }
 
