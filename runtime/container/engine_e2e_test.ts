@@ -2,6 +2,8 @@ import assert from "node:assert/strict";
 import type { ContainerEvent } from "../engine.ts";
 import { assertClean, EngineBench } from "./testing.ts";
 
+const SIGTERM = 15;
+
 /** Reads events until one matches. */
 async function until(
   events: AsyncIterator<ContainerEvent>,
@@ -13,6 +15,29 @@ async function until(
     if (matches(value)) return value;
   }
 }
+
+Deno.test("a slow attach session gets the output of its process, but none of the next one", async () => {
+  await using bench = await EngineBench.start();
+  const { engine } = bench;
+  const id = bench.id();
+  const args = ["sh", "-c", "trap 'echo bye; exit 4' TERM; echo up; while :; do sleep 0.05; done"];
+  const logged = async (expected: string) => {
+    let text = "";
+    for await (const { data } of engine.logs(id, { follow: true })) {
+      text += new TextDecoder().decode(data);
+      if (text === expected) return;
+    }
+  };
+  await engine.create(bench.spec(id, { args }));
+  await logged("up\n");
+  await using session = await engine.attach(id, { tail: 1 });
+  await session.kill(SIGTERM);
+  assert.equal(await session.exitCode, 4);
+  await engine.restart(id);
+  await logged("up\nbye\nup\n");
+  const chunks = await Array.fromAsync(session.output, ({ data }) => new TextDecoder().decode(data));
+  assert.equal(chunks.join(""), "up\nbye\n");
+});
 
 Deno.test("a container is created, listed, restarted and removed without leftovers", async () => {
   await using bench = await EngineBench.start();

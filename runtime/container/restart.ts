@@ -239,6 +239,7 @@ class Restart {
     const options = this.#namespace!.options(this.#runtime.options);
     const task = { containerId: this.#container.id, rootfs, options, ...this.#stdio };
     await this.#clearing;
+    this.#context.io.attached.limitOutput(this.#container.id);
     const { hasShortSlices } = this.#record;
     const pid = await createTask(this.#context, task, { hasShortSlices, signal });
     this.#namespace!.giveOutput(pid, this.#stdio);
@@ -246,7 +247,6 @@ class Restart {
 
   async #start(signal: AbortSignal): Promise<void> {
     const { id } = this.#container;
-    if (!this.#options.isPrepared) await this.#context.io.attached.drain(id);
     await allDone([
       !this.#options.isPrepared &&
       this.#context.client.tasks.start({ containerId: id }, { signal, timeoutMs: TASK_TIMEOUT_MS }),

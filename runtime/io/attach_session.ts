@@ -38,6 +38,8 @@ export class AttachSession implements ProcessSession {
   readonly #detach = new AbortController();
   readonly #ended = new AbortController();
   readonly #onAbort = () => this.#close();
+  /** Offset in the log at which the output of the container's next process begins. */
+  #limit = Infinity;
 
   constructor(parts: AttachParts) {
     this.#parts = parts;
@@ -57,6 +59,11 @@ export class AttachSession implements ProcessSession {
   /** Resolves when the session no longer reads the container's log. */
   get drained(): Promise<void> {
     return this.#drained.promise;
+  }
+
+  /** Ends the output at the log's current end, because the container's next process appends to the same log. */
+  limitOutput(): void {
+    this.#limit = Math.min(this.#limit, this.#parts.logFile.size());
   }
 
   write(data: Uint8Array): Promise<void> {
@@ -107,6 +114,7 @@ export class AttachSession implements ProcessSession {
       partialLines: true,
       signal: this.#detach.signal,
       writerEnded: this.#ended.signal,
+      limit: () => this.#limit,
       onGap: this.#parts.onGap,
     });
     try {

@@ -1,8 +1,5 @@
 import type { AttachSession } from "./attach_session.ts";
 
-/** Maximum delay of a restart by attach sessions that still read the output of the previous process, in milliseconds. */
-const DRAIN_MS = 1_000;
-
 /** The attach sessions that read the logs of containers. */
 export class AttachedSessions {
   readonly #sessions = new Map<string, Set<AttachSession>>();
@@ -18,15 +15,10 @@ export class AttachedSessions {
   }
 
   /**
-   * Waits until all sessions have read the output of a container's ended process, but not longer than {@linkcode DRAIN_MS}. Must be called
-   * before the next process starts: it writes to the same log, so the sessions would also read its output.
+   * Limits the sessions of a container to the output that is in its log now. Must be called after the deletion of its task, which
+   * flushes the output, and before the creation of the next one, which writes to the same log.
    */
-  async drain(id: string): Promise<void> {
-    const sessions = [...this.#sessions.get(id) ?? []];
-    if (sessions.length === 0) return;
-    const timeout = Promise.withResolvers<void>();
-    const timer = setTimeout(timeout.resolve, DRAIN_MS);
-    await Promise.race([Promise.all(sessions.map(({ drained }) => drained)), timeout.promise]);
-    clearTimeout(timer);
+  limitOutput(id: string): void {
+    for (const session of this.#sessions.get(id) ?? []) session.limitOutput();
   }
 }

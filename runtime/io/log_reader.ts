@@ -29,6 +29,8 @@ export interface ReadLogOptions {
   signal?: AbortSignal;
   /** Signals that the writer has ended. With `follow`, reading then ends once the log stops growing. */
   writerEnded?: AbortSignal;
+  /** Returns the offset at which reading ends, or Infinity as long as that is unknown. */
+  limit?: () => number;
   /** Called when trimming has discarded data that this reader had not read yet. Receives the number of lost bytes. */
   onGap?: (bytes: number) => void;
 }
@@ -63,10 +65,12 @@ export async function* readLogParts(log: LogFile, options: ReadLogOptions = {}):
       continue;
     }
     if (read !== null) {
+      const fresh = Math.min(read, (options.limit?.() ?? Infinity) - position);
+      if (fresh <= 0) break;
       quietSince = undefined;
-      position += read;
-      filled += read;
-      const complete = completeUpTo(buffer, filled, read, options.partialLines ?? false);
+      position += fresh;
+      filled += fresh;
+      const complete = completeUpTo(buffer, filled, fresh, options.partialLines ?? false);
       if (complete > 0) {
         yield { data: buffer.slice(0, complete), end: position - filled + complete };
         buffer.copyWithin(0, complete, filled);
