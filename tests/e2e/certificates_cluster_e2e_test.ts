@@ -54,7 +54,8 @@ Deno.test("domains have valid certificates on every node, also when the ordering
   });
 
   await step(test, "a renewal under load", async () => {
-    const stop = connectAlways(outside, "all.test", rootFile);
+    const client = connectAlways(outside, "all.test", rootFile);
+    await cluster.until("the client has seen the certificate", () => client.certificates() >= 1);
     const before = await expiryOf(n1, "all.test");
     await n2.ok("certificates", "renew", "all.test");
     await isRenewed(cluster, agents, before);
@@ -67,7 +68,8 @@ Deno.test("domains have valid certificates on every node, also when the ordering
       const all = await Promise.all(ALL.map(serialAt));
       return all[0] !== "" && new Set(all).size === 1;
     });
-    const { handshakes, failures, serials } = await stop();
+    await cluster.until("the client has seen the new certificate", () => client.certificates() >= 2);
+    const { handshakes, failures, serials } = await client.stop();
     if (failures.length > 0) throw new Error([...failures, await cluster.logs()].join("\n"));
     assert.ok(handshakes > 0);
     assert.equal(serials.length, 2);
@@ -158,13 +160,23 @@ async function renew(cluster: LiveCluster, pebble: Pebble) {
   return { before, orderer: orderer!, others: agents.filter((agent) => agent !== orderer) };
 }
 
-/** Connects to all nodes at a domain again and again, until the result is called. */
-function connectAlways(host: TestHost, domain: string, rootFile: string): () => Promise<TlsClientReport> {
+/** Connects to all nodes at a domain again and again, until `stop` is called. */
+function connectAlways(host: TestHost, domain: string, rootFile: string) {
   const script = new URL("../support/tls_client.ts", import.meta.url).pathname;
   const args = ["run", "-A", "--no-config", "--no-check", script, domain, rootFile, ...ALL];
-  const client = host.spawn(Deno.execPath(), args, { stdin: "piped", stdout: "piped" });
-  return async () => {
-    await client.stdin.close();
-    return JSON.parse(new TextDecoder().decode((await client.output()).stdout));
+  const client = host.spawn(Deno.execPath(), args, { stdin: "piped", stdout: "piped", stderr: "piped" });
+  let progress = "";
+  const read = client.stderr.pipeThrough(new TextDecoderStream()).pipeTo(
+    new WritableStream({ write: (text) => void (progress += text) }),
+  );
+  return {
+    /** Returns the number of different certificates that it has received so far. */
+    certificates: () => progress.match(/^serial /gm)?.length ?? 0,
+    async stop(): Promise<TlsClientReport> {
+      await client.stdin.close();
+      const [report] = await Promise.all([new Response(client.stdout).text(), read]);
+      assert.ok((await client.status).success, progress);
+      return JSON.parse(report);
+    },
   };
 }

@@ -101,7 +101,7 @@ Deno.test("five agents survive crashes, partitions and restarts", async (test) =
     async () => {
       await placeOn(n5);
       await Promise.all([n5.end("SIGKILL"), n4.killMachine()]);
-      assert.deepEqual(copies(ids[3]), []);
+      assert.deepEqual(n4.shimPids(ids[3]), []);
       for (const i of [3, 4]) await startedElsewhere(ids[i], `n${i + 1}`);
       assert.equal(copies(ids[4]).length, 2, "the container of the dead agent runs on");
       const replica = copies(ids[4]).find((name) => name !== "n5");

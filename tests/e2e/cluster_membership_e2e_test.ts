@@ -387,6 +387,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
       const token = await joinAddress(n2);
       const n4 = await prepare(3, "--join", token);
       await n4.run();
+      await isWhole([...agents, n4]);
       const nobody = `${TestLan.address(0)}:1`;
       await refuses(n4, [
         {

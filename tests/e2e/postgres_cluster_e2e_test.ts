@@ -31,11 +31,12 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
   });
   const [n1, n2, n3] = cluster.agents;
   const image = await postgresImage();
-  await Promise.all([n1, n2].map((node) => node.load(image, IMAGE)));
+  // Only n1 has the image yet, so the database is placed there.
+  await n1.load(image, IMAGE);
   const spawn = [...SPAWN, "--volume", `pg:${DATA}`, "--network", "shop", "--publish", "5432:5432"];
   const { id } = JSON.parse(await n1.ok(...spawn));
   // With the image, the isolated node would be able to start a second copy.
-  await n3.load(image, IMAGE);
+  await Promise.all([n2, n3].map((node) => node.load(image, IMAGE)));
   // All queries come from another node, through the private network.
   const client = ["--node", "n2", "--network", "shop", "--env", "PGHOST=db", "--entrypoint", "sleep"];
   const shell = await n1.spawn(
@@ -60,8 +61,14 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
   const serverPid = await session.serverPid();
   assert.match(serverPid!, /^\d+\n$/);
   await cluster.lan.cut([2], [0, 1]);
-  const cableOut = new Promise((resolve) => setTimeout(resolve, CABLE_OUT_MS));
   const delayed = session.serverPid();
+  await new Promise((resolve) => setTimeout(resolve, CABLE_OUT_MS));
+  await cluster.lan.heal();
+  assert.equal(await delayed, serverPid, "the session continues");
+  await cluster.isWhole();
+
+  // This cut lasts as long as its checks take, which on a busy machine is longer than a session survives.
+  await cluster.lan.cut([2], [0, 1]);
   for (const name of ["n1", "n2"]) {
     await cluster.until(
       `n3 counts ${name} as dead`,
@@ -77,10 +84,8 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
     /it may exist on another node: only 1 of 3 members/,
   );
   await table.insert();
-  await cableOut;
   assert.deepEqual((await listOn(n3)).filter(({ node }) => node === "n3"), []);
   await cluster.lan.heal();
-  assert.equal(await delayed, serverPid, "the session continues");
   await cluster.isWhole();
   await cluster.until("n3 sees it running", async () => (await findOn(n3, id))?.status === "running");
   const { node, generation, restarts } = (await findOn(n3, id))!;
@@ -120,6 +125,10 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
       const holding = await holders();
       const nodes = running();
       return nodes.length === 1 && `${holding}` === nodes[0].name;
+    });
+    await cluster.until("n2 knows where it runs", async () => {
+      const { status, node } = await findOn(n2, table.id) ?? {};
+      return status === "running" && node === running()[0]?.name;
     });
     await table.isComplete();
   };

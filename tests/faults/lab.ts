@@ -186,7 +186,10 @@ export class Lab implements AsyncDisposable {
   }
 
   async #stopAgain(key: string): Promise<string> {
-    const outcome = await this.#call(0, `${CLUSTER}/Stop`, { id: this.model.stopped.get(key) });
+    const id = this.model.stopped.get(key)!;
+    // Right after a partition, other nodes may not know the workload yet, and would answer 404 although it runs.
+    const owner = this.cluster.agents.findIndex((agent) => agent.shimPids(id).length > 0);
+    const outcome = await this.#call(Math.max(owner, 0), `${CLUSTER}/Stop`, { id });
     if (/^(200|404)/.test(outcome)) this.#open.delete(key);
     return outcome;
   }

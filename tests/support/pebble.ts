@@ -91,18 +91,21 @@ export class Pebble implements AsyncDisposable {
   /** Sets the addresses of a domain. */
   async point(domain: string, addresses: readonly string[]): Promise<void> {
     const url = `http://${this.address}:${DNS_MANAGEMENT_PORT}`;
-    await this.#curl(
-      "the name server answers",
-      "-d",
-      JSON.stringify({ host: `${domain}.` }),
-      `${url}/clear-a`,
-    );
-    await this.#curl(
-      "the name server answers",
-      "-d",
-      JSON.stringify({ host: `${domain}.`, addresses }),
-      `${url}/add-a`,
-    );
+    const post = (path: string, body: object) =>
+      this.#curl(
+        "the name server answers",
+        "-d",
+        JSON.stringify({ host: `${domain}.`, ...body }),
+        url + path,
+      );
+    // Between the two requests the domain has no address, and a validation would fail.
+    this.#process?.kill("SIGSTOP");
+    try {
+      await post("/clear-a", {});
+      await post("/add-a", { addresses });
+    } finally {
+      this.#process?.kill("SIGCONT");
+    }
   }
 
   /** Returns its root certificate, PEM. */

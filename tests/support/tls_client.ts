@@ -1,6 +1,6 @@
 /**
- * Program that connects to a domain every ten milliseconds, to each address in turn, and verifies its certificate. When its input ends, it
- * prints the failures and the serial numbers of the certificates as JSON. Arguments: domain, file with the root certificate, addresses.
+ * Program that connects to a domain every ten milliseconds, to each address in turn, and verifies its certificate. It prints the serial number
+ * of each new certificate to stderr, and its report as JSON when its input ends. Arguments: domain, file with the root certificate, addresses.
  */
 import { once } from "node:events";
 import process from "node:process";
@@ -26,7 +26,9 @@ if (import.meta.main) {
     try {
       await once(socket, "secureConnect");
       report.handshakes++;
-      report.serials.add(socket.getPeerCertificate().serialNumber);
+      const { serialNumber } = socket.getPeerCertificate();
+      if (!report.serials.has(serialNumber)) console.error(`serial ${serialNumber}`);
+      report.serials.add(serialNumber);
     } catch (error) {
       report.failures.push(`${new Date().toISOString()} ${host}: ${error}`);
     }
