@@ -302,7 +302,7 @@ for (const victim of ["containerd", "shim", "container"] as const) {
           await bench.containerd.kill9();
           back = bench.containerd.start();
         } else if (victim === "shim") {
-          bench.containerd.shims(id).forEach((shim) => Deno.kill(shim, "SIGKILL"));
+          bench.containerd.killShims(id);
         } else if (REMOVE_STEPS.indexOf(step) <= REMOVE_STEPS.indexOf("stop")) {
           Deno.kill(pid, "SIGKILL");
         }
@@ -327,7 +327,7 @@ Deno.test("a container is removed although containerd or its shim is killed mean
     if (victim === "containerd") {
       await bench.containerd.kill9();
       await bench.containerd.start();
-    } else bench.containerd.shims(id).forEach((shim) => Deno.kill(shim, "SIGKILL"));
+    } else bench.containerd.killShims(id);
     await removed;
     await assertClean(bench, `${victim} killed during the grace period`);
   }

@@ -55,9 +55,12 @@ async function runScript(netns: string, script: string): Promise<AsyncDisposable
   };
 }
 
-/** Sends a line and returns the response; empty without one. */
-async function ask(netns: string, protocol: "tcp" | "udp", address: string, port: number): Promise<string> {
-  const script = `exec 3<>/dev/${protocol}/${address}/${port}; echo hello >&3; timeout 2 head -n 1 <&3`;
+/** Timeouts for responses that should arrive, long enough for a busy machine, and for those that should not; seconds. */
+const [PATIENT_S, BRIEF_S] = [60, 2];
+
+/** Sends a line to `target`, which is `tcp/ADDRESS/PORT` or `udp/ADDRESS/PORT`. Returns the response; empty without one. */
+async function ask(netns: string, target: string, seconds = PATIENT_S): Promise<string> {
+  const script = `exec 3<>/dev/${target}; echo hello >&3; timeout ${seconds} head -n 1 <&3`;
   const args = [`--net=${netns}`, "bash", "-c", script];
   const { stdout } = await new Deno.Command("nsenter", { args, stderr: "null" }).output();
   return new TextDecoder().decode(stdout).trim();
@@ -88,16 +91,16 @@ Deno.test("guests reach the members of their private networks at virtual address
 
   await assertReaches(app.netnsPath, { host: DB });
   await assertReaches(db.netnsPath, { host: DB, what: "itself" });
-  assert.equal(await ask(app.netnsPath, "udp", DB, 8081), "hello");
+  assert.equal(await ask(app.netnsPath, `udp/${DB}/8081`), "hello");
   await assertReaches(narrow.netnsPath, { host: DB, what: "as its policy allows" });
-  assert.equal(await ask(narrow.netnsPath, "udp", DB, 8081), "", "its policy allows no UDP");
+  assert.equal(await ask(narrow.netnsPath, `udp/${DB}/8081`, BRIEF_S), "", "its policy allows no UDP");
   await assertCutOff(app.netnsPath, { host: DB, port: 9090, what: "a port that the policy of db closes" });
   await assertCutOff(app.netnsPath, { host: UNUSED, what: "an address that leads to no guest" });
   await assertCutOff(app.netnsPath, { host: db.address, what: "the guest's own address" });
   await assertCutOff(app.netnsPath, { host: OF_OTHERS, what: "another network" });
   await assertCutOff(site.host.netnsPath, { host: DB, what: "from the host" });
   await assertCutOff(outsider.netnsPath, { host: DB, what: "from outside the network" });
-  assert.equal(await ask(outsider.netnsPath, "udp", DB, 8081), "");
+  assert.equal(await ask(outsider.netnsPath, `udp/${DB}/8081`, BRIEF_S), "");
   // A member's address as the source.
   const inOutsider = (...command: string[]) =>
     site.host.run("nsenter", `--net=${outsider.netnsPath}`, ...command);
@@ -136,21 +139,19 @@ Deno.test("connections and datagrams to relayed addresses arrive at transparent 
     relay: { port, addresses: [DB] },
   });
   assert.equal(await networks.ensureHost(), false, "the table is as it should be");
-  const connect = ({ netnsPath }: { netnsPath: string }, address = DB) =>
-    ask(netnsPath, "tcp", address, 5432);
-  assert.equal(await connect(member), "", "nothing listens");
-  assert.equal(await ask(member.netnsPath, "udp", DB, 53), "", "nothing listens");
+  assert.equal(await ask(member.netnsPath, `tcp/${DB}/5432`, BRIEF_S), "", "nothing listens");
+  assert.equal(await ask(member.netnsPath, `udp/${DB}/53`, BRIEF_S), "", "nothing listens");
   await using _relay = await relay(site.host.netnsPath, port);
   await using _relayUdp = await relayUdp(site.host.netnsPath, member.gateway, port);
   await site.host.run("iptables", "-P", "INPUT", "DROP"); // as ufw does
-  assert.equal(await connect(member), `${DB}:5432`);
-  assert.equal(await connect(member, UNUSED), "");
-  assert.equal(await connect(outsider), "");
-  assert.equal(await ask(member.netnsPath, "udp", DB, 53), `${DB}:53`);
-  assert.equal(await ask(member.netnsPath, "udp", UNUSED, 53), "");
-  assert.equal(await ask(outsider.netnsPath, "udp", DB, 53), "");
+  assert.equal(await ask(member.netnsPath, `tcp/${DB}/5432`), `${DB}:5432`);
+  assert.equal(await ask(member.netnsPath, `tcp/${UNUSED}/5432`, BRIEF_S), "");
+  assert.equal(await ask(outsider.netnsPath, `tcp/${DB}/5432`, BRIEF_S), "");
+  assert.equal(await ask(member.netnsPath, `udp/${DB}/53`), `${DB}:53`);
+  assert.equal(await ask(member.netnsPath, `udp/${UNUSED}/53`, BRIEF_S), "");
+  assert.equal(await ask(outsider.netnsPath, `udp/${DB}/53`, BRIEF_S), "");
   assert.equal(await site.networks().ensureHost(), true);
-  assert.equal(await connect(member), `${DB}:5432`, "after a restart of the agent");
+  assert.equal(await ask(member.netnsPath, `tcp/${DB}/5432`), `${DB}:5432`, "after a restart of the agent");
 });
 
 Deno.test("connections to a virtual address end when it leads to another guest", async () => {
@@ -217,7 +218,9 @@ Deno.test("connections to a virtual address are spread over its guests, and drai
   await using stack = new AsyncDisposableStack();
   for (const { netnsPath } of guests) stack.use(await runScript(netnsPath, script));
   const reached = async () => {
-    const all = await Promise.all(Array.from({ length: 24 }, () => ask(client.netnsPath, "tcp", DB, port)));
+    const all = await Promise.all(
+      Array.from({ length: 48 }, () => ask(client.netnsPath, `tcp/${DB}/${port}`)),
+    );
     return [...new Set(all)].sort();
   };
   const addresses = (...indices: number[]) => indices.map((at) => guests[at].address).sort();
@@ -227,7 +230,7 @@ Deno.test("connections to a virtual address are spread over its guests, and drai
   await lead([0]);
   // Sends a line after each one on stdin.
   const loop =
-    `exec 3<>/dev/tcp/${DB}/${port}; while read; do echo hello >&3; timeout 5 head -n 1 <&3 || echo; done`;
+    `exec 3<>/dev/tcp/${DB}/${port}; while read; do echo hello >&3; timeout ${PATIENT_S} head -n 1 <&3 || echo; done`;
   const child = site.host.spawn("nsenter", [`--net=${client.netnsPath}`, "bash", "-c", loop], {
     stdin: "piped",
     stdout: "piped",

@@ -104,7 +104,7 @@ Deno.test("a completed job keeps its log and is not restarted by the next agent"
   const following = agent.ok("logs", "-f", "job");
   following.catch(() => {}); // awaited below, unless the test fails before
   assert.match(await exec("grep /dev/shm /proc/mounts"), /size=32768k/);
-  await exec("touch /tmp/go");
+  await agent.touch(id, "/tmp/go");
   assert.equal(await following, "begun\ndone\n");
   const [{ status, restarts = 0, exitCode = 0 }] = await api.workloads();
   assert.deepEqual([status, restarts, exitCode], ["completed", 0, 0]);

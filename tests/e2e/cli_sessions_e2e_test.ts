@@ -311,7 +311,7 @@ Deno.test("run behaves like a local program", async (t) => {
     await child.status;
     await agent.end("SIGKILL");
     await agent.run();
-    await agent.ok("exec", "job", "touch", "/tmp/go");
+    await agent.touch(JSON.parse(await agent.ok("inspect", "job", "--json")).id, "/tmp/go");
     const ended = async (name: RegExp) => {
       return (await agent.list()).some((each) => name.test(String(each.name)) && each.status === "completed");
     };

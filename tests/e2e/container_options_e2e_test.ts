@@ -75,8 +75,9 @@ Deno.test("a workload runs as Docker's options say, also after a restart", async
       ...["--security-opt", "seccomp=seccomp.json", "--security-opt", "no-new-privileges=false"],
       ...["--cap-add", "NET_RAW", "--stop-signal", "SIGUSR1", "--stop-timeout", "60", "--", "-c", script],
     );
-    await restart(agent, id);
     const expected = "uid=1000(app) gid=0(root) groups=0(root)\n/srv/new\n";
+    await until("the first run has printed it", async () => await agent.ok("logs", id) === expected);
+    await restart(agent, id);
     await until("both runs have printed it", async () => await agent.ok("logs", id) === expected.repeat(2));
     const output = await shell(
       agent,

@@ -64,9 +64,9 @@ Deno.test("a workload that exhausts a resource meets its limit, and its neighbor
   });
 
   await t.step("open files", async () => {
-    // `tail -f` keeps all files open, and reports those that it cannot open.
+    // BusyBox's `tail` opens all files before it reads one, and reports those that it cannot open.
     const open = "mkdir /d; for i in $(seq 300); do : >/d/$i; done; " +
-      "timeout 2 tail -f /d/* >/dev/null 2>/errors; echo done $(grep -c 'open' /errors)";
+      "tail /d/* >/dev/null 2>/errors; echo done $(grep -c 'open' /errors)";
     const [few, many] = await compare(open, "--open-files-limit", [100, 1000]);
     assert.ok(few >= 200 && many === 0, `${few}, ${many} files are not opened`);
   });

@@ -235,6 +235,12 @@ export class LiveAgent implements AsyncDisposable {
     return this.shimPids(id).flatMap(childrenOf);
   }
 
+  /** Creates an empty file in a running workload. Unlike `exec`, this cannot fail because the workload reacts by exiting. */
+  async touch(id: string, path: string): Promise<void> {
+    const [pid] = this.workloadPids(id);
+    await Deno.writeTextFile(`/proc/${pid}/root${path}`, "");
+  }
+
   #shims(): { pid: number; id: string }[] {
     return [...Deno.readDirSync("/proc")].flatMap(({ name }) => {
       const pid = Number(name);

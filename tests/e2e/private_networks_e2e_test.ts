@@ -8,10 +8,17 @@ import { findOn } from "./live_cluster.ts";
 const IMAGE = "test/web:1";
 /** Address of the name server in the default subnet. */
 const NAME_SERVER = "192.168.127.1";
+/** Timeouts of requests that should succeed, long enough for a busy machine, and of those that should fail; seconds. */
+const [PATIENT_S, BRIEF_S] = [30, 5];
 
 /** Returns the first word of the page that a workload gets from each host; empty where it cannot connect. */
-async function pages(agent: LiveAgent, id: string, hosts: readonly string[]): Promise<string[]> {
-  const script = 'for host; do echo "$(/usr/bin/curl -s -m 5 http://$host:8080/ | head -c 5)"; done';
+async function pages(
+  agent: LiveAgent,
+  id: string,
+  hosts: readonly string[],
+  seconds = PATIENT_S,
+): Promise<string[]> {
+  const script = `for host; do echo "$(/usr/bin/curl -s -m ${seconds} http://$host:8080/ | head -c 5)"; done`;
   const { out } = await agent.cli(["exec", id, "sh", "-c", script, "sh", ...hosts]);
   return out.split("\n").slice(0, -1);
 }
@@ -27,12 +34,12 @@ Deno.test("members of a private network reach each other by name, also while the
     spawn("--name", "outsider", "--network", "ops"),
     spawn("--name", "wiki", "--network", "shop", "--sleep-after", "1s"),
   ]);
-  await until("db answers", async () => (await pages(agent, app, ["db"]))[0] === "Hello");
+  await until("db answers", async () => (await pages(agent, app, ["db"], BRIEF_S))[0] === "Hello");
   const names = ["db.shop", "db.shop.internal", "outsider"];
   assert.deepEqual(await pages(agent, app, names), names.map(() => "Hello"));
   const address = (await agent.ok("exec", app, "/usr/bin/getent", "hosts", "db")).split(" ")[0];
   assert.match(address, /^10\.127\./);
-  assert.deepEqual(await pages(agent, outsider, ["db", "db.shop", address]), ["", "", ""]);
+  assert.deepEqual(await pages(agent, outsider, ["db", "db.shop", address], BRIEF_S), ["", "", ""]);
   await until("wiki sleeps", async () => (await findOn(agent, wiki))?.status === "sleeping");
   assert.deepEqual(await pages(agent, app, ["wiki"]), ["Hello"]);
 
@@ -47,7 +54,7 @@ Deno.test("members of a private network reach each other by name, also while the
     return (await agent.host.run("ip", ...inApp, ...established)).stdout !== "";
   });
   await agent.end("SIGKILL");
-  const request = [...inApp, "curl", "-s", "-m", "5", `http://${address}:8080/`];
+  const request = [...inApp, "curl", "-s", "-m", `${PATIENT_S}`, `http://${address}:8080/`];
   assert.match((await agent.host.run("ip", ...request)).stdout, /^Hello/);
   // Names resolve even before containerd responds to the new agent process.
   const { containerdPid } = agent;
@@ -65,5 +72,5 @@ Deno.test("members of a private network reach each other by name, also while the
   await writer.abort();
   await open.status;
   await agent.ok("stop", db);
-  assert.deepEqual(await pages(agent, app, ["db", address]), ["", ""]);
+  assert.deepEqual(await pages(agent, app, ["db", address], BRIEF_S), ["", ""]);
 });

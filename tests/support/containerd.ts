@@ -163,6 +163,11 @@ export class TestContainerd implements AsyncDisposable {
     return shimsOf(this.socket, id);
   }
 
+  /** Kills the shims of a container. Ignores those that exit meanwhile. */
+  killShims(id: string): void {
+    for (const pid of this.shims(id)) kill(pid);
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
     for (const client of this.#clients) await client[Symbol.asyncDispose]();
     await this.kill9();
