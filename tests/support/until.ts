@@ -4,28 +4,29 @@ export const DEADLINE_MS = 60_000;
 const MIN_PAUSE_MS = 2;
 const MAX_PAUSE_MS = 100;
 const MAX_SLOW_PAUSE_MS = 1_000;
+/** Minimum pause as a share of the time waited so far. */
+const WAITED_SHARE = 1 / 8;
 
 /**
  * Waits until `check` returns a truthy value, and returns that. Throws an Error after the deadline; `what`
  * names the condition in it. Pauses at least as long as a check takes, so that slow ones leave CPU time to what they wait
- * for.
+ * for. Backs off during long waits, such as for a lease or a failure detection.
  */
 export async function until<T>(
   what: string | (() => string),
   check: () => T | Promise<T>,
   deadlineMs = DEADLINE_MS,
 ): Promise<NonNullable<T>> {
-  const endMs = performance.now() + deadlineMs;
+  const beganMs = performance.now();
   for (let pauseMs = MIN_PAUSE_MS;; pauseMs = Math.min(pauseMs * 1.5, MAX_PAUSE_MS)) {
     const startMs = performance.now();
     const value = await check();
     if (value) return value;
-    const tookMs = performance.now() - startMs;
-    if (performance.now() > endMs) {
+    const nowMs = performance.now();
+    if (nowMs - beganMs > deadlineMs) {
       throw new Error(`not within ${deadlineMs} ms: ${typeof what === "string" ? what : what()}`);
     }
-    await new Promise((resolve) =>
-      setTimeout(resolve, Math.max(pauseMs, Math.min(tookMs, MAX_SLOW_PAUSE_MS)))
-    );
+    const slowMs = Math.min(Math.max(nowMs - startMs, (nowMs - beganMs) * WAITED_SHARE), MAX_SLOW_PAUSE_MS);
+    await new Promise((resolve) => setTimeout(resolve, Math.max(pauseMs, slowMs)));
   }
 }
