@@ -147,7 +147,7 @@ class Restart {
   }
 
   async #check(signal: AbortSignal): Promise<void> {
-    const { mounts, runtimes } = this.#context;
+    const { mounts, runtimes, io } = this.#context;
     const { id } = this.#container;
     const { hasUserNamespace, userNamespaceNeed, runtime } = this.#record;
     const task = this.#previous;
@@ -155,6 +155,7 @@ class Restart {
       throw new RuntimeError("precondition", `Cannot restart container "${id}": it is running`);
     }
     if (hasUserNamespace) checkUserNamespace(this.#context, id, userNamespaceNeed ?? undefined);
+    io.attached.exited(id, task?.status === Status.STOPPED ? task.exitStatus : io.exitCodes.get(id));
     this.#clearing = this.#clear(task, signal);
     this.#clearing.catch(() => {}); // thrown by the step "task"
     await mounts.check(mountsOf(this.#spec));

@@ -34,6 +34,7 @@ export class AttachSession implements ProcessSession {
   readonly exitCode: Promise<number>;
   readonly output: AsyncIterable<OutputChunk>;
   readonly #drained = Promise.withResolvers<void>();
+  readonly #exited = Promise.withResolvers<number>();
   readonly #parts: AttachParts;
   readonly #detach = new AbortController();
   readonly #ended = new AbortController();
@@ -46,7 +47,8 @@ export class AttachSession implements ProcessSession {
     this.pid = parts.pid;
     this.tty = parts.tty;
     this.output = this.#read();
-    this.exitCode = parts.process.wait(this.#detach.signal).finally(() => {
+    const waited = parts.process.wait(AbortSignal.any([this.#detach.signal, this.#ended.signal]));
+    this.exitCode = Promise.race([waited, this.#exited.promise]).finally(() => {
       this.#ended.abort();
       parts.stdin?.[Symbol.dispose]();
     });
@@ -59,6 +61,11 @@ export class AttachSession implements ProcessSession {
   /** Resolves when the session no longer reads the container's log. */
   get drained(): Promise<void> {
     return this.#drained.promise;
+  }
+
+  /** Sets {@linkcode exitCode}, unless containerd has already reported it to this session. */
+  exited(code: number): void {
+    this.#exited.resolve(code);
   }
 
   /** Ends the output at the log's current end, because the container's next process appends to the same log. */

@@ -1,4 +1,5 @@
 import type { AttachSession } from "./attach_session.ts";
+import { LOST_EXIT_CODE } from "./task_process.ts";
 
 /** The attach sessions that read the logs of containers. */
 export class AttachedSessions {
@@ -12,6 +13,14 @@ export class AttachedSessions {
       if (sessions.size === 0) this.#sessions.delete(id);
     });
     return session;
+  }
+
+  /**
+   * Reports the exit code of a container's process to its sessions before a restart. A session that is still reconnecting to
+   * containerd would otherwise wait for the next process.
+   */
+  exited(id: string, code = LOST_EXIT_CODE): void {
+    for (const session of this.#sessions.get(id) ?? []) session.exited(code);
   }
 
   /**

@@ -8,7 +8,7 @@ import { RuntimeError } from "../errors.ts";
 const RETRY_MS = 200;
 
 /** Exit code that is reported if the real one was lost because the shim died. It is the same as after SIGKILL. */
-const LOST_EXIT_CODE = 137;
+export const LOST_EXIT_CODE = 137;
 
 /** A process in a container: the init process of its containerd task, or an exec process. */
 export class TaskProcess {
