@@ -154,7 +154,7 @@ async function renew(cluster: LiveCluster, pebble: Pebble) {
     const current = await countOrders();
     orderer = agents.find((_, i) => current[i] > counts[i]);
     return orderer !== undefined;
-  });
+  }, { isUrgent: true });
   // Pebble tries only the first address of a domain.
   await pebble.point("all.test", ALL.filter((_, i) => agents[i] !== orderer));
   return { before, orderer: orderer!, others: agents.filter((agent) => agent !== orderer) };

@@ -99,7 +99,7 @@ Deno.test("five agents survive crashes, partitions and restarts", async (test) =
     test,
     "rule 3 and 4: workloads of a killed agent or a machine without power are rescheduled once",
     async () => {
-      await placeOn(n5);
+      await placeOn(n4, n5);
       await Promise.all([n5.end("SIGKILL"), n4.killMachine()]);
       assert.deepEqual(n4.shimPids(ids[3]), []);
       for (const i of [3, 4]) await startedElsewhere(ids[i], `n${i + 1}`);

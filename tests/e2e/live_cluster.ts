@@ -2,7 +2,7 @@ import { TestLan } from "../support/lan.ts";
 import type { WireOptions } from "../support/slow_wire.ts";
 import { type ListedMember, listedMembers } from "./listed.ts";
 import { LiveAgent, type LiveAgentOptions } from "./live_agent.ts";
-import { until } from "../support/until.ts";
+import { DEADLINE_MS, until } from "../support/until.ts";
 
 /** Options of {@linkcode LiveCluster.start}. */
 export interface LiveClusterOptions {
@@ -85,9 +85,13 @@ export class LiveCluster implements AsyncDisposable {
   }
 
   /** Waits until a condition holds; a failure includes the agents' logs. */
-  async until(what: string, holds: () => Promise<boolean> | boolean): Promise<void> {
+  async until(
+    what: string,
+    holds: () => Promise<boolean> | boolean,
+    options?: { isUrgent: boolean },
+  ): Promise<void> {
     try {
-      await until(what, holds);
+      await until(what, holds, DEADLINE_MS, options);
     } catch (cause) {
       throw new Error(`${cause instanceof Error ? cause.message : cause}\n${await this.logs()}`, { cause });
     }

@@ -60,21 +60,20 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
   await using session = openSession(n3);
   const serverPid = await session.serverPid();
   assert.match(serverPid!, /^\d+\n$/);
+  const countsAsDead = (name: string) =>
+    cluster.until(`n3 counts ${name} as dead`, async () => (await memberOf(n3, name))?.status === "failed", {
+      isUrgent: true,
+    });
   await cluster.lan.cut([2], [0, 1]);
   const delayed = session.serverPid();
-  await new Promise((resolve) => setTimeout(resolve, CABLE_OUT_MS));
+  await Promise.all([countsAsDead("n1"), new Promise((resolve) => setTimeout(resolve, CABLE_OUT_MS))]);
   await cluster.lan.heal();
   assert.equal(await delayed, serverPid, "the session continues");
   await cluster.isWhole();
 
   // This cut lasts as long as its checks take, which on a busy machine is longer than a session survives.
   await cluster.lan.cut([2], [0, 1]);
-  for (const name of ["n1", "n2"]) {
-    await cluster.until(
-      `n3 counts ${name} as dead`,
-      async () => (await memberOf(n3, name))?.status === "failed",
-    );
-  }
+  for (const name of ["n1", "n2"]) await countsAsDead(name);
   const { reason } = JSON.parse(await n3.ok("inspect", "db", "--json"));
   assert.equal(reason, 'waits for node "n1": its data is there');
   const other = ["spawn", "--image-ref", IMAGE, "--volume"];
@@ -115,7 +114,8 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
     const [from] = running();
     const to = from === n1 ? n3 : n1;
     const moving = n2.cli(["move", "db", "--to", to.name]);
-    await cluster.until("its process has ended", () => from.workloadPids(table.id).length === 0);
+    const hasEnded = () => from.workloadPids(table.id).length === 0;
+    await cluster.until("its process has ended", hasEnded, { isUrgent: true });
     await fault(from, to);
     await moving;
     await repair(from, to);

@@ -3,6 +3,7 @@ import { killAndWait } from "../e2e/processes.ts";
 import { LiveCluster } from "../e2e/live_cluster.ts";
 import { residueOf } from "../e2e/residue.ts";
 import { busyboxImage } from "../support/images.ts";
+import { until } from "../support/until.ts";
 import { type Answer, ask, call, page, streamCall } from "./client.ts";
 import { type Listed, type Model, nodeName, type NodeView, type Observation, type Page } from "./model.ts";
 import { type Action, NODES } from "./schedule.ts";
@@ -187,9 +188,12 @@ export class Lab implements AsyncDisposable {
 
   async #stopAgain(key: string): Promise<string> {
     const id = this.model.stopped.get(key)!;
-    // Right after a partition, other nodes may not know the workload yet, and would answer 404 although it runs.
-    const owner = this.cluster.agents.findIndex((agent) => agent.shimPids(id).length > 0);
-    const outcome = await this.#call(Math.max(owner, 0), `${CLUSTER}/Stop`, { id });
+    const runs = () => this.cluster.agents.some((agent) => agent.shimPids(id).length > 0);
+    // Right after a partition, n1 may not know the workload yet.
+    const outcome = await until(`n1 knows ${id}, or it has ended`, async () => {
+      const outcome = await this.#call(0, `${CLUSTER}/Stop`, { id });
+      return outcome.startsWith("404") && runs() ? undefined : outcome;
+    });
     if (/^(200|404)/.test(outcome)) this.#open.delete(key);
     return outcome;
   }

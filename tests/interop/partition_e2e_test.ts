@@ -35,7 +35,7 @@ Deno.test("five agents and five of our nodes reunite after a partition of two mi
     for (const view of views) if (await view.alive() !== count(view.side)) return false;
     return true;
   };
-  await until("all ten see ten", all(() => 10), HEAL_MS);
+  await until("all ten see ten", all(() => 10), HEAL_MS, { isUrgent: true });
   await sides.cut();
   const cutMs = performance.now();
   await until("each side sees itself alone", all((side) => HOSTS[side].length), PARTITION_MS);

@@ -4,18 +4,20 @@ export const DEADLINE_MS = 60_000;
 const MIN_PAUSE_MS = 2;
 const MAX_PAUSE_MS = 100;
 const MAX_SLOW_PAUSE_MS = 1_000;
-/** Minimum pause as a share of the time waited so far. */
-const WAITED_SHARE = 1 / 8;
+/** Wait after which the pauses grow further, milliseconds, and their share of the time since then. */
+const [LONG_WAIT_MS, LONG_WAIT_SHARE] = [5_000, 1 / 4];
 
 /**
  * Waits until `check` returns a truthy value, and returns that. Throws an Error after the deadline; `what`
  * names the condition in it. Pauses at least as long as a check takes, so that slow ones leave CPU time to what they wait
- * for. Backs off during long waits, such as for a lease or a failure detection.
+ * for. Backs off during long waits, such as for a lease or a failure detection, unless `isUrgent` is set because the caller must
+ * react at once.
  */
 export async function until<T>(
   what: string | (() => string),
   check: () => T | Promise<T>,
   deadlineMs = DEADLINE_MS,
+  { isUrgent = false } = {},
 ): Promise<NonNullable<T>> {
   const beganMs = performance.now();
   for (let pauseMs = MIN_PAUSE_MS;; pauseMs = Math.min(pauseMs * 1.5, MAX_PAUSE_MS)) {
@@ -26,7 +28,8 @@ export async function until<T>(
     if (nowMs - beganMs > deadlineMs) {
       throw new Error(`not within ${deadlineMs} ms: ${typeof what === "string" ? what : what()}`);
     }
-    const slowMs = Math.min(Math.max(nowMs - startMs, (nowMs - beganMs) * WAITED_SHARE), MAX_SLOW_PAUSE_MS);
+    const backoffMs = isUrgent ? 0 : (nowMs - beganMs - LONG_WAIT_MS) * LONG_WAIT_SHARE;
+    const slowMs = Math.min(Math.max(nowMs - startMs, backoffMs), MAX_SLOW_PAUSE_MS);
     await new Promise((resolve) => setTimeout(resolve, Math.max(pauseMs, slowMs)));
   }
 }
