@@ -28,6 +28,8 @@ export interface Images {
     options: { digest?: string; signal?: AbortSignal; onProgress?: (progress: PullProgress) => void },
   ): Promise<unknown>;
   list(signal?: AbortSignal): Promise<Image[]>;
+  /** Like {@linkcode list}, but much cheaper on a node with many images. */
+  names(): Promise<Pick<Image, "name" | "digest">[]>;
   remove(ref: string, signal?: AbortSignal): Promise<void>;
   /** Deletes unused images as long as the disk is full. Returns their names. */
   removeUnused?(options: RemoveUnusedOptions): Promise<string[]>;

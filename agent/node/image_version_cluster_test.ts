@@ -46,12 +46,8 @@ Deno.test("a spawn falls back to a node that has the image", async () => {
     load: () => Promise.resolve([]),
     ensure: () => Promise.resolve(),
     remove: () => Promise.resolve(),
-    list: () =>
-      Promise.resolve(
-        present
-          ? [{ name: "docker.io/library/web:1", digest: OLD, sizeBytes: 1, createdAtMs: 1, platform: "" }]
-          : [],
-      ),
+    list: () => Promise.reject(new Error("an offer must not read the manifests of images")),
+    names: () => Promise.resolve(present ? [{ name: "docker.io/library/web:1", digest: OLD }] : []),
   });
   await using cluster = await startNodes(["n1", "n2", "n3"], (name) => ({
     parts: { images: images(name === "n3") },

@@ -49,6 +49,7 @@ const images: Images = {
   },
   ensure: () => Promise.resolve(),
   list: () => Promise.resolve([image]),
+  names: () => Promise.resolve([image]),
   remove: (ref) => Promise.reject(new RuntimeError("not-found", `Cannot remove image "${ref}": not found`)),
 };
 

@@ -232,5 +232,6 @@ const NO_IMAGES: Images = {
   load: () => Promise.resolve([]),
   ensure: () => Promise.resolve(),
   list: () => Promise.resolve([]),
+  names: () => Promise.resolve([]),
   remove: (ref) => Promise.reject(new RuntimeError("not-found", `Cannot remove image "${ref}": not found`)),
 };

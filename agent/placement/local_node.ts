@@ -11,6 +11,7 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
+import type { Images } from "../images/images.ts";
 import { workloadState } from "../workloads/convert.ts";
 import { spawnWarnings } from "../workloads/warnings.ts";
 import type { LostVolumes } from "../backups/lost_volumes.ts";
@@ -32,7 +33,7 @@ export interface LocalNodeParts {
   nodeId: string;
   nodeName: string;
   manager: WorkloadManager;
-  images: { list(): Promise<readonly { name: string; digest: string }[]> };
+  images: Pick<Images, "names">;
   config: { tags: Readonly<Record<string, string>> };
   core: Pick<ClusterCore, "isStopped" | "localChanged">;
   driver: Pick<CoreDriver, "input">;
@@ -229,7 +230,7 @@ export class LocalNode {
   async #offer({ imageRef, imageDigest }: VmSpawnRequest): Promise<Offer> {
     const { nodeId, manager, images } = this.#parts;
     const { capacity, usage } = manager;
-    const present = await images.list().catch(() => []); // the offer is valid without this field
+    const present = await images.names().catch(() => []); // the offer is valid without this field
     return create(OfferSchema, {
       nodeId,
       freeMilliCpus: Math.max(0, capacity.milliCpus - usage.milliCpus),

@@ -57,7 +57,9 @@ Deno.test("OCI and Docker archives are loaded, uncompressed, gzipped and zstd-co
       });
     }
   }
-  for (const { name } of await bench.store.list()) await bench.store.remove(name);
+  const listed = await bench.store.list();
+  assert.deepEqual(await bench.store.names(), listed.map(({ name, digest }) => ({ name, digest })));
+  for (const { name } of listed) await bench.store.remove(name);
   await bench.assertEmpty();
 });
 

@@ -230,6 +230,12 @@ export class ImageStore implements AsyncDisposable {
     return await Promise.all(images.map((record) => this.#describe(record, signal)));
   }
 
+  /** Returns the names and digests of all images with one call. {@linkcode list} also reads the manifest and config of each. */
+  async names(): Promise<Pick<Image, "name" | "digest">[]> {
+    const { images } = await this.#options.client.images.list({});
+    return images.map(({ name, target }) => ({ name, digest: target!.digest }));
+  }
+
   /** Returns an image of this node. Throws `not-found`. */
   async get(text: string, signal?: AbortSignal): Promise<Image> {
     const { name } = parseReference(text);
