@@ -91,7 +91,9 @@ finish_check lint "lint (deno lint)"
 finish_check generated "generated code (deno task gen)"
 
 # Everything else runs at the same time, so that no CPU is idle until the end.
-begin types deno check --doc --quiet .
+# The type check has no deadlines, so it yields to the tests. With autogroups, the kernel divides CPU time by session before it considers nice
+# values, and `begin` starts a session.
+begin types sh -c '[ ! -w /proc/self/autogroup ] || echo 10 >/proc/self/autogroup; exec nice -n 10 deno check --doc --quiet .'
 begin examples "${TEST[@]}" --doc --ignore='**/*_test.ts,.tools,build'
 # Tests with real Serf agents mostly wait: for a partition alone two minutes.
 begin interop "${TEST[@]}" --parallel tests/interop
