@@ -1,4 +1,5 @@
 import { parseArgs } from "node:util";
+import { SWEEP_MS } from "../../agent/apps/core/limits.ts";
 import { MAX_PREPARED } from "../../runtime/network/prepared_networks.ts";
 import { measureInside, startBenchAgent } from "../bench/support/agent.ts";
 import type { LiveAgent } from "../e2e/live_agent.ts";
@@ -9,6 +10,11 @@ import { until } from "../support/until.ts";
 const LANES = 12;
 /** Maximum delay between the end of a workload and the next kill of the agent, milliseconds. */
 const KILL_MS = 5_000;
+/**
+ * One in this many agents is killed {@linkcode SWEEP_MS} later. An agent resumes an update only after that time, so the others are
+ * killed before they reach its steps.
+ */
+const LATE_KILL_EVERY = 3;
 /** Time for the next workload to end, milliseconds. */
 const PROGRESS_MS = 300_000;
 /** Number of characters of the agent's log that are printed after a failure. */
@@ -41,7 +47,8 @@ async function runCycles(agent: LiveAgent, count: string): Promise<void> {
     // A killed agent has to adopt all workloads again, which can take longer than the delay on a busy machine.
     const before = await stopped(agent);
     await until("a workload ends", async () => isOver || await stopped(agent) > before, PROGRESS_MS);
-    await new Promise((resolve) => setTimeout(resolve, Math.random() * KILL_MS));
+    const delayMs = (kills % LATE_KILL_EVERY === 0 ? SWEEP_MS : 0) + Math.random() * KILL_MS;
+    await new Promise((resolve) => setTimeout(resolve, delayMs));
     await agent.end("SIGKILL");
     await agent.run();
     kills++;
