@@ -63,14 +63,29 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
       const results = await Promise.allSettled([n1, n2, n3].map((node) => spawn(node, { name })));
       const [made, ...more] = results.flatMap((result) => result.status === "fulfilled" ? result.value : []);
       assert.equal(more.length, 0);
+      // The suffix appears if the first spawn is slow. The next step checks both cases.
+      const refusal = new RegExp(`the name "${name}" belongs to ${made.id}(, which is being started)?$`);
       for (const result of results) {
-        if (result.status === "fulfilled") continue;
-        assert.match(result.reason.message, new RegExp(`the name "${name}" belongs to ${made.id}$`));
+        if (result.status === "rejected") assert.match(result.reason.message, refusal);
       }
       await knownOn(made.id, made.node);
       await n4.running.cluster.calls.stop(made.id);
     }
     assert.equal(await total(), 0);
+  });
+
+  await t.step("a refusal of a name states whether its owner is still being started", async () => {
+    const refusal = 'Cannot admit the workload: the name "slow" belongs to';
+    // Simulates a spawn that has claimed the name, but whose workload is not in the state of any node yet.
+    const claim = await n1.running.cluster.claims.take("name/slow", "0123456789ab");
+    assert(claim.kind === "granted");
+    await assert.rejects(spawn(n2, { name: "slow" }), {
+      message: `${refusal} 0123456789ab, which is being started`,
+    }).finally(() => claim.release());
+    const { id, node } = await spawn(n1, { name: "slow" });
+    await knownOn(id, node);
+    await assert.rejects(spawn(n2, { name: "slow" }), { message: `${refusal} ${id}` });
+    await n4.running.cluster.calls.stop(id);
   });
 
   await t.step("a request id sent concurrently to three nodes starts one workload", async () => {

@@ -17,7 +17,7 @@ const SAME_REQUEST_MS = 15 * 60_000;
  */
 export const STOP_WAIT_MS = 60_000;
 /** Maximum wait for a concurrent spawn with the same name, milliseconds. If that spawn fails, the name becomes free. */
-const SAME_NAME_MS = 1_000;
+export const SAME_NAME_MS = 1_000;
 const POLL_MS = 100;
 
 /** Dependencies of {@linkcode Uniqueness}. */
@@ -103,18 +103,21 @@ export class Uniqueness {
    */
   async claim(address: Address, id: string, signal?: AbortSignal): Promise<Claim> {
     const { claims, core } = this.#parts;
-    const beganMs = performance.now();
+    const endMs = performance.now() + STOP_WAIT_MS;
+    let rival: { id: string; endMs: number } | undefined;
     for (;;) {
       const holder = await this.#holder(address, id);
       if (holder !== undefined) {
         if (!holder.isEnding) throw taken(address, holder.id + holder.where);
-        await pause(beganMs + STOP_WAIT_MS, taken(address, `${holder.id}, which is being stopped`), signal);
+        await pause(endMs, taken(address, `${holder.id}, which is being stopped`), signal);
         continue;
       }
       const claim = await claims.take(`${address.kind}/${address.value}`, id);
       if (claim.kind === "held") {
-        const waitMs = core.isStopped(claim.holder) ? STOP_WAIT_MS : SAME_NAME_MS;
-        await pause(beganMs + waitMs, taken(address, `${claim.holder}, which is being started`), signal);
+        // The wait starts again for each holder, because a spawn that will be refused also holds the claim for a moment.
+        if (rival?.id !== claim.holder) rival = { id: claim.holder, endMs: performance.now() + SAME_NAME_MS };
+        const untilMs = core.isStopped(rival.id) ? endMs : Math.min(rival.endMs, endMs);
+        await pause(untilMs, taken(address, `${claim.holder}, which is being started`), signal);
         continue;
       }
       // Checks again, because the claim may have fetched newer state from a node that uses the name.

@@ -1,0 +1,48 @@
+import assert from "node:assert/strict";
+import { FakeTime } from "../../tests/support/fake_time.ts";
+import type { Claim } from "./claims.ts";
+import { SAME_NAME_MS, STOP_WAIT_MS, Uniqueness, type UniquenessParts } from "./uniqueness.ts";
+
+const GRANTED: Claim = { kind: "granted", describe() {}, release: () => Promise.resolve() };
+const STEP_MS = 50;
+
+/**
+ * Claims the name "web", which no workload has. `holderAt` returns who holds its claim after a time in milliseconds; the holder
+ * "stopped" is a workload that was stopped. Returns the claim or the message of the error, and the elapsed time.
+ */
+async function claim(holderAt: (elapsedMs: number) => string | undefined) {
+  using time = new FakeTime();
+  const uniqueness = new Uniqueness({
+    claims: {
+      take() {
+        const holder = holderAt(time.nowMs);
+        return Promise.resolve(holder === undefined ? GRANTED : { kind: "held", holder });
+      },
+    },
+    core: { named: () => undefined, isStopped: (id: string) => id === "stopped" },
+    schedules: { find: () => undefined },
+    apps: { owner: () => undefined },
+  } as unknown as UniquenessParts);
+  let result: Claim | string | undefined;
+  uniqueness.claim({ kind: "name", value: "web" }, "self")
+    .then((claim) => result = claim, (error) => result = error.message);
+  while (result === undefined) await time.tick(STEP_MS);
+  return { result, elapsedMs: time.nowMs };
+}
+
+Deno.test("a name is refused if another spawn keeps its claim", async () => {
+  const { result, elapsedMs } = await claim(() => "first");
+  assert.equal(result, 'Cannot admit the workload: the name "web" belongs to first, which is being started');
+  assert.ok(elapsedMs > SAME_NAME_MS && elapsedMs < 2 * SAME_NAME_MS, `after ${elapsedMs} ms`);
+});
+
+Deno.test("after a long wait, a name is not refused for a spawn that claims it briefly", async () => {
+  const { result } = await claim((ms) => ms < 5_000 ? "stopped" : ms < 5_500 ? "brief" : undefined);
+  assert.equal(result, GRANTED);
+});
+
+Deno.test("the wait for a name is limited even if its claim keeps changing hands", async () => {
+  const { result, elapsedMs } = await claim((ms) => `spawn-${ms}`);
+  assert.match(String(result), /belongs to spawn-\d+, which is being started$/);
+  assert.ok(elapsedMs < STOP_WAIT_MS + SAME_NAME_MS, `after ${elapsedMs} ms`);
+});
