@@ -4,17 +4,15 @@ import type { ContainerEngine, FoundLog } from "../../runtime/engine.ts";
 import type { Query } from "../../gossip/mod.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { hasEnded } from "../cluster/core/copies.ts";
-import { GOSSIP } from "../cluster/core/tags.ts";
+import { GOSSIP, isForeign } from "../cluster/core/tags.ts";
 import { AGENTS, type SerfMember } from "../cluster/serf_member.ts";
 import { isWorkloadId } from "../workloads/parse_spawn.ts";
 import type { ClusterView, Location } from "../cluster/cluster_view.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 
-/** Timeout of the search for the log of a removed workload, milliseconds. */
+/** Timeout of the search for the log of a removed workload, milliseconds. The search ends earlier once all agents have responded. */
 export const LOG_SEARCH_MS = 2_000;
-/** Grace period of a log search after the first result, in milliseconds. During it, other nodes can report a newer log. */
-const NEWER_LOG_MS = 200;
 
 /** Timeout for finding the node on which a followed log continues, in milliseconds. Long enough for an agent to restart. */
 export const NEXT_LOG_MS = 60_000;
@@ -101,13 +99,12 @@ export class LogSearch {
     }
   }
 
-  /** Answers another node's query for a log. Sends no response if this node does not have the log. */
+  /** Answers another node's query for a log. The response is empty if this node does not have the log. */
   async answer(query: Query): Promise<void> {
     const { engine, membership } = this.#parts;
     const found = await engine.findLog(new TextDecoder().decode(query.payload));
-    if (found !== undefined) {
-      membership.answer(query, new TextEncoder().encode(`${found.id} ${Math.round(found.endedMs)}`));
-    }
+    const response = found === undefined ? "" : `${found.id} ${Math.round(found.endedMs)}`;
+    membership.answer(query, new TextEncoder().encode(response));
   }
 
   /**
@@ -117,11 +114,13 @@ export class LogSearch {
   async #search(idOrName: string): Promise<LogLocation | undefined> {
     const { engine, membership } = this.#parts;
     let newest: FoundLog & Location | undefined = await engine.findLog(idOrName);
-    if (membership.serf.aliveCount > 1) {
+    const agents = membership.members().values().filter((each) =>
+      each.status === "alive" && !isForeign(each)
+    );
+    const pending = new Set(agents.map(({ name }) => name));
+    pending.delete(membership.serf.name);
+    if (pending.size > 0) {
       const done = new AbortController();
-      let timer: ReturnType<typeof setTimeout> | undefined;
-      const endSoon = () => timer ??= setTimeout(() => done.abort(), NEWER_LOG_MS);
-      if (newest !== undefined) endSoon();
       await membership.ask(GOSSIP.findLog, {
         payload: idOrName,
         filters: [AGENTS],
@@ -131,12 +130,12 @@ export class LogSearch {
           const [id, time] = new TextDecoder().decode(payload).split(" ");
           const [nodeId, endedMs] = [membership.named(from)?.id, Number(time)];
           const isOther = nodeId !== undefined && from !== membership.serf.name;
-          if (!isOther || !isWorkloadId(id) || !Number.isFinite(endedMs)) return;
-          if (newest === undefined || endedMs > newest.endedMs) newest = { id, nodeId, endedMs };
-          endSoon();
+          const hasLog = isOther && isWorkloadId(id) && Number.isFinite(endedMs);
+          if (hasLog && (newest === undefined || endedMs > newest.endedMs)) newest = { id, nodeId, endedMs };
+          pending.delete(from);
+          if (pending.size === 0) done.abort();
         },
       });
-      clearTimeout(timer);
     }
     return newest && { id: newest.id, nodeId: newest.nodeId, isGone: true };
   }

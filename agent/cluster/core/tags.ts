@@ -31,7 +31,7 @@ export const GOSSIP = {
   stateBroadcast: "hypercore_state_broadcast",
   /** A `hypercore.v1.StateUpdate` relative to the previous version. */
   stateDelta: "hypercore_state_delta",
-  /** A query for the log of a removed workload, by workload id. The node that has the log responds. */
+  /** A query for the log of a removed workload, by id or name. Each agent responds, with an empty payload if it has none. */
   findLog: "hypercore_find_log",
   /** A `hypercore.v1.Heartbeat`. */
   heartbeat: "hypercore_heartbeat",
