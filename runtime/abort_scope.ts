@@ -1,3 +1,17 @@
+/** Step in which a timeout that ignores stalls is counted, milliseconds. A stall of any length counts as one step. */
+const STEP_MS = 100;
+
+/** Options of {@linkcode AbortScope}. */
+export interface AbortScopeOptions {
+  /** Timeout, milliseconds; none if absent. */
+  timeoutMs?: number;
+  /**
+   * Whether the timeout pauses while this process is stalled, i.e. stopped, blocked or without CPU time. Set it if the timeout
+   * means that a peer has failed: after a stall, timers fire before the responses that have arrived are read.
+   */
+  ignoresStalls?: boolean;
+}
+
 /**
  * Combines abort signals and a timeout into one signal for an operation. Disposal removes the timer and the listeners,
  * which `AbortSignal.any` and `AbortSignal.timeout` would leave on long-lived sources.
@@ -14,13 +28,13 @@
 export class AbortScope implements Disposable {
   readonly #controller = new AbortController();
   readonly #sources: readonly AbortSignal[];
-  readonly #timer: ReturnType<typeof setTimeout> | undefined;
+  #timer: ReturnType<typeof setTimeout> | undefined;
 
-  /** Ignores `undefined` sources. Without `timeoutMs`, there is no timeout. */
-  constructor(sources: readonly (AbortSignal | undefined)[], options: { timeoutMs?: number } = {}) {
+  /** Ignores `undefined` sources. */
+  constructor(sources: readonly (AbortSignal | undefined)[], options: AbortScopeOptions = {}) {
     this.#sources = sources.filter((source) => source !== undefined);
-    const { timeoutMs } = options;
-    if (timeoutMs !== undefined) this.#timer = setTimeout(this.#expire, timeoutMs);
+    const { timeoutMs, ignoresStalls } = options;
+    if (timeoutMs !== undefined) this.#expireAfter(timeoutMs, ignoresStalls ? STEP_MS : Infinity);
     for (const source of this.#sources) source.addEventListener("abort", this.#abort, { once: true });
     if (this.#sources.some((source) => source.aborted)) this.#abort();
   }
@@ -34,6 +48,12 @@ export class AbortScope implements Disposable {
   [Symbol.dispose](): void {
     clearTimeout(this.#timer);
     for (const source of this.#sources) source.removeEventListener("abort", this.#abort);
+  }
+
+  #expireAfter(leftMs: number, stepMs: number): void {
+    this.#timer = leftMs > stepMs
+      ? setTimeout(() => this.#expireAfter(leftMs - stepMs, stepMs), stepMs)
+      : setTimeout(this.#expire, leftMs);
   }
 
   readonly #abort = () => {

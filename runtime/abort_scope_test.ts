@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { FakeTime } from "../tests/support/fake_time.ts";
 import { AbortScope } from "./abort_scope.ts";
 
 /** Creates a signal that counts its listeners. */
@@ -55,4 +56,15 @@ Deno.test("a scope leaves neither listeners nor timers behind", async () => {
   late[Symbol.dispose]();
   source.controller.abort();
   assert(!late.signal.aborted);
+});
+
+Deno.test("a timeout can ignore the time for which the process was stalled", async () => {
+  using time = new FakeTime();
+  using plain = new AbortScope([], { timeoutMs: 2_000 });
+  using awake = new AbortScope([], { timeoutMs: 2_000, ignoresStalls: true });
+  await time.tick(10_000);
+  assert.deepEqual([plain.signal.aborted, awake.signal.aborted], [true, false]);
+  while (!awake.signal.aborted) await time.tick(100);
+  assert.equal(time.nowMs, 11_900);
+  assert.equal(awake.signal.reason.name, "TimeoutError");
 });

@@ -1,5 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import { FetchStateRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
+import { AbortScope } from "../../runtime/abort_scope.ts";
 import { isUnimplemented } from "../peer/errors.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
@@ -35,8 +36,8 @@ export class StateFetcher {
     const { core, driver, network, signal } = this.#parts;
     const { incarnation, version } = core.root(nodeId) ?? {};
     const request = create(FetchStateRequestSchema, { incarnation, version });
-    const answer = await network.peer(nodeId).fetchState(request, { signal, timeoutMs: CATCH_UP_MS })
-      .catch(() => {});
+    using scope = new AbortScope([signal], { timeoutMs: CATCH_UP_MS, ignoresStalls: true });
+    const answer = await network.peer(nodeId).fetchState(request, { signal: scope.signal }).catch(() => {});
     if (answer !== undefined) driver.input((nowMs) => core.fetched(nowMs, nodeId, answer));
   }
 

@@ -1,5 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import { ClaimRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
+import { AbortScope } from "../../runtime/abort_scope.ts";
 import { type ClaimAnswer, ClaimLedger, type ClaimRequest } from "../cluster/core/claims.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
@@ -9,7 +10,7 @@ import type { PeerNetwork } from "../peer/mod.ts";
 export const LEASE_MS = 15_000;
 const RENEW_MS = 5_000;
 /** Timeout of a request to an arbiter, milliseconds. After a timeout, the next arbiter is tried. */
-export const ARBITER_MS = 2_000;
+const ARBITER_MS = 2_000;
 /** Maximum number of arbiters to try. If none of them responds, the claim is granted without one. */
 const MAX_ARBITERS = 2;
 
@@ -93,9 +94,10 @@ export class Claims {
     const { core, network } = this.#parts;
     for (const nodeId of core.arbiters(request.key, MAX_ARBITERS)) {
       if (nodeId === this.#parts.nodeId) return this.handle(request);
+      using timeout = new AbortScope([], { timeoutMs: ARBITER_MS, ignoresStalls: true });
       try {
         return await network.peer(nodeId).claim(create(ClaimRequestSchema, request), {
-          timeoutMs: ARBITER_MS,
+          signal: timeout.signal,
         });
       } catch {
         // An older agent, or a node that has just failed: try the next one.
