@@ -34,16 +34,19 @@ async function deploy(
   return problem;
 }
 
-/** Sends requests on one connection until `isOver`. Returns the containers that responded, without repetitions in a row. */
-async function load(hostname: string, port: number, isOver: () => boolean): Promise<string[]> {
+/** Sends requests on one connection until `isOver`. Adds the containers that respond to `seen`, without repetitions in a row. */
+async function load(
+  hostname: string,
+  port: number,
+  isOver: () => boolean,
+  seen: string[] = [],
+): Promise<void> {
   using client = await RawConnection.open(port, hostname);
-  const seen: string[] = [];
   while (!isOver()) {
     await client.send("GET / HTTP/1.1\r\nHost: any.test\r\n\r\n");
     const [, container] = /^HTTP\/1\.1 200 [^]*\r\n\r\n(.*);$/.exec(await client.until(/;$/))!;
     if (seen.at(-1) !== container) seen.push(container);
   }
-  return seen;
 }
 
 /** Sends a line that is not HTTP on a new connection. Returns the container that responded. */
@@ -101,12 +104,21 @@ Deno.test("an update under load fails no request, and each node switches to the 
     });
   }
   let isOver = false;
-  const loads = [...HOSTS.values()].map(([host]) => load(host, hostPort, () => isOver));
+  const clients = [...HOSTS.values()].map(([host]) => ({ host, seen: [] as string[] }));
+  const loads = Promise.all(clients.map(({ host, seen }) => load(host, hostPort, () => isOver, seen)));
+  const reached = (replicas: typeof old) =>
+    until(
+      `each client has reached ${replicas.join(" and ")}`,
+      () => clients.every(({ seen }) => replicas.every((address) => seen.includes(address!))),
+    );
+  await reached(old);
   assert.equal(await deploy(n2, { imageRef: "web:2", hostPort, port }), "");
   const next = await containers("web:2");
   await until("the old replicas are stopped", async () => (await containers("web:1")).length === 0);
+  await reached(next);
   isOver = true;
-  for (const seen of await Promise.all(loads)) {
+  await loads;
+  for (const { seen } of clients) {
     const switched = seen.findIndex((container) => next.includes(container));
     assert.deepEqual(new Set(seen.slice(0, switched)), new Set(old));
     assert.deepEqual(new Set(seen.slice(switched)), new Set(next));

@@ -23,13 +23,19 @@ Deno.test("gossip and calls share a port under load", async () => {
   const members: { peer: TestPeer; serf: Serf }[] = [];
   for (const nodeId of ["a", "b", "c"]) {
     // All nodes share this thread, which a busy machine can delay for seconds.
-    const peer = await startPeer({ nodeId, directory, routes, limits: { handshakeMs: DEADLINE_MS } });
+    const peer = await startPeer({
+      nodeId,
+      directory,
+      routes,
+      limits: { handshakeMs: DEADLINE_MS, firstByteMs: DEADLINE_MS },
+    });
     // Disposed last, because the port also ends gossip's streams.
     stack.use(peer);
     const bind = { host: "127.0.0.1", port: peer.address.port };
     const { transport } = peer.port;
+    const timing = { tcpTimeoutMs: DEADLINE_MS };
     const serf = stack.use(
-      await createSerf({ name: nodeId, bind, transport, keys: [TEST_KEY], profile: "local" }),
+      await createSerf({ name: nodeId, bind, transport, keys: [TEST_KEY], profile: "local", timing }),
     );
     members.push({ peer, serf });
   }

@@ -12,7 +12,7 @@ import {
   TestUpstream,
 } from "./test_support.ts";
 import { writeCertificate } from "./test_certificate.ts";
-import { until } from "../../tests/support/until.ts";
+import { DEADLINE_MS, until } from "../../tests/support/until.ts";
 import type { PortFailure } from "./types.ts";
 import type { WorkerNews, WorkerReply, WorkerRequest } from "./worker_messages.ts";
 
@@ -293,7 +293,9 @@ Deno.test("WebSocket messages and closes are relayed in both directions", async 
 
 Deno.test("1,000 concurrent connections are served", async () => {
   await using upstream = new TestUpstream(echo);
-  await using proxied = await proxyTo(upstream, { limits: SHORT, workers: 2 });
+  // All clients connect before the first one sends, which takes long on a busy machine.
+  const limits = { ...SHORT, handshakeTimeoutMs: DEADLINE_MS, connectTimeoutMs: DEADLINE_MS };
+  await using proxied = await proxyTo(upstream, { limits, workers: 2 });
   const clients = await Promise.all(Array.from({ length: 1000 }, () => RawConnection.open(proxied.port)));
   try {
     for (const round of [1, 2]) {

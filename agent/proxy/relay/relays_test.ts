@@ -240,22 +240,27 @@ Deno.test("a slow link that delivers in pieces and with pauses alters no byte an
 
 for (const [what, disturb] of [["lost", "cut"], ["blocked", "stall"]] as const) {
   Deno.test(`a ${what} link resets both ends, so that neither takes its data for complete`, async () => {
-    const failures: Promise<unknown>[] = [];
-    await using upstream = new TestUpstream(async ({ conn }) => {
-      await conn.write(new Uint8Array(1));
-      const failure = Promise.withResolvers<unknown>();
-      failures.push(failure.promise);
-      while (await conn.read(new Uint8Array(100_000)).catch(failure.resolve));
+    /** How each connection of the workload ends, by the index that it sends to its client. */
+    const ends: Promise<unknown>[] = [];
+    await using upstream = new TestUpstream(async ({ conn }, index) => {
+      const serve = async () => {
+        await conn.write(Uint8Array.of(index));
+        while (await conn.read(new Uint8Array(100_000)));
+      };
+      await (ends[index % 256] = serve().catch((error) => error));
     });
     await using nodes = await linkedScene(upstream, { limits: { hopSilenceMs: 600 } });
     await using stack = new AsyncDisposableStack();
-    const clients = await Promise.all(Array.from({ length: BUSY_CONNECTIONS + 1 }, async () => {
-      const conn = stack.use(await Deno.connect({ hostname: "127.0.0.1", port: nodes.hostPort }));
-      await conn.read(new Uint8Array(1));
-      return conn;
-    }));
+    // Retried, because a busy machine can exceed the short ping timeout while the link still works.
+    const connect = () =>
+      until("a client reaches the workload", async () => {
+        const conn = stack.use(await Deno.connect({ hostname: "127.0.0.1", port: nodes.hostPort }));
+        const index = new Uint8Array(1);
+        return await conn.read(index).catch(() => null) === 1 ? { conn, end: ends[index[0]] } : undefined;
+      });
+    const clients = await Promise.all(Array.from({ length: BUSY_CONNECTIONS + 1 }, connect));
     nodes.link[disturb]();
-    const [idle, ...busy] = clients;
+    const [idle, ...busy] = clients.map(({ conn }) => conn);
     // More than fits into the buffers of the link, so that a write of the first node is pending.
     const part = new Uint8Array(100_000);
     const writes = busy.map((conn) =>
@@ -265,7 +270,7 @@ for (const [what, disturb] of [["lost", "cut"], ["blocked", "stall"]] as const) 
     );
     await assert.rejects(idle.read(new Uint8Array(1)), Deno.errors.ConnectionReset);
     await Promise.all(writes);
-    for (const failure of failures) assert.ok(await failure instanceof Deno.errors.ConnectionReset);
+    for (const { end } of clients) assert.ok(await end instanceof Deno.errors.ConnectionReset);
     await until("all connections are closed", () => nodes.openSockets() === 0);
   });
 }
