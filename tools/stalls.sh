@@ -1,0 +1,42 @@
+#!/usr/bin/env bash
+# deno task stalls [FILE…]: runs unit tests in processes that are stopped most of the time, to find tests that fail on a busy machine.
+# RUN_S and STOP_S set the rhythm in seconds. A file that is named several times runs several times.
+set -euo pipefail
+source "$(dirname "$0")/env.sh"
+cd "$root"
+readonly PROCESSES=24 TIMEOUT_S=420
+
+files=("$@")
+[ $# -gt 0 ] || mapfile -t files < <(git ls-files "*_test.ts" ":!*_e2e_test.ts" ":!tests/interop" ":!tests/sim" ":!tests/fuzz" | shuf)
+logs=$(mktemp -d)
+runs=()
+trap 'kill "${runs[@]}" 2>/dev/null || true; wait; rm -rf "$logs"' EXIT
+for ((i = 0; i < ${#files[@]}; i++)); do
+  printf 'import "%s";\n' "$(realpath "${files[i]}")" >>"$logs/$((i % PROCESSES))_test.ts"
+done
+HYPERCORE_BUILD=bundle tools/build.sh "$logs/hypercore"
+
+# stalled FILE: runs a file of tests in its own process group, which it stops and continues. Prints the errors if the tests fail.
+stalled() {
+  NO_COLOR=1 HYPERCORE_BUNDLE=$logs/hypercore setsid deno test -A --no-check --quiet "$1" >"$1.log" 2>&1 &
+  pid=$!
+  trap 'kill -KILL -- "-$pid" 2>/dev/null || true' EXIT
+  SECONDS=0
+  while sleep "${RUN_S:-0.1}" && kill -STOP -- "-$pid" 2>/dev/null; do
+    sleep "${STOP_S:-0.9}"
+    kill "-$([ "$SECONDS" -lt "$TIMEOUT_S" ] && echo CONT || echo KILL)" -- "-$pid" 2>/dev/null || break
+  done
+  wait "$pid" && return
+  if grep -q '^ ERRORS $' "$1.log"; then sed -n '/^ ERRORS $/,$p' "$1.log"; else tail -n 5 "$1.log"; fi
+  return 1
+}
+
+for group in "$logs"/*_test.ts; do
+  (stalled "$group") &
+  runs+=($!)
+  sleep 0.04 # staggers the processes, so that they do not compete for the CPUs
+done
+failed=0
+for run in "${runs[@]}"; do wait "$run" || failed=$((failed + 1)); done
+echo "$failed of ${#runs[@]} processes failed"
+[ "$failed" = 0 ]
