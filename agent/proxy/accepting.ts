@@ -1,3 +1,4 @@
+import { AbortScope, type AbortScopeOptions } from "../../runtime/abort_scope.ts";
 import type { WorkerContext } from "./context.ts";
 import type { MuxStream } from "./hop/mux/stream.ts";
 import { closeQuietly } from "./sink.ts";
@@ -59,15 +60,18 @@ export async function closeAll(
   connections: ReadonlyMap<Connection, unknown>,
   graceMs: number,
 ): Promise<void> {
-  await noneLeft(connections, graceMs);
+  await noneLeft(connections, { timeoutMs: graceMs });
   for (const connection of connections.keys()) connection.close();
-  await noneLeft(connections, CLOSED_MS);
+  await noneLeft(connections, { timeoutMs: CLOSED_MS, ignoresStalls: true });
 }
 
-/** Waits up to `ms` milliseconds until there are no connections. */
-async function noneLeft(connections: ReadonlyMap<Connection, unknown>, ms: number): Promise<void> {
-  const until = performance.now() + ms;
-  while (connections.size > 0 && performance.now() < until) {
+/** Waits until there are no connections, or until the timeout. */
+async function noneLeft(
+  connections: ReadonlyMap<Connection, unknown>,
+  timeout: AbortScopeOptions,
+): Promise<void> {
+  using scope = new AbortScope([], timeout);
+  while (connections.size > 0 && !scope.signal.aborted) {
     await new Promise((resolve) => setTimeout(resolve, 10));
   }
 }
