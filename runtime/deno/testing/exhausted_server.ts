@@ -10,6 +10,9 @@ import { keepAccepting } from "../keep_accepting.ts";
 /** Number of event loop iterations in which the server tries to accept the first connection. */
 const TURNS = 100;
 
+// Handles signals from the start, like the agent.
+Deno.addSignalListener("SIGTERM", () => Deno.exit(1));
+
 const server = net.createServer((socket) => {
   socket.on("error", () => {}); // the early client has gone
   socket.end("accepted");
