@@ -104,20 +104,23 @@ export class Uniqueness {
   async claim(address: Address, id: string, signal?: AbortSignal): Promise<Claim> {
     const { claims, core } = this.#parts;
     const endMs = performance.now() + STOP_WAIT_MS;
-    let rival: { id: string; endMs: number } | undefined;
+    let rival: { id: string; waitedMs: number } | undefined;
     for (;;) {
       const holder = await this.#holder(address, id);
       if (holder !== undefined) {
         if (!holder.isEnding) throw taken(address, holder.id + holder.where);
         await pause(endMs, taken(address, `${holder.id}, which is being stopped`), signal);
+        rival = undefined;
         continue;
       }
       const claim = await claims.take(`${address.kind}/${address.value}`, id);
       if (claim.kind === "held") {
         // The wait starts again for each holder, because a spawn that will be refused also holds the claim for a moment.
-        if (rival?.id !== claim.holder) rival = { id: claim.holder, endMs: performance.now() + SAME_NAME_MS };
-        const untilMs = core.isStopped(rival.id) ? endMs : Math.min(rival.endMs, endMs);
-        await pause(untilMs, taken(address, `${claim.holder}, which is being started`), signal);
+        if (rival?.id !== claim.holder) rival = { id: claim.holder, waitedMs: 0 };
+        const error = taken(address, `${rival.id}, which is being started`);
+        if (rival.waitedMs > SAME_NAME_MS && !core.isStopped(rival.id)) throw error;
+        await pause(endMs, error, signal);
+        rival.waitedMs += POLL_MS; // without stalls of this process
         continue;
       }
       // Checks again, because the claim may have fetched newer state from a node that uses the name.
