@@ -133,7 +133,8 @@ export class LogSearch {
           const hasLog = isOther && isWorkloadId(id) && Number.isFinite(endedMs);
           if (hasLog && (newest === undefined || endedMs > newest.endedMs)) newest = { id, nodeId, endedMs };
           pending.delete(from);
-          if (pending.size === 0) done.abort();
+          // Deferred, because gossip is still processing the packet.
+          if (pending.size === 0) queueMicrotask(() => done.abort());
         },
       });
     }
