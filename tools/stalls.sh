@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # deno task stalls [FILE…]: runs unit tests in processes that are stopped most of the time, to find tests that fail on a busy machine.
-# RUN_S and STOP_S set the rhythm in seconds. A file that is named several times runs several times.
+# RUN_S and STOP_S set the rhythm in seconds. A file that is named several times runs several times, at most once per process.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
 cd "$root"
@@ -10,7 +10,7 @@ files=("$@")
 [ $# -gt 0 ] || mapfile -t files < <(git ls-files "*_test.ts" ":!*_e2e_test.ts" ":!tests/interop" ":!tests/sim" ":!tests/fuzz" | shuf)
 logs=$(mktemp -d)
 runs=()
-trap 'kill "${runs[@]}" 2>/dev/null || true; wait; rm -rf "$logs"' EXIT
+trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$logs"' EXIT
 for ((i = 0; i < ${#files[@]}; i++)); do
   printf 'import "%s";\n' "$(realpath "${files[i]}")" >>"$logs/$((i % PROCESSES))_test.ts"
 done
@@ -22,7 +22,8 @@ stalled() {
   pid=$!
   trap 'kill -KILL -- "-$pid" 2>/dev/null || true' EXIT
   SECONDS=0
-  while sleep "${RUN_S:-0.1}" && kill -STOP -- "-$pid" 2>/dev/null; do
+  while sleep "${RUN_S:-0.1}" && kill -0 "$pid" 2>/dev/null; do
+    kill -STOP -- "-$pid" 2>/dev/null || continue
     sleep "${STOP_S:-0.9}"
     kill "-$([ "$SECONDS" -lt "$TIMEOUT_S" ] && echo CONT || echo KILL)" -- "-$pid" 2>/dev/null || break
   done
