@@ -81,6 +81,9 @@ e2e_file() {
 }
 
 readonly TEST=(deno test -A --no-check --quiet)
+# Prefix of a command that sets its nice value, which is the first argument. With autogroups, the kernel divides CPU time by session before
+# it considers nice values, and `begin` starts a session.
+readonly NICE=(sh -c '{ echo "$0" >/proc/self/autogroup; } 2>/dev/null; exec nice -n "$0" "$@"')
 begin format deno fmt --check --quiet
 begin lint deno lint --quiet
 begin generated tools/gen.sh --check
@@ -91,22 +94,23 @@ finish_check lint "lint (deno lint)"
 finish_check generated "generated code (deno task gen)"
 
 # Everything else runs at the same time, so that no CPU is idle until the end.
-# The type check has no deadlines, so it yields to the tests. With autogroups, the kernel divides CPU time by session before it considers nice
-# values, and `begin` starts a session.
-begin types sh -c '[ ! -w /proc/self/autogroup ] || echo 10 >/proc/self/autogroup; exec nice -n 10 deno check --doc --quiet .'
+# The type check has no deadlines, so it yields to the tests.
+begin types "${NICE[@]}" 10 deno check --doc --quiet .
 begin examples "${TEST[@]}" --doc --ignore='**/*_test.ts,.tools,build'
 # Tests with real Serf agents mostly wait: for a partition alone two minutes.
 begin interop "${TEST[@]}" --parallel tests/interop
-# Files of unit tests share a process per group, because most of the CPU time of a single one is spent on loading modules. Each group gets
-# files of all folders, because some folders have only long tests. Simulations and fuzz tests take long, so they start first, each in its
-# own process.
 mapfile -t long < <(git ls-files -co --exclude-standard "tests/sim/*_test.ts" "tests/fuzz/*_test.ts")
+DENO_JOBS=2 begin simulations "${TEST[@]}" --parallel "${long[@]}"
+# Files of unit tests share a process per group, because most of the CPU time of a single one is spent on loading modules. Each group gets
+# files of all folders, because some folders have only long tests.
 mapfile -t units < <(git ls-files -co --exclude-standard "*_test.ts" ":!*_e2e_test.ts" ":!tests/interop" ":!tests/sim" ":!tests/fuzz")
 readonly UNIT_GROUPS=14
 for ((i = 0; i < ${#units[@]}; i++)); do
   printf 'import "%s";\n' "$root/${units[i]}" >>"$logs/units-$((i % UNIT_GROUPS))_test.ts"
 done
-DENO_JOBS=2 begin units "${TEST[@]}" --parallel "${long[@]}" "$logs"/units-*_test.ts
+# They follow the simulations, with a higher priority: one thread runs several nodes, whose timeouts are those of real ones.
+DENO_JOBS=2 begin units sh -c 'tail --pid="$0" -f /dev/null; exec "$@"' "${beside[simulations]}" \
+  "${NICE[@]}" -5 "${TEST[@]}" --parallel "$logs"/units-*_test.ts
 # Each file of end-to-end tests has its own process. The longest start first.
 slow=(tests/e2e/demo_e2e_test.ts "tests/*/*cluster*_e2e_test.ts" tests/e2e/faults_e2e_test.ts)
 mapfile -t e2e < <(for files in "${slow[@]}"; do git ls-files -co --exclude-standard "$files"; done
@@ -122,6 +126,7 @@ for file in "${e2e[@]}"; do
 done
 finish_check types "types (deno check)"
 finish_tests examples "examples in the documentation"
+finish_tests simulations "simulations and fuzz tests"
 finish_tests units "unit and contract tests"
 finish_tests interop "tests with Serf agents"
 
