@@ -1,4 +1,3 @@
-import { AbortScope, type AbortScopeOptions } from "../../runtime/abort_scope.ts";
 import type { WorkerContext } from "./context.ts";
 import type { MuxStream } from "./hop/mux/stream.ts";
 import { closeQuietly } from "./sink.ts";
@@ -27,6 +26,7 @@ const ACCEPT_RETRY_MS = 50;
  * of `Deadlines`.
  */
 const CLOSED_MS = 1_000;
+const POLL_MS = 10;
 
 /** Accepts connections and passes them to `serve` until the listener is closed. */
 export function accept<C extends Deno.Conn>(listener: Deno.Listener<C>, serve: (conn: C) => void): Accepting {
@@ -60,20 +60,12 @@ export async function closeAll(
   connections: ReadonlyMap<Connection, unknown>,
   graceMs: number,
 ): Promise<void> {
-  await noneLeft(connections, { timeoutMs: graceMs });
+  const poll = () => new Promise((resolve) => setTimeout(resolve, POLL_MS));
+  const endMs = performance.now() + graceMs;
+  while (connections.size > 0 && performance.now() < endMs) await poll();
   for (const connection of connections.keys()) connection.close();
-  await noneLeft(connections, { timeoutMs: CLOSED_MS, ignoresStalls: true });
-}
-
-/** Waits until there are no connections, or until the timeout. */
-async function noneLeft(
-  connections: ReadonlyMap<Connection, unknown>,
-  timeout: AbortScopeOptions,
-): Promise<void> {
-  using scope = new AbortScope([], timeout);
-  while (connections.size > 0 && !scope.signal.aborted) {
-    await new Promise((resolve) => setTimeout(resolve, 10));
-  }
+  // Counts polls instead of time, so that a stall of the process does not cut off the last responses.
+  for (let left = CLOSED_MS / POLL_MS; connections.size > 0 && left > 0; left--) await poll();
 }
 
 /** An accepted connection before its protocol is known. */
