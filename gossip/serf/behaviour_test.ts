@@ -204,6 +204,25 @@ Deno.test("a member refutes an old leave intent after it has come back", () => {
   for (const observer of ["a", "b", "c"]) assert.equal(status(bench, observer, "c"), "alive");
 });
 
+Deno.test("an outdated push/pull does not mark a member that came back as leaving", () => {
+  const bench = cluster(["a", "b", "c", "d"]);
+  bench.cores.get("c")!.leave(bench.nowMs, () => {});
+  bench.advance(10_000);
+  bench.cores.delete("c");
+  const { members } = bench.cores.get("b")!;
+  bench.cut("b");
+  bench.add("c", 1002);
+  assert.equal(bench.join("c", "a"), undefined);
+  bench.advance(1_000);
+  assert.deepEqual([status(bench, "a", "c"), status(bench, "b", "c")], ["alive", "left"]);
+  // Each push/pull between nodes that know of a leave increases its time, which can thus pass that of the new join.
+  members.leaveIntent({ node: "c", ltime: members.clock.time + 10, prune: false }, bench.nowMs);
+  bench.cut("b", false);
+  bench.cut("c");
+  assert.equal(bench.join("a", "b"), undefined);
+  assert.equal(status(bench, "a", "c"), "alive");
+});
+
 Deno.test("a push/pull creates no leave intents for unknown members", () => {
   const bench = cluster(["a", "b", "c"]);
   bench.cores.get("c")!.leave(bench.nowMs, () => {});

@@ -8,6 +8,7 @@ import {
   type KnownSlots,
   type SerfPushPull,
 } from "../codec/serf_push_pull.ts";
+import { NodeState } from "../codec/types.ts";
 import type { KeyManager } from "./key_queries.ts";
 import { MemberStatus } from "./member.ts";
 import type { Members } from "./members.ts";
@@ -116,8 +117,7 @@ export class PushPullState {
     const left = new Set(state.leftMembers);
     for (const [node, ltime] of state.statusLTimes) {
       if (!left.has(node)) members.joinIntent({ ltime, node }, options.nowMs);
-      // The leave of an unknown member is ignored: it happened before this node joined, and the member may have returned.
-      else if (members.get(node) !== undefined) {
+      else if (this.#acceptsLeave(node)) {
         members.leaveIntent({ ltime: ltime + 1, node, prune: false }, options.nowMs);
       }
     }
@@ -134,6 +134,17 @@ export class PushPullState {
       if (members.get(name) === undefined) keys.learn(name, publicKey);
     }
     return false;
+  }
+
+  /**
+   * Reports whether a peer's claim that a member has left applies. It is outdated if the member is unknown, or still alive after
+   * memberlist has merged the peer's state: the member may have returned, and would not hear of the claim to refute it. This node
+   * accepts the claim about itself, and refutes it.
+   */
+  #acceptsLeave(name: string): boolean {
+    const { members, selfName } = this.#options;
+    const member = members.get(name);
+    return member !== undefined && (name === selfName || member.state !== NodeState.alive);
   }
 
   #decode(bytes: Uint8Array, known?: KnownSlots): SerfPushPull {
