@@ -204,6 +204,19 @@ Deno.test("a member refutes an old leave intent after it has come back", () => {
   for (const observer of ["a", "b", "c"]) assert.equal(status(bench, observer, "c"), "alive");
 });
 
+Deno.test("an event reports that a member which joined as leaving is alive", () => {
+  const bench = cluster(["a", "b"]);
+  const { members, memberlist } = bench.cores.get("a")!;
+  members.leaveIntent({ node: "c", ltime: members.clock.time, prune: false }, bench.nowMs);
+  bench.add("c", 1002).rejoin(bench.nowMs, [{ name: "a", endpoint: memberlist.self.endpoint }]);
+  bench.advance(60_000);
+  const reported = bench.events.get("a")!.flatMap((event) => "members" in event ? event.members : []);
+  assert.deepEqual(reported.filter(({ name }) => name === "c").map(({ status }) => status), [
+    "leaving",
+    "alive",
+  ]);
+});
+
 Deno.test("an outdated push/pull does not mark a member that came back as leaving", () => {
   const bench = cluster(["a", "b", "c", "d"]);
   bench.cores.get("c")!.leave(bench.nowMs, () => {});

@@ -1,6 +1,9 @@
 import type { MemberInfo } from "./member.ts";
 
-/** Kinds of member events. `member-update`: tags or address changed. `member-reap`: removed from the list. */
+/**
+ * Kinds of member events. `member-update`: tags or address changed, or a leaving member is alive again. `member-reap`: removed from
+ * the list.
+ */
 export type MemberEventKind =
   | "member-join"
   | "member-leave"

@@ -142,7 +142,11 @@ export class Members {
       return false;
     }
     member.statusLTime = intent.ltime;
-    if (member.status === MemberStatus.leaving) member.status = MemberStatus.alive;
+    if (member.status === MemberStatus.leaving) {
+      member.status = MemberStatus.alive;
+      // Users of events may have seen the member as leaving, and would otherwise never learn of its return.
+      this.#emit("member-update", member);
+    }
     return true;
   }
 
