@@ -137,9 +137,9 @@ export class PushPullState {
   }
 
   /**
-   * Reports whether a peer's claim that a member has left applies. It is outdated if the member is unknown, or still alive after
-   * memberlist has merged the peer's state: the member may have returned, and would not hear of the claim to refute it. This node
-   * accepts the claim about itself, and refutes it.
+   * Reports whether a leave in a peer's state applies. It is outdated if the member is unknown, or still alive after memberlist has
+   * merged that state: the member may have returned, and would not receive the leave to refute it. A leave of this node applies, so
+   * that this node refutes it.
    */
   #acceptsLeave(name: string): boolean {
     const { members, selfName } = this.#options;
