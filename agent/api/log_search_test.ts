@@ -26,7 +26,7 @@ function scene() {
       findLog: (name: string) => Promise.resolve(name === "web" ? { id: OLDER, endedMs: 1 } : undefined),
     },
     membership: {
-      serf: { name: "self", aliveCount: 4 },
+      serf: { name: "self" },
       members: () => new Map(members.map((each) => [each.id, each])),
       named: (name: string) => members.find((each) => each.name === name),
       answer: (_query: Query, payload: Uint8Array) => answers.push(new TextDecoder().decode(payload)),

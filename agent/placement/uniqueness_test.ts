@@ -41,7 +41,7 @@ Deno.test("after a long wait, a name is not refused for a spawn that claims it b
   assert.equal(result, GRANTED);
 });
 
-Deno.test("the wait for a name is limited even if its claim keeps changing hands", async () => {
+Deno.test("the wait for a name is limited even if the holder of its claim keeps changing", async () => {
   const { result, elapsedMs } = await claim((ms) => `spawn-${ms}`);
   assert.match(String(result), /belongs to spawn-\d+, which is being started$/);
   assert.ok(elapsedMs < STOP_WAIT_MS + SAME_NAME_MS, `after ${elapsedMs} ms`);
