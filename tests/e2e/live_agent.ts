@@ -28,6 +28,10 @@ export interface LiveAgentOptions {
   flags?: readonly string[];
   /** Data directory; by default within the agent's own directory. */
   dataDir?: string;
+  /** The agent's own directory, which its disposal removes; a new one by default. */
+  dir?: string;
+  /** Namespace of containerd; a random one by default. */
+  namespace?: string;
   /** Host to run on, which the caller disposes; a new one by default. */
   host?: TestHost;
   /** Node name; n1 by default. */
@@ -62,7 +66,7 @@ export interface CliOptions {
 export class LiveAgent implements AsyncDisposable {
   readonly stateDir: string;
   readonly dataDir: string;
-  readonly namespace = `e2e-${crypto.randomUUID().slice(0, 8)}`;
+  readonly namespace: string;
   readonly name: string;
   /** Additional flags of `hypercore agent`; changes apply from the next start. */
   flags: readonly string[];
@@ -80,6 +84,7 @@ export class LiveAgent implements AsyncDisposable {
 
   private constructor(readonly host: TestHost, readonly dir: string, options: LiveAgentOptions) {
     this.name = options.name ?? "n1";
+    this.namespace = options.namespace ?? `e2e-${crypto.randomUUID().slice(0, 8)}`;
     this.#ownsHost = options.host === undefined;
     this.stateDir = `${dir}/state`;
     this.dataDir = options.dataDir ?? `${dir}/data`;
@@ -106,7 +111,7 @@ export class LiveAgent implements AsyncDisposable {
 
   /** Creates the environment; {@linkcode run} starts the agent. */
   static async prepare(options: LiveAgentOptions = {}): Promise<LiveAgent> {
-    const dir = await makeStateDir("hc-live-");
+    const dir = options.dir ?? await makeStateDir("hc-live-");
     await Deno.writeTextFile(`${dir}/agent.log`, ""); // so that tests can read it before the agent writes
     return new LiveAgent(options.host ?? await TestHost.create(), dir, options);
   }

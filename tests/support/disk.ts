@@ -1,0 +1,116 @@
+import { openCLibrary } from "../../runtime/deno/c_library.ts";
+import { runCommand } from "../../runtime/network/command.ts";
+import { makeStateDir } from "./state_dir.ts";
+import { DEADLINE_MS } from "./until.ts";
+
+/** Request of ioctl(2) that stops a file system, and its flag for writing neither data nor the journal; see linux/ext4.h. */
+const [EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH] = [0x8004_587dn, 2];
+
+/**
+ * An ext4 file system on a loop device, which can lose its power or be filled. Needs root.
+ *
+ * @example
+ * ```ts ignore
+ * await using disk = await TestDisk.create();
+ * await Deno.writeTextFile(`${disk.path}/a`, "not synced");
+ * disk.cutPower();
+ * await disk.restorePower(); // the file is missing or empty
+ * ```
+ */
+export class TestDisk implements AsyncDisposable {
+  /** Mount point. */
+  readonly path: string;
+  readonly #dir: string;
+  readonly #image: string;
+
+  private constructor(dir: string) {
+    this.#dir = dir;
+    this.#image = `${dir}/image`;
+    this.path = `${dir}/disk`;
+  }
+
+  /** Creates and mounts an empty file system. Only what is written to it takes space. */
+  static async create({ sizeBytes = 1 << 30 } = {}): Promise<TestDisk> {
+    const disk = new TestDisk(await makeStateDir("hc-disk-"));
+    try {
+      await Deno.mkdir(disk.path);
+      // The block size of a large disk, and no blocks that are reserved for root.
+      await run(
+        "mke2fs",
+        "-q",
+        "-t",
+        "ext4",
+        "-T",
+        "default",
+        "-m",
+        "0",
+        disk.#image,
+        `${sizeBytes / 1024}k`,
+      );
+      await disk.#mount();
+    } catch (error) {
+      await disk[Symbol.asyncDispose]();
+      throw error;
+    }
+    return disk;
+  }
+
+  /** Writes everything to the disk, as the kernel does within half a minute. */
+  async sync(): Promise<void> {
+    await run("sync", "--file-system", this.path);
+  }
+
+  /** Loses what the kernel has not yet written to the disk. Programs get I/O errors until {@linkcode restorePower}. */
+  cutPower(): void {
+    const libc = openCLibrary({
+      open: { parameters: ["buffer", "i32"], result: "i32" },
+      ioctl: { parameters: ["i32", "u64", "buffer"], result: "i32" },
+      close: { parameters: ["i32"], result: "i32" },
+    });
+    const fd = libc.symbols.open(new TextEncoder().encode(`${this.path}\0`), 0);
+    const result = libc.symbols.ioctl(fd, EXT4_IOC_SHUTDOWN, Uint32Array.of(EXT4_GOING_FLAGS_NOLOGFLUSH));
+    libc.symbols.close(fd);
+    libc.close();
+    if (result !== 0) throw new Error(`Cannot shut down the file system "${this.path}"`);
+  }
+
+  /** Mounts what has survived {@linkcode cutPower}. */
+  async restorePower(): Promise<void> {
+    await run("umount", "--lazy", this.path);
+    // Mount namespaces of other tests may keep the stopped file system alive, and mount(8) would use it again for the same file.
+    await run("cp", "--sparse=always", this.#image, `${this.#image}.copy`);
+    await Deno.rename(`${this.#image}.copy`, this.#image);
+    await this.#mount();
+  }
+
+  /** Takes all free space, as another program would. May be repeated. */
+  async fill(): Promise<void> {
+    await Deno.mkdir(`${this.path}/filler`, { recursive: true });
+    // A sync releases blocks that the kernel has reserved for pending writes.
+    for (let round = 0; round < 2; round++) {
+      await this.sync();
+      const script = 'fallocate -l 1T "$0"; cat /dev/zero >>"$0"; true';
+      await run("sh", "-c", script, `${this.path}/filler/${round}`);
+    }
+  }
+
+  /** Releases the space that {@linkcode fill} took. */
+  async free(): Promise<void> {
+    await Deno.remove(`${this.path}/filler`, { recursive: true });
+    await this.sync();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await run("umount", "--lazy", this.path).catch(() => {}); // it may not be mounted
+    await Deno.remove(this.#dir, { recursive: true });
+  }
+
+  async #mount(): Promise<void> {
+    await run("mount", "-o", "loop,noinit_itable", this.#image, this.path);
+  }
+}
+
+async function run(program: string, ...args: string[]): Promise<void> {
+  const { code, stderr } = await runCommand({ program, args, timeoutMs: DEADLINE_MS });
+  if (code !== 0) throw new Error(`${program} ended with ${code}: ${stderr}`);
+}
