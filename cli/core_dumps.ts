@@ -10,7 +10,7 @@ const CAP_SYS_PTRACE = 19n;
  * inherited by containerd and all workloads, and the limit does not apply if `core_pattern` is a pipe, as with systemd-coredump.
  */
 export function disableCoreDumps(): void {
-  // runc and tar open /proc/PID/fd of the agent, which needs this capability if the process is not dumpable.
+  // tar opens /proc/PID/fd of the agent, which needs this capability if the process is not dumpable.
   if (!hasCapability(CAP_SYS_PTRACE)) {
     throw new Error("Cannot disable core dumps: this process lacks CAP_SYS_PTRACE");
   }

@@ -66,7 +66,7 @@ export type Runtimes = Pick<RuntimeCatalog, "resolve" | "working">;
 /** The methods of {@linkcode UserNamespaces} that an engine uses. */
 export type Namespaces = Pick<
   UserNamespaces,
-  "obstacle" | "openOwner" | "mountDir" | "mapIds" | "mount" | "release" | "owners"
+  "obstacle" | "mountDir" | "namespaceFile" | "mapIds" | "mount" | "release" | "owners"
 >;
 
 /** The methods of {@linkcode ContainerIo} that an engine uses: logs, exec and attach. */

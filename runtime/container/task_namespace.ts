@@ -51,7 +51,7 @@ export class TaskNamespace implements AsyncDisposable {
   readonly #context: Pick<EngineContext, "userNamespaces" | "log">;
   readonly #id: string;
   readonly #firstHostId: number | undefined;
-  readonly #owner: ReturnType<EngineContext["userNamespaces"]["openOwner"]> | undefined;
+  readonly #netnsPath: string;
   /** User id of the process, as seen in the container. */
   #user = 0;
   #rootfs: Mount[] = [];
@@ -71,8 +71,8 @@ export class TaskNamespace implements AsyncDisposable {
     this.#context = context;
     this.#id = id;
     this.#firstHostId = firstHostId;
+    this.#netnsPath = netnsPath;
     if (firstHostId === undefined) return;
-    this.#owner = context.userNamespaces.openOwner(netnsPath);
     this.#ids = context.userNamespaces.mapIds(firstHostId);
     this.#ids.catch(() => {}); // thrown by `rootfs`
   }
@@ -85,7 +85,7 @@ export class TaskNamespace implements AsyncDisposable {
    * Returns the spec with which to create the task, and starts creating ID-mapped mounts of the container's directories. `snapshot`
    * contains the mounts of the container's snapshot.
    *
-   * The returned spec refers to file descriptors of this process, so a later agent cannot use it. The caller must therefore store
+   * The returned spec refers to mounts that disposal removes, so it cannot be used for a later task. The caller must therefore store
    * the original spec again after the task has been created.
    */
   adapt(original: Record<string, unknown>, { snapshot }: { snapshot: Mount[] }): Record<string, unknown> {
@@ -95,17 +95,22 @@ export class TaskNamespace implements AsyncDisposable {
     if (firstHostId === undefined) return original;
     const { process, mounts = [], annotations } = original as Spec;
     this.#user = process?.user?.uid ?? 0;
-    const dir = this.#context.userNamespaces.mountDir(this.#id);
+    const { userNamespaces } = this.#context;
+    const dir = userNamespaces.mountDir(this.#id);
     const root = planLayerMounts(snapshot[0], dir);
     const own = planDirectoryMounts(mounts, dir);
     this.#rootfs = [root.mount];
     const marked = { ...annotations, [MOUNTS]: JSON.stringify(mounts) };
     const spec = inUserNamespace({ ...original, mounts: own.mounts, annotations: marked }, {
-      path: this.#owner?.path,
+      path: userNamespaces.namespaceFile(this.#id),
       firstHostId,
     });
     const seconds = [...root.layers, ...own.directories];
-    this.#mounted = this.#context.userNamespaces.mount(this.#id, { mounts: seconds, ids: this.#ids! });
+    this.#mounted = userNamespaces.mount(this.#id, {
+      mounts: seconds,
+      ids: this.#ids!,
+      netnsPath: this.#netnsPath,
+    });
     this.#mounted.catch(() => {}); // thrown by `rootfs`
     return spec;
   }
@@ -153,7 +158,6 @@ export class TaskNamespace implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     const mounted = await this.#mounted?.catch(() => undefined);
     this.#mounted = undefined;
-    this.#owner?.[Symbol.dispose]();
     (await this.#ids?.catch(() => undefined))?.[Symbol.dispose]();
     try {
       mounted?.[Symbol.dispose]();

@@ -60,7 +60,7 @@ export interface IdExtent {
 /** An open namespace. Disposal closes its descriptor. */
 export interface OpenNamespace extends Disposable {
   readonly fd: number;
-  /** Path by which other processes can join the namespace as long as it is open. */
+  /** Path of the descriptor, valid as long as it is open. For bind mounts; other programs get the mounted file. */
   readonly path: string;
 }
 

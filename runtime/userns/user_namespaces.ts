@@ -69,15 +69,17 @@ export class UserNamespaces {
     }
   }
 
-  /** Opens the user namespace that owns a network namespace. */
-  openOwner(netnsPath: string): OpenNamespace {
-    using network = this.#calls.openNamespace(netnsPath);
-    return this.#calls.openOwner(network);
-  }
-
   /** Returns the directory below which {@linkcode mount} creates the mounts of a container. */
   mountDir(id: string): string {
     return `${this.#dir}/${id}`;
+  }
+
+  /**
+   * Returns the file at which {@linkcode mount} makes the user namespace of a container available to its runtime. A path such as
+   * `/proc/PID/fd/N` would not do: runc 1.1.15 takes it for the namespace of that process, and rejects the spec's id mappings.
+   */
+  namespaceFile(id: string): string {
+    return `${this.mountDir(id)}/userns`;
   }
 
   /**
@@ -94,19 +96,25 @@ export class UserNamespaces {
 
   /**
    * Creates ID-mapped bind mounts of a container's directories within {@linkcode mountDir}. `ids` is the user namespace from
-   * {@linkcode mapIds} that determines how file owners are translated.
+   * {@linkcode mapIds} that determines how file owners are translated. Also mounts the user namespace that owns the network
+   * namespace `netnsPath` at {@linkcode namespaceFile}.
    *
-   * Disposal unmounts the directories. The bind mounts are needed only until the container's task is created, because the task has
+   * Disposal unmounts all of them. The bind mounts are needed only until the container's task is created, because the task has
    * its own mounts.
    */
   async mount(
     id: string,
-    { mounts, ids }: { mounts: readonly SecondMount[]; ids: Promise<OpenNamespace> },
+    { mounts, ids, netnsPath }: {
+      mounts: readonly SecondMount[];
+      ids: Promise<OpenNamespace>;
+      netnsPath: string;
+    },
   ): Promise<Disposable> {
     const release = () => this.release(id);
     try {
       release();
       this.#mount(mounts, await ids);
+      this.#mountOwner(netnsPath, this.namespaceFile(id));
     } catch (error) {
       release();
       throw error;
@@ -137,6 +145,13 @@ export class UserNamespaces {
    */
   owners(): Promise<string[]> {
     return directories(this.#dir);
+  }
+
+  #mountOwner(netnsPath: string, target: string): void {
+    using network = this.#calls.openNamespace(netnsPath);
+    using owner = this.#calls.openOwner(network);
+    Deno.writeTextFileSync(target, "", { createNew: true, mode: 0o400 });
+    this.#calls.bind(owner.path, target);
   }
 
   #mount(mounts: readonly SecondMount[], ids: OpenNamespace): void {
