@@ -9,7 +9,7 @@ readonly DOWNLOAD_TIMEOUT_SECONDS=300
 readonly APT_LOCK_TIMEOUT_SECONDS=300
 
 run_packages="containerd runc containernetworking-plugins iptables nftables conntrack iproute2 busybox-static rsync umoci restic ca-certificates curl"
-test_packages="$run_packages crun runsc apparmor btrfs-progs e2fsprogs docker-registry apache2-utils skopeo jq strace openssl serf procps util-linux postgresql-15 catatonit ruby-grpc redis-server python3-psycopg2 python3-redis python3-sqlalchemy chromium pebble tcpdump"
+test_packages="$run_packages crun runsc apparmor btrfs-progs e2fsprogs docker-registry apache2-utils skopeo jq strace openssl serf procps util-linux postgresql-15 catatonit ruby-grpc redis-server python3-psycopg2 python3-redis python3-sqlalchemy chromium pebble tcpdump patchelf"
 bench_packages="$run_packages nginx-light haproxy caddy wrk postgresql-15"
 
 guestbook_packages="busybox-static postgresql-15 python3-minimal python3-psycopg2"
