@@ -1,4 +1,6 @@
 import { dirname } from "node:path";
+import { makeDirectory } from "../runtime/sync_path.ts";
+import { writeAtomically } from "../runtime/write_atomically.ts";
 
 /**
  * Interface between the commands and the operating system: streams, terminal, environment variables, files and signals. Tests
@@ -58,15 +60,8 @@ export function denoIo(): Io {
     },
     readTextFile: (path) => new TextDecoder("utf-8", { fatal: true }).decode(Deno.readFileSync(path)),
     async writePrivateFile(path, text) {
-      await Deno.mkdir(dirname(path), { recursive: true, mode: 0o700 });
-      const unfinished = await Deno.makeTempFile({ dir: dirname(path), prefix: ".new-" }); // mode 600
-      try {
-        await Deno.writeTextFile(unfinished, text);
-        await Deno.rename(unfinished, path);
-      } catch (error) {
-        await Deno.remove(unfinished).catch(() => {}); // the first error counts
-        throw error;
-      }
+      await makeDirectory(dirname(path), { mode: 0o700 });
+      await writeAtomically(path, text);
     },
   };
 }

@@ -1,4 +1,5 @@
 import { dirname } from "node:path";
+import { syncDirectory, syncFile } from "./sync_path.ts";
 
 /** Options of {@linkcode writeAtomically}. */
 export interface AtomicWriteOptions {
@@ -6,8 +7,8 @@ export interface AtomicWriteOptions {
   mode?: number;
   /** Whether to throw `Deno.errors.AlreadyExists` instead of replacing an existing file. */
   createNew?: boolean;
-  /** Whether to sync the file and its directory to the disk, so that the file survives a power failure. */
-  isDurable?: boolean;
+  /** Whether to skip the syncs. Only for a file whose readers cope with it being missing, old or empty after a power failure. */
+  isVolatile?: boolean;
   /**
    * Path of the temporary file, which must be in the same directory. By default, the path is unique, so that concurrent writers do
    * not conflict.
@@ -16,20 +17,20 @@ export interface AtomicWriteOptions {
 }
 
 /**
- * Writes a file atomically, by renaming a temporary file. Readers see either the old or the complete new content, even if this
- * process crashes.
+ * Writes a file atomically, by renaming a temporary file. Readers see either the old or the complete new content, even after a crash
+ * or a power failure. Resolves once the file and its name are on the disk.
  */
 export async function writeAtomically(
   path: string,
   content: string | Uint8Array,
   options: AtomicWriteOptions = {},
 ): Promise<void> {
-  const { mode = 0o600, createNew = false, isDurable = false } = options;
+  const { mode = 0o600, createNew = false, isVolatile = false } = options;
   const draft = options.draft ?? `${path}.${crypto.randomUUID()}`;
   const bytes = typeof content === "string" ? new TextEncoder().encode(content) : content;
   try {
     await Deno.writeFile(draft, bytes, { mode });
-    if (isDurable) await sync(draft);
+    if (!isVolatile) await syncFile(draft);
     if (createNew) await Deno.link(draft, path);
     else await Deno.rename(draft, path);
   } catch (error) {
@@ -37,13 +38,7 @@ export async function writeAtomically(
     throw error;
   }
   if (createNew) await remove(draft);
-  // Some file systems cannot sync directories, and do not need it.
-  if (isDurable) await sync(dirname(path)).catch(() => {});
-}
-
-async function sync(path: string): Promise<void> {
-  using file = await Deno.open(path);
-  await file.sync();
+  if (!isVolatile) await syncDirectory(dirname(path));
 }
 
 async function remove(draft: string): Promise<void> {

@@ -5,10 +5,10 @@ Deno.test("an atomic write replaces a file, or creates it once", async () => {
   const dir = await Deno.makeTempDir();
   try {
     const path = `${dir}/a`;
-    await writeAtomically(path, "one", { createNew: true, isDurable: true });
+    await writeAtomically(path, "one", { createNew: true });
     await assert.rejects(writeAtomically(path, "two", { createNew: true }), Deno.errors.AlreadyExists);
     assert.equal(await Deno.readTextFile(path), "one");
-    await writeAtomically(path, new TextEncoder().encode("three"), { isDurable: true });
+    await writeAtomically(path, new TextEncoder().encode("three"));
     assert.equal(await Deno.readTextFile(path), "three");
     assert.equal((await Deno.stat(path)).mode! & 0o777, 0o600);
     await assert.rejects(writeAtomically(`${dir}/none/a`, ""), Deno.errors.NotFound);

@@ -20,6 +20,8 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/log.ts",
     "runtime/reason.ts",
     "runtime/image/archive.ts",
+    "runtime/sync_path.ts",
+    "runtime/write_atomically.ts",
   ],
   "agent": ["gossip", "runtime", "proto"],
   "agent/proxy": [

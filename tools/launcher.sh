@@ -65,6 +65,9 @@ unpack() {
   tail -c "+$payload_offset" -- "$0" 2>/dev/null | gzip -dc 2>/dev/null | tar -xpf - --no-same-owner -C "$fresh" 2>/dev/null ||
     fail "cannot unpack to the cache $cache (disk full?); $hint"
   [ "$(state_of "$fresh")" = "$expected" ] || fail "cannot unpack to the cache $cache: files are missing (disk full?)"
+  # After a power failure, files that were not synced can have their size but not their content.
+  # shellcheck disable=SC2086
+  (cd "$fresh" && exec sync -- $names) || fail "cannot write to the cache $cache; $hint"
   # The rename is atomic. It fails if there is a copy: one by a concurrent first run is kept, a damaged one replaced.
   if ! mv -T -- "$fresh" "$dir" 2>/dev/null && [ "$(state_of "$dir")" != "$expected" ]; then
     mv -T -- "$dir" "$fresh.old" 2>/dev/null

@@ -116,9 +116,13 @@ Deno.test("concurrent agents create one token file with mode 0600", async () => 
     assert.equal(await loadToken(`${dir}/data`), tokens[0]);
     await Deno.chmod(`${dir}/data/${TOKEN_FILE}`, 0o644);
     await assert.rejects(loadToken(`${dir}/data`), /Cannot load the API token .*0600/);
-    await Deno.writeTextFile(`${dir}/data/${TOKEN_FILE}`, "");
+    await Deno.writeTextFile(`${dir}/data/${TOKEN_FILE}`, "short");
     await Deno.chmod(`${dir}/data/${TOKEN_FILE}`, 0o600);
     await assert.rejects(loadToken(`${dir}/data`), /remove it for a new one/);
+    for (const lost of ["", "\0".repeat(65)]) {
+      await Deno.writeTextFile(`${dir}/data/${TOKEN_FILE}`, lost);
+      assert.match(await loadToken(`${dir}/data`), /^[0-9a-f]{64}$/);
+    }
   } finally {
     await Deno.remove(dir, { recursive: true });
   }

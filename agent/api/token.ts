@@ -1,5 +1,6 @@
 import { createHash, timingSafeEqual } from "node:crypto";
 import { reasonOf } from "../../runtime/reason.ts";
+import { makeDirectory } from "../../runtime/sync_path.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
 
 /** Name of the token file in the data directory. */
@@ -10,8 +11,8 @@ export const TOKEN_BYTES = 32;
 const TOKEN = /^[\x21-\x7e]{16,512}$/;
 
 /**
- * Loads the API token from the data directory, or creates it with mode 0600. Agents that start concurrently get the same token.
- * Throws an Error with the file's path on failure.
+ * Loads the API token from the data directory, or creates it with mode 0600 if the file is missing or empty. Agents that start
+ * concurrently get the same token. Throws an Error with the file's path on failure.
  */
 export async function loadToken(dataDir: string): Promise<string> {
   const path = `${dataDir}/${TOKEN_FILE}`;
@@ -39,6 +40,8 @@ async function readToken(path: string): Promise<string | undefined> {
     if (error instanceof Deno.errors.NotFound) return undefined;
     throw error;
   }
+  // A disk that lost the content leaves no bytes, or zeros.
+  if (/^\0*$/.test(text)) return void await Deno.remove(path);
   if (!TOKEN.test(text)) {
     throw new Error("it does not hold 16 to 512 printable characters; remove it for a new one");
   }
@@ -48,7 +51,7 @@ async function readToken(path: string): Promise<string | undefined> {
 /** Creates the token file and returns the token. If another process has created the file first, returns the token in that file. */
 async function makeToken(dataDir: string, path: string): Promise<string> {
   const token = crypto.getRandomValues(new Uint8Array(TOKEN_BYTES)).toHex();
-  await Deno.mkdir(dataDir, { recursive: true });
+  await makeDirectory(dataDir);
   try {
     await writeAtomically(path, `${token}\n`, { createNew: true });
     return token;

@@ -9,6 +9,7 @@ import {
 } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import { KeyedLock } from "../../runtime/keyed_lock.ts";
+import { makeDirectory, syncDirectory } from "../../runtime/sync_path.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
 import { MAX_REPOSITORY_FILE_BYTES } from "./limits.ts";
 import {
@@ -108,10 +109,8 @@ export class RepositoryStore {
 
   async replace(catalog: BackupCatalog): Promise<void> {
     const path = this.#path(catalog.repository);
-    await Deno.mkdir(path, { recursive: true, mode: 0o700 });
-    await writeAtomically(`${path}/${CATALOG}`, toJsonString(BackupCatalogSchema, catalog), {
-      isDurable: true,
-    });
+    await makeDirectory(path, { mode: 0o700 });
+    await writeAtomically(`${path}/${CATALOG}`, toJsonString(BackupCatalogSchema, catalog));
   }
 
   /** Deletes a repository with all its backups, if it exists. */
@@ -120,6 +119,7 @@ export class RepositoryStore {
       const path = this.#path(repository);
       // First the catalog, so that an interrupted removal leaves no backup that looks complete.
       await removeAll(`${path}/${CATALOG}`);
+      await syncDirectory(path).catch(ignoreMissing);
       await removeAll(path);
     });
   }
@@ -146,7 +146,7 @@ export class RepositoryStore {
       throw refuse("exhausted", `it has more than ${MAX_REPOSITORY_FILE_BYTES} bytes`);
     }
     const drafts = `${this.#path(repository)}/${DRAFTS}`;
-    await Deno.mkdir(drafts, { recursive: true, mode: 0o700 });
+    await makeDirectory(drafts, { mode: 0o700 });
     const { bavail, blocks, bsize } = await statfs(drafts);
     if (bavail * bsize - file.size < blocks * bsize * this.#reserve) {
       throw refuse("exhausted", DISK_FULL);
@@ -159,10 +159,9 @@ export class RepositoryStore {
       if (file.type !== "config" && hash !== file.name) {
         throw refuse("invalid", "its content was damaged on the way");
       }
-      await Deno.mkdir(dirname(path), { recursive: true, mode: 0o700 });
+      await makeDirectory(dirname(path), { mode: 0o700 });
       await Deno.rename(draft, path);
-      using directory = await Deno.open(dirname(path));
-      await directory.sync().catch(() => {}); // some file systems cannot sync directories, and do not need it
+      await syncDirectory(dirname(path));
     } finally {
       await removeAll(draft);
     }

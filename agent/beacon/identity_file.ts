@@ -2,6 +2,7 @@ import { dirname } from "node:path";
 import { parseCanonical } from "../lib/canonical.ts";
 import { type NodeIdentity, nodeIdOf, PrivateKey, type RotationRecord } from "./identity.ts";
 import { parseRotations, rotate, rotationText, verifyClaim } from "./identity_rotation.ts";
+import { makeDirectory } from "../../runtime/sync_path.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
 
 /** Name of the identity file in the data directory. */
@@ -95,7 +96,7 @@ export async function rotateIdentity(
       throw new Error(`it is of node ${current.nodeId} by now; start the agent anew`);
     }
     const next = current.rotated(PrivateKey.generate(), options.nowMs);
-    await writeAtomically(path, next.text(), { isDurable: true });
+    await writeAtomically(path, next.text());
     return next;
   } catch (error) {
     throw failure("rotate", path, error);
@@ -129,11 +130,11 @@ export async function readIdentity(path: string): Promise<FileIdentity | undefin
  * file.
  */
 async function makeIdentity(path: string): Promise<FileIdentity> {
-  await Deno.mkdir(dirname(path), { recursive: true });
+  await makeDirectory(dirname(path));
   const key = PrivateKey.generate();
   const identity = new FileIdentity(key, nodeIdOf(key.publicKey), []);
   try {
-    await writeAtomically(path, identity.text(), { createNew: true, isDurable: true });
+    await writeAtomically(path, identity.text(), { createNew: true });
     return identity;
   } catch (error) {
     if (!(error instanceof Deno.errors.AlreadyExists)) throw error;

@@ -1,4 +1,5 @@
 import type { Log } from "../../runtime/log.ts";
+import { makeDirectory, syncDirectory } from "../../runtime/sync_path.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
 
 const INCARNATION_FILE = "incarnation";
@@ -25,7 +26,7 @@ export class DurableFacts {
   /** Reads the stored state. Creates the directory if necessary. Throws an Error that contains the path. */
   static async open(dir: string, log: Log): Promise<DurableFacts> {
     try {
-      await Deno.mkdir(dir, { recursive: true, mode: 0o700 });
+      await makeDirectory(dir, { mode: 0o700 });
     } catch (cause) {
       throw new Error(`Cannot make "${dir}": ${cause instanceof Error ? cause.message : cause}`, { cause });
     }
@@ -68,12 +69,12 @@ export class DurableFacts {
   async setCordoned(cordoned: boolean): Promise<void> {
     const path = `${this.#dir}/${CORDON_FILE}`;
     if (cordoned) await writeWhole(path, "\n");
-    else await Deno.remove(path).catch(ignoreNotFound);
+    else await Deno.remove(path).then(() => syncDirectory(this.#dir), ignoreNotFound);
     this.#isCordoned = cordoned;
   }
 
   /**
-   * Returns the stored tombstones; undefined if there are none. A damaged file, for example after a power failure, is set aside:
+   * Returns the stored tombstones; undefined if there are none. A damaged file is set aside:
    * the other members have the tombstones as well.
    */
   async tombstones(): Promise<string | undefined> {

@@ -1,6 +1,7 @@
 import { equalBytes } from "../../gossip/codec/text.ts";
 import { parseGossipKey } from "./join_address.ts";
 import { reasonOf } from "../../runtime/reason.ts";
+import { makeDirectory } from "../../runtime/sync_path.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
 
 /** Name of the gossip key ring file in the data directory. The file has Serf's format. */
@@ -87,10 +88,8 @@ async function readRing(path: string): Promise<Uint8Array[] | undefined> {
 async function writeRing(dataDir: string, keys: readonly Uint8Array[]): Promise<void> {
   const path = `${dataDir}/${KEYRING_FILE}`;
   try {
-    await Deno.mkdir(dataDir, { recursive: true });
-    await writeAtomically(path, `${JSON.stringify(keys.map((key) => key.toBase64()))}\n`, {
-      isDurable: true,
-    });
+    await makeDirectory(dataDir);
+    await writeAtomically(path, `${JSON.stringify(keys.map((key) => key.toBase64()))}\n`);
   } catch (cause) {
     const reason = reasonOf(cause);
     throw new Error(`Cannot store the gossip keys "${path}": ${reason}`, { cause });

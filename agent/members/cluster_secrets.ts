@@ -1,5 +1,6 @@
 import type { ClusterKeys } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import { reasonOf } from "../../runtime/reason.ts";
+import { makeDirectory } from "../../runtime/sync_path.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
 
 /** Name of the file with the cluster's secrets, in the data directory. */
@@ -68,8 +69,8 @@ export class ClusterSecrets {
       secrets: ring.secrets.map((secret) => secret.toBase64()),
     });
     try {
-      await Deno.mkdir(this.#path.slice(0, this.#path.lastIndexOf("/")), { recursive: true });
-      await writeAtomically(this.#path, `${text}\n`, { isDurable: true });
+      await makeDirectory(this.#path.slice(0, this.#path.lastIndexOf("/")));
+      await writeAtomically(this.#path, `${text}\n`);
     } catch (cause) {
       throw new Error(`Cannot store the cluster's secrets "${this.#path}": ${reasonOf(cause)}`, { cause });
     }

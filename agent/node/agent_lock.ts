@@ -2,6 +2,7 @@ import { dirname } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import type { AgentConfig } from "../config.ts";
 import { openCLibrary } from "../../runtime/deno/c_library.ts";
+import { makeDirectory } from "../../runtime/sync_path.ts";
 
 /** Name of the lock file in the data and state directories; it contains the agent's pid. */
 export const LOCK_FILE = "agent.lock";
@@ -37,7 +38,7 @@ export type LockedParts = Pick<
 export async function lockAgent(config: LockedParts): Promise<Disposable> {
   const { dataDir, stateDir, containerdSocket, containerdNamespace } = config;
   using stack = new DisposableStack();
-  Deno.mkdirSync(dataDir, { recursive: true });
+  await makeDirectory(dataDir);
   await lock(stack, `${dataDir}/${LOCK_FILE}`, `use the data directory "${dataDir}"`);
   Deno.mkdirSync(stateDir, { recursive: true, mode: 0o711 });
   await lock(stack, `${stateDir}/${LOCK_FILE}`, `use the state directory "${stateDir}"`);

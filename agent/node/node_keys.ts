@@ -69,9 +69,9 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
         "member, and start this agent with the line it prints; --insecure joins a cluster without keys",
     );
   }
-  const ring = await loadRing();
+  // First the secrets: after a crash in between, gossip keys alone would look like those of a cluster without enrolment.
   await secrets.replace({ version: 1n, secrets: [newSecret()] });
-  return { ring, secrets };
+  return { ring: await loadRing(), secrets };
 }
 
 async function enrol(

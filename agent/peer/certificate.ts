@@ -1,6 +1,7 @@
 import { X509Certificate } from "node:crypto";
 import { fingerprintOf } from "./handshake/channel_binding.ts";
 import { reasonOf } from "../../runtime/reason.ts";
+import { makeDirectory } from "../../runtime/sync_path.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
 
 /**
@@ -40,7 +41,7 @@ export interface PeerCertificate {
 
 /**
  * Loads this node's certificate from the data directory. Creates it with mode 0600 at the first start, and replaces it if it
- * expires within {@linkcode RENEW_WITHIN_MS}. If several processes create it concurrently, all of them get the same certificate.
+ * is damaged or expires within {@linkcode RENEW_WITHIN_MS}. If several processes create it concurrently, all of them get the same certificate.
  * Throws an Error that names the file.
  */
 export async function loadPeerCertificate(
@@ -69,29 +70,29 @@ async function read(path: string): Promise<PeerCertificate | undefined> {
     if (error instanceof Deno.errors.NotFound) return undefined;
     throw error;
   }
-  return parse(text);
+  try {
+    return parse(text);
+  } catch {
+    await Deno.remove(path); // nothing is lost, because peers learn the new fingerprint as after a renewal
+  }
 }
 
 function parse(text: string): PeerCertificate {
   const certPem = block(text, "CERTIFICATE"), keyPem = block(text, "PRIVATE KEY");
-  try {
-    const certificate = new X509Certificate(certPem);
-    const der = new Uint8Array(certificate.raw);
-    return {
-      der,
-      certPem,
-      keyPem,
-      fingerprint: fingerprintOf(der),
-      notAfterMs: Date.parse(certificate.validTo),
-    };
-  } catch (error) {
-    throw new Error("it holds no valid certificate; remove it for a new one", { cause: error });
-  }
+  const certificate = new X509Certificate(certPem);
+  const der = new Uint8Array(certificate.raw);
+  return {
+    der,
+    certPem,
+    keyPem,
+    fingerprint: fingerprintOf(der),
+    notAfterMs: Date.parse(certificate.validTo),
+  };
 }
 
 function block(text: string, label: string): string {
   const match = new RegExp(`-----BEGIN ${label}-----[\\s\\S]+?-----END ${label}-----`).exec(text);
-  if (match === null) throw new Error("it does not hold a certificate and its key; remove it for a new one");
+  if (match === null) throw new Error(`it has no ${label}`);
   return `${match[0]}\n`;
 }
 
@@ -113,7 +114,7 @@ async function write(
     notAfter: new Date(Math.max(nowMs, EARLIEST_NOW_MS) + VALIDITY_MS),
   });
   const text = pem("CERTIFICATE", certificate) + pem("PRIVATE KEY", key);
-  await Deno.mkdir(dataDir, { recursive: true });
+  await makeDirectory(dataDir);
   try {
     await writeAtomically(path, text, { createNew: !replaces });
     return parse(text);

@@ -69,7 +69,7 @@ Deno.test("a machine with a wrong clock creates a valid certificate", async () =
   assert.equal((await loadPeerCertificate(dir.path, { nowMs: NOW_MS })).fingerprint, made.fingerprint);
 });
 
-Deno.test("a readable, invalid or oversized certificate file is refused", async () => {
+Deno.test("a readable or oversized certificate file is refused", async () => {
   await using dir = await temporaryDir();
   const path = `${dir.path}/${CERTIFICATE_FILE}`;
   await loadPeerCertificate(dir.path, { nowMs: NOW_MS });
@@ -80,13 +80,21 @@ Deno.test("a readable, invalid or oversized certificate file is refused", async 
     /^Error: Cannot load the node's certificate ".*peer\.pem": others may read it/,
   );
   await Deno.chmod(path, 0o600);
-  const text = await Deno.readTextFile(path);
-  await Deno.writeTextFile(path, text.replace(/(CERTIFICATE-----\n).{30}/, "$1AAAA"));
-  await assert.rejects(load(), /no valid certificate; remove it/);
-  await Deno.writeTextFile(path, text.slice(0, 200));
-  await assert.rejects(load(), /does not hold a certificate and its key; remove it/);
   await Deno.writeTextFile(path, " ".repeat(65_537));
   await assert.rejects(load(), /it has 65537 bytes, the limit is 65536/);
+});
+
+Deno.test("an empty, torn or invalid certificate file is replaced", async () => {
+  await using dir = await temporaryDir();
+  const load = () => loadPeerCertificate(dir.path, { nowMs: NOW_MS });
+  const first = await load();
+  const text = first.certPem + first.keyPem;
+  for (const damaged of ["", text.slice(0, 200), text.replace(/(CERTIFICATE-----\n).{30}/, "$1AAAA")]) {
+    await Deno.writeTextFile(`${dir.path}/${CERTIFICATE_FILE}`, damaged);
+    const { fingerprint } = await load();
+    assert.notEqual(fingerprint, first.fingerprint);
+    assert.equal((await load()).fingerprint, fingerprint);
+  }
 });
 
 async function temporaryDir() {

@@ -1,7 +1,9 @@
+import { dirname } from "node:path";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { compact, MAX_LOG_BYTES } from "./compact.ts";
 import { entryLine, MAX_LINE_BYTES, peekLine, type ProofEntry } from "./entry.ts";
 import type { ProofTail } from "./next_body.ts";
+import { syncDirectory } from "../../runtime/sync_path.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
 
 /** Suffix of the temporary file to which a compacted proof log is written. */
@@ -73,6 +75,7 @@ export class ProofLog {
       file.seekSync(this.#size, Deno.SeekMode.Start);
       await writeAll(file, line);
       await file.syncData();
+      if (this.#size === 0) await syncDirectory(dirname(this.path));
     } catch (error) {
       await file.truncate(this.#size).catch(() => {}); // if this fails, the next opening removes the partial line
       throw error;
@@ -101,7 +104,7 @@ export class ProofLog {
   async #compact({ identity, nowMs }: { identity: NodeIdentity; nowMs: number }): Promise<void> {
     const lines = compact(await this.lines(), { identity, nowMs, keptBytes: this.#limit / 2 });
     const bytes = new TextEncoder().encode(lines.map((line) => `${line}\n`).join(""));
-    await writeAtomically(this.path, bytes, { isDurable: true, draft: `${this.path}${DRAFT_SUFFIX}` });
+    await writeAtomically(this.path, bytes, { draft: `${this.path}${DRAFT_SUFFIX}` });
     this.#size = bytes.length;
   }
 

@@ -2,6 +2,7 @@ import { MAX_LOG_BYTES } from "./compact.ts";
 import { DAMAGED_SUFFIX, DRAFT_SUFFIX, ProofLog, readLines } from "./log_file.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { Log } from "../../runtime/log.ts";
+import { makeDirectory } from "../../runtime/sync_path.ts";
 
 /** Name of the directory with the proof logs, in the data directory. */
 export const PROOFS_DIR = "proofs";
@@ -29,7 +30,7 @@ export class ProofLogs {
   /** Opens or creates the proof log of a workload. Throws `invalid` for an invalid workload id. */
   async open(id: string): Promise<ProofLog> {
     const path = this.#path(id);
-    await Deno.mkdir(this.dir, { recursive: true, mode: 0o700 });
+    await makeDirectory(this.dir, { mode: 0o700 });
     return await ProofLog.open(path, {
       maxBytes: this.#maxLogBytes,
       onTorn: (bytes) => this.#log.warn("the end of a proof log was torn and is cut off", { path, bytes }),

@@ -1,3 +1,5 @@
+import { dirname } from "node:path";
+import { syncDirectory } from "../../runtime/sync_path.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
 
 /** Storage for a node's records: a file, or memory in tests. */
@@ -44,6 +46,7 @@ export class RecordFile implements RecordDisk {
       await file.seek(this.#size, Deno.SeekMode.Start);
       for (let rest = bytes; rest.length > 0;) rest = rest.subarray(await file.write(rest));
       await file.syncData();
+      if (this.#size === 0) await syncDirectory(dirname(this.path));
     } catch (error) {
       this.#isTorn = await file.truncate(this.#size).then(() => false, () => true);
       throw error;
@@ -53,7 +56,7 @@ export class RecordFile implements RecordDisk {
   }
 
   async replace(bytes: Uint8Array): Promise<void> {
-    await writeAtomically(this.path, bytes, { isDurable: true, draft: `${this.path}.new` });
+    await writeAtomically(this.path, bytes, { draft: `${this.path}.new` });
     this.#size = bytes.length;
     this.#isTorn = false;
   }

@@ -30,22 +30,27 @@ export type VoteAnswer = Pick<RunVoteResponse, "objection" | "taken">;
 export class RunVotes {
   readonly #path: string;
   readonly #votes: Map<string, Vote>;
+  /** Latest due time for which a lost vote may exist. */
+  readonly #lostUntilMs: number;
   #writing: Promise<void> = Promise.resolve();
   #next: Promise<void> | undefined;
 
-  private constructor(path: string, votes: Map<string, Vote>) {
+  private constructor(path: string, votes: Map<string, Vote>, lostUntilMs = -Infinity) {
+    this.#lostUntilMs = lostUntilMs;
     this.#path = path;
     this.#votes = votes;
   }
 
   /**
-   * Opens the file with this node's votes. Starts without votes if the file does not exist. Throws an Error if it cannot be read.
+   * Opens the file with this node's votes. Starts without votes if the file does not exist. If it is damaged, this node abstains
+   * from the runs on which it may have voted. Throws an Error if the file cannot be read.
    */
-  static async open(path: string): Promise<RunVotes> {
+  static async open(path: string, nowMs = Date.now()): Promise<RunVotes> {
     try {
       return new RunVotes(path, new Map(JSON.parse(await Deno.readTextFile(path))));
     } catch (cause) {
       if (cause instanceof Deno.errors.NotFound) return new RunVotes(path, new Map());
+      if (cause instanceof SyntaxError) return new RunVotes(path, new Map(), nowMs + MAX_CLOCK_AHEAD_MS);
       throw new Error(`Cannot read the votes "${path}": ${cause instanceof Error ? cause.message : cause}`, {
         cause,
       });
@@ -60,6 +65,7 @@ export class RunVotes {
     if (dueMs > nowMs + MAX_CLOCK_AHEAD_MS) {
       return { objection: "the clocks differ: it is not due yet", taken: false };
     }
+    if (dueMs <= this.#lostUntilMs) return { objection: "a node has lost its votes", taken: false };
     const latest = this.#votes.get(scheduleId);
     // A vote for a time that is still ahead was given while this node's clock was ahead. It would block all runs until then.
     const given = latest !== undefined && latest.dueMs > nowMs + MAX_CLOCK_AHEAD_MS ? undefined : latest;
@@ -96,9 +102,7 @@ export class RunVotes {
   #save(): Promise<void> {
     return this.#next ??= this.#writing.catch(() => {}).then(() => {
       this.#next = undefined;
-      return this.#writing = writeAtomically(this.#path, JSON.stringify([...this.#votes]), {
-        isDurable: true,
-      });
+      return this.#writing = writeAtomically(this.#path, JSON.stringify([...this.#votes]));
     });
   }
 }

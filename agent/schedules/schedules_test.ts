@@ -80,4 +80,8 @@ Deno.test("a member votes for one node per due time, also after a restart", asyn
     return next.vote(`t${i}`, { dueMs: 130_000, nodeId: "a" }, 130_000);
   }));
   assert.equal(await vote(next, 60_000, "a"), "", "the oldest vote is evicted");
+  await Deno.writeTextFile(path, "");
+  const damaged = await RunVotes.open(path, 80_000);
+  assert.match(await vote(damaged, 80_000 + MAX_CLOCK_AHEAD_MS, "b"), /lost its votes/);
+  assert.equal(await vote(damaged, 120_000, "b"), "");
 });

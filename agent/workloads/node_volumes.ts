@@ -9,6 +9,7 @@ import { TakenVolumes } from "../../runtime/volumes/taken_volumes.ts";
 import type { StoredVolume, VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import { volumeNames } from "./mounts.ts";
 import type { VolumeHolder, VolumeRecords } from "./volume_records.ts";
+import { makeDirectory } from "../../runtime/sync_path.ts";
 
 /** Dependencies of {@linkcode NodeVolumes}. */
 export interface NodeVolumesParts {
@@ -169,7 +170,7 @@ export class NodeVolumes {
       if (reason !== undefined) throw refusal(name, reason);
     };
     await check();
-    await Deno.mkdir(store.dir, { recursive: true, mode: 0o700 });
+    await makeDirectory(store.dir, { mode: 0o700 });
     await this.#requireFree(sizeBytes, `create volume "${name}"`);
     const isProvisional = replaced !== undefined;
     await store.create({ ...volume, createdAtMs: nowMs(), isProvisional }, async (dir) => {

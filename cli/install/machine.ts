@@ -3,6 +3,7 @@ import { dirname } from "node:path";
 import { CommandError } from "../exit.ts";
 import { SERVICE } from "./layout.ts";
 import type { ServiceState, Step } from "./plan.ts";
+import { makeDirectory, syncDirectory, syncFile } from "../../runtime/sync_path.ts";
 
 /** The machine on which the agent is installed. */
 export interface Machine {
@@ -16,6 +17,7 @@ export interface Machine {
 }
 
 const RESTART = ["restart", SERVICE];
+const ENABLED_DIR = "/etc/systemd/system/multi-user.target.wants";
 
 /** Runs `systemctl` on this machine. Returns its output. Throws {@linkcode CommandError} if it fails. */
 export async function systemctl(args: readonly string[]): Promise<string> {
@@ -38,7 +40,7 @@ export async function serviceState({ root, systemctl }: Machine): Promise<Servic
   };
 }
 
-/** Executes a step. Throws {@linkcode CommandError} if it fails. Files are replaced atomically. */
+/** Executes a step. Throws {@linkcode CommandError} if it fails. Files are replaced atomically, and synced to the disk. */
 export async function execute(step: Step, machine: Machine): Promise<void> {
   const at = (path: string) => `${machine.root}${path}`;
   try {
@@ -48,14 +50,18 @@ export async function execute(step: Step, machine: Machine): Promise<void> {
         return await writeWhole(at(step.path), (path) => Deno.writeTextFile(path, step.text, { mode }), mode);
       }
       case "remove":
-        return await Deno.remove(at(step.path), { recursive: true });
+        await Deno.remove(at(step.path), { recursive: true });
+        return await syncDirectory(dirname(at(step.path)));
       case "executable":
         return await replaceExecutable(
           { from: step.from, to: at(step.to), isRunning: step.isRunning },
           machine,
         );
       case "systemctl":
-        return void await machine.systemctl(step.args);
+        await machine.systemctl(step.args);
+        // systemctl does not sync the links by which it enables services.
+        if (existsSync(at(ENABLED_DIR))) await syncDirectory(at(ENABLED_DIR));
+        return;
     }
   } catch (error) {
     if (error instanceof CommandError) throw error;
@@ -87,6 +93,7 @@ async function replaceExecutable(
       const reason = (error as Error).message;
       if (!hasPrevious) throw error;
       await Deno.rename(previous, to);
+      await syncDirectory(dirname(to));
       await machine.systemctl(RESTART).catch((again) => {
         throw new CommandError(`${reason}; the previous agent is back, but does not start: ${again.message}`);
       });
@@ -98,14 +105,14 @@ async function replaceExecutable(
 
 /** Creates or replaces a file atomically. Creates missing parent directories. */
 async function writeWhole(path: string, write: (path: string) => Promise<void>, mode: number): Promise<void> {
-  await Deno.mkdir(dirname(path), { recursive: true });
+  await makeDirectory(dirname(path));
   const unfinished = `${path}.new`;
   try {
     await write(unfinished);
     await Deno.chmod(unfinished, mode);
-    using file = await Deno.open(unfinished, { read: true });
-    await file.sync();
+    await syncFile(unfinished);
     await Deno.rename(unfinished, path);
+    await syncDirectory(dirname(path));
   } catch (error) {
     await Deno.remove(unfinished).catch(() => {});
     throw error;

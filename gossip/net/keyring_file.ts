@@ -1,3 +1,4 @@
+import { dirname } from "node:path";
 import { X25519_BYTES } from "../codec/serf_push_pull.ts";
 import type { Log } from "../log.ts";
 import type { KeyMemory } from "../serf/key_queries.ts";
@@ -106,6 +107,8 @@ function writeFile(path: string, value: unknown, log: Log): void {
       file.close();
     }
     Deno.renameSync(temporary, path);
+    using directory = Deno.openSync(dirname(path));
+    directory.syncSync();
   } catch (error) {
     log.error("cannot store the key ring", {
       path,

@@ -5,6 +5,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { RuntimeError } from "../errors.ts";
 import { containerdConfig } from "./config.ts";
 import { reasonOf } from "../reason.ts";
+import { makeDirectory } from "../sync_path.ts";
 
 /** Options for {@linkcode PrivateContainerd}. */
 export interface PrivateContainerdOptions {
@@ -84,7 +85,7 @@ export class PrivateContainerd {
     });
     let log: number;
     try {
-      await Deno.mkdir(dir, { recursive: true, mode: 0o700 });
+      await makeDirectory(dir, { mode: 0o700 });
       await Deno.mkdir(stateDir, { recursive: true, mode: 0o711 });
       await Deno.writeTextFile(this.#configFile, config, { mode: 0o600 });
       log = openSync(this.logFile, "a", 0o600);

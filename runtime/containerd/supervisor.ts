@@ -2,6 +2,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { RuntimeError } from "../errors.ts";
 import type { Log } from "../log.ts";
 import { ContainerdClient } from "./client.ts";
+import { makeDirectory } from "../sync_path.ts";
 import { writeAtomically } from "../write_atomically.ts";
 import { type ContainerdProcess, PrivateContainerd, readIfThere } from "./private_containerd.ts";
 import { probe, waitUntilReady } from "./ready.ts";
@@ -144,7 +145,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
   /** Records that another program's containerd has this node's containers. */
   async #noteExternal(socket: string): Promise<void> {
     if (socket === this.#privateSocket) return;
-    await Deno.mkdir(this.#options.dataDir, { recursive: true, mode: 0o711 });
+    await makeDirectory(this.#options.dataDir, { mode: 0o711 });
     await writeAtomically(this.#externalFile, socket);
   }
 

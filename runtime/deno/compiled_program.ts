@@ -22,8 +22,7 @@ export function runCompiled<Exports>(
   return {
     exports: module.exports,
     storeCode: cachedData === undefined
-      ? () =>
-        writeAtomically(fileURLToPath(codeFile), script.createCachedData(), { mode: 0o644, isDurable: true })
+      ? () => writeAtomically(fileURLToPath(codeFile), script.createCachedData(), { mode: 0o644 })
       : undefined,
   };
 }

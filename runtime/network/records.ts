@@ -31,7 +31,7 @@ export interface GuestRecord {
 
 /**
  * Stores one JSON file per container network. The file is created before the network and removed after it, so that no network lacks
- * a file. Like host-local's leases, the files survive a reboot.
+ * a file. Like host-local's leases, the files survive a reboot. They are not synced, because a power failure also ends the networks.
  */
 export class GuestRecords {
   #ranges: Promise<IdRanges> | undefined;
@@ -40,7 +40,7 @@ export class GuestRecords {
 
   async write(record: GuestRecord): Promise<void> {
     const path = this.#path(record.id);
-    await writeAtomically(path, JSON.stringify(record), { draft: `${path}.tmp` });
+    await writeAtomically(path, JSON.stringify(record), { draft: `${path}.tmp`, isVolatile: true });
   }
 
   /** Returns the record of a container. Treats a malformed file as the record of a partially created network. */

@@ -1,8 +1,9 @@
 import { basename } from "node:path";
 import { allDone } from "../all_done.ts";
 import { directories, isDirectory } from "../container/directories.ts";
+import { syncDirectory } from "../sync_path.ts";
 import { writeAtomically } from "../write_atomically.ts";
-import { type StoredVolume, syncDirectory, TAKEN_FROM_FILE, type VolumeStore } from "./volume_store.ts";
+import { type StoredVolume, TAKEN_FROM_FILE, type VolumeStore } from "./volume_store.ts";
 
 /** Prefix of the directories of incomplete copies; no valid volume name begins with it. */
 const INCOMING = ".incoming-";
@@ -53,13 +54,13 @@ export class TakenVolumes {
 
   /** Stores the start time of an rsync pass. {@linkcode begin} returns it for the next pass. */
   async note(name: string, sinceMs: number): Promise<void> {
-    await writeAtomically(`${this.#incoming(name)}/${SINCE_FILE}`, `${sinceMs}`, { isDurable: true });
+    await writeAtomically(`${this.#incoming(name)}/${SINCE_FILE}`, `${sinceMs}`);
   }
 
   /** Makes a complete copy available to the workload that moves here. `from` is the id of the sending node. */
   async complete(volume: StoredVolume, from: string): Promise<void> {
     const dir = this.#incoming(volume.name);
-    await writeAtomically(`${dir}/${TAKEN_FROM_FILE}`, from, { isDurable: true });
+    await writeAtomically(`${dir}/${TAKEN_FROM_FILE}`, from);
     await Deno.rename(dir, this.#store.path(volume.name));
     await this.#store.put(volume);
     await syncDirectory(this.#store.dir);

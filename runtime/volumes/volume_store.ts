@@ -1,6 +1,7 @@
 import { allDone } from "../all_done.ts";
 import { directories, isDirectory } from "../container/directories.ts";
 import { RuntimeError } from "../errors.ts";
+import { makeDirectory, syncDirectory } from "../sync_path.ts";
 import { writeAtomically } from "../write_atomically.ts";
 import { isVolumeName, VOLUME_NAME_RULE } from "./names.ts";
 
@@ -65,11 +66,9 @@ export class VolumeStore {
   async put({ name, createdAtMs, workload, target }: StoredVolume): Promise<void> {
     const path = this.path(name);
     // Mode 0700 prevents access by other users of the host, whose ids can coincide with those of file owners in the volume.
-    await Deno.mkdir(this.dir, { recursive: true, mode: 0o700 });
-    await Deno.mkdir(path, { recursive: true, mode: 0o700 });
-    await writeAtomically(`${path}/volume.json`, JSON.stringify({ name, createdAtMs, workload, target }), {
-      isDurable: true,
-    });
+    await makeDirectory(this.dir, { mode: 0o700 });
+    await makeDirectory(path, { mode: 0o700 });
+    await writeAtomically(`${path}/volume.json`, JSON.stringify({ name, createdAtMs, workload, target }));
   }
 
   /**
@@ -85,10 +84,10 @@ export class VolumeStore {
     if (await isDirectory(path)) throw refusal;
     // Has the prefix of removed volumes, so that `clean` deletes the directory if the creation is interrupted.
     const draft = `${this.dir}/${REMOVED}${crypto.randomUUID()}`;
-    await Deno.mkdir(draft, { recursive: true, mode: 0o700 });
+    await makeDirectory(draft, { mode: 0o700 });
     try {
       await fill(draft);
-      await writeAtomically(`${draft}/volume.json`, JSON.stringify(volume), { isDurable: true });
+      await writeAtomically(`${draft}/volume.json`, JSON.stringify(volume));
       await Deno.rename(draft, path);
     } catch (error) {
       await Deno.remove(draft, { recursive: true });
@@ -127,6 +126,7 @@ export class VolumeStore {
       if (error instanceof Deno.errors.NotFound) return () => Promise.resolve();
       throw error;
     }
+    await syncDirectory(this.dir);
     return () => Deno.remove(removed, { recursive: true });
   }
 
@@ -159,10 +159,4 @@ export class VolumeStore {
       target: typeof target === "string" ? target : "",
     };
   }
-}
-
-/** Syncs the names in a directory to the disk, so that they survive a power failure. */
-export async function syncDirectory(path: string): Promise<void> {
-  using dir = await Deno.open(path);
-  await dir.sync().catch(() => {}); // some file systems cannot, and do not need it
 }

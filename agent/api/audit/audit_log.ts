@@ -1,5 +1,8 @@
+import { Buffer } from "node:buffer";
+import { dirname } from "node:path";
 import { reasonOf } from "../../../runtime/reason.ts";
 import type { Log } from "../../../runtime/log.ts";
+import { syncDirectory, syncFile } from "../../../runtime/sync_path.ts";
 import { writeAtomically } from "../../../runtime/write_atomically.ts";
 import { type AuditEntry, entryLine, parseEntry, partyOf } from "./entry.ts";
 import { fairShare, type PartyLine } from "./fair_share.ts";
@@ -33,7 +36,7 @@ export interface AuditLogOptions {
 }
 
 /**
- * Audit log of a node: a file of JSON lines with mode 0600 and bounded size. Entries are written in the
+ * Audit log of a node: a file of JSON lines with mode 0600 and bounded size. Entries are written and synced in the
  * background, so that a slow disk does not delay calls.
  */
 export class AuditLog implements Audit, AsyncDisposable {
@@ -119,7 +122,10 @@ export class AuditLog implements Audit, AsyncDisposable {
       const text = lines.map((line) => `${line.text}\n`).join("");
       try {
         await Deno.writeTextFile(this.#path, text, { append: true, mode: 0o600 });
-        if ((await Deno.stat(this.#path)).size > this.#options.maxBytes) await this.#shrink();
+        await syncFile(this.#path);
+        const { size } = await Deno.stat(this.#path);
+        if (size === Buffer.byteLength(text)) await syncDirectory(dirname(this.#path)); // the file is new
+        if (size > this.#options.maxBytes) await this.#shrink();
       } catch (error) {
         this.#options.log.error("cannot write the audit log", {
           file: this.#path,

@@ -1,6 +1,7 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { isIP } from "node:net";
 import { reasonOf } from "../../../runtime/reason.ts";
+import { makeDirectory } from "../../../runtime/sync_path.ts";
 import { writeAtomically } from "../../../runtime/write_atomically.ts";
 import type { AgentConfig, TlsFiles } from "../../config.ts";
 import { pem } from "../../peer/certificate.ts";
@@ -51,7 +52,7 @@ export async function apiCertificate(
   try {
     const keyPem = pem("PRIVATE KEY", await key.get());
     const names = new Set([nodeName, ...hosts.filter((host) => !isWildcard(host)), address, ...LOCAL_NAMES]);
-    await Deno.mkdir(dataDir, { recursive: true });
+    await makeDirectory(dataDir);
     await writeAtomically(keyFile, keyPem);
     const certificate = await readCertificate(certFile);
     if (certificate === undefined || !fits(certificate, { key: keyPem, names, nowMs })) {
