@@ -5,7 +5,7 @@ const PROGRAM_DIRS = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bi
 const PACKAGES: Readonly<Record<string, readonly string[]>> = {
   containerd: program("containerd"),
   runc: program("runc"),
-  "containernetworking-plugins": ["/usr/lib/cni/ptp", "/opt/cni/bin/ptp"],
+  "containernetworking-plugins": ["/usr/lib/cni/host-local", "/opt/cni/bin/host-local"],
   iptables: program("iptables"),
   nftables: program("nft"),
   iproute2: program("ip"),

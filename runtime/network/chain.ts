@@ -1,8 +1,6 @@
 import type { CniPlugin, CniResult } from "./cni.ts";
+import { GUEST_INTERFACE, newVethName } from "./interface_names.ts";
 import type { Subnet } from "./subnet.ts";
-
-/** Name of the container's interface in its network namespace. */
-export const GUEST_INTERFACE = "eth0";
 
 /** Name of the CNI network, and of the directory in which the IPAM plugin host-local stores its leases. */
 export const NETWORK_NAME = "hypercore";
@@ -17,7 +15,8 @@ export interface ChainOptions {
 }
 
 /**
- * Returns the CNI plugins for a network namespace in which `lo` is active, in the order of ADD.
+ * Returns the CNI plugins for a network namespace in which `lo` is active, in the order of ADD. The first one only leases
+ * an address. The agent creates the veth pair itself, because the plugin ptp cannot name it.
  *
  * There are no plugins for masquerading and forwarding. Firewall rules for the whole subnet do both: they are faster, stay correct
  * if a network namespace disappears, and can be restored all at once.
@@ -25,8 +24,7 @@ export interface ChainOptions {
 export function pluginChain(options: ChainOptions): CniPlugin[] {
   const chain: CniPlugin[] = [
     {
-      type: "ptp",
-      ipMasq: false,
+      type: "host-local",
       ipam: {
         type: "host-local",
         ranges: [[{ subnet: options.subnet.cidr, gateway: options.subnet.gateway }]],
@@ -39,10 +37,15 @@ export function pluginChain(options: ChainOptions): CniPlugin[] {
   return chain;
 }
 
-/** Returns the names of the CNI plugins that must be installed, including the IPAM plugin. */
+/** Returns the names of the CNI plugins that must be installed. */
 export function requiredPlugins(options: { tap: boolean }): string[] {
-  const types = ["ptp", "host-local"];
-  return options.tap ? [...types, "tc-redirect-tap"] : types;
+  return options.tap ? ["host-local", "tc-redirect-tap"] : ["host-local"];
+}
+
+/** Adds a veth pair with a new name to the result of the IPAM plugin, as later plugins expect it. */
+export function withInterfaces(lease: CniResult, netnsPath: string): CniResult {
+  const interfaces = [{ name: newVethName() }, { name: GUEST_INTERFACE, sandbox: netnsPath }];
+  return { ...lease, interfaces, ips: lease.ips?.map((ip) => ({ ...ip, interface: 1 })) };
 }
 
 /** Network link of a container: its address, its gateway, and the host's end of its veth pair. */

@@ -15,15 +15,16 @@ export const MAX_PAUSE_MS = 30_000;
 const CONFLICT_PAUSES = 4;
 
 /**
- * Schedules checks of the host's firewall rules: soon after each change, otherwise at a long interval. If another program keeps
- * removing the rules, uses exponential backoff.
+ * Schedules checks of the host's firewall rules or links: soon after each change, otherwise at an interval. If another program keeps
+ * removing them, uses exponential backoff.
  */
 export class CheckSchedule {
   #dueMs: number;
   #restoredMs = -Infinity;
   #pauseMs = 0;
 
-  constructor(nowMs: number, readonly intervalMs: number) {
+  /** `conflictPauseMs` is the maximum backoff after a successful restoration. */
+  constructor(nowMs: number, readonly intervalMs: number, readonly conflictPauseMs = MAX_PAUSE_MS) {
     this.#dueMs = nowMs + intervalMs;
   }
 
@@ -42,7 +43,8 @@ export class CheckSchedule {
     this.#dueMs = nowMs + this.intervalMs;
     if (outcome === "intact") return;
     const isConflict = nowMs - this.#restoredMs < this.#pauseMs * CONFLICT_PAUSES;
-    this.#pauseMs = isConflict ? Math.min(MAX_PAUSE_MS, this.#pauseMs * 2) : FIRST_PAUSE_MS;
+    const maxMs = outcome === "failed" ? MAX_PAUSE_MS : this.conflictPauseMs;
+    this.#pauseMs = isConflict ? Math.min(maxMs, this.#pauseMs * 2) : FIRST_PAUSE_MS;
     this.#restoredMs = nowMs;
     this.#dueMs = nowMs + (outcome === "failed" ? this.#pauseMs : Math.max(this.intervalMs, this.#pauseMs));
   }

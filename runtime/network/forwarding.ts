@@ -37,18 +37,40 @@ export class Forwarding {
 
   /** Inserts missing rules; returns whether any was missing. Throws `failed`. */
   async ensure(signal?: AbortSignal): Promise<boolean> {
-    let missing = "";
+    const { missing } = await this.#find(signal);
+    await this.#commit(missing.map((rule) => `-I ${rule}`), signal);
+    return missing.length > 0;
+  }
+
+  /** Reports whether any of the rules exists. Throws `failed`. */
+  async exists(): Promise<boolean> {
+    return (await this.#find()).present.length > 0;
+  }
+
+  /** Removes the rules, including copies that a restored dump of the firewall has added. Throws `failed`. */
+  async remove(): Promise<void> {
+    await this.#commit((await this.#find()).present.map((rule) => `-D ${rule}`));
+  }
+
+  /** Returns the rules that exist, once per copy, and the missing ones. Each begins with its chain. */
+  async #find(signal?: AbortSignal): Promise<{ present: string[]; missing: string[] }> {
+    const [present, missing]: string[][] = [[], []];
     for (const [chain, rules] of Object.entries(this.#rules)) {
-      const listing = await this.#iptables({ program: "iptables", args: ["-S", chain], signal });
-      for (const rule of rules) {
-        if (!listing.includes(`-A ${chain} ${rule}\n`)) missing += `-I ${chain} ${rule}\n`;
+      const lines = (await this.#iptables({ program: "iptables", args: ["-S", chain], signal })).split("\n");
+      for (const rule of rules.map((rule) => `${chain} ${rule}`)) {
+        const copies = lines.filter((line) => line === `-A ${rule}`);
+        if (copies.length === 0) missing.push(rule);
+        present.push(...copies.map(() => rule));
       }
     }
-    if (missing === "") return false;
-    // One transaction, because each takes about as long as that of all rules.
-    const stdin = `*filter\n${missing}COMMIT\n`;
+    return { present, missing };
+  }
+
+  /** Runs commands in one transaction, because each takes about as long as that of all rules. */
+  async #commit(commands: readonly string[], signal?: AbortSignal): Promise<void> {
+    if (commands.length === 0) return;
+    const stdin = `*filter\n${commands.join("\n")}\nCOMMIT\n`;
     await this.#iptables({ program: "iptables-restore", args: ["--noflush"], stdin, signal });
-    return true;
   }
 
   /**

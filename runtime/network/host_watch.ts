@@ -1,10 +1,15 @@
 import type { Log } from "../log.ts";
 import { BLIND_CHECK_MS, CheckSchedule, IDLE_CHECK_MS } from "./check_schedule.ts";
+import { type LinkEvent, LinkEvents } from "./link_events.ts";
 import { type RuleEvent, RuleEvents } from "./rule_events.ts";
 import { VIRTUAL_CHAIN } from "./virtual_addresses.ts";
 
 /** Interval for reading the kernel's change events, milliseconds. */
 const POLL_MS = 500;
+/** Maximum backoff between two restorations of links, milliseconds. A network manager may damage one after the other. */
+const MAX_LINK_PAUSE_MS = 1_500;
+/** Maximum number of restored objects that a line of the log names. */
+const MAX_LOGGED = 10;
 /**
  * Matches the names of chains that contain the rules of a single container. {@linkcode HostWatch} ignores changes of these chains
  * and of {@linkcode VIRTUAL_CHAIN}, because the agent itself changes them with every container.
@@ -17,52 +22,85 @@ export interface HostWatchOptions {
   table: string;
   /** Restores missing firewall rules; returns whether any was missing. */
   ensure: () => Promise<boolean>;
+  /** Restores interfaces, addresses and routes; returns the names of what was damaged. */
+  restoreLinks: () => Promise<string[]>;
+  /** Reports whether an event may have damaged what `restoreLinks` restores. */
+  harmsLinks: (event: LinkEvent) => boolean;
   /** Enables IP forwarding; returns whether it was disabled. */
   enableForwarding: () => Promise<boolean>;
   log: Log;
 }
 
 /**
- * Watches the containers' firewall rules and IP forwarding until disposal. If another program removes or disables them, restores
- * them within seconds.
+ * Watches the containers' firewall rules, their links and IP forwarding until disposal. If another program removes or changes them,
+ * restores them within seconds. Rules and links have separate backoffs, so that a conflict over one does not delay the other.
  */
 export class HostWatch implements AsyncDisposable {
   readonly #options: HostWatchOptions;
-  readonly #events: RuleEvents | undefined;
-  readonly #schedule: CheckSchedule;
+  readonly #ruleEvents: RuleEvents | undefined;
+  readonly #linkEvents: LinkEvents | undefined;
+  readonly #rules: CheckSchedule;
+  readonly #links: CheckSchedule;
   readonly #timer: ReturnType<typeof setInterval>;
-  #running: Promise<void> | undefined;
+  readonly #running = new Map<CheckSchedule, Promise<void>>();
 
   constructor(options: HostWatchOptions) {
     this.#options = options;
     try {
-      this.#events = new RuleEvents();
+      this.#linkEvents = new LinkEvents();
+      this.#ruleEvents = new RuleEvents();
     } catch (error) {
-      options.log.warn("firewall rules are checked periodically", { error: String(error) });
+      options.log.warn("the network of guests is checked periodically", { error: String(error) });
     }
-    this.#schedule = new CheckSchedule(performance.now(), this.#events ? IDLE_CHECK_MS : BLIND_CHECK_MS);
+    const nowMs = performance.now();
+    this.#rules = new CheckSchedule(nowMs, this.#ruleEvents ? IDLE_CHECK_MS : BLIND_CHECK_MS);
+    this.#links = new CheckSchedule(nowMs, this.#linkEvents ? Infinity : BLIND_CHECK_MS, MAX_LINK_PAUSE_MS);
+    // Links may have been damaged while no agent ran.
+    this.#links.changed(nowMs);
     this.#timer = setInterval(() => {
-      this.#running ??= this.#poll().catch((error) => {
-        options.log.warn("cannot restore the network of guests", { error: String(error) });
-        this.#schedule.checked(performance.now(), "failed");
-      }).finally(() => this.#running = undefined);
+      this.#start(this.#rules, () => this.#pollRules());
+      this.#start(this.#links, () => this.#pollLinks());
     }, POLL_MS);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     clearInterval(this.#timer);
-    await this.#running;
-    this.#events?.[Symbol.dispose]();
+    await Promise.all(this.#running.values());
+    this.#ruleEvents?.[Symbol.dispose]();
+    this.#linkEvents?.[Symbol.dispose]();
   }
 
-  async #poll(): Promise<void> {
+  /** Starts a poll, unless the previous one of its schedule still runs. */
+  #start(schedule: CheckSchedule, poll: () => Promise<void>): void {
+    if (this.#running.has(schedule)) return;
+    const polled = poll().catch((error) => {
+      this.#options.log.warn("cannot restore the network of guests", { error: String(error) });
+      schedule.checked(performance.now(), "failed");
+    });
+    this.#running.set(schedule, polled.finally(() => this.#running.delete(schedule)));
+  }
+
+  async #pollRules(): Promise<void> {
     const { ensure, enableForwarding, log, table } = this.#options;
     if (await enableForwarding()) log.warn("another program turned IP forwarding off: it is on again");
-    if (this.#events?.changed((event) => matters(event, table))) this.#schedule.changed(performance.now());
-    if (!this.#schedule.isDue(performance.now())) return;
+    if (this.#ruleEvents?.changed((event) => matters(event, table))) this.#rules.changed(performance.now());
+    if (!this.#rules.isDue(performance.now())) return;
     const restored = await ensure();
-    this.#schedule.checked(performance.now(), restored ? "restored" : "intact");
+    this.#rules.checked(performance.now(), restored ? "restored" : "intact");
     if (restored) log.warn("another program removed firewall rules of guests: they are restored");
+  }
+
+  async #pollLinks(): Promise<void> {
+    const { restoreLinks, harmsLinks, log } = this.#options;
+    if (this.#linkEvents?.changed(harmsLinks)) this.#links.changed(performance.now());
+    if (!this.#links.isDue(performance.now())) return;
+    const restored = await restoreLinks();
+    this.#links.checked(performance.now(), restored.length > 0 ? "restored" : "intact");
+    if (restored.length === 0) return;
+    log.warn("another program changed interfaces, addresses or routes of guests: they are restored", {
+      count: restored.length,
+      of: restored.slice(0, MAX_LOGGED),
+    });
   }
 }
 

@@ -5,34 +5,35 @@ import { reasonOf } from "../reason.ts";
 import { Semaphore } from "../semaphore.ts";
 import { SharedLock } from "../shared_lock.ts";
 import {
-  GUEST_INTERFACE,
   type GuestLink,
   guestLink,
   NETWORK_NAME,
   pluginChain,
   requiredPlugins,
+  withInterfaces,
 } from "./chain.ts";
 import { type CniCall, CniDriver, type CniResult, inNetns } from "./cni.ts";
 import { type RunCommand, runCommand } from "./command.ts";
 import { conntrack } from "./conntrack.ts";
 import type { GuestNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
 import { Forwarding } from "./forwarding.ts";
+import { checkId, isValidId } from "./guest_id.ts";
+import { GUEST_INTERFACE } from "./interface_names.ts";
 import { Isolation } from "./isolation.ts";
+import { GuestLinks } from "./links.ts";
 import { NetnsDriver } from "./netns.ts";
 import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
 import { RelayRoute } from "./relay_route.ts";
-import { type GuestRecord, GuestRecords, isolatedGuest, readLeases } from "./records.ts";
+import { completeLink, type GuestRecord, GuestRecords, isolatedGuest, readLeases } from "./records.ts";
 import type { NetworkRules } from "./rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
 import { parseSubnet, type Subnet } from "./subnet.ts";
-import { vethSettings, type WriteSysctl, writeSysctl } from "./sysctl.ts";
+import { type WriteSysctl, writeSysctl } from "./sysctl.ts";
 import { HostWatch } from "./host_watch.ts";
-import type { VirtualAddresses } from "./virtual_addresses.ts";
+import { VIRTUAL_NETWORK, type VirtualAddresses } from "./virtual_addresses.ts";
 
 /** Maximum number of concurrent attach and detach operations; others are queued. */
 export const MAX_CONCURRENT_CHANGES = 8;
-
-const IP_TIMEOUT_MS = 30_000;
 
 /** Kernel setting that enables forwarding of containers' packets. */
 const FORWARDING = ["ipv4/ip_forward", "1"] as const;
@@ -53,7 +54,7 @@ export interface GuestNetworksOptions {
 }
 
 /**
- * Networks of containers, created by CNI plugins. Each container has a network namespace with the interface `lo` and one end of a
+ * Networks of containers. Each container has a network namespace with the interface `lo` and one end of a
  * veth pair. iptables rules permit the forwarding of packets, and an nft table isolates the containers. All state is on disk and in
  * the kernel, so the networks survive a restart of the agent.
  */
@@ -65,6 +66,7 @@ export class GuestNetworks implements Network {
   readonly #records: GuestRecords;
   readonly #netns: NetnsDriver;
   readonly #cni: CniDriver;
+  readonly #links: GuestLinks;
   readonly #isolation: Isolation;
   readonly #forwarding: Forwarding;
   readonly #relayRoute: RelayRoute;
@@ -91,13 +93,14 @@ export class GuestNetworks implements Network {
     this.#forwarding = new Forwarding({ subnet: this.#subnet, run });
     this.#log = options.log;
     this.#writeSysctl = options.writeSysctl ?? writeSysctl;
+    this.#links = new GuestLinks({ subnet: this.#subnet, run, writeSysctl: this.#writeSysctl });
   }
 
   async ensureHost(signal?: AbortSignal): Promise<boolean> {
     await Deno.mkdir(this.#records.dir, { recursive: true, mode: 0o700 });
     await this.#netns.prepareDirectory();
     await this.#writeSysctl(...FORWARDING);
-    await this.#ensureGateway(signal);
+    await this.#links.addGateway(signal);
     await this.#relayRoute.restore();
     const restored = await this.#tableLock.run(async () => {
       const links = await this.#records.links();
@@ -110,13 +113,15 @@ export class GuestNetworks implements Network {
   }
 
   /**
-   * Watches the firewall rules and IP forwarding in this process's network namespace until disposal. If another program removes or
-   * disables them, restores them within seconds.
+   * Watches the firewall rules, the links and IP forwarding in this process's network namespace until disposal. If another program
+   * removes or changes them, restores them within seconds.
    */
   watch(): AsyncDisposable {
     return new HostWatch({
       table: tableName(this.#subnet),
       ensure: () => this.ensureHost(),
+      restoreLinks: () => this.#restoreLinks(),
+      harmsLinks: (event) => this.#links.isHarmedBy(event),
       enableForwarding: () => this.#writeSysctl(...FORWARDING),
       log: this.#log,
     });
@@ -235,7 +240,7 @@ export class GuestNetworks implements Network {
     ]);
     const liveIds = await live();
     for (const id of candidates) {
-      if (liveIds.has(id) || this.#guests.isBusy(id) || this.#prepared?.has(id) || !ID.test(id)) continue;
+      if (liveIds.has(id) || this.#guests.isBusy(id) || this.#prepared?.has(id) || !isValidId(id)) continue;
       const removed = await this.#change(id, () => this.#detach(id));
       for (const key of Object.keys(total) as (keyof NetworkGarbage)[]) total[key] += removed[key];
     }
@@ -243,13 +248,19 @@ export class GuestNetworks implements Network {
     return total;
   }
 
-  /** Assigns the gateway's address to the host before the first container exists, so that programs can listen on this address. */
-  async #ensureGateway(signal?: AbortSignal): Promise<void> {
-    const args = ["address", "replace", `${this.gateway}/32`, "dev", "lo"];
-    const { code, stderr } = await this.#run({ program: "ip", args, timeoutMs: IP_TIMEOUT_MS, signal });
-    if (code !== 0) {
-      throw new RuntimeError("failed", `Cannot add address "${this.gateway}": ${stderr.trim()}`);
-    }
+  /** Restores the node's ends of all links, the gateway's address and the relay's route. Returns the names of what was damaged. */
+  async #restoreLinks(): Promise<string[]> {
+    const listing = await this.#links.list();
+    const restored = await this.#links.restoreGateway(listing) ? [this.gateway] : [];
+    if (await this.#relayRoute.restore()) restored.push(VIRTUAL_NETWORK);
+    await this.#records.forEachId((id) =>
+      this.#guests.run(id, async () => {
+        const link = completeLink(await this.#records.read(id));
+        if (link === undefined || !this.#netns.isUsable(id)) return;
+        if (await this.#links.restore(link, { netnsPath: this.#netns.path(id), listing })) restored.push(id);
+      })
+    );
+    return restored;
   }
 
   /**
@@ -262,7 +273,7 @@ export class GuestNetworks implements Network {
 
   async #existing(id: string): Promise<GuestNetwork | undefined> {
     const record = await this.#records.read(id);
-    const link = record?.complete && record.result ? guestLink(record.result) : undefined;
+    const link = completeLink(record);
     if (link === undefined || !this.#netns.isUsable(id)) return undefined;
     return this.#guest(record!, link);
   }
@@ -318,7 +329,7 @@ export class GuestNetworks implements Network {
     const netnsPath = await this.#netns.create(id, { firstHostId: record.firstHostId });
     const call = this.#caller({ cniId: id, netnsPath, signal });
     const [first, ...rest] = this.#chain(record);
-    let result = await call({ verb: "ADD", plugin: first }) as CniResult;
+    let result = withInterfaces(await call({ verb: "ADD", plugin: first }) as CniResult, netnsPath);
     const link = guestLink(result);
     if (link === undefined) {
       throw new RuntimeError(
@@ -327,9 +338,15 @@ export class GuestNetworks implements Network {
       );
     }
     const guest = this.#guest(record, link);
-    options.onAddress?.(guest);
-    for (const [name, value] of vethSettings(link.hostInterface)) await this.#writeSysctl(name, value);
-    await this.#addGuest({ ...record, result }, signal);
+    try {
+      await this.#links.create(link, { netnsPath, signal });
+      options.onAddress?.(guest);
+      await this.#links.configure(link);
+      await this.#addGuest({ ...record, result }, signal);
+    } catch (error) {
+      this.#links.forget(link);
+      throw error;
+    }
     for (const plugin of rest) result = await call({ verb: "ADD", plugin, prevResult: result }) ?? result;
     await this.#records.write({ ...record, result, complete: true });
     return guest;
@@ -383,8 +400,9 @@ export class GuestNetworks implements Network {
     }
     const result = record?.result;
     const call = this.#caller({ cniId, netnsPath: isUsable ? this.#netns.path(id) : "" });
-    // `lo` needs no DEL, because it disappears with the namespace.
+    if (link) this.#links.forget(link);
     for (const plugin of this.#chain({ tap: record?.tap ?? false }).reverse()) {
+      if (plugin.ipam && isUsable) await this.#links.remove(this.#netns.path(id));
       await call({ verb: "DEL", plugin, prevResult: result });
     }
     for (const name of new Set([id, cniId])) if (await this.#netns.remove(name)) removed.netns = 1;
@@ -427,12 +445,4 @@ export class GuestNetworks implements Network {
         signal: context.signal,
       });
   }
-}
-
-/** Matches valid container ids, which become file names, namespace names and CNI container ids (specification 1.0.0, section 2). */
-const ID = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/;
-
-function checkId(id: string): void {
-  if (ID.test(id)) return;
-  throw new RuntimeError("invalid", `Cannot use network id "${id.slice(0, 64)}": it is not a plain name`);
 }

@@ -335,7 +335,7 @@ Deno.test("a missing plugin is reported with its search path before any change",
   await rejectsWith(
     networks.attach(site.id("a")),
     "precondition",
-    /CNI plugin "ptp": it is not in \/nonexistent\/a, \/nonexistent\/b/,
+    /CNI plugin "host-local": it is not in \/nonexistent\/a, \/nonexistent\/b/,
   );
   await rejectsWith(site.networks().attach(site.id("a"), { tap: true }), "precondition", /"tc-redirect-tap"/);
   assert.deepEqual(await site.traces(), NOTHING);

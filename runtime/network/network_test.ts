@@ -24,9 +24,9 @@ Deno.test("invalid subnets are rejected with the reason", () => {
   for (const [text, reason] of cases) assert.throws(() => parseSubnet(text), reason, text);
 });
 
-Deno.test("the chain is ptp, and tc-redirect-tap for VMs", () => {
+Deno.test("the chain is host-local, and tc-redirect-tap for VMs", () => {
   const options = { subnet: parseSubnet("10.1.0.0/24"), ipamDir: "/d" };
-  assert.deepEqual(pluginChain({ ...options, tap: false }).map((plugin) => plugin.type), ["ptp"]);
+  assert.deepEqual(pluginChain({ ...options, tap: false }).map((plugin) => plugin.type), ["host-local"]);
   assert.equal(pluginChain({ ...options, tap: true }).at(-1)?.type, "tc-redirect-tap");
 });
 

@@ -1,4 +1,4 @@
-import { guestLink } from "./chain.ts";
+import { type GuestLink, guestLink } from "./chain.ts";
 import type { CniResult } from "./cni.ts";
 import type { IsolatedGuest } from "./ruleset.ts";
 import type { NetworkRules } from "./rules.ts";
@@ -81,6 +81,20 @@ export class GuestRecords {
   }
 
   /**
+   * Calls `visit` for the id of each record, one at a time. Lists the records twice, so that one that is renamed meanwhile is not
+   * missed. If calls fail, continues and then throws the first error.
+   */
+  async forEachId(visit: (id: string) => Promise<void>): Promise<void> {
+    const errors: unknown[] = [];
+    const first = new Set(await this.ids());
+    for (const id of first) await visit(id).catch((error) => errors.push(error));
+    for (const id of new Set(await this.ids()).difference(first)) {
+      await visit(id).catch((error) => errors.push(error));
+    }
+    if (errors.length > 0) throw errors[0];
+  }
+
+  /**
    * Returns the current container id of each network, keyed by the container id that was passed to the CNI plugins. The ids differ
    * if the container uses a prepared network.
    */
@@ -125,6 +139,11 @@ export class GuestRecords {
   #path(id: string): string {
     return `${this.dir}/${id}.json`;
   }
+}
+
+/** Returns the link of a network that was created completely; otherwise undefined. */
+export function completeLink(record: GuestRecord | undefined): GuestLink | undefined {
+  return record?.complete && record.result ? guestLink(record.result) : undefined;
 }
 
 /** Returns a container's entry of the nft table; undefined if the record has no address. */

@@ -45,18 +45,11 @@ export class RelayRoute {
     return this.#isPossible;
   }
 
-  /** Restores the route if another program has removed it. Does nothing if the route was never added. */
-  async restore(): Promise<void> {
-    if (!this.#isPossible) return;
-    const { code, stderr } = await this.#run("ip", [
-      "route",
-      "replace",
-      "local",
-      VIRTUAL_NETWORK,
-      "dev",
-      "lo",
-    ]);
-    if (code === 0) return;
+  /** Restores the route if another program has removed it, and returns whether it did. Does nothing if the route was never added. */
+  async restore(): Promise<boolean> {
+    if (!this.#isPossible) return false;
+    const { code, stderr } = await this.#run("ip", ["route", "add", "local", VIRTUAL_NETWORK, "dev", "lo"]);
+    if (code === 0 || stderr.includes("File exists")) return code === 0;
     throw new RuntimeError("failed", `Cannot add route "${VIRTUAL_NETWORK}": ${stderr.trim()}`);
   }
 

@@ -79,13 +79,13 @@ export class Site implements AsyncDisposable {
     const table = (await this.host.run("nft", "list", "ruleset")).stdout;
     return {
       veths:
-        (await this.host.run("ip", "-o", "link")).stdout.split("\n").filter((line) => /: veth/.test(line))
+        (await this.host.run("ip", "-o", "link")).stdout.split("\n").filter((line) => /: hc-v/.test(line))
           .length,
       netns: (await this.host.guestNetns({ isAll: true })).length,
       leases: await files(`${this.dir}/network/ipam/hypercore`),
       records: await files(`${this.dir}/network/guests`),
       rules: rules.filter((line) => line.includes("192.168.127.") && !line.includes(SUBNET)),
-      elements: [...table.matchAll(/"veth[^"]*"/g)].length,
+      elements: [...table.matchAll(/"hc-v[^"]*"/g)].length,
     };
   }
 

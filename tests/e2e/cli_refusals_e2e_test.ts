@@ -107,7 +107,7 @@ Deno.test("a missing CNI plugin is reported by name and changes nothing", async 
   await agent.load(busyboxImage(), IMAGE);
   const before = await agent.inventory();
   const outcome = await agent.cli(["spawn", "--image-ref", IMAGE, "--mem", "64"]);
-  assertRefused(outcome, { code: 1, message: /CNI plugin "?\w+"?.*\/nonexistent\/cni/ });
+  assertRefused(outcome, { code: 1, message: /CNI plugin "host-local".*\/nonexistent\/cni/ });
   assert.deepEqual(await agent.inventory(), before);
 });
 

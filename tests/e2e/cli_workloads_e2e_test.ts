@@ -148,9 +148,9 @@ Deno.test("Ctrl-C rolls back a spawn", async () => {
   const cniDir = await Deno.makeTempDir({ prefix: "hc-cni-" });
   await using _ = { [Symbol.asyncDispose]: () => Deno.remove(cniDir, { recursive: true }) };
   const script =
-    `#!/bin/sh\n[ "$CNI_COMMAND" = ADD ] || exec /usr/lib/cni/ptp\ncase $CNI_CONTAINERID in ready--*) exit 1; esac\n` +
+    `#!/bin/sh\n[ "$CNI_COMMAND" = ADD ] || exec /usr/lib/cni/host-local\ncase $CNI_CONTAINERID in ready--*) exit 1; esac\n` +
     `: >${cniDir}/reached\nexec sleep 600\n`;
-  await Deno.writeTextFile(`${cniDir}/ptp`, script, { mode: 0o755 });
+  await Deno.writeTextFile(`${cniDir}/host-local`, script, { mode: 0o755 });
   await using agent = await LiveAgent.start({ flags: ["--cni-path", cniDir, "--cni-path", "/usr/lib/cni"] });
   await agent.load(busyboxImage(), IMAGE);
   const before = await agent.inventory();

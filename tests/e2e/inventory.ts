@@ -53,10 +53,10 @@ async function everything(agent: LiveAgent): Promise<Inventory> {
     snapshots: snapshots.sort(),
     leases: leases.map(({ id }) => id).sort(),
     netns: (await host.guestNetns()).sort(),
-    links: [...links.matchAll(/^veth\w+/gm)].map(([name]) => name).sort(),
+    links: [...links.matchAll(/^hc-v\w+/gm)].map(([name]) => name).sort(),
     addresses: fileNames(`${dataDir}/network/ipam`).filter((name) => /\/\d+\.\d+\.\d+\.\d+$/.test(name)),
     // Only rules of single guests, because the chains of the CNI plugins are permanent.
-    rules: [...rules.matchAll(/veth[0-9a-f]{8}|192\.168\.127\.\d+(?![\d/])/g)].map(([rule]) => rule).sort(),
+    rules: [...rules.matchAll(/hc-v[0-9a-f]{10}|192\.168\.127\.\d+(?![\d/])/g)].map(([rule]) => rule).sort(),
     files: [
       ...withoutTimes(fileNames(`${dataDir}/logs`)),
       ...["containers", "network/guests"].flatMap((name) => fileNames(`${dataDir}/${name}`)),

@@ -133,7 +133,7 @@ Deno.test("a guest reaches the outside and workload URLs, but no other ports and
   assert.deepEqual(await connected(open, inGuest), open);
 
   // IPv6: the host's end of the link has a link-local address.
-  const { stdout } = await agent.host.run("sh", "-c", "ip -6 -br address show | grep ^veth || true");
+  const { stdout } = await agent.host.run("sh", "-c", "ip -6 -br address show | grep ^hc-v || true");
   for (const [, address] of stdout.matchAll(/(fe80::[0-9a-f:]+)\/64/g)) {
     assert.equal(await reach(agent, guest, { address: `${address}%eth0`, port: 8080 }), "", address);
   }

@@ -57,11 +57,12 @@ export class Floor {
   constructor(options: FloorOptions) {
     this.#options = options;
     this.#cni = new CniDriver({ cniPath: options.cniPath, run: this.#run });
+    // ptp calls the IPAM plugin and creates the veth pair.
     this.#plugins = pluginChain({
       subnet: parseSubnet("192.168.128.0/24"),
       ipamDir: `${options.dir}/ipam`,
       tap: false,
-    });
+    }).map((plugin) => ({ ...plugin, type: "ptp" }));
   }
 
   /** Returns the milliseconds per step until the process runs; the container is removed afterwards. */

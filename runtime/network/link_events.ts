@@ -1,0 +1,77 @@
+import {
+  attributeText,
+  type NetlinkMessage,
+  NetlinkSocket,
+  parseAttributes,
+  viewOf,
+} from "./netlink_socket.ts";
+
+/** Constants of rtnetlink(7), from linux/rtnetlink.h, if_link.h, if_addr.h and netconf.h. */
+const NETLINK_ROUTE = 0;
+const GROUPS = { link: 1, ipv4Address: 5, ipv4Route: 7, ipv4Settings: 24 };
+const [RTM_NEWLINK, RTM_DELLINK, RTM_DELADDR, RTM_DELROUTE, RTM_NEWNETCONF] = [16, 17, 21, 25, 80];
+const [IFLA_IFNAME, IFLA_MASTER, IFA_LABEL, RTA_DST, NETCONFA_FORWARDING] = [3, 10, 3, 1, 2];
+const IFF_UP = 1;
+/** Sizes of the fixed parts of messages, bytes. */
+const FIXED_BYTES = { link: 16, address: 8, route: 12, settings: 4 };
+/** Offsets of `ifi_flags` and `ifi_change` in `struct ifinfomsg`. */
+const [FLAGS_AT, CHANGE_AT] = [8, 12];
+/** `ifi_change` of a new interface. */
+const ALL_CHANGED = 0xffff_ffff;
+
+/** A change of the machine's network that can cut a container off. The creation of an interface causes none. */
+export type LinkEvent =
+  /** The interface was removed, set down or added to a bridge, or lost an IPv4 address. */
+  | { kind: "interface"; name: string }
+  /** An IPv4 route was removed. `destination` has no prefix length. */
+  | { kind: "route"; destination: string }
+  /** IPv4 forwarding was disabled, for one interface or for all. */
+  | { kind: "forwarding" };
+
+/**
+ * Receives the harmful changes of interfaces, addresses and routes in this process's network namespace. The constructor throws
+ * RuntimeError `precondition` if the kernel or the C library does not support this.
+ */
+export class LinkEvents implements Disposable {
+  readonly #socket = new NetlinkSocket("interfaces", {
+    protocol: NETLINK_ROUTE,
+    groups: Object.values(GROUPS),
+  });
+
+  /** Reports whether any event since the last call matches the predicate `matters`. Also returns true if events were lost. */
+  changed(matters: (event: LinkEvent) => boolean): boolean {
+    return this.#socket.received((message) => {
+      const event = parseLinkEvent(message);
+      return event !== undefined && matters(event);
+    });
+  }
+
+  [Symbol.dispose](): void {
+    this.#socket[Symbol.dispose]();
+  }
+}
+
+function parseLinkEvent({ type, body }: NetlinkMessage): LinkEvent | undefined {
+  const after = (fixedBytes: number) => parseAttributes(body.subarray(fixedBytes));
+  switch (type) {
+    case RTM_NEWLINK:
+    case RTM_DELLINK: {
+      const attributes = after(FIXED_BYTES.link);
+      const isHarmful = type === RTM_DELLINK || wasSetDown(body) || attributes.has(IFLA_MASTER);
+      return isHarmful ? { kind: "interface", name: attributeText(attributes.get(IFLA_IFNAME)) } : undefined;
+    }
+    case RTM_DELADDR:
+      return { kind: "interface", name: attributeText(after(FIXED_BYTES.address).get(IFA_LABEL)) };
+    case RTM_DELROUTE:
+      return { kind: "route", destination: after(FIXED_BYTES.route).get(RTA_DST)?.join(".") ?? "0.0.0.0" };
+    case RTM_NEWNETCONF: {
+      const isOff = after(FIXED_BYTES.settings).get(NETCONFA_FORWARDING)?.every((byte) => byte === 0);
+      return isOff ? { kind: "forwarding" } : undefined;
+    }
+  }
+}
+
+function wasSetDown(link: Uint8Array): boolean {
+  const [flags, change] = [FLAGS_AT, CHANGE_AT].map((at) => viewOf(link).getUint32(at, true));
+  return change !== ALL_CHANGED && (change & ~flags & IFF_UP) !== 0;
+}

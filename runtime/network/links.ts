@@ -1,0 +1,189 @@
+import { RuntimeError } from "../errors.ts";
+import type { GuestLink } from "./chain.ts";
+import type { RunCommand } from "./command.ts";
+import { GUEST_INTERFACE } from "./interface_names.ts";
+import type { LinkEvent } from "./link_events.ts";
+import { MAX_LISTING_BYTES } from "./nft.ts";
+import type { Subnet } from "./subnet.ts";
+import { vethSettings, type WriteSysctl } from "./sysctl.ts";
+import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";
+
+const TIMEOUT_MS = 30_000;
+const LOOPBACK = "lo";
+/** Matches the error of `ip` for an interface that does not exist. */
+const NO_DEVICE = /Cannot find device|does not exist|No such device/;
+
+/** Interfaces of the node and routes to containers, as `ip -json` lists them. */
+export interface LinkListing {
+  interfaces: { ifname: string; flags: string[]; master?: string; addr_info: { local: string }[] }[];
+  routes: { dst: string; dev?: string }[];
+}
+
+/**
+ * Creates, removes and repairs the veth pairs between the node and its containers. The node's end of each pair has the gateway's
+ * address and a route to the container; the container sends everything to the gateway. Every method throws `failed`.
+ */
+export class GuestLinks {
+  readonly #subnet: Subnet;
+  readonly #run: RunCommand;
+  readonly #writeSysctl: WriteSysctl;
+  /** Addresses of the containers whose links should exist, by the name of the node's end. */
+  readonly #wanted = new Map<string, string>();
+
+  constructor(options: { subnet: Subnet; run: RunCommand; writeSysctl: WriteSysctl }) {
+    this.#subnet = options.subnet;
+    this.#run = options.run;
+    this.#writeSysctl = options.writeSysctl;
+  }
+
+  /** Assigns the gateway's address to `lo`, so that programs can listen on it before the first container exists. */
+  async addGateway(signal?: AbortSignal): Promise<void> {
+    const { gateway } = this.#subnet;
+    await this.#ip(`add address "${gateway}"`, {
+      commands: [`address replace ${gateway}/32 dev lo`],
+      signal,
+    });
+  }
+
+  /** Connects the network namespace at `netnsPath` to the node. {@linkcode configure} completes the link. */
+  async create(
+    link: GuestLink,
+    { netnsPath, signal }: { netnsPath: string; signal?: AbortSignal },
+  ): Promise<void> {
+    const { hostInterface, address, gateway } = link;
+    const { cidr } = this.#subnet;
+    const action = `create interface "${hostInterface}"`;
+    this.#wanted.set(hostInterface, address);
+    // udev replaces a MAC address that the kernel chose, after the container may have learned it.
+    const pair = `link add ${hostInterface} address ${randomMac()} type veth peer name ${GUEST_INTERFACE}`;
+    await this.#ip(action, { commands: [`${pair} netns ${netnsPath}`, ...hostCommands(link)], signal });
+    const commands = [
+      `address add ${address}/${cidr.split("/")[1]} broadcast + dev ${GUEST_INTERFACE} noprefixroute`,
+      `link set ${GUEST_INTERFACE} up`,
+      `route add ${gateway}/32 dev ${GUEST_INTERFACE} scope link src ${address}`,
+      `route add ${cidr} via ${gateway} src ${address}`,
+      `route add default via ${gateway}`,
+    ];
+    await this.#ip(action, { commands, netnsPath, signal });
+  }
+
+  /** Sets the kernel parameters of the node's end of a link. */
+  async configure({ hostInterface }: GuestLink): Promise<void> {
+    for (const [name, value] of vethSettings(hostInterface)) await this.#writeSysctl(name, value);
+  }
+
+  /** Stops watching a link. Call it before the link or its namespace is removed. */
+  forget({ hostInterface }: GuestLink): void {
+    this.#wanted.delete(hostInterface);
+  }
+
+  /** Removes the veth pair of a network namespace, if it has one. The kernel would do so only some time after the namespace. */
+  async remove(netnsPath: string): Promise<void> {
+    const commands = [`link delete ${GUEST_INTERFACE}`];
+    await this.#ip(`remove the interface of "${netnsPath}"`, { commands, netnsPath, mayBeMissing: true });
+  }
+
+  /** Reports whether an event may have harmed a link, the gateway's address or the route of the virtual addresses. */
+  isHarmedBy(event: LinkEvent): boolean {
+    switch (event.kind) {
+      case "interface":
+        return event.name === LOOPBACK || this.#wanted.has(event.name);
+      case "route":
+        return VIRTUAL_NETWORK.startsWith(`${event.destination}/`) ||
+          this.#wanted.values().some((address) => address === event.destination);
+      case "forwarding":
+        return true;
+    }
+  }
+
+  /** Lists all interfaces, or only the one with this name, and the routes to containers. */
+  async list(name?: string): Promise<LinkListing> {
+    const commands = [`route show root ${this.#subnet.cidr}`, `address show${name ? ` dev ${name}` : ""}`];
+    const output = await this.#ip("list interfaces", { commands, mayBeMissing: name !== undefined });
+    const [routes = [], interfaces = []] = output.split("\n").filter(Boolean).map((line) => JSON.parse(line));
+    return { routes, interfaces };
+  }
+
+  /** Restores the gateway's address on `lo` if the listing lacks it. Returns whether it did. */
+  async restoreGateway({ interfaces }: LinkListing): Promise<boolean> {
+    const addresses = interfaces.find(({ ifname }) => ifname === LOOPBACK)?.addr_info;
+    if (addresses?.some(({ local }) => local === this.#subnet.gateway)) return false;
+    await this.addGateway();
+    return true;
+  }
+
+  /**
+   * Restores what is missing of a link, or the whole link, and watches it from now on. Returns whether anything was missing.
+   * `listing` may be older than the link.
+   */
+  async restore(
+    link: GuestLink,
+    { netnsPath, listing }: { netnsPath: string; listing: LinkListing },
+  ): Promise<boolean> {
+    const { hostInterface, address } = link;
+    this.#wanted.set(hostInterface, address);
+    if (!isIntact(link, listing)) listing = await this.list(hostInterface);
+    if (isIntact(link, listing)) return await this.#writeSysctl(`ipv4/conf/${hostInterface}/forwarding`, "1");
+    if (listing.interfaces.length > 0) {
+      const commands = [`link set ${hostInterface} nomaster`, ...hostCommands(link)];
+      await this.#ip(`restore interface "${hostInterface}"`, { commands });
+    } else {
+      // The container's end still exists if the node's end was renamed.
+      await this.remove(netnsPath);
+      await this.create(link, { netnsPath });
+    }
+    await this.configure(link);
+    return true;
+  }
+
+  /** Runs commands in one process of `ip`, on the node or in the network namespace at `netnsPath`. Returns their output. */
+  async #ip(
+    action: string,
+    options: {
+      commands: readonly string[];
+      netnsPath?: string;
+      mayBeMissing?: boolean;
+      signal?: AbortSignal;
+    },
+  ): Promise<string> {
+    const { commands, netnsPath, mayBeMissing, signal } = options;
+    // Not `ip -netns`, which also copies the mount namespace.
+    const enter = netnsPath === undefined ? [] : ["nsenter", `--net=${netnsPath}`];
+    const [program, ...args] = [...enter, "ip", "-json", "-batch", "-"];
+    const limits = { timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_LISTING_BYTES, signal };
+    const { code, stdout, stderr } = await this.#run({
+      program,
+      args,
+      stdin: `${commands.join("\n")}\n`,
+      ...limits,
+    });
+    if (code === 0) return stdout;
+    if (mayBeMissing && NO_DEVICE.test(stderr)) return "";
+    throw new RuntimeError(
+      "failed",
+      `Cannot ${action}: ${stderr.trim().split("\n")[0] || `exit code ${code}`}`,
+    );
+  }
+}
+
+/** Reports whether the node's end of a link is up, outside of any bridge, and has its address and route. */
+function isIntact({ hostInterface, address, gateway }: GuestLink, listing: LinkListing): boolean {
+  const found = listing.interfaces.find(({ ifname }) => ifname === hostInterface);
+  return found !== undefined && found.flags.includes("UP") && found.master === undefined &&
+    found.addr_info.some(({ local }) => local === gateway) &&
+    listing.routes.some(({ dst, dev }) => dst === address && dev === hostInterface);
+}
+
+/** Returns the commands of `ip` that set up the node's end of a link. They are idempotent. */
+function hostCommands({ hostInterface, address, gateway }: GuestLink): string[] {
+  return [
+    `link set ${hostInterface} up`,
+    `address replace ${gateway}/32 dev ${hostInterface}`,
+    `route replace ${address}/32 dev ${hostInterface} scope host`,
+  ];
+}
+
+/** Returns a random MAC address that is locally administered and unicast. */
+function randomMac(): string {
+  return `02${crypto.getRandomValues(new Uint8Array(5)).toHex().replace(/../g, ":$&")}`;
+}
