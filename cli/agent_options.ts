@@ -16,6 +16,9 @@ import {
 
 /** Default bind address of gossip. */
 export const DEFAULT_CLUSTER_BIND = ":7946";
+export const DEFAULT_STATE_DIR = "/run/hypercore";
+export const DEFAULT_CONTAINERD_NS = "vistara";
+export const DEFAULT_SUBNET = "192.168.127.0/24";
 
 /** Default of `--cluster-base-url`: a reserved domain (RFC 2606), which no cluster can own. */
 export const DEFAULT_BASE_URL = "example.com";
@@ -79,7 +82,7 @@ function addApiOptions(command: Command) {
 function addNodeOptions(command: Command) {
   return command
     .addOption(new Option("--data-dir <dir>", "persistent data").default(DEFAULT_DATA_DIR))
-    .addOption(new Option("--state-dir <dir>", "data that a reboot may delete").default("/run/hypercore"))
+    .addOption(new Option("--state-dir <dir>", "data that a reboot may delete").default(DEFAULT_STATE_DIR))
     .addOption(
       new Option(
         "--identity-key <file>",
@@ -115,7 +118,7 @@ function addContainerOptions(command: Command) {
         "containerd; one is started if none answers at the first start (default: in the data dir)",
       ),
     )
-    .addOption(new Option("--containerd-ns <name>", "containerd namespace").default("vistara"))
+    .addOption(new Option("--containerd-ns <name>", "containerd namespace").default(DEFAULT_CONTAINERD_NS))
     .addOption(
       collected(
         "--cni-path <dir>",
@@ -123,7 +126,7 @@ function addContainerOptions(command: Command) {
         parseAbsolute,
       ),
     )
-    .addOption(parsed("--subnet <cidr>", "network of the guests", parseSubnet).default("192.168.127.0/24"))
+    .addOption(parsed("--subnet <cidr>", "network of the guests", parseSubnet).default(DEFAULT_SUBNET))
     .addOption(
       collected(
         "--dns <address>",

@@ -14,6 +14,8 @@ class FakeMachine implements Machine {
   readonly root = Deno.makeTempDirSync({ prefix: "hc-install-" });
   readonly calls: string[] = [];
   isActive = false;
+  /** Services of other programs that run. */
+  readonly running = new Set<string>();
   /** Versions whose agents do not start. */
   readonly broken = new Set<string>();
 
@@ -22,6 +24,9 @@ class FakeMachine implements Machine {
   }
 
   systemctl = (args: readonly string[]): Promise<string> => {
+    if (args[0] === "show" && !args.at(-1)!.startsWith("hypercore")) {
+      return Promise.resolve(`ActiveState=${this.running.has(args.at(-1)!) ? "active" : "inactive"}`);
+    }
     if (args[0] === "show") {
       const state = this.isActive ? "ActiveState=active\nUnitFileState=enabled" : "ActiveState=inactive";
       return Promise.resolve(state);
@@ -127,6 +132,42 @@ Deno.test("uninstall removes everything but settings, and can be repeated", asyn
   assert.match(await machine.run(uninstall, {}), /^nothing to change\n/);
 });
 
+Deno.test("network managers are told to leave our interfaces alone, until uninstall", async () => {
+  using machine = new FakeMachine();
+  for (const dir of ["NetworkManager", "systemd/network"]) {
+    Deno.mkdirSync(`${machine.root}/etc/${dir}`, { recursive: true });
+  }
+  machine.running.add("NetworkManager.service");
+  const files = ["/etc/NetworkManager/conf.d/hypercore.conf", "/etc/systemd/network/00-hypercore.network"];
+  const reloads = () => machine.calls.splice(0).filter((call) => call.startsWith("reload"));
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  assert.match(machine.read(files[0]), /^match-device=interface-name:hc-\*\nmanaged=0$/m);
+  assert.match(machine.read(files[1]), /^Name=hc-\*\n\n\[Link\]\nUnmanaged=yes$/m);
+  assert.deepEqual(reloads(), ["reload NetworkManager.service"]);
+  await machine.run(uninstall, { force: true as const });
+  for (const file of files) assert.throws(() => machine.read(file), Deno.errors.NotFound);
+  assert.deepEqual(reloads(), ["reload NetworkManager.service"]);
+});
+
+Deno.test("install names the commands that open an active firewall", async () => {
+  using machine = new FakeMachine();
+  const binary = machine.build("1.0.0");
+  assert.doesNotMatch(await machine.run(install, { binary }), /ufw|firewall|dhcpcd/);
+  Deno.mkdirSync(`${machine.root}/etc/ufw`);
+  Deno.writeTextFileSync(`${machine.root}/etc/ufw/ufw.conf`, "ENABLED=yes\n");
+  assert.match(await machine.run(install, { binary }), /ufw allow 7946\/udp && ufw allow 7947\/tcp$/m);
+  machine.running.add("firewalld.service").add("dhcpcd.service");
+  Deno.writeTextFileSync(`${machine.root}/etc/h.toml`, 'subnet = "10.5.0.0/24"\n');
+  Deno.writeTextFileSync(
+    `${machine.root}/etc/default/hypercore`,
+    "HYPERCORE_CLUSTER_BIND_ADDR=:9000\nHYPERCORE_CONFIG=/etc/h.toml\n",
+  );
+  const out = await machine.run(install, { binary });
+  assert.match(out, /--zone=trusted --add-source=10\.5\.0\.0\/24 /);
+  assert.match(out, /--add-port=9000\/tcp --add-port=9000\/udp --add-port=9001\/tcp /);
+  assert.match(out, /denyinterfaces hc-\*/);
+});
+
 Deno.test("upgrade restarts the agent, and returns to the previous executable if the new one fails", async () => {
   using machine = new FakeMachine();
   await machine.run(install, { binary: machine.build("1.0.0") });
@@ -166,7 +207,7 @@ Deno.test("missing programs are reported by their Debian packages", () => {
   const present = [
     "/usr/bin/containerd",
     "/usr/sbin/runc",
-    "/opt/cni/bin/ptp",
+    "/opt/cni/bin/host-local",
     "/sbin/ip",
     "/usr/sbin/iptables",
   ];

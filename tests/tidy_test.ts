@@ -22,6 +22,8 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/image/archive.ts",
     "runtime/sync_path.ts",
     "runtime/write_atomically.ts",
+    "runtime/network/interface_names.ts",
+    "runtime/traces.ts",
   ],
   "agent": ["gossip", "runtime", "proto"],
   "agent/proxy": [

@@ -50,6 +50,13 @@ export async function lockAgent(config: LockedParts): Promise<Disposable> {
   return stack.move();
 }
 
+/** Returns the pid of the agent that uses a state directory; undefined if it has ended. */
+export function runningAgent(stateDir: string): number | undefined {
+  const path = `${stateDir}/${LOCK_FILE}`;
+  const pid = exists(path) ? Number(Deno.readTextFileSync(path)) : 0;
+  return pid > 0 && exists(`/proc/${pid}`) ? pid : undefined;
+}
+
 /**
  * Locks a file until `stack` is disposed. Throws immediately if a running agent holds the lock. Calls the C library, because
  * `Deno.FsFile.lock` would wait without a timeout.

@@ -3,15 +3,20 @@ import { resolve } from "node:path";
 import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../api_client.ts";
 import { CommandError, exitCode, UsageError } from "../exit.ts";
+import { readAgentSettings } from "../install/agent_settings.ts";
 import { isSameFile, ownExecutable, versionOf } from "../install/executable.ts";
+import { networkAdvice, networkManagerFiles } from "../install/host_network.ts";
 import { executablePath, installedFiles, type Layout } from "../install/layout.ts";
 import { execute, type Machine, serviceState, systemctl } from "../install/machine.ts";
 import { planInstall, planUninstall, type Step, stepText } from "../install/plan.ts";
+import { removeTraces } from "../install/remove_traces.ts";
 import { missingPackages } from "../install/requirements.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options.ts";
 import { SETTINGS_PATH } from "../settings.ts";
 import { versionInfo } from "../version.ts";
+
+const NO_CHANGE = "nothing to change\n";
 
 /** Options of `install`, `uninstall` and `upgrade`. */
 export interface InstallOptions extends Layout {
@@ -47,12 +52,16 @@ export async function install(
     : resolve(options.binary);
   await versionOf(binary);
   const isCurrent = await isSameFile(binary, machine.root + executablePath(options));
-  const steps = planInstall(installedFiles(options, options), options, {
+  const advice = await networkAdvice(machine, { read, settings: await readAgentSettings(read) });
+  const files = [...installedFiles(options, options), ...await networkManagerFiles(machine)];
+  const steps = planInstall(files, options, {
     read,
     executable: isCurrent ? undefined : binary,
     service: await serviceState(machine),
   });
   await run(steps, { options, io, machine });
+  if (steps.length === 0) await io.out(NO_CHANGE);
+  if (advice !== "") await io.out(advice);
   if (options.dryRun) return exitCode.ok;
   if (await serviceState(machine) === undefined) {
     await io.out("installed; systemd does not run here, so start the agent with: hypercore agent\n");
@@ -62,7 +71,7 @@ export async function install(
   return exitCode.ok;
 }
 
-/** Runs `hypercore uninstall`. Keeps settings and data. */
+/** Runs `hypercore uninstall`: removes the installed files, and what the agent has changed in the kernel. Keeps settings and data. */
 export async function uninstall(
   options: InstallOptions & ClientOptions & { force?: true },
   io: Io,
@@ -85,11 +94,20 @@ export async function uninstall(
       );
     }
   }
-  const steps = planUninstall(installedFiles(options), options, {
+  const steps = planUninstall([...installedFiles(options), ...await networkManagerFiles(machine)], options, {
     exists: (path) => existsSync(machine.root + path),
     service,
   });
-  await run(steps, { options, io, machine });
+  // The traces are removed once the agent has stopped, and before the executable, so that a failed command can be repeated.
+  const last = steps.findIndex((step) => step.kind === "remove" && step.path === executablePath(options));
+  const split = last === -1 ? steps.findLastIndex(({ kind }) => kind === "systemctl") + 1 : last;
+  const mayInspect = machine.root === "" && Deno.uid() === 0;
+  const settings = mayInspect ? await readAgentSettings(reader(machine)) : undefined;
+  await run(steps.slice(0, split), { options, io, machine });
+  const hadTraces = settings !== undefined &&
+    await removeTraces(settings, { io, dryRun: options.dryRun, stopsAgent: service?.isActive === true });
+  await run(steps.slice(split), { options, io, machine });
+  if (steps.length === 0 && !hadTraces) await io.out(NO_CHANGE);
   if (!options.dryRun && steps.length > 0) {
     await io.out(`settings and data remain in ${SETTINGS_PATH} and ${options.dataDir}\n`);
   }
@@ -151,5 +169,4 @@ async function run(
     if (!options.dryRun) await execute(step, machine);
     await io.out(`${stepText(step)}\n`);
   }
-  if (steps.length === 0) await io.out("nothing to change\n");
 }

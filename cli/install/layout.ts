@@ -18,6 +18,8 @@ export interface InstalledFile {
   text: string;
   /** Whether the file contains the user's settings. Such a file is never replaced or removed. */
   isSettings?: true;
+  /** Running service of another program that must be reloaded after a change of the file. */
+  reloads?: string;
 }
 
 export function executablePath({ prefix }: Layout): string {

@@ -40,6 +40,14 @@ export async function serviceState({ root, systemctl }: Machine): Promise<Servic
   };
 }
 
+/** Reports whether a service of another program runs; false without systemd. */
+export async function isActive({ root, systemctl }: Machine, service: string): Promise<boolean> {
+  if (!existsSync(`${root}/run/systemd/system`)) return false;
+  return /^ActiveState=(active|reloading)$/m.test(
+    await systemctl(["show", "--property", "ActiveState", service]),
+  );
+}
+
 /** Executes a step. Throws {@linkcode CommandError} if it fails. Files are replaced atomically, and synced to the disk. */
 export async function execute(step: Step, machine: Machine): Promise<void> {
   const at = (path: string) => `${machine.root}${path}`;

@@ -40,6 +40,7 @@ export function planInstall(
     // The settings can contain a join token or a gossip key.
     return { kind: "write", path, text, isPrivate: isSettings };
   });
+  steps.push(...reloadsAfter(changed));
   const isUnitNew = changed.some(({ path }) => path.endsWith(`/${SERVICE}`));
   if (service !== undefined && isUnitNew) steps.push({ kind: "systemctl", args: ["daemon-reload"] });
   if (executable !== undefined) {
@@ -68,11 +69,15 @@ export function planUninstall(
     steps.push({ kind: "systemctl", args: ["disable", "--now", SERVICE] });
   }
   const remove = (path: string): Step => ({ kind: "remove", path });
-  steps.push(...present.map(({ path }) => remove(path)));
+  steps.push(...present.map(({ path }) => remove(path)), ...reloadsAfter(present));
   if (service !== undefined && hasUnit) steps.push({ kind: "systemctl", args: ["daemon-reload"] });
   // The cache is last, because this program may run from it.
   steps.push(...[executablePath(layout), CACHE_DIR].filter(exists).map(remove));
   return steps;
+}
+
+function reloadsAfter(changed: readonly InstalledFile[]): Step[] {
+  return changed.flatMap(({ reloads }) => reloads ? [{ kind: "systemctl", args: ["reload", reloads] }] : []);
 }
 
 /** Describes a step for the user. */

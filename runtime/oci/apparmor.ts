@@ -95,6 +95,26 @@ export class AppArmor {
       throw error;
     }
   }
+
+  /** Reports whether the kernel has {@linkcode APPARMOR_PROFILE}. */
+  isLoaded(): boolean {
+    return readIfPermitted(this.#profilesFile)?.split("\n").some((line) =>
+      line.startsWith(`${PROFILE_NAME} (`)
+    ) === true;
+  }
+
+  /** Removes {@linkcode APPARMOR_PROFILE} from the kernel, after which its processes are unconfined. Throws `failed`. */
+  async unload(): Promise<void> {
+    const { code, stderr } = await this.#run({
+      program: "apparmor_parser",
+      args: ["--remove", "--skip-cache"],
+      stdin: APPARMOR_PROFILE,
+      timeoutMs: PARSER_TIMEOUT_MS,
+    });
+    if (code === 0) return;
+    const reason = stderr.trim() || `exit code ${code}`;
+    throw new RuntimeError("failed", `Cannot unload AppArmor profile "${PROFILE_NAME}": ${reason}`);
+  }
 }
 
 function readIfPermitted(path: string): string | undefined {

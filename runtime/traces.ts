@@ -1,0 +1,135 @@
+/**
+ * What an agent leaves in the kernel and in `/run` when it stops, because its containers and the next agent need it.
+ *
+ * @module
+ */
+import { existsSync } from "node:fs";
+import { RuntimeError } from "./errors.ts";
+import { type RunCommand, runCommand } from "./network/command.ts";
+import { Forwarding } from "./network/forwarding.ts";
+import { NETNS_DIR, NETNS_PREFIX } from "./network/netns.ts";
+import { GuestRecords } from "./network/records.ts";
+import { tableName } from "./network/ruleset.ts";
+import { parseSubnet } from "./network/subnet.ts";
+import { VIRTUAL_NETWORK } from "./network/virtual_addresses.ts";
+import { AppArmor } from "./oci/apparmor.ts";
+
+const TIMEOUT_MS = 30_000;
+const CGROUP_ROOT = "/sys/fs/cgroup";
+
+/** Something that an agent has left on the machine. */
+export interface Trace {
+  /** Kind and name for the user, such as `address 192.168.127.1`. */
+  name: string;
+  /** Removes it. Throws an Error with the reason. */
+  remove(): Promise<unknown>;
+}
+
+/** Settings of the agent whose traces are searched. */
+export interface TraceOptions {
+  dataDir: string;
+  stateDir: string;
+  containerdNamespace: string;
+  /** Subnet of the containers, IPv4 CIDR. */
+  subnet: string;
+  run?: RunCommand;
+  appArmor?: Pick<AppArmor, "isLoaded" | "unload">;
+}
+
+/** Reports whether a container of this containerd namespace has processes. Its traces then isolate it, and must stay. */
+export function hasContainers(containerdNamespace: string): boolean {
+  return parentCgroups(containerdNamespace).flatMap(cgroupTree)
+    .some((cgroup) => Deno.readTextFileSync(`${cgroup}/cgroup.procs`) !== "");
+}
+
+/** Returns the traces of an agent in the order of their removal. The agent and its containers must have ended before that. */
+export async function findTraces(options: TraceOptions): Promise<Trace[]> {
+  const { dataDir, stateDir, containerdNamespace, run = runCommand, appArmor = new AppArmor() } = options;
+  const subnet = parseSubnet(options.subnet);
+  const must = mustRun(run);
+  const traces: Trace[] = [];
+  const add = (name: string, remove: Trace["remove"]) => traces.push({ name, remove });
+  const succeeds = async (program: string, ...args: string[]) =>
+    await must(program, ...args).catch(() => "") !== "";
+
+  for (const id of await new GuestRecords(`${dataDir}/network/guests`).ids()) {
+    const name = NETNS_PREFIX + id;
+    if (existsSync(`${NETNS_DIR}/${name}`)) {
+      add(`network namespace ${name}`, () => must("ip", "netns", "delete", name));
+    }
+  }
+  const table = ["table", "inet", tableName(subnet)];
+  if (await succeeds("nft", "list", ...table)) {
+    add(`nft ${table.join(" ")}`, () => must("nft", "delete", ...table));
+  }
+  const forwarding = new Forwarding({ subnet, run });
+  if (await forwarding.exists().catch(() => false)) {
+    add(`iptables rules of ${subnet.cidr}`, () => forwarding.remove());
+  }
+  const gateway = `${subnet.gateway}/32`;
+  if (await succeeds("ip", "address", "show", "dev", "lo", "to", gateway)) {
+    add(`address ${subnet.gateway}`, () => must("ip", "address", "delete", gateway, "dev", "lo"));
+  }
+  const route = ["table", "local", VIRTUAL_NETWORK, "dev", "lo"];
+  if (await succeeds("ip", "route", "show", ...route)) {
+    add(`route ${VIRTUAL_NETWORK}`, () => must("ip", "route", "delete", "local", ...route.slice(2)));
+  }
+  if (appArmor.isLoaded()) add("the AppArmor profile of containers", () => appArmor.unload());
+  for (const parent of parentCgroups(containerdNamespace)) {
+    add(`cgroup ${parent}`, async () => {
+      for (const cgroup of cgroupTree(parent)) await Deno.remove(cgroup);
+    });
+  }
+  // A state directory elsewhere may contain files that are meant to last.
+  if (existsSync(stateDir)) {
+    const dir = Deno.realPathSync(stateDir);
+    const hasData = `${existsSync(dataDir) ? Deno.realPathSync(dataDir) : dataDir}/`.startsWith(`${dir}/`);
+    if (dir.startsWith("/run/") && !hasData) add(dir, () => removeWithMounts(dir, must));
+  }
+  return traces;
+}
+
+type MustRun = (program: string, ...args: string[]) => Promise<string>;
+
+/** Returns a function that runs a program and returns its output, and throws `failed` if the program fails. */
+function mustRun(run: RunCommand): MustRun {
+  return async (program, ...args) => {
+    const { code, stdout, stderr } = await run({ program, args, timeoutMs: TIMEOUT_MS });
+    if (code !== 0) throw new RuntimeError("failed", stderr.trim() || `${program} exits with ${code}`);
+    return stdout;
+  };
+}
+
+/** Removes a directory. Unmounts everything in it first, because these mounts show volumes and folders of the node. */
+async function removeWithMounts(dir: string, must: MustRun): Promise<void> {
+  for (let mounts = mountsIn(dir); mounts.length > 0; mounts = mountsIn(dir)) {
+    await must("umount", "--lazy", mounts.at(-1)!);
+  }
+  await Deno.remove(dir, { recursive: true });
+}
+
+/** Returns the mount points at and below a directory, the oldest first; see proc_pid_mountinfo(5). */
+function mountsIn(dir: string): string[] {
+  return Deno.readTextFileSync("/proc/self/mountinfo").split("\n")
+    .map((line) => line.split(" ")[4] ?? "")
+    .map((path) => path.replace(/\\([0-7]{3})/g, (_, code) => String.fromCharCode(parseInt(code, 8))))
+    .filter((path) => `${path}/`.startsWith(`${dir}/`));
+}
+
+/** Returns the parent cgroups of the containers: one with cgroups v2, otherwise one per hierarchy. */
+function parentCgroups(containerdNamespace: string): string[] {
+  if (!existsSync(CGROUP_ROOT)) return [];
+  const hierarchies = existsSync(`${CGROUP_ROOT}/cgroup.procs`) ? [CGROUP_ROOT] : subdirectories(CGROUP_ROOT);
+  return hierarchies.map((root) => `${root}/${containerdNamespace}`).filter((path) => existsSync(path));
+}
+
+/** Returns a cgroup and its descendants, children before their parents. */
+function cgroupTree(cgroup: string): string[] {
+  return [...subdirectories(cgroup).flatMap(cgroupTree), cgroup];
+}
+
+function subdirectories(dir: string): string[] {
+  return [...Deno.readDirSync(dir)].filter(({ isDirectory }) => isDirectory).map(({ name }) =>
+    `${dir}/${name}`
+  );
+}

@@ -1,0 +1,65 @@
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { until } from "../tests/support/until.ts";
+import { runCommand } from "./network/command.ts";
+import { Site, SUBNET } from "./network/testing.ts";
+import { findTraces, hasContainers } from "./traces.ts";
+
+async function sh(script: string): Promise<void> {
+  const { code, stderr } = await runCommand({ program: "sh", args: ["-ec", script], timeoutMs: 60_000 });
+  assert.equal(code, 0, stderr);
+}
+
+Deno.test("removing an agent's traces restores the machine, and keeps its data", async () => {
+  await using stack = new AsyncDisposableStack();
+  const site = stack.use(await Site.create());
+  const { host, dir } = site;
+  const namespace = site.id("hc-traces");
+  const stateDir = `/run/${namespace}`;
+  const hierarchy = existsSync("/sys/fs/cgroup/cgroup.procs") ? "/sys/fs/cgroup" : "/sys/fs/cgroup/pids";
+  const cgroup = `${hierarchy}/${namespace}`;
+  stack.defer(() =>
+    sh(
+      `umount -q '${stateDir}/a volume' || true; rmdir '${stateDir}/a volume' ${stateDir} ${cgroup}/a ${cgroup} || true`,
+    )
+  );
+  await host.run("sh", "-c", "iptables -A FORWARD -s 10.9.0.0/16 -j ACCEPT; iptables -A INPUT -j ACCEPT");
+  const listings =
+    "nft --stateless list ruleset; iptables -S; ip6tables -S; ip -4 -o address; ip -4 route show table all";
+  const network = async () =>
+    (await host.run("sh", "-c", `{ ${listings}; } | sed s/linkdown.// | sort`)).stdout;
+  const before = await network();
+
+  const networks = site.networks();
+  await networks.ensureHost();
+  const guest = await networks.attach(site.id("a"));
+  await networks.setVirtualAddresses({ networks: [], replicas: [], relay: { port: 1, addresses: [] } });
+  await sh(`mkdir -p '${stateDir}/a volume' ${cgroup}/a ${dir}/volume; echo kept >${dir}/volume/file
+    mount --bind ${dir}/volume '${stateDir}/a volume'`);
+  const process = host.spawn("sleep", ["600"]);
+  try {
+    await Deno.writeTextFile(`${cgroup}/a/cgroup.procs`, `${process.pid}`);
+    assert.equal(hasContainers(namespace), true);
+  } finally {
+    process.kill("SIGKILL");
+    await process.status;
+  }
+  assert.equal(hasContainers(namespace), false);
+
+  // The profile of the machine is shared with the agents of other tests.
+  const appArmor = { isLoaded: () => false, unload: () => Promise.resolve() };
+  const options = {
+    dataDir: dir,
+    stateDir,
+    containerdNamespace: namespace,
+    subnet: SUBNET,
+    run: host.runCommand,
+    appArmor,
+  };
+  for (const trace of await findTraces(options)) await trace.remove();
+  let after = "";
+  await until(() => `the network is as before:\n${after}`, async () => (after = await network()) === before);
+  assert.deepEqual([stateDir, cgroup, guest.netnsPath].filter((path) => existsSync(path)), []);
+  assert.equal(await Deno.readTextFile(`${dir}/volume/file`), "kept\n");
+  assert.deepEqual(await findTraces(options), []);
+});
