@@ -1,5 +1,6 @@
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
 import { imageStore, type ImageStoreParts, openRuntime } from "../runtime/mod.ts";
+import { hasContainerCgroups } from "../runtime/container/lost_processes.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import { shortenPacketThreads } from "../runtime/deno/time_slices.ts";
 import type { Log } from "../runtime/log.ts";
@@ -15,6 +16,7 @@ import { AccessLogFile, openProxy } from "./proxy/mod.ts";
 import { GuestAccess } from "./node/guest_access.ts";
 import { openKeys } from "./node/node_keys.ts";
 import { loadToken, TOKEN_FILE } from "./api/token.ts";
+import { shutDownUnattended } from "./workloads/shutdown.ts";
 
 /** Methods of {@linkcode ImageStore} that the agent uses. */
 type NodeImages = Images & Pick<ImageStore, "ensure"> & AsyncDisposable;
@@ -29,6 +31,10 @@ export interface AgentOptions {
   onReload?: (listener: () => void) => () => void;
   /** For `runAgent`: called once the agent is ready. */
   onReady?: () => Promise<void>;
+  /** For `runAgent`: reports whether `signal` has aborted because the machine shuts down. The workloads are then stopped too. */
+  isMachineStopping?: () => Promise<boolean>;
+  /** Whether the agent is a systemd service, whose cgroup containerd and its shims must leave. */
+  isService?: boolean;
   /** For `openAgent`: called when the agent must stop, because the node has left the cluster or lost a name conflict. */
   stop?: () => void;
   /** Creates the image store; replaced in tests. */
@@ -36,20 +42,24 @@ export interface AgentOptions {
 }
 
 /**
- * Runs an agent until `signal` aborts or the node leaves the cluster. Its containers keep running afterwards. Throws if the agent
- * cannot start.
+ * Runs an agent until `signal` aborts or the node leaves the cluster. Its containers keep running afterwards, unless the
+ * machine shuts down. Throws if the agent cannot start.
  */
 export async function runAgent(config: AgentConfig, options: AgentOptions): Promise<void> {
   const { signal } = options;
   try {
     const end = Promise.withResolvers<void>();
-    await using _agent = await openAgent(config, { ...options, stop: end.resolve });
+    await using agent = await openAgent(config, { ...options, stop: end.resolve });
     await options.onReady?.();
     returnFreeMemory();
     shortenPacketThreads();
     if (signal.aborted) end.resolve();
     signal.addEventListener("abort", () => end.resolve(), { once: true });
     await end.promise;
+    if (await options.isMachineStopping?.()) {
+      options.log.info("the machine shuts down, stopping the workloads");
+      await agent.shutDown();
+    }
   } catch (error) {
     // An abort during startup is not an error.
     if (!signal.aborted) throw error;
@@ -89,9 +99,8 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       log,
     }),
     openRuntime<NodeImages>({
-      ...config,
-      proxyHosts: config.proxyBindHosts,
-      logLimits: { maxBytes: config.logMaxBytes, maxFiles: config.logMaxFiles },
+      ...runtimeSettings(config),
+      isService: options.isService,
       log,
       openImages: options.openImages ?? imageStore({
         mirrors: config.registryMirrors,
@@ -125,8 +134,25 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     apiAddress: node.apiAddress,
     httpAddress: node.httpAddress,
     cluster: node.cluster,
+    shutDown: () => node.shutDown(),
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
   };
+}
+
+/**
+ * Stops the workloads that an earlier agent left running, as for a shutdown of the machine. The next agent starts them again. Throws
+ * if an agent runs, or if containerd cannot be started.
+ */
+export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<void> {
+  using _lock = await lockAgent(config);
+  if (!await hasContainerCgroups(config.containerdNamespace)) return;
+  await using runtime = await openRuntime({ ...runtimeSettings(config), log, openImages: imageStore({}) });
+  await shutDownUnattended(runtime.engine, log);
+}
+
+function runtimeSettings(config: AgentConfig) {
+  const logLimits = { maxBytes: config.logMaxBytes, maxFiles: config.logMaxFiles };
+  return { ...config, proxyHosts: config.proxyBindHosts, logLimits };
 }
 
 /**

@@ -29,7 +29,7 @@ import {
 } from "./parse/values.ts";
 import { parseMoment } from "./parse/duration.ts";
 import { addRunOptions, addSpawnOptions } from "./spawn_options.ts";
-import { applySettings } from "./settings.ts";
+import { applySettings, onlyFlag } from "./settings.ts";
 import { exitCode, type Finish } from "./exit.ts";
 import { addSecretCommands } from "./secret_commands.ts";
 import { addTrustCommands } from "./trust_commands.ts";
@@ -57,11 +57,13 @@ export function buildProgram(io: Io, finish: Finish): Command {
   agent.alias("cluster")
     .description("run this node's agent")
     .argument("[address]", "address of a member to join")
+    .addOption(onlyFlag(new Option("--stop-workloads", "stop what an earlier agent left running, and exit")))
     .enablePositionalOptions()
     .passThroughOptions(false)
-    .action(async (address) => {
-      const { agent } = await import("./commands/agent.ts");
-      finish(await agent(address, readAgentOptions(), io));
+    .action(async (address, flags) => {
+      const { agent, stopWorkloads } = await import("./commands/agent.ts");
+      const options = readAgentOptions();
+      finish(await (flags.stopWorkloads ? stopWorkloads(options, io) : agent(address, options, io)));
     });
 
   for (const parent of [program, agent]) {

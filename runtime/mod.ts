@@ -33,6 +33,8 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   containerdNamespace: string;
   /** containerd's executable; from PATH by default. */
   containerdBinary?: string;
+  /** Whether this process is a systemd service, whose cgroup a private containerd and its shims must leave. False by default. */
+  isService?: boolean;
   /** Directories with CNI plugins. */
   cniPath: readonly string[];
   /** Subnet of the containers, IPv4 CIDR. */
@@ -94,6 +96,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       dataDir,
       stateDir,
       binary: options.containerdBinary,
+      cgroup: options.isService ? `${containerdNamespace}-shims` : undefined,
       path: folders.join(":"),
       log,
     }),

@@ -7,6 +7,7 @@ import {
   type AppRollout,
   AppRolloutSchema,
   type Content,
+  type Dependency,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Replica, ReplicaSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Address, type AddressOwners, applicationId } from "../placement/uniqueness.ts";
@@ -14,6 +15,7 @@ import type { StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records } from "../records/records.ts";
 import type { Origin } from "./core/apps_core.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
+import { allDependencies } from "./core/releases.ts";
 import { slotId } from "./core/slot_id.ts";
 
 const APP = "app/";
@@ -97,6 +99,12 @@ export class AppStore implements AddressOwners {
   revision(name: string, key: string): AppRevision | undefined {
     const record = key === "" ? undefined : this.#records.get(`${REVISION}${name}/${key}`);
     return record && this.#open(record);
+  }
+
+  /** Returns the direct and indirect dependencies of a service in the desired revision; none if that is unknown. */
+  dependenciesOf({ application, service }: { application: string; service: string }): Dependency[] {
+    const revision = this.revision(application, this.record(application)?.revision ?? "");
+    return allDependencies(revision?.services.map((release) => release.service!) ?? [], service);
   }
 
   /** Returns the revisions of an application, newest first. */

@@ -227,6 +227,11 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     return new NewVolumes({ ...this.#parts, recordSync: this.recordSync });
   }
 
+  /** Returns the services that a replica's service depends on, directly or indirectly. */
+  dependenciesOf(replica: { application: string; service: string }) {
+    return this.#parts.apps.dependenciesOf(replica);
+  }
+
   get appService(): ClusterApps["service"] {
     return this.#apps.service;
   }

@@ -22,6 +22,8 @@ export interface RunningNode extends AsyncDisposable {
   readonly httpAddress: HostPort;
   /** This node as a member of its cluster. */
   readonly cluster: Cluster;
+  /** Stops the processes of all workloads because the machine shuts down. The next agent starts them again. Never throws. */
+  shutDown(): Promise<void>;
 }
 
 /** Starts a node. Adopts the workloads that a previous agent process started and restores their routes, then opens the API. */
@@ -90,7 +92,7 @@ export async function startNode(
   // Deferred last and thus executed first, so that streams end before the ports close.
   stack.defer(() => shutdown.abort(new RuntimeError("unavailable", "Cannot go on: the agent is stopping")));
   const owned = stack.move();
-  return { ...ports, cluster, [Symbol.asyncDispose]: () => owned.disposeAsync() };
+  return { ...ports, cluster, shutDown: () => manager.shutDown(), [Symbol.asyncDispose]: () => owned.disposeAsync() };
 }
 
 /**

@@ -186,6 +186,7 @@ async function openManager(
     volumes,
     secrets: options.workloadSecrets,
     transfers: () => link.cluster?.transfers,
+    dependenciesOf: (replica) => link.cluster?.dependenciesOf(replica),
     backupProgram: restic,
     devices: new NodeDevices({ allowed: config.allowedDevices ?? [], cdiDirs: config.cdiDirs }),
     node: {

@@ -2,11 +2,12 @@ import type { ContainerEvent, ContainerInfo } from "../../runtime/engine.ts";
 import { AbortScope } from "../../runtime/abort_scope.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import { planRestart } from "./backoff.ts";
+import { pendingDependency } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "./limits.ts";
-import { parseSpawn } from "./parse_spawn.ts";
+import { parseStored } from "./parse_spawn.ts";
 import { type Action, reconcile } from "./reconcile.ts";
 import { type Outcome, outcomeOf } from "./restart_policy.ts";
 import { stopWorkload } from "./stopper.ts";
@@ -19,6 +20,10 @@ export const RETRY_MS = 1_000;
 /** Exit code of a process that was killed by SIGKILL. */
 const EXIT_KILLED = 137;
 const OUT_OF_MEMORY = "out of memory";
+const INTERRUPTED = "interrupted, for example by a reboot";
+
+/** Interval at which a workload checks its dependencies after a boot, milliseconds. */
+const DEPENDENCY_POLL_MS = 100;
 
 /** End of a workload's process: the exit code, if known, and the time. */
 interface Ending {
@@ -120,6 +125,37 @@ export class Caretaker {
     void this.#context.syncRoutes(); // not awaited, because the restart is queued behind this operation
   }
 
+  /**
+   * Handles a workload whose task was lost while no agent ran, as by a reboot. Its restart policy decides whether it starts again,
+   * but the loss counts neither as a failure nor as a restart.
+   */
+  async #boot(workload: Workload): Promise<void> {
+    const { record, spec } = workload;
+    const outcome = outcomeOf(spec.restart, { failures: record.failures });
+    if (outcome !== undefined) {
+      workload.record = { ...record, exitReason: INTERRUPTED };
+      return await this.#finish(workload, outcome, INTERRUPTED);
+    }
+    workload.isBooting = true;
+    workload.enter("backing-off", INTERRUPTED);
+    // By a timer, so that all other workloads are known by then.
+    workload.setTimer(this.#context.options.setTimer(() => this.#startInOrder(workload), 0));
+  }
+
+  /** Starts a workload after a boot, as soon as it no longer has to wait for its dependencies. */
+  #startInOrder(workload: Workload): void {
+    const { workloads, options: { setTimer, dependenciesOf } } = this.#context;
+    const { replica } = workload.spec;
+    const dependencies = replica && dependenciesOf ? dependenciesOf(replica) : [];
+    if (dependencies !== undefined) {
+      const pending = pendingDependency(workload, { dependencies, workloads: [...workloads.values()] });
+      if (pending === undefined) return this.#queueRestart(workload);
+      const reason = `it waits until "${pending.service}" is ${pending.condition}`;
+      if (workload.reason !== reason) workload.enter("backing-off", reason);
+    }
+    workload.setTimer(setTimer(() => this.#startInOrder(workload), DEPENDENCY_POLL_MS));
+  }
+
   /** Marks a workload as permanently ended and releases its resources. */
   async #finish(workload: Workload, outcome: Outcome, reason: string): Promise<void> {
     const { id, record } = workload;
@@ -194,22 +230,25 @@ export class Caretaker {
     const context = this.#context;
     workload.restartAtMs = context.options.nowMs() + delayMs;
     context.emit("restart-scheduled", workload.id, `in ${Math.ceil(delayMs / 1000)} s`);
-    workload.setTimer(context.options.setTimer(() => {
-      context.background("cannot restart a workload", workload.id, () => {
-        return context.queue.run(workload.id, () => this.#restart(workload));
-      });
-    }, delayMs));
+    workload.setTimer(context.options.setTimer(() => this.#queueRestart(workload), delayMs));
+  }
+
+  #queueRestart(workload: Workload): void {
+    const context = this.#context;
+    context.background("cannot restart a workload", workload.id, () => {
+      return context.queue.run(workload.id, () => this.#restart(workload));
+    });
   }
 
   async #restart(workload: Workload): Promise<void> {
     const { closing, options: { engine, nowMs, observe }, starts } = this.#context;
-    if (workload.phase !== "backing-off" || closing.signal.aborted) return;
+    if (workload.phase !== "backing-off" || closing.signal.aborted || workload.abort.signal.aborted) return;
     workload.enter("starting", workload.reason);
-    const { record } = workload;
+    const { record, isBooting } = workload;
     const next: WorkloadRecord = {
       ...record,
       generation: record.generation + 1,
-      restarts: record.restarts + 1,
+      restarts: record.restarts + (isBooting ? 0 : 1),
       isHeld: false,
       isAsleep: false,
       health: undefined,
@@ -234,9 +273,10 @@ export class Caretaker {
     } catch (error) {
       return this.#restartFailed(workload, error);
     }
-    observe?.({ kind: "restart" });
+    if (!isBooting) observe?.({ kind: "restart" });
     const notice = next.notice === record.notice ? "" : `; ${next.notice}`;
-    this.#context.emit("started", workload.id, `restart ${next.restarts}${notice}`);
+    const occasion = isBooting ? "after an interruption" : `restart ${next.restarts}`;
+    this.#context.emit("started", workload.id, `${occasion}${notice}`);
     await this.#context.syncRoutes();
   }
 
@@ -249,7 +289,8 @@ export class Caretaker {
 
   async #restartFailed(workload: Workload, error: unknown): Promise<void> {
     const context = this.#context;
-    if (workload.phase !== "starting" || context.closing.signal.aborted) return;
+    if (workload.phase !== "starting" || context.closing.signal.aborted || context.isShuttingDown) return;
+    workload.isBooting = false;
     const code = error instanceof RuntimeError ? error.code : "failed";
     if (code === "not-found" && !(await this.#exists(workload.id))) return context.forget(workload);
     // An unreachable containerd does not count as a failure of the workload.
@@ -351,6 +392,7 @@ export class Caretaker {
           return await this.#resume(workload);
         }
         if (workload.record.isAsleep) return await this.#context.sleeper.adopt(workload);
+        if (pass.isFirst && action.container.status === "no-task") return await this.#boot(workload);
         return await this.#ended(workload, { exitCode, atMs: exitedAtMs ?? nowMs() });
       }
     }
@@ -361,9 +403,7 @@ export class Caretaker {
     const context = this.#context;
     const known = context.workloads.get(container.id);
     if (known !== undefined) return known;
-    // Existing workloads are accepted even if the node was renamed or now reserves one of their ports.
-    const lenient = { reservedPorts: new Set<number>(), nodeName: record.request.node };
-    const spec = parseSpawn(record.request, lenient);
+    const spec = parseStored(record.request);
     const workload = new Workload(container.id, spec, record, context.changed);
     workload.container = container;
     context.workloads.set(container.id, workload);

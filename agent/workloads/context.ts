@@ -6,6 +6,7 @@ import { untilAborted } from "../../runtime/until_aborted.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { OpenedSecrets, WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { AdmissionLedger, type Capacity } from "./admission.ts";
+import type { DependencyLookup } from "./boot_order.ts";
 import { EventFanout } from "../lib/event_fanout.ts";
 import { KeyedLock } from "../../runtime/keyed_lock.ts";
 import { HealthChecks } from "./health/health_checks.ts";
@@ -71,6 +72,8 @@ export interface WorkloadManagerOptions {
   backupProgram?: { require(): Promise<void> };
   /** Devices of this node; absent if workloads cannot use devices. */
   devices?: Pick<NodeDevices, "check">;
+  /** Dependencies between the services of applications; absent for none. */
+  dependenciesOf?: DependencyLookup;
   /** Receives events for the metrics. */
   observe?: (observation: Observation) => void;
   /** Called after changes of this node's workloads. */
@@ -106,6 +109,8 @@ export class WorkloadContext {
   readonly ledger: AdmissionLedger;
   readonly routes: RouteSync;
   readonly health: HealthChecks;
+  /** True once the machine shuts down. No workload starts from then on. */
+  isShuttingDown = false;
   /** Puts idle workloads to sleep. Set by the manager. */
   sleeper: WorkloadSleeper = { follow() {}, adopt: () => Promise.resolve() };
   /** Resumes a workload that the agent has stopped temporarily, regardless of its restart policy. Set by the caretaker. */

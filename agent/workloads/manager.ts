@@ -16,6 +16,7 @@ import { listedName } from "./replica_name.ts";
 import { domainUrl, workloadUrl } from "./routes.ts";
 import { restartWorkload } from "./manual_restart.ts";
 import { dryRun, spawnWorkload, type WorkloadStart } from "./spawner.ts";
+import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/sleeper.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
 import type { WorkloadSpec } from "./spec.ts";
@@ -290,6 +291,11 @@ export class WorkloadManager implements AsyncDisposable {
 
   get usage(): Usage {
     return this.#context.ledger.usage;
+  }
+
+  /** Stops the processes of all workloads because the machine shuts down; see {@linkcode shutDown}. */
+  shutDown(): Promise<void> {
+    return shutDown(this.#context);
   }
 
   /** Aborts operations in progress. Containers keep running and are adopted by the next agent. */

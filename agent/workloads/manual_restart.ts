@@ -21,6 +21,7 @@ export async function restartWorkload(
 ): Promise<void> {
   const { id, spec } = workload;
   await context.queue.run(id, async () => {
+    if (context.isShuttingDown) throw refusal(id, "its node is shutting down");
     if (spec.job !== undefined) throw refusal(id, "it is a job, which runs once");
     const isServing = ["running", "sleeping", "backing-off"].includes(workload.phase);
     // During a move, another node may own the workload.

@@ -48,6 +48,11 @@ export interface ParseContext {
   nodeName: string;
 }
 
+/** Like {@linkcode parseSpawn}, for a workload that exists: it is accepted even if the node was renamed or now reserves its port. */
+export function parseStored(request: VmSpawnRequest): WorkloadSpec {
+  return parseSpawn(request, { reservedPorts: new Set(), nodeName: request.node });
+}
+
 /**
  * Validates a spawn request and applies defaults. Throws `invalid` with the field, the value (except for
  * environment variables) and the reason.

@@ -35,6 +35,7 @@ import { reasonOf } from "../../runtime/reason.ts";
 export async function dryRun(context: WorkloadContext, request: VmSpawnRequest): Promise<void> {
   const { node, policies, volumes, devices } = context.options;
   const spec = parseSpawn(request, node);
+  checkRunning(context);
   const chosen = await policies?.choose(request);
   await Promise.all([volumes?.check(spec.mounts), devices?.check(spec)]);
   if (spec.backup !== undefined) await context.options.backupProgram?.require();
@@ -115,9 +116,7 @@ async function admit(
   const chosen = await policies?.choose(request);
   if (spec.backup !== undefined) await context.options.backupProgram?.require();
   await Promise.all(endingNamesakes(context, spec).map((each) => stopWorkload(context, each)));
-  if (context.closing.signal.aborted) {
-    throw new RuntimeError("unavailable", "Cannot spawn the workload: the agent is stopping");
-  }
+  checkRunning(context);
   const id = options.id ?? freshId(context);
   if (context.workloads.has(id)) {
     throw new RuntimeError("already-exists", `Cannot spawn workload "${id}": it is on this node already`);
@@ -131,6 +130,13 @@ async function admit(
   context.workloads.set(id, workload);
   context.options.onChange?.();
   return { workload, admission };
+}
+
+/** Throws `unavailable` if the agent or the machine is stopping. */
+function checkRunning({ closing, isShuttingDown }: WorkloadContext): void {
+  if (!closing.signal.aborted && !isShuttingDown) return;
+  const reason = isShuttingDown ? "the node is shutting down" : "the agent is stopping";
+  throw new RuntimeError("unavailable", `Cannot spawn the workload: ${reason}`);
 }
 
 async function start(

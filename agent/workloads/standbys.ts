@@ -49,7 +49,8 @@ export class Standbys implements AsyncDisposable {
     const { workloads, closing, options: { log, setTimer } } = this.#context;
     const known = this.#standbys.get(id);
     if (known !== undefined) return await known.isCreated && known.removal === undefined;
-    if (workloads.has(id) || closing.signal.aborted || this.#standbys.size >= MAX_STANDBYS) return false;
+    const isStopping = closing.signal.aborted || this.#context.isShuttingDown;
+    if (workloads.has(id) || isStopping || this.#standbys.size >= MAX_STANDBYS) return false;
     const abort = new AbortController();
     const isCreated = this.#create(request, { ...options, abort }).then(() => true, (error) => {
       log.info("a workload gets no standby", { id, reason: reasonOf(error) });

@@ -184,6 +184,7 @@ export async function startManager(
     policies?: WorkloadManagerOptions["policies"];
     volumes?: WorkloadManagerOptions["volumes"];
     observe?: WorkloadManagerOptions["observe"];
+    dependenciesOf?: WorkloadManagerOptions["dependenciesOf"];
   } = {},
 ) {
   const clock = parts.clock ?? new FakeClock();
@@ -205,6 +206,7 @@ export async function startManager(
     policies: parts.policies,
     volumes: parts.volumes,
     observe: parts.observe,
+    dependenciesOf: parts.dependenciesOf,
   });
   parts.beforeStart?.(manager);
   await manager.start(new AbortController().signal);

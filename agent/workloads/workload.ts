@@ -77,6 +77,8 @@ export class Workload {
   hold?: Hold;
   /** Whether the outcome of a move to this node is unknown, because the former node has not confirmed the handover. */
   isUndecided = false;
+  /** True from the boot of the node until the first attempt to start the workload has ended. */
+  isBooting = false;
   /** Number of consecutive failed stops. */
   stopFailures = 0;
   /** Aborts a start in progress. */
@@ -98,6 +100,7 @@ export class Workload {
   }
 
   enter(phase: Phase, reason = ""): void {
+    if (phase !== "backing-off" && phase !== "starting") this.isBooting = false;
     this.phase = phase;
     this.reason = reason;
     this.version++;

@@ -1,12 +1,14 @@
+import type { AgentConfig } from "../../agent/config.ts";
 import { agentConfig } from "../agent_config.ts";
 import type { AgentOptions } from "../agent_options.ts";
 import { disableCoreDumps } from "../core_dumps.ts";
 import { exitCode } from "../exit.ts";
+import { SHUTDOWN_TIMEOUT_SECONDS } from "../install/layout.ts";
 import type { Io } from "../io.ts";
 import { agentLog } from "../log.ts";
 import { hideSecretArguments } from "../process_arguments.ts";
 import { envName } from "../settings.ts";
-import { notifyReady } from "../systemd.ts";
+import { extendTimeout, isSystemStopping, notifyReady } from "../systemd.ts";
 import { versionInfo } from "../version.ts";
 import { trustMachineAuthorities } from "../../runtime/deno/machine_authorities.ts";
 import { reasonOf } from "../../runtime/reason.ts";
@@ -16,11 +18,7 @@ import { reasonOf } from "../../runtime/reason.ts";
  */
 export async function agent(address: string | undefined, options: AgentOptions, io: Io): Promise<number> {
   const config = agentConfig(address, options, Deno.hostname(), io.readTextFile);
-  const log = agentLog({
-    level: config.logLevel,
-    format: config.logFormat,
-    write: (line) => Deno.stderr.writeSync(line),
-  });
+  const log = stderrLog(config);
   if (!hideSecretArguments(Deno.args)) {
     log.warn("the process list shows a key or token of this command line; --encrypt @FILE keeps it out");
   }
@@ -63,6 +61,12 @@ export async function agent(address: string | undefined, options: AgentOptions, 
           });
         });
       },
+      isService: notifySocket !== undefined,
+      async isMachineStopping() {
+        if (notifySocket === undefined || !await isSystemStopping()) return false;
+        await extendTimeout(notifySocket, SHUTDOWN_TIMEOUT_SECONDS);
+        return true;
+      },
       onReload(listener) {
         reloads.add(listener);
         return () => reloads.delete(listener);
@@ -75,4 +79,22 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   } finally {
     for (const stop of stops) stop();
   }
+}
+
+/** Runs `hypercore agent --stop-workloads`. */
+export async function stopWorkloads(options: AgentOptions, io: Io): Promise<number> {
+  const config = agentConfig(undefined, options, Deno.hostname(), io.readTextFile);
+  const log = stderrLog(config);
+  const { stopLeftWorkloads } = await import("../../agent/agent.ts");
+  try {
+    await stopLeftWorkloads(config, log);
+    return exitCode.ok;
+  } catch (error) {
+    log.error("cannot stop the workloads", { error: reasonOf(error) });
+    return exitCode.failed;
+  }
+}
+
+function stderrLog({ logLevel, logFormat }: AgentConfig) {
+  return agentLog({ level: logLevel, format: logFormat, write: (line) => Deno.stderr.writeSync(line) });
 }

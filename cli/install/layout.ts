@@ -4,6 +4,12 @@ import { SETTINGS_PATH } from "../settings.ts";
 /** Name of the systemd service. */
 export const SERVICE = "hypercore.service";
 
+/** Name of the systemd service that stops the workloads at a shutdown if the agent has not done so. */
+export const SHUTDOWN_SERVICE = "hypercore-shutdown.service";
+
+/** Time in which all workloads must stop at a shutdown, seconds. systemd forces a shutdown that takes longer. */
+export const SHUTDOWN_TIMEOUT_SECONDS = 1_800;
+
 /** Directories of the installation. */
 export interface Layout {
   /** Parent directory of `bin` and `share`. */
@@ -35,6 +41,7 @@ export function installedFiles(layout: Layout, { join }: { join?: string } = {})
   return [
     { path: SETTINGS_PATH, text: settings(join), isSettings: true },
     { path: `${layout.unitDir}/${SERVICE}`, text: unit(executablePath(layout)) },
+    { path: `${layout.unitDir}/${SHUTDOWN_SERVICE}`, text: shutdownUnit(executablePath(layout)) },
     { path: `${share}/bash-completion/completions/hypercore`, text: "source <(hypercore completion bash)\n" },
     {
       path: `${share}/zsh/site-functions/_hypercore`,
@@ -66,8 +73,8 @@ ${join === undefined ? "#HYPERCORE_JOIN=TOKEN@10.0.0.1:7946" : `HYPERCORE_JOIN=$
 function unit(executable: string): string {
   return `[Unit]
 Description=Hypercore node agent
-Wants=network-online.target
-After=network-online.target containerd.service
+Wants=network-online.target ${SHUTDOWN_SERVICE}
+After=network-online.target ${SHUTDOWN_SERVICE}
 # Otherwise systemd gives up after five failed starts within ten seconds, for example while the node's address is missing.
 StartLimitIntervalSec=0
 
@@ -81,8 +88,9 @@ EnvironmentFile=-${SETTINGS_PATH}
 # Not after "hypercore leave", which ends the agent successfully.
 Restart=on-failure
 RestartSec=1
+# When the machine shuts down, the agent extends this time and stops the workloads.
 TimeoutStopSec=30
-# Stops only the agent: containers, their shims and a private containerd keep running.
+# Otherwise the containers keep running. They and their shims are not in this service's cgroup.
 KillMode=process
 Delegate=yes
 OOMScoreAdjust=-999
@@ -103,5 +111,21 @@ KeyringMode=private
 
 [Install]
 WantedBy=multi-user.target
+`;
+}
+
+function shutdownUnit(executable: string): string {
+  return `[Unit]
+Description=Hypercore workloads at shutdown
+# Units stop in the reverse order: first the agent, then this one, then what the workloads need.
+After=network-online.target remote-fs.target containerd.service
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+EnvironmentFile=-${SETTINGS_PATH}
+# Finds workloads only if the agent was not running when the shutdown began.
+ExecStop=/bin/sh -c '[ "$$(systemctl is-system-running)" != stopping ] || exec ${executable} agent --stop-workloads'
+TimeoutStopSec=${SHUTDOWN_TIMEOUT_SECONDS}
 `;
 }

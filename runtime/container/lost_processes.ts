@@ -40,6 +40,14 @@ export async function processOwners(owner: ProcessOwner): Promise<Set<string>> {
   return new Set(ids);
 }
 
+/** Reports whether a container of a containerd namespace has a cgroup. Without one, it has no processes. */
+export async function hasContainerCgroups(namespace: string): Promise<boolean> {
+  for (const hierarchy of await cgroupHierarchies()) {
+    if ((await directories(`${hierarchy}/${namespace}`)).length > 0) return true;
+  }
+  return false;
+}
+
 /**
  * Kills a container's orphaned processes, which containerd no longer manages, and removes its leftover runtime state. Idempotent.
  *

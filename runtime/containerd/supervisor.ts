@@ -1,10 +1,12 @@
 import { setTimeout as delay } from "node:timers/promises";
 import { RuntimeError } from "../errors.ts";
 import type { Log } from "../log.ts";
+import { reasonOf } from "../reason.ts";
 import { ContainerdClient } from "./client.ts";
 import { makeDirectory } from "../sync_path.ts";
 import { writeAtomically } from "../write_atomically.ts";
 import { type ContainerdProcess, PrivateContainerd, readIfThere } from "./private_containerd.ts";
+import { moveToCgroup, removeIfEmpty } from "./shim_cgroup.ts";
 import { probe, waitUntilReady } from "./ready.ts";
 
 /** Options for {@linkcode ContainerdSupervisor}. */
@@ -24,6 +26,8 @@ export interface ContainerdSupervisorOptions {
    * process.
    */
   path?: string;
+  /** Name of a top-level cgroup for the private containerd and its shims; by default they stay in that of this process. */
+  cgroup?: string;
   /** Timeout of a start, milliseconds; {@linkcode START_TIMEOUT_MS} by default. */
   startTimeoutMs?: number;
 }
@@ -117,7 +121,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
         return this.#info;
       }
     }
-    this.#process = adopted ?? await this.#private.start();
+    this.#process = adopted ?? await this.#startPrivate();
     try {
       await using client = this.#client(this.#privateSocket);
       await this.#waitUntilReady(this.#process, client, scope);
@@ -154,6 +158,17 @@ export class ContainerdSupervisor implements AsyncDisposable {
     this.#stopped.abort();
     await this.#supervising;
     if (this.#process !== undefined) await this.#private.stop(this.#process);
+    if (this.#options.cgroup !== undefined) await removeIfEmpty(this.#options.cgroup);
+  }
+
+  async #startPrivate(): Promise<ContainerdProcess> {
+    const { cgroup, log } = this.#options;
+    const process = await this.#private.start();
+    if (cgroup === undefined) return process;
+    await moveToCgroup(process.pid, cgroup).catch((error) =>
+      log.warn("containerd stays in the agent's cgroup", { error: reasonOf(error) })
+    );
+    return process;
   }
 
   /** Restarts the private containerd whenever it ends, and limits the size of its log, until disposal. */
@@ -189,7 +204,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
 
   async #restart(): Promise<ContainerdProcess | undefined> {
     try {
-      this.#process = await this.#private.start();
+      this.#process = await this.#startPrivate();
       await using client = this.#client(this.#privateSocket);
       await this.#waitUntilReady(this.#process, client, this.#stopped.signal);
       return this.#process;

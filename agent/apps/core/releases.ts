@@ -2,6 +2,7 @@ import { create, equals } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   type AppRollout,
+  type Dependency,
   type Service,
   type ServiceRelease,
   ServiceReleaseSchema,
@@ -89,6 +90,20 @@ export function inOrder(services: readonly Service[]): Service[] {
   };
   for (const service of services) visit(service, []);
   return [...ordered];
+}
+
+/** Returns the dependencies of the service `name`, followed by theirs, and so on. */
+export function allDependencies(services: readonly Service[], name: string): Dependency[] {
+  const names = new Set([name]);
+  const found: Dependency[] = [];
+  // The iteration of a set also visits the items that are added during it.
+  for (const each of names) {
+    for (const dependency of services.find((service) => service.name === each)?.dependsOn ?? []) {
+      found.push(dependency);
+      names.add(dependency.service);
+    }
+  }
+  return found;
 }
 
 /**

@@ -1,0 +1,66 @@
+/**
+ * Order in which a node stops its workloads when the machine shuts down, and starts them when it boots: that of `depends_on`.
+ * Only workloads of the same node wait for each other.
+ *
+ * @module
+ */
+import type { ReplicaSpec } from "./spec.ts";
+import type { Workload } from "./workload.ts";
+
+/** A service that another one of its application depends on. */
+export interface ServiceDependency {
+  service: string;
+  /** "started", "healthy" or "completed". */
+  condition: string;
+}
+
+/**
+ * Returns the direct and indirect dependencies of a replica's service, which have no cycle. Undefined while the agent has not read
+ * the records of applications.
+ */
+export type DependencyLookup = (replica: ReplicaSpec) => readonly ServiceDependency[] | undefined;
+
+type Ordered = Pick<Workload, "spec" | "phase" | "health" | "isBooting">;
+
+/**
+ * Returns the first dependency of a workload that a replica among `workloads` is about to meet; undefined if there is none. A
+ * replica that has failed or is unhealthy is not awaited, because it may never recover.
+ */
+export function pendingDependency(
+  { spec: { replica } }: Ordered,
+  { dependencies, workloads }: { dependencies: readonly ServiceDependency[]; workloads: readonly Ordered[] },
+): ServiceDependency | undefined {
+  return dependencies.find(({ service, condition }) =>
+    workloads.some((other) => {
+      if (!isReplicaOf(other, { application: replica?.application, service })) return false;
+      if (other.phase !== "running") return other.isBooting;
+      return condition === "completed" || (condition === "healthy" && other.health?.status === "starting");
+    })
+  );
+}
+
+/** Calls `stop` for each workload once it has resolved for all that depend on it. `stop` must not reject. */
+export async function stopInOrder<W extends Pick<Workload, "spec">>(
+  workloads: readonly W[],
+  { dependenciesOf, stop }: { dependenciesOf: DependencyLookup; stop: (workload: W) => Promise<void> },
+): Promise<void> {
+  const stops = workloads.map((workload) => {
+    const { replica } = workload.spec;
+    const dependencies = (replica && dependenciesOf(replica)) ?? [];
+    const needs = (other: W) =>
+      dependencies.some(({ service }) => isReplicaOf(other, { application: replica?.application, service }));
+    return { workload, needs, stopped: Promise.withResolvers<void>() };
+  });
+  await Promise.all(stops.map(async ({ workload, stopped }) => {
+    await Promise.all(stops.filter(({ needs }) => needs(workload)).map((each) => each.stopped.promise));
+    await stop(workload);
+    stopped.resolve();
+  }));
+}
+
+function isReplicaOf(
+  { spec: { replica } }: Pick<Workload, "spec">,
+  { application, service }: { application: string | undefined; service: string },
+): boolean {
+  return replica?.service === service && replica.application === application;
+}

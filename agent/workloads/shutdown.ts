@@ -1,0 +1,69 @@
+import type { ContainerEngine } from "../../runtime/engine.ts";
+import { RuntimeError } from "../../runtime/errors.ts";
+import type { Log } from "../../runtime/log.ts";
+import { reasonOf } from "../../runtime/reason.ts";
+import { stopInOrder } from "./boot_order.ts";
+import type { WorkloadContext } from "./context.ts";
+import { decodeLabels } from "./labels.ts";
+import { parseStored } from "./parse_spawn.ts";
+import { isExposed } from "./routes.ts";
+import type { Workload } from "./workload.ts";
+
+const SHUTTING_DOWN = "its node is shutting down";
+
+/**
+ * Stops the processes of all workloads because the machine shuts down, each before those it depends on, with its stop signal and
+ * grace period. The exits are not recorded, so the next agent treats the workloads as after a power failure. Logs errors instead of
+ * throwing them.
+ */
+export async function shutDown(context: WorkloadContext): Promise<void> {
+  const { workloads, options: { log, dependenciesOf = () => [] } } = context;
+  context.isShuttingDown = true;
+  const all = [...workloads.values()];
+  for (const { id, abort } of all) {
+    abort.abort(new RuntimeError("unavailable", `Cannot start workload "${id}": ${SHUTTING_DOWN}`));
+  }
+  await stopInOrder(all, {
+    dependenciesOf,
+    stop: (workload) => logged(workload.id, log, endProcess(context, workload)),
+  });
+}
+
+async function endProcess(context: WorkloadContext, workload: Workload): Promise<void> {
+  const { id, spec } = workload;
+  const { queue, workloads, closing, options: { engine } } = context;
+  await queue.run(id, async () => {
+    const { isComplete, outcome } = workload.record;
+    // An incomplete spawn was aborted, and rolls itself back.
+    if (workloads.get(id) !== workload || !isComplete || outcome !== undefined) return;
+    const graceMs = spec.stopGraceMs;
+    if (workload.phase !== "stopping") {
+      const address = isExposed(spec) ? workload.routable.address : undefined;
+      workload.setTimer(undefined);
+      workload.enter("backing-off", SHUTTING_DOWN);
+      await context.drain(workload, { address, graceMs });
+    }
+    await engine.end(id, { graceMs, signal: closing.signal });
+  });
+}
+
+/**
+ * Like {@linkcode shutDown}, for a node whose agent does not run. Stops all workloads at once, because their dependencies are in the
+ * agent's records.
+ */
+export async function shutDownUnattended(engine: ContainerEngine, log: Log): Promise<void> {
+  await Promise.all((await engine.list()).map(async ({ id, labels, status }) => {
+    const record = decodeLabels(labels);
+    if (record === undefined || record instanceof Error || status === "no-task") return;
+    await logged(id, log, engine.end(id, { graceMs: parseStored(record.request).stopGraceMs }));
+  }));
+}
+
+async function logged(id: string, log: Log, ending: Promise<void>): Promise<void> {
+  try {
+    await ending;
+    log.info("workload stopped for the shutdown", { id });
+  } catch (error) {
+    log.error("cannot stop a workload for the shutdown", { id, error: reasonOf(error) });
+  }
+}

@@ -1,0 +1,128 @@
+#!/usr/bin/env bash
+# A Debian machine with systemd, cgroups v2 and AppArmor in QEMU. It lives in a network namespace of its own, which has no route to
+# anywhere else. Needs root and the packages of `tools/setup.sh machine`.
+#
+#   vm.sh image PACKAGE…    makes the disk of a new machine, and a package mirror with the given packages, which are not installed
+#   vm.sh boot              starts the machine, and waits for ssh; its disk is kept until `destroy`
+#   vm.sh run COMMAND…      runs a shell command as root in the machine
+#   vm.sh outside COMMAND…  runs a command on the machine's LAN, as 10.77.0.1; the machine is 10.77.0.2
+#   vm.sh off               shuts the machine down
+#   vm.sh cut               cuts the power: what the machine's kernel has not written to the disk is lost
+#   vm.sh destroy           removes the machine and its network, but not the result of `image`
+#
+# VM_SUITE  bookworm (Debian 12) or trixie (Debian 13)
+# VM_DIR    directory of all files. VM_DIR/VM_SUITE/mirror has the mirror, which the machine expects at http://10.77.0.1/.
+#           The serial console is written to VM_DIR/VM_SUITE/console.
+# VM_ACCEL  QEMU's accelerator; tcg (software emulation) by default
+set -euo pipefail
+source "$(dirname "$0")/../../tools/env.sh"
+source "$root/tools/later_package.sh"
+
+readonly TIMEOUT_SECONDS=900
+readonly BASE_PACKAGES="linux-image-cloud-amd64 systemd-sysv udev dbus apparmor openssh-server sudo iproute2 procps ca-certificates"
+suite=${VM_SUITE:?}
+dir=${VM_DIR:-$root/.tools/machine}/$suite
+netns=hcvm-$suite
+
+outside() { ip netns exec "$netns" "$@"; }
+
+is_running() { [ -f "$dir/pid" ] && grep -qsF "$dir/disk" "/proc/$(<"$dir/pid")/cmdline"; }
+
+# One connection serves all commands, because a key exchange takes seconds under emulation.
+run() {
+  outside ssh -F none -i "$dir/key" -S "/run/$netns.ssh" -o ControlMaster=auto -o ControlPersist=600 -o BatchMode=yes \
+    -o LogLevel=error -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o KexAlgorithms=curve25519-sha256 \
+    -o ConnectTimeout=30 -o ServerAliveInterval=10 -o ServerAliveCountMax=12 root@10.77.0.2 "$@"
+}
+
+wait_for_end() {
+  local end=$((SECONDS + TIMEOUT_SECONDS))
+  while is_running; do
+    ((SECONDS < end)) || die "the machine does not stop; see $dir/console"
+    sleep 0.2
+  done
+  ssh -F none -S "/run/$netns.ssh" -O exit vm 2>/dev/null || true
+}
+
+# Writes the configuration of the machine below the given directory.
+configure() {
+  mkdir -p "$1"/{root/.ssh,etc/{systemd/network,initramfs-tools/conf.d},var/log/journal}
+  cp "$dir/key.pub" "$1/root/.ssh/authorized_keys"
+  echo '/dev/vda / ext4 errors=remount-ro 0 1' >"$1/etc/fstab"
+  printf 'MODULES=list\nRESUME=none\n' >"$1/etc/initramfs-tools/conf.d/vm"
+  printf '[Match]\nName=eth0\n[Network]\nAddress=10.77.0.2/24\nGateway=10.77.0.1\n' >"$1/etc/systemd/network/eth0.network"
+}
+
+image() {
+  local made="$* $(sha256sum <"$0")"
+  [ "$(cat "$dir/made" 2>/dev/null)" != "$made" ] || return 0
+  destroy
+  rm -rf --one-file-system "$dir"
+  mkdir -p "$dir/mirror"
+  ssh-keygen -q -t ed25519 -N '' -C vm -f "$dir/key"
+  configure "$dir/files"
+  # shellcheck disable=SC2016
+  PACKAGES="$*" DIR=$dir unshare --mount mmdebstrap --quiet --variant=apt --include="$BASE_PACKAGES" \
+    --aptopt='Acquire::Check-Valid-Until "false"' --aptopt='Acquire::Retries "3"' \
+    --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
+    --essential-hook='cp -r "$DIR/files/." "$1"' \
+    --customize-hook='printf "virtio_pci\nvirtio_blk\next4\n" >>"$1/etc/initramfs-tools/modules"; chroot "$1" update-initramfs -u' \
+    --customize-hook='chroot "$1" systemctl enable systemd-networkd' \
+    --customize-hook='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get -qq -y -o Dir::Cache::Archives="$DIR/mirror" install --download-only $PACKAGES' \
+    "$suite" "$dir/root" "$mirror"
+  (cd "$dir/mirror" && apt-ftparchive packages . >Packages)
+  echo 'deb [trusted=yes] http://10.77.0.1/ ./' >"$dir/root/etc/apt/sources.list"
+  echo vm >"$dir/root/etc/hostname"
+  echo 'nameserver 10.77.0.1' >"$dir/root/etc/resolv.conf"
+  printf '127.0.0.1 localhost\n127.0.1.1 vm\n::1 localhost\n' >"$dir/root/etc/hosts"
+  cp "$dir"/root/boot/vmlinuz-* "$dir/kernel"
+  cp "$dir"/root/boot/initrd.img-* "$dir/initrd"
+  mke2fs -q -t ext4 -E lazy_itable_init=0 "$dir/new-disk" -d "$dir/root" 6G >/dev/null
+  rm -rf --one-file-system "$dir/root" "$dir/files"
+  echo "$made" >"$dir/made"
+}
+
+boot() {
+  if is_running; then die "the machine is running"; fi
+  [ -f "$dir/disk" ] || cp --sparse=always "$dir/new-disk" "$dir/disk"
+  if [ ! -e "/run/netns/$netns" ]; then
+    ip netns add "$netns"
+    printf '%s\n' 'link set lo up' 'tuntap add tap0 mode tap' 'address add 10.77.0.1/24 dev tap0' 'link set tap0 up' |
+      ip -n "$netns" -batch -
+  fi
+  # cache=unsafe loses nothing when QEMU is killed: the host's cache is the machine's disk.
+  outside qemu-system-x86_64 -accel "${VM_ACCEL:-tcg}" -cpu max -m 3072 -nodefaults -display none \
+    -kernel "$dir/kernel" -initrd "$dir/initrd" -append 'root=/dev/vda ro console=ttyS0 net.ifnames=0 mitigations=off loglevel=4' \
+    -drive "file=$dir/disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci \
+    -netdev tap,id=lan,ifname=tap0,script=no,downscript=no -device virtio-net-pci,netdev=lan,romfile= \
+    -chardev "file,id=console,path=$dir/console,append=on" -serial chardev:console -daemonize -pidfile "$dir/pid"
+  local end=$((SECONDS + TIMEOUT_SECONDS))
+  # The shared connection must not inherit the caller's pipes, or the caller would wait for its end.
+  until run true </dev/null >/dev/null 2>&1; do
+    is_running && ((SECONDS < end)) || die "the machine does not answer; see $dir/console"
+    sleep 2
+  done
+}
+
+cut_power() {
+  if is_running; then kill -9 "$(<"$dir/pid")"; fi
+  wait_for_end
+}
+
+destroy() {
+  cut_power
+  rm -f "$dir"/{disk,pid,console}
+  [ ! -e "/run/netns/$netns" ] || ip netns delete "$netns"
+}
+
+command=${1-}
+shift || true
+case $command in
+  image | boot | run | outside | destroy) "$command" "$@" ;;
+  off)
+    run systemctl poweroff || true # the connection may end first
+    wait_for_end
+    ;;
+  cut) cut_power ;;
+  *) die "usage: vm.sh image|boot|run|outside|off|cut|destroy" ;;
+esac
