@@ -3,7 +3,7 @@ PREFIX ?= /usr/local
 UNITDIR ?= /etc/systemd/system
 DESTDIR ?=
 
-.PHONY: build demo demo-stop test bench ok install uninstall clean
+.PHONY: build demo demo-stop test test-machine bench ok install uninstall clean
 
 build:
 	@tools/setup.sh build && tools/build.sh
@@ -16,6 +16,9 @@ demo-stop:
 
 test:
 	@tools/test.sh
+
+test-machine:
+	@tools/test-machine.sh
 
 bench:
 	@tools/bench.sh

@@ -102,11 +102,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       ...runtimeSettings(config),
       isService: options.isService,
       log,
-      openImages: options.openImages ?? imageStore({
-        mirrors: config.registryMirrors,
-        insecureRegistries: config.insecureRegistries,
-        credentials: dockerConfigCredentials(dockerConfigFile()),
-      }),
+      ...options.openImages && { openImages: options.openImages },
     }, signal),
   ]);
   const access = own.access = new GuestAccess({ networks, log });
@@ -146,13 +142,18 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
 export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<void> {
   using _lock = await lockAgent(config);
   if (!await hasContainerCgroups(config.containerdNamespace)) return;
-  await using runtime = await openRuntime({ ...runtimeSettings(config), log, openImages: imageStore({}) });
+  await using runtime = await openRuntime({ ...runtimeSettings(config), log });
   await shutDownUnattended(runtime.engine, log);
 }
 
 function runtimeSettings(config: AgentConfig) {
   const logLimits = { maxBytes: config.logMaxBytes, maxFiles: config.logMaxFiles };
-  return { ...config, proxyHosts: config.proxyBindHosts, logLimits };
+  const openImages = imageStore({
+    mirrors: config.registryMirrors,
+    insecureRegistries: config.insecureRegistries,
+    credentials: dockerConfigCredentials(dockerConfigFile()),
+  });
+  return { ...config, proxyHosts: config.proxyBindHosts, logLimits, openImages };
 }
 
 /**

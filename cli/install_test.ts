@@ -125,7 +125,11 @@ Deno.test("uninstall removes everything but settings, and can be repeated", asyn
   await machine.run(install, { binary: machine.build("1.0.0") });
   machine.calls.length = 0;
   await machine.run(uninstall, { force: true as const });
-  assert.deepEqual(machine.calls, ["disable --now hypercore.service", "daemon-reload"]);
+  assert.deepEqual(machine.calls, [
+    "disable --now hypercore.service",
+    "stop hypercore-shutdown.service",
+    "daemon-reload",
+  ]);
   const left = [...Deno.readDirSync(`${machine.root}/etc/default`)].map(({ name }) => name);
   assert.deepEqual(left, ["hypercore"]);
   assert.throws(() => machine.read(EXECUTABLE), Deno.errors.NotFound);

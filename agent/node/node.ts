@@ -92,7 +92,12 @@ export async function startNode(
   // Deferred last and thus executed first, so that streams end before the ports close.
   stack.defer(() => shutdown.abort(new RuntimeError("unavailable", "Cannot go on: the agent is stopping")));
   const owned = stack.move();
-  return { ...ports, cluster, shutDown: () => manager.shutDown(), [Symbol.asyncDispose]: () => owned.disposeAsync() };
+  return {
+    ...ports,
+    cluster,
+    shutDown: () => manager.shutDown(),
+    [Symbol.asyncDispose]: () => owned.disposeAsync(),
+  };
 }
 
 /**

@@ -1,4 +1,4 @@
-import { executablePath, type InstalledFile, type Layout, SERVICE } from "./layout.ts";
+import { executablePath, type InstalledFile, type Layout, SERVICE, SHUTDOWN_SERVICE } from "./layout.ts";
 
 /** Directory into which self-extracting executables unpack themselves. */
 const CACHE_DIR = "/var/cache/hypercore";
@@ -41,7 +41,7 @@ export function planInstall(
     return { kind: "write", path, text, isPrivate: isSettings };
   });
   steps.push(...reloadsAfter(changed));
-  const isUnitNew = changed.some(({ path }) => path.endsWith(`/${SERVICE}`));
+  const isUnitNew = changed.some(({ path }) => path.endsWith(".service"));
   if (service !== undefined && isUnitNew) steps.push({ kind: "systemctl", args: ["daemon-reload"] });
   if (executable !== undefined) {
     const isRunning = service?.isActive === true;
@@ -67,6 +67,9 @@ export function planUninstall(
   const steps: Step[] = [];
   if (service !== undefined && hasUnit) {
     steps.push({ kind: "systemctl", args: ["disable", "--now", SERVICE] });
+  }
+  if (service !== undefined && present.some(({ path }) => path.endsWith(`/${SHUTDOWN_SERVICE}`))) {
+    steps.push({ kind: "systemctl", args: ["stop", SHUTDOWN_SERVICE] });
   }
   const remove = (path: string): Step => ({ kind: "remove", path });
   steps.push(...present.map(({ path }) => remove(path)), ...reloadsAfter(present));

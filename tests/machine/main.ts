@@ -1,0 +1,228 @@
+/**
+ * Tests of the installed executable on whole machines. tools/test-machine.sh runs them.
+ *
+ * @module
+ */
+import assert from "node:assert/strict";
+import { debianLayer } from "../support/debian_layer.ts";
+import { busyboxImage, type TestImage } from "../support/images.ts";
+import { startRegistry } from "../support/registry.ts";
+import { GuestBook } from "./guest_book.ts";
+import { LAN_ADDRESS, Machine, ROOT } from "./machine.ts";
+
+const SUITES = (Deno.env.get("VM_SUITES") ?? "bookworm trixie").split(" ");
+const BUILDS = Deno.env.get("HYPERCORE_BUILDS")!;
+const REGISTRY = `${LAN_ADDRESS}:5000`;
+const SMALL = "--cpu 0.1 --mem 32";
+
+/** The first block of commands in the README, which leads from an empty machine to nginx's page. */
+const README_COMMANDS = /```sh\n([^`]*)```/.exec(Deno.readTextFileSync(`${ROOT}/README.md`))![1];
+
+/** Prints and stores the signals that it gets, and needs a moment to end after its stop signal. */
+const POLITE = `trap "echo SIGTERM >>/data/signals" TERM
+trap "echo SIGUSR1 >>/data/signals; sleep 3; echo last words; exit 0" USR1
+while :; do sleep 3600 & wait $!; done`;
+
+/** A step of the test. Each builds on the state that the steps before it have left. */
+type Step = (machine: Machine, book: GuestBook) => Promise<void>;
+
+const STEPS: Record<string, Step> = {
+  async "the README's commands lead to nginx's page"(machine) {
+    await machine.put(["Makefile"], { from: ROOT, to: "/opt/hypercore" });
+    await machine.put(["hypercore", "hypercore-next"], { from: BUILDS, to: "/opt/hypercore" });
+    await machine.run(`mkdir -p /etc/systemd/system/hypercore.service.d
+      printf '[Service]\\nEnvironment=%s\\n' HYPERCORE_REGISTRY_MIRROR=docker.io=http://${REGISTRY} \\
+        >/etc/systemd/system/hypercore.service.d/mirror.conf
+      echo 'APT::Get::Assume-Yes "true";' >/etc/apt/apt.conf.d/yes
+      cd /opt/hypercore
+      ${README_COMMANDS.replace("make install", "make --assume-old=build install")}`);
+    assert.match(await machine.page(8080), /Welcome to nginx/);
+    assert.match(await machine.run("hypercore ps"), /web .* running/);
+  },
+
+  async "a workload has a user namespace and an AppArmor profile"(machine) {
+    const seen = await machine.run("hypercore exec web cat /proc/1/uid_map /proc/1/attr/current");
+    assert.match(seen, /^0 +[1-9]\d* +\d+\n\S+ \(enforce\)$/);
+  },
+
+  async "the kernel enforces the limits of a workload"(machine) {
+    const spawned = await machine.run(`hypercore spawn busybox:1 --json --name limited --cpu 0.2 --mem 32`);
+    const limits = await machine.run(`systemctl daemon-reload
+      cd /sys/fs/cgroup/*/${JSON.parse(spawned).id}; cat cpu.max memory.max`);
+    assert.deepEqual(limits.split("\n"), ["20000 100000", String(32 << 20)]);
+    const hog = "dd if=/dev/zero of=/dev/null bs=64M count=1";
+    await assert.rejects(machine.run(`hypercore exec limited ${hog}`), /ended with 137/);
+    await machine.run("hypercore stop --grace 0 limited");
+  },
+
+  async "the guest book is deployed"(_machine, book) {
+    await book.deploy();
+    await book.signDuring(() => Promise.resolve());
+    await book.check();
+  },
+
+  async "workloads outlive their agent, without complaints of systemd"(machine) {
+    const before = await containerPids(machine);
+    await machine.run("systemctl restart hypercore");
+    await machine.run(`pid=$(systemctl show --value -p MainPID hypercore); kill -9 $pid
+      while [ -e /proc/$pid ]; do sleep 1; done; systemctl start hypercore`);
+    await machine.page(8080);
+    assert.deepEqual(await containerPids(machine), before);
+    assert.doesNotMatch(await machine.run("journalctl -u hypercore"), /left-over process|remains running/);
+  },
+
+  async "NetworkManager leaves the interfaces of workloads alone"(machine) {
+    await machine.run(`mkdir -p /etc/NetworkManager/conf.d
+      printf '[device-lan]\\nmatch-device=interface-name:eth0\\nmanaged=0\\n' >/etc/NetworkManager/conf.d/lan.conf
+      apt-get install --no-install-recommends network-manager; systemctl start NetworkManager
+      hypercore spawn busybox:1 --name stubborn ${SMALL} -p 8082:8080 --stop-timeout 2s -- httpd -f -p 8080 -h /www`);
+    await machine.page(8082);
+    const devices = await machine.run("nmcli --terse --fields TYPE,STATE device");
+    assert.deepEqual(
+      new Set(devices.match(/^(ethernet|veth):.*/gm)?.map((line) => line.split(":")[1])),
+      new Set(["unmanaged"]),
+    );
+  },
+
+  async "a shutdown stops the workloads properly, and the boot starts them in order"(machine, book) {
+    await machine.run(
+      `hypercore spawn busybox:1 --name polite ${SMALL} --stop-signal SIGUSR1 --stop-timeout 60s \\
+      --volume polite:/data -- sh -c '${POLITE}'`,
+    );
+    const before = await workloads(machine);
+    await book.signDuring(() => shutDown(machine));
+    await boot(machine, book);
+    assert.equal(await machine.run("hypercore exec polite cat /data/signals"), "SIGUSR1");
+    assert.match(await machine.run("hypercore logs polite"), /last words/);
+    assert.match(
+      await machine.run("hypercore logs guestbook/db"),
+      /fast shutdown request[^]*system is shut down/,
+    );
+    const journal = await machine.run("journalctl -b -1 -u hypercore");
+    const stopped = journal.split("\n").filter((line) => line.includes("workload stopped for the shutdown"));
+    const turn = (name: string) => stopped.findIndex((line) => line.includes(before.get(name)!.id));
+    assert.deepEqual([...before.keys()].filter((name) => turn(name) < 0), []);
+    assert.ok(turn("guestbook/db.1") > Math.max(turn("guestbook/web.1"), turn("guestbook/web.2")), journal);
+    await assertNoRestarts(machine);
+  },
+
+  async "a power cut loses no confirmed entry, and breaks no new image"(machine, book) {
+    await book.signDuring(async () => {
+      await machine.run(`hypercore spawn fresh:1 --name fresh ${SMALL} -p 8083:8080`);
+      await machine.control("cut");
+    });
+    await boot(machine, book);
+    assert.equal(await machine.page(8083), "fresh\n");
+    await assertNoRestarts(machine);
+  },
+
+  async "an upgrade stops no workload"(machine) {
+    const before = await containerPids(machine);
+    await machine.run("hypercore upgrade --binary /opt/hypercore/hypercore-next");
+    assert.match(await machine.run("hypercore info"), /-next/);
+    await machine.page(8080);
+    assert.deepEqual(await containerPids(machine), before);
+  },
+
+  async "a shutdown stops the workloads also while the agent is stopped"(machine, book) {
+    await machine.run("hypercore exec polite rm /data/signals; systemctl stop hypercore");
+    await shutDown(machine);
+    await boot(machine, book);
+    assert.equal(await machine.run("hypercore exec polite cat /data/signals"), "SIGUSR1");
+  },
+
+  async "install names the ports to open in ufw"(machine) {
+    const advice = await machine.run(`apt-get install --no-install-recommends ufw >/dev/null
+      ufw allow 22/tcp; ufw --force enable; hypercore install`);
+    assert.match(advice, /ufw allow .*7946/);
+    await machine.run("ufw allow 8080/tcp");
+    await machine.page(8080);
+    await machine.run("ufw disable");
+  },
+
+  async "uninstall leaves only settings and data"(machine) {
+    await machine.run(`hypercore remove guestbook
+      for name in web stubborn polite fresh; do hypercore stop --grace 0 $name; done
+      rm -r /etc/systemd/system/hypercore.service.d
+      hypercore uninstall`);
+    const state = await machine.run(`nft list ruleset; iptables-save; ip6tables-save
+      ip address; ip route show table all; ip rule; ip netns
+      cat /sys/kernel/security/apparmor/profiles /proc/mounts; ps -eo args | grep -v 'grep\\|uninstall'
+      find /sys/fs/cgroup -type d; systemctl list-units --all
+      find /etc /run /usr/local /var/cache ! -path /etc/default/hypercore`);
+    assert.deepEqual(
+      state.match(/.*(hypercore|192\.168\.127\.|\bhc-|\bveth\b|containerd-shim-runc).*/gi),
+      null,
+    );
+  },
+};
+
+for (const suite of SUITES) {
+  Deno.test(`Hypercore works on Debian ${suite}`, async (t) => {
+    await using registry = await startRegistry();
+    await registry.push(await nginxImage(), "library/nginx:1");
+    await registry.push(busyboxImage(), "library/busybox:1");
+    await registry.push(busyboxImage({ text: "fresh\n" }), "library/fresh:1");
+    await using machine = new Machine(suite);
+    const packages = /apt-get install --no-install-recommends (.*)/.exec(README_COMMANDS)![1].split(" ");
+    await machine.create([...packages, "network-manager", "ufw"]);
+    await registry.serveOn(machine, REGISTRY);
+    const book = new GuestBook(machine);
+    for (const [name, step] of Object.entries(STEPS)) {
+      if (await t.step(name, () => step(machine, book))) continue;
+      console.log(await machine.run("journalctl -u 'hypercore*' -n 80").catch(String));
+      break;
+    }
+  });
+}
+
+/** Returns an image with Debian's nginx, which serves its default page on port 80. */
+async function nginxImage(): Promise<TestImage> {
+  const config = "user app; pid /tmp/pid; error_log stderr; events {}\n" +
+    "http { access_log off; server { listen 80; root /usr/share/nginx/html; } }\n";
+  return busyboxImage({
+    layers: [await debianLayer({ programs: ["/usr/sbin/nginx"], files: ["/usr/share/nginx/html"] }), {
+      "etc/nginx": { dir: true },
+      "etc/nginx/nginx.conf": { content: config },
+      "var": { dir: true },
+      "var/lib": { dir: true },
+      "var/lib/nginx": { dir: true },
+    }],
+    config: { Cmd: ["/usr/sbin/nginx", "-g", "daemon off;"], StopSignal: "SIGQUIT" },
+  });
+}
+
+async function shutDown(machine: Machine): Promise<void> {
+  const beganMs = performance.now();
+  await machine.control("off");
+  console.log(`the shutdown took ${Math.round((performance.now() - beganMs) / 1000)} s`);
+}
+
+/** Boots the machine, and checks that nginx and the guest book return by themselves. */
+async function boot(machine: Machine, book: GuestBook): Promise<void> {
+  await machine.control("boot");
+  await machine.page(8080);
+  console.log(`the guest book has all ${await book.check()} confirmed entries`);
+}
+
+/** Asserts that all workloads run, and that none was restarted. The guest book's web server would be if it started before its database. */
+async function assertNoRestarts(machine: Machine): Promise<void> {
+  const all = await machine.until("all workloads run", async () => {
+    const listed = [...(await workloads(machine)).values()];
+    return listed.every(({ status }) => status === "running") ? listed : undefined;
+  });
+  assert.deepEqual(all.filter(({ restarts }) => restarts > 0), []);
+}
+
+async function workloads(machine: Machine) {
+  const listed: { id: string; name: string; status: string; restarts: number }[] = JSON.parse(
+    await machine.run("hypercore ps --json"),
+  );
+  return new Map(listed.map((workload) => [workload.name, workload]));
+}
+
+/** Returns the process ids of the workloads' main processes. */
+async function containerPids(machine: Machine): Promise<string[]> {
+  const files = "/run/hypercore/containerd/io.containerd.runtime.v2.task/*/*/init.pid";
+  return (await machine.run(`for file in ${files}; do ps -o pid= -p "$(cat "$file")"; done`)).split(/\s+/);
+}

@@ -1,0 +1,20 @@
+#!/usr/bin/env bash
+# make test-machine: installs missing tools, builds two versions of the executable, and tests them on Debian in QEMU.
+set -euo pipefail
+source "$(dirname "$0")/env.sh"
+cd "$root"
+[ "$(id -u)" = 0 ] || die "the tests must run as root (network namespaces, disk images): sudo make test-machine"
+tools/setup.sh machine guestbook
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+trap 'exit 130' INT TERM HUP
+
+tools/build.sh "$work/hypercore"
+# The same code with another version number, for the upgrade.
+mkdir "$work/source"
+git ls-files -co --exclude-standard | tar -c -T - | tar -x -C "$work/source"
+sed -i '0,/"version": "[^"]*/s//&-next/' "$work/source/deno.json"
+"$work/source/tools/build.sh" "$work/hypercore-next"
+
+HYPERCORE_BUILDS=$work deno test -A --no-check --quiet tests/machine/main.ts
