@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { removeIfEmpty } from "../../runtime/containerd/shim_cgroup.ts";
 import { busyboxImage } from "../support/images.ts";
 import { until } from "../support/until.ts";
 import { LiveAgent } from "./live_agent.ts";
@@ -28,9 +29,10 @@ const STARTS = ["db starts", "db ready", "web starts", "web ready"];
 
 // tests/machine has the same with the real systemd.
 Deno.test("workloads stop with the machine, but not with the agent", async (t) => {
+  await using stack = new AsyncDisposableStack();
   await using agent = await LiveAgent.prepare();
+  stack.defer(() => removeIfEmpty(`${agent.namespace}-shims`));
   const socket = `${agent.dir}/notify`;
-  using stack = new DisposableStack();
   stack.adopt(Deno.listenDatagram({ transport: "unixpacket", path: socket }), (systemd) => systemd.close());
   await Deno.mkdir(`${agent.dir}/bin`);
   const setSystemState = (state: string) =>
