@@ -1,6 +1,6 @@
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
 import { imageStore, type ImageStoreParts, openRuntime } from "../runtime/mod.ts";
-import { hasContainerCgroups } from "../runtime/container/lost_processes.ts";
+import { hasContainers } from "../runtime/traces.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import { shortenPacketThreads } from "../runtime/deno/time_slices.ts";
 import type { Log } from "../runtime/log.ts";
@@ -141,7 +141,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
  */
 export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<void> {
   using _lock = await lockAgent(config);
-  if (!await hasContainerCgroups(config.containerdNamespace)) return;
+  if (!hasContainers(config.containerdNamespace)) return;
   await using runtime = await openRuntime({ ...runtimeSettings(config), log });
   await shutDownUnattended(runtime.engine, log);
 }

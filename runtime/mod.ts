@@ -9,6 +9,7 @@ import type { EngineContext } from "./container/context.ts";
 import { ContainerdEngine } from "./container/engine.ts";
 import type { Images } from "./container/contract.ts";
 import { ContainerdClient, type ContainerdInfo, ContainerdSupervisor } from "./containerd/mod.ts";
+import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import type { ContainerEngine } from "./engine.ts";
 import { ContainerIo, type LogLimits, resolveContainerUser } from "./io/mod.ts";
 import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
@@ -96,7 +97,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       dataDir,
       stateDir,
       binary: options.containerdBinary,
-      cgroup: options.isService ? `${containerdNamespace}-shims` : undefined,
+      cgroup: options.isService ? shimCgroup(containerdNamespace) : undefined,
       path: folders.join(":"),
       log,
     }),

@@ -4,6 +4,8 @@
  * @module
  */
 import { existsSync } from "node:fs";
+import { removeCgroup } from "./container/lost_processes.ts";
+import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import { RuntimeError } from "./errors.ts";
 import { type RunCommand, runCommand } from "./network/command.ts";
 import { Forwarding } from "./network/forwarding.ts";
@@ -75,10 +77,9 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
     add(`route ${VIRTUAL_NETWORK}`, () => must("ip", "route", "delete", "local", ...route.slice(2)));
   }
   if (appArmor.isLoaded()) add("the AppArmor profile of containers", () => appArmor.unload());
-  for (const parent of parentCgroups(containerdNamespace)) {
-    add(`cgroup ${parent}`, async () => {
-      for (const cgroup of cgroupTree(parent)) await Deno.remove(cgroup);
-    });
+  // The containerd of an agent that was killed still runs in the second one.
+  for (const parent of [containerdNamespace, shimCgroup(containerdNamespace)].flatMap(parentCgroups)) {
+    add(`cgroup ${parent}`, () => removeCgroup(parent));
   }
   // A state directory elsewhere may contain files that are meant to last.
   if (existsSync(stateDir)) {
@@ -116,11 +117,11 @@ function mountsIn(dir: string): string[] {
     .filter((path) => `${path}/`.startsWith(`${dir}/`));
 }
 
-/** Returns the parent cgroups of the containers: one with cgroups v2, otherwise one per hierarchy. */
-function parentCgroups(containerdNamespace: string): string[] {
+/** Returns the paths of a top-level cgroup: one with cgroups v2, otherwise one per hierarchy. */
+function parentCgroups(name: string): string[] {
   if (!existsSync(CGROUP_ROOT)) return [];
   const hierarchies = existsSync(`${CGROUP_ROOT}/cgroup.procs`) ? [CGROUP_ROOT] : subdirectories(CGROUP_ROOT);
-  return hierarchies.map((root) => `${root}/${containerdNamespace}`).filter((path) => existsSync(path));
+  return hierarchies.map((root) => `${root}/${name}`).filter((path) => existsSync(path));
 }
 
 /** Returns a cgroup and its descendants, children before their parents. */

@@ -40,14 +40,6 @@ export async function processOwners(owner: ProcessOwner): Promise<Set<string>> {
   return new Set(ids);
 }
 
-/** Reports whether a container of a containerd namespace has a cgroup. Without one, it has no processes. */
-export async function hasContainerCgroups(namespace: string): Promise<boolean> {
-  for (const hierarchy of await cgroupHierarchies()) {
-    if ((await directories(`${hierarchy}/${namespace}`)).length > 0) return true;
-  }
-  return false;
-}
-
 /**
  * Kills a container's orphaned processes, which containerd no longer manages, and removes its leftover runtime state. Idempotent.
  *
@@ -185,7 +177,8 @@ async function removeEmptyCgroup(path: string): Promise<void> {
   }
 }
 
-async function removeCgroup(path: string): Promise<void> {
+/** Kills the processes of a cgroup and its descendants, and removes them all. Idempotent. Throws Deno's errors. */
+export async function removeCgroup(path: string): Promise<void> {
   const endMs = performance.now() + CGROUP_TIMEOUT_MS;
   for (;;) {
     const groups = await bottomUp(path);

@@ -9,6 +9,11 @@ import { existsSync } from "node:fs";
 /** Mount points of the hierarchies in which systemd tracks processes: with cgroups v2, in the hybrid layout, and with v1. */
 const HIERARCHIES = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"];
 
+/** Returns the name of the cgroup. It is not below that of the containers, all of whose children count as containers. */
+export function shimCgroup(containerdNamespace: string): string {
+  return `${containerdNamespace}-shims`;
+}
+
 /** Moves a process to the top-level cgroup `name`, which is created if necessary. Throws Deno's errors. */
 export async function moveToCgroup(pid: number, name: string): Promise<void> {
   for (const path of pathsOf(name)) {

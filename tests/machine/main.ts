@@ -74,7 +74,7 @@ const STEPS: Record<string, Step> = {
   async "NetworkManager leaves the interfaces of workloads alone"(machine) {
     await machine.run(`mkdir -p /etc/NetworkManager/conf.d
       printf '[device-lan]\\nmatch-device=interface-name:eth0\\nmanaged=0\\n' >/etc/NetworkManager/conf.d/lan.conf
-      apt-get install --no-install-recommends network-manager; systemctl start NetworkManager
+      apt-get install --no-install-recommends network-manager; systemctl start NetworkManager; hypercore install
       hypercore spawn busybox:1 --name stubborn ${SMALL} -p 8082:8080 --stop-timeout 2s -- httpd -f -p 8080 -h /www`);
     await machine.page(8082);
     const devices = await machine.run("nmcli --terse --fields TYPE,STATE device");
@@ -151,7 +151,7 @@ const STEPS: Record<string, Step> = {
       find /sys/fs/cgroup -type d; systemctl list-units --all
       find /etc /run /usr/local /var/cache ! -path /etc/default/hypercore`);
     assert.deepEqual(
-      state.match(/.*(hypercore|192\.168\.127\.|\bhc-|\bveth\b|containerd-shim-runc).*/gi),
+      state.match(/.*(hypercore|vistara|192\.168\.127\.|\bhc-|\bveth\b|containerd-shim-runc).*/gi),
       null,
     );
   },
