@@ -1,4 +1,4 @@
-import { type Conn, isSecure } from "./conn.ts";
+import { isSecure, type WriteHalf } from "./conn.ts";
 import { MuxStream } from "./hop/mux/stream.ts";
 import type { Counters } from "./counters.ts";
 import type { Deadlines, Watched } from "./deadlines.ts";
@@ -36,9 +36,9 @@ export class Closer implements Watched {
   /**
    * Connections to close forcibly in the next scan of the file descriptors, by local and remote address. They stay open until then.
    */
-  readonly #doomed = new Map<string, Deno.Conn>();
+  readonly #doomed = new Map<string, WriteHalf<Deno.Conn>>();
   /** Connections to close forcibly in the current scan of the file descriptors, by local and remote address. */
-  readonly #sought = new Map<string, Deno.Conn>();
+  readonly #sought = new Map<string, WriteHalf<Deno.Conn>>();
   #scan?: SocketScan;
   #isBlind = false;
   #timer?: ReturnType<typeof setTimeout>;
@@ -49,7 +49,7 @@ export class Closer implements Watched {
    * Closes a connection gracefully: writes `last`, if given, and waits for pending writes to complete. After `lingerTimeoutMs`, the
    * connection is closed forcibly.
    */
-  end(conn: Deno.Conn | MuxStream, last?: Uint8Array): void {
+  end(conn: WriteHalf<Deno.Conn> | MuxStream, last?: Uint8Array): void {
     if (conn instanceof MuxStream) return conn.end();
     if (!isSecure(conn) && last === undefined) return closeQuietly(conn);
     const { deadlines, limits } = this.options;
@@ -72,7 +72,7 @@ export class Closer implements Watched {
    * Closes a connection without waiting for pending writes: a plain connection immediately, a TLS connection within one sweep
    * interval of {@linkcode Deadlines}.
    */
-  cut(conn: Deno.Conn | MuxStream): void {
+  cut(conn: WriteHalf<Deno.Conn> | MuxStream): void {
     if (conn instanceof MuxStream || !isSecure(conn) || this.#isBlind) return closeQuietly(conn);
     this.options.counters.cut++;
     this.#cutSoon(conn);
@@ -87,10 +87,10 @@ export class Closer implements Watched {
     if ("handshake" in conn) return this.cut(conn as Deno.TlsConn);
     const isPlain = "remoteAddr" in conn;
     if (!isPlain || this.#isBlind) closeQuietly(conn);
-    else this.#cutSoon(conn as Deno.Conn);
+    else this.#cutSoon(conn as WriteHalf<Deno.Conn>);
   }
 
-  #cutSoon(conn: Deno.Conn): void {
+  #cutSoon(conn: WriteHalf<Deno.Conn>): void {
     this.#doomed.set(endpointsOf(conn), conn);
     if (this.deadlineMs !== Infinity) return;
     // Each sweep must handle this object after all other deadlines, so that it cuts the connections that time out in the same
@@ -177,7 +177,7 @@ export class Closer implements Watched {
   }
 }
 
-async function finish(conn: Conn, last: Uint8Array | undefined): Promise<void> {
+async function finish(conn: WriteHalf, last: Uint8Array | undefined): Promise<void> {
   try {
     if (last !== undefined) await writeAll(conn, last);
     await conn.closeWrite();

@@ -1,7 +1,10 @@
 /** A byte stream: a TCP or TLS connection, or one stream of a multiplexed session. */
 export type Conn = Pick<Deno.Conn, "read" | "write" | "closeWrite" | "close">;
 
+/** A connection that is read through a `Source`. A direct read would overtake the bytes that the source has received. */
+export type WriteHalf<C extends Conn = Conn> = Omit<C, "read" | "readable">;
+
 /** Reports whether a connection uses TLS. */
-export function isSecure(conn: Conn): boolean {
+export function isSecure(conn: WriteHalf): boolean {
   return "handshake" in conn;
 }

@@ -1,5 +1,6 @@
 import { loggedRequest } from "./access_log.ts";
 import { moveContent } from "./content.ts";
+import type { WriteHalf } from "./conn.ts";
 import type { ClientInfo, WorkerContext } from "./context.ts";
 import type { Watched } from "./deadlines.ts";
 import { acceptField, errorAnswer } from "./error_page.ts";
@@ -49,7 +50,7 @@ export class Http1Connection implements Watched {
   readonly #router: Http1Router;
 
   constructor(
-    private readonly conn: Deno.Conn | MuxStream,
+    private readonly conn: WriteHalf<Deno.Conn> | MuxStream,
     private readonly source: Source,
     options: { context: WorkerContext; client: ClientInfo },
   ) {
@@ -222,13 +223,12 @@ export class Http1Connection implements Watched {
 
   /** Returns the offset after the next request head, or -1 if the client sends no more requests. */
   async #readHead(): Promise<number> {
-    const { limits, deadlines } = this.#context;
+    const { limits, deadlines } = this.#context, { source } = this;
     this.#phase = "idle";
     const isFirst = this.#served++ === 0;
-    if (this.#draining && !isFirst && this.source.buffered === 0) return -1;
+    if (this.#draining && !isFirst && !source.hasUnread) return -1;
     const firstMs = this.#draining ? limits.firstRequestGraceMs : limits.headTimeoutMs;
     this.deadlineMs = deadlines.nowMs + (isFirst ? firstMs : limits.keepAliveTimeoutMs);
-    const { source } = this;
     if (source.buffered === 0) await source.fill();
     // One empty line before a request is tolerated (RFC 9112 §2.2).
     if (source.buffer[source.start] <= CR) await source.skipEmptyLine();
@@ -266,7 +266,7 @@ export class Http1Connection implements Watched {
 
   /** Reads ahead while a request is served, to receive the next request or detect a disconnect. */
   #watch(): void {
-    this.source.fill().then(this.#onWatched, this.#onClientFailed);
+    this.source.readAhead().then(this.#onWatched, this.#onClientFailed);
   }
 
   readonly #onWatched = () => {

@@ -1,3 +1,4 @@
+import type { WriteHalf } from "./conn.ts";
 import type { ClientInfo, WorkerContext } from "./context.ts";
 import type { Watched } from "./deadlines.ts";
 import { PREFACE } from "./http2/frames.ts";
@@ -54,7 +55,7 @@ export class Http2Connection implements Watched {
   #resetsSinceMs = 0;
 
   constructor(
-    private readonly conn: Deno.Conn,
+    private readonly conn: WriteHalf<Deno.Conn>,
     private readonly source: Source,
     private readonly options: Http2ConnectionOptions,
   ) {

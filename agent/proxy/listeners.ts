@@ -8,7 +8,7 @@ import {
   stopAccepting,
 } from "./accepting.ts";
 import { Source } from "./source.ts";
-import { isSecure } from "./conn.ts";
+import { isSecure, type WriteHalf } from "./conn.ts";
 import { classifyFirstBytes } from "./first_bytes.ts";
 import type { ClientInfo, WorkerContext } from "./context.ts";
 import { Http1Connection } from "./http1_connection.ts";
@@ -213,7 +213,7 @@ export class Listeners {
     if (!secure) (conn as Deno.TcpConn).setNoDelay(true);
     if (!secure && context.routes.isOwned(hostPort)) {
       const find = () => relayed(hostPort);
-      return new OwnPortConnection(conn as Deno.TcpConn, source, {
+      return new OwnPortConnection(conn, source, {
         context,
         relays,
         find,
@@ -237,7 +237,7 @@ export class Listeners {
    * plain connection; otherwise HTTP/1.1.
    */
   async #http(
-    conn: Deno.Conn,
+    conn: WriteHalf<Deno.Conn>,
     source: Source,
     { client, isAgreed }: { client: ClientInfo; isAgreed: boolean },
   ): Promise<Connection> {

@@ -1,5 +1,5 @@
 import type { Connection } from "./accepting.ts";
-import type { Conn } from "./conn.ts";
+import type { Conn, WriteHalf } from "./conn.ts";
 import type { WorkerContext } from "./context.ts";
 import { speaksHttp } from "./first_bytes.ts";
 import type { Destination, Relays } from "./relay/relays.ts";
@@ -32,7 +32,7 @@ export class OwnPortConnection implements Connection {
   #isClosed = false;
 
   constructor(
-    private readonly conn: Deno.TcpConn,
+    private readonly conn: WriteHalf<Deno.Conn>,
     private readonly source: Source,
     private readonly options: OwnPortOptions,
   ) {}
@@ -67,14 +67,17 @@ export class OwnPortConnection implements Connection {
     else this.options.context.closer.cut(this.conn);
   }
 
-  /** Reports whether the client's first data is an HTTP request line. Stops waiting after a pause of {@linkcode SILENCE_MS}. */
+  /**
+   * Reports whether the client's first data is an HTTP request line. Stops waiting after a pause of {@linkcode SILENCE_MS}, or when
+   * the buffer is full.
+   */
   async #beginsWithHttp(): Promise<boolean> {
     const { source } = this;
-    let isHttp: boolean | undefined;
-    while (isHttp === undefined && !source.ended && await isWithin(source.fill(), SILENCE_MS)) {
-      isHttp = speaksHttp(source);
+    while (await isWithin(source.readAhead(), SILENCE_MS) && await source.fill() > 0) {
+      const isHttp = speaksHttp(source);
+      if (isHttp !== undefined) return isHttp;
     }
-    return isHttp === true;
+    return false;
   }
 
   /**
@@ -100,15 +103,15 @@ class RelayedClient implements Conn {
    * end it, until its connection is reset.
    */
   isTaken = false;
-  /** Whether `source` is drained, so that further data is read directly from the connection. */
-  #isDirect = false;
+  readonly #conn: Conn;
   /** Whether data was relayed in either direction. */
   #hasBegun = false;
   readonly #http = Promise.withResolvers<true>();
 
-  constructor(private readonly conn: Deno.TcpConn, private readonly source: Source) {
-    this.localAddr = conn.localAddr;
-    this.remoteAddr = conn.remoteAddr;
+  constructor({ localAddr, remoteAddr }: WriteHalf<Deno.Conn>, private readonly source: Source) {
+    this.localAddr = localAddr;
+    this.remoteAddr = remoteAddr;
+    this.#conn = source.handOver();
   }
 
   /** Resolves if the client sends an HTTP request before any data was relayed. */
@@ -116,36 +119,33 @@ class RelayedClient implements Conn {
     return this.#http.promise;
   }
 
-  async read(buffer: Uint8Array): Promise<number | null> {
-    const { source, conn } = this;
-    if (this.#isDirect) return await conn.read(buffer);
+  read(buffer: Uint8Array): Promise<number | null> {
+    return this.#hasBegun ? this.#conn.read(buffer) : this.#readFirst(buffer);
+  }
+
+  async #readFirst(buffer: Uint8Array): Promise<number | null> {
+    const { source } = this;
     if (source.buffered === 0) await source.fill();
-    if (source.buffered === 0) return null;
     if (!this.#hasBegun && speaksHttp(source)) {
       this.isTaken = true;
       this.#http.resolve(true);
       throw new Deno.errors.Interrupted("the client speaks HTTP");
     }
     this.#hasBegun = true;
-    const count = Math.min(buffer.length, source.buffered);
-    buffer.set(source.buffer.subarray(source.start, source.start + count));
-    source.start += count;
-    this.#isDirect = source.buffered === 0;
-    if (this.#isDirect) source.release();
-    return count;
+    return await this.#conn.read(buffer);
   }
 
   write(bytes: Uint8Array): Promise<number> {
     if (this.isTaken) return Promise.reject(new Deno.errors.BrokenPipe("the client speaks HTTP"));
     this.#hasBegun = true;
-    return this.conn.write(bytes);
+    return this.#conn.write(bytes);
   }
 
   closeWrite(): Promise<void> {
-    return this.isTaken ? Promise.resolve() : this.conn.closeWrite();
+    return this.isTaken ? Promise.resolve() : this.#conn.closeWrite();
   }
 
   close(): void {
-    closeQuietly(this.conn);
+    closeQuietly(this.#conn);
   }
 }

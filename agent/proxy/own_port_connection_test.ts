@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
+import { SMALL_BUFFER_BYTES } from "./buffers.ts";
 import { local, TestNode } from "./hop/test_node.ts";
 import { writeCertificate } from "./test_certificate.ts";
 import { echo, exchangeRaw, RawConnection, TestUpstream } from "./test_support.ts";
@@ -57,6 +58,19 @@ Deno.test("other protocols than HTTP are relayed unchanged, whoever speaks first
   assert.equal(await silent.rest(), "received GET /p HTTP/1.1\r\n");
   silent.conn.close();
   await until("all relays end", async () => (await node.proxy.stats()).relays.open === 0);
+});
+
+Deno.test("data that follows a first message without a line end reaches the workload", async () => {
+  await using upstream = new TestUpstream(({ conn }) => conn.readable.pipeTo(conn.writable));
+  await using node = await owned(upstream);
+  for (const first of ["first", "x".repeat(SMALL_BUFFER_BYTES)]) {
+    using client = await RawConnection.open(node.port);
+    await client.send(first);
+    await client.until(new RegExp(`^.{${first.length}}`));
+    await client.send("second");
+    await client.conn.closeWrite();
+    assert.equal(await client.rest(), "second");
+  }
 });
 
 Deno.test("a client that is silent at first and then speaks HTTP is served as such", async () => {

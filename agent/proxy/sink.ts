@@ -1,6 +1,6 @@
 import { latin1Bytes } from "./http1/bytes.ts";
 import type { BufferPool } from "./buffers.ts";
-import type { Conn } from "./conn.ts";
+import type { Conn, WriteHalf } from "./conn.ts";
 
 /** Destination of a body. Methods return a promise if the caller must wait for the receiver (backpressure), otherwise undefined. */
 export interface ContentSink {
@@ -30,7 +30,7 @@ export class ConnectionSink implements ContentSink {
   /** Whether a write is pending: the receiver has not read earlier data yet. */
   isBlocked = false;
 
-  constructor(private readonly conn: Conn, private readonly pool: BufferPool, minBytes: number) {
+  constructor(private readonly conn: WriteHalf, private readonly pool: BufferPool, minBytes: number) {
     const buffer = pool.takeSmall();
     this.buffer = buffer.length >= minBytes ? buffer : new Uint8Array(minBytes);
     if (this.buffer !== buffer) pool.give(buffer);

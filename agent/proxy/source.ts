@@ -12,10 +12,13 @@ const MAX_RECORD_BYTES = 16 * 1024;
 const READY_TURNS = 8;
 
 /**
- * Buffered reader for a connection. The unread bytes are `buffer[start, end)`. At most one read is pending.
+ * The only reader of a connection; all other code keeps just its {@linkcode WriteHalf}. The unread bytes are `buffer[start, end)`.
+ * At most one read is pending.
  *
- * A read may be started early ({@linkcode Source.fill} without await) to detect a disconnect. Its bytes belong to the next message,
- * so `end` may grow during any `await`: advance `start` by the number of bytes consumed, never to `end`.
+ * `end` grows only in {@linkcode Source.fill} and {@linkcode Source.fillReady}, which the caller must await. Whatever else it awaits,
+ * the unread bytes stay the same, so it can neither skip bytes that it has not seen nor wait for bytes that it already has. A read
+ * that is not awaited, or only for a time, is a {@linkcode Source.readAhead}. Another protocol continues with
+ * {@linkcode Source.handOver}.
  */
 export class Source {
   buffer: Uint8Array<ArrayBuffer>;
@@ -26,6 +29,10 @@ export class Source {
   readonly #isSecure: boolean;
   #failure?: { error: unknown };
   #pending?: Promise<number>;
+  /** Whether a {@linkcode Source.fill} waits for the pending read. */
+  #isAwaited = false;
+  /** Number of bytes after `end` that were read ahead. No read is pending while there are any. */
+  #ahead = 0;
   #released = false;
 
   /**
@@ -45,16 +52,35 @@ export class Source {
     return this.end - this.start;
   }
 
+  /** Whether bytes were received and not consumed, including those of a {@linkcode Source.readAhead}. */
+  get hasUnread(): boolean {
+    return this.end + this.#ahead > this.start;
+  }
+
   get isReading(): boolean {
     return this.#pending !== undefined;
   }
 
   /**
-   * Reads once into the buffer. Resolves with the number of bytes added, which is 0 at the end of the stream or if the buffer is
-   * full.
+   * Adds the bytes of one read to the unread ones. Resolves with their number, which is 0 at the end of the stream or if the buffer
+   * is full.
    */
   fill(): Promise<number> {
-    if (this.#pending) return this.#pending;
+    if (this.#ahead > 0) return Promise.resolve(this.#takeAhead());
+    const read = this.#pending ?? this.#read();
+    this.#isAwaited = this.#pending !== undefined;
+    return read;
+  }
+
+  /**
+   * Starts a read whose bytes are held back for the next {@linkcode Source.fill}, for example to detect a disconnect. Settles once
+   * that call would not have to wait.
+   */
+  readAhead(): Promise<unknown> {
+    return this.#ahead > 0 ? Promise.resolve() : this.#pending ?? this.#read();
+  }
+
+  #read(): Promise<number> {
     if (this.#released) return Promise.reject(new Deno.errors.BadResource("the buffer has been given back"));
     if (this.#failure) return Promise.reject(this.#failure.error);
     if (this.start === this.end) this.start = this.end = 0;
@@ -64,10 +90,18 @@ export class Source {
     return this.#pending = this.conn.read(room).then(this.#onRead, this.#onReadFailed);
   }
 
+  #takeAhead(): number {
+    const count = this.#ahead;
+    this.#ahead = 0;
+    this.end += count;
+    return count;
+  }
+
   readonly #onRead = (count: number | null): number => {
-    this.#readEnded();
     if (count === null) this.ended = true;
-    else this.end += count;
+    else if (this.#isAwaited) this.end += count;
+    else this.#ahead = count;
+    this.#readEnded();
     return count ?? 0;
   };
 
@@ -91,22 +125,24 @@ export class Source {
     while (!this.ended && !this.#failure && this.buffer.length - this.end >= MAX_RECORD_BYTES) {
       let isDone = false;
       const done = () => void (isDone = true);
-      this.fill().then(done, done); // the next fill reports a failure
+      this.readAhead().then(done, done); // the next fill reports a failure
       // Available data arrives within the microtasks of a read, without a turn of the event loop.
       for (let turn = 0; turn < READY_TURNS && !isDone; turn++) await undefined;
       if (!isDone) return;
+      this.#takeAhead();
     }
   }
 
   #readEnded(): void {
     this.#pending = undefined;
+    this.#isAwaited = false;
     if (this.#released) this.#give();
   }
 
   #give(): void {
     this.pool.give(this.buffer);
     this.buffer = NOTHING;
-    this.start = this.end = 0;
+    this.start = this.end = this.#ahead = 0;
   }
 
   /**
@@ -169,18 +205,21 @@ export class Source {
    * fit.
    */
   resize(bytes: number): void {
-    if (this.#pending || this.#released || bytes === this.buffer.length || this.buffered > bytes) return;
+    const received = this.buffered + this.#ahead;
+    if (this.#pending || this.#released || bytes === this.buffer.length || received > bytes) return;
     const old = this.buffer;
     const next = bytes < old.length ? this.pool.takeSmall() : this.#larger(bytes);
-    if (this.buffered > 0) next.set(old.subarray(this.start, this.end));
+    if (received > 0) next.set(old.subarray(this.start, this.start + received));
     this.end -= this.start;
     this.start = 0;
     this.buffer = next;
     this.pool.give(old);
   }
 
-  /** Prepends bytes to the unread data. The total must fit into a large buffer. No read may be pending. */
+  /** Prepends bytes to the unread data. The total must fit into a large buffer. Throws if a read is pending. */
   unread(bytes: Uint8Array): void {
+    if (this.#pending) throw new Error("Cannot prepend bytes: a pending read would overwrite them");
+    this.#takeAhead();
     const rest = this.buffer.slice(this.start, this.end);
     this.start = this.end = 0;
     if (bytes.length + rest.length > this.buffer.length) this.resize(LARGE_BUFFER_BYTES);
@@ -190,8 +229,38 @@ export class Source {
   }
 
   /**
+   * Returns the connection for code that reads into its own buffers. It delivers the unread bytes and those of a pending read first.
+   * Then it releases this source and reads directly.
+   */
+  handOver(): Conn {
+    const { conn } = this;
+    let isDirect = false;
+    return {
+      read: (into) => {
+        if (!isDirect) {
+          if (this.hasUnread || this.#pending || this.#failure || this.#released) return this.#copyTo(into);
+          this.release();
+          isDirect = true;
+        }
+        return conn.read(into);
+      },
+      write: (bytes) => conn.write(bytes),
+      closeWrite: () => conn.closeWrite(),
+      close: () => conn.close(),
+    };
+  }
+
+  async #copyTo(into: Uint8Array): Promise<number | null> {
+    while (this.buffered === 0 && !this.ended) await this.fill();
+    const count = Math.min(into.length, this.buffered);
+    into.set(this.buffer.subarray(this.start, this.start + count));
+    this.start += count;
+    return count === 0 ? null : count;
+  }
+
+  /**
    * Returns the buffer to the pool, after the pending read if there is one. The pool then gives the buffer to another connection.
-   * Call this only if no other code still uses the buffer; otherwise leave it to the garbage collector.
+   * Unread bytes are dropped, and further reads reject. Call this only if no other code still uses the buffer; otherwise leave it to the garbage collector.
    */
   release(): void {
     if (this.#released) return;

@@ -1,5 +1,8 @@
 import assert from "node:assert/strict";
-import { BufferPool } from "./buffers.ts";
+import { Buffer } from "node:buffer";
+import { setImmediate } from "node:timers/promises";
+import { seededRandom } from "../../gossip/random.ts";
+import { BufferPool, LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "./buffers.ts";
 import { HttpError } from "./http_error.ts";
 import { Source } from "./source.ts";
 
@@ -110,4 +113,40 @@ Deno.test("reads of plain connections are not combined", async () => {
   await source.fill();
   assert.equal(source.fillReady(), undefined);
   assert.equal(source.buffered, 10);
+});
+
+Deno.test("every byte is delivered once, whenever reads complete and the source is handed over", async () => {
+  const whole = new Uint8Array(100_000).map((_, at) => at % 251);
+  for (let seed = 0; seed < 100; seed++) {
+    const random = seededRandom(seed);
+    let sent = 0, isReading = false;
+    const read = async (into: Uint8Array) => {
+      assert.ok(!isReading, `two reads are pending, seed ${seed}`);
+      isReading = true;
+      if (random.float() < 0.5) await setImmediate();
+      isReading = false;
+      const piece = whole.subarray(sent, sent + Math.min(into.length, 1 + random.int(16_384)));
+      into.set(piece);
+      sent += piece.length;
+      return piece.length === 0 ? null : piece.length;
+    };
+    const source = new Source({ read, handshake() {} } as unknown as Deno.Conn, new BufferPool());
+    const parts: Uint8Array[] = [];
+    const steps = [
+      () => source.fill(),
+      () => source.fillReady(),
+      () => void source.readAhead(),
+      () => source.resize(random.float() < 0.5 ? SMALL_BUFFER_BYTES : LARGE_BUFFER_BYTES),
+      () => parts.push(source.buffer.slice(source.start, source.start += random.int(source.buffered + 1))),
+      async () => {
+        const { buffered } = source;
+        await setImmediate();
+        assert.equal(source.buffered, buffered, `bytes have appeared unasked, seed ${seed}`);
+      },
+    ];
+    for (let left = random.int(30); left > 0; left--) await steps[random.int(steps.length)]();
+    const conn = source.handOver(), buffer = new Uint8Array(10_000);
+    for (let count; (count = await conn.read(buffer)) !== null;) parts.push(buffer.slice(0, count));
+    assert.ok(Buffer.concat(parts).equals(whole), `seed ${seed}`);
+  }
 });

@@ -1,10 +1,10 @@
 import { LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "./buffers.ts";
-import type { Conn } from "./conn.ts";
+import type { WriteHalf } from "./conn.ts";
 import { writeAll } from "./sink.ts";
 import type { Source } from "./source.ts";
 
 export interface TunnelEnd {
-  conn: Conn;
+  conn: WriteHalf;
   source: Source;
 }
 
@@ -35,7 +35,7 @@ export async function tunnel(
 /** Relays one direction. `onClosed` is called if `to` accepts no more data; without it, the function rejects. */
 async function pump(
   source: Source,
-  to: Conn,
+  to: WriteHalf,
   onBytes: (bytes: number) => void,
   onClosed?: () => Promise<void>,
 ): Promise<void> {
@@ -52,7 +52,6 @@ async function pump(
       if (onClosed === undefined) throw error;
       return await onClosed();
     }
-    // Not up to `source.end`: a pending read may have moved it during the write.
     source.start += bytes;
     // Large buffers are used only for bulk transfers, because most tunnels are idle most of the time.
     source.resize(bytes >= SMALL_BUFFER_BYTES ? LARGE_BUFFER_BYTES : SMALL_BUFFER_BYTES);

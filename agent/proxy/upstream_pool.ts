@@ -1,5 +1,5 @@
 import type { BufferPool } from "./buffers.ts";
-import type { Conn } from "./conn.ts";
+import type { Conn, WriteHalf } from "./conn.ts";
 import type { Deadlines, Watched } from "./deadlines.ts";
 import { HttpError } from "./http_error.ts";
 import { ClaimRefused } from "./hop/dialer.ts";
@@ -32,6 +32,7 @@ interface Target {
 /** A connection to an upstream; serves one request at a time. */
 export class UpstreamConnection implements Watched {
   deadlineMs = Infinity;
+  readonly conn: WriteHalf;
   readonly source: Source;
   /** Whether the connection has already served a request. If so, the upstream may have closed it in the meantime. */
   reused = false;
@@ -40,11 +41,12 @@ export class UpstreamConnection implements Watched {
   isLasting = false;
 
   constructor(
-    readonly conn: Conn,
+    conn: Conn,
     readonly target: Target,
     private readonly pool: UpstreamPool,
     buffers: BufferPool,
   ) {
+    this.conn = conn;
     this.source = new Source(conn, buffers, "responses");
   }
 
@@ -218,14 +220,14 @@ export class UpstreamPool {
     const { limits, deadlines } = this.options;
     if (conn.closed) return;
     if (
-      target.retired || !conn.isReusable || source.buffered > 0 || source.ended || source.isReading ||
+      target.retired || !conn.isReusable || source.hasUnread || source.ended || source.isReading ||
       target.idle.length >= limits.maxIdleUpstreamConnections
     ) return conn.close();
     conn.deadlineMs = deadlines.nowMs + limits.upstreamIdleTimeoutMs;
     this.#leave(conn);
     target.idle.push(conn);
     // The read for the next response also detects a disconnect of the upstream.
-    source.fill().then(conn.onIdleRead, conn.onIdleRead);
+    source.readAhead().then(conn.onIdleRead, conn.onIdleRead);
   }
 
   forget(conn: UpstreamConnection): void {

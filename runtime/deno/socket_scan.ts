@@ -15,6 +15,8 @@ const SYMBOLS = {
   shutdown: { parameters: ["i32", "i32"], result: "i32" },
 } as const;
 
+type Endpoints = Pick<Deno.Conn, "localAddr" | "remoteAddr">;
+
 /**
  * Forcibly closes connections through their file descriptors: shuts down TLS connections, and resets plain ones. Deno has no API to
  * reset a connection, not even with SO_LINGER. Deno 2.9 also keeps the socket of a closed TLS connection until its pending
@@ -30,7 +32,7 @@ export class SocketScan implements Disposable {
   readonly #address = new Uint8Array(ADDRESS_BYTES);
   readonly #view = new DataView(this.#address.buffer);
   readonly #length = new Uint8Array(Int32Array.BYTES_PER_ELEMENT);
-  #wanted: ReadonlyMap<string, Deno.Conn> = new Map();
+  #wanted: ReadonlyMap<string, Endpoints> = new Map();
   #ports: ReadonlySet<number> = new Set();
   #next = 0;
   #end = 0;
@@ -40,7 +42,7 @@ export class SocketScan implements Disposable {
    * open until it is found, and then remove it from `wanted`. If it were closed earlier, a new socket could reuse its endpoints or
    * descriptor and be closed by mistake.
    */
-  begin(wanted: ReadonlyMap<string, Deno.Conn>): void {
+  begin(wanted: ReadonlyMap<string, Endpoints>): void {
     this.#wanted = wanted;
     this.#ports = new Set([...wanted.values()].map(({ remoteAddr }) => (remoteAddr as Deno.NetAddr).port));
     this.#next = 0;
@@ -96,7 +98,7 @@ export class SocketScan implements Disposable {
 }
 
 /** Returns the addresses and ports of both ends of a connection, which identify it among all open ones. */
-export function endpointsOf({ remoteAddr, localAddr }: Deno.Conn): string {
+export function endpointsOf({ remoteAddr, localAddr }: Endpoints): string {
   const remote = remoteAddr as Deno.NetAddr, local = localAddr as Deno.NetAddr;
   return `${canonical(remote.hostname)} ${remote.port} ${canonical(local.hostname)} ${local.port}`;
 }

@@ -1,5 +1,6 @@
 import { type Connection, isPeerFailure, Opening } from "../accepting.ts";
 import type { Closer } from "../closer.ts";
+import type { WriteHalf } from "../conn.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import type { Watched } from "../deadlines.ts";
 import { Http1Connection } from "../http1_connection.ts";
@@ -48,7 +49,7 @@ export class HopConnection implements Connection, Watched {
   #closeTimer?: ReturnType<typeof setTimeout>;
 
   constructor(
-    private readonly conn: Deno.Conn,
+    private readonly conn: WriteHalf<Deno.Conn>,
     source: Source,
     private readonly options: HopConnectionOptions,
   ) {
@@ -176,7 +177,7 @@ export class HopConnection implements Connection, Watched {
         this.#served.set(stream, undefined);
         stream.isPatient = true;
         streams.open--; // relayed connections have their own limit
-        await relays.serveHop(stream, source).finally(() => streams.open++);
+        await relays.serveHop(source).finally(() => streams.open++);
       } else {
         const connection = new Http1Connection(stream, source, this.options);
         this.#served.set(stream, connection);

@@ -1,5 +1,6 @@
 import type { Connection } from "../accepting.ts";
 import { parseAuthority } from "../authority.ts";
+import type { WriteHalf } from "../conn.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import type { Watched } from "../deadlines.ts";
 import { Http2Connection } from "../http2_connection.ts";
@@ -25,7 +26,7 @@ export class Http2Front implements Connection, Watched {
   #isClosed = false;
 
   constructor(
-    private readonly conn: Deno.Conn,
+    private readonly conn: WriteHalf<Deno.Conn>,
     private readonly source: Source,
     private readonly options: { context: WorkerContext; client: ClientInfo },
   ) {

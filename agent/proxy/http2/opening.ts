@@ -1,4 +1,4 @@
-import type { Conn } from "../conn.ts";
+import type { WriteHalf } from "../conn.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { writeAll } from "../sink.ts";
 import type { Source } from "../source.ts";
@@ -38,7 +38,7 @@ const ACKNOWLEDGEMENT = encodeFrame({
  * and the other frames except pings.
  */
 export async function readOpening(
-  conn: Conn,
+  conn: WriteHalf,
   source: Source,
   limits: Pick<ProxyLimits, "maxStreams" | "maxHeadBytes" | "maxHeaders">,
 ): Promise<string | undefined> {
@@ -86,7 +86,10 @@ export async function readOpening(
  * Forwards the client's settings to a server after {@linkcode readOpening}, and drops the server's acknowledgement, because the
  * client has already received one.
  */
-export async function passSettings(source: Source, server: { conn: Conn; source: Source }): Promise<void> {
+export async function passSettings(
+  source: Source,
+  server: { conn: WriteHalf; source: Source },
+): Promise<void> {
   const settings = readFrame(source.buffer, source.start + PREFACE.length, source.end);
   if (settings?.type !== FrameType.Settings || !isWellFormed(settings)) return;
   const end = source.start + PREFACE.length + HEADER_BYTES + settings.payload.length;

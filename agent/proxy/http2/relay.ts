@@ -1,5 +1,6 @@
 import type { Connection } from "../accepting.ts";
 import { LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "../buffers.ts";
+import type { WriteHalf } from "../conn.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import type { Watched } from "../deadlines.ts";
 import { HttpError } from "../http_error.ts";
@@ -39,7 +40,7 @@ export class Http2Relay implements Connection, Watched {
   #isClosed = false;
 
   constructor(
-    private readonly conn: Deno.Conn,
+    private readonly conn: WriteHalf<Deno.Conn>,
     private readonly source: Source,
     private readonly options: Http2RelayOptions,
   ) {

@@ -107,12 +107,16 @@ export class Relays {
   }
 
   /** Serves a stream from another node, which starts with a relay request. */
-  async serveHop(stream: Conn, source: Source): Promise<void> {
-    const request = await readRequest(source);
-    source.release();
-    if (!request) return closeQuietly(stream);
-    const isAdmitted = await this.#run(stream, (relay) => this.#serveGuest(relay, stream, request));
-    if (!isAdmitted) await refuse(stream, RelayAnswer.full);
+  async serveHop(source: Source): Promise<void> {
+    try {
+      const request = await readRequest(source);
+      const stream = source.handOver();
+      if (!request) return closeQuietly(stream);
+      const isAdmitted = await this.#run(stream, (relay) => this.#serveGuest(relay, stream, request));
+      if (!isAdmitted) await refuse(stream, RelayAnswer.full);
+    } finally {
+      source.release();
+    }
   }
 
   /**
@@ -323,7 +327,10 @@ class Relay {
 async function readRequest(source: Source): Promise<RelayRequest | undefined> {
   for (;;) {
     const parsed = parseRelayRequest(source.buffer.subarray(source.start, source.end));
-    if (parsed) return source.buffered === parsed.length ? parsed.request : undefined;
+    if (parsed) {
+      source.start += parsed.length;
+      return source.hasUnread ? undefined : parsed.request;
+    }
     if (await source.fill() === 0) return undefined;
   }
 }

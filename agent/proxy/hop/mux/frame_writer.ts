@@ -1,4 +1,4 @@
-import type { Conn } from "../../conn.ts";
+import type { WriteHalf } from "../../conn.ts";
 import { writeAll } from "../../sink.ts";
 import { type FrameHeader, HEADER_BYTES, writeHeader } from "./frames.ts";
 
@@ -26,7 +26,7 @@ export class FrameWriter {
   #drained?: PromiseWithResolvers<void>;
 
   /** `onFailure` is called once with the reason when the connection can no longer send. */
-  constructor(private readonly conn: Conn, private readonly onFailure: (error: unknown) => void) {}
+  constructor(private readonly conn: WriteHalf, private readonly onFailure: (error: unknown) => void) {}
 
   /** Number of data bytes that fit into the next frame; zero or negative if there is no room. */
   get room(): number {

@@ -1,5 +1,5 @@
 import { type BufferPool, LARGE_BUFFER_BYTES } from "../../buffers.ts";
-import type { Conn } from "../../conn.ts";
+import type { WriteHalf } from "../../conn.ts";
 import type { Deadlines, Watched } from "../../deadlines.ts";
 import type { Source } from "../../source.ts";
 import {
@@ -34,7 +34,7 @@ const PATIENCE = 1.6;
 
 /** Options of a {@linkcode MuxSession}. */
 export interface MuxSessionOptions {
-  conn: Conn;
+  conn: WriteHalf;
   buffers: BufferPool;
   /** Buffered reader of `conn`; may already contain data. */
   source: Source;
