@@ -20,7 +20,14 @@ import { removeContainer } from "./remove.ts";
 import { setPhase } from "./phase.ts";
 import { stopSignalNumber } from "./signals.ts";
 import { checkUserNamespace, TaskNamespace } from "./task_namespace.ts";
-import { createLease, deleteLease, newLeaseId, prepareSnapshot, removeSnapshot } from "./snapshot.ts";
+import {
+  createLease,
+  deleteLease,
+  newLeaseId,
+  prepareSnapshot,
+  removeSnapshot,
+  syncSnapshot,
+} from "./snapshot.ts";
 import { rollBack, runOrRollBack, type Step } from "./steps.ts";
 import { userNamespaceNeed } from "../oci/mod.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
@@ -54,6 +61,7 @@ export class Creation {
   #openingStreams: ReturnType<EngineContext["io"]["prepare"]> | undefined;
   #leasing: Promise<void> | undefined;
   #preparing: Promise<Mount[]> | undefined;
+  #syncing: Promise<void> | undefined;
   #ownMounts: PreparedMounts | undefined;
   #files: MountedFiles | undefined;
   #attaching!: Promise<unknown>;
@@ -266,12 +274,13 @@ export class Creation {
         if (diskBytes !== undefined) await limitLayer(mounts, diskBytes);
         return mounts;
       });
-    this.#preparing.catch(() => {});
+    this.#syncing = this.#preparing.then(syncSnapshot);
+    this.#syncing.catch(() => {});
     return Promise.resolve();
   }
 
   async #removeSnapshot(): Promise<void> {
-    await Promise.allSettled([this.#preparing]);
+    await Promise.allSettled([this.#syncing]);
     await removeSnapshot(this.#context, this.#spec.id);
   }
 
@@ -405,6 +414,7 @@ export class Creation {
   async #storeReady(): Promise<void> {
     const { id, labels: given } = this.#spec;
     const { spec } = this.#built;
+    await this.#syncing;
     if (this.#early === undefined) {
       const { hasNamespace } = this.#namespace!;
       return await setPhase(this.#context, id, { phase: "ready", ...(hasNamespace && { spec }) });

@@ -15,7 +15,7 @@ import { endLostProcesses } from "./lost_processes.ts";
 import { updateLabels } from "./labels.ts";
 import { decodeJson, decodeRecord, type EngineRecord, recordLabels } from "./record.ts";
 import { setPhase } from "./phase.ts";
-import { findSnapshot, prepareSnapshot } from "./snapshot.ts";
+import { findSnapshot, prepareSnapshot, syncSnapshot } from "./snapshot.ts";
 import { runOrRollBack, type Step } from "./steps.ts";
 import type { SpecMount } from "../oci/mod.ts";
 import { mountsOf } from "../volumes/container_mounts.ts";
@@ -183,6 +183,7 @@ class Restart {
     const { chainId } = await images.ensure(image, { digest, signal, onProgress: this.#options.onPull });
     this.#record.chainId = chainId;
     this.#mounts = await prepareSnapshot(this.#context, { id, chainId, signal });
+    await syncSnapshot(this.#mounts);
   }
 
   async #attachNetwork(signal: AbortSignal): Promise<void> {

@@ -7,6 +7,7 @@ import { isDirectory } from "./directories.ts";
 import { SNAPSHOT_OWNER_LABEL } from "./record.ts";
 import { prepareWithRetry } from "../containerd/retry_snapshot.ts";
 import { untilDone } from "../containerd/until_done.ts";
+import { layerDirectory, syncLayerName } from "../image/layer_directory.ts";
 
 /** Time until a lease expires, milliseconds. The expiry ensures that a killed agent leaks no leases. */
 export const LEASE_EXPIRY_MS = 10 * 60_000;
@@ -87,6 +88,15 @@ export async function prepareSnapshot(
     await removeSnapshot(context, id, signal);
     return await prepare();
   }
+}
+
+/**
+ * Syncs the directories of a new writable snapshot to the disk. Otherwise, a power failure could leave containerd's record of it without
+ * them, and the container could not restart.
+ */
+export async function syncSnapshot(mounts: readonly Mount[]): Promise<void> {
+  const dir = await layerDirectory(mounts);
+  if (dir !== undefined) await syncLayerName(dir);
 }
 
 /**

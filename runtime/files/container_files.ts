@@ -5,6 +5,7 @@ import { isProcessOf } from "../process_of.ts";
 import { ConfinedTar, requireTar, type TarPlace } from "./confined_tar.ts";
 import type { FileAccess } from "./file_access.ts";
 import { ContainerRoots, type FileReference, PathError } from "./container_root.ts";
+import { syncFileSystem } from "../sync_tree.ts";
 
 /** Maximum length of a path, as in the kernel. */
 const MAX_PATH_LENGTH = 4095;
@@ -78,6 +79,8 @@ export class ContainerFiles implements FileAccess, Disposable {
       await tar.feed(archive);
       const reason = await tar.finish();
       if (reason !== undefined) throw new Error(reason);
+      // Not file by file, because the container can change the tree meanwhile.
+      await syncFileSystem(directory.path, signal);
     } catch (error) {
       throw failure("write to", id, { path, error, signal });
     }

@@ -12,6 +12,7 @@ import { reasonOf } from "../reason.ts";
 import { BackgroundFlush } from "./background_flush.ts";
 import { ingestFile } from "./ingest_file.ts";
 import type { Wait } from "./retry.ts";
+import { keepIfIntact } from "./content_files.ts";
 
 /** Size of each write to containerd's content store, bytes; containerd accepts messages up to 16 MiB. */
 const WRITE_BYTES = 1 << 20;
@@ -50,17 +51,37 @@ export interface IngestOptions {
 
 /**
  * Streams a blob into containerd's content store under a lease and commits it. Each write waits for the response to the previous
- * one. If the blob already exists, only adds it to the lease and adds the labels. A failure aborts the ingest and deletes its data.
+ * one. If the blob already exists, only adds it to the lease and adds the labels, unless its file is damaged or missing. A failure
+ * aborts the ingest and deletes its data.
  *
  * Returns the digest and whether the blob existed. Throws `failed` if the received size or digest differs from the expected one.
  */
 export async function ingest(options: IngestOptions): Promise<{ digest: string; existed: boolean }> {
-  if (options.digest === undefined) return await ingestUnknown(options);
+  const { client, digest, signal } = options;
+  if (digest === undefined) return await ingestUnknown(options);
+  const result = await ingestKnown({ ...options, digest });
+  if (!result.existed || await keepIfIntact(client, digest, signal)) return result;
+  // containerd accepts the data of a blob in its records only if it is not told the digest.
+  const written = await ingestUnknown({
+    ...options,
+    digest: undefined,
+    ref: `${options.ref}-${crypto.randomUUID()}`,
+  });
+  if (written.digest === digest) return { digest, existed: false };
+  throw new RuntimeError(
+    "failed",
+    `Cannot repair content "${digest}": data with digest ${written.digest} came`,
+  );
+}
+
+async function ingestKnown(
+  options: IngestOptions & { digest: string },
+): Promise<{ digest: string; existed: boolean }> {
   for (let retries = 0;; retries++) {
     try {
       return await ingestOnce(options);
     } catch (error) {
-      if (options.digest !== undefined && error instanceof RuntimeError && error.code === "already-exists") {
+      if (error instanceof RuntimeError && error.code === "already-exists") {
         await addLabels(options.client, options.digest, { labels: options.labels, signal: options.signal });
         return { digest: options.digest, existed: true };
       }
@@ -77,22 +98,25 @@ export async function ingest(options: IngestOptions): Promise<{ digest: string; 
 
 /**
  * Ingests a blob whose digest is not known in advance. If it exists already, adds the existing blob to the
- * lease.
+ * lease, and replaces its file if that is damaged.
  */
 async function ingestUnknown(options: IngestOptions): Promise<{ digest: string; existed: boolean }> {
   const hash = createHash("sha256");
+  const digest = () => `sha256:${hash.copy().digest("hex")}`;
   const source = async function* (offset: number) {
     for await (const chunk of options.source(offset)) {
       hash.update(chunk);
       yield chunk;
     }
+    // The commit that follows keeps an existing file.
+    await keepIfIntact(options.client, digest(), options.signal);
   };
   try {
     return await ingestOnce({ ...options, source });
   } catch (error) {
     await abandon(options.client, options.ref, error);
     if (!(error instanceof RuntimeError) || error.code !== "already-exists") throw error;
-    return await ingest({ ...options, digest: `sha256:${hash.digest("hex")}` });
+    return await ingestKnown({ ...options, digest: digest() });
   }
 }
 

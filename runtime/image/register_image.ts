@@ -17,6 +17,7 @@ import { parseReference } from "./reference.ts";
 import type { LayerToUnpack } from "./unpack.ts";
 import { ORIGIN_LABEL } from "./unused_images.ts";
 import type { Wait } from "./retry.ts";
+import { syncBlobNames } from "./content_files.ts";
 
 /**
  * Parses an image configuration and checks it against its manifest and this machine. Throws `invalid` for a malformed
@@ -113,6 +114,7 @@ export async function registerImage(
   for (const index of image.indexes.toReversed()) {
     await store(index, { "containerd.io/gc.ref.content.m.0": index.next.digest });
   }
+  await syncBlobNames(client, signal);
   const top = image.indexes[0] ?? image.manifest;
   const target = { mediaType: top.mediaType, digest: top.digest, size: BigInt(top.bytes.length) };
   // containerd drops labels without a value.

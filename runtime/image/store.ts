@@ -32,8 +32,9 @@ import { RecentImages } from "./recent_images.ts";
 import { RegistryClient } from "./registry.ts";
 import { type Wait, waitMs } from "./retry.ts";
 import { selectImage } from "./select.ts";
-import { hasSnapshot, unpackLayer } from "./unpack.ts";
+import { findLayer, unpackLayer } from "./unpack.ts";
 import { removeUnusedImages, type RemoveUnusedOptions } from "./unused_images.ts";
+import { removeNamelessIngests } from "./content_files.ts";
 
 export interface ImageStoreOptions {
   client: ContainerdClient;
@@ -108,9 +109,10 @@ export class ImageStore implements AsyncDisposable {
     };
   }
 
-  /** Deletes orphaned containerd leases of a killed agent process. Call it once, before the first pull. */
+  /** Deletes orphaned containerd leases and downloads of a killed agent process. Call it once, before the first pull. */
   async start(signal?: AbortSignal): Promise<void> {
     await endLeftLeases(this.#options.client, signal);
+    await removeNamelessIngests(this.#options.client, signal);
   }
 
   /** Enables downloads from other nodes of the cluster. Pulls then prefer these nodes to registries. */
@@ -349,7 +351,7 @@ export class ImageStore implements AsyncDisposable {
     return await withLease(this.#options.client, async (leaseId) => {
       const context = { ...this.#context, leaseId, signal };
       for (const layer of layersToUnpack(parts.manifest, parts.config)) {
-        if (await hasSnapshot(context, layer.chainId)) continue;
+        if (await findLayer(context, layer.chainId) !== undefined) continue;
         if (!await hasContent(this.#options.client, layer.descriptor.digest, signal)) return false;
         await unpackLayer(context, layer);
       }

@@ -1,10 +1,17 @@
+import type { Info } from "../../proto/gen/containerd/services/snapshots/v1/snapshots_pb.ts";
+import { allDone } from "../all_done.ts";
 import type { KeyedLock } from "../keyed_lock.ts";
 import { type ContainerdClient, inLease, NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { prepareWithRetry } from "../containerd/retry_snapshot.ts";
 import { RuntimeError } from "../errors.ts";
+import { syncFileSystem } from "../sync_tree.ts";
+import { fingerprintOf, layerDirectory, restoreLayer, syncLayer } from "./layer_directory.ts";
 import { leaseSnapshot } from "./lease.ts";
 import type { Descriptor } from "./manifest.ts";
+
+/** Label of a layer's snapshot with the {@linkcode fingerprintOf} its files when they were unpacked. */
+const FINGERPRINT_LABEL = "hypercore.engine/fingerprint";
 
 /** Dependencies of {@linkcode unpackLayer}. */
 export interface UnpackContext {
@@ -26,25 +33,24 @@ export interface LayerToUnpack {
 }
 
 /**
- * Unpacks a layer into a committed snapshot that is named by its chain id. Returns false if the snapshot
- * existed already. Throws `failed` if the digest of the unpacked layer differs from its diff id.
+ * Unpacks a layer into a committed snapshot that is named by its chain id, and syncs its files to the disk before the commit. If the
+ * snapshot exists, repairs it if its files have changed. Throws `failed` if the digest of the unpacked layer differs from its diff id.
  */
-export function unpackLayer(context: UnpackContext, layer: LayerToUnpack): Promise<boolean> {
+export function unpackLayer(context: UnpackContext, layer: LayerToUnpack): Promise<void> {
   return context.chains.run(layer.chainId, () => unpackAlone(context, layer), { signal: context.signal });
 }
 
 /**
- * Reports whether a committed snapshot exists. Adds it to the lease first, so that it cannot be removed
+ * Returns the committed snapshot of a layer; undefined if there is none. Adds it to the lease first, so that it cannot be removed
  * afterwards.
  */
-export async function hasSnapshot(context: UnpackContext, chainId: string): Promise<boolean> {
+export async function findLayer(context: UnpackContext, chainId: string): Promise<Info | undefined> {
   const { client, snapshotter, leaseId, signal } = context;
   await leaseSnapshot(client, { snapshotter, key: chainId }, { leaseId, signal });
   try {
-    await client.snapshots.stat({ snapshotter, key: chainId }, { signal });
-    return true;
+    return (await client.snapshots.stat({ snapshotter, key: chainId }, { signal })).info;
   } catch (error) {
-    if (isNotFound(error)) return false;
+    if (isNotFound(error)) return undefined;
     throw error;
   }
 }
@@ -58,9 +64,72 @@ function appliedType(mediaType: string): string {
   return `application/vnd.oci.image.layer.v1.tar+${mediaType.endsWith("zstd") ? "zstd" : "gzip"}`;
 }
 
-async function unpackAlone(context: UnpackContext, layer: LayerToUnpack): Promise<boolean> {
+async function unpackAlone(context: UnpackContext, layer: LayerToUnpack): Promise<void> {
   const { client, snapshotter, leaseId, signal } = context;
-  if (await hasSnapshot(context, layer.chainId)) return false;
+  const existing = await findLayer(context, layer.chainId);
+  if (existing !== undefined) {
+    return await repairIfDamaged(context, layer, existing.labels[FINGERPRINT_LABEL]);
+  }
+  try {
+    await withFiles(context, layer, async ({ key, dir }) => {
+      const labels = await settle(dir, signal);
+      await client.snapshots.commit({ snapshotter, name: layer.chainId, key, labels }, {
+        signal,
+        ...inLease(leaseId),
+      });
+    });
+  } catch (error) {
+    // Another client, such as ctr, has unpacked the same layer in the meantime.
+    if (!(error instanceof RuntimeError && error.code === "already-exists")) throw error;
+  }
+}
+
+/** Repairs a committed snapshot in place, because it cannot be removed while containers or other layers are based on it. */
+async function repairIfDamaged(
+  context: UnpackContext,
+  layer: LayerToUnpack,
+  fingerprint?: string,
+): Promise<void> {
+  const { client, snapshotter, signal } = context;
+  if (fingerprint === undefined) return; // another client has unpacked it
+  const dir = await committedDirectory(context, layer.chainId);
+  if (dir === undefined || await fingerprintOf(dir, signal) === fingerprint) return;
+  await withFiles(context, layer, async (intact) => {
+    await restoreLayer(dir, { from: intact.dir!, signal });
+    await client.snapshots.remove({ snapshotter, key: intact.key });
+  });
+  const info = { name: layer.chainId, labels: await settle(dir, signal) };
+  await client.snapshots.update(
+    { snapshotter, info, updateMask: { paths: [`labels.${FINGERPRINT_LABEL}`] } },
+    { signal },
+  );
+}
+
+/** Syncs the files of a layer to the disk, and returns the labels of its snapshot. */
+async function settle(dir: string | undefined, signal?: AbortSignal): Promise<Record<string, string>> {
+  if (dir === undefined) return await syncFileSystem(undefined, signal).then(() => ({}));
+  const [fingerprint] = await allDone([fingerprintOf(dir, signal), syncLayer(dir, signal)]);
+  return { [FINGERPRINT_LABEL]: fingerprint };
+}
+
+/** Returns the {@linkcode layerDirectory} of a committed snapshot, which containerd tells only by the mounts of a view. */
+async function committedDirectory(context: UnpackContext, chainId: string): Promise<string | undefined> {
+  const { client, snapshotter, leaseId, signal } = context;
+  const key = `check-${crypto.randomUUID()} ${chainId}`;
+  const { mounts } = await prepareWithRetry(() =>
+    client.snapshots.view({ snapshotter, key, parent: chainId }, { signal, ...inLease(leaseId) })
+  );
+  await client.snapshots.remove({ snapshotter, key });
+  return await layerDirectory(mounts);
+}
+
+/** Unpacks a layer into an active snapshot and calls `use`, which must commit or remove it. Removes it after a failure. */
+async function withFiles(
+  context: UnpackContext,
+  layer: LayerToUnpack,
+  use: (snapshot: { key: string; dir: string | undefined }) => Promise<void>,
+): Promise<void> {
+  const { client, snapshotter, leaseId, signal } = context;
   const key = `extract-${crypto.randomUUID()} ${layer.chainId}`;
   const { mounts } = await prepareWithRetry(() =>
     client.snapshots.prepare({ snapshotter, key, parent: layer.parent }, { signal, ...inLease(leaseId) })
@@ -80,16 +149,13 @@ async function unpackAlone(context: UnpackContext, layer: LayerToUnpack): Promis
         `Cannot unpack layer "${layer.descriptor.digest}": its content is ${applied?.digest}, the image says ${layer.diffId}`,
       );
     }
-    await client.snapshots.commit({ snapshotter, name: layer.chainId, key }, { signal, ...inLease(leaseId) });
-    return true;
+    await use({ key, dir: await layerDirectory(mounts) });
   } catch (error) {
     await client.snapshots.remove({ snapshotter, key }).catch((cleanup) => {
       if (!isNotFound(cleanup) && error instanceof RuntimeError && error.code !== "unavailable") {
         throw cleanup;
       }
     });
-    // Another client, such as ctr, has unpacked the same layer in the meantime.
-    if (error instanceof RuntimeError && error.code === "already-exists") return false;
     throw error;
   }
 }

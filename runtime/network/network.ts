@@ -24,7 +24,14 @@ import { GuestLinks } from "./links.ts";
 import { NetnsDriver } from "./netns.ts";
 import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
 import { RelayRoute } from "./relay_route.ts";
-import { completeLink, type GuestRecord, GuestRecords, isolatedGuest, readLeases } from "./records.ts";
+import {
+  completeLink,
+  type GuestRecord,
+  GuestRecords,
+  isolatedGuest,
+  readLeases,
+  removeEmptyLeases,
+} from "./records.ts";
 import type { NetworkRules } from "./rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
 import { parseSubnet, type Subnet } from "./subnet.ts";
@@ -244,6 +251,7 @@ export class GuestNetworks implements Network {
       const removed = await this.#change(id, () => this.#detach(id));
       for (const key of Object.keys(total) as (keyof NetworkGarbage)[]) total[key] += removed[key];
     }
+    await removeEmptyLeases(`${this.#ipamDir}/${NETWORK_NAME}`, await this.#records.links());
     if (await this.ensureHost()) this.#log.warn("guest isolation rules were put back in place");
     return total;
   }

@@ -393,14 +393,18 @@ Deno.test("garbage collection keeps live guests and removes orphaned leases", as
   assert.equal(traces.netns, 2);
 });
 
-Deno.test("garbage collection removes partially written records", async () => {
+Deno.test("garbage collection removes partially written records and leases", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
   const records = `${site.dir}/network/guests`;
   await Deno.writeTextFile(`${records}/${site.id("cut")}.json.tmp`, "{");
+  const leases = `${site.dir}/network/ipam/hypercore`;
+  await Deno.mkdir(leases, { recursive: true });
+  await Deno.writeTextFile(`${leases}/192.168.127.9`, "");
   await networks.collectGarbage(() => Promise.resolve(new Set()));
   assert.deepEqual([...Deno.readDirSync(records)], []);
+  assert.deepEqual((await site.traces()).leases, []);
 });
 
 Deno.test("an incomplete network namespace is replaced", async () => {

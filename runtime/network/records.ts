@@ -182,6 +182,22 @@ export async function readLeases(dir: string): Promise<Lease[]> {
   return leases;
 }
 
+/**
+ * Removes leases whose content was lost in a power failure, which host-local would keep forever. Keeps the addresses in `used`, for
+ * which records still exist.
+ */
+export async function removeEmptyLeases(dir: string, used: readonly { address: string }[]): Promise<void> {
+  const find = async () =>
+    (await readLeases(dir)).filter(({ id, address }) =>
+      /^\0*$/.test(id) && !used.some((each) => each.address === address)
+    );
+  if ((await find()).length === 0) return;
+  // host-local holds this lock while it creates a lease, which is empty for a moment.
+  using lock = await Deno.open(`${dir}/lock`, { write: true, create: true });
+  if (!await lock.tryLock(true)) return;
+  for (const { address } of await find()) await Deno.remove(`${dir}/${address}`);
+}
+
 async function fileNames(dir: string): Promise<string[]> {
   try {
     return (await Array.fromAsync(Deno.readDir(dir))).filter((entry) => entry.isFile).map((entry) =>

@@ -1,6 +1,9 @@
+import { dirname } from "node:path";
 import { RuntimeError } from "../errors.ts";
 import { runCommand } from "../network/command.ts";
 import { findLayeredDirectory, type LayerAccess } from "../oci/mod.ts";
+import { syncDirectory } from "../sync_path.ts";
+import { syncTree } from "../sync_tree.ts";
 
 const COPY_TIMEOUT_MS = 10 * 60_000;
 /**
@@ -11,7 +14,7 @@ const COPY_TIMEOUT_MS = 10 * 60_000;
  */
 const COPY =
   'cd -- "$1" && LIBMOUNT_FORCE_MOUNT2=always mount -t overlay -o "ro,lowerdir=$2" overlay "$3" && ' +
-  'cp -aT -- "$3" "$4" && sync -f "$4"';
+  'cp -aT -- "$3" "$4"';
 
 /** Options of {@linkcode fillVolume}. */
 export interface FillOptions {
@@ -24,7 +27,7 @@ export interface FillOptions {
 }
 
 /**
- * Creates the data directory `path` of a volume atomically. It contains a copy of the image's directory `source`, or is empty if
+ * Creates the data directory `path` of a volume atomically and durably. It contains a copy of the image's directory `source`, or is empty if
  * the image has no such directory.
  */
 export async function fillVolume(path: string, options: FillOptions): Promise<void> {
@@ -52,8 +55,10 @@ export async function fillVolume(path: string, options: FillOptions): Promise<vo
     if (code !== 0) {
       throw new RuntimeError("failed", `Cannot copy "${source}" of the image to a volume: ${stderr.trim()}`);
     }
+    await syncTree(draft, signal);
   }
   await Deno.rename(draft, path);
+  await syncDirectory(dirname(path));
   await removeAll([image, links]);
 }
 

@@ -1,0 +1,63 @@
+import { createHash } from "node:crypto";
+import type { ContainerdClient } from "../containerd/client.ts";
+import { syncDirectory } from "../sync_path.ts";
+import { contentRoot } from "./content_root.ts";
+
+/** Number of bytes per read from a blob's file. */
+const READ_BYTES = 1 << 20;
+
+/**
+ * Checks the file of a blob against its digest, and removes it if they differ, so that the blob can be written again. Returns false if
+ * there is no file afterwards, and true if it is intact or containerd's directory is not accessible.
+ */
+export async function keepIfIntact(
+  client: ContainerdClient,
+  digest: string,
+  signal?: AbortSignal,
+): Promise<boolean> {
+  const root = await visibleRoot(client, signal);
+  if (root === undefined) return true;
+  const [algorithm, hex] = digest.split(":");
+  const path = `${root}/blobs/${algorithm}/${hex}`;
+  using file = await Deno.open(path).catch(ignoreMissing);
+  if (file === undefined) return false;
+  const hash = createHash(algorithm);
+  const buffer = new Uint8Array(READ_BYTES);
+  for (let count = await file.read(buffer); count !== null; count = await file.read(buffer)) {
+    signal?.throwIfAborted();
+    hash.update(buffer.subarray(0, count));
+  }
+  if (hash.digest("hex") === hex) return true;
+  await Deno.remove(path).catch(ignoreMissing);
+  return false;
+}
+
+/** Syncs the names of all blobs to the disk. containerd 1.6 syncs the content of a blob, but not the rename that commits it. */
+export async function syncBlobNames(client: ContainerdClient, signal?: AbortSignal): Promise<void> {
+  const root = await visibleRoot(client, signal);
+  if (root !== undefined) await syncDirectory(`${root}/blobs/sha256`).catch(ignoreMissing);
+}
+
+/**
+ * Removes unfinished downloads whose key was lost in a power failure, because containerd can never find them again. It writes the key
+ * before it creates the data file, so no running download is affected.
+ */
+export async function removeNamelessIngests(client: ContainerdClient, signal?: AbortSignal): Promise<void> {
+  const root = await visibleRoot(client, signal);
+  if (root === undefined) return;
+  for (const { name } of await Array.fromAsync(Deno.readDir(`${root}/ingest`)).catch(ignoreMissing) ?? []) {
+    const dir = `${root}/ingest/${name}`;
+    if (await Deno.stat(`${dir}/data`).catch(ignoreMissing) === undefined) continue;
+    const key = await Deno.readTextFile(`${dir}/ref`).catch(ignoreMissing);
+    if (key !== undefined && /^\0*$/.test(key)) await Deno.remove(dir, { recursive: true });
+  }
+}
+
+async function visibleRoot(client: ContainerdClient, signal?: AbortSignal): Promise<string | undefined> {
+  const root = await contentRoot(client, signal);
+  return root !== undefined && await Deno.stat(root).then(() => true, () => false) ? root : undefined;
+}
+
+function ignoreMissing(error: unknown): undefined {
+  if (!(error instanceof Deno.errors.NotFound)) throw error;
+}
