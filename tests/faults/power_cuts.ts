@@ -1,0 +1,130 @@
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { parseArgs } from "node:util";
+import { type Random, seededRandom } from "../../gossip/random.ts";
+import { DiskNode } from "../support/disk_node.ts";
+import { until } from "../support/until.ts";
+import { expectVersion, identityFiles, loadBaseImage, WRITES } from "./confirmed_writes.ts";
+
+type WriteName = keyof typeof WRITES;
+
+const WRITE_NAMES = Object.keys(WRITES) as WriteName[];
+const ACTIONS = ["first start", ...WRITE_NAMES] as const;
+const FLAGS = ["--profile", "lan"];
+/** Latest moment of a cut, as a multiple of the action's last duration. If the action ends earlier, the cut follows at once. */
+const LATEST = 1.3;
+/** Number of characters of the agent's log that are printed after a failure. */
+const LOG_CHARACTERS = 10_000;
+
+/**
+ * `deno task power-cuts [--cuts 50] [--seed N]` cuts the power at random moments of a first start, `image load`, `secret set` and
+ * `deploy`, in turns. Exits with 1 if the agent does not start again, or if anything confirmed is missing or damaged. Needs root.
+ */
+async function main(): Promise<void> {
+  const { values } = parseArgs({ options: { cuts: { type: "string" }, seed: { type: "string" } } });
+  const cuts = Number(values.cuts ?? 50);
+  const seed = Number(values.seed ?? crypto.getRandomValues(new Uint32Array(1))[0]);
+  if (!(cuts > 0) || !Number.isSafeInteger(seed)) {
+    console.error("Cannot run: --cuts and --seed are numbers");
+    Deno.exit(2);
+  }
+  console.log(`seed ${seed}`);
+  await using node = await DiskNode.create({ flags: FLAGS });
+  const lab = new PowerCuts(node, seededRandom(seed));
+  await withLog(node, () => lab.setUp());
+  for (let cut = 0; cut < cuts; cut++) {
+    const action = ACTIONS[cut % ACTIONS.length];
+    if (action === "first start") await lab.cutFirstStart();
+    else await withLog(node, () => lab.cutWrite(action));
+  }
+  console.log(`ok: ${cuts} power cuts, seed ${seed}`);
+}
+
+class PowerCuts {
+  /** Last confirmed version of each write. */
+  readonly #versions: Record<WriteName, number> = { "image load": 1, "secret set": 1, "deploy": 1 };
+  /** Last duration of each action without a cut. */
+  readonly #durationsMs = new Map<string, number>();
+  #cuts = 0;
+
+  /** `node` keeps its disk through all cuts of writes. */
+  constructor(readonly node: DiskNode, readonly random: Random) {}
+
+  async setUp(): Promise<void> {
+    await loadBaseImage(await this.node.powerOn());
+    for (const name of WRITE_NAMES) await this.#write(name, 1);
+  }
+
+  async cutFirstStart(): Promise<void> {
+    await using node = await DiskNode.create({ flags: FLAGS });
+    const agent = await node.boot();
+    const starting = agent.run().then(() => identityFiles(agent));
+    starting.catch(() => {}); // awaited below
+    // Until then, the agent only loads its program.
+    await until("the agent writes", () => existsSync(agent.dataDir), undefined, { isUrgent: true });
+    const confirmed = await this.#cutDuring(node, "first start", starting);
+    await withLog(node, async () => {
+      const files = identityFiles(await node.powerOn());
+      if (confirmed !== undefined) assert.deepEqual(files, confirmed);
+      await loadBaseImage(node.agent);
+      await node.agent.ok(...await WRITES["secret set"].prepare(node.agent, 1));
+      await expectVersion(node.agent, WRITES["secret set"], [1]);
+    });
+  }
+
+  async cutWrite(name: WriteName): Promise<void> {
+    const { node } = this;
+    const next = this.#versions[name] + 1;
+    const identity = identityFiles(node.agent);
+    const args = await WRITES[name].prepare(node.agent, next);
+    const isConfirmed = await this.#cutDuring(node, name, node.agent.ok(...args)) !== undefined;
+    if (isConfirmed) this.#versions[name] = next;
+    assert.deepEqual(identityFiles(await node.powerOn()), identity);
+    for (const each of WRITE_NAMES) {
+      await expectVersion(node.agent, WRITES[each], [this.#versions[each], ...each === name ? [next] : []]);
+    }
+    // What an interrupted command has left must not keep it from succeeding.
+    if (!isConfirmed) await this.#write(name, next);
+  }
+
+  async #write(name: WriteName, version: number): Promise<void> {
+    const { agent } = this.node;
+    const args = await WRITES[name].prepare(agent, version);
+    const beganMs = performance.now();
+    await agent.ok(...args);
+    if (!this.#durationsMs.has(name)) this.#durationsMs.set(name, performance.now() - beganMs);
+    this.#versions[name] = version;
+    await expectVersion(agent, WRITES[name], [version]);
+  }
+
+  /** Cuts the power at a random moment of an action. Returns its result if it has ended before. */
+  async #cutDuring<T>(node: DiskNode, name: string, action: Promise<T>): Promise<T | undefined> {
+    const delayMs = this.random.float() * LATEST * (this.#durationsMs.get(name) ?? Infinity);
+    const due = Promise.withResolvers<undefined>();
+    const timer = Number.isFinite(delayMs) ? setTimeout(() => due.resolve(undefined), delayMs) : undefined;
+    const beganMs = performance.now();
+    const result = await Promise.race([action, due.promise]).finally(() => clearTimeout(timer));
+    const elapsedMs = performance.now() - beganMs;
+    await node.powerCut();
+    await action.catch(() => {}); // it was interrupted
+    if (result !== undefined) this.#durationsMs.set(name, elapsedMs);
+    console.log(
+      `cut ${++this.#cuts}: ${name}, ${result === undefined ? "interrupted" : "confirmed"} after ${
+        elapsedMs.toFixed(0)
+      } ms`,
+    );
+    return result;
+  }
+}
+
+/** Runs `work`, and prints the end of the agent's log if it fails. */
+async function withLog(node: DiskNode, work: () => Promise<void>): Promise<void> {
+  try {
+    await work();
+  } catch (error) {
+    console.error((await Deno.readTextFile(node.agent.logFile)).slice(-LOG_CHARACTERS));
+    throw error;
+  }
+}
+
+await main();
