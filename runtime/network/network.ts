@@ -20,18 +20,12 @@ import { Forwarding } from "./forwarding.ts";
 import { checkId, isValidId } from "./guest_id.ts";
 import { GUEST_INTERFACE } from "./interface_names.ts";
 import { Isolation } from "./isolation.ts";
+import { readLeases, removeEmptyLeases } from "./leases.ts";
 import { GuestLinks } from "./links.ts";
 import { NetnsDriver } from "./netns.ts";
 import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
 import { RelayRoute } from "./relay_route.ts";
-import {
-  completeLink,
-  type GuestRecord,
-  GuestRecords,
-  isolatedGuest,
-  readLeases,
-  removeEmptyLeases,
-} from "./records.ts";
+import { completeLink, type GuestRecord, GuestRecords, isolatedGuest } from "./records.ts";
 import type { NetworkRules } from "./rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
 import { parseSubnet, type Subnet } from "./subnet.ts";
