@@ -10,6 +10,7 @@ import { policyBench } from "./policy.ts";
 import { hopBench } from "./hop.ts";
 import { imageBench } from "./image.ts";
 import { joinBench } from "./join.ts";
+import { loadBench } from "./load.ts";
 import { moveBench } from "./move.ts";
 import { peerBench } from "./peer.ts";
 import { proxyBench } from "./proxy.ts";
@@ -39,6 +40,7 @@ const BENCHES = {
   move: { title: "Move of a database", run: () => moveBench() },
   standby: { title: "Gaps of updates and moves", run: () => standbyBench() },
   image: { title: "Images between nodes", run: () => imageBench() },
+  load: { title: "First load of an image", run: () => loadBench() },
   pulls: { title: "An image for many nodes", run: () => pullsBench() },
   hop: { title: "Remote hop", run: () => hopBench() },
   relay: { title: "Relayed connections", run: relayBench },
