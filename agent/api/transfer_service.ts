@@ -2,7 +2,7 @@ import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { TransferService } from "../../proto/gen/hypercore/v1/transfer_pb.ts";
 import { isDirectory } from "../../runtime/container/directories.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
-import { requireRsync, sendFiles, syncFiles } from "../../runtime/volumes/rsync.ts";
+import { requireRsync, sendFiles } from "../../runtime/volumes/rsync.ts";
 import { volumeSize } from "../../runtime/volumes/volume_size.ts";
 import type { Command } from "../beacon/signed_command.ts";
 import { Slots } from "../lib/slots.ts";
@@ -52,18 +52,17 @@ export function transferService(parts: TransferServiceParts): ServiceImpl<typeof
         }))),
       };
     },
-    async *read({ id, volume }, { signal }) {
+    async *read({ id, volume, sinceMs }, { signal }) {
       using _slot = slots.take();
       const names = await manager.volumesOf(manager.get(id));
       if (!names.includes(volume)) throw refusal(volume, `workload "${id}" does not have it`);
       const [{ path }] = await pathsOf(manager, [volume]);
       const startedAtMs = BigInt(Date.now());
-      await syncFiles(path, signal);
       using expected = network.streams.expect(signal);
       const { ticket, certificate, opened } = expected;
       yield { startedAtMs, ticket, certificate };
       const stream = await opened;
-      await sendFiles(path, stream, signal);
+      await sendFiles(path, stream, { sinceMs: Number(sinceMs), signal });
       await stream.end();
     },
     async hold({ id, generation, leaseMs }, context) {

@@ -1,5 +1,6 @@
 import { AbortScope } from "../../runtime/abort_scope.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
+import { syncFileSystem } from "../../runtime/sync_tree.ts";
 import { untilAborted } from "../../runtime/until_aborted.ts";
 import { runCommand } from "../../runtime/network/command.ts";
 import { RESTIC_TIMEOUT_MS } from "./limits.ts";
@@ -62,7 +63,7 @@ export async function backUpConsistently(
   const beganMs = nowMs();
   // Flushes dirty pages of memory-mapped files. Writes to a page that is already dirty do not update the file's timestamps, so
   // restic would miss them.
-  for (const { dir } of sources) await sync(dir, signal);
+  for (const { dir } of sources) await syncFileSystem(`${dir}/data`, signal);
   const drafts: string[] = [];
   for (const source of sources) {
     drafts.push(await pass(source, { restic, signal, isDraft: true }));
@@ -101,6 +102,8 @@ export async function backUpConsistently(
     throw error;
   }
   const snapshots = await all;
+  // Pages that were dirty in the pause can change again without new timestamps, so the next backup must read their files too.
+  for (const { dir } of sources) await markChanged(dir, { sinceMs: beganMs, signal, isLive: true });
   for (const [i, { files }] of sources.entries()) {
     await files.remove({ type: "snapshots", name: drafts[i] }, signal);
   }
@@ -116,7 +119,13 @@ async function pass(
     onParentRead?: () => Promise<void>;
   },
 ): Promise<string> {
-  const args = ["backup", "--host", "hypercore", ...parent === undefined ? [] : ["--parent", parent], "data"];
+  const args = [
+    "backup",
+    "--host",
+    "hypercore",
+    ...parent === undefined ? ["--force"] : ["--parent", parent],
+    "data",
+  ];
   const onSnapshotRead = async (name: string) => {
     if (name === parent) await onParentRead?.();
   };
@@ -132,25 +141,31 @@ function tooEarly(): never {
   throw new RuntimeError("failed", "Cannot back up volumes: restic has compared the files before the pause");
 }
 
-async function sync(dir: string, signal: AbortSignal): Promise<void> {
-  await run({ program: "sync", args: ["--file-system", `${dir}/data`], signal });
-}
-
 /**
  * Updates the inode change time (ctime) of files that have changed since `sinceMs`, so that restic reads them again. Without this,
  * restic could miss a second change with the same timestamp.
  */
 async function markChanged(
   dir: string,
-  { sinceMs, signal }: { sinceMs: number; signal: AbortSignal },
+  { sinceMs, signal, isLive = false }: {
+    sinceMs: number;
+    signal: AbortSignal;
+    /** Whether the workload runs, and may remove files meanwhile. */
+    isLive?: boolean;
+  },
 ): Promise<void> {
   const since = `@${((sinceMs - TIME_STEP_MS) / 1000).toFixed(3)}`;
-  const touch = ["-exec", "touch", "-a", "-c", "--", "{}", "+"];
-  await run({ program: "find", args: [`${dir}/data`, "-type", "f", "-newerct", since, ...touch], signal });
-}
-
-async function run(request: { program: string; args: string[]; signal: AbortSignal }): Promise<void> {
-  const { code, stderr } = await runCommand({ ...request, timeoutMs: RESTIC_TIMEOUT_MS });
-  if (code === 0) return;
-  throw new RuntimeError("failed", `Cannot run "${request.program}": ${stderr.trim().split("\n")[0]}`);
+  // `-execdir` and `-h`, because a running workload could replace a part of a path by a symbolic link to a file of the node.
+  const touch = [isLive ? "-execdir" : "-exec", "touch", "-a", "-c", "-h", "--", "{}", "+"];
+  const args = [`${dir}/data`, "-type", "f", "-newerct", since, ...touch];
+  const env = { PATH: "/usr/bin:/bin" }; // `-execdir` refuses a PATH with a relative directory
+  const { code, stderr } = await runCommand({
+    program: "find",
+    args,
+    env,
+    signal,
+    timeoutMs: RESTIC_TIMEOUT_MS,
+  });
+  if (code === 0 || (isLive && code === 1)) return;
+  throw new RuntimeError("failed", `Cannot run "find": ${stderr.trim().split("\n")[0]}`);
 }

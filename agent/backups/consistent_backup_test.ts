@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { openCLibrary } from "../../runtime/deno/c_library.ts";
 import { backUpConsistently } from "./consistent_backup.ts";
 import { RepositoryStore } from "./repository_store.ts";
 import { Restic } from "./restic.ts";
@@ -18,6 +19,7 @@ Deno.test("a backup has the content of the moment in which its workload is pause
     const write = (text: string) => Deno.writeTextFile(counter, text);
     await write("0000");
     await Deno.symlink("/etc/hostname", `${dir}/pg/data/link`);
+    using mapped = mapByte(`${dir}/pg/data/mapped`);
     await restic.run(["init"], common);
 
     // The counter rises by an equally long number at a time, until the pause.
@@ -39,7 +41,9 @@ Deno.test("a backup has the content of the moment in which its workload is pause
       async whilePaused(work) {
         isPaused = true;
         await writer;
+        mapped.bytes[0] = 1;
         await work(signal);
+        mapped.bytes[0] = 2;
       },
     });
     const names = await Array.fromAsync(files.list("snapshots"), ({ name }) => name);
@@ -47,6 +51,11 @@ Deno.test("a backup has the content of the moment in which its workload is pause
     await restic.run(["restore", "--no-lock", "--target", `${dir}/restored`, snapshot], common);
     assert.equal(await Deno.readTextFile(`${dir}/restored/data/counter`), String(count).padStart(4, "0"));
     assert.equal(await Deno.readLink(`${dir}/restored/data/link`), "/etc/hostname");
+
+    // The last write to the mapped page has not changed the file's times.
+    const source = { ...common, volume: "pg", dir: `${dir}/pg`, parent: snapshot };
+    const { snapshots: [next] } = await backUpConsistently([source], { restic, nowMs: Date.now, signal });
+    assert.equal((await restic.run(["dump", "--no-lock", next, "/data/mapped"], common)).output, "\x02");
 
     for await (const file of files.list("data")) await files.remove(file);
     await assert.rejects(
@@ -57,3 +66,25 @@ Deno.test("a backup has the content of the moment in which its workload is pause
     await Deno.remove(dir, { recursive: true });
   }
 });
+
+/** Creates a file of one byte, and maps it into memory. */
+function mapByte(path: string): Disposable & { bytes: Uint8Array } {
+  const [O_RDWR, PROT_READ_WRITE, MAP_SHARED] = [2, 3, 1];
+  Deno.writeFileSync(path, new Uint8Array(1));
+  const libc = openCLibrary({
+    open: { parameters: ["buffer", "i32"], result: "i32" },
+    close: { parameters: ["i32"], result: "i32" },
+    mmap: { parameters: ["pointer", "usize", "i32", "i32", "i32", "i64"], result: "pointer" },
+    munmap: { parameters: ["pointer", "usize"], result: "i32" },
+  });
+  const fd = libc.symbols.open(new TextEncoder().encode(`${path}\0`), O_RDWR);
+  const address = libc.symbols.mmap(null, 1n, PROT_READ_WRITE, MAP_SHARED, fd, 0n)!;
+  libc.symbols.close(fd);
+  return {
+    bytes: new Uint8Array(Deno.UnsafePointerView.getArrayBuffer(address, 1)),
+    [Symbol.dispose]() {
+      libc.symbols.munmap(address, 1n);
+      libc.close();
+    },
+  };
+}

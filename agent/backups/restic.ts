@@ -2,6 +2,7 @@ import { AbortScope } from "../../runtime/abort_scope.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import { type RunCommand, runCommand } from "../../runtime/network/command.ts";
 import { reasonOf } from "../../runtime/reason.ts";
+import { digHoles } from "../../runtime/volumes/dig_holes.ts";
 import { RESTIC_TIMEOUT_MS } from "./limits.ts";
 import { ResticGateway, type ResticGatewayOptions } from "./restic_gateway.ts";
 
@@ -61,6 +62,13 @@ export class Restic {
   async sizeOf(snapshot: string, options: ResticRun): Promise<number> {
     const { output } = await this.run(["stats", "--no-lock", "--json", snapshot], options);
     return JSON.parse(output).total_size;
+  }
+
+  /** Restores a snapshot into `target`, which must be empty: restic does not separate the hard links of existing files. */
+  async restore(snapshot: string, { target, ...options }: ResticRun & { target: string }): Promise<void> {
+    // Without a lock, because a stale lock of a failed node would block the restore.
+    await this.run(["restore", "--no-lock", "--target", target, snapshot], options);
+    await digHoles(target, options.signal);
   }
 
   /** Runs a restic command on a repository. Throws `failed` with the error message of restic. */

@@ -1,5 +1,4 @@
 import { RuntimeError } from "../../runtime/errors.ts";
-import { syncFiles } from "../../runtime/volumes/rsync.ts";
 import type { NodeVolumes } from "../workloads/node_volumes.ts";
 import type { VolumeRecords } from "../workloads/volume_records.ts";
 import type { BackupRecords } from "./backup_records.ts";
@@ -63,12 +62,7 @@ export class Restorer {
     await volumes.create({ name, workload: backup.workload, target: backup.target }, {
       sizeBytes,
       replaced: lostNodeId,
-      fill: async (dir) => {
-        // Without a lock, because a stale lock of a failed node would block the restore.
-        const args = ["restore", "--no-lock", "--target", dir, backup.snapshot];
-        await restic.run(args, { ...key, files, signal });
-        await syncFiles(dir, signal);
-      },
+      fill: (target) => restic.restore(backup.snapshot, { ...key, files, target, signal }),
     });
     return { name, atMs: backupMs };
   }

@@ -7,7 +7,7 @@ import type { CreateOptions } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
-import { distrustFiles, receiveFiles, requireRsync, syncFiles } from "../../runtime/volumes/rsync.ts";
+import { FileReceiver, requireRsync } from "../../runtime/volumes/rsync.ts";
 import type { Restic } from "../backups/restic.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { signCommand } from "../beacon/signed_command.ts";
@@ -135,9 +135,10 @@ export class VolumeTaker {
     await own.requireRoom(volumes.map(({ name, sizeBytes }) => ({ name, sizeBytes: Number(sizeBytes) })));
     const digest = request.imageDigest || undefined;
     await images.ensure(request.imageRef, { digest, signal, onProgress });
+    const copiers = await Promise.all(volumes.map((volume) => this.#copier(volume, options)));
     for (let pass = 1; pass <= MAX_LIVE_PASSES; pass++) {
       const startMs = performance.now();
-      for (const volume of volumes) await this.#copy(volume, { ...options, isFinal: false });
+      for (const copy of copiers) await copy({ isFinal: false, signal });
       if (performance.now() - startMs < SHORT_PASS_MS) break;
     }
     await check();
@@ -147,9 +148,7 @@ export class VolumeTaker {
     const hold = new SourceHold(options.source, { ...options, identity: this.#parts.identity, onEnd });
     try {
       await hold.begin();
-      for (const volume of volumes) {
-        await this.#copy(volume, { ...options, isFinal: true, signal: hold.signal });
-      }
+      for (const copy of copiers) await copy({ isFinal: true, signal: hold.signal });
       for (const { name, workload, target } of volumes) {
         const volume = { name, workload, target, createdAtMs: Date.now() };
         await own.taken.complete(volume, options.from);
@@ -162,37 +161,35 @@ export class VolumeTaker {
     }
   }
 
-  /** Runs one copy pass for a volume: transfers the files that changed since the previous pass. */
-  async #copy(
+  /** Returns a function that runs one copy pass for a volume: it transfers the files that changed since the previous pass. */
+  async #copier(
     { name, sizeBytes }: TransferredVolume,
-    options: TakeOptions & { source: Client<typeof TransferService>; isFinal: boolean },
-  ): Promise<void> {
+    { id, from, source, onPull }: TakeOptions & { source: Client<typeof TransferService> },
+  ): Promise<(pass: { isFinal: boolean; signal?: AbortSignal }) => Promise<void>> {
     const { network, volumes: { taken } } = this.#parts;
-    const { id, from, source, isFinal, onPull } = options;
-    const { path, sinceMs } = await taken.begin(name);
-    const signal = options.signal ?? new AbortController().signal;
-    await distrustFiles(path, sinceMs, signal);
-    const progress = new CopyProgress({ name, totalBytes: Number(sizeBytes), report: onPull });
-    try {
-      await receiveFiles(path, async function* (output, signal) {
-        for await (
-          const { startedAtMs, ...ticket } of source.read({ id, volume: name }, { signal, timeoutMs: 0 })
-        ) {
-          await taken.note(name, Number(startedAtMs));
-          using stream = await network.streams.open(from, ticket, signal);
-          stream.send(output).catch(() => {}); // the process reports it
-          for await (const data of stream.data()) {
-            progress.add(data.length);
-            yield data;
+    const receiver = new FileReceiver(await taken.begin(name), async function* (sinceMs, signal) {
+      const progress = new CopyProgress({ name, totalBytes: Number(sizeBytes), report: onPull });
+      const request = { id, volume: name, sinceMs: BigInt(sinceMs) };
+      for await (const { startedAtMs, ...ticket } of source.read(request, { signal, timeoutMs: 0 })) {
+        using stream = await network.streams.open(from, ticket, signal);
+        const data = async function* () {
+          for await (const part of stream.data()) {
+            progress.add(part.length);
+            yield part;
           }
-        }
-      }, { isFinal, signal });
-      if (isFinal) await syncFiles(path, signal);
-    } catch (cause) {
-      options.signal?.throwIfAborted();
-      const code = cause instanceof RuntimeError ? cause.code : "failed";
-      throw new RuntimeError(code, `Cannot copy volume "${name}": ${reasonOf(cause)}`, { cause });
-    }
+        };
+        yield { stream: { data, send: (output) => stream.send(output) }, startedAtMs: Number(startedAtMs) };
+      }
+    });
+    return async ({ isFinal, signal = new AbortController().signal }) => {
+      try {
+        await receiver.receive({ isFinal, signal });
+      } catch (cause) {
+        signal.throwIfAborted();
+        const code = cause instanceof RuntimeError ? cause.code : "failed";
+        throw new RuntimeError(code, `Cannot copy volume "${name}": ${reasonOf(cause)}`, { cause });
+      }
+    };
   }
 }
 

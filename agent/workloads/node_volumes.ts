@@ -241,7 +241,7 @@ export class NodeVolumes {
       if (present !== undefined && present.takenFrom === undefined) {
         throw refusal(name, "this node has another one with this name");
       }
-      const { path } = await this.taken.begin(name);
+      const path = await this.taken.begin(name);
       neededBytes += Math.max(0, sizeBytes - await volumeSize(path));
     }
     await this.#requireFree(neededBytes, "copy the volumes");

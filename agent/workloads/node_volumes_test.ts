@@ -157,7 +157,7 @@ Deno.test("copies of failed moves are deleted after a week, while the agent runs
   const store = new VolumeStore(`${at.dir}/1`);
   const parts = { nodeId: `${ID}1`, nodeName: "n1", allowedDirs: [], diskReserve: 0, log: silentLog };
   const volumes = new NodeVolumes({ ...parts, store, nowMs: () => nowMs });
-  const { path } = await volumes.taken.begin("pg");
+  const path = await volumes.taken.begin("pg");
   await volumes.removeAbandonedCopies();
   assert((await Deno.stat(path)).isDirectory);
   nowMs += 8 * 86_400_000;

@@ -44,7 +44,7 @@ Deno.test("a standby starts with the current data of its volumes, or leaves noth
   await t.step("it mounts an incoming copy, and restarts with the copy's final path", async () => {
     const taken = new TakenVolumes(bench.volumes);
     await bench.volumes.remove("data");
-    const { path } = await taken.begin("data");
+    const path = await taken.begin("data");
     const spec = newSpec();
     await bench.engine.createStandby(spec, { isIncoming: true });
     const pid = await taskOf(spec);

@@ -52,11 +52,11 @@ export class FileHelper implements AsyncDisposable {
     }
   }
 
-  /** Waits until the process exits. Throws a RuntimeError with the reason unless the exit code is 0 or one of `accepted`. */
-  async end({ accepted = [] }: { accepted?: readonly number[] } = {}): Promise<void> {
+  /** Waits for the exit code of the process. Throws a RuntimeError with the reason unless it is 0 or one of `accepted`. */
+  async end({ accepted = [] }: { accepted?: readonly number[] } = {}): Promise<number> {
     const [{ code }, message] = await Promise.all([this.#child.status, this.#message]);
     this.#signal.throwIfAborted();
-    if (code === 0 || accepted.includes(code)) return;
+    if (code === 0 || accepted.includes(code)) return code;
     if (/No space left on device|quota exceeded/i.test(`${message} ${reasonOf(this.#failure)}`)) {
       throw new RuntimeError("exhausted", "the disk is full", { cause: this.#failure });
     }

@@ -7,21 +7,8 @@ import { type StoredVolume, TAKEN_FROM_FILE, type VolumeStore } from "./volume_s
 
 /** Prefix of the directories of incomplete copies; no valid volume name begins with it. */
 const INCOMING = ".incoming-";
-/** Name of the file with the start time of the last rsync pass, milliseconds since the epoch by the sender's clock. */
-const SINCE_FILE = "since";
 /** Retention period of an abandoned copy, in milliseconds. */
 const KEPT_MS = 7 * 24 * 3_600_000;
-
-/** An incomplete copy of a volume that this node receives. */
-export interface IncomingVolume {
-  /** Directory of the copied files. */
-  path: string;
-  /**
-   * Start time of the last rsync pass, in milliseconds since the epoch, by the sender's clock. Zero if the next pass must compare
-   * all files.
-   */
-  sinceMs: number;
-}
 
 /**
  * Copies of volumes that this node receives while a workload moves here. The sender owns a volume until the handover.
@@ -36,25 +23,19 @@ export class TakenVolumes {
     this.#store = store;
   }
 
-  /** Begins to receive a copy of a volume, or resumes an interrupted copy. */
-  async begin(name: string): Promise<IncomingVolume> {
+  /** Begins to receive a copy of a volume, or resumes an interrupted copy. Returns the directory of its files. */
+  async begin(name: string): Promise<string> {
     await this.withdraw(name, { isRefused: true });
     const dir = this.#incoming(name);
     await Deno.mkdir(`${dir}/data`, { recursive: true, mode: 0o700 });
     await remove(`${dir}/${TAKEN_FROM_FILE}`);
     await Deno.utime(dir, new Date(), new Date()); // so that `clean` keeps it
-    const since = await Deno.readTextFile(`${dir}/${SINCE_FILE}`).catch(() => "0"); // no pass was made
-    return { path: this.dataPath(name), sinceMs: Number(since) };
+    return this.dataPath(name);
   }
 
   /** Returns the directory of an incomplete copy's files. {@linkcode complete} renames its parent, so mounts of it stay valid. */
   dataPath(name: string): string {
     return `${this.#incoming(name)}/data`;
-  }
-
-  /** Stores the start time of an rsync pass. {@linkcode begin} returns it for the next pass. */
-  async note(name: string, sinceMs: number): Promise<void> {
-    await writeAtomically(`${this.#incoming(name)}/${SINCE_FILE}`, `${sinceMs}`);
   }
 
   /** Makes a complete copy available to the workload that moves here. `from` is the id of the sending node. */
@@ -97,8 +78,6 @@ export class TakenVolumes {
   async withdraw(name: string, { isRefused }: { isRefused: boolean }): Promise<void> {
     const path = this.#store.path(name);
     if (await markOf(path) === undefined) return;
-    // The next rsync pass must compare all files, because a workload may have changed the files here.
-    await remove(`${path}/${SINCE_FILE}`);
     const dir = this.#incoming(name);
     await remove(dir);
     await Deno.rename(path, dir);

@@ -2,6 +2,7 @@ import { allDone } from "../all_done.ts";
 import { directories, isDirectory } from "../container/directories.ts";
 import { RuntimeError } from "../errors.ts";
 import { makeDirectory, syncDirectory } from "../sync_path.ts";
+import { syncTree } from "../sync_tree.ts";
 import { writeAtomically } from "../write_atomically.ts";
 import { isVolumeName, VOLUME_NAME_RULE } from "./names.ts";
 
@@ -72,7 +73,7 @@ export class VolumeStore {
   }
 
   /**
-   * Creates a volume atomically: `fill` creates the directory `data` in a temporary directory, which is then renamed. Throws
+   * Creates a volume atomically and durably: `fill` creates the directory `data` in a temporary directory, which is then renamed. Throws
    * `already-exists`.
    */
   async create(volume: StoredVolume, fill: (dir: string) => Promise<void>): Promise<void> {
@@ -87,6 +88,7 @@ export class VolumeStore {
     await makeDirectory(draft, { mode: 0o700 });
     try {
       await fill(draft);
+      await syncTree(draft);
       await writeAtomically(`${draft}/volume.json`, JSON.stringify(volume));
       await Deno.rename(draft, path);
     } catch (error) {

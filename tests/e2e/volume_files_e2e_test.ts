@@ -1,0 +1,138 @@
+import { backUpConsistently } from "../../agent/backups/consistent_backup.ts";
+import { RepositoryStore } from "../../agent/backups/repository_store.ts";
+import { Restic } from "../../agent/backups/restic.ts";
+import { packFiles, unpackFiles } from "../../runtime/volumes/archive.ts";
+import { MIN_SPARSE_BYTES } from "../../runtime/volumes/dig_holes.ts";
+import { FileReceiver, type OpenPass, type PassStream, sendFiles } from "../../runtime/volumes/rsync.ts";
+import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
+import { TestDisk } from "../support/disk.ts";
+import { assertSameTree, type FileFacts, RandomFiles, type Tree } from "../support/random_files.ts";
+
+const { signal } = new AbortController();
+/** First and last seed, from `HYPERCORE_SEEDS=FIRST-LAST` or `HYPERCORE_SEEDS=SEED`. */
+const SEEDS = Deno.env.get("HYPERCORE_SEEDS")?.split("-").map(Number);
+/** Time by which a receiver asks for changes before the start of the last pass, milliseconds. */
+const MARGIN_MS = 2_000;
+
+interface Scene {
+  seed: number;
+  /** The program that has filled `dir/data`. */
+  files: RandomFiles;
+  dir: string;
+  /** The disk for the copy. */
+  target: TestDisk;
+}
+
+/** Defines a test with a step for each seed. */
+function seeded(name: string, quickSeeds: number[], run: (scene: Scene) => Promise<void>): void {
+  const [first, last = first] = SEEDS ?? [];
+  const seeds = SEEDS ? Array.from({ length: last - first + 1 }, (_, i) => first + i) : quickSeeds;
+  Deno.test(name, async (test) => {
+    for (const seed of seeds) {
+      await test.step(`seed ${seed}`, async () => {
+        await using source = await TestDisk.create({ sizeBytes: 256 << 20 });
+        await using target = await TestDisk.create({ sizeBytes: 256 << 20 });
+        await Deno.mkdir(`${source.path}/data`);
+        await using files = new RandomFiles(`${source.path}/data`, seed);
+        await files.change(250);
+        await run({ seed, files, dir: source.path, target });
+      });
+    }
+  });
+}
+
+/** Creates a volume as imports and restores do, and returns what a power failure leaves of it. */
+async function created({ files, target }: Scene, fill: (dir: string) => Promise<void>): Promise<Tree> {
+  const store = new VolumeStore(`${target.path}/volumes`);
+  await store.create({ name: "pg", createdAtMs: 1, workload: "", target: "" }, fill);
+  target.cutPower();
+  await target.restorePower();
+  return await files.describe(store.dataPath("pg"));
+}
+
+/** Sends `dir/data` through streams in memory. */
+function sender(dir: string): OpenPass {
+  return async function* (sinceMs, signal) {
+    // The file system's own time, without the margin: otherwise all files of a short test would count as changed.
+    await Deno.writeTextFile(`${dir}/clock`, "now");
+    const startedAtMs = (await Deno.stat(`${dir}/clock`)).mtime!.getTime() + MARGIN_MS - 1;
+    const [there, back] = [new TransformStream<Uint8Array>(), new TransformStream<Uint8Array>()];
+    const end = (input: ReadableStream<Uint8Array>, output: WritableStream<Uint8Array>): PassStream => ({
+      data: () => input,
+      send: (data) => ReadableStream.from(data).pipeTo(output),
+    });
+    const sent = sendFiles(`${dir}/data`, end(back.readable, there.writable), { sinceMs, signal });
+    sent.catch(() => {}); // awaited below
+    yield { stream: end(there.readable, back.writable), startedAtMs };
+    await sent;
+  };
+}
+
+seeded("a move copies files exactly, however they change meanwhile", [1, 2, 3, 4, 24], async (scene) => {
+  const { dir, files, seed, target } = scene;
+  const copy = `${target.path}/copy`;
+  await Deno.mkdir(copy);
+  // The second move finds the copy of the first, as after a failure.
+  for (let move = 1; move <= 2; move++) {
+    const receiver = new FileReceiver(copy, sender(dir));
+    for (let pass = 0; pass <= seed % 3; pass++) {
+      if (seed % 2 === 0) await files.keepChanging();
+      await receiver.receive({ isFinal: false, signal });
+      await files.change(30);
+    }
+    await receiver.receive({ isFinal: true, signal });
+    target.cutPower();
+    await target.restorePower();
+    assertSameTree(await files.describe(copy), await files.describe());
+    await files.change(30);
+  }
+});
+
+seeded("an import has the files of its export", [1, 5, 7], async (scene) => {
+  const copy = await created(scene, async (dir) => {
+    await Deno.mkdir(`${dir}/data`);
+    await unpackFiles(`${dir}/data`, packFiles(scene.files.path, signal), signal);
+  });
+  assertSameTree(keptBy(byTar, copy), keptBy(byTar, await scene.files.describe()));
+});
+
+seeded("a restore has the files of the moment of its backup", [2], async (scene) => {
+  const { dir, files } = scene;
+  const repository = "pg@0123456789abcdef";
+  const restic = new Restic(`${dir}/cache`);
+  const stored = new RepositoryStore(`${dir}/backups`, { reserve: 0 }).files(repository);
+  const common = { repository, files: stored, password: "secret", signal };
+  await restic.run(["init"], common);
+  let parent: string | undefined, paused: Tree = {};
+  for (let backup = 1; backup <= 2; backup++) {
+    await files.keepChanging();
+    [parent] = (await backUpConsistently([{ ...common, volume: "pg", dir, parent }], {
+      restic,
+      nowMs: Date.now,
+      signal,
+      async whilePaused(work) {
+        paused = await files.describe();
+        await work(signal);
+        await files.change(30);
+      },
+    })).snapshots;
+  }
+  const copy = await created(scene, (target) => restic.restore(parent!, { ...common, target }));
+  assertSameTree(keptBy(byRestic, copy), keptBy(byRestic, paused));
+});
+
+/** Returns a tree without what docs/workloads.md says is lost: sockets, and the facts that `blur` replaces. */
+function keptBy(blur: (file: FileFacts, ownInode: number) => Partial<FileFacts>, tree: Tree): Tree {
+  const files = Object.entries(tree).filter(([, { mode }]) => !mode.startsWith("s"));
+  return Object.fromEntries(files.map(([path, file], i) => [path, { ...file, ...blur(file, -i) }]));
+}
+
+function byTar({ mode, holes }: FileFacts, inode: number): Partial<FileFacts> {
+  if (/^[pc]/.test(mode)) return { inode };
+  return holes.reduce((sum, [from, to]) => sum + to - from, 0) <= 8_192 ? { holes: [] } : {};
+}
+
+function byRestic({ mode, size, content }: FileFacts, inode: number): Partial<FileFacts> {
+  if (mode.startsWith("-")) return size < MIN_SPARSE_BYTES ? { holes: [] } : {};
+  return /[\x80-\xff]/.test(content) ? { inode, content: "not UTF-8" } : { inode };
+}
