@@ -31,15 +31,14 @@
 export { createSerf } from "./create.ts";
 export type { SerfOptions } from "./options.ts";
 export {
-  type AskOptions,
   type ProbeListener,
   type Query,
-  type QueryResult,
   type QueueDepth,
   type Reachability,
   Serf,
   type SerfListener,
 } from "./serf.ts";
+export type { AskOptions, QueryResult } from "./ask.ts";
 export type { KeyResult } from "./key_result.ts";
 export { type KeyHolder, rotateKey, type Rotation } from "./key_rotation.ts";
 export type { JoinOptions, RetryOptions } from "./net/joiner.ts";
@@ -62,6 +61,7 @@ export { type Log, silentLog } from "./log.ts";
 export { distanceS } from "./serf/coordinates.ts";
 export { SerfCore } from "./serf/serf_core.ts";
 export { Memberlist } from "./memberlist/memberlist.ts";
+export { chooseAddress, outwardInterface } from "./net/private_address.ts";
 export { nodeStream } from "./net/node_stream.ts";
 export { UnauthenticatedConnections } from "./net/unauthenticated_connections.ts";
 export { SocketTransport, type SocketTransportOptions } from "./net/socket_transport.ts";

@@ -1,7 +1,7 @@
+import type { AskOptions, QueryResult } from "./ask.ts";
 import type { Keyring } from "./codec/keyring.ts";
 import { NO_BYTES, utf8 } from "./codec/text.ts";
-import type { QueryFilter } from "./codec/filter.ts";
-import type { Endpoint } from "./endpoint.ts";
+import { Endpoint } from "./endpoint.ts";
 import { type AskForKeys, askForKeys, type KeyResult } from "./key_result.ts";
 import { type Log, silentLog } from "./log.ts";
 import type { MetricsRegistry } from "./metrics.ts";
@@ -33,27 +33,6 @@ const LEAVE_TIMEOUT_MS = 15_000;
 
 /** Listener for all events that a {@linkcode Serf} emits, except the outcomes of probes. */
 export type SerfListener = (event: Exclude<SerfEvent, ProbeOutcome>) => void;
-
-/** Options for a query. */
-export interface AskOptions {
-  payload?: Uint8Array | string;
-  /** Only members that match all filters respond. Absent: all members. */
-  filters?: readonly QueryFilter[];
-  requestAck?: boolean;
-  relayFactor?: number;
-  timeoutMs?: number;
-  /** Aborting this signal ends the query early. The responses received so far are returned. */
-  signal?: AbortSignal;
-  onAck?(from: string): void;
-  /** Called for each response on arrival. */
-  onResponse?(from: string, payload: Uint8Array): void;
-}
-
-/** Result of a query. */
-export interface QueryResult {
-  acks: string[];
-  responses: { from: string; payload: Uint8Array }[];
-}
 
 /** Result of a reachability check. */
 export interface Reachability {
@@ -290,6 +269,21 @@ export class Serf implements AsyncDisposable {
       cancel();
       signal.removeEventListener("abort", finish);
     });
+  }
+
+  /**
+   * Announces another IP address of this node, with the same port. The transport must receive at it, and the former address must no
+   * longer answer. Throws RangeError if `host` is no IP address.
+   */
+  moveTo(host: string): void {
+    const endpoint = Endpoint.parse(host, this.#core.memberlist.self.endpoint.port);
+    if (endpoint === undefined) throw new RangeError(`Cannot advertise "${host}": it is no IP address`);
+    this.#driver.run((nowMs) => this.#core.moveTo(nowMs, endpoint));
+  }
+
+  /** Contacts members a few times in the next seconds, also failed ones. Call it when this node's network has returned. */
+  reconnect(): void {
+    this.#driver.run((nowMs) => this.#core.reconnect(nowMs));
   }
 
   /** Replaces this node's tags. Throws RangeError if the encoded tags exceed 512 bytes. */

@@ -54,19 +54,19 @@ export class HopPort {
 
   /**
    * Renews the secrets with which the proxies of the nodes authenticate each other. Call it after a change of the cluster keys,
-   * from which the secrets are derived, and after a revocation.
+   * from which the secrets are derived, and after a revocation. With `lostAddress`, also closes the connections from this address.
    */
-  renew(): void {
+  renew({ lostAddress }: { lostAddress?: string } = {}): void {
     const { port } = this;
     if (port === undefined) return;
-    this.#set(port).catch((error) => {
+    this.#set(port, lostAddress).catch((error) => {
       this.#options.log.error("cannot renew what proves membership to other proxies", {
         error: String(error),
       });
     });
   }
 
-  #set(port: number): Promise<void> {
+  #set(port: number, lostAddress?: string): Promise<void> {
     const { nodeId, proxy, gossip, certificate, clusterKeys, revoked } = this.#options;
     const keys = clusterKeys();
     return proxy.setHop({
@@ -74,6 +74,7 @@ export class HopPort {
       certificate: { cert: certificate.certPem, key: certificate.keyPem },
       secrets: keys.length === 0 ? [hopSecret()] : keys.map(hopSecret),
       revoked: revoked(),
+      lostAddress,
       bindHosts: [gossip.host],
       port,
     });

@@ -129,7 +129,13 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     });
     try {
       const core = new ClusterCore({
-        node: { id: nodeId, name: nodeName, ip: membership.self.address.host },
+        node: {
+          id: nodeId,
+          name: nodeName,
+          get ip() {
+            return membership.self.address.host;
+          },
+        },
         agentVersion: version,
         incarnation: await durable.incarnation(Date.now()),
         isJoining: (config.joins.length > 0 || durable.hadPeers) && !parts.enrolled.isOnlyMember(nodeId),

@@ -12,6 +12,7 @@ import { addBackupMetrics } from "./metrics/backup_metrics.ts";
 import { addCertificateMetrics } from "./metrics/certificate_metrics.ts";
 import { AgentMetrics } from "./metrics/metrics.ts";
 import { addRecordMetrics } from "./metrics/record_metrics.ts";
+import { NodeAddresses } from "./node_addresses.ts";
 import type { NodeParts } from "./node_parts.ts";
 import { openPorts } from "./node_ports.ts";
 import { type ClusterLink, type NodeWorkloads, openWorkloads } from "./node_workloads.ts";
@@ -52,8 +53,11 @@ export async function startNode(
   stack.defer(policies.store.onChange(() => manager.applyNetworkPolicies()));
   await proofs.keeper.resume();
 
+  const addresses = stack.use(
+    new NodeAddresses(config, { gateway: parts.networks?.gateway, log: parts.log }),
+  );
   const cluster = link.cluster = stack.use(
-    await joinCluster(config, { parts, metrics, workloads, networks, audit }),
+    await joinCluster(config, { parts, metrics, workloads, networks, audit, addresses }),
   );
   metrics.connectCluster(cluster);
   addBackupMetrics(metrics.gossip, cluster.backups);
@@ -86,6 +90,7 @@ export async function startNode(
     workloads,
     cluster,
     audit,
+    addresses,
     shutdown: shutdown.signal,
     stack,
   });
@@ -121,12 +126,13 @@ async function openNetworks(
 
 function joinCluster(
   config: AgentConfig,
-  { parts, metrics, workloads, networks, audit }: {
+  { parts, metrics, workloads, networks, audit, addresses }: {
     parts: NodeParts;
     metrics: AgentMetrics;
     workloads: NodeWorkloads;
     networks: PrivateNetworks | undefined;
     audit: AuditLog;
+    addresses: NodeAddresses;
   },
 ): Promise<Cluster> {
   const { identity, engine, images, proxy, ring, secrets, enrolment, version, log } = parts;
@@ -153,6 +159,7 @@ function joinCluster(
     imageDiskLimit: config.imageDiskLimit,
     nodeProofs: proofs,
     audit,
+    addresses,
     proxy,
     metrics: metrics.gossip,
     registry: metrics.registry,

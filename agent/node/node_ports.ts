@@ -19,6 +19,7 @@ import { parseSpawn } from "../workloads/parse_spawn.ts";
 import type { Cluster } from "./cluster.ts";
 import { ApiMetrics } from "./metrics/api_metrics.ts";
 import type { AgentMetrics } from "./metrics/metrics.ts";
+import type { NodeAddresses } from "./node_addresses.ts";
 import type { NodeParts } from "./node_parts.ts";
 import { type NodeWorkloads, parseContext } from "./node_workloads.ts";
 
@@ -29,6 +30,7 @@ export interface NodePortsOptions {
   workloads: NodeWorkloads;
   cluster: Cluster;
   audit: Audit;
+  addresses: Pick<NodeAddresses, "assertPresent" | "listen">;
   /** Signal that aborts at shutdown, to end open streams before the ports close. */
   shutdown: AbortSignal;
   /** Stack that disposes the listeners. */
@@ -48,6 +50,7 @@ export async function openPorts(
     ? undefined
     : { sessions: new BrowserSessions(token), codes: new LoginCodes() };
   const guard = guardPolicy(config, { tokens, token, sessions: logins?.sessions });
+  stack.defer(options.addresses.listen(() => guard.hosts = hostsOf(config)));
   const key = new ApiKey(cluster.records);
   const tls = await openCertificate(config, { key, options });
   const common = { tls, log, onRefused: apiMetrics.refusedConnection };
@@ -77,7 +80,10 @@ export async function openPorts(
     log,
     version,
     metrics: () => metrics.text(),
-    ready: async () => void await engine.health(),
+    async ready() {
+      options.addresses.assertPresent();
+      await engine.health();
+    },
     count: apiMetrics.httpRequest,
   });
   const http = own.http = stack.use(
@@ -88,21 +94,28 @@ export async function openPorts(
 
 /**
  * Returns the API's TLS certificate; undefined if the API does not use TLS. A self-signed certificate is replaced whenever `key`
- * changes.
+ * or the node's address changes.
  */
 async function openCertificate(
   config: AgentConfig,
   { key, options }: { key: ApiKey; options: NodePortsOptions },
 ): Promise<ApiCertificate | undefined> {
   const { parts: { log }, cluster, stack } = options;
-  const address = cluster.membership.self.address.host;
-  const prepare = () => apiCertificate(config, { address, key, nowMs: Date.now() });
+  const address = () => cluster.membership.self.address.host;
+  let named = address();
+  const prepare = () => apiCertificate(config, { address: named = address(), key, nowMs: Date.now() });
   const tls = await prepare();
-  if (tls?.isOwn) {
-    stack.defer(key.listen(() => {
-      prepare().catch((error) => log.error("cannot replace the API's certificate", { error: String(error) }));
-    }));
-  }
+  if (!tls?.isOwn) return tls;
+  let replacing: Promise<unknown> = Promise.resolve();
+  const replace = () => {
+    replacing = replacing.then(prepare).catch((error) =>
+      log.error("cannot replace the API's certificate", { error: String(error) })
+    );
+  };
+  stack.defer(key.listen(replace));
+  stack.defer(options.addresses.listen(() => address() !== named && replace()));
+  // The address may have changed while the first certificate was created.
+  if (address() !== named) replace();
   return tls;
 }
 
@@ -121,13 +134,18 @@ function guardPolicy(
       tokenOfSession: sessions?.tokenOf,
       holdCall: tokens.holdCall,
     }),
-    hosts: acceptedHosts({
-      nodeName: config.nodeName,
-      baseUrl: config.baseUrl,
-      bindHosts: [config.grpcBindAddr.host, config.httpBindAddr.host],
-      interfaceAddresses: Deno.networkInterfaces().map((each) => each.address),
-    }),
+    hosts: hostsOf(config),
   };
+}
+
+/** Returns the names that the API accepts in the Host header, with the current addresses of this machine. */
+function hostsOf(config: AgentConfig): Set<string> {
+  return acceptedHosts({
+    nodeName: config.nodeName,
+    baseUrl: config.baseUrl,
+    bindHosts: [config.grpcBindAddr.host, config.httpBindAddr.host],
+    interfaceAddresses: Deno.networkInterfaces().map((each) => each.address),
+  });
 }
 
 function apiRoutes(

@@ -13,6 +13,7 @@ import { HopPort } from "../cluster/hop_port.ts";
 import type { HopEnd } from "../proxy/mod.ts";
 import { DENIED_PREFIX } from "../records/core/record.ts";
 import { reasonOf } from "../../runtime/reason.ts";
+import type { AddressedCluster, NodeAddresses } from "./node_addresses.ts";
 import { NodeEnrolment } from "./node_enrolment.ts";
 import type { NodeKeys } from "./node_keys.ts";
 import { openRecords } from "./node_records.ts";
@@ -59,6 +60,7 @@ export interface MemberOptions extends
   >,
   NodeKeys {
   dataDir: string;
+  addresses: Pick<NodeAddresses, "automatic" | "follow">;
   proxy: HopEnd & ClusterParts["proxy"];
   /** Registry for the metrics of connections between nodes. */
   registry: Registry;
@@ -111,11 +113,13 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
   await hop.open();
   enrolment.onKeys = () => hop.renew();
   stack.defer(records.listen(DENIED_PREFIX, () => hop.renew()));
+  const { automatic } = options.addresses;
+  const advertise = automatic === undefined ? config.advertise : { ...network.address, host: automatic };
   const member = await Cluster.open({
     ...options,
     signer: new IdentitySigner(options.identity),
     verifier: pins.verifier,
-    config: { ...config, bind: network.address },
+    config: { ...config, bind: network.address, advertise },
     network,
     durable,
     records,
@@ -148,9 +152,32 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
     );
   });
   stack.use(enrolment.connect(member, network));
+  stack.use(options.addresses.follow(addressedCluster(member, { enrolment, network, hop })));
   member.closeLast(stack.move());
   sayHowToJoin(member, { isNew: ring.isNew, log });
   return member;
+}
+
+/** Returns the operations with which the cluster follows this node's address. The ports listen on all addresses then, and stay open. */
+function addressedCluster(
+  member: Cluster,
+  { enrolment, network, hop }: { enrolment: NodeEnrolment; network: PeerNetwork; hop: HopPort },
+): AddressedCluster {
+  const { membership } = member;
+  return {
+    peerHosts() {
+      const others = [...membership.members().values()].filter(({ id }) => id !== membership.self.id);
+      return [...others.map(({ address }) => address), ...enrolment.knownAddresses].map(({ host }) => host);
+    },
+    moveTo(host) {
+      const lostAddress = membership.self.address.host;
+      membership.serf.moveTo(host);
+      network.moved();
+      hop.renew({ lostAddress });
+      member.localChanged();
+    },
+    reconnect: () => membership.serf.reconnect(),
+  };
 }
 
 /** Opens the port for connections between nodes and registers the metrics of these connections. */

@@ -76,6 +76,11 @@ export class PeerClients implements AsyncDisposable {
     }
   }
 
+  /** Closes all connections after this node has got another address. Calls in flight fail with `unavailable`; later ones reconnect. */
+  reset(): void {
+    for (const session of this.#sessions.values()) this.#drop(session, "this node has another address now");
+  }
+
   /** Closes all connections; calls in flight fail with `unavailable`. */
   [Symbol.asyncDispose](): Promise<void> {
     this.#isClosed = true;

@@ -139,6 +139,11 @@ export class PeerNetwork implements AsyncDisposable {
     this.#server?.closeFormerMembers();
   }
 
+  /** Closes the connections to other nodes after this node has got another address. */
+  moved(): void {
+    this.#clients.reset();
+  }
+
   /** Closes the clients and the server for calls between nodes. Gossip continues. */
   async closeCalls(): Promise<void> {
     await this.#clients[Symbol.asyncDispose]();

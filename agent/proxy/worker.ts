@@ -253,6 +253,7 @@ class ProxyWorker {
       await hops.setIdentity(identity, fingerprint);
       dialer.setIdentity(identity);
       this.#sessions!.setRevoked(identity.revoked ?? []);
+      if (identity.lostAddress !== undefined) this.#sessions!.closeFrom(identity.lostAddress);
       return [];
     } catch (error) {
       return [{ hostPort: identity.port, reason: reasonOf(error) }];

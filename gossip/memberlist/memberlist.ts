@@ -307,6 +307,11 @@ export class Memberlist {
     this.#membership.updateSelf(meta);
   }
 
+  /** Changes and broadcasts this node's address. */
+  moveTo(endpoint: Endpoint): void {
+    this.#membership.moveSelf(endpoint);
+  }
+
   /** Schedules the next gossip round, unless it is already scheduled. Called after Serf has queued a message. */
   kick(): void {
     this.#gossiper.kick();

@@ -2,6 +2,7 @@ import { AliveRecord } from "../codec/alive_cache.ts";
 import { encodeDead, encodeSuspect } from "../codec/messages.ts";
 import { equalBytes } from "../codec/text.ts";
 import { type Dead, NodeState, type PushPullNode, type Suspect } from "../codec/types.ts";
+import type { Endpoint } from "../endpoint.ts";
 import type { Subject } from "./broadcast_queue.ts";
 import type { Context } from "./context.ts";
 import type { Gossiper } from "./gossip.ts";
@@ -31,6 +32,8 @@ const MERGE_NEWS = 64;
  * of probes.
  */
 const LAST_CALLERS = 64;
+/** Number of its own former addresses that a node remembers. */
+const FORMER_ADDRESSES = 4;
 
 /** Applies membership messages to the node table, by SWIM's merge rules. */
 export class MergeRules {
@@ -46,6 +49,8 @@ export class MergeRules {
    */
   readonly #refutation: Subject = { queued: undefined };
   readonly #goodbye: Subject = { queued: undefined };
+  /** Addresses that this node had since its start, the latest first. */
+  #former: Endpoint[] = [];
 
   /** `changed` is called for every node that joins or leaves. */
   constructor(ctx: Context, parts: { gossiper: Gossiper; changed: () => void }) {
@@ -106,6 +111,14 @@ export class MergeRules {
     this.#restate(Math.min(MAX_INCARNATION, self.incarnation + 1), meta);
     this.#broadcastSelf(self);
     delegate.nodeUpdated(self);
+  }
+
+  /** Sets and broadcasts this node's address. */
+  moveSelf({ addr, port }: Endpoint): void {
+    const { self, aliveCache } = this.#ctx;
+    this.#former = [self.endpoint, ...this.#former].slice(0, FORMER_ADDRESSES);
+    self.aliveRecord = aliveCache.of({ ...self.toAlive(), addr, port });
+    this.updateSelf(self.meta);
   }
 
   /** Sets this node's incarnation and meta data in its own record, without a broadcast. */
@@ -198,6 +211,10 @@ export class MergeRules {
    */
   #contested(node: Node, aliveRecord: AliveRecord): void {
     const { config, self, delegate, counters } = this.#ctx;
+    const isOwnPast = node === self && aliveRecord.incarnation < self.incarnation &&
+      this.#former.some((former) => former.equals(aliveRecord.addr, aliveRecord.port));
+    // Not verified, because this node itself would answer if the machine still has the address, as with 127.0.0.1.
+    if (isOwnPast) return this.#disown(aliveRecord);
     const conflict = () => {
       counters.conflicts++;
       delegate.nameConflict(node, aliveRecord);

@@ -167,3 +167,41 @@ Deno.test("stock agents learn of a moved node with the next gossip round", () =>
     assert.deepEqual([state, port], [NodeState.alive, 2002], name);
   }
 });
+
+for (const size of [2, 3, 30]) {
+  Deno.test(`${size} nodes: a running node moves without a failure or a conflict`, () => {
+    const bench = cluster(size);
+    bench.advance(60_000); // until all have joined
+    for (const events of bench.events.values()) events.length = 0;
+    bench.cores.get("n1")!.moveTo(bench.nowMs, new Endpoint(new Uint8Array([127, 0, 0, 1]), 2001));
+    bench.advance(3_000);
+    for (const name of bench.cores.keys()) assert.equal(view(bench, name, "n1").port, 2001, name);
+    bench.advance(60_000);
+    for (const [name, events] of bench.events) {
+      assert.deepEqual(events.map(({ kind }) => kind), ["member-update"], name);
+    }
+  });
+}
+
+Deno.test("a node that answers at its former address is not in conflict with itself", () => {
+  const bench = cluster(2);
+  const core = bench.cores.get("n1")!;
+  const former = core.memberlist.self.toAlive();
+  core.moveTo(bench.nowMs, new Endpoint(former.addr, 2001));
+  bench.advance(3_000);
+  bench.onPacket = (from, to) =>
+    assert.notEqual(`${from} ${to.port}`, `n1 ${former.port}`, "it pings itself");
+  inject(bench, "n1", encodeAlive(former));
+  bench.advance(3_000);
+});
+
+Deno.test("a node whose network returns contacts the failed members at once", () => {
+  const bench = cluster(2);
+  bench.cut("n1");
+  bench.advance(100_000);
+  assert.equal(bench.cores.get("n1")!.members.aliveCount, 1);
+  bench.cut("n1", false);
+  bench.cores.get("n1")!.reconnect(bench.nowMs);
+  bench.advance(1_500);
+  for (const core of bench.cores.values()) assert.equal(core.members.aliveCount, 2);
+});

@@ -14,14 +14,18 @@ const FLAG_UP = 1;
  * are only loopback and link-local addresses.
  */
 export function privateAddress(): string | undefined {
-  const addresses = Deno.networkInterfaces();
+  return chooseAddress(Deno.networkInterfaces(), outwardInterface());
+}
+
+/** Returns the name of this machine's interface with the IPv4 default route; undefined without one. */
+export function outwardInterface(): string | undefined {
   let routes = "";
   try {
     routes = Deno.readTextFileSync("/proc/net/route");
   } catch (error) {
     if (!(error instanceof Deno.errors.NotFound || error instanceof Deno.errors.NotCapable)) throw error;
   }
-  return chooseAddress(addresses, defaultInterface(routes));
+  return defaultInterface(routes);
 }
 
 /** Returns the interface of the default route with the lowest metric. `routes` is the content of `/proc/net/route`. */

@@ -14,6 +14,8 @@ const MAX_SEED_PAUSE = 16;
  * member list.
  */
 const FAILED_SHARE = 0.8;
+/** Delays before the rounds of {@linkcode Reconnector.hurry}, milliseconds. Several, because routes follow an address with a delay. */
+const HURRY_DELAYS_MS = [0, 1_000, 2_000, 4_000, 8_000];
 
 /** Dependencies of {@linkcode Reconnector}. */
 export interface ReconnectorOptions {
@@ -38,6 +40,8 @@ export class Reconnector {
   readonly #rejoiner: Rejoiner;
   #seedPause = 1;
   #seedWait = 1;
+  /** Number of calls of {@linkcode hurry}. */
+  #hurries = 0;
 
   constructor(options: ReconnectorOptions) {
     this.#options = options;
@@ -96,6 +100,28 @@ export class Reconnector {
     contact(seed.endpoint, { announce: true }, (error) => {
       if (error === undefined) this.#seedPause = this.#seedWait = 1;
     });
+  }
+
+  /**
+   * Contacts an alive member, an absent one and a join address a few times in the next seconds, instead of waiting for the next
+   * interval. A later call replaces the remaining rounds.
+   */
+  hurry(pickAlive: () => Endpoint | undefined): void {
+    const { members, random, later, contact } = this.#options;
+    const call = ++this.#hurries;
+    const round = (step: number) => {
+      if (step === HURRY_DELAYS_MS.length) return;
+      later(HURRY_DELAYS_MS[step], () => {
+        if (call !== this.#hurries) return;
+        for (const target of [pickAlive(), this.#pickGone(), this.#rejoiner.pickAway()?.endpoint]) {
+          if (target !== undefined) contact(target, { announce: false }, () => {});
+        }
+        const seed = this.#seeds.pick(random, (address) => isAway(address, members));
+        if (seed !== undefined) contact(seed.endpoint, { announce: true }, () => {});
+        round(step + 1);
+      });
+    };
+    round(0);
   }
 
   #pickGone(): Endpoint | undefined {

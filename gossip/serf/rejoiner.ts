@@ -95,13 +95,15 @@ export class Rejoiner {
       return;
     }
     later(BINDING_PAUSES_MS[step] * (0.5 + random.float()), () => {
-      const away = this.#pickAway();
+      const away = this.pickAway();
       if (away !== undefined) contact(away.endpoint, () => {});
       this.#bind(step + 1);
     });
   }
 
-  #pickAway(): Address | undefined {
+  /** Returns a random former member that is still absent; undefined if none is found. */
+  pickAway(): Address | undefined {
+    if (this.#former.length === 0) return undefined;
     const { random, members } = this.#options;
     for (let looks = 0; looks < LOOKS; looks++) {
       const address = this.#former[random.int(this.#former.length)];

@@ -281,6 +281,19 @@ export class SerfCore {
     this.#reconnector.rejoin(former, others);
   }
 
+  /** Announces another address of this node, by gossip and directly to a few members. */
+  moveTo(nowMs: number, endpoint: Endpoint): void {
+    if (this.#state !== "alive") return;
+    this.reconnect(nowMs);
+    this.memberlist.moveTo(endpoint);
+  }
+
+  /** Contacts members soon; see {@linkcode Reconnector.hurry}. */
+  reconnect(nowMs: number): void {
+    this.memberlist.tick(nowMs);
+    this.#reconnector.hurry(() => this.memberlist.pick(1)[0]?.endpoint);
+  }
+
   /** Replaces this node's tags. Throws RangeError if they are too large. */
   setTags(nowMs: number, tags: Tags): void {
     this.memberlist.tick(nowMs);

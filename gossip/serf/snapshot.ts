@@ -84,9 +84,13 @@ export class SnapshotLog {
     let lines = "";
     switch (event.kind) {
       case "member-join":
+      case "member-update":
         for (const member of event.members) {
           const host = member.host.includes(":") ? `[${member.host}]` : member.host;
           const address = `${host}:${member.port}`;
+          const known = this.#alive.get(member.name);
+          // Of updates only a new address is recorded.
+          if (event.kind === "member-update" && (known === undefined || known === address)) continue;
           this.#alive.set(member.name, address);
           lines += `alive: ${member.name} ${address}\n`;
         }

@@ -36,6 +36,16 @@ Deno.test("a snapshot that is compacted after a leave keeps the members for a re
   assert.equal(replaySnapshot(text).alive.size, 0);
 });
 
+Deno.test("a snapshot records the new address of a member, and no other update", () => {
+  const log = new SnapshotLog(replaySnapshot(""), 0);
+  log.event({ kind: "member-join", members: [member("a")] });
+  assert.equal(log.event({ kind: "member-update", members: [member("a"), member("failed")] }), "");
+  assert.equal(
+    log.event({ kind: "member-update", members: [member("a", "10.0.0.2")] }),
+    "alive: a 10.0.0.2:7946\n",
+  );
+});
+
 Deno.test("snapshot lines round-trip, and unchanged clocks are not repeated", () => {
   const log = new SnapshotLog(replaySnapshot(""), 0);
   let text = log.event({ kind: "member-join", members: [member("a"), member("b c", "fd00::2")] });

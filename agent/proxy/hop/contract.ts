@@ -17,6 +17,8 @@ export interface HopIdentity {
   secrets: readonly string[];
   /** Ids of the revoked nodes. Connections with them are closed and refused. */
   revoked?: readonly string[];
+  /** Address that this node has just lost. Its outgoing connections from there are closed, instead of waiting for their timeout. */
+  lostAddress?: string;
   /** Listen addresses for connections from other nodes; `::` includes IPv4. */
   bindHosts: readonly string[];
   /** Listen port for connections from other nodes (hop port). It may differ per node, so it is announced to the members. */

@@ -84,6 +84,13 @@ export class HopSessions {
       if (revoked.includes(node)) session.fail(new Error(REVOKED));
     }
   }
+
+  /** Closes the sessions that were opened from an address which this node no longer has, including open streams. */
+  closeFrom(address: string): void {
+    for (const { session, localHost } of this.#shared.nodeOf.keys()) {
+      if (localHost === address) session.fail(new Error("this node has another address now"));
+    }
+  }
 }
 
 /** Returns the connection-pool key of a node's proxy. */
@@ -203,6 +210,11 @@ class KeptSession implements Watched {
     deadlines.add(this);
     this.session.run();
     this.deadlineMs = deadlines.nowMs + limits.upstreamIdleTimeoutMs;
+  }
+
+  /** IP address of this node's end. */
+  get localHost(): string {
+    return (this.conn.localAddr as Deno.NetAddr).hostname;
   }
 
   open(): MuxStream {

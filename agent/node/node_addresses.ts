@@ -1,0 +1,164 @@
+import { Endpoint, outwardInterface } from "../../gossip/mod.ts";
+import type { Log } from "../../runtime/log.ts";
+import { AddressEvents } from "../../runtime/network/address_events.ts";
+import { INTERFACE_PREFIX } from "../../runtime/network/interface_names.ts";
+import { reasonOf } from "../../runtime/reason.ts";
+import { isLoopbackName } from "../api/guard.ts";
+import { type MachineNetwork, OwnAddress } from "../cluster/own_address.ts";
+import type { AgentConfig } from "../config.ts";
+
+/** Interval for reading the kernel's change events, milliseconds. */
+const POLL_MS = 500;
+const ADVERTISE = "--advertise-addr";
+const WILDCARDS = ["0.0.0.0", "::"];
+
+/** The cluster, as {@linkcode NodeAddresses} uses it. */
+export interface AddressedCluster {
+  /** Returns the last known addresses of the other members. */
+  peerHosts(): string[];
+  /** Announces a new address of this node, and replaces the connections from the former one. */
+  moveTo(host: string): void;
+  /** Contacts other members soon, because this node may have been unreachable. */
+  reconnect(): void;
+}
+
+/**
+ * Follows the addresses of this machine. If the node's address was chosen automatically and the machine gets another
+ * one, announces that. If an address that a flag names disappears, says so, because only the operator can choose another one.
+ */
+export class NodeAddresses implements Disposable {
+  readonly #log: Log;
+  readonly #gateway: string | undefined;
+  /** Absent if the node's address is configured. */
+  readonly #own: OwnAddress | undefined;
+  /** Configured addresses. `isPresent` is undefined while the machine has never had the address, as behind NAT. */
+  readonly #fixed: { flag: string; host: string; isPresent?: boolean }[];
+  readonly #listeners = new Set<() => void>();
+  readonly #events: AddressEvents | undefined;
+  #cluster: AddressedCluster | undefined;
+
+  /** `gateway` is the address that the agent itself gives to the machine. */
+  constructor(config: AgentConfig, { gateway, log }: { gateway?: string; log: Log }) {
+    const { bind, advertise } = config.cluster;
+    this.#log = log;
+    this.#gateway = gateway;
+    this.#fixed = fixedAddresses(config).filter(({ host }) => host !== gateway);
+    const isAutomatic = advertise === undefined && WILDCARDS.includes(bind.host);
+    try {
+      // Subscribes first, so that no change after the first look is missed.
+      this.#events = new AddressEvents();
+    } catch (error) {
+      log.warn("the addresses of this machine are checked periodically", { error: reasonOf(error) });
+    }
+    const network = this.#read();
+    if (isAutomatic) this.#own = new OwnAddress(network);
+    this.#checkFixed(network);
+    if (this.#fixed.some(({ flag, isPresent }) => flag === ADVERTISE && !isPresent)) {
+      log.warn(`this machine does not have the address of ${ADVERTISE}, which is right only behind NAT`, {
+        address: advertise?.host,
+      });
+    }
+  }
+
+  /** The address that the node announces; undefined if it is configured. */
+  get automatic(): string | undefined {
+    return this.#own?.address;
+  }
+
+  /** Follows the changes until the result is disposed. */
+  follow(cluster: AddressedCluster): Disposable {
+    this.#cluster = cluster;
+    const check = () => {
+      try {
+        this.#check(cluster);
+      } catch (error) {
+        this.#log.error("cannot follow the addresses of this machine", { reason: reasonOf(error) });
+      }
+    };
+    check();
+    const timer = setInterval(() => {
+      if ((this.#events?.changed(this.#gateway) ?? true) || this.#own?.isLost) check();
+    }, POLL_MS);
+    return { [Symbol.dispose]: () => clearInterval(timer) };
+  }
+
+  /** Calls `listener` whenever the machine's addresses may have changed. Returns a function that removes it. */
+  listen(listener: () => void): () => void {
+    this.#listeners.add(listener);
+    return () => this.#listeners.delete(listener);
+  }
+
+  /** Throws an Error with the reason if the machine lacks an address that the node needs. */
+  assertPresent(): void {
+    const gone = this.#fixed.find(({ isPresent }) => isPresent === false);
+    if (gone !== undefined) throw new Error(goneText(gone));
+    if (this.#own?.isLost && this.#cluster?.peerHosts().length) {
+      throw new Error(`this machine has lost its address ${this.#own.address}, and has no other one yet`);
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#events?.[Symbol.dispose]();
+  }
+
+  #check(cluster: AddressedCluster): void {
+    const network = this.#read();
+    if (this.#checkFixed(network)) cluster.reconnect();
+    const own = this.#own;
+    if (own !== undefined) {
+      const { address: former, isLost: wasLost } = own;
+      own.update(performance.now(), { ...network, peers: cluster.peerHosts() });
+      const { address, isLost } = own;
+      if (address !== former) {
+        this.#log.info("this node has a new address", { address, former });
+        cluster.moveTo(address);
+      } else if (wasLost && !isLost) {
+        this.#log.info("this node has its address again", { address });
+        cluster.reconnect();
+      } else if (isLost && !wasLost) {
+        this.#log.warn("this node has lost its address, and waits for one", { address });
+      }
+    }
+    for (const listener of this.#listeners) listener();
+  }
+
+  /** Logs the configured addresses that have disappeared or returned. Returns whether any has returned. */
+  #checkFixed({ addresses }: MachineNetwork): boolean {
+    let hasReturned = false;
+    for (const fixed of this.#fixed) {
+      const isPresent = addresses.some(({ address }) => address === fixed.host);
+      if (!isPresent && fixed.isPresent) this.#log.error("an address is gone", { reason: goneText(fixed) });
+      if (isPresent && fixed.isPresent === false) {
+        this.#log.info("this node has its address again", { address: fixed.host, flag: fixed.flag });
+        hasReturned = true;
+      }
+      if (isPresent || fixed.isPresent) fixed.isPresent = isPresent;
+    }
+    return hasReturned;
+  }
+
+  #read(): MachineNetwork {
+    const addresses = Deno.networkInterfaces()
+      .filter(({ name, address }) => !name.startsWith(INTERFACE_PREFIX) && address !== this.#gateway);
+    return { addresses, outward: outwardInterface() };
+  }
+}
+
+/** Returns the single IP addresses that flags name, in the notation of `Deno.networkInterfaces`. */
+function fixedAddresses(config: AgentConfig): { flag: string; host: string }[] {
+  const given: [flag: string, host: string | undefined][] = [
+    ["--cluster-bind-addr", config.cluster.bind.host],
+    [ADVERTISE, config.cluster.advertise?.host],
+    ["--grpc-bind-addr", config.grpcBindAddr.host],
+    ["--http-bind-addr", config.httpBindAddr.host],
+    ...config.proxyBindHosts.map((host): [string, string] => ["--proxy-bind-addr", host]),
+  ];
+  return given.flatMap(([flag, text = ""]) => {
+    const host = Endpoint.parse(text, 0)?.host;
+    return host === undefined || WILDCARDS.includes(host) || isLoopbackName(host) ? [] : [{ flag, host }];
+  });
+}
+
+function goneText({ flag, host }: { flag: string; host: string }): string {
+  return `this machine no longer has ${host}, the address of ${flag}; restore it, or change the flag and restart the agent`;
+}

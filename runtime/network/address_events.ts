@@ -1,0 +1,40 @@
+import { type NetlinkMessage, NetlinkSocket, parseAttributes } from "./netlink_socket.ts";
+
+/** Constants of rtnetlink(7), from linux/rtnetlink.h and if_addr.h. */
+const NETLINK_ROUTE = 0;
+const GROUPS = { ipv4Address: 5, ipv4Route: 7, ipv6Address: 9 };
+const [RTM_NEWADDR, RTM_DELADDR, RTM_NEWROUTE, RTM_DELROUTE] = [20, 21, 24, 25];
+const IFA_LOCAL = 2;
+const RT_SCOPE_LINK = 253;
+/** Size of `struct ifaddrmsg`, offset of its `ifa_scope`, and offset of `rtm_dst_len` in `struct rtmsg`. */
+const [ADDRESS_BYTES, SCOPE_AT, PREFIX_LENGTH_AT] = [8, 3, 1];
+
+/**
+ * Receives the changes of the machine's addresses and IPv4 default routes. The constructor
+ * throws RuntimeError `precondition` if the kernel or the C library does not support this.
+ */
+export class AddressEvents implements Disposable {
+  readonly #socket = new NetlinkSocket("addresses", {
+    protocol: NETLINK_ROUTE,
+    groups: Object.values(GROUPS),
+  });
+
+  /**
+   * Reports whether there was a change since the last call. Also returns true if events were lost. Ignores link-local addresses and
+   * the IPv4 address `ignored`.
+   */
+  changed(ignored?: string): boolean {
+    return this.#socket.received((message) => matters(message, ignored));
+  }
+
+  [Symbol.dispose](): void {
+    this.#socket[Symbol.dispose]();
+  }
+}
+
+function matters({ type, body }: NetlinkMessage, ignored: string | undefined): boolean {
+  if (type === RTM_NEWROUTE || type === RTM_DELROUTE) return body[PREFIX_LENGTH_AT] === 0;
+  if ((type !== RTM_NEWADDR && type !== RTM_DELADDR) || body[SCOPE_AT] === RT_SCOPE_LINK) return false;
+  const address = parseAttributes(body.subarray(ADDRESS_BYTES)).get(IFA_LOCAL);
+  return address === undefined || address.join(".") !== ignored;
+}
