@@ -70,7 +70,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     });
   clientCommand(program, "remove").description("stop an application and remove it; its volumes stay")
     .addArgument(argument("<app>", "its name", parseName))
-    .option("--volumes", "also delete its volumes and their data")
+    .option("--volumes", "also delete its volumes and their data, except the project's folders")
     .addOption(jsonOption())
     .action(async (app, options) => {
       const { remove } = await import("./commands/app_changes.ts");

@@ -140,6 +140,30 @@ Deno.test("an interrupt ends the command, but not the rollout", async () => {
   assert.match(err, /interrupted\. The rollout continues; see "hypercore apps shop"/);
 });
 
+Deno.test("remove prints each deleted volume, and each kept one with its command", async () => {
+  const volumes = [
+    { name: "shop.data", node: "n1", deleted: false, reason: "it is a folder of the project" },
+    { name: "shop_cache", node: "n2", deleted: true },
+  ];
+  await using api = await serveFakeApi({
+    apps: {
+      async *remove() {
+        yield { event: { case: "plan" as const, value: { changes: [] } } };
+        yield { event: { case: "outcome" as const, value: { volumes } } };
+      },
+    },
+  });
+  const args = ["remove", "shop", "--volumes", "--api", api.address];
+  const removeCommand = "hypercore volume remove shop.data";
+  assert.equal(
+    (await runCli(args)).out,
+    `kept volume shop.data on n1 (it is a folder of the project); to delete it: ${removeCommand}\n` +
+      "deleted volume shop_cache on n2\n",
+  );
+  const json = JSON.parse((await runCli([...args, "--json"])).out);
+  assert.deepEqual(json.volumes, [{ ...volumes[0], removeCommand }, volumes[1]]);
+});
+
 Deno.test("restart replaces the replicas of an application, and restarts a workload", async () => {
   const calls: string[] = [];
   await using api = await serveFakeApi({

@@ -47,11 +47,13 @@ export async function fillVolumes(
   { api, application, interrupt, io }: FillOptions,
 ): Promise<void> {
   const { signal } = interrupt;
-  const { volumes } = await api.client(VolumeService).list({}, { signal, timeoutMs: CALL_TIMEOUT_MS }).catch(
+  const listed = await api.client(VolumeService).list({}, { signal, timeoutMs: CALL_TIMEOUT_MS }).catch(
     (error) => {
       throw apiError("Cannot list the volumes", api, error);
     },
   );
+  // A deleted volume whose backups remain is listed without a node.
+  const volumes = listed.volumes.filter(({ node }) => node !== "");
   const nodes = new Map(volumes.map(({ name, node }) => [name, node]));
   for (const { volume, folder, services } of seeds) {
     const existing = volumes.find(({ name }) => name === volume);

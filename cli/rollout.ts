@@ -6,6 +6,7 @@ import type { Io } from "./io.ts";
 import { printable } from "./parse/printable.ts";
 import { changesJson, planText } from "./plan_text.ts";
 import { RolloutView } from "./rollout_view.ts";
+import { volumesJson, volumesText } from "./volume_outcomes.ts";
 
 /** Maximum length of a printed problem or log line. */
 const MAX_LINE_LENGTH = 2_000;
@@ -41,6 +42,7 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
         if (!rollout.json) {
           await io.out(planText(plan, { hasColors: io.stdoutIsTerminal && !io.env("NO_COLOR") }));
         }
+        await io.err(labeled("note", plan.notes) + labeled("warning", plan.warnings));
       }
     }
   } catch (error) {
@@ -54,8 +56,14 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
   if (outcome === undefined && !rollout.isDryRun) {
     throw new CommandError(`${action}: the agent's answer has no outcome`);
   }
-  if (!rollout.json) await io.out((outcome?.urls ?? []).map((url) => `${printable(url)}\n`).join(""));
+  if (!rollout.json && outcome !== undefined) {
+    await io.out(outcome.urls.map((url) => `${printable(url)}\n`).join("") + volumesText(outcome.volumes));
+  }
   return exitCode.ok;
+}
+
+function labeled(label: string, texts: readonly string[]): string {
+  return texts.map((text) => `${label}: ${printable(text, MAX_LINE_LENGTH)}\n`).join("");
 }
 
 async function reportFailure(
@@ -76,8 +84,11 @@ function resultJson(application: string, { plan, outcome }: { plan?: Plan; outco
     application,
     revision: Number(outcome?.revision || plan?.revision || 0n),
     changes: changesJson(plan?.changes ?? []),
+    notes: plan?.notes.length ? plan.notes : undefined,
+    warnings: plan?.warnings.length ? plan.warnings : undefined,
     problem: outcome?.problem || undefined,
     logs: outcome?.logs || undefined,
     urls: outcome?.urls ?? [],
+    volumes: outcome?.volumes.length ? volumesJson(outcome.volumes) : undefined,
   };
 }

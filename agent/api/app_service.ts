@@ -57,8 +57,8 @@ export function appService(parts: AppServiceParts): ServiceImpl<typeof AppServic
       );
     },
     async *remove({ application, removeVolumes: removesVolumes }, context) {
-      const plan = await changes.remove(application, { ...optionsOf(context), removesVolumes });
-      yield* followRemoval(application, plan, { parts: rollouts, signal: context.signal });
+      const removal = await changes.remove(application, { ...optionsOf(context), removesVolumes });
+      yield* followRemoval(application, removal, { parts: rollouts, signal: context.signal });
     },
     list({ application }) {
       const applications = states.list(application);

@@ -18,6 +18,7 @@ import { NO_TIMEOUT } from "../peer/client.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import { PEER_LIMITS } from "../peer/limits.ts";
 import { DEFAULT_GRACE_MS } from "../workloads/limits.ts";
+import { requestedVolumes } from "../workloads/mounts.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { ScheduleRecords } from "../schedules/schedule_records.ts";
 import type { ScheduleStates } from "../schedules/schedule_states.ts";
@@ -98,7 +99,11 @@ export class ClusterCalls {
     }
     if (!isLive) {
       driver.tombstone({ id, generation });
-      return create(NodeSchema, { id: nodeId, name: nodeName });
+      const volumes = requestedVolumes(sourceRequest ?? { mounts: [] }).map((name) => ({
+        name,
+        node: nodeName,
+      }));
+      return create(NodeSchema, { id: nodeId, name: nodeName, volumes });
     }
     const member = membership.members().get(nodeId);
     if (member !== undefined && isForeign(member)) {

@@ -1,5 +1,9 @@
 import { create } from "@bufbuild/protobuf";
-import { type Node, NodeSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type Node,
+  NodeSchema,
+  VolumeOutcomeSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
@@ -40,20 +44,23 @@ export class LocalCalls {
     return create(NodeSchema, { id, name, ip: address.host });
   }
 
-  /** Stops a workload permanently. Returns this node. */
+  /** Stops a workload permanently. Returns this node, with what became of the workload's volumes. */
   async stop(idOrName: string, options: StopCall = {}): Promise<Node> {
     const { manager, driver } = this.#parts;
     const workload = manager.get(idOrName);
     const { id, record } = workload;
-    const volumes = options.removeVolumes ? await manager.volumesOf(workload) : [];
     driver.tombstone({ id, generation: BigInt(record.generation) });
     await manager.stop(id, { graceMs: options.graceMs });
-    const used = (await manager.volumes()).filter(({ usedBy }) => usedBy !== undefined);
-    for (const volume of volumes) {
-      // Keeps volumes that another service of the application also uses.
-      if (!used.some(({ name }) => name === volume)) await manager.removeVolume(volume);
+    const volumes = await manager.volumesOf(workload);
+    const { node } = this;
+    for (const { name, usedBy } of volumes.length > 0 ? await manager.volumes() : []) {
+      if (!volumes.includes(name)) continue;
+      const deleted = options.removeVolumes === true && usedBy === undefined;
+      if (deleted) await manager.removeVolume(name);
+      const reason = options.removeVolumes && !deleted ? `workload ${usedBy} uses it` : "";
+      node.volumes.push(create(VolumeOutcomeSchema, { name, node: node.name, deleted, reason }));
     }
-    return this.node;
+    return node;
   }
 
   /** Returns the newest lines of a workload's log that fit {@linkcode MAX_LOG_RESPONSE_BYTES}. */

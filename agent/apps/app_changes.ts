@@ -16,22 +16,27 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ImageRecords } from "../images/image_records.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import type { Claim } from "../placement/claims.ts";
+import type { FolderRecords } from "../placement/folder_records.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { applicationAddresses } from "./app_addresses.ts";
 import type { AppClaims } from "./app_claims.ts";
 import type { AppStore } from "./app_store.ts";
+import type { AppVolumes, Removal } from "./app_volumes.ts";
 import { checkApplication, specOf } from "./check_application.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { changesBetween, isNoChange } from "./core/plan.ts";
 import { releasesOf, survivorsOf } from "./core/releases.ts";
+import { dataNotes } from "./data_notes.ts";
 import { numberOf, revisionKey } from "../cluster/core/revision_key.ts";
 
 /** Dependencies of {@linkcode AppChanges}. */
 export interface AppChangesParts {
   store: AppStore;
   claims: Pick<AppClaims, "take">;
-  core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority">;
+  core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority" | "unreachable">;
+  appVolumes: Pick<AppVolumes, "of">;
+  folders: Pick<FolderRecords, "uses">;
   uniqueness: Pick<Uniqueness, "claimAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageRecords: Pick<ImageRecords, "get">;
@@ -182,16 +187,29 @@ export class AppChanges {
     }));
   }
 
-  /** Marks an application for removal. The node that controls it then stops the replicas and deletes the records. */
+  /**
+   * Marks an application for removal. The node that controls it then stops the replicas and deletes the records. Throws `unavailable`
+   * if a volume to delete is on an unreachable node.
+   */
   async remove(
     name: string,
     { removesVolumes, ...options }: ChangeOptions & { removesVolumes: boolean },
-  ): Promise<Plan> {
-    const { store, claims, core, nodeId } = this.#parts;
-    const claim = await claims.take(name, { action: `remove "${name}"`, ...options });
+  ): Promise<Removal> {
+    const { store, claims, core, appVolumes, nodeId } = this.#parts;
+    const action = `remove "${name}"`;
+    const claim = await claims.take(name, { action, ...options });
     try {
       const record = store.record(name);
       if (record === undefined) throw notFound(name);
+      const volumes = appVolumes.of(name);
+      const away = volumes().find((each) =>
+        removesVolumes && each.keptFor === undefined && core.unreachable([each.nodeId]).length > 0
+      );
+      if (away !== undefined) {
+        const reason =
+          `node "${away.nodeName}" with volume "${away.name}" is unreachable; remove it without --volumes`;
+        throw refusal(action, "unavailable", reason);
+      }
       await store.putRecord(name, {
         ...record,
         isRemoving: true,
@@ -200,7 +218,11 @@ export class AppChanges {
       });
       const services = store.revision(name, record.revision)?.services ?? [];
       const revision = BigInt(numberOf(record.revision));
-      return create(PlanSchema, { revision, changes: changesBetween(services, []) });
+      return {
+        plan: create(PlanSchema, { revision, changes: changesBetween(services, []) }),
+        removesVolumes,
+        volumes,
+      };
     } finally {
       await claim.release(nodeId);
     }
@@ -211,7 +233,7 @@ export class AppChanges {
     options: ChangeOptions & { action: string },
     next: (current: Current | undefined) => Next,
   ): Promise<Change> {
-    const { store, core, nodeId } = this.#parts;
+    const { store, core, folders, nodeId } = this.#parts;
     const claims = [await this.#parts.claims.take(name, options)];
     let isChanged = false;
     try {
@@ -221,7 +243,12 @@ export class AppChanges {
       }
       const { revision, key, contents, isNew } = this.#revise(name, { current, ...next(current) }, options);
       const changes = changesBetween(current?.bases[0]?.services ?? [], revision.services);
-      const plan = create(PlanSchema, { revision: revision.number, changes });
+      const notes = dataNotes(revision.services.map(({ service }) => service!), {
+        changes,
+        uses: folders.uses().filter(({ owner }) => owner === name),
+        isReachable: (id) => core.unreachable([id]).length === 0,
+      });
+      const plan = create(PlanSchema, { revision: revision.number, changes, ...notes });
       if (!isNew) return { plan, revision: key };
       const addresses = await this.#claimAddresses(name, revision, { claims, ...options });
       if (options.isDryRun) return { plan, revision: key };

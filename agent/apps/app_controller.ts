@@ -7,15 +7,14 @@ import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import type { ClusterMoves } from "../placement/cluster_moves.ts";
 import type { StandbyPlacer } from "../placement/standby_placer.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
 import type { AppChanges } from "./app_changes.ts";
 import type { AppGarbage } from "./app_garbage.ts";
 import type { AppSignals } from "./app_signals.ts";
-import type { AppStore, StoredRevision } from "./app_store.ts";
+import type { AppStore } from "./app_store.ts";
+import type { AppVolumes } from "./app_volumes.ts";
 import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
 import type { AppStep } from "./core/situation.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
-import { slotId } from "./core/slot_id.ts";
 
 /**
  * Maximum interval between two calls of {@linkcode AppsCore.tick}, in milliseconds. Limits the delay until a change of the system
@@ -45,9 +44,7 @@ export interface WorkloadCalls {
   ): Promise<unknown>;
   /** Returns the last `tail` lines of a workload's log. */
   logs(id: string, options: { tail: number; signal: AbortSignal }): Promise<string>;
-  removeVolume(name: string, options: OnBehalf): Promise<unknown>;
-  /** Returns the names of a replica slot's anonymous volumes (those that the image declares). See {@linkcode slotId}. */
-  volumesOfSlot(slotId: string): string[];
+  removeVolume(volume: { name: string; nodeId: string }, options: OnBehalf): Promise<unknown>;
 }
 
 /** Dependencies of {@linkcode AppController}. */
@@ -59,6 +56,7 @@ export interface AppControllerParts {
   view: AppsView;
   changes: Pick<AppChanges, "replace">;
   garbage: Pick<AppGarbage, "collect">;
+  appVolumes: Pick<AppVolumes, "of">;
   placer: Pick<StandbyPlacer, "place" | "standBy">;
   moves: Pick<ClusterMoves, "evict">;
   states: Pick<StateFetcher, "catchUp">;
@@ -202,26 +200,10 @@ export class AppController implements Disposable {
     }
   }
 
-  /**
-   * Removes the application's own volumes: named volumes with the application's name as prefix, unless they are external, and the
-   * anonymous volumes of its slots.
-   */
   async #removeVolumes(application: string, by: string | undefined): Promise<void> {
-    const { store, calls } = this.#parts;
-    const services = store.revisions(application).flatMap(({ value }) =>
-      value.services.map(({ service }) => service!)
-    );
-    const external = new Set(services.flatMap(({ externalVolumes }) => externalVolumes));
-    const names = new Set(services.flatMap(({ template }) => requestedVolumes(template!))).difference(
-      external,
-    );
-    // Volumes filled from a folder are named `APP.FOLDER`, others `APP_NAME`. Application names contain neither `.` nor `_`.
-    const own = [...names].filter((name) =>
-      [`${application}_`, `${application}.`].some((start) => name.startsWith(start))
-    );
-    for (const name of own) await calls.removeVolume(name, { by });
-    for (const slot of slotsOf(application, store.revisions(application))) {
-      for (const name of calls.volumesOfSlot(slot)) await calls.removeVolume(name, { by });
+    const { appVolumes, calls } = this.#parts;
+    for (const volume of appVolumes.of(application)()) {
+      if (volume.keptFor === undefined) await calls.removeVolume(volume, { by });
     }
   }
 
@@ -230,15 +212,4 @@ export class AppController implements Disposable {
     const { store } = this.#parts;
     return store.revision(application, store.record(application)?.revision ?? "")?.createdBy || undefined;
   }
-}
-
-/** Returns the ids of all slots that an application had in these revisions. */
-function slotsOf(application: string, revisions: readonly StoredRevision[]): Set<string> {
-  return new Set(
-    revisions.flatMap(({ value }) =>
-      value.services.flatMap(({ service, replicaIds }) =>
-        replicaIds.map((_, i) => slotId({ application, service: service!.name, slot: i + 1 }))
-      )
-    ),
-  );
 }

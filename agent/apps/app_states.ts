@@ -13,6 +13,7 @@ import {
 import { isServing } from "../cluster/core/copies.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
+import { pinnedFolders } from "../workloads/folders.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import type { VolumeRecords } from "../workloads/volume_records.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
@@ -84,13 +85,15 @@ export class AppStates {
     const requests = replicaIds.map((id) => copies.get(id)?.workload.sourceRequest);
     const volumes = new Set([template, ...requests].flatMap((each) => each ? requestedVolumes(each) : []));
     const holders = [...volumes].flatMap((volume) => this.#parts.volumeRecords.holders(volume));
+    const nodes = [...new Set(replicaIds.flatMap((id) => copies.get(id)?.nodeName ?? []))].join(" and ");
+    const folders = nodes === "" ? [] : pinnedFolders(template).map((path) => [path, nodes]);
     return create(ServiceStateSchema, {
       name: service!.name,
       image: template.imageRef,
       replicas: replicaIds.length,
       ready: replicaIds.filter(isReady).length,
       workloadIds: replicaIds,
-      volumes: Object.fromEntries(holders.map(({ name, nodeName }) => [name, nodeName])),
+      volumes: Object.fromEntries([...holders.map(({ name, nodeName }) => [name, nodeName]), ...folders]),
     });
   }
 

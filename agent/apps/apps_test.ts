@@ -102,6 +102,7 @@ Deno.test("a rollback returns to the last settings that have worked", async () =
     store,
     claims: { take: granted },
     core: { isStopped: () => false, replicas: () => [], hasMajority: true },
+    folders: { uses: () => [] },
     uniqueness: { claimAll: async function* () {} },
     imageRecords: { get: () => undefined },
     workloadSecrets: { check: () => Promise.resolve() },

@@ -1,6 +1,5 @@
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import {
-  type Plan,
   type RolloutEventSchema,
   RolloutOutcomeSchema,
   RolloutStepSchema,
@@ -9,6 +8,7 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { Change } from "./app_changes.ts";
 import type { AppSignals } from "./app_signals.ts";
 import type { AppStore } from "./app_store.ts";
+import type { AppVolume, Removal } from "./app_volumes.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
 import { inOrder } from "./core/releases.ts";
 import { replicasIn } from "./core/situation.ts";
@@ -111,16 +111,30 @@ function* newSteps(
   }
 }
 
-/** Yields the plan of a removal, and the outcome once all replicas have ended and the records are removed. */
+/** Yields the plan of a removal, and the outcome with its volumes once all replicas have ended and the records are removed. */
 export async function* followRemoval(
   name: string,
-  plan: Plan,
+  { plan, volumes, removesVolumes }: Removal,
   { parts, signal }: { parts: Pick<RolloutStreamParts, "store" | "signals">; signal: AbortSignal },
 ): AsyncGenerator<RolloutMessage> {
+  // A deleted volume is no longer listed, and a replica that was starting can still create one.
+  const seen = new Map<string, AppVolume>();
+  const look = () => volumes().forEach((volume) => seen.set(`${volume.name}@${volume.nodeId}`, volume));
+  look();
   yield { event: { case: "plan", value: plan } };
-  while (parts.store.record(name)?.isRemoving) {
+  for (let record; (record = parts.store.record(name))?.isRemoving; look()) {
+    // Another client can add the deletion of the volumes, or withdraw it.
+    removesVolumes = record.removesVolumes;
     await parts.signals.next(name, { signal, timeoutMs: POLL_MS });
     signal.throwIfAborted();
   }
-  yield { event: { case: "outcome", value: create(RolloutOutcomeSchema, { revision: plan.revision }) } };
+  const left = new Set(volumes().map(({ name, nodeId }) => `${name}@${nodeId}`));
+  const outcomes = [...seen].map(([key, { name, nodeName, keptFor }]) => ({
+    name,
+    node: nodeName,
+    deleted: !left.has(key) || (removesVolumes && keptFor === undefined),
+    reason: removesVolumes ? keptFor : undefined,
+  }));
+  const outcome = create(RolloutOutcomeSchema, { revision: plan.revision, volumes: outcomes });
+  yield { event: { case: "outcome", value: outcome } };
 }

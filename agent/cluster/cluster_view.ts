@@ -16,6 +16,7 @@ import type { ClusterCore } from "./core/cluster_core.ts";
 import { hasEnded } from "./core/copies.ts";
 import type { ListedCopy, NodeSummary } from "./core/reads.ts";
 import { publishedDomains } from "../workloads/domain.ts";
+import { isPinned } from "../workloads/folders.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import { parseIdOrName } from "../workloads/parse_spawn.ts";
 import { parseServiceName, replicaName } from "../workloads/replica_name.ts";
@@ -196,12 +197,13 @@ export class ClusterView {
 }
 
 /**
- * Returns a workload's state with the status {@linkcode UNREACHABLE}. If the workload has volumes, it cannot run on another node,
- * so the reason says that it waits for the unreachable node.
+ * Returns a workload's state with the status {@linkcode UNREACHABLE}. If the workload has volumes or pinned folders, it cannot run
+ * on another node, so the reason says that it waits for the unreachable node.
  */
 function unreachable(workload: WorkloadState, nodeName: string): WorkloadState {
   const { sourceRequest, reason } = workload;
-  const isWaiting = sourceRequest !== undefined && requestedVolumes(sourceRequest).length > 0;
+  const isWaiting = sourceRequest !== undefined &&
+    (requestedVolumes(sourceRequest).length > 0 || sourceRequest.mounts.some(isPinned));
   return create(WorkloadStateSchema, {
     ...workload,
     status: UNREACHABLE,

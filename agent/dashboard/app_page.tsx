@@ -1,6 +1,7 @@
 import type {
   RevisionState,
   RolloutEvent,
+  RolloutOutcome,
   ServiceChange,
   ServiceState,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
@@ -9,6 +10,7 @@ import { api } from "./api.ts";
 import { Urls, versionOf } from "./app_list.tsx";
 import type { Cluster } from "./cluster.ts";
 import { formatTime } from "./format.ts";
+import { removalText } from "./removal_text.ts";
 import { linkTo } from "./route.ts";
 import { Status } from "./status.tsx";
 import { useFetched } from "./use_fetched.ts";
@@ -73,7 +75,9 @@ function ServiceCard({ name, service }: { name: string; service: ServiceState })
         <span class={ready < replicas ? "warn" : "good"}>{ready} of {replicas} ready</span>
       </div>
       <small>{image}</small>
-      {Object.entries(volumes).map(([volume, node]) => <small key={volume}>Volume {volume} on {node}</small>)}
+      {Object.entries(volumes).map(([volume, node]) => (
+        <small key={volume}>{volume.startsWith("/") ? "Folder" : "Volume"} {volume} on {node}</small>
+      ))}
       <ActionButton
         label="Scale"
         title={`Scale ${service.name} of ${name}`}
@@ -158,7 +162,7 @@ function AppActions({ name }: { name: string }) {
           return `${name} has new replicas`;
         }}
       >
-        <p>New replicas start first, except where a volume prevents it.</p>
+        <p>New replicas start first, except where a volume or a folder of a node prevents it.</p>
       </ActionButton>
       <ActionButton
         label="Remove"
@@ -168,29 +172,37 @@ function AppActions({ name }: { name: string }) {
         confirm={`Remove ${name}`}
         run={async (form, { report, signal }) => {
           const removeVolumes = form.has("volumes");
-          await follow(api.apps.remove({ application: name, removeVolumes }, { signal }), report);
+          const outcome = await follow(
+            api.apps.remove({ application: name, removeVolumes }, { signal }),
+            report,
+          );
           location.hash = linkTo("apps");
-          return `${name} was removed`;
+          return removalText(name, outcome?.volumes ?? []);
         }}
       >
         <p>All its replicas stop, and its revisions are deleted.</p>
         <label class="check">
-          <input type="checkbox" name="volumes" /> Also delete its volumes with their data
+          <input type="checkbox" name="volumes" />{" "}
+          Also delete its volumes with their data, except the folders of the project
         </label>
       </ActionButton>
     </>
   );
 }
 
-/** Passes each step of a rollout to `report`. Throws an Error with the reason if the rollout fails. */
-async function follow(events: AsyncIterable<RolloutEvent>, report: (step: string) => void): Promise<void> {
+/** Passes each step of a rollout to `report`, and returns its outcome. Throws an Error with the reason if the rollout fails. */
+async function follow(
+  events: AsyncIterable<RolloutEvent>,
+  report: (step: string) => void,
+): Promise<RolloutOutcome | undefined> {
   for await (const { event } of events) {
     if (event.case === "step") {
       const { service, slot, text } = event.value;
       report(`${service}${slot === 0 ? "" : ` ${slot}`}: ${text}`);
     }
-    if (event.case === "outcome" && event.value.problem !== "") {
+    if (event.case === "outcome") {
       const { problem, logs } = event.value;
+      if (problem === "") return event.value;
       throw new Error(logs === "" ? problem : `${problem}\n${logs}`);
     }
   }

@@ -2,6 +2,8 @@ import { useEffect, useState } from "preact/hooks";
 
 /** Time for which a notice is visible, milliseconds. */
 const SHOWN_MS = 8_000;
+/** Time to read one character of a long notice, milliseconds. */
+const CHARACTER_MS = 100;
 
 let show: (text: string) => void = () => {};
 
@@ -18,7 +20,7 @@ export function Notices() {
     return () => void (show = () => {});
   }, []);
   useEffect(() => {
-    const timer = setTimeout(() => setText(""), SHOWN_MS);
+    const timer = setTimeout(() => setText(""), Math.max(SHOWN_MS, text.length * CHARACTER_MS));
     return () => clearTimeout(timer);
   }, [text]);
   return <div class="notices" role="status">{text !== "" && <p>{text}</p>}</div>;

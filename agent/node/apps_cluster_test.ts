@@ -242,7 +242,8 @@ Deno.test("an application is deployed, updated and removed through any node", as
     assert.deepEqual([changes, problem], [["web remove", "worker remove", "db remove"], ""]);
     assert.deepEqual(await running(), []);
     const { volumes = [] } = await n1.call("hypercore.v1.VolumeService/List", {});
-    assert.deepEqual(volumes, []);
+    // No service has used this one since the rollback.
+    assert.deepEqual((volumes as { name: string }[]).map(({ name }) => name), ["shop_data"]);
     await assert.rejects(follow(first.restart({ application: "shop" })), /none has this name/);
   });
 });

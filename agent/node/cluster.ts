@@ -160,8 +160,8 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     const { membership, core, events, view, driver, network } = shared;
     const beacon = new ClusterBeacon(shared);
     const backups = nodeBackups(shared);
-    const placement = clusterPlacement(shared, backups.lostVolumes);
     const recordSync = this.recordSync = joinRecords(shared);
+    const placement = clusterPlacement(shared, { lostVolumes: backups.lostVolumes, recordSync });
     const signals = new AppSignals();
     driver.performWith(new ClusterEffects({ ...shared, ...placement, beacon, recordSync, signals }).perform);
     const certificates = this.certificates = new ClusterCertificates(shared, { ...placement, recordSync });

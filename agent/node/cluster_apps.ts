@@ -13,6 +13,7 @@ import type { AppSignals } from "../apps/app_signals.ts";
 import { AppStates } from "../apps/app_states.ts";
 import { AppUrls } from "../apps/app_urls.ts";
 import { LiveAppsView } from "../apps/app_view.ts";
+import { AppVolumes } from "../apps/app_volumes.ts";
 import { isUnimplemented } from "../peer/errors.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import { RequestFinder } from "../placement/request_finder.ts";
@@ -44,7 +45,8 @@ export function startApps(
     // This node's published state marks adopted workloads, so it must be published again.
     if (store.record(application)?.adoptedId) placement.local.changed();
   });
-  const parts = { ...shared, ...placement, store, signals, recordSync };
+  const appVolumes = new AppVolumes({ ...shared, store });
+  const parts = { ...shared, ...placement, store, appVolumes, signals, recordSync };
   const claims = new AppClaims(parts);
   const changes = new AppChanges({ ...parts, claims, nowMs: Date.now });
   const urls = new AppUrls(parts);
@@ -103,15 +105,9 @@ class ReplicaCalls implements WorkloadCalls {
     return this.#calls.logs(id, options);
   }
 
-  volumesOfSlot(slotId: string): string[] {
-    return this.#parts.volumeRecords.ofSlot(slotId).map(({ name }) => name);
-  }
-
-  async removeVolume(name: string, { by }: OnBehalf): Promise<void> {
-    const { volumeRecords, nodeId: selfId, manager, network, signal } = this.#parts;
-    for (const { nodeId } of volumeRecords.holders(name)) {
-      if (nodeId === selfId) await manager.removeVolume(name);
-      else await network.client(VolumeService, nodeId).remove({ name }, { signal, headers: onBehalfOf(by) });
-    }
+  async removeVolume({ name, nodeId }: { name: string; nodeId: string }, { by }: OnBehalf): Promise<void> {
+    const { nodeId: selfId, manager, network, signal } = this.#parts;
+    if (nodeId === selfId) await manager.removeVolume(name);
+    else await network.client(VolumeService, nodeId).remove({ name }, { signal, headers: onBehalfOf(by) });
   }
 }

@@ -1,6 +1,7 @@
 import type { LostVolumes } from "../backups/lost_volumes.ts";
 import { Claims } from "../placement/claims.ts";
 import { ClusterPolicies } from "../placement/cluster_policies.ts";
+import { FolderRecords } from "../placement/folder_records.ts";
 import { LocalNode } from "../placement/local_node.ts";
 import { Mover } from "../placement/mover.ts";
 import { ClusterMoves } from "../placement/cluster_moves.ts";
@@ -11,6 +12,7 @@ import { Uniqueness } from "../placement/uniqueness.ts";
 import { TransferCalls } from "../placement/transfer_calls.ts";
 import { VolumeNodes } from "../placement/volume_nodes.ts";
 import { VolumeTaker } from "../placement/volume_taker.ts";
+import type { RecordSync } from "../records/record_sync.ts";
 import type { SharedParts } from "./cluster_parts.ts";
 
 /** Components that select nodes for workloads, start the workloads there, and move them. */
@@ -19,6 +21,7 @@ export interface ClusterPlacement {
   claims: Claims;
   uniqueness: Uniqueness;
   policies: ClusterPolicies;
+  folders: FolderRecords;
   placer: Placer;
   mover: Mover;
   moves: ClusterMoves;
@@ -26,7 +29,10 @@ export interface ClusterPlacement {
 }
 
 /** Creates the components for the placement of workloads. */
-export function clusterPlacement(parts: SharedParts, lostVolumes: LostVolumes): ClusterPlacement {
+export function clusterPlacement(
+  parts: SharedParts,
+  { lostVolumes, recordSync }: { lostVolumes: LostVolumes; recordSync: RecordSync },
+): ClusterPlacement {
   const local = new LocalNode({ ...parts, lostVolumes, taker: new VolumeTaker(parts) });
   const claims = new Claims(parts);
   const policies = new ClusterPolicies({
@@ -37,9 +43,18 @@ export function clusterPlacement(parts: SharedParts, lostVolumes: LostVolumes): 
   });
   const uniqueness = new Uniqueness({ ...parts, claims });
   const volumes = new VolumeNodes(parts);
-  const placer = new Placer({ ...parts, local, policies, uniqueness, volumes });
+  const { nodeId, records, apps, core, schedules } = parts;
+  const folders = new FolderRecords({
+    nodeId,
+    records,
+    recordSync,
+    claims,
+    exists: (owner) =>
+      owner !== "" && (apps.names.has(owner) || (core.named(owner) ?? schedules.find(owner)) !== undefined),
+  });
+  const placer = new Placer({ ...parts, local, policies, uniqueness, volumes, folders });
   const moves = new ClusterMoves({ ...parts, local, claims, placer });
   const mover = new Mover(moves);
   const transfers = new TransferCalls(parts);
-  return { local, claims, uniqueness, policies, placer, mover, moves, transfers };
+  return { local, claims, uniqueness, policies, folders, placer, mover, moves, transfers };
 }

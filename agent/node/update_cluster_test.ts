@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
-import { create } from "@bufbuild/protobuf";
-import { ApplicationSchema, AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_session.ts";
 import { until } from "../../tests/support/until.ts";
 import { clientOf, startNodes } from "./testing.ts";
@@ -74,32 +73,4 @@ Deno.test("two clients update a single workload at the same time through differe
     const all = (await Promise.all(nodes.map(({ engine }) => engine.list()))).flat();
     return all.length === 1 && all[0].image !== "web:1";
   });
-});
-
-Deno.test("a removal with volumes also deletes those of folders, but no external ones", async () => {
-  await using cluster = await startNodes(["n1"]);
-  const [node] = cluster.nodes;
-  node.engine.onExec = withoutShell();
-  const apps = clientOf(node, AppService);
-  const template = {
-    imageRef: "web:1",
-    memory: 64,
-    health: { test: ["CMD", "true"] },
-    mounts: [
-      { type: "volume", source: "files.pages", target: "/pages" },
-      { type: "volume", source: "files_db", target: "/db" },
-    ],
-  };
-  const services = [{ name: "web", template, externalVolumes: ["files_db"] }];
-  const application = create(ApplicationSchema, { name: "files", services });
-  const volumes = async () => {
-    const { volumes = [] } = await node.call("hypercore.v1.VolumeService/List", {});
-    return (volumes as { name: string }[]).map(({ name }) => name).sort();
-  };
-  for await (const { event } of apps.deploy({ application })) {
-    if (event.case === "outcome") assert.equal(event.value.problem, "");
-  }
-  assert.deepEqual(await volumes(), ["files.pages", "files_db"]);
-  for await (const _event of apps.remove({ application: "files", removeVolumes: true }));
-  assert.deepEqual(await volumes(), ["files_db"]);
 });

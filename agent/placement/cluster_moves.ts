@@ -6,6 +6,7 @@ import { signCommand } from "../beacon/signed_command.ts";
 import { hasEnded, isServing } from "../cluster/core/copies.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
+import { howToLeave, pinnedFolders } from "../workloads/folders.ts";
 import { MAX_GRACE_MS } from "../workloads/limits.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
@@ -62,6 +63,12 @@ export class ClusterMoves implements MoverParts {
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot move workload "${id}": ${reason}`);
     if (sourceRequest?.job !== undefined) throw refuse("it is a job, which would run twice");
+    const [folder] = sourceRequest ? pinnedFolders(sourceRequest) : [];
+    if (folder !== undefined) {
+      throw refuse(
+        `its data is in the folder "${folder}" of node "${copy.nodeName}"; ${howToLeave(sourceRequest!)}`,
+      );
+    }
     const sharer = this.#sharer(copy);
     if (sharer !== undefined) {
       const { application, service } = sharer;

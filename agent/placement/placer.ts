@@ -25,13 +25,17 @@ import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import type { Records } from "../records/records.ts";
 import { requiredRecords } from "../secrets/requested_secrets.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
+import { pinnedFolders } from "../workloads/folders.ts";
 import { invalid } from "../workloads/invalid.ts";
 import { parseSpawn } from "../workloads/parse_spawn.ts";
 import type { WorkloadStart } from "../workloads/spawner.ts";
 import { placementCandidates } from "./candidates.ts";
 import type { Claim } from "./claims.ts";
 import type { ClusterPolicies } from "./cluster_policies.ts";
+import { chooseByFolders } from "./folder_choice.ts";
+import type { FolderRecords } from "./folder_records.ts";
 import type { LocalNode } from "./local_node.ts";
+import type { PlacementCandidate } from "./offer_ranking.ts";
 import { OriginalNodes } from "./original_nodes.ts";
 import { NO_IMAGE, Round, type RoundOptions } from "./round.ts";
 import type { Uniqueness } from "./uniqueness.ts";
@@ -61,6 +65,7 @@ export interface PlacerParts {
   records: Pick<Records, "get">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   volumes: Pick<VolumeNodes, "withData">;
+  folders: Pick<FolderRecords, "uses" | "claim" | "add">;
   /** Records in a node's reputation whether the node started the workload that it had offered to run. */
   beacon: Pick<NodeBeacon, "note">;
   random: Random;
@@ -151,8 +156,11 @@ export class Placer {
     request: VmSpawnRequest,
     options: { signal?: AbortSignal; exclude?: ReadonlySet<string> } = {},
   ): Promise<Placed> {
-    const round = await this.#round(request, options);
-    const nodeId = await round.next();
+    const { nodes, reason } = await this.#candidates(request, options);
+    const round = await this.#round(request, { ...options, nodes });
+    const nodeId = await round.next().catch((error) => {
+      throw withReason(error, reason);
+    });
     return {
       nodeId,
       response: create(VmSpawnResponseSchema, {
@@ -164,34 +172,81 @@ export class Placer {
 
   /** Starts the workload on the best node that accepts it. If no node does, throws an error with the reasons of all nodes. */
   async place(request: VmSpawnRequest, options: PlaceOptions): Promise<Placed> {
-    const round = await this.#round(request, { ...options, isSure: true });
+    await using folderClaim = pinnedFolders(request).length === 0
+      ? undefined
+      : await this.#parts.folders.claim(request, options.signal);
+    const { nodes, reason } = await this.#candidates(request, options);
+    const round = await this.#round(request, { ...options, nodes, isSure: true });
+    try {
+      return await this.#tryNodes(round, { ...options, folderClaim });
+    } catch (error) {
+      options.signal?.throwIfAborted();
+      throw withReason(error, reason);
+    }
+  }
+
+  async #tryNodes(
+    round: Round,
+    { folderClaim, ...options }: PlaceOptions & { folderClaim?: AsyncDisposable },
+  ): Promise<Placed> {
+    const { request } = round;
     for (;;) {
       const nodeId = await round.next();
       options.onTry?.(nodeId);
+      const use = folderClaim === undefined
+        ? undefined
+        : await this.#parts.folders.add(request, { id: nodeId, name: round.nameOf(nodeId) });
+      // The start can take minutes, and others find the node in the record now.
+      await folderClaim?.[Symbol.asyncDispose]();
+      let response: VmSpawnResponse;
       try {
-        const response = await this.#start(nodeId, round.request, options);
-        round.chosen(nodeId);
-        this.#parts.beacon.note(nodeId, "spawn-kept");
-        return { nodeId, response };
+        response = await this.#start(nodeId, request, options);
       } catch (error) {
         options.signal?.throwIfAborted();
-        // The node may have started the job, which must not run twice.
-        if (request.job !== undefined && nodeId !== this.#parts.nodeId && isUncertain(error)) throw error;
+        // The node may have started the workload. A job must not run twice, and pinned folders may have data now.
+        const isOnce = request.job !== undefined || use !== undefined;
+        if (isOnce && nodeId !== this.#parts.nodeId && isUncertain(error)) throw error;
+        await use?.undo();
         if (round.isAlone || (isFinal(error) && !round.onlyWithImage(error))) throw error;
         // An offer neither reserves resources nor guarantees that the image can be pulled, so these failures do not reduce the
         // node's reputation.
         const isExcused = error instanceof RuntimeError && ["exhausted", ...NO_IMAGE].includes(error.code);
         if (!isExcused) this.#parts.beacon.note(nodeId, "spawn-broken");
         round.failed(nodeId, error);
+        continue;
       }
+      round.chosen(nodeId);
+      this.#parts.beacon.note(nodeId, "spawn-kept");
+      await use?.confirm();
+      return { nodeId, response };
     }
   }
 
-  async #round(request: VmSpawnRequest, options: RoundOptions): Promise<Round> {
-    const { policies, core } = this.#parts;
+  /** Returns the nodes on which a workload finds its data. `reason` says why its pinned folders allow only one. */
+  async #candidates(
+    request: VmSpawnRequest,
+    options: RoundOptions,
+  ): Promise<{ nodes: readonly PlacementCandidate[]; reason?: string }> {
+    const { core, volumes, folders } = this.#parts;
     const others = placementCandidates(core, request).filter(({ id }) => !options.exclude?.has(id));
     const isElsewhere = (options.dataFrom ?? options.lostNodeId) !== undefined;
-    const all = isElsewhere ? others : this.#parts.volumes.withData(request, others);
+    const all = isElsewhere ? others : volumes.withData(request, others);
+    if (pinnedFolders(request).length === 0) return { nodes: all };
+    const choice = chooseByFolders(request, { uses: folders.uses(), candidates: all, to: options.to });
+    const { allowed, preferred, reason } = choice;
+    if (preferred.length === 0 || allowed.length === 1 || options.to !== undefined) {
+      return { nodes: allowed, reason };
+    }
+    const probe = await this.#round(request, { ...options, nodes: preferred });
+    const hasOffer = await probe.next().then(() => true, () => false);
+    return { nodes: hasOffer ? preferred : allowed };
+  }
+
+  async #round(
+    request: VmSpawnRequest,
+    { nodes: all, ...options }: RoundOptions & { nodes: readonly PlacementCandidate[] },
+  ): Promise<Round> {
+    const { policies } = this.#parts;
     const isAlone = all.length === 1 && all[0].id === this.#parts.nodeId;
     const candidates = options.to === undefined ? all : all.filter(({ id }) => id === options.to);
     // If this node is the only candidate, it evaluates the policy at admission.
@@ -239,6 +294,12 @@ export class Placer {
 /** Reports whether the outcome of a failed call is unknown: the node may have started the workload. */
 function isUncertain(error: unknown): boolean {
   return !(error instanceof RuntimeError) || ["unavailable", "timeout", "canceled"].includes(error.code);
+}
+
+/** Adds to an error of a placement why no other node was tried, unless the error would occur on any node. */
+function withReason(error: unknown, reason: string | undefined): unknown {
+  if (reason === undefined || !(error instanceof RuntimeError) || isFinal(error)) return error;
+  return new RuntimeError(error.code, `${error.message}; ${reason}`, { cause: error });
 }
 
 function isFinal(error: unknown): boolean {

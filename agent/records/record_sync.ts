@@ -138,6 +138,15 @@ export class RecordSync implements Disposable {
     }
   }
 
+  /** Like {@linkcode catchUp}, for records whose keys are unknown: fetches all that the member has in a newer version. */
+  async catchUpAll(nodeId: string): Promise<void> {
+    try {
+      await this.#fetch(nodeId, AbortSignal.any([this.#parts.signal, AbortSignal.timeout(CATCH_UP_MS)]));
+    } catch {
+      this.counters.failed++;
+    }
+  }
+
   /** Removes expired tombstones and runs all transfers that are due. Resolves when the transfers have ended. */
   async tick(): Promise<void> {
     const { store, steadyMs } = this.#parts;

@@ -1,4 +1,5 @@
 import { RuntimeError } from "../../runtime/errors.ts";
+import { commonFolder } from "./folders.ts";
 import { MAX_HOST_PORTS, MAX_WORKLOADS } from "./limits.ts";
 import { volumeNames } from "./mounts.ts";
 import type { ReplicaSpec, WorkloadSpec } from "./spec.ts";
@@ -17,7 +18,16 @@ export interface Usage extends Capacity {
 /** The properties of a workload that admission checks. */
 export type Allocation = Pick<
   WorkloadSpec,
-  "milliCpus" | "memoryBytes" | "name" | "domains" | "ports" | "ownPorts" | "published" | "mounts" | "replica"
+  | "milliCpus"
+  | "memoryBytes"
+  | "name"
+  | "domains"
+  | "ports"
+  | "ownPorts"
+  | "published"
+  | "mounts"
+  | "writtenFolders"
+  | "replica"
 >;
 
 /**
@@ -84,8 +94,13 @@ export class AdmissionLedger {
         return refuse("already-exists", `the host port "${port}" belongs to ${id}`);
       }
       const volume = volumeNames(allocation.mounts).find((name) => volumeNames(other.mounts).includes(name));
-      if (volume !== undefined && !canShareVolumes(allocation.replica, other.replica)) {
+      if (volume !== undefined && !canShareData(allocation.replica, other.replica)) {
         return refuse("already-exists", `the volume "${volume}" belongs to ${id}`);
+      }
+      // Other workloads may share a folder, as with Docker, but a replica and its successor never do.
+      const folder = commonFolder(allocation.writtenFolders ?? [], other.writtenFolders ?? []);
+      if (folder !== undefined && isShared && !canShareData(allocation.replica, other.replica)) {
+        return refuse("already-exists", `the folder "${folder}" belongs to ${id}`);
       }
     }
   }
@@ -136,6 +151,7 @@ export class AdmissionLedger {
         ownPorts: [],
         published: [],
         mounts: [],
+        writtenFolders: [],
       });
     }
   }
@@ -159,15 +175,16 @@ function isSameApplication(
 }
 
 /**
- * Reports whether two workloads can mount the same volume at the same time. This is allowed only for replicas of one application in
- * different slots. A replica and its successor have the same slot, so they cannot share a volume.
+ * Reports whether two workloads can use a volume or pinned folder at the same time: replicas of one service, or of services that share
+ * it in a revision of their application. A replica and its successor cannot, even if the service was renamed and two controllers start
+ * them at once.
  */
-export function canShareVolumes(
-  a: Pick<ReplicaSpec, "application" | "slotId"> | undefined,
-  b: Pick<ReplicaSpec, "application" | "slotId"> | undefined,
-): boolean {
-  return isSameApplication(a, b) && a?.slotId !== b?.slotId;
+export function canShareData(a: Sharer | undefined, b: Sharer | undefined): boolean {
+  if (a === undefined || b === undefined || !isSameApplication(a, b) || a.slotId === b.slotId) return false;
+  return a.service === b.service || a.sharers.includes(b.service) || b.sharers.includes(a.service);
 }
+
+type Sharer = Pick<ReplicaSpec, "application" | "service" | "slotId" | "sharers">;
 
 function hostPorts({ ports, published }: Allocation): number[] {
   return [...ports, ...published].map(({ hostPort }) => hostPort);

@@ -7,6 +7,7 @@ import { decodeLabels, encodeLabels, LABEL_PREFIX, MAX_LABEL_BYTES, PAYLOAD_LABE
 import { type Belief, reconcile } from "./reconcile.ts";
 import { planRoutes, workloadUrl } from "./routes.ts";
 import { request } from "./testing.ts";
+import type { ReplicaSpec } from "./spec.ts";
 
 const claim = {
   milliCpus: 1000,
@@ -234,4 +235,32 @@ Deno.test("a URL uses port 443, else 80, else the lowest one", () => {
     workloadUrl({ id: "a", ports, ownPorts, domains }, { ...options, secured: "all" }),
     "https://a.x.io",
   );
+});
+
+Deno.test("a replica and its successor are never admitted to write to one folder", () => {
+  const ledger = new AdmissionLedger({ milliCpus: 10_000, memoryBytes: 10_000 });
+  const writer = (folder: string, fields: Partial<ReplicaSpec> = {}) => {
+    const replica = {
+      application: "shop",
+      service: "db",
+      slot: 1,
+      slotId: "a",
+      isSticky: false,
+      sharers: [],
+    };
+    return { ...claim, name: undefined, replica: { ...replica, ...fields }, writtenFolders: [folder] };
+  };
+  ledger.reserve("old", writer("/srv/db"));
+  for (const successor of [writer("/srv/db/wal"), writer("/srv/db", { service: "renamed", slotId: "b" })]) {
+    assert.match(ledger.refusal(successor)!.message, /folder "\/srv\/db.*" belongs to old/);
+  }
+  const others = [
+    writer("/srv/db2"),
+    writer("/srv/db", { slotId: "b" }),
+    writer("/srv/db", { service: "backup", slotId: "b", sharers: ["db"] }),
+    writer("/srv/db", { application: "blog" }),
+  ];
+  for (const other of others) assert.equal(ledger.refusal(other), undefined);
+  ledger.retire("old");
+  assert.equal(ledger.refusal(writer("/srv/db")), undefined);
 });

@@ -4,18 +4,19 @@ import { isVolumeName, VOLUME_NAME_RULE } from "../../runtime/volumes/names.ts";
 import { MAX_MOUNTS, targetProblem } from "../../runtime/volumes/targets.ts";
 
 /** Fields of a mount in a spawn request. */
-export type MountFields = Pick<Mount, "type" | "source" | "target" | "readOnly" | "sizeBytes">;
+export type MountFields = Pick<Mount, "type" | "source" | "target" | "readOnly" | "sizeBytes" | "pinned">;
 
 /** Validates the mounts of a spawn request. Throws an Error with the reason. */
 export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
   if (mounts.length > MAX_MOUNTS) throw new Error(`at most ${MAX_MOUNTS} mounts`);
   const targets = new Set<string>();
-  return mounts.map(({ type, source, target, readOnly: isReadOnly, sizeBytes }) => {
+  return mounts.map(({ type, source, target, readOnly: isReadOnly, sizeBytes, pinned }) => {
     const problem = targetProblem(target);
     if (problem !== undefined) throw new Error(`nothing can be mounted at "${target}": ${problem}`);
     if (targets.has(target)) throw new Error(`"${target}" is listed twice`);
     targets.add(target);
     if (type !== "tmpfs" && sizeBytes !== 0n) throw new Error("only a tmpfs has a size");
+    if (type !== "bind" && pinned !== undefined) throw new Error("only a bind mount has the option pinned");
     switch (type) {
       case "volume":
         if (!isVolumeName(source)) throw new Error(`"${source}" is no name of a volume: ${VOLUME_NAME_RULE}`);

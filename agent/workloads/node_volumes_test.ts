@@ -87,7 +87,7 @@ Deno.test("a failed start keeps a new volume that another service of the applica
     manager.spawn(request({
       imageRef: `${service}:1`,
       ports: {},
-      replica: { application: "shop", service, slot: 1, slotId },
+      replica: { application: "shop", service, slot: 1, slotId, sharers: ["web"] },
       mounts: [{ type: "volume", source: "pg", target: "/data" }],
     }));
   const pulling = Promise.withResolvers<void>(), missing = Promise.withResolvers<void>();

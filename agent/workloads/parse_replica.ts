@@ -24,7 +24,7 @@ export function parseReplica(
 }
 
 function parse(
-  { application, service, slot, slotId, sticky: isSticky }: NonNullable<VmSpawnRequest["replica"]>,
+  { application, service, slot, slotId, sticky: isSticky, sharers }: NonNullable<VmSpawnRequest["replica"]>,
 ): ReplicaSpec {
   if (!APPLICATION.test(application)) {
     throw invalid("replica", application, "the name of an application is 1 to 63 of a-z, 0-9 and -");
@@ -34,5 +34,5 @@ function parse(
   }
   if (!SLOT_ID.test(slotId)) throw invalid("replica", slotId, "a slot id is 12 hex digits");
   inRange(slot, { field: "replica", min: 1, max: MAX_REPLICAS, what: "slot" });
-  return { application, service, slot, slotId, isSticky };
+  return { application, service, slot, slotId, isSticky, sharers };
 }

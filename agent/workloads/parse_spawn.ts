@@ -9,6 +9,7 @@ import { parseHealth } from "./health/parse_health.ts";
 import { inRange, invalid } from "./invalid.ts";
 import * as limits from "./limits.ts";
 import { reservedMemoryMib } from "./memory_limit.ts";
+import { writtenFolders } from "./folders.ts";
 import { parseMounts } from "./mounts.ts";
 import { parseArgs, parseEnv, parseProcess } from "./parse_process.ts";
 import { parseKernel } from "./parse_kernel.ts";
@@ -64,6 +65,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
   checkPolicy(request);
   const ports = parsePorts(request, context.reservedPorts);
   const mounts = mountsOf(request);
+  const folders = writtenFolders(request);
   return {
     image: parseImage(request.imageRef),
     imageDigest: parseImageDigest(request),
@@ -113,6 +115,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     idleTimeoutMs: parseTimeout("idle_timeout_ms", request.idleTimeoutMs),
     ...parseSleep(request),
     mounts,
+    ...(folders.length > 0 && { writtenFolders: folders }),
     secrets: parseSecrets(request),
     backup: parseBackup(request.backup, mounts),
     ...parseReplica(request),

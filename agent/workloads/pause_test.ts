@@ -42,7 +42,7 @@ Deno.test("a workload is not paused while another one that shares its volume is 
     manager.spawn(request({
       imageRef: `${service}:1`,
       ports: {},
-      replica: { application: "shop", service, slot: 1, slotId },
+      replica: { application: "shop", service, slot: 1, slotId, sharers: ["web"] },
       mounts: [{ type: "volume", source: "files", target: "/files" }],
     }));
   await spawn("web", ids[0]);

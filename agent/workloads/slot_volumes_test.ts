@@ -9,7 +9,7 @@ function replica(application: string, service: string, slotId: string, volumes: 
   return request({
     imageRef: `${service}:1`,
     ports: {},
-    replica: { application, service, slot: 1, slotId },
+    replica: { application, service, slot: 1, slotId, sharers: service === "worker" ? ["db"] : [] },
     mounts: volumes.map((source) => ({ type: "volume", source, target: "/shared" })),
   });
 }
@@ -34,6 +34,8 @@ Deno.test("a volume has one user, or several services of an application, but not
     manager.spawn(replica("blog", "web", "aaaaaaaaaaaa", ["files"])),
     /"files" belongs to/,
   );
+  const renamed = replica("shop", "store", "aaaaaaaaaaaa", ["files"]);
+  await assert.rejects(manager.spawn(renamed), /"files" belongs to/);
   const alone = request({ mounts: [{ type: "volume", source: "files", target: "/files" }] });
   await assert.rejects(manager.spawn(alone), /the volume "files" belongs to/);
   const worker = await manager.spawn(replica("shop", "worker", "bbbbbbbbbbbb", ["files"]));

@@ -17,7 +17,7 @@ import { encodeLabels, encodeState, pinImage, type WorkloadRecord } from "./labe
 import { volumeNames } from "./mounts.ts";
 import { listedName } from "./replica_name.ts";
 import { parseSpawn } from "./parse_spawn.ts";
-import { canShareVolumes, type Capacity } from "./admission.ts";
+import { canShareData, type Capacity } from "./admission.ts";
 import type { Admission } from "./admission_policies.ts";
 import { memoryLimit } from "./memory_limit.ts";
 import type { WorkloadSpec } from "./spec.ts";
@@ -63,7 +63,7 @@ function endingNamesakes(
     ((name !== undefined && spec.name === name) ||
       spec.domains.some((domain) => domains.includes(domain)) ||
       (replica !== undefined && spec.replica?.slotId === replica.slotId) ||
-      (!canShareVolumes(replica, spec.replica) &&
+      (!canShareData(replica, spec.replica) &&
         volumeNames(spec.mounts).some((volume) => volumes.includes(volume))))
   );
 }

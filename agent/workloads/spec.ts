@@ -85,6 +85,8 @@ export interface WorkloadSpec {
   sleepAfterMs?: number;
   /** Mounts besides the volumes that the image declares. */
   mounts: readonly ContainerMount[];
+  /** Paths of the pinned folders to which it can write; absent if there are none. */
+  writtenFolders?: readonly string[];
   /** Secrets and file contents that are read at each start. */
   secrets: SecretSources;
   /** Periodic backups of the workload's volumes; absent for none. */
@@ -110,6 +112,8 @@ export interface ReplicaSpec {
   slotId: string;
   /** Whether all requests of a client go to the same replica (sticky sessions). */
   isSticky: boolean;
+  /** Other services that may use its volumes and folders at the same time. */
+  sharers: readonly string[];
 }
 
 /** Properties of a job, a workload whose command runs once. */

@@ -4,6 +4,7 @@ import { apiError, CALL_TIMEOUT_MS, connectApi } from "../api_client.ts";
 import { exitCode } from "../exit.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options.ts";
+import { volumesJson, volumesText } from "../volume_outcomes.ts";
 import { requireId } from "../workload_id.ts";
 
 /** Maximum number of workloads that are stopped at the same time. */
@@ -26,7 +27,12 @@ export async function stop(
       const request = { id, graceMs: options.grace, removeVolumes: options.volumes };
       try {
         const node = await api.client(ClusterService).stop(request, { timeoutMs });
-        await io.out(options.json ? `${JSON.stringify({ id, node: node.name || node.id })}\n` : `${id}\n`);
+        const volumes = node.volumes.length > 0 ? volumesJson(node.volumes) : undefined;
+        await io.out(
+          options.json ? `${JSON.stringify({ id, node: node.name || node.id, volumes })}\n` : `${id}\n`,
+        );
+        // Standard output has only ids, for scripts.
+        if (!options.json) await io.err(volumesText(node.volumes));
       } catch (error) {
         code = exitCode.failed;
         await io.err(`hypercore: ${apiError(`Cannot stop "${id}"`, api, error).message}\n`);

@@ -2,6 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { BackupPolicySchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseBackupPolicy } from "../parse/backup.ts";
 import { parseDomainName, parseProxyTimeout, parseSleepAfter } from "../parse/values.ts";
+import { readSharedFolders } from "./pinned_folders.ts";
 import { servePortAtDomains } from "./ports.ts";
 import type { KeyReaders, ServiceDraft } from "./service_draft.ts";
 import { booleanOf, entriesOf, invalid, isNull, itemsOf, parsedBy, textOf, type Value } from "./value.ts";
@@ -37,6 +38,7 @@ const EXTENSION_KEYS: KeyReaders = {
   sleep_after(value, { template }) {
     template.sleepAfterMs = parsedBy(value, parseSleepAfter);
   },
+  shared_folders: readSharedFolders,
 };
 
 /** Reads `x-hypercore` of a service. */

@@ -9,6 +9,7 @@ import { Contents } from "./contents.ts";
 import { linkServices, type ReadService } from "./dependencies.ts";
 import { ModelReader } from "./model.ts";
 import { Notes } from "./notes.ts";
+import { pinReaders } from "./pinned_folders.ts";
 import { settlePorts } from "./ports.ts";
 import { findProjectFiles, nameOfFolder, parseApplicationName } from "./project_files.ts";
 import { readService } from "./service.ts";
@@ -47,6 +48,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     }
   }
   linkServices(services);
+  pinReaders(services.map(({ service }) => service));
   settlePorts(services, notes);
   noteDefaults(services, notes);
   return {

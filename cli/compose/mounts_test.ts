@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { pinnedFolders } from "../../agent/workloads/folders.ts";
 import { errorOf, readFiles, type TestFiles } from "./testing.ts";
 
 /** Returns a service with these volumes. */
@@ -163,5 +164,26 @@ configs:
   assert.match(
     await errorOf("services: {a: {image: x, secrets: [s]}}\nsecrets: {s: {file: no}}"),
     /^compose\.yaml:2:15: secrets\.s\.file: Cannot read "no": there is no such file$/,
+  );
+});
+
+Deno.test("folders of the node are pinned for their writers and readers, unless they are shared", async () => {
+  const { application, notes } = await readFiles({
+    "compose.yaml": `services:
+      db: {image: x, volumes: ["/srv/db:/data"], deploy: {update_config: {order: start-first}}}
+      backup: {image: x, volumes: ["/srv/db/dumps:/dumps:ro", "/srv/www:/www:ro", "/mnt/nfs:/nfs:ro"]}
+      web: {image: x, volumes: ["/mnt/nfs:/nfs"], x-hypercore: {shared_folders: [/mnt/nfs/]}}
+      ring: {image: x, volumes: ["/srv/ring:/data"], deploy: {placement: {max_replicas_per_node: 1}}}`,
+  });
+  const templates = application.services.map(({ template }) => template!);
+  assert.deepEqual(templates.map(pinnedFolders), [["/srv/db"], ["/srv/db/dumps"], [], ["/srv/ring"]]);
+  assert.deepEqual(templates.map(({ onePerNode }) => onePerNode), [false, false, false, true]);
+  assert.match(
+    notes.join("\n"),
+    /order: it has no effect: the service writes to \/srv\/db, .*shared_folders/,
+  );
+  assert.match(
+    await errorOf("services: {web: {image: x, x-hypercore: {shared_folders: [/mnt]}}}"),
+    /the service mounts no folder "\/mnt" of its node/,
   );
 });

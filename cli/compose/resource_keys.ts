@@ -123,8 +123,6 @@ const DEPLOY_KEYS: KeyReaders = {
       const spread = requiredEntry(item, "spread");
       template.spread = textOf(spread).replace(/^node\.labels\.|^engine\.labels\./, "");
     }
-    const maximum = entryOf(value, "max_replicas_per_node");
-    if (maximum !== undefined) project.notes.add(maximum, "it has no effect");
   },
   update_config(value, { project, service }) {
     for (const [key, entry] of entriesOf(value)) {

@@ -9,6 +9,7 @@ import { readExtension } from "./extension.ts";
 import { readHealthCheck } from "./health.ts";
 import { completeNetworks, NETWORK_KEYS } from "./network_keys.ts";
 import { OTHER_KEYS } from "./other_keys.ts";
+import { completeFolders } from "./pinned_folders.ts";
 import { PROCESS_KEYS } from "./process_keys.ts";
 import { RESOURCE_KEYS } from "./resource_keys.ts";
 import { SECURITY_KEYS } from "./security_keys.ts";
@@ -50,6 +51,7 @@ export async function readService(key: string, { section, project }: { section: 
   const extension = entryOf(section, "x-hypercore");
   if (extension !== undefined) readExtension(extension, draft);
   completeNetworks(draft, key);
+  completeFolders(draft);
   if (template.imageRef === "" && entryOf(section, "build") === undefined) {
     throw invalid(section, "it has neither image nor build");
   }

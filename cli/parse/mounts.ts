@@ -18,7 +18,7 @@ export function parseVolume(text: string): MountFields {
   return checked({ ...NONE, source, target, readOnly: mode === "ro" });
 }
 
-/** Parses a value of `--mount` as Docker does: `type=TYPE,source=PATH,target=PATH[,readonly][,size=BYTES]`. */
+/** Parses a value of `--mount` as Docker does: `type=TYPE,source=PATH,target=PATH[,readonly][,pinned=false][,size=BYTES]`. */
 export function parseMount(text: string): MountFields {
   const mount = { ...NONE };
   for (const part of text.split(",")) {
@@ -39,18 +39,25 @@ export function parseMount(text: string): MountFields {
         break;
       case "readonly":
       case "ro":
-        if (!["", "true", "1", "false", "0"].includes(value)) throw new Error(`${key} is true or false`);
-        mount.readOnly = !["false", "0"].includes(value);
+        mount.readOnly = parseSwitch(key, value);
+        break;
+      case "pinned":
+        mount.pinned = parseSwitch(key, value);
         break;
       case "size":
       case "tmpfs-size":
         mount.sizeBytes = BigInt(parseBytes(value));
         break;
       default:
-        throw new Error(`"${printable(key)}" is none of type, source, target, readonly and size`);
+        throw new Error(`"${printable(key)}" is none of type, source, target, readonly, pinned and size`);
     }
   }
   return checked(mount);
+}
+
+function parseSwitch(key: string, value: string): boolean {
+  if (!["", "true", "1", "false", "0"].includes(value)) throw new Error(`${key} is true or false`);
+  return !["false", "0"].includes(value);
 }
 
 function checked(mount: MountFields): MountFields {

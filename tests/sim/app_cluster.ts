@@ -8,19 +8,34 @@ import type { SimAgent } from "./cluster_agent.ts";
 import type { ClusterWorld } from "./cluster_world.ts";
 
 /** Deliberate bugs; the checks must detect each. */
-export const APP_CANARIES = ["stop-first", "no-admission", "no-stop"] as const;
+export const APP_CANARIES = ["stop-first", "no-admission", "no-stop", "unpinned"] as const;
 /** One of {@linkcode APP_CANARIES}. */
 export type AppCanary = typeof APP_CANARIES[number];
 
 const REPLICAS = 2;
 
-/** Returns the services of a simulated application: one with replicas, and one with a volume. */
-export function shopServices(name: string, images: { web: string; db: string }): Service[] {
+/** What changes between the revisions of a simulated application. */
+export interface ShopVersion {
+  /** Images of the services. */
+  web: string;
+  db: string;
+  files: string;
+  /** Name of the service with a folder of its node. */
+  filesName: string;
+  /** Path that it mounts, below the application's folder. */
+  subfolder: string;
+}
+
+/** Returns the services of a simulated application: one with replicas, one with a volume, and one with a folder of its node. */
+function shopServices(name: string, version: ShopVersion, canary?: AppCanary): Service[] {
   const service = (init: JsonValue) => fromJson(ServiceSchema, init);
-  const mounts = [{ type: "volume", source: `${name}_data`, target: "/data" }];
+  const volume = { type: "volume", source: `${name}_data`, target: "/data" };
+  const source = `/srv/${name}${version.subfolder}`;
+  const folder = { type: "bind", source, target: "/data", ...(canary === "unpinned" && { pinned: false }) };
   return [
-    service({ name: "web", replicas: REPLICAS, template: { imageRef: images.web, memory: 64 } }),
-    service({ name: "db", template: { imageRef: images.db, memory: 64, mounts } }),
+    service({ name: "web", replicas: REPLICAS, template: { imageRef: version.web, memory: 64 } }),
+    service({ name: "db", template: { imageRef: version.db, memory: 64, mounts: [volume] } }),
+    service({ name: version.filesName, template: { imageRef: version.files, memory: 64, mounts: [folder] } }),
   ];
 }
 
@@ -32,6 +47,8 @@ export class AppCluster {
   rankingMs = 0;
   /** Node of each volume. */
   readonly homes = new Map<string, string>();
+  /** Node on which each application first wrote to its folder. */
+  readonly #folderNodes = new Map<string, string>();
   readonly #records = new Map<SimAgent, SimRecords>();
   readonly #changedOn = new Map<string, SimAgent>();
 
@@ -44,27 +61,39 @@ export class AppCluster {
   }
 
   /** Deploys through a node that is up. */
-  deploy(name: string, images: { web: string; db: string }, through: SimAgent): void {
+  deploy(name: string, version: ShopVersion, through: SimAgent): void {
     if (!this.names.includes(name)) this.names.push(name);
-    // A claim names the node that made the last change, from which the next one fetches the records.
-    const last = this.#changedOn.get(name);
+    this.claim(`app/${name}`, through);
+    this.nodes.get(through)!.deploy(name, shopServices(name, version, this.canary));
+  }
+
+  /** Takes and releases a claim. It names the node that made the last change, from which the next one fetches the records. */
+  claim(key: string, through: SimAgent): void {
+    const last = this.#changedOn.get(key);
     if (last?.node.up && this.nodes.get(through)!.isLive(last.id)) {
       this.#records.get(through)!.catchUp(this.#records.get(last)!);
     }
-    this.#changedOn.set(name, through);
-    this.nodes.get(through)!.deploy(name, shopServices(name, images));
+    this.#changedOn.set(key, through);
   }
 
-  /** Throws if two running containers use one volume. */
+  /** Throws if two running containers use one volume or folder, or one uses the folder of another node than its application did before. */
   always(): void {
     const users = new Map<string, string>();
-    for (const { runtime } of this.world.agents) {
+    for (const { id: nodeId, runtime } of this.world.agents) {
       for (const { id, request, status } of runtime.workloads.values()) {
         if (status !== "running") continue;
-        for (const volume of requestedVolumes(request)) {
-          const other = users.get(volume);
-          if (other !== undefined) throw new Violation(`${other} and ${id} both use volume ${volume}`);
-          users.set(volume, id);
+        const data = requestedVolumes(request).map((volume) => `volume ${volume}`);
+        if (request.mounts.some(({ type }) => type === "bind")) {
+          const folder = `the folder of ${request.replica!.application}`;
+          const home = this.#folderNodes.get(folder) ?? nodeId;
+          if (home !== nodeId) throw new Violation(`${id} runs on ${nodeId}, but ${folder} is on ${home}`);
+          this.#folderNodes.set(folder, home);
+          data.push(folder);
+        }
+        for (const each of data) {
+          const other = users.get(each);
+          if (other !== undefined) throw new Violation(`${other} and ${id} both use ${each}`);
+          users.set(each, id);
         }
       }
     }
@@ -90,7 +119,7 @@ export class AppCluster {
       const expected = [...rollout!.servingIds].sort().join();
       const running = this.#containers(name).map(({ id }) => id).sort().join();
       if (running !== expected) return `${name}: ${running} run instead of ${expected} (${rollout!.phase})`;
-      if (rollout!.servingIds.length !== REPLICAS + 1) {
+      if (rollout!.servingIds.length !== REPLICAS + 2) {
         return `${name} has ${rollout!.servingIds.length} replicas`;
       }
     }

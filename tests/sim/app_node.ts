@@ -1,4 +1,5 @@
 import { create } from "@bufbuild/protobuf";
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   type AppRecord,
   AppRecordSchema,
@@ -12,6 +13,14 @@ import { releasesOf } from "../../agent/apps/core/releases.ts";
 import { numberOf, revisionKey } from "../../agent/cluster/core/revision_key.ts";
 import type { AppStep } from "../../agent/apps/core/situation.ts";
 import { Rendezvous } from "../../agent/cluster/core/rendezvous.ts";
+import {
+  chooseByFolders,
+  type FolderUse,
+  folderUser,
+  isSameUser,
+} from "../../agent/placement/folder_choice.ts";
+import { canShareData } from "../../agent/workloads/admission.ts";
+import { commonFolder, pinnedFolders, writtenFolders } from "../../agent/workloads/folders.ts";
 import { requestedVolumes } from "../../agent/workloads/mounts.ts";
 import type { AppCluster } from "./app_cluster.ts";
 import type { SimRecords } from "./app_records.ts";
@@ -195,6 +204,19 @@ export class AppNode implements AppsView {
       }
     }
     if (request.imageRef.endsWith(":broken")) this.#crash(id);
+    if (pinnedFolders(request).length > 0) {
+      const nodeId = this.#folderNode(request, to);
+      if (nodeId instanceof Error) return finish(nodeId);
+      return this.#agent.call<true>(nodeId, PLACE_MS, (node, reply) => {
+        const isUsed = node.runtime.workloads.values().some((other) =>
+          other.id !== id &&
+          commonFolder(writtenFolders(request), writtenFolders(other.request)) !== undefined &&
+          !canShareData(request.replica, other.request.replica)
+        );
+        if (isUsed && canary !== "no-admission") return reply(new Error("the folder is in use"));
+        node.place(record, reply);
+      }, finish);
+    }
     const [volume] = requestedVolumes(request);
     if (volume === undefined) return this.#agent.placeSomewhere(record, finish);
     // A volume stays on the node where it was created.
@@ -208,6 +230,32 @@ export class AppNode implements AppsView {
       if (isUsed && canary !== "no-admission") return reply(new Error(`volume ${volume} is in use`));
       node.place(record, reply);
     }, finish);
+  }
+
+  /** Chooses the node of a replica with a pinned folder and records it, as `Placer` does. */
+  #folderNode(request: VmSpawnRequest, to: string | undefined): string | Error {
+    const { world } = this.#cluster;
+    const user = folderUser(request);
+    const known = () =>
+      [...this.#records.records.keys()].filter((key) => key.startsWith("folder/"))
+        .map((key) => this.#records.get<FolderUse>(key)!);
+    if (!known().some((use) => isSameUser(use, user))) {
+      this.#cluster.claim(`folders/${user.owner}`, this.#agent);
+    }
+    const uses = known();
+    const candidates = world.agents.filter(({ id }) => this.isLive(id)).map(({ id }) => ({
+      id,
+      name: id,
+      tags: {},
+    }));
+    try {
+      const { id } = world.pick(chooseByFolders(request, { uses, candidates, to }).allowed);
+      const use = { ...user, nodeId: id, nodeName: id, paths: pinnedFolders(request) };
+      this.#records.put(`folder/${use.owner}/${use.service}@${id}`, use);
+      return id;
+    } catch (error) {
+      return error as Error;
+    }
   }
 
   /** Lets a replica exit soon after each start. */

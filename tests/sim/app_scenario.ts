@@ -1,4 +1,4 @@
-import { type AppCanary, AppCluster } from "./app_cluster.ts";
+import { type AppCanary, AppCluster, type ShopVersion } from "./app_cluster.ts";
 import { Violation } from "./checks.ts";
 import type { SimAgent } from "./cluster_agent.ts";
 import { ClusterWorld } from "./cluster_world.ts";
@@ -25,6 +25,7 @@ const SETTLE_MS = 180_000;
 const HEAL_MS = 600_000;
 const STEP_MS = 500;
 const NAMES = ["shop", "blog"];
+const FIRST: ShopVersion = { web: "web:0", db: "db:0", files: "files:0", filesName: "files", subfolder: "" };
 
 /** Returns a command that reproduces a simulation. */
 export function appReplayCommand({ seed, nodes, minutes, canary }: AppScenarioOptions): string {
@@ -59,12 +60,18 @@ export function runAppScenario({ seed, nodes, minutes, canary }: AppScenarioOpti
   const deploy = (through: SimAgent, isBroken = false) => {
     report.deploys++;
     const web = isBroken ? "web:broken" : `web:${++version}`;
-    apps.deploy(world.pick(NAMES), { web, db: `db:${Math.floor(version / 3)}` }, through);
+    apps.deploy(world.pick(NAMES), {
+      web,
+      db: `db:${Math.floor(version / 3)}`,
+      files: `files:${Math.floor(version / 2)}`,
+      filesName: world.pick(["files", "files", "media"]),
+      subfolder: world.pick(["", "", "/new"]),
+    }, through);
   };
 
   world.startKnown();
   for (let i = 0; i < 20; i++) step();
-  for (const name of NAMES) apps.deploy(name, { web: "web:0", db: "db:0" }, world.pick(world.up));
+  for (const name of NAMES) apps.deploy(name, FIRST, world.pick(world.up));
   settle("the first deployment", SETTLE_MS);
 
   // Without faults, an update never reduces the number of running replicas, and a failed one changes nothing.

@@ -263,6 +263,10 @@ function schemas(): Record<string, unknown> {
             target: { ...string, description: "Path in the workload" },
             read_only: { type: "boolean" },
             size_bytes: { type: "string", pattern: "^[0-9]+$", description: "Size of a tmpfs" },
+            pinned: {
+              type: "boolean",
+              description: "A directory keeps the workload on its node. Default: if writable",
+            },
           }),
         },
         userns: { ...string, enum: ["", "host"], description: "host: root in the workload is the host's" },

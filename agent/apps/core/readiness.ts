@@ -1,7 +1,7 @@
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isRunning } from "../../cluster/core/copies.ts";
-import { requestedVolumes } from "../../workloads/mounts.ts";
+import { hasData } from "../../workloads/folders.ts";
 import {
   INITIAL_DATA_MS,
   MAX_LONE_RESTARTS,
@@ -119,7 +119,7 @@ function mayNeedAnother(situation: Situation, service: string): boolean {
 function mayCreateData({ copies, memory, nowMs, rollout }: Situation, { id, release }: Replica): boolean {
   const copy = copies.get(id);
   if (copy?.workload.sourceRequest === undefined || !isRunning(copy.workload)) return false;
-  return requestedVolumes(copy.workload.sourceRequest).length > 0 &&
+  return hasData(copy.workload.sourceRequest) &&
     !rollout.servingServices.includes(release.service!.name) && !memory.isUpFor(copy, INITIAL_DATA_MS, nowMs);
 }
 

@@ -8,7 +8,7 @@ import {
   ServiceReleaseSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
-import { requestedVolumes } from "../../workloads/mounts.ts";
+import { hasData } from "../../workloads/folders.ts";
 
 /** Options of {@linkcode releasesOf}. */
 export interface ReleaseOptions {
@@ -49,8 +49,8 @@ export function releasesOf(services: readonly Service[], options: ReleaseOptions
 
 /**
  * Returns the services of a failed revision whose replicas continue to run until the next one, which can reuse them: new services
- * with volumes, also those that only their image declares. Databases that are stopped while they create their data often never start
- * again.
+ * with data, also in volumes that only their image declares. Databases that are stopped while they create their data often never
+ * start again.
  */
 export function survivorsOf(
   { services }: { services: readonly ServiceRelease[] },
@@ -62,7 +62,7 @@ export function survivorsOf(
   return services.filter(({ service, replicaIds }) =>
     !servingServices.includes(service!.name) &&
     [service!.template, ...replicaIds.map((id) => requests.get(id))].some((request) =>
-      request !== undefined && requestedVolumes(request).length > 0
+      request !== undefined && hasData(request)
     )
   );
 }

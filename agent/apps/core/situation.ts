@@ -38,7 +38,7 @@ export type AppStep =
     nodeId: string;
     standby?: VmSpawnRequest;
   }
-  /** Starts a replica. If a node already has the replica's volumes, `to` is the id of that node. */
+  /** Starts a replica. If a node already has the replica's data, `to` is the id of that node. */
   | { kind: "start"; id: string; request: VmSpawnRequest; generation: number; to?: string }
   /** Stops a workload permanently. */
   | { kind: "stop"; id: string }

@@ -10,25 +10,33 @@ import {
   type Service,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
+import {
+  commonFolder,
+  hasData,
+  howToLeave,
+  namedNode,
+  pinnedFolders,
+  writtenFolders,
+} from "../../workloads/folders.ts";
 import { requestedVolumes } from "../../workloads/mounts.ts";
 import { slotId } from "./slot_id.ts";
 import { type AppStep, type Replica, replicasIn, type Situation } from "./situation.ts";
 
 /**
- * Collects the steps that start and stop replicas. A replica starts on the node that has its volumes, once the other replicas that
- * use these volumes have stopped.
+ * Collects the steps that start and stop replicas. A replica starts on the node that has its data, once the old replicas that use its
+ * volumes or write to its pinned folders have stopped.
  */
 export class StartPlan {
   /**
-   * Replica that cannot start because the node with its volumes is cordoned, with the reason as text. Undefined if no replica is
+   * Replica that cannot start because the node with its data is cordoned, with the reason as text. Undefined if no replica is
    * blocked.
    */
   refusal: { replica: Replica; reason: string } | undefined;
   readonly #steps: AppStep[] = [];
   readonly #situation: Situation;
   readonly #desired: ReadonlySet<string>;
-  /** Volume names of each replica of the desired and the serving revision, by workload id. */
-  readonly #volumes = new Map<string, readonly string[]>();
+  /** Template of each replica of the desired and the serving revision, by workload id. A published request may lack mounts. */
+  readonly #templates = new Map<string, VmSpawnRequest>();
   readonly #starting: Replica[];
   /** Replicas that can start once `others` have stopped. */
   readonly #blocked: { replica: Replica; others: readonly ListedCopy[] }[] = [];
@@ -44,7 +52,7 @@ export class StartPlan {
     ]);
     const { target, serving, memory } = situation;
     for (const { id, release: { service } } of [...replicasIn(serving), ...replicasIn(target)]) {
-      this.#volumes.set(id, requestedVolumes(service!.template!));
+      this.#templates.set(id, service!.template!);
     }
     this.#starting = desired.filter(({ id }) => memory.isBusy(`start ${id}`));
   }
@@ -64,16 +72,16 @@ export class StartPlan {
     if (!memory.isBackingOff(`stop ${id}`, nowMs)) this.#steps.push({ kind: "stop", id });
   }
 
-  /** Starts a replica as soon as its volumes are free. */
+  /** Starts a replica as soon as no old replica uses its data. */
   start(replica: Replica): void {
     const { nowMs, memory, copies, rollout } = this.#situation;
     const { id, release } = replica;
     const step = `start ${id}`;
     if (memory.isBusy(step) || memory.isBackingOff(step, nowMs)) return;
     const others = this.#inTheWay(replica);
-    const closed = others.find(({ nodeId }) => this.#situation.isCordoned(nodeId));
-    if (closed !== undefined) {
-      this.refusal = { replica, reason: `node "${closed.nodeName}" has its volumes and is cordoned` };
+    const reason = this.#cordonProblem(replica, others);
+    if (reason !== undefined) {
+      this.refusal = { replica, reason };
       return;
     }
     if (others.length > 0) {
@@ -85,14 +93,48 @@ export class StartPlan {
     this.#starting.push(replica);
     const halted = rollout.halted.find((each) => each.id === id);
     const known = halted?.generation ?? copies.get(id)?.workload.generation ?? 0n;
-    const data = halted ?? this.#predecessor(replica);
     this.#steps.push({
       kind: "start",
       id,
       request: this.#request(replica),
       generation: Number(known) + 1,
-      to: requestedVolumes(release.service!.template!).length > 0 ? data?.nodeId : undefined,
+      to: this.#nodeWithData(replica),
     });
+  }
+
+  /** Returns why the old replicas must not stop: a cordoned node would accept neither their successor nor them again. */
+  #cordonProblem(replica: Replica, others: readonly ListedCopy[]): string | undefined {
+    const closed = others.find(({ nodeId }) => this.#situation.isCordoned(nodeId));
+    if (closed === undefined) return undefined;
+    const request = this.#request(replica);
+    const [folder] = pinnedFolders(request);
+    if (folder === undefined || requestedVolumes(request).length > 0) {
+      return `node "${closed.nodeName}" has its volumes and is cordoned`;
+    }
+    // The only way to take a service with pinned folders off a drained node.
+    if (![undefined, closed.nodeId, closed.nodeName].includes(namedNode(request))) return undefined;
+    return `node "${closed.nodeName}" has its folder "${folder}" and is cordoned; uncordon it or, ${
+      howToLeave(request)
+    }`;
+  }
+
+  /**
+   * Returns the id of the node on which a replica, or its predecessor, has used its data. Undefined if it has none, or if the
+   * placement must find the node.
+   */
+  #nodeWithData(replica: Replica): string | undefined {
+    const template = replica.release.service!.template!;
+    const { rollout: { halted }, copies } = this.#situation;
+    const before = halted.some(({ id }) => id === replica.id) ? replica.id : this.#predecessor(replica);
+    if (before === undefined) return undefined;
+    const haltedOn = halted.find(({ id }) => id === before)?.nodeId;
+    if (requestedVolumes(template).length > 0) return haltedOn;
+    const earlier = this.#templates.get(before)!;
+    const stays = [template, earlier].every((each) => pinnedFolders(each).length > 0) &&
+      namedNode(template) === undefined;
+    // Further replicas follow the first one, or get a node of their own.
+    const leads = replica.slot === 1 || (template.onePerNode && earlier.onePerNode);
+    return stays && leads ? haltedOn ?? copies.get(before)?.nodeId : undefined;
   }
 
   /**
@@ -119,27 +161,26 @@ export class StartPlan {
   }
 
   /**
-   * Returns the old replicas that must stop before a replica starts: those that use its volumes and, if its service has
+   * Returns the old replicas that must stop before a replica starts: those that use its data and, if its service has
    * `stopFirst`, all old replicas of the service.
    */
   #inTheWay({ id, slot, release: { service } }: Replica): ListedCopy[] {
     const { application, copies } = this.#situation;
     const ownSlot = slotId({ application, service: service!.name, slot });
-    const volumes = requestedVolumes(service!.template!);
     return [...copies.values()].filter(({ isLive, workload }) => {
       if (!isLive || workload.id === id || this.#desired.has(workload.id)) return false;
       const { sourceRequest } = workload;
-      const theirs = this.#volumes.get(workload.id) ?? (sourceRequest ? requestedVolumes(sourceRequest) : []);
+      const theirs = this.#templates.get(workload.id) ?? sourceRequest;
       const isReplaced = service!.stopFirst && sourceRequest?.replica?.service === service!.name;
-      // Replicas in the same slot share the anonymous volumes that their image declares.
+      // Replicas in the same slot share the anonymous volumes that their image declares. A changed path can lead to the same folder.
       const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
-        requestedVolumes(sourceRequest).length > 0;
-      return isReplaced || isPredecessor || theirs.some((volume) => volumes.includes(volume));
+        [sourceRequest, theirs!].some(hasData);
+      return isReplaced || isPredecessor || (theirs !== undefined && shareData(service!.template!, theirs));
     });
   }
 
   /**
-   * Stops replicas to free their volumes. Replicas that receive requests are recorded first, so that a failed rollout can be rolled
+   * Stops replicas to free their data. Replicas that receive requests are recorded first, so that a failed rollout can be rolled
    * back.
    */
   #clear(copies: readonly ListedCopy[]): void {
@@ -164,23 +205,23 @@ export class StartPlan {
    * - The first replica of a service resolves the image tag to the digest that all replicas use.
    * - The first two replicas of a service start one after the other, so that they are placed on different nodes.
    * - The first replica that uses a new volume determines the volume's node.
+   * - The first replica with pinned folders determines the node for the others of its application.
    */
   #mustWaitFor(replica: Replica, other: Replica): boolean {
     const [own, theirs] = [replica, other].map(({ release }) => release.service!.template!);
     const needsVersion = replica.release === other.release && this.#digest(replica) === "" &&
       !own.imageRef.includes("@");
     const areFirst = replica.release === other.release && Math.max(replica.slot, other.slot) <= 2;
-    return needsVersion || areFirst ||
-      requestedVolumes(own).some((volume) => requestedVolumes(theirs).includes(volume));
+    const needsNode = [own, theirs].every((each) => pinnedFolders(each).length > 0) &&
+      this.#nodeWithData(replica) === undefined;
+    return needsVersion || areFirst || needsNode || shareData(own, theirs);
   }
 
-  /** Returns the replica that this one replaces: the stopped replica of the serving revision in the same slot. */
-  #predecessor({ slot, release: { service } }: Replica): HaltedReplica | undefined {
-    const { rollout, serving } = this.#situation;
-    const before = replicasIn(serving).find((each) =>
+  /** Returns the id of the replica that this one replaces: that of the serving revision in the same slot. */
+  #predecessor({ slot, release: { service } }: Replica): string | undefined {
+    return replicasIn(this.#situation.serving).find((each) =>
       each.slot === slot && each.release.service!.name === service!.name
-    );
-    return rollout.halted.find(({ id }) => id === before?.id);
+    )?.id;
   }
 
   /** Returns the image digest of a replica's service; empty until its first replica has started. */
@@ -196,9 +237,12 @@ export class StartPlan {
   }
 
   #request(replica: Replica): VmSpawnRequest {
-    const { application, rollout, revision } = this.#situation;
+    const { application, rollout, revision, target, serving } = this.#situation;
+    const hasFailed = rollout.phase === "failed";
     const service: Service = replica.release.service!;
     const { slot } = replica;
+    const sharers = (hasFailed ? serving! : target).services.map((release) => release.service!)
+      .filter(({ name, template }) => name !== service.name && shareData(service.template!, template!));
     return create(VmSpawnRequestSchema, {
       ...service.template!,
       imageDigest: this.#digest(replica),
@@ -208,8 +252,15 @@ export class StartPlan {
         slot,
         slotId: slotId({ application, service: service.name, slot }),
         sticky: service.sticky,
-        revision: rollout.phase === "failed" ? rollout.serving : revision,
+        revision: hasFailed ? rollout.serving : revision,
+        sharers: sharers.map(({ name }) => name),
       }),
     });
   }
+}
+
+/** Reports whether two workloads have a volume in common, or can write to the same files of pinned folders. */
+function shareData(a: VmSpawnRequest, b: VmSpawnRequest): boolean {
+  return requestedVolumes(a).some((volume) => requestedVolumes(b).includes(volume)) ||
+    commonFolder(writtenFolders(a), writtenFolders(b)) !== undefined;
 }

@@ -104,11 +104,18 @@ Deno.test("rule 4a: a failed node's workload is rescheduled by exactly one node"
   assert.deepEqual(nodes[2].routes()[0].target, { kind: "node", nodeId: "b" });
 });
 
-Deno.test("rule 5c: completed workloads and those without restarts or with volumes are not rescheduled", () => {
+Deno.test("rule 5c: completed workloads and those without restarts or with data are not rescheduled", () => {
   const bench = new Bench();
   const [a] = ["a", "b", "c"].map((id) => bench.add(id));
   const volume = create(MountSchema, { type: "volume", source: "pg", target: "/data" });
+  const folder = (fields: { readOnly?: boolean; pinned?: boolean }) =>
+    spawnRequest({
+      mounts: [create(MountSchema, { type: "bind", source: "/srv", target: "/data", ...fields })],
+    });
   const workloads = [
+    workload("folder000000", { sourceRequest: folder({}) }),
+    workload("reader000000", { sourceRequest: folder({ readOnly: true }) }),
+    workload("shared000000", { sourceRequest: folder({ pinned: false }) }),
     workload("completed000", { status: "completed" }),
     workload("failed000000", { status: "failed" }),
     workload("once00000000", { sourceRequest: spawnRequest({ restart: "no" }) }),
@@ -121,7 +128,7 @@ Deno.test("rule 5c: completed workloads and those without restarts or with volum
   bench.setStatus("a", "failed");
   bench.advance(60_000);
   const started = ["b", "c"].flatMap((id) => bench.seen(id, "reschedule").map((effect) => effect.id));
-  assert.deepEqual([...new Set(started)], ["service00000"]);
+  assert.deepEqual([...new Set(started)].sort(), ["reader000000", "service00000", "shared000000"]);
 });
 
 Deno.test("rule 5c: a workload with a backup is rescheduled only after the chosen time", () => {

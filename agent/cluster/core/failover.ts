@@ -4,6 +4,7 @@ import {
   VmSpawnRequestSchema,
   type WorkloadState,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { isPinned } from "../../workloads/folders.ts";
 import type { CoreContext } from "./context.ts";
 import { type Copy, hasEnded } from "./copies.ts";
 import type { Rendezvous } from "./rendezvous.ts";
@@ -168,7 +169,7 @@ export class Failover implements RescheduleView {
       return undefined;
     }
     const waitMs = restoreDelay(best.state);
-    // Not rescheduled, because the workload needs its volumes, which are on the failed node.
+    // Not rescheduled, because the workload needs its data, which is on the failed node.
     if (waitMs === undefined) return undefined;
     const { deadMs } = this.#context.parts.table.get(best.nodeId)!;
     if (deadMs === undefined) return undefined;
@@ -273,11 +274,13 @@ export class Failover implements RescheduleView {
 /**
  * Returns the delay between a node's failure and the rescheduling of its workload, in milliseconds:
  *
+ * - undefined for a workload with a pinned folder, which no backup contains
  * - 0 for a workload without volumes
  * - the time set by the user if the workload's volumes have a backup
  * - undefined otherwise: the workload waits for its node
  */
 function restoreDelay({ sourceRequest, backupAtMs }: WorkloadState): number | undefined {
+  if (sourceRequest?.mounts.some(isPinned)) return undefined;
   if (!sourceRequest?.mounts.some(({ type }) => type === "volume")) return 0;
   const seconds = sourceRequest.backup?.restoreAfterSeconds ?? 0;
   return seconds > 0 && backupAtMs > 0n ? seconds * 1000 : undefined;

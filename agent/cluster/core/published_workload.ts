@@ -5,6 +5,7 @@ import {
   type WorkloadState,
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { isPinned } from "../../workloads/folders.ts";
 import { MAX_REASON_LENGTH, MAX_WORKLOAD_BYTES } from "./limits.ts";
 import { workloadDigest } from "./state_digest.ts";
 
@@ -104,11 +105,9 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     // Included, so that every node can refuse to remove a secret that the workload uses.
     files: files.map(({ record }) => ({ record })),
     secretEnv,
-    // One volume is enough to keep the workload on the node with its data.
-    mounts: mounts.filter(({ type }) => type === "volume").slice(0, 1).map(({ type, source }) => ({
-      type,
-      source,
-    })),
+    // One volume and one pinned folder are enough to keep the workload on the node with its data.
+    mounts: [mounts.find(({ type }) => type === "volume"), mounts.find(isPinned)]
+      .filter((mount) => mount !== undefined).map((mount) => ({ ...mount, target: "" })),
   };
 }
 

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/volume.proto.
  */
 export const file_hypercore_v1_volume: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEi9QEKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cEINCgtfc2l6ZV9ieXRlcyIsCgxWb2x1bWVCYWNrdXASDQoFYXRfbXMYASABKAMSDQoFbm9kZXMYAiADKAkiMQoSTGlzdFZvbHVtZXNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFc2l6ZXMYAiABKAgirQEKE0xpc3RWb2x1bWVzUmVzcG9uc2USJQoHdm9sdW1lcxgBIAMoCzIULmh5cGVyY29yZS52MS5Wb2x1bWUSPwoHbWlzc2luZxgCIAMoCzIuLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlLk1pc3NpbmdFbnRyeRouCgxNaXNzaW5nRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI/ChNSZW1vdmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIMCgRsb3N0GAMgASgIIhYKFFJlbW92ZVZvbHVtZVJlc3BvbnNlIjEKE0V4cG9ydFZvbHVtZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJIiQKFEV4cG9ydFZvbHVtZVJlc3BvbnNlEgwKBGRhdGEYASABKAwicQoTSW1wb3J0Vm9sdW1lUmVxdWVzdBIwCgVzdGFydBgBIAEoCzIfLmh5cGVyY29yZS52MS5JbXBvcnRWb2x1bWVTdGFydEgAEg4KBGRhdGEYAiABKAxIABINCgNlbmQYAyABKAhIAEIJCgdyZXF1ZXN0Ii8KEUltcG9ydFZvbHVtZVN0YXJ0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCSIkChRJbXBvcnRWb2x1bWVSZXNwb25zZRIMCgRub2RlGAEgASgJIk0KDFZvbHVtZVJlY29yZBIRCglub2RlX25hbWUYASABKAkSFQoNY3JlYXRlZF9hdF9tcxgCIAEoAxITCgtyZXN0b3JlZF9vbhgDIAEoCTLTAgoNVm9sdW1lU2VydmljZRJLCgRMaXN0EiAuaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVxdWVzdBohLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlEk8KBlJlbW92ZRIhLmh5cGVyY29yZS52MS5SZW1vdmVWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlJlbW92ZVZvbHVtZVJlc3BvbnNlElEKBkV4cG9ydBIhLmh5cGVyY29yZS52MS5FeHBvcnRWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkV4cG9ydFZvbHVtZVJlc3BvbnNlMAESUQoGSW1wb3J0EiEuaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lUmVzcG9uc2UoAWIGcHJvdG8z");
+  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEi9QEKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cEINCgtfc2l6ZV9ieXRlcyIsCgxWb2x1bWVCYWNrdXASDQoFYXRfbXMYASABKAMSDQoFbm9kZXMYAiADKAkiMQoSTGlzdFZvbHVtZXNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFc2l6ZXMYAiABKAgirQEKE0xpc3RWb2x1bWVzUmVzcG9uc2USJQoHdm9sdW1lcxgBIAMoCzIULmh5cGVyY29yZS52MS5Wb2x1bWUSPwoHbWlzc2luZxgCIAMoCzIuLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlLk1pc3NpbmdFbnRyeRouCgxNaXNzaW5nRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI/ChNSZW1vdmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIMCgRsb3N0GAMgASgIIhYKFFJlbW92ZVZvbHVtZVJlc3BvbnNlIjEKE0V4cG9ydFZvbHVtZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJIiQKFEV4cG9ydFZvbHVtZVJlc3BvbnNlEgwKBGRhdGEYASABKAwicQoTSW1wb3J0Vm9sdW1lUmVxdWVzdBIwCgVzdGFydBgBIAEoCzIfLmh5cGVyY29yZS52MS5JbXBvcnRWb2x1bWVTdGFydEgAEg4KBGRhdGEYAiABKAxIABINCgNlbmQYAyABKAhIAEIJCgdyZXF1ZXN0Ii8KEUltcG9ydFZvbHVtZVN0YXJ0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCSIkChRJbXBvcnRWb2x1bWVSZXNwb25zZRIMCgRub2RlGAEgASgJIk0KDFZvbHVtZVJlY29yZBIRCglub2RlX25hbWUYASABKAkSFQoNY3JlYXRlZF9hdF9tcxgCIAEoAxITCgtyZXN0b3JlZF9vbhgDIAEoCSJeCgxGb2xkZXJSZWNvcmQSEQoJbm9kZV9uYW1lGAEgASgJEg0KBW93bmVyGAIgASgJEg8KB3NlcnZpY2UYAyABKAkSDAoEc2xvdBgEIAEoDRINCgVwYXRocxgFIAMoCTLTAgoNVm9sdW1lU2VydmljZRJLCgRMaXN0EiAuaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVxdWVzdBohLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlEk8KBlJlbW92ZRIhLmh5cGVyY29yZS52MS5SZW1vdmVWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlJlbW92ZVZvbHVtZVJlc3BvbnNlElEKBkV4cG9ydBIhLmh5cGVyY29yZS52MS5FeHBvcnRWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkV4cG9ydFZvbHVtZVJlc3BvbnNlMAESUQoGSW1wb3J0EiEuaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lUmVzcG9uc2UoAWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.Volume
@@ -367,6 +367,51 @@ export type VolumeRecord = Message<"hypercore.v1.VolumeRecord"> & {
  */
 export const VolumeRecordSchema: GenMessage<VolumeRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_volume, 11);
+
+/**
+ * Value of the record folder/HASH@NODE_ID: a service or workload has used directories of this node as its data.
+ *
+ * @generated from message hypercore.v1.FolderRecord
+ */
+export type FolderRecord = Message<"hypercore.v1.FolderRecord"> & {
+  /**
+   * @generated from field: string node_name = 1;
+   */
+  nodeName: string;
+
+  /**
+   * Name of the application or workload, or id of the schedule; empty for a workload that has none of them, or runs once.
+   *
+   * @generated from field: string owner = 2;
+   */
+  owner: string;
+
+  /**
+   * Name of the service; the owner if it is no application.
+   *
+   * @generated from field: string service = 3;
+   */
+  service: string;
+
+  /**
+   * Number of the replica if each has a node of its own; otherwise 1.
+   *
+   * @generated from field: uint32 slot = 4;
+   */
+  slot: number;
+
+  /**
+   * @generated from field: repeated string paths = 5;
+   */
+  paths: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.FolderRecord.
+ * Use `create(FolderRecordSchema)` to create a new message.
+ */
+export const FolderRecordSchema: GenMessage<FolderRecord> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_volume, 12);
 
 /**
  * Volumes of the whole cluster. Each belongs to the node that has its data. Implemented in agent/api/volume_service.ts.

@@ -1,0 +1,110 @@
+import type { Plan, Service, ServiceRelease } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ClusterView } from "../cluster/cluster_view.ts";
+import { applicationId } from "../placement/uniqueness.ts";
+import { requestedVolumes } from "../workloads/mounts.ts";
+import type { VolumeHolder, VolumeRecords } from "../workloads/volume_records.ts";
+import type { AppStore } from "./app_store.ts";
+import { slotId } from "./core/slot_id.ts";
+
+/** Dependencies of {@linkcode AppVolumes}. */
+export interface AppVolumesParts {
+  store: Pick<AppStore, "record" | "rollout" | "revision" | "revisions" | "owner">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot">;
+  view: Pick<ClusterView, "withVolume">;
+}
+
+/** A volume of an application. */
+export interface AppVolume extends VolumeHolder {
+  /** Why `remove --volumes` keeps it; undefined if it is deleted. */
+  keptFor: string | undefined;
+}
+
+/** A removal that has begun. */
+export interface Removal {
+  plan: Plan;
+  removesVolumes: boolean;
+  /** Returns the volumes of the application that exist now. */
+  volumes: () => AppVolume[];
+}
+
+const UNUSED = "no service uses it any more";
+
+/**
+ * Finds the volumes of applications, and decides which of them `remove --volumes` deletes: like `docker compose down -v`, the named
+ * and anonymous volumes of the current services, and no others.
+ */
+export class AppVolumes {
+  readonly #parts: AppVolumesParts;
+
+  constructor(parts: AppVolumesParts) {
+    this.#parts = parts;
+  }
+
+  /** Returns a function that lists the existing volumes of an application by name, also after its records are deleted. */
+  of(application: string): () => AppVolume[] {
+    const { store, volumeRecords } = this.#parts;
+    const keys = [store.record(application)?.revision, store.rollout(application)?.value.serving];
+    const current = keys.flatMap((key) => store.revision(application, key ?? "")?.services ?? [])
+      .map(({ service }) => service!);
+    const releases = store.revisions(application).flatMap(({ value }) => value.services);
+    const all = releases.map(({ service }) => service!);
+    const [used, known] = [current, all].map(volumesOf);
+    const external = new Set(all.flatMap(({ externalVolumes }) => externalVolumes));
+    const slots = slotsOf(application, releases);
+    const reasonOf = (name: string) => {
+      if (external.has(name)) return "it is external";
+      return reasonByName(application, name) ??
+        (used.has(name) ? this.#otherUser(application, name) : UNUSED);
+    };
+    return () => {
+      const named = volumeRecords.holders().filter(({ name }) =>
+        known.has(name) || hasPrefix(application, name)
+      )
+        .map((holder) => ({ ...holder, keptFor: reasonOf(holder.name) }));
+      const declared = [...slots].flatMap(([id, service]) =>
+        volumeRecords.ofSlot(id).map((holder) => ({
+          ...holder,
+          keptFor: current.some(({ name }) => name === service)
+            ? this.#otherUser(application, holder.name)
+            : UNUSED,
+        }))
+      );
+      return [...named, ...declared];
+    };
+  }
+
+  #otherUser(application: string, volume: string): string | undefined {
+    const { store, view } = this.#parts;
+    const owner = store.owner({ kind: "volume", value: volume }, applicationId(application));
+    if (owner !== undefined) return `${applicationId(owner.name)} uses it`;
+    const user = view.withVolume(volume)?.workload;
+    if (user === undefined || user.sourceRequest?.replica?.application === application) return undefined;
+    return `workload ${user.id} uses it`;
+  }
+}
+
+/**
+ * Returns why a volume is kept, by its name from the Compose file: `APP_NAME` for a named volume, `APP.SERVICE..PATH` for an
+ * anonymous one, and `APP.FOLDER` for a folder of the project. Application names contain neither `.` nor `_`.
+ */
+function reasonByName(application: string, volume: string): string | undefined {
+  if (!hasPrefix(application, volume)) return `its name does not begin with ${application}_`;
+  if (volume.startsWith(`${application}.`) && !volume.includes("..")) return "it is a folder of the project";
+}
+
+function hasPrefix(application: string, volume: string): boolean {
+  return volume.startsWith(`${application}_`) || volume.startsWith(`${application}.`);
+}
+
+function volumesOf(services: readonly Service[]): Set<string> {
+  return new Set(services.flatMap(({ template }) => requestedVolumes(template!)));
+}
+
+/** Returns the services of all slots that an application has had, by slot id. */
+function slotsOf(application: string, releases: readonly ServiceRelease[]): Map<string, string> {
+  return new Map(
+    releases.flatMap(({ service, replicaIds }) =>
+      replicaIds.map((_, i) => [slotId({ application, service: service!.name, slot: i + 1 }), service!.name])
+    ),
+  );
+}

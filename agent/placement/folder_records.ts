@@ -1,0 +1,119 @@
+import { createHash } from "node:crypto";
+import { setTimeout } from "node:timers/promises";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { FolderRecordSchema } from "../../proto/gen/hypercore/v1/volume_pb.ts";
+import { RuntimeError } from "../../runtime/errors.ts";
+import type { RecordSync } from "../records/record_sync.ts";
+import type { Records } from "../records/records.ts";
+import { namedNode, pinnedFolders } from "../workloads/folders.ts";
+import type { Claims } from "./claims.ts";
+import { type FolderUse, folderUser, isSameUser } from "./folder_choice.ts";
+
+const PREFIX = "folder/";
+
+/** Maximum number of records whose owner no longer exists. The oldest are removed. */
+export const MAX_FORMER_USES = 1_024;
+/** Maximum wait for another placement that chooses a node for folders of the same owner, milliseconds. */
+const CLAIM_WAIT_MS = 60_000;
+const POLL_MS = 50;
+
+/** Dependencies of {@linkcode FolderRecords}. */
+export interface FolderRecordsParts {
+  nodeId: string;
+  records: Pick<Records, "get" | "list" | "put" | "remove">;
+  recordSync: Pick<RecordSync, "catchUpAll">;
+  claims: Pick<Claims, "take">;
+  /** Reports whether there is an application or workload with this name, or a schedule with this id. */
+  exists: (owner: string) => boolean;
+}
+
+/** The record of a workload that is about to start on a node. */
+export interface RecordedUse {
+  /** Called after the start. Forgets the user's other nodes, unless the node was named: a failed update returns to them. */
+  confirm(): Promise<void>;
+  /** Called if the workload has certainly not started. Forgets the node, unless the user was there before. */
+  undo(): Promise<void>;
+}
+
+/**
+ * Remembers the nodes on which services and workloads have used pinned folders, in records that all members store and that outlive
+ * their owners. Each node has its own record, `folder/HASH@NODE-ID`, so that the two sides of a partition never overwrite each
+ * other's.
+ */
+export class FolderRecords {
+  readonly #parts: FolderRecordsParts;
+
+  constructor(parts: FolderRecordsParts) {
+    this.#parts = parts;
+  }
+
+  uses(): FolderUse[] {
+    return this.#parts.records.list(PREFIX).map(({ key, value }) => ({
+      ...fromBinary(FolderRecordSchema, value!),
+      nodeId: key.slice(key.indexOf("@") + 1),
+    }));
+  }
+
+  /**
+   * Waits until no other placement chooses a first node for folders of the same owner, and fetches what the last one has chosen.
+   * Otherwise two controllers of an application could choose two nodes. Disposing of the result lets the next one proceed, and may be
+   * repeated. Throws `unavailable` after {@linkcode CLAIM_WAIT_MS}.
+   */
+  async claim(request: VmSpawnRequest, signal?: AbortSignal): Promise<AsyncDisposable> {
+    const { nodeId, claims, recordSync } = this.#parts;
+    const user = folderUser(request);
+    const stack = new AsyncDisposableStack();
+    if (user.owner === "" || this.uses().some((use) => isSameUser(use, user))) return stack;
+    const endMs = performance.now() + CLAIM_WAIT_MS;
+    while (performance.now() < endMs) {
+      const claim = await claims.take(`folders/${user.owner}`, "a placement");
+      if (claim.kind === "granted") {
+        stack.defer(() => claim.release(nodeId));
+        if (claim.changedOn !== undefined) await recordSync.catchUpAll(claim.changedOn);
+        return stack;
+      }
+      await setTimeout(POLL_MS, undefined, { signal });
+    }
+    throw new RuntimeError(
+      "unavailable",
+      `Cannot choose a node for "${user.owner}": another placement has not ended`,
+    );
+  }
+
+  /** Records that a workload uses its pinned folders on a node. It precedes the start, so that no data exists without a record. */
+  async add(request: VmSpawnRequest, node: { id: string; name: string }): Promise<RecordedUse> {
+    const { records } = this.#parts;
+    const user = folderUser(request);
+    const paths = pinnedFolders(request);
+    const identity = JSON.stringify(user.owner === "" ? paths : user);
+    const prefix = `${PREFIX}${createHash("sha256").update(identity).digest("hex").slice(0, 32)}@`;
+    const key = `${prefix}${node.id}`;
+    const value = toBinary(
+      FolderRecordSchema,
+      create(FolderRecordSchema, { ...user, nodeName: node.name, paths }),
+    );
+    const before = records.get(key)?.value;
+    if (before?.toHex() !== value.toHex()) await records.put(key, value);
+    if (before === undefined) await this.#evict(key);
+    return {
+      async confirm() {
+        if (namedNode(request) !== undefined) return;
+        for (const other of records.list(prefix)) if (other.key !== key) await records.remove(other.key);
+      },
+      async undo() {
+        if (before === undefined) await records.remove(key);
+      },
+    };
+  }
+
+  async #evict(added: string): Promise<void> {
+    const { records, exists } = this.#parts;
+    const all = records.list(PREFIX);
+    if (all.length <= MAX_FORMER_USES) return;
+    const former = all.filter(({ key, value }) =>
+      key !== added && !exists(fromBinary(FolderRecordSchema, value!).owner)
+    ).sort((a, b) => b.version.counter - a.version.counter);
+    for (const { key } of former.slice(MAX_FORMER_USES)) await records.remove(key);
+  }
+}

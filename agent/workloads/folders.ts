@@ -1,0 +1,55 @@
+import { posix } from "node:path";
+import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { requestedVolumes } from "./mounts.ts";
+
+type Mounting = Pick<VmSpawnRequest, "mounts">;
+
+/** Reports whether a mount is a folder of the node that counts as data, and thus keeps its workload on that node. */
+export function isPinned({ type, readOnly, pinned = !readOnly }: Mount): boolean {
+  return type === "bind" && pinned;
+}
+
+/** Returns the normalized paths of the folders that keep a workload on its node. */
+export function pinnedFolders({ mounts }: Mounting): string[] {
+  return [...new Set(mounts.filter(isPinned).map(({ source }) => posix.resolve("/", source)))];
+}
+
+/** Returns the pinned folders to which a workload can write. Its successor must not start before it has stopped. */
+export function writtenFolders({ mounts }: Mounting): string[] {
+  return pinnedFolders({ mounts: mounts.filter(({ readOnly }) => !readOnly) });
+}
+
+/** Reports whether a workload has data that outlives it: a volume, or a pinned folder to which it can write. */
+export function hasData(request: Mounting): boolean {
+  return requestedVolumes(request).length > 0 || writtenFolders(request).length > 0;
+}
+
+/** Reports whether two normalized paths are the same folder, or one contains the other. */
+export function overlaps(a: string, b: string): boolean {
+  const [left, right] = [a, b].map((path) => path.endsWith("/") ? path : `${path}/`);
+  return left.startsWith(right) || right.startsWith(left);
+}
+
+/** Returns the first of `paths` that overlaps one of `others`; undefined if there is none. */
+export function commonFolder(paths: readonly string[], others: readonly string[]): string | undefined {
+  return paths.find((path) => others.some((other) => overlaps(path, other)));
+}
+
+/**
+ * Returns the name or id of the node that a request names, directly or by a constraint. Only this lets a workload leave the node
+ * with its pinned folders.
+ */
+export function namedNode(
+  { node, constraints }: Pick<VmSpawnRequest, "node" | "constraints">,
+): string | undefined {
+  return node ||
+    constraints.map((text) => /^node\.(?:name|id)\s*=(?!~)\s*(.+)$/.exec(text.trim())?.[1]).find(Boolean);
+}
+
+/** Returns how a workload gets to another node despite its pinned folders, for error messages. */
+export function howToLeave({ replica }: Pick<VmSpawnRequest, "replica">): string {
+  const choice = replica === undefined
+    ? "spawn it with --node NODE"
+    : 'deploy it with the placement constraint "node.hostname == NODE"';
+  return `to use the folder of another node, copy the data there and ${choice}`;
+}
