@@ -57,7 +57,12 @@ export class CliProcess {
   kill(): void {
     if (this.#isOver) return;
     this.#isOver = true;
-    this.#child.kill("SIGKILL");
+    try {
+      this.#child.kill("SIGKILL");
+    } catch (error) {
+      // A power cut has killed it, and the end of its output is not read yet.
+      if (!(error instanceof TypeError)) throw error;
+    }
   }
 
   async #read(): Promise<void> {
