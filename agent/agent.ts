@@ -29,8 +29,10 @@ export interface AgentOptions {
   version: string;
   /** Registers a listener for reload requests (SIGHUP). Returns a function that removes the listener. */
   onReload?: (listener: () => void) => () => void;
-  /** For `runAgent`: called once the agent is ready. */
+  /** For `runAgent`: called once the agent serves, and knows whether it can start containers. */
   onReady?: () => Promise<void>;
+  /** Called with the reason why this node cannot start containers, or undefined if it can: at the start and after each change. */
+  onRuntimeResult?: (failure: string | undefined) => void;
   /** For `runAgent`: reports whether `signal` has aborted because the machine shuts down. The workloads are then stopped too. */
   isMachineStopping?: () => Promise<boolean>;
   /** Whether the agent is a systemd service, whose cgroup containerd and its shims must leave. */
@@ -49,12 +51,21 @@ export async function runAgent(config: AgentConfig, options: AgentOptions): Prom
   const { signal } = options;
   try {
     const end = Promise.withResolvers<void>();
-    await using agent = await openAgent(config, { ...options, stop: end.resolve });
+    const checked = Promise.withResolvers<void>();
+    await using agent = await openAgent(config, {
+      ...options,
+      stop: end.resolve,
+      onRuntimeResult(failure) {
+        options.onRuntimeResult?.(failure);
+        checked.resolve();
+      },
+    });
+    if (signal.aborted) end.resolve();
+    signal.addEventListener("abort", () => end.resolve(), { once: true });
+    await Promise.race([checked.promise, end.promise]);
     await options.onReady?.();
     returnFreeMemory();
     shortenPacketThreads();
-    if (signal.aborted) end.resolve();
-    signal.addEventListener("abort", () => end.resolve(), { once: true });
     await end.promise;
     if (await options.isMachineStopping?.()) {
       options.log.info("the machine shuts down, stopping the workloads");
@@ -82,7 +93,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const keys = await openKeys(config, { identity, log, signal });
   const own: { node?: RunningNode; access?: GuestAccess } = {};
   const accessLog = config.accessLog && stack.use(new AccessLogFile(config.accessLog.file, { log }));
-  const [proxy, { engine, images, networks }] = await openTogether(stack, [
+  const [proxy, { engine, images, networks, check: runtimeCheck }] = await openTogether(stack, [
     openProxy({
       bindHosts: config.proxyBindHosts,
       workers: config.proxyWorkers,
@@ -105,11 +116,26 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       ...options.openImages && { openImages: options.openImages },
     }, signal),
   ]);
+  runtimeCheck.start(options.onRuntimeResult);
   const access = own.access = new GuestAccess({ networks, log });
   const node = stack.use(
     await startNode(
       config,
-      { engine, images, proxy, networks, nameServer, identity, ...keys, token, version, stop, log, onReload },
+      {
+        engine,
+        runtimeCheck,
+        images,
+        proxy,
+        networks,
+        nameServer,
+        identity,
+        ...keys,
+        token,
+        version,
+        stop,
+        log,
+        onReload,
+      },
       signal,
     ),
   );

@@ -14,6 +14,8 @@ class FakeMachine implements Machine {
   readonly root = Deno.makeTempDirSync({ prefix: "hc-install-" });
   readonly calls: string[] = [];
   isActive = false;
+  /** Status line of the agent. */
+  status = "";
   /** Services of other programs that run. */
   readonly running = new Set<string>();
   /** Versions whose agents do not start. */
@@ -29,7 +31,7 @@ class FakeMachine implements Machine {
     }
     if (args[0] === "show") {
       const state = this.isActive ? "ActiveState=active\nUnitFileState=enabled" : "ActiveState=inactive";
-      return Promise.resolve(state);
+      return Promise.resolve(`${state}\nStatusText=${this.status}`);
     }
     this.calls.push(args.join(" "));
     if (args[0] === "enable") this.isActive = true;
@@ -216,6 +218,16 @@ Deno.test("missing programs are reported by their Debian packages", () => {
     "/usr/sbin/iptables",
   ];
   assert.deepEqual(missingPackages((path) => present.includes(path)), ["nftables", "conntrack", "rsync"]);
+});
+
+Deno.test("install and upgrade fail if the agent cannot start containers", async () => {
+  using machine = new FakeMachine();
+  machine.status = "runc cannot start a container";
+  const expected = /installed and runs, but takes no workloads: runc cannot start a container$/;
+  await assert.rejects(machine.run(install, { binary: machine.build("1.0") }), expected);
+  await assert.rejects(machine.run(upgrade, { binary: machine.build("1.1") }), expected);
+  machine.status = "";
+  assert.match(await machine.run(install, { binary: machine.build("1.1") }), /the agent is ready/);
 });
 
 Deno.test("systemd is told when the agent is ready, also at an abstract address", async () => {

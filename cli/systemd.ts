@@ -6,6 +6,14 @@ export async function notifyReady(notifySocket: string | undefined): Promise<voi
   if (notifySocket !== undefined) await notify(notifySocket, "READY=1");
 }
 
+/**
+ * Sets the line that `systemctl status` shows for the service: the reason why the node takes no workloads, or nothing. Does nothing if
+ * `notifySocket` is undefined.
+ */
+export async function notifyFailure(notifySocket: string | undefined, failure = ""): Promise<void> {
+  if (notifySocket !== undefined) await notify(notifySocket, `STATUS=${failure.replaceAll("\n", " ")}`);
+}
+
 /** Asks systemd to wait `seconds` from now for the service's stop, instead of `TimeoutStopSec`. */
 export function extendTimeout(notifySocket: string, seconds: number): Promise<void> {
   return notify(notifySocket, `EXTEND_TIMEOUT_USEC=${seconds * 1_000_000}`);

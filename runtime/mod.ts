@@ -8,6 +8,8 @@ import { RuntimeCatalog, searchPath } from "./catalog/mod.ts";
 import type { EngineContext } from "./container/context.ts";
 import { ContainerdEngine } from "./container/engine.ts";
 import type { Images } from "./container/contract.ts";
+import { ProbeContainer } from "./container/probe_container.ts";
+import { RuntimeCheck } from "./container/runtime_check.ts";
 import { ContainerdClient, type ContainerdInfo, ContainerdSupervisor } from "./containerd/mod.ts";
 import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import type { ContainerEngine } from "./engine.ts";
@@ -77,6 +79,8 @@ export interface Runtime<I extends Images & AsyncDisposable> extends AsyncDispos
   readonly networks: GuestNetworks;
   readonly io: ContainerIo;
   readonly containerd: ContainerdInfo;
+  /** Check whether containers can be started. The caller starts it. */
+  readonly check: RuntimeCheck;
 }
 
 /**
@@ -138,13 +142,30 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
     }),
   );
   await io.start();
+  const parts = runtimesAndSpecs(options, { searchPath: folders, layerFiles });
+  const { runtimes, runtimeStateRoot } = parts;
+  const probe = new ProbeContainer({
+    dir: `${stateDir}/probe`,
+    client,
+    runtimeStateRoot,
+    layerFiles,
+    userNamespaces,
+    mountCalls,
+  });
+  const check = stack.use(
+    new RuntimeCheck({
+      findProgram: () => runtimes.defaultProgram(),
+      probe: (...run) => probe.run(...run),
+      log,
+    }),
+  );
   const engine = stack.use(
     new ContainerdEngine({
       client,
       snapshotter,
       images,
       network: networks,
-      ...runtimesAndSpecs(options, { searchPath: folders, layerFiles }),
+      ...parts,
       io,
       mounts: new ContainerMounts(volumes, layerFiles),
       userNamespaces,
@@ -152,12 +173,21 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       timeSlices: stack.use(new TimeSlices()),
       log,
       isPrivate: containerd.isPrivate,
+      onRuntimeFailure: () => check.repeat(),
       observe: options.observe,
     }),
   );
   await io.adopt(await engine.list());
   const owned = stack.move();
-  return { engine, images, networks, io, containerd, [Symbol.asyncDispose]: () => owned.disposeAsync() };
+  return {
+    engine,
+    images,
+    networks,
+    io,
+    containerd,
+    check,
+    [Symbol.asyncDispose]: () => owned.disposeAsync(),
+  };
 }
 
 /** Creates the engine's parts that resolve runtimes and build OCI specs. */

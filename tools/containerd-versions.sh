@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Downloads newer containerd releases from later Debian suites into .tools/containerd/<suite>/, for tests that run with
-# several versions. runc remains the machine's own, because later versions need a later libc.
+# several versions. runtime-versions.sh does the same for runc and crun.
 # Prints "<suite> <directory of the binaries>" for each available suite, and a message on stderr for each other one.
 set -euo pipefail
 cd "$(dirname "$0")/.."

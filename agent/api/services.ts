@@ -99,6 +99,8 @@ export interface ServiceOptions {
   cluster: ClusterServices;
   manager: WorkloadManager;
   engine: ContainerEngine;
+  /** `failure` is the reason why this node cannot start containers. */
+  runtimeCheck?: { readonly failure: string | undefined };
   images: ClientImages;
   identity: RotatableIdentity;
   proofs: ServiceImpl<typeof ProofService>;
@@ -207,7 +209,7 @@ async function* archive<T extends { data: Uint8Array }>(
 }
 
 function nodeService(
-  { engine, manager, cluster, apiKey, facts }: ServiceOptions,
+  { engine, runtimeCheck, manager, cluster, apiKey, facts }: ServiceOptions,
 ): ServiceImpl<typeof NodeService> {
   return {
     async info() {
@@ -221,6 +223,7 @@ function nodeService(
         containerdSocket: socket,
         containerdPrivate: isPrivate,
         usernsObstacle,
+        runtimeFailure: runtimeCheck?.failure,
         vcpusTotal: Math.floor(capacity.milliCpus / 1000),
         vcpusUsed: Math.ceil(usage.milliCpus / 1000),
         memoryTotalBytes: BigInt(capacity.memoryBytes),

@@ -1,3 +1,4 @@
+import type { RuntimeCheck } from "../../runtime/container/runtime_check.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { Log } from "../../runtime/log.ts";
 import type { GuestNetworks } from "../../runtime/network/mod.ts";
@@ -11,6 +12,8 @@ import type { NodeKeys } from "./node_keys.ts";
 /** Dependencies of a node; replaced in tests. */
 export interface NodeParts extends NodeKeys {
   engine: ContainerEngine;
+  /** Result of the check whether the engine can start containers; absent if it always can. */
+  runtimeCheck?: Readonly<Pick<RuntimeCheck, "failure" | "hasResult">>;
   images: Images;
   proxy: Proxy;
   /** Container network, on which the private networks of workloads are based; absent if private networks are not supported. */

@@ -42,7 +42,7 @@ export async function openPorts(
   config: AgentConfig,
   options: NodePortsOptions,
 ): Promise<{ apiAddress: HostPort; httpAddress: HostPort }> {
-  const { parts: { log, version, engine }, metrics, cluster, audit, stack } = options;
+  const { parts: { log, version }, metrics, cluster, audit, stack } = options;
   const apiMetrics = new ApiMetrics(metrics.registry);
   const tokens = new ApiTokens(cluster.records);
   const { token } = options.parts;
@@ -82,7 +82,7 @@ export async function openPorts(
     metrics: () => metrics.text(),
     async ready() {
       options.addresses.assertPresent();
-      await engine.health();
+      await checkEngine(options.parts);
     },
     count: apiMetrics.httpRequest,
   });
@@ -90,6 +90,13 @@ export async function openPorts(
     await listenHttp(app, { ...common, address: config.httpBindAddr, calls: handler }),
   );
   return { apiAddress: api.address, httpAddress: http.address };
+}
+
+/** Throws the reason if this node cannot start containers. */
+async function checkEngine({ engine, runtimeCheck }: NodeParts): Promise<void> {
+  if (runtimeCheck?.hasResult === false) throw new Error("the first container has not started yet");
+  if (runtimeCheck?.failure !== undefined) throw new Error(runtimeCheck.failure);
+  await engine.health();
 }
 
 /**
@@ -158,12 +165,13 @@ function apiRoutes(
 ) {
   const { parts, workloads, cluster, tokens, key, hasOwnCertificate, createLogin } = options;
   const { nodeName, containerdNamespace, insecure, baseUrl } = config;
-  const { engine, images, identity, version } = parts;
+  const { engine, runtimeCheck, images, identity, version } = parts;
   const { manager, policies, candidates } = workloads;
   return routes({
     cluster,
     manager,
     engine,
+    runtimeCheck,
     images: new SharedImages({
       images,
       imageRecords: new ImageRecords(cluster.records),

@@ -188,6 +188,7 @@ async function openManager(
     transfers: () => link.cluster?.transfers,
     dependenciesOf: (replica) => link.cluster?.dependenciesOf(replica),
     backupProgram: restic,
+    runtimeCheck: options.parts.runtimeCheck,
     devices: new NodeDevices({ allowed: config.allowedDevices ?? [], cdiDirs: config.cdiDirs }),
     node: {
       ...parseContext(config),

@@ -70,6 +70,8 @@ export interface WorkloadManagerOptions {
   transfers?: () => TransferPeers | undefined;
   /** Checks that restic, the program for backups of volumes, is installed; absent if the node has no backups. */
   backupProgram?: { require(): Promise<void> };
+  /** `failure` is the reason why this node cannot start containers; it then admits no workloads. */
+  runtimeCheck?: { readonly failure: string | undefined };
   /** Devices of this node; absent if workloads cannot use devices. */
   devices?: Pick<NodeDevices, "check">;
   /** Dependencies between the services of applications; absent for none. */

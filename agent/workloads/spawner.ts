@@ -35,6 +35,7 @@ import { reasonOf } from "../../runtime/reason.ts";
 export async function dryRun(context: WorkloadContext, request: VmSpawnRequest): Promise<void> {
   const { node, policies, volumes, devices } = context.options;
   const spec = parseSpawn(request, node);
+  checkRuntime(context);
   checkRunning(context);
   const chosen = await policies?.choose(request);
   await Promise.all([volumes?.check(spec.mounts), devices?.check(spec)]);
@@ -47,6 +48,12 @@ export async function dryRun(context: WorkloadContext, request: VmSpawnRequest):
   const refusal = context.ledger.refusal(spec, ending);
   if (refusal !== undefined) throw refusal;
   await using _ports = await reservePorts(context, spec);
+}
+
+/** Throws `precondition` if this node cannot start containers. */
+function checkRuntime({ options: { runtimeCheck } }: WorkloadContext): void {
+  if (runtimeCheck?.failure === undefined) return;
+  throw new RuntimeError("precondition", `Cannot admit the workload: ${runtimeCheck.failure}`);
 }
 
 /**
@@ -112,6 +119,7 @@ async function admit(
 ): Promise<{ workload: Workload; admission: Admission | undefined }> {
   const { node, nowMs, policies, devices } = context.options;
   const spec = parseSpawn(request, node);
+  checkRuntime(context);
   await devices?.check(spec);
   const chosen = await policies?.choose(request);
   if (spec.backup !== undefined) await context.options.backupProgram?.require();

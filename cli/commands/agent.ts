@@ -8,7 +8,7 @@ import type { Io } from "../io.ts";
 import { agentLog } from "../log.ts";
 import { hideSecretArguments } from "../process_arguments.ts";
 import { envName } from "../settings.ts";
-import { extendTimeout, isSystemStopping, notifyReady } from "../systemd.ts";
+import { extendTimeout, isSystemStopping, notifyFailure, notifyReady } from "../systemd.ts";
 import { versionInfo } from "../version.ts";
 import { trustMachineAuthorities } from "../../runtime/deno/machine_authorities.ts";
 import { reasonOf } from "../../runtime/reason.ts";
@@ -48,12 +48,18 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   stops.push(io.onSignal("SIGHUP", () => {
     for (const reload of reloads) reload();
   }));
+  let notifying = Promise.resolve();
   try {
     await runAgent(config, {
       signal: stopping.signal,
       log,
       version: versionInfo().version,
+      onRuntimeResult(failure) {
+        notifying = notifying.then(() => notifyFailure(notifySocket, failure))
+          .catch((error) => log.warn("cannot notify systemd", { error: reasonOf(error) }));
+      },
       async onReady() {
+        await notifying; // `install` reads the status as soon as the service has started
         await notifyReady(notifySocket);
         await io.onReady?.().catch((error) => {
           log.warn("cannot store compiled code, so that the next start takes longer", {

@@ -35,6 +35,7 @@ export async function info(options: ClientOptions & { json?: true }, io: Io): Pr
       private: answer.containerdPrivate,
     },
     userns: { enabled: answer.usernsObstacle === "", obstacle: answer.usernsObstacle },
+    runtimeFailure: answer.runtimeFailure || undefined,
   };
   if (options.json) {
     await io.out(`${JSON.stringify(facts, null, 2)}\n`);
@@ -43,6 +44,7 @@ export async function info(options: ClientOptions & { json?: true }, io: Io): Pr
   const { vcpus, memoryBytes, containerd } = facts;
   const rows: [string, string][] = [
     ["node", `${facts.node} (${facts.nodeId})${facts.cordoned ? ", cordoned" : ""}`],
+    ...facts.runtimeFailure ? [["NOT READY", facts.runtimeFailure] as [string, string]] : [],
     ["version", facts.version],
     ["gossip", `${facts.gossipAddress}, ${facts.gossipEncrypted ? "encrypted" : "NOT ENCRYPTED"}`],
     ...facts.allowsOriginals

@@ -7,7 +7,7 @@ import { readAgentSettings } from "../install/agent_settings.ts";
 import { isSameFile, ownExecutable, versionOf } from "../install/executable.ts";
 import { networkAdvice, networkManagerFiles } from "../install/host_network.ts";
 import { executablePath, installedFiles, type Layout } from "../install/layout.ts";
-import { execute, type Machine, serviceState, systemctl } from "../install/machine.ts";
+import { agentFailure, execute, type Machine, serviceState, systemctl } from "../install/machine.ts";
 import { planInstall, planUninstall, type Step, stepText } from "../install/plan.ts";
 import { removeTraces } from "../install/remove_traces.ts";
 import { missingPackages } from "../install/requirements.ts";
@@ -67,6 +67,7 @@ export async function install(
     await io.out("installed; systemd does not run here, so start the agent with: hypercore agent\n");
     return exitCode.ok;
   }
+  await checkAgent(machine);
   await io.out(`the agent is ready; its settings are in ${SETTINGS_PATH}\n`);
   return exitCode.ok;
 }
@@ -136,7 +137,16 @@ export async function upgrade(
   const isRunning = (await serviceState(machine))?.isActive === true;
   await run([{ kind: "executable", from, to, isRunning }], { options, io, machine });
   if (!options.dryRun) await io.out(`upgraded from ${present} to ${next}\n`);
+  if (!options.dryRun && isRunning) await checkAgent(machine);
   return exitCode.ok;
+}
+
+/** Throws {@linkcode CommandError} if the running agent cannot start containers. */
+async function checkAgent(machine: Machine): Promise<void> {
+  const failure = await agentFailure(machine);
+  if (failure !== "") {
+    throw new CommandError(`the agent is installed and runs, but takes no workloads: ${failure}`);
+  }
 }
 
 function thisMachine({ root = "" }: InstallOptions): Machine {

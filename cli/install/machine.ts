@@ -40,6 +40,11 @@ export async function serviceState({ root, systemctl }: Machine): Promise<Servic
   };
 }
 
+/** Returns the reason why the running agent takes no workloads, which is its status line. Empty if there is none. */
+export async function agentFailure({ systemctl }: Machine): Promise<string> {
+  return /^StatusText=(.*)$/m.exec(await systemctl(["show", "--property", "StatusText", SERVICE]))?.[1] ?? "";
+}
+
 /** Reports whether a service of another program runs; false without systemd. */
 export async function isActive({ root, systemctl }: Machine, service: string): Promise<boolean> {
   if (!existsSync(`${root}/run/systemd/system`)) return false;

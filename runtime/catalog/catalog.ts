@@ -93,6 +93,12 @@ export class RuntimeCatalog {
     };
   }
 
+  /** Returns the path of the default runtime's program. Throws `precondition` if it or its shim is missing. */
+  defaultProgram(): string {
+    this.#program(DEFAULT_RUNTIME, shimProgram(RUNC_SHIM));
+    return this.#program(DEFAULT_RUNTIME, "runc");
+  }
+
   /** Returns the names of the known runtimes that this machine can use: their requirements are met, and their programs run. */
   async working(options: { signal?: AbortSignal } = {}): Promise<string[]> {
     const working = await Promise.all(KNOWN_RUNTIMES.map(async ({ name, program }) => {

@@ -22,6 +22,8 @@ export interface EngineContext extends EngineParts {
   absenceMs?: number;
   /** Called with the error if a rollback or clean-up is incomplete. */
   onLeft?: (id: string, error: unknown) => void;
+  /** Called and awaited if the OCI runtime fails to create a container. Must not reject. */
+  onRuntimeFailure?: () => Promise<void>;
   /** Called before every step; an exception fails the step. For tests. */
   observe?: (operation: Operation, step: string, id: string) => void | Promise<void>;
 }

@@ -18,7 +18,10 @@ const UMOUNT_TIMEOUT_MS = 10_000;
  * for example because its shim was killed, removes the directory and retries.
  */
 export async function createTask(
-  context: Pick<EngineContext, "client" | "runtimeStateRoot" | "timeSlices" | "cgroupMoves" | "log">,
+  context: Pick<
+    EngineContext,
+    "client" | "runtimeStateRoot" | "timeSlices" | "cgroupMoves" | "log" | "onRuntimeFailure"
+  >,
   request: MessageInitShape<typeof CreateTaskRequestSchema> & { containerId: string; rootfs: Mount[] },
   { hasShortSlices, signal }: Pick<EngineRecord, "hasShortSlices"> & { signal: AbortSignal },
 ): Promise<number> {
@@ -35,12 +38,21 @@ export async function createTask(
     return await create();
   } catch (error) {
     const bundle = leftoverBundle(error, { namespace: client.namespace, id });
-    if (bundle === undefined) throw error;
+    if (bundle === undefined) {
+      if (mayBeOfRuntime(error)) await context.onRuntimeFailure?.();
+      throw error;
+    }
     log.warn("removing the directory of an earlier task", { id, bundle });
     await endLostProcesses(context, id, { isOurs: true });
     await removeBundle(bundle);
     return await create();
   }
+}
+
+/** Reports whether the OCI runtime has failed for another reason than a missing command of the image. */
+function mayBeOfRuntime(error: unknown): boolean {
+  return error instanceof RuntimeError && error.message.includes("OCI runtime") &&
+    !error.message.includes('exec: "');
 }
 
 /**

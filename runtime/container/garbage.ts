@@ -3,6 +3,7 @@ import { type EngineContext, listContainers } from "./context.ts";
 import type { KeyedLock } from "../keyed_lock.ts";
 import { removeKeptDisks } from "./kept_disks.ts";
 import { endLostProcesses, processOwners } from "./lost_processes.ts";
+import { PROBE_ID } from "./probe_container.ts";
 import { decodeRecord } from "./record.ts";
 import { removeContainer } from "./remove.ts";
 import { deleteLease, leaseOwners, removeSnapshot, snapshotOwners } from "./snapshot.ts";
@@ -30,7 +31,7 @@ export async function collectGarbage(
   // Operations that start during the collection add their ids to this set, so it must be checked right before each removal.
   using busy = mutex.watch();
   const live = busy.seen;
-  for (const id of standbys) live.add(id);
+  for (const id of [...standbys, PROBE_ID]) live.add(id);
   // Never waits for a lock, because ids with an operation in progress are skipped.
   const exclusively = async (id: string, work: () => Promise<void>) => {
     if (!live.has(id)) await attempt(id, () => mutex.run(id, work, { unseenBy: busy }));

@@ -1,5 +1,5 @@
 /** Converts an image configuration and a workload's request to an OCI runtime spec. */
-export { HostSpecBuilder, type SpecInput } from "./builder.ts";
+export { HostSpecBuilder, type HostSpecBuilderOptions, type SpecInput } from "./builder.ts";
 export { CONTAINER_CAPABILITIES } from "./capabilities.ts";
 export { type CgroupFacts, type CgroupMode, readCgroupFacts } from "./cgroup.ts";
 export { userNamespaceNeed } from "./confinement.ts";

@@ -7,11 +7,11 @@ export const IDS_PER_CONTAINER = 65_536;
 /**
  * First and last id of the range that systemd reserves for containers on the host. No login user should have an id in this range.
  */
-const FIRST_ID = 524_288;
-const LAST_ID = 1_879_048_191;
+export const FIRST_HOST_ID = 524_288;
+const LAST_HOST_ID = 1_879_048_191;
 
 /** Number of id ranges on a node, and thus the maximum number of its containers with user namespaces. */
-export const MAX_ID_RANGES = (LAST_ID + 1 - FIRST_ID) / IDS_PER_CONTAINER;
+export const MAX_ID_RANGES = (LAST_HOST_ID + 1 - FIRST_HOST_ID) / IDS_PER_CONTAINER;
 
 /** Assigns a separate range of host user and group ids to each container, so that containers never share a host user. */
 export class IdRanges {
@@ -42,7 +42,7 @@ export class IdRanges {
 
   /** Records a range that an earlier agent process assigned to a container. */
   adopt(containerId: string, firstHostId: number): void {
-    this.#add(containerId, (firstHostId - FIRST_ID) / IDS_PER_CONTAINER);
+    this.#add(containerId, (firstHostId - FIRST_HOST_ID) / IDS_PER_CONTAINER);
   }
 
   /** Transfers a container's range to another container. */
@@ -68,5 +68,5 @@ export class IdRanges {
 }
 
 function firstId(index: number): number {
-  return FIRST_ID + index * IDS_PER_CONTAINER;
+  return FIRST_HOST_ID + index * IDS_PER_CONTAINER;
 }

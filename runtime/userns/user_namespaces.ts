@@ -114,12 +114,20 @@ export class UserNamespaces {
     try {
       release();
       this.#mount(mounts, await ids);
-      this.#mountOwner(netnsPath, this.namespaceFile(id));
+      this.mountOwner(id, netnsPath);
     } catch (error) {
       release();
       throw error;
     }
     return { [Symbol.dispose]: release };
+  }
+
+  /** Mounts the user namespace that owns a network namespace at {@linkcode namespaceFile}, whose directory must exist. */
+  mountOwner(id: string, netnsPath: string): void {
+    using network = this.#calls.openNamespace(netnsPath);
+    using owner = this.#calls.openOwner(network);
+    Deno.writeTextFileSync(this.namespaceFile(id), "", { createNew: true, mode: 0o400 });
+    this.#calls.bind(owner.path, this.namespaceFile(id));
   }
 
   /**
@@ -145,13 +153,6 @@ export class UserNamespaces {
    */
   owners(): Promise<string[]> {
     return directories(this.#dir);
-  }
-
-  #mountOwner(netnsPath: string, target: string): void {
-    using network = this.#calls.openNamespace(netnsPath);
-    using owner = this.#calls.openOwner(network);
-    Deno.writeTextFileSync(target, "", { createNew: true, mode: 0o400 });
-    this.#calls.bind(owner.path, target);
   }
 
   #mount(mounts: readonly SecondMount[], ids: OpenNamespace): void {
