@@ -101,6 +101,7 @@ export function runAppScenario({ seed, nodes, minutes, canary }: AppScenarioOpti
       // The controller dies during the rollout.
       report.crashes++;
       world.after(random.float() * 15_000, () => {
+        if (world.nowMs >= endMs) return; // nothing would start it again
         down.add(through);
         world.kill(through, { machine: random.float() < 0.5 });
       });
