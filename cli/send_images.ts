@@ -8,7 +8,7 @@ import { ProgressView } from "./progress.ts";
 import { formatBytes } from "./table.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
-const LOAD_CHUNK_BYTES = 262_144;
+export const LOAD_CHUNK_BYTES = 1 << 20;
 /** Minimum interval between progress updates, in milliseconds. */
 const REDRAW_MS = 100;
 

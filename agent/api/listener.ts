@@ -23,6 +23,8 @@ export const HEAD_TIMEOUT_MS = 10_000;
 export const IDLE_TIMEOUT_MS = 300_000;
 /** Maximum size of all headers of a request, bytes. */
 export const MAX_HEADER_BYTES = 16_384;
+/** Flow control window of a call and of a connection, bytes. With HTTP/2's default of 64 KiB, uploads mostly wait. */
+const WINDOW_BYTES = 1 << 20;
 /** Drain timeout: maximum time for in-flight calls to complete when the agent stops, in milliseconds. */
 const CLOSE_MS = 1_000;
 
@@ -120,6 +122,7 @@ function clearServer(options: ApiListenerOptions, answer: Answer) {
   const h2 = http2.createServer({ settings: http2Settings, maxSessionMemory: SESSION_MEBIBYTES }, answer);
   h1.on("clientError", (_error, socket) => socket.destroy());
   h2.on("sessionError", (_error: Error, session: http2.ServerHttp2Session) => session.destroy());
+  h2.on("session", (session) => session.setLocalWindowSize(WINDOW_BYTES));
   h2.on("session", (session) => endWhenIdle(session, { headTimeoutMs, idleTimeoutMs }));
   const server = net.createServer((socket) => {
     const drop = () => socket.destroy();
@@ -180,6 +183,7 @@ async function tlsServer(
       maxHeaderSize: MAX_HEADER_BYTES,
     }, answer);
   Object.assign(server, http1TimesOf({ headTimeoutMs, idleTimeoutMs }));
+  server.on("session", (session) => session.setLocalWindowSize(WINDOW_BYTES));
   server.on("session", (session) => endWhenIdle(session, { headTimeoutMs, idleTimeoutMs }));
   server.on("sessionError", (_error: Error, session: http2.ServerHttp2Session) => session.destroy());
   server.on("tlsClientError", (_error: Error, socket: net.Socket) => socket.destroy());
@@ -197,7 +201,11 @@ function http1TimesOf({ headTimeoutMs, idleTimeoutMs }: SessionTimes) {
   };
 }
 
-const http2Settings = { maxConcurrentStreams: MAX_CONCURRENT_STREAMS, maxHeaderListSize: MAX_HEADER_BYTES };
+const http2Settings = {
+  maxConcurrentStreams: MAX_CONCURRENT_STREAMS,
+  maxHeaderListSize: MAX_HEADER_BYTES,
+  initialWindowSize: WINDOW_BYTES,
+};
 const SESSION_MEBIBYTES = 16;
 
 function isIdle(socket: net.Socket): boolean {

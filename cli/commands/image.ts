@@ -6,7 +6,7 @@ import { imageJson } from "../json.ts";
 import type { ClientOptions } from "../options.ts";
 import { parseImageRef } from "../parse/values.ts";
 import { ProgressView } from "../progress.ts";
-import { pushImage, sendImages } from "../send_images.ts";
+import { LOAD_CHUNK_BYTES, pushImage, sendImages } from "../send_images.ts";
 import { formatAge, formatBytes, formatTable, terminalWidth } from "../table.ts";
 import { type Image, ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
 
@@ -128,7 +128,7 @@ function requireRef(given: string): string {
   }
 }
 
-async function openArchive(file: string): Promise<{ source: ReadableStream<Uint8Array>; size?: number }> {
+async function openArchive(file: string): Promise<{ source: AsyncIterable<Uint8Array>; size?: number }> {
   try {
     const opened = await Deno.open(file);
     const { isDirectory, isFile, size } = await opened.stat();
@@ -136,10 +136,21 @@ async function openArchive(file: string): Promise<{ source: ReadableStream<Uint8
       opened.close();
       throw new Error("it is a directory (make a tar of it)");
     }
-    return { source: opened.readable, ...(isFile && { size }) };
+    return { source: contentOf(opened), ...(isFile && { size }) };
   } catch (error) {
     throw new CommandError(`Cannot load "${file}": ${(error as Error).message}`, exitCode.failed, {
       cause: error,
     });
+  }
+}
+
+/** Reads a file and closes it. The chunks are larger than those of `readable`, which saves CPU time in the client and the agent. */
+async function* contentOf(opened: Deno.FsFile): AsyncGenerator<Uint8Array> {
+  using file = opened;
+  for (;;) {
+    const buffer = new Uint8Array(LOAD_CHUNK_BYTES);
+    const count = await file.read(buffer);
+    if (count === null) return;
+    yield buffer.subarray(0, count);
   }
 }
