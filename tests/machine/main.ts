@@ -32,8 +32,9 @@ const STEPS: Record<string, Step> = {
     await machine.put(["hypercore", "hypercore-next"], { from: BUILDS, to: "/opt/hypercore" });
     await machine.run(`mkdir -p /etc/systemd/system/hypercore.service.d
       printf '[Service]\\nEnvironment=%s\\n' HYPERCORE_REGISTRY_MIRROR=docker.io=http://${REGISTRY} \\
-        >/etc/systemd/system/hypercore.service.d/mirror.conf
+        HYPERCORE_INSECURE_REGISTRY=${REGISTRY} >/etc/systemd/system/hypercore.service.d/mirror.conf
       echo 'APT::Get::Assume-Yes "true";' >/etc/apt/apt.conf.d/yes
+      echo 'debconf debconf/frontend select Noninteractive' | debconf-set-selections
       cd /opt/hypercore
       ${README_COMMANDS.replace("make install", "make --assume-old=build install")}`);
     assert.match(await machine.page(8080), /Welcome to nginx/);
