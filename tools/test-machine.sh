@@ -17,4 +17,12 @@ git ls-files -co --exclude-standard | tar -c -T - | tar -x -C "$work/source"
 sed -i '0,/"version": "[^"]*/s//&-next/' "$work/source/deno.json"
 "$work/source/tools/build.sh" "$work/hypercore-next"
 
-HYPERCORE_BUILDS=$work deno test -A --no-check --quiet tests/machine/main.ts
+# Each machine keeps one CPU busy, so all run at the same time.
+runs=()
+for suite in ${VM_SUITES:-bookworm trixie}; do
+  HYPERCORE_BUILDS=$work VM_SUITE=$suite NO_COLOR=1 deno test -A --no-check tests/machine/main.ts 2>&1 | sed -u "s/^/$suite: /" &
+  runs+=($!)
+done
+status=0
+for run in "${runs[@]}"; do wait "$run" || status=1; done
+exit "$status"

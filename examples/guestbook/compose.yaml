@@ -17,6 +17,7 @@ services:
     healthcheck:
       test: wget -q -O /dev/null http://127.0.0.1:8080/
       interval: 5s
+      start_period: 2m
     deploy:
       replicas: 2
 
@@ -29,7 +30,7 @@ services:
     healthcheck:
       test: pg_isready -h 127.0.0.1
       interval: 5s
-      start_period: 1m
+      start_period: 2m
 
 volumes:
   data:

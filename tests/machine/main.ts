@@ -10,7 +10,7 @@ import { startRegistry } from "../support/registry.ts";
 import { GuestBook } from "./guest_book.ts";
 import { LAN_ADDRESS, Machine, ROOT } from "./machine.ts";
 
-const SUITES = (Deno.env.get("VM_SUITES") ?? "bookworm trixie").split(" ");
+const SUITE = Deno.env.get("VM_SUITE")!;
 const BUILDS = Deno.env.get("HYPERCORE_BUILDS")!;
 const REGISTRY = `${LAN_ADDRESS}:5000`;
 const SMALL = "--cpu 0.1 --mem 32";
@@ -158,24 +158,22 @@ const STEPS: Record<string, Step> = {
   },
 };
 
-for (const suite of SUITES) {
-  Deno.test(`Hypercore works on Debian ${suite}`, async (t) => {
-    await using registry = await startRegistry();
-    await registry.push(await nginxImage(), "library/nginx:1");
-    await registry.push(busyboxImage(), "library/busybox:1");
-    await registry.push(busyboxImage({ text: "fresh\n" }), "library/fresh:1");
-    await using machine = new Machine(suite);
-    const packages = /apt-get install --no-install-recommends (.*)/.exec(README_COMMANDS)![1].split(" ");
-    await machine.create([...packages, "network-manager", "ufw"]);
-    await registry.serveOn(machine, REGISTRY);
-    const book = new GuestBook(machine);
-    for (const [name, step] of Object.entries(STEPS)) {
-      if (await t.step(name, () => step(machine, book))) continue;
-      console.log(await machine.run("journalctl -u 'hypercore*' -n 80").catch(String));
-      break;
-    }
-  });
-}
+Deno.test(`Hypercore works on Debian ${SUITE}`, async (t) => {
+  await using registry = await startRegistry();
+  await registry.push(await nginxImage(), "library/nginx:1");
+  await registry.push(busyboxImage(), "library/busybox:1");
+  await registry.push(busyboxImage({ text: "fresh\n" }), "library/fresh:1");
+  await using machine = new Machine(SUITE);
+  const packages = /apt-get install --no-install-recommends (.*)/.exec(README_COMMANDS)![1].split(" ");
+  await machine.create([...packages, "network-manager", "ufw"]);
+  await registry.serveOn(machine, REGISTRY);
+  const book = new GuestBook(machine);
+  for (const [name, step] of Object.entries(STEPS)) {
+    if (await t.step(name, () => step(machine, book))) continue;
+    console.log(await machine.run("journalctl -u 'hypercore*' -n 80").catch(String));
+    break;
+  }
+});
 
 /** Returns an image with Debian's nginx, which serves its default page on port 80. */
 async function nginxImage(): Promise<TestImage> {
