@@ -13,8 +13,9 @@ const NETWORK_MANAGERS = [
     of: "/etc/NetworkManager",
     service: "NetworkManager.service",
     path: "/etc/NetworkManager/conf.d/hypercore.conf",
-    // Not `unmanaged-devices`, which is one setting for all files.
-    text: `${HEADING}\n[device-hypercore]\nmatch-device=interface-name:${INTERFACES}\nmanaged=0\n`,
+    // Another file can replace `unmanaged-devices`, but a reload of version 1.52 does not apply `managed` to existing interfaces.
+    text: `${HEADING}\n[keyfile]\nunmanaged-devices+=interface-name:${INTERFACES}\n\n` +
+      `[device-hypercore]\nmatch-device=interface-name:${INTERFACES}\nmanaged=0\n`,
   },
   {
     of: "/etc/systemd/network",
