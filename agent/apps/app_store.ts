@@ -101,9 +101,13 @@ export class AppStore implements AddressOwners {
     return record && this.#open(record);
   }
 
-  /** Returns the direct and indirect dependencies of a service in the desired revision; none if that is unknown. */
+  /**
+   * Returns the direct and indirect dependencies of a service in the serving revision, or in the desired one before any serves. The
+   * conditions of an update that has not succeeded may never be met. Returns none if the revision is unknown.
+   */
   dependenciesOf({ application, service }: { application: string; service: string }): Dependency[] {
-    const revision = this.revision(application, this.record(application)?.revision ?? "");
+    const key = this.rollout(application)?.value.serving || this.record(application)?.revision;
+    const revision = this.revision(application, key ?? "");
     return allDependencies(revision?.services.map((release) => release.service!) ?? [], service);
   }
 

@@ -84,6 +84,25 @@ Deno.test("a revision with a service that has no template is unreadable", async 
   assert.deepEqual(store.revisions("shop"), []);
 });
 
+Deno.test("a boot follows the dependencies of the revision that serves, not of a failed update", async () => {
+  const store = new AppStore(await memoryStore());
+  for (const [key, condition] of [["1-a", "healthy"], ["2-a", "completed"]]) {
+    const { services } = application([
+      { name: "db", template },
+      { name: "web", template, dependsOn: [{ service: "db", condition }] },
+    ]);
+    const value = create(AppRevisionSchema, { services: services.map((service) => ({ service })) });
+    await store.addRevision("shop", { key, value }, []);
+  }
+  const conditions = () =>
+    store.dependenciesOf({ application: "shop", service: "web" }).map(({ condition }) => condition);
+  await store.putRecord("shop", { revision: "2-a", addresses: [] } as never);
+  assert.deepEqual(conditions(), ["completed"]);
+  const rollout = create(AppRolloutSchema, { revision: "2-a", phase: "failed", serving: "1-a" });
+  await store.putRollout("shop", rollout, undefined);
+  assert.deepEqual(conditions(), ["healthy"]);
+});
+
 Deno.test("rule 8: the number of applications is limited", async () => {
   const names = new Set(Array.from({ length: MAX_APPLICATIONS }, (_, i) => `app-${i}`));
   const changes = new AppChanges({
