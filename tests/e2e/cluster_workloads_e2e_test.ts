@@ -446,14 +446,14 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
       );
       await everywhere("all are known", async (agent) => (await listOn(agent)).length === 3);
       const before = await listOn(n1);
-      const isBack = async (restarts: number) => {
+      const isBack = async () => {
         await cluster.isWhole();
         await everywhere("each runs where it was", async (agent) => {
           const view = await listOn(agent);
           return before.every(({ id, node, url }) =>
             view.some((each) =>
               each.id === id && each.node === node && each.url === url && each.status === "running" &&
-              each.restarts === restarts
+              each.restarts === 0
             )
           );
         });
@@ -465,12 +465,12 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
       const pids = ids.map((id, i) => agents[i].shimPids(id));
       await Promise.all(agents.map((agent) => agent.end("SIGTERM")));
       await Promise.all(agents.map((agent) => agent.run()));
-      await isBack(0);
+      await isBack();
       assert.deepEqual(ids.map((id, i) => agents[i].shimPids(id)), pids);
       await Promise.all(agents.map((agent) => agent.killMachine()));
       assert.deepEqual(ids.flatMap((id, i) => agents[i].shimPids(id)), []);
       await Promise.all(agents.map((agent) => agent.run()));
-      await isBack(1);
+      await isBack();
     },
   );
 });
