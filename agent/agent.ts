@@ -167,7 +167,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
  */
 export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<void> {
   using _lock = await lockAgent(config);
-  if (!hasContainers(config.containerdNamespace)) return;
+  if (!await hasContainers(config.containerdNamespace)) return;
   await using runtime = await openRuntime({ ...runtimeSettings(config), log });
   await shutDownUnattended(runtime.engine, log);
 }

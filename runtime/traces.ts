@@ -4,7 +4,7 @@
  * @module
  */
 import { existsSync } from "node:fs";
-import { removeCgroup } from "./container/lost_processes.ts";
+import { cgroupHierarchies, cgroupTree, readIfThere, removeCgroup } from "./container/lost_processes.ts";
 import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import { RuntimeError } from "./errors.ts";
 import { type RunCommand, runCommand } from "./network/command.ts";
@@ -17,7 +17,6 @@ import { VIRTUAL_NETWORK } from "./network/virtual_addresses.ts";
 import { AppArmor } from "./oci/apparmor.ts";
 
 const TIMEOUT_MS = 30_000;
-const CGROUP_ROOT = "/sys/fs/cgroup";
 
 /** Something that an agent has left on the machine. */
 export interface Trace {
@@ -39,9 +38,13 @@ export interface TraceOptions {
 }
 
 /** Reports whether a container of this containerd namespace has processes. Its traces then isolate it, and must stay. */
-export function hasContainers(containerdNamespace: string): boolean {
-  return parentCgroups(containerdNamespace).flatMap(cgroupTree)
-    .some((cgroup) => Deno.readTextFileSync(`${cgroup}/cgroup.procs`) !== "");
+export async function hasContainers(containerdNamespace: string): Promise<boolean> {
+  for (const parent of await parentCgroups(containerdNamespace)) {
+    for (const cgroup of await cgroupTree(parent)) {
+      if (await readIfThere(`${cgroup}/cgroup.procs`) !== "") return true;
+    }
+  }
+  return false;
 }
 
 /** Returns the traces of an agent in the order of their removal. The agent and its containers must have ended before that. */
@@ -78,8 +81,8 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
   }
   if (appArmor.isLoaded()) add("the AppArmor profile of containers", () => appArmor.unload());
   // The containerd of an agent that was killed still runs in the second one.
-  for (const parent of [containerdNamespace, shimCgroup(containerdNamespace)].flatMap(parentCgroups)) {
-    add(`cgroup ${parent}`, () => removeCgroup(parent));
+  for (const name of [containerdNamespace, shimCgroup(containerdNamespace)]) {
+    for (const parent of await parentCgroups(name)) add(`cgroup ${parent}`, () => removeCgroup(parent));
   }
   // A state directory elsewhere may contain files that are meant to last.
   if (existsSync(stateDir)) {
@@ -118,19 +121,6 @@ function mountsIn(dir: string): string[] {
 }
 
 /** Returns the paths of a top-level cgroup: one with cgroups v2, otherwise one per hierarchy. */
-function parentCgroups(name: string): string[] {
-  if (!existsSync(CGROUP_ROOT)) return [];
-  const hierarchies = existsSync(`${CGROUP_ROOT}/cgroup.procs`) ? [CGROUP_ROOT] : subdirectories(CGROUP_ROOT);
-  return hierarchies.map((root) => `${root}/${name}`).filter((path) => existsSync(path));
-}
-
-/** Returns a cgroup and its descendants, children before their parents. */
-function cgroupTree(cgroup: string): string[] {
-  return [...subdirectories(cgroup).flatMap(cgroupTree), cgroup];
-}
-
-function subdirectories(dir: string): string[] {
-  return [...Deno.readDirSync(dir)].filter(({ isDirectory }) => isDirectory).map(({ name }) =>
-    `${dir}/${name}`
-  );
+async function parentCgroups(name: string): Promise<string[]> {
+  return (await cgroupHierarchies()).map((root) => `${root}/${name}`).filter((path) => existsSync(path));
 }

@@ -39,12 +39,12 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
   const process = host.spawn("sleep", ["600"]);
   try {
     await Deno.writeTextFile(`${cgroup}/a/cgroup.procs`, `${process.pid}`);
-    assert.equal(hasContainers(namespace), true);
+    assert.equal(await hasContainers(namespace), true);
   } finally {
     process.kill("SIGKILL");
     await process.status;
   }
-  assert.equal(hasContainers(namespace), false);
+  assert.equal(await hasContainers(namespace), false);
 
   // The profile of the machine is shared with the agents of other tests.
   const appArmor = { isLoaded: () => false, unload: () => Promise.resolve() };

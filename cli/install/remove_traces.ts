@@ -15,7 +15,7 @@ export async function removeTraces(
   { io, dryRun = false, stopsAgent }: { io: Io; dryRun?: boolean; stopsAgent: boolean },
 ): Promise<boolean> {
   const pid = dryRun && stopsAgent ? undefined : runningAgent(settings.stateDir);
-  if (pid !== undefined || hasContainers(settings.containerdNamespace)) {
+  if (pid !== undefined || await hasContainers(settings.containerdNamespace)) {
     const user = pid === undefined ? "workloads still run" : `an agent still runs (pid ${pid})`;
     await io.out(`${user}, so firewall rules, addresses and cgroups remain until the next boot\n`);
     return true;

@@ -181,7 +181,7 @@ async function removeEmptyCgroup(path: string): Promise<void> {
 export async function removeCgroup(path: string): Promise<void> {
   const endMs = performance.now() + CGROUP_TIMEOUT_MS;
   for (;;) {
-    const groups = await bottomUp(path);
+    const groups = await cgroupTree(path);
     if (groups.length === 0) return;
     let failure: unknown;
     for (const group of groups) {
@@ -200,9 +200,10 @@ export async function removeCgroup(path: string): Promise<void> {
   }
 }
 
-async function bottomUp(path: string): Promise<string[]> {
+/** Returns a cgroup and its descendants, children before their parents; none if it does not exist. */
+export async function cgroupTree(path: string): Promise<string[]> {
   const groups: string[] = [];
-  for (const name of await directories(path)) groups.push(...await bottomUp(`${path}/${name}`));
+  for (const name of await directories(path)) groups.push(...await cgroupTree(`${path}/${name}`));
   return await isDirectory(path) ? [...groups, path] : groups;
 }
 
