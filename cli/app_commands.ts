@@ -60,7 +60,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       finish(await scale(services, options, io));
     });
   workloadCommand(program, "update").description(
-    "change the image of a workload or service, without downtime",
+    "change the image of a workload or service, by a rollout",
   )
     .addOption(parsed("--image <ref>", "the new image", parseImageRef).makeOptionMandatory())
     .addOption(jsonOption())

@@ -48,7 +48,7 @@ export async function scale(services: readonly ServiceScale[], options: Options,
   }, io);
 }
 
-/** Runs `hypercore update ID --image REF`, which changes the image of a workload or service without downtime. */
+/** Runs `hypercore update ID --image REF`, which changes the image of a workload or service by a rollout. */
 export async function update(
   given: string | undefined,
   options: Options & { image: string },
