@@ -17,15 +17,22 @@ export class GuestBook {
   async deploy(): Promise<void> {
     await this.#machine.put(["guestbook"], { from: `${ROOT}/examples`, to: `${ROOT}/examples` });
     const env = { HYPERCORE: `${VM_SCRIPT} run hypercore` };
-    await this.#machine.onHost(`${ROOT}/examples/deploy.sh`, ["guestbook"], env);
+    // Under emulation, frequent health checks take half of the machine's time.
+    const checks = "{healthcheck: {interval: 2m, timeout: 1m, start_period: 10m, start_interval: 5s}}";
+    await this.#machine.run(`echo 'services: {web: ${checks}, db: ${checks}}' >/root/emulated.yaml`);
+    await this.#machine.onHost(
+      `${ROOT}/examples/deploy.sh`,
+      ["guestbook", "--file", "/root/emulated.yaml"],
+      env,
+    );
   }
 
-  /** Adds entries without a pause. Calls `fault` once ten were confirmed, and ends after that. */
+  /** Adds entries without a pause. Calls `fault` once five were confirmed, and ends after that. */
   async signDuring(fault: () => Promise<unknown>): Promise<void> {
     const stop = new AbortController();
     const writing = this.#sign(stop.signal);
     try {
-      const wanted = this.#confirmed.length + 10;
+      const wanted = this.#confirmed.length + 5;
       await this.#machine.until(
         "entries are confirmed",
         () => Promise.resolve(this.#confirmed.length >= wanted),

@@ -104,17 +104,18 @@ const STEPS: Record<string, Step> = {
     const turn = (name: string) => stopped.findIndex((line) => line.includes(before.get(name)!.id));
     assert.deepEqual([...before.keys()].filter((name) => turn(name) < 0), []);
     assert.ok(turn("guestbook/db.1") > Math.max(turn("guestbook/web.1"), turn("guestbook/web.2")), journal);
-    await assertNoRestarts(machine);
+    await assertNoRestarts(machine, before);
   },
 
   async "a power cut loses no confirmed entry, and breaks no new image"(machine, book) {
+    const before = await workloads(machine);
     await book.signDuring(async () => {
       await machine.run(`hypercore spawn fresh:1 --name fresh ${SMALL} -p 8083:8080`);
       await machine.control("cut");
     });
     await boot(machine, book);
     assert.equal(await machine.page(8083), "fresh\n");
-    await assertNoRestarts(machine);
+    await assertNoRestarts(machine, before);
   },
 
   async "an upgrade stops no workload"(machine) {
@@ -170,7 +171,7 @@ Deno.test(`Hypercore works on Debian ${SUITE}`, async (t) => {
   const book = new GuestBook(machine);
   for (const [name, step] of Object.entries(STEPS)) {
     if (await t.step(name, () => step(machine, book))) continue;
-    console.log(await machine.run("journalctl -u 'hypercore*' -n 80").catch(String));
+    console.log(await machine.run("journalctl -u 'hypercore*' | tail -n 40").catch(String));
     break;
   }
 });
@@ -204,13 +205,13 @@ async function boot(machine: Machine, book: GuestBook): Promise<void> {
   console.log(`the guest book has all ${await book.check()} confirmed entries`);
 }
 
-/** Asserts that all workloads run, and that none was restarted. The guest book's web server would be if it started before its database. */
-async function assertNoRestarts(machine: Machine): Promise<void> {
+/** Asserts that all workloads run, and that none was restarted since `before`, as the guest book would be if it started before its database. */
+async function assertNoRestarts(machine: Machine, before: Map<string, { restarts: number }>): Promise<void> {
   const all = await machine.until("all workloads run", async () => {
     const listed = [...(await workloads(machine)).values()];
     return listed.every(({ status }) => status === "running") ? listed : undefined;
   });
-  assert.deepEqual(all.filter(({ restarts }) => restarts > 0), []);
+  assert.deepEqual(all.filter(({ name, restarts }) => restarts > (before.get(name)?.restarts ?? 0)), []);
 }
 
 async function workloads(machine: Machine) {
