@@ -1,5 +1,6 @@
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
 import { imageStore, type ImageStoreParts, openRuntime } from "../runtime/mod.ts";
+import { Ballast } from "../runtime/ballast.ts";
 import { hasContainers } from "../runtime/traces.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import { shortenPacketThreads } from "../runtime/deno/time_slices.ts";
@@ -86,6 +87,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   await using stack = new AsyncDisposableStack();
   // Acquired first and released last, because everything below uses the locked directories.
   stack.use(await lockAgent(config));
+  const ballast = stack.use(await Ballast.open(config.dataDir, log));
   // Opened early to shorten the DNS outage of running containers while the agent restarts.
   const nameServer = stack.use(await NameServer.open({ ...config, log }));
   const token = config.insecure ? undefined : config.token ?? await loadToken(config.dataDir);
@@ -128,6 +130,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         proxy,
         networks,
         nameServer,
+        ballast,
         identity,
         ...keys,
         token,

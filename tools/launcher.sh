@@ -57,7 +57,8 @@ unpack() {
   umask 077
   mkdir -p -- "$cache" 2>/dev/null || fail "cannot create the cache $cache; $hint"
   check_owner
-  fresh=$(mktemp -d "$cache/.new.XXXXXX" 2>/dev/null) || fail "cannot write to the cache $cache; $hint"
+  prune
+  fresh=$(mktemp -d "$cache/.new.XXXXXX" 2>/dev/null) || fail "cannot write to the cache $cache (disk full?); $hint"
   trap 'rm -rf -- "$fresh"' EXIT
   trap 'exit 130' INT TERM HUP
   sum=$(tail -c "+$payload_offset" -- "$0" | sha256sum) || fail "cannot read $0"
@@ -77,7 +78,6 @@ unpack() {
   fi
   rm -rf -- "$fresh"
   trap - EXIT INT TERM HUP
-  prune
   umask "$old_umask"
 }
 
@@ -106,6 +106,9 @@ esac
 # A command hides a token or key from the process list by writing to /proc/self/mem, which Deno permits only with --allow-all.
 case " $* " in ' keys '* | *' --token '* | *' --token='*) allow=--allow-all ;; esac
 export DENO_DIR="$dir/deno" DENO_NO_UPDATE_CHECK=1
+# Deno's caches need disk space. With fewer than 1,000 free blocks, or without inodes, it keeps them in memory, which is slower.
+room=$(stat -f -c '%a %d %c' -- "$dir")
+case $room in ?\ * | ??\ * | ???\ * | *\ ?\ ??*) DENO_DIR=/dev/null ;; esac
 # Otherwise the agent sets this itself and starts again; see runtime/deno/socket_polling.ts.
 case ${1:-} in agent | cluster) export DENO_TOKIO_EVENT_INTERVAL=1 ;; esac
 # shellcheck disable=SC2086

@@ -1,4 +1,6 @@
+import { isDiskFull } from "../../runtime/disk_full.ts";
 import type { Log } from "../../runtime/log.ts";
+import { overwriteFile } from "../../runtime/overwrite_file.ts";
 import { makeDirectory, syncDirectory } from "../../runtime/sync_path.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
 
@@ -6,6 +8,8 @@ const INCARNATION_FILE = "incarnation";
 const CORDON_FILE = "cordoned";
 const PEERS_FILE = "had-peers";
 const TOMBSTONE_FILE = "tombstones.json";
+/** Delay before tombstones are written again after a failure, for example of a full disk, milliseconds. */
+const RETRY_MS = 5_000;
 
 /** Persistent state of a node's cluster membership, in small files in the data directory. */
 export class DurableFacts {
@@ -15,6 +19,8 @@ export class DurableFacts {
   #hadPeers: boolean;
   #saving: Promise<void> | undefined;
   #unsaved: (() => string) | undefined;
+  /** Timer of the next attempt; set from a failed write of the tombstones until one succeeds. */
+  #retry: ReturnType<typeof setTimeout> | undefined;
 
   private constructor(dir: string, options: { isCordoned: boolean; hadPeers: boolean; log: Log }) {
     this.#dir = dir;
@@ -38,12 +44,21 @@ export class DurableFacts {
   /**
    * Determines and stores the incarnation of this agent, a number that increases with each start. It is the current time in
    * milliseconds since the epoch, or the previous incarnation plus 1 if the clock was set back.
+   *
+   * A full disk is no error: if a later run then chooses too low a number, the other members tell it, and it raises its own.
    */
   async incarnation(nowMs: number): Promise<bigint> {
     const path = `${this.#dir}/${INCARNATION_FILE}`;
     const before = Number(await readIfThere(path) ?? 0);
     const next = Math.max(nowMs, Number.isSafeInteger(before) ? before + 1 : 0);
-    await writeWhole(path, `${next}\n`);
+    try {
+      await writeWhole(path, `${next}\n`);
+    } catch (error) {
+      if (!isDiskFull(error)) throw error;
+      await overwriteFile(path, `${next}\n`).catch(() => {
+        this.#log.warn("cannot store the incarnation: the disk is full", { path });
+      });
+    }
     return BigInt(next);
   }
 
@@ -98,18 +113,24 @@ export class DurableFacts {
   async #save(): Promise<void> {
     for (let read = this.#unsaved; read !== undefined; read = this.#unsaved) {
       this.#unsaved = undefined;
+      clearTimeout(this.#retry);
       try {
         await writeWhole(`${this.#dir}/${TOMBSTONE_FILE}`, read());
+        this.#retry = undefined;
       } catch (error) {
-        this.#log.error("cannot store the tombstones", { error: String(error) });
+        if (this.#retry === undefined) {
+          this.#log.error("cannot store the tombstones", { error: String(error) });
+        }
+        this.#retry = setTimeout(() => this.saveTombstones(read), RETRY_MS);
       }
     }
     this.#saving = undefined;
   }
 
-  /** Waits for pending writes of tombstones. */
+  /** Waits for pending writes of tombstones. A failed one is not repeated afterwards. */
   async flush(): Promise<void> {
     await this.#saving;
+    clearTimeout(this.#retry);
   }
 }
 

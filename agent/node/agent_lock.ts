@@ -2,6 +2,8 @@ import { dirname } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import type { AgentConfig } from "../config.ts";
 import { openCLibrary } from "../../runtime/deno/c_library.ts";
+import { isDiskFull } from "../../runtime/disk_full.ts";
+import { overwriteFile } from "../../runtime/overwrite_file.ts";
 import { makeDirectory } from "../../runtime/sync_path.ts";
 
 /** Name of the lock file in the data and state directories; it contains the agent's pid. */
@@ -80,7 +82,9 @@ async function lock(stack: DisposableStack, path: string, action: string): Promi
     }
     await delay(RETRY_MS);
   }
-  Deno.writeTextFileSync(path, `${Deno.pid}\n`);
+  await overwriteFile(path, `${Deno.pid}\n`).catch((error) => {
+    if (!isDiskFull(error)) throw error; // the lock holds without the pid
+  });
 }
 
 function exists(path: string): boolean {

@@ -70,7 +70,7 @@ export async function startNode(
     workloads.volumes.removeAbandonedCopies().catch((error) =>
       parts.log.warn("cannot delete copies of failed moves", { reason: reasonOf(error) })
     );
-    void cluster.imageGarbage.collect();
+    void Promise.resolve(parts.ballast?.makeRoom("routine")).then(() => cluster.imageGarbage.collect());
   }, GARBAGE_INTERVAL_MS);
   stack.defer(() => clearInterval(cleaning));
   networks?.follow({
@@ -141,6 +141,7 @@ function joinCluster(
     ...workloads,
     config: config.cluster,
     dataDir: config.dataDir,
+    ballast: parts.ballast,
     ring,
     secrets,
     enrolment,

@@ -1,4 +1,5 @@
 import type { RuntimeCheck } from "../../runtime/container/runtime_check.ts";
+import type { Ballast } from "../../runtime/ballast.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { Log } from "../../runtime/log.ts";
 import type { GuestNetworks } from "../../runtime/network/mod.ts";
@@ -20,6 +21,8 @@ export interface NodeParts extends NodeKeys {
   networks?: Pick<GuestNetworks, "gateway" | "setVirtualAddresses">;
   /** Name server of the containers, which needs {@linkcode NodeParts.networks}. */
   nameServer?: Pick<NameServer, "resolveBy">;
+  /** Disk space for the time when the disk is full; absent for none. */
+  ballast?: Ballast;
   identity: RotatableIdentity;
   /** Registers a listener for reload requests (SIGHUP). Returns a function that removes the listener. */
   onReload?: (listener: () => void) => () => void;

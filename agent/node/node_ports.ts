@@ -1,4 +1,5 @@
 import type { Audit } from "../api/audit/audit_log.ts";
+import { guardDisk } from "../api/full_disk.ts";
 import { acceptedHosts, bearerOf, type GuardPolicy, localToken } from "../api/guard.ts";
 import { apiHandler } from "../api/handler.ts";
 import { limitToScopes } from "../api/scope.ts";
@@ -42,7 +43,7 @@ export async function openPorts(
   config: AgentConfig,
   options: NodePortsOptions,
 ): Promise<{ apiAddress: HostPort; httpAddress: HostPort }> {
-  const { parts: { log, version }, metrics, cluster, audit, stack } = options;
+  const { parts: { log, version, ballast }, metrics, cluster, audit, stack } = options;
   const apiMetrics = new ApiMetrics(metrics.registry);
   const tokens = new ApiTokens(cluster.records);
   const { token } = options.parts;
@@ -65,7 +66,7 @@ export async function openPorts(
     routes: apiRoutes(config, { ...options, tokens, key, hasOwnCertificate, createLogin }),
     guard,
     audit,
-    interceptors: [limitToScopes(cluster.view)],
+    interceptors: [limitToScopes(cluster.view), ...ballast === undefined ? [] : [guardDisk(ballast)]],
     log,
     count: apiMetrics.call,
     shutdown: options.shutdown,

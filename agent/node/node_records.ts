@@ -1,5 +1,6 @@
 import { performance } from "node:perf_hooks";
 import { RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
+import type { Ballast } from "../../runtime/ballast.ts";
 import type { Log } from "../../runtime/log.ts";
 import { lostRevision } from "../apps/lost_revision.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
@@ -19,12 +20,15 @@ export interface NodeRecordsOptions {
   identity: NodeIdentity;
   /** Returns the secrets that all members share, the current one first. */
   secrets: () => readonly Uint8Array[];
+  ballast?: Pick<Ballast, "makeRoom">;
   log: Log;
 }
 
 /** Opens this node's copy of the cluster's records. Throws an Error if its file cannot be read or written. */
-export async function openRecords({ dir, identity, secrets, log }: NodeRecordsOptions): Promise<RecordStore> {
-  const file = new RecordFile(`${dir}/${RECORD_FILE}`);
+export async function openRecords(
+  { dir, identity, secrets, ballast, log }: NodeRecordsOptions,
+): Promise<RecordStore> {
+  const file = new RecordFile(`${dir}/${RECORD_FILE}`, () => ballast?.makeRoom("routine"));
   try {
     return await RecordStore.open({
       disk: file,

@@ -189,6 +189,7 @@ async function openManager(
     dependenciesOf: (replica) => link.cluster?.dependenciesOf(replica),
     backupProgram: restic,
     runtimeCheck: options.parts.runtimeCheck,
+    ballast: options.parts.ballast,
     devices: new NodeDevices({ allowed: config.allowedDevices ?? [], cdiDirs: config.cdiDirs }),
     node: {
       ...parseContext(config),

@@ -1,3 +1,4 @@
+import type { Ballast } from "../../runtime/ballast.ts";
 import type { Registry } from "prom-client";
 import type { Log } from "../../runtime/log.ts";
 import { AppStore } from "../apps/app_store.ts";
@@ -61,6 +62,7 @@ export interface MemberOptions extends
   NodeKeys {
   dataDir: string;
   addresses: Pick<NodeAddresses, "automatic" | "follow">;
+  ballast?: Pick<Ballast, "makeRoom">;
   proxy: HopEnd & ClusterParts["proxy"];
   /** Registry for the metrics of connections between nodes. */
   registry: Registry;
@@ -83,7 +85,7 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
   stack.use(pins);
   const dir = `${dataDir}/${CLUSTER_DIR}`;
   const clusterKeys = () => own.enrolment?.clusterKeys ?? (secrets?.exist ? secrets.all : ring.keys);
-  const records = await openRecords({ dir, identity: options.identity, secrets: clusterKeys, log });
+  const records = await openRecords({ ...options, dir, secrets: clusterKeys });
   options.workloadSecrets.join(records);
   const identity = pins.handshakeIdentity(options.identity, { isEnrolled: () => secrets?.exist === true });
   const enrolment = own.enrolment = await NodeEnrolment.open({

@@ -18,7 +18,9 @@ export async function openHttp2Server(
   handler: (request: Request) => Promise<Response>,
   signal: AbortSignal,
 ): Promise<Http2Server> {
-  const dir = await Deno.makeTempDir({ prefix: "hypercore-h2-" });
+  const prefix = "hypercore-h2-";
+  // In memory if the disk is full.
+  const dir = await Deno.makeTempDir({ prefix }).catch(() => Deno.makeTempDir({ prefix, dir: "/dev/shm" }));
   let server: Deno.HttpServer | undefined;
   try {
     const path = `${dir}/s`;

@@ -1,4 +1,5 @@
 import { dirname } from "node:path";
+import { DISK_FULL, isDiskFull } from "../../runtime/disk_full.ts";
 import { syncDirectory } from "../../runtime/sync_path.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
 
@@ -20,11 +21,14 @@ const DAMAGED_SUFFIX = ".damaged";
 /** File in which a node stores its records; readable by the owner only. */
 export class RecordFile implements RecordDisk {
   readonly path: string;
+  readonly #makeRoom: (() => Promise<void> | undefined) | undefined;
   #size = 0;
   /** Whether a failed write may have left partial data at the end of the file. */
   #isTorn = false;
 
-  constructor(path: string) {
+  /** `makeRoom` frees some space if the disk is full. A node must learn of removals and revocations even then. */
+  constructor(path: string, makeRoom?: () => Promise<void> | undefined) {
+    this.#makeRoom = makeRoom;
     this.path = path;
   }
 
@@ -40,6 +44,18 @@ export class RecordFile implements RecordDisk {
   }
 
   async append(bytes: Uint8Array): Promise<void> {
+    try {
+      await this.#append(bytes);
+    } catch (error) {
+      if (!isDiskFull(error)) throw error;
+      await this.#makeRoom?.();
+      await this.#append(bytes).catch((cause) => {
+        throw isDiskFull(cause) ? new Error(DISK_FULL, { cause }) : cause;
+      });
+    }
+  }
+
+  async #append(bytes: Uint8Array): Promise<void> {
     using file = await Deno.open(this.path, { write: true, create: true, mode: 0o600 });
     try {
       if (this.#isTorn) await file.truncate(this.#size);

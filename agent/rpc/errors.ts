@@ -1,5 +1,6 @@
 import { Code, ConnectError, type Interceptor } from "@connectrpc/connect";
 import { ExecStartFailureSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
+import { diskFull, isDiskFull } from "../../runtime/disk_full.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../runtime/errors.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
 import type { Log } from "../../runtime/log.ts";
@@ -31,6 +32,7 @@ export function toConnectError(error: unknown, log: Log): ConnectError {
   if (error instanceof DOMException && error.name === "AbortError") {
     return new ConnectError("Cannot go on: canceled", Code.Canceled);
   }
+  if (isDiskFull(error)) return toConnectError(diskFull("store the change"), log);
   log.error("a call failed unexpectedly", { error: error instanceof Error ? error.stack : String(error) });
   return new ConnectError("Cannot answer: internal error, see the agent's log", Code.Internal);
 }

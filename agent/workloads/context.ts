@@ -1,4 +1,5 @@
 import { AbortScope } from "../../runtime/abort_scope.ts";
+import type { Ballast } from "../../runtime/ballast.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { Log } from "../../runtime/log.ts";
@@ -72,6 +73,8 @@ export interface WorkloadManagerOptions {
   backupProgram?: { require(): Promise<void> };
   /** `failure` is the reason why this node cannot start containers; it then admits no workloads. */
   runtimeCheck?: { readonly failure: string | undefined };
+  /** Disk space for removals while the disk is full; absent for none. */
+  ballast?: Pick<Ballast, "isFull" | "makeRoom" | "requireRoom">;
   /** Devices of this node; absent if workloads cannot use devices. */
   devices?: Pick<NodeDevices, "check">;
   /** Dependencies between the services of applications; absent for none. */

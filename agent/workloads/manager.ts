@@ -179,6 +179,7 @@ export class WorkloadManager implements AsyncDisposable {
     if (owner !== undefined) {
       throw new RuntimeError("precondition", `Cannot remove volume "${name}": workload ${owner} has it`);
     }
+    await this.#context.options.ballast?.makeRoom("removal");
     await this.#context.options.volumes?.remove(name);
   }
 

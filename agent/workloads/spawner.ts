@@ -37,6 +37,7 @@ export async function dryRun(context: WorkloadContext, request: VmSpawnRequest):
   const spec = parseSpawn(request, node);
   checkRuntime(context);
   checkRunning(context);
+  await context.options.ballast?.requireRoom("spawn the workload");
   const chosen = await policies?.choose(request);
   await Promise.all([volumes?.check(spec.mounts), devices?.check(spec)]);
   if (spec.backup !== undefined) await context.options.backupProgram?.require();
@@ -120,6 +121,7 @@ async function admit(
   const { node, nowMs, policies, devices } = context.options;
   const spec = parseSpawn(request, node);
   checkRuntime(context);
+  await context.options.ballast?.requireRoom("spawn the workload");
   await devices?.check(spec);
   const chosen = await policies?.choose(request);
   if (spec.backup !== undefined) await context.options.backupProgram?.require();

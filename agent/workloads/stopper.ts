@@ -30,7 +30,7 @@ export function stopWorkload(
 
 async function carryOut(context: WorkloadContext, workload: Workload, options: StopOptions): Promise<void> {
   const { graceMs = workload.spec.stopGraceMs } = options;
-  const { engine, log } = context.options;
+  const { engine, ballast, log } = context.options;
   const { id } = workload;
   const address = isExposed(workload.spec) ? workload.routable.address : undefined;
   workload.setTimer(undefined);
@@ -48,6 +48,12 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
   workload.abort.abort(new RuntimeError("canceled", `Cannot start workload "${id}": it is being stopped`));
   try {
     await context.queue.run(id, async () => {
+      if (await ballast?.isFull()) {
+        // The process ends first, because it may be the one that takes all space that is released.
+        await context.drain(workload, { address, graceMs });
+        await engine.end(id, { graceMs, signal: context.closing.signal }).catch(() => {}); // the removal reports it
+        await ballast?.makeRoom("removal");
+      }
       await Promise.all([
         markStopping(context, workload, disk),
         context.drain(workload, { address, graceMs }),

@@ -1,4 +1,5 @@
 import { statSync } from "node:fs";
+import { isDiskFull } from "../disk_full.ts";
 import type { Log } from "../log.ts";
 import { reasonOf } from "../reason.ts";
 
@@ -68,7 +69,7 @@ export class RuntimeCheck implements AsyncDisposable {
       if (signal.aborted) return;
       const reason = reasonOf(error);
       // A full disk says nothing about the runtime, and the node must accept the commands that free space.
-      this.#record(/no space left on device|quota exceeded/i.test(reason) ? this.failure : failureOf(reason));
+      this.#record(isDiskFull(error) ? this.failure : failureOf(reason));
     }
   }
 

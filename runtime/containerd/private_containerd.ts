@@ -2,8 +2,10 @@ import { spawn } from "node:child_process";
 import { closeSync, openSync, readdirSync } from "node:fs";
 import process from "node:process";
 import { setTimeout as delay } from "node:timers/promises";
+import { isDiskFull } from "../disk_full.ts";
 import { RuntimeError } from "../errors.ts";
 import { containerdConfig } from "./config.ts";
+import { overwriteFile } from "../overwrite_file.ts";
 import { reasonOf } from "../reason.ts";
 import { makeDirectory } from "../sync_path.ts";
 
@@ -87,7 +89,7 @@ export class PrivateContainerd {
     try {
       await makeDirectory(dir, { mode: 0o700 });
       await Deno.mkdir(stateDir, { recursive: true, mode: 0o711 });
-      await Deno.writeTextFile(this.#configFile, config, { mode: 0o600 });
+      await overwriteFile(this.#configFile, config);
       log = openSync(this.logFile, "a", 0o600);
     } catch (error) {
       throw new RuntimeError("precondition", `Cannot start containerd in "${dir}": ${reasonOf(error)}`, {
@@ -165,7 +167,9 @@ export class PrivateContainerd {
   }
 
   async #note(pid: number): Promise<void> {
-    await Deno.writeTextFile(this.#pidFile, String(pid), { mode: 0o600 });
+    await overwriteFile(this.#pidFile, String(pid)).catch((error) => {
+      if (!isDiskFull(error)) throw error; // `running` finds the process without the file
+    });
   }
 
   /**

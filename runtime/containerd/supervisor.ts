@@ -148,7 +148,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
 
   /** Records that another program's containerd has this node's containers. */
   async #noteExternal(socket: string): Promise<void> {
-    if (socket === this.#privateSocket) return;
+    if (socket === this.#privateSocket || await readIfThere(this.#externalFile) === socket) return;
     await makeDirectory(this.#options.dataDir, { mode: 0o711 });
     await writeAtomically(this.#externalFile, socket);
   }

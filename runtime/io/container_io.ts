@@ -15,7 +15,7 @@ import { KeyedLock } from "../keyed_lock.ts";
 import { Libc } from "./libc.ts";
 import { LogFile } from "./log_file.ts";
 import { readDatedLog } from "./dated_log.ts";
-import { punchHole } from "./log_storage.ts";
+import { canPunchHoles } from "./log_storage.ts";
 import type { LogLimits } from "./log_window.ts";
 import type { ContainerUser } from "./process_spec.ts";
 import { LogRotator, type RotationStats } from "./rotator.ts";
@@ -101,7 +101,7 @@ export class ContainerIo implements AsyncDisposable {
       libc,
       root: this.#pipeRoot,
     });
-    if (await this.#canPunch()) this.#rotating = this.#rotator.run(this.#stopped.signal);
+    if (await canPunchHoles(this.#options)) this.#rotating = this.#rotator.run(this.#stopped.signal);
   }
 
   /** Statistics of log trimming since the start. */
@@ -400,24 +400,6 @@ export class ContainerIo implements AsyncDisposable {
         }
         await removeIfThere(directory);
       }
-    }
-  }
-
-  /** Reports whether the logs' file system supports hole punching. */
-  async #canPunch(): Promise<boolean> {
-    const probe = `${this.#options.logDir}/.probe-${crypto.randomUUID()}`;
-    try {
-      await Deno.writeFile(probe, new Uint8Array(8192), { mode: 0o600 });
-      await punchHole(probe, 0, 4096);
-      return true;
-    } catch (error) {
-      this.#options.log.error("logs are kept without limit: the file system cannot free a part of a file", {
-        logDir: this.#options.logDir,
-        error: String(error),
-      });
-      return false;
-    } finally {
-      await removeIfThere(probe);
     }
   }
 }

@@ -1,4 +1,6 @@
+import { isDiskFull } from "../disk_full.ts";
 import { RuntimeError } from "../errors.ts";
+import type { Log } from "../log.ts";
 import { errorFromIo } from "./io_error.ts";
 import { decodeBase, encodeBase } from "./log_window.ts";
 
@@ -82,4 +84,23 @@ export async function punchHole(path: string, from: number, to: number): Promise
   const reason = new TextDecoder().decode(output.stderr).trim() || `fallocate ended with ${output.code}`;
   const code = /not supported|unsupported/i.test(reason) ? "precondition" : "failed";
   throw new RuntimeError(code, `Cannot trim log "${path}": ${reason}`);
+}
+
+/** Reports whether the file system of the logs supports {@linkcode punchHole}. Logs an error if it does not. */
+export async function canPunchHoles({ logDir, log }: { logDir: string; log: Log }): Promise<boolean> {
+  const probe = `${logDir}/.probe-${crypto.randomUUID()}`;
+  try {
+    await Deno.writeFile(probe, new Uint8Array(8192), { mode: 0o600 });
+    await punchHole(probe, 0, 4096);
+    return true;
+  } catch (error) {
+    if (isDiskFull(error)) return true; // most file systems do, and trimming frees space
+    log.error("logs are kept without limit: the file system cannot free a part of a file", {
+      logDir,
+      error: String(error),
+    });
+    return false;
+  } finally {
+    await Deno.remove(probe).catch(() => {}); // it could not be created
+  }
 }

@@ -1,6 +1,6 @@
+import { isDiskFull } from "../disk_full.ts";
 import { RuntimeError } from "../errors.ts";
 import { helperEnvironment } from "../network/command.ts";
-import { reasonOf } from "../reason.ts";
 
 /** Maximum number of characters to keep of a process's error output. Earlier output is discarded. */
 const MAX_MESSAGE = 4_096;
@@ -57,7 +57,7 @@ export class FileHelper implements AsyncDisposable {
     const [{ code }, message] = await Promise.all([this.#child.status, this.#message]);
     this.#signal.throwIfAborted();
     if (code === 0 || accepted.includes(code)) return code;
-    if (/No space left on device|quota exceeded/i.test(`${message} ${reasonOf(this.#failure)}`)) {
+    if (isDiskFull(message) || isDiskFull(this.#failure)) {
       throw new RuntimeError("exhausted", "the disk is full", { cause: this.#failure });
     }
     if (this.#failure instanceof RuntimeError) throw this.#failure;

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { TestDisk } from "../support/disk.ts";
 
 const ROOT = join(dirname(fileURLToPath(import.meta.url)), "../..");
 
@@ -66,6 +67,17 @@ Deno.test("the build is one self-contained executable", async (t) => {
         assert.equal((await run(["version"], cache)).code, 0);
         assert.equal(Deno.statSync(main).mode! & 0o777, 0o400);
       }
+    });
+    await t.step("an unpacked copy runs on a full disk", async () => {
+      await using disk = await TestDisk.create({ sizeBytes: 160 << 20 });
+      const cache = join(disk.path, "cache");
+      await command("cp", ["-a", join(dir, "a"), cache]);
+      await Deno.remove(join(unpacked(cache), "deno"), { recursive: true });
+      await Deno.mkdir(join(unpacked(cache), "deno"));
+      await disk.fill();
+      const { code, err } = await run(["version"], cache);
+      assert.deepEqual([code, err], [0, ""]);
+      assert.deepEqual([...Deno.readDirSync(join(unpacked(cache), "deno"))], []);
     });
     await t.step("an unwritable cache is reported in one line", async () => {
       const { code, err } = await run(["version"], "/proc/hypercore");

@@ -127,7 +127,7 @@ Deno.test("a full disk is reported, changes nothing, and is recovered from", asy
     timeoutMs: 60_000,
   });
   const outcome = await agent.cli(["spawn", "--image-ref", IMAGE, "--mem", "64"]);
-  assertRefused(outcome, { code: 1, message: /[Nn]o space left on device/ });
+  assertRefused(outcome, { code: 1, message: /the node's disk is full; free space with/ });
   assert.match(await agent.page(id), /^Hello/, "what runs goes on");
   assert.equal((await agent.list()).length, 1);
   await Deno.remove(filler);

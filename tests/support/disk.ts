@@ -94,7 +94,15 @@ export class TestDisk implements AsyncDisposable {
     }
   }
 
-  /** Releases the space that {@linkcode fill} took. */
+  /** Takes all free inodes, with empty files. May be repeated. */
+  async fillInodes(): Promise<void> {
+    const dir = `${this.path}/filler`;
+    await Deno.mkdir(dir, { recursive: true });
+    const script = 'cd "$0" && seq -f "$1-%.0f" "$(stat -f -c %d .)" | xargs -r touch; true';
+    await run("sh", "-c", script, dir, crypto.randomUUID().slice(0, 8));
+  }
+
+  /** Releases what {@linkcode fill} and {@linkcode fillInodes} took. */
   async free(): Promise<void> {
     await Deno.remove(`${this.path}/filler`, { recursive: true });
     await this.sync();

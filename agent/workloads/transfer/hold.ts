@@ -31,6 +31,7 @@ export async function holdWorkload(
     await context.queue.run(id, async () => {
       const isServing = ["running", "sleeping", "backing-off"].includes(workload.phase);
       if (workload.hold !== hold || !isServing) throw refusal(id, `it is ${workload.phase}`);
+      await context.options.ballast?.makeRoom("removal");
       await endRun(context, workload, { reason: "the rest of its data is being moved" });
     });
   } catch (error) {
@@ -76,6 +77,7 @@ export function giveWorkload(
     if (workload.record.givenTo !== undefined) return workload.record.givenTo === successor.nodeId;
     const isHeld = isHeldFor(workload, successor) && workload.record.isHeld === true;
     if (!isHeld || workload.phase !== "backing-off") return false;
+    await context.options.ballast?.makeRoom("removal");
     await storeSurely(context, () => context.options.engine.setLabels(id, givenLabels(successor.nodeId)));
     dropHold(workload);
     workload.record = { ...workload.record, givenTo: successor.nodeId, isStopping: true };
