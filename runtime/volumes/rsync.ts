@@ -33,6 +33,10 @@ const RECEIVE = 'exec 3<&0 4>&1 </dev/null >/dev/null; exec rsync "$@"';
  * names, rsync copies all other files and then reports a protocol error (2).
  */
 const CHANGED = [2, 23, 24];
+/** Exit code of the receiving rsync if the sender's has ended early. That also happens, rarely, while files change. */
+const BROKEN_OFF = 12;
+/** Number of attempts of a pass that breaks off while the workload runs. */
+const LIVE_ATTEMPTS = 3;
 /** Timeout of `rsync --version`, milliseconds. */
 const VERSION_MS = 60_000;
 
@@ -81,6 +85,8 @@ export class FileReceiver {
   readonly #path: string;
   readonly #open: OpenPass;
   readonly #changes = new ChangedFiles();
+  /** Whether the changes of the current pass are marked in the copy. Only then can another pass continue after a failure. */
+  #isMarked = false;
 
   constructor(path: string, open: OpenPass) {
     this.#path = path;
@@ -92,18 +98,32 @@ export class FileReceiver {
    * returns only when the copy is on the disk. After a failure, a new receiver must continue.
    */
   async receive({ isFinal, signal }: { isFinal: boolean; signal: AbortSignal }): Promise<void> {
+    for (let left = isFinal ? 0 : LIVE_ATTEMPTS - 1;; left--) {
+      if (await this.#attempt({ isFinal, canRepeat: left > 0, signal })) break;
+    }
+    if (isFinal) await syncFileSystem(this.#path, signal);
+  }
+
+  /** Runs rsync once. Returns false if the pass has broken off and may be repeated. */
+  async #attempt(
+    { isFinal, canRepeat, signal }: { isFinal: boolean; canRepeat: boolean; signal: AbortSignal },
+  ): Promise<boolean> {
+    this.#isMarked = false;
     const args = ["-c", RECEIVE, "sh", ...RECEIVER, "--rsh", RELAY, "source:/", `${this.#path}/`];
     const done = new AbortController();
     using scope = new AbortScope([signal, done.signal]);
     await using process = new FileHelper("sh", args, signal);
     const fed = process.feed(this.#exchange(process.output, scope.signal));
     try {
-      await process.end({ accepted: isFinal ? [] : CHANGED });
+      const accepted = isFinal ? [] : CHANGED;
+      const code = await process.end({ accepted: [...accepted, BROKEN_OFF] });
+      if (code === BROKEN_OFF && canRepeat && this.#isMarked) return false;
+      await process.end({ accepted });
       await fed;
+      return true;
     } finally {
       done.abort();
     }
-    if (isFinal) await syncFileSystem(this.#path, signal);
   }
 
   /** Sends the output of the local rsync, and yields that of the sender's. rsync waits for it before it looks at the copy. */
@@ -115,6 +135,7 @@ export class FileReceiver {
       const rest = await this.#changes.read(data, { senderMs, askedMs, answeredMs: performance.now() });
       if (rest === undefined) continue; // the end of the call, or rsync, reports it
       await this.#changes.distrust(this.#path, signal);
+      this.#isMarked = true;
       yield rest;
       yield* { [Symbol.asyncIterator]: () => data };
     }

@@ -1,3 +1,4 @@
+import assert from "node:assert/strict";
 import { backUpConsistently } from "../../agent/backups/consistent_backup.ts";
 import { RepositoryStore } from "../../agent/backups/repository_store.ts";
 import { Restic } from "../../agent/backups/restic.ts";
@@ -86,6 +87,29 @@ seeded("a move copies files exactly, however they change meanwhile", [1, 2, 3, 4
     assertSameTree(await files.describe(copy), await files.describe());
     await files.change(30);
   }
+});
+
+seeded("a pass that breaks off while the workload runs is repeated", [1], async ({ dir, files, target }) => {
+  const copy = `${target.path}/copy`;
+  await Deno.mkdir(copy);
+  let passes = 0;
+  const receiver = new FileReceiver(copy, async function* (sinceMs, signal) {
+    const isBroken = ++passes === 1;
+    for await (const { stream, startedAtMs } of sender(dir)(sinceMs, signal)) {
+      const data = async function* () {
+        let bytes = 0;
+        for await (const part of stream.data()) {
+          if (isBroken && bytes > 20_000) throw new Error("broken off");
+          bytes += part.length;
+          yield part;
+        }
+      };
+      yield { stream: { ...stream, data }, startedAtMs };
+    }
+  });
+  await receiver.receive({ isFinal: false, signal });
+  assert.equal(passes, 2);
+  assertSameTree(await files.describe(copy), await files.describe());
 });
 
 seeded("an import has the files of its export", [1, 5, 7], async (scene) => {

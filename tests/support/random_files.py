@@ -18,7 +18,7 @@ PUNCH_HOLE, KEEP_SIZE = 2, 1
 libc = ctypes.CDLL(None)
 # Files that stay mapped, as those of a database do.
 mappings = []
-# Each (inode, path) that a directory had while changes ran in the background.
+# Each (inode, path) that a directory had since changes began to run in the background.
 former_places = None
 
 
@@ -102,7 +102,7 @@ def remove():
 
 
 def move(source, target):
-    # A directory does not return to a path within one pass: see docs/decisions/file-changes.md.
+    # A directory does not return to a path between the start of one pass and the next: see docs/decisions/file-changes.md.
     if former_places is not None and is_a(stat.S_ISDIR, source):
         inode = os.lstat(source).st_ino
         if (inode, target) in former_places:
@@ -281,6 +281,7 @@ for line in sys.stdin:
     if "describe" in request:
         answer = describe(os.fsencode(request["describe"]))
     print(json.dumps(answer), flush=True)
-    former_places = set() if request.get("continue") else None
+    if request.get("continue") and former_places is None:
+        former_places = set()
     while request.get("continue") and not select.select([sys.stdin], [], [], 0.002)[0]:
         change()
