@@ -55,8 +55,10 @@ export async function lockAgent(config: LockedParts): Promise<Disposable> {
 /** Returns the pid of the agent that uses a state directory; undefined if it has ended. */
 export function runningAgent(stateDir: string): number | undefined {
   const path = `${stateDir}/${LOCK_FILE}`;
-  const pid = exists(path) ? Number(Deno.readTextFileSync(path)) : 0;
-  return pid > 0 && exists(`/proc/${pid}`) ? pid : undefined;
+  if (!exists(path)) return undefined;
+  // The file keeps the pid of an agent that has ended, which another process may have by now.
+  using file = Deno.openSync(path);
+  return file.tryLockSync(false) ? undefined : Number(Deno.readTextFileSync(path));
 }
 
 /**

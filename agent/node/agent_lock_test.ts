@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { LOCK_FILE, lockAgent, type LockedParts } from "./agent_lock.ts";
+import { LOCK_FILE, lockAgent, type LockedParts, runningAgent } from "./agent_lock.ts";
 
 const HOLDER = `
 import { lockAgent } from "${new URL("./agent_lock.ts", import.meta.url)}";
@@ -26,8 +26,12 @@ Deno.test("two agents share no data directory, state directory or containerd nam
       await assert.rejects(() => lockAgent(tried), { message: running }, shared);
     }
     (await lockAgent(parts(other)))[Symbol.dispose]();
+    assert.equal(runningAgent(`${dir}/state`), holder.pid);
     holder.kill("SIGKILL");
     await holder.status;
+    // Another process has got the pid.
+    await Deno.writeTextFile(`${dir}/state/${LOCK_FILE}`, "1\n");
+    assert.equal(runningAgent(`${dir}/state`), undefined);
     using _lock = await lockAgent(parts());
     await assert.rejects(() => lockAgent(parts()), { message: new RegExp(`pid ${Deno.pid}`) });
   } finally {
