@@ -46,8 +46,12 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
   const dir = await Deno.makeTempDir({ prefix: "hc-folders-" });
   stack.defer(() => Deno.remove(dir, { recursive: true }));
   for (const path of ["db/inner", "single"]) await Deno.mkdir(`${dir}/${path}`, { recursive: true });
+  const runtimeCheck = { hasResult: true, failure: undefined as string | undefined };
   const { nodes } = stack.use(
-    await startNodes(["n1", "n2", "n3"], () => ({ config: { allowedMounts: [dir] } })),
+    await startNodes(
+      ["n1", "n2", "n3"],
+      () => ({ config: { allowedMounts: [dir] }, parts: { runtimeCheck } }),
+    ),
   );
   const apps = clientOf(nodes[0], AppService);
   const admin = clientOf(nodes[0], ClusterAdminService);
@@ -99,6 +103,16 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     const broken = db("broken", { restart: "no", health: { test: ["NONE"] } });
     assert.notEqual((await follow(apps.deploy(shop(broken)))).problem, "");
     await started("broken", "1");
+  });
+
+  await t.step("an update stops nothing on a node that could start no replica again", async () => {
+    const before = await containers(nodes);
+    runtimeCheck.failure = "runc is out of order";
+    const { problem } = await follow(apps.deploy(shop(db("2"))));
+    const after = await containers(nodes);
+    runtimeCheck.failure = undefined;
+    assert.match(problem, /runc is out of order/);
+    assert.deepEqual(after, before);
   });
 
   await t.step("under another name, and with a folder inside the first", async () => {

@@ -11,8 +11,10 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
+import { reasonOf } from "../../runtime/reason.ts";
 import type { Images } from "../images/images.ts";
 import { workloadState } from "../workloads/convert.ts";
+import { namedNode } from "../workloads/folders.ts";
 import { spawnWarnings } from "../workloads/warnings.ts";
 import type { LostVolumes } from "../backups/lost_volumes.ts";
 import type { NodeBeacon } from "../beacon/node_beacon.ts";
@@ -160,10 +162,19 @@ export class LocalNode {
     return taken === undefined ? answer : { ...answer, hasHealthCheck: false };
   }
 
-  /** Creates the standby of a replica that will start on this node. Returns whether it has one. Never throws. */
+  /**
+   * Creates the standby of a replica whose predecessor on this node must stop first. Returns whether it has one. Throws `precondition`
+   * if this node could start neither of them afterwards, unless the request names another node.
+   */
   async standBy(request: VmSpawnRequest, options: { id: string; signal?: AbortSignal }): Promise<boolean> {
-    const { manager, core } = this.#parts;
+    const { manager, core, nodeId, nodeName } = this.#parts;
     if (this.isCordoned || core.isStopped(options.id)) return false;
+    if ([undefined, nodeId, nodeName].includes(namedNode(request))) {
+      await manager.checkNode().catch((cause) => {
+        const message = `Cannot replace the replica on node "${nodeName}": ${reasonOf(cause)}`;
+        throw new RuntimeError("precondition", message, { cause });
+      });
+    }
     return await manager.standBy(this.#addressed(request), options);
   }
 

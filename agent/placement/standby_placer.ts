@@ -1,7 +1,9 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { RuntimeError } from "../../runtime/errors.ts";
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { signCommand } from "../beacon/signed_command.ts";
+import { isUnimplemented } from "../peer/errors.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import { requiredRecords } from "../secrets/requested_secrets.ts";
 import { STANDBY_MS } from "../workloads/limits.ts";
@@ -35,8 +37,8 @@ export class StandbyPlacer {
   }
 
   /**
-   * Asks a node to create a workload's standby. Never throws: if the node has no room, does not answer or is of an earlier version,
-   * the container is created at its start.
+   * Asks a node to create a workload's standby. If the node has no room, does not answer or is of an earlier version, the container
+   * is created at its start. Throws only `precondition`, if the node admits no workloads: the predecessor must not stop then.
    */
   async standBy(request: VmSpawnRequest, options: PlaceStandby): Promise<void> {
     const { id, to } = options;
@@ -47,6 +49,9 @@ export class StandbyPlacer {
         this.#standbys.set(id, { nodeId: to, endMs: nowMs + STANDBY_MS });
       }
     } catch (error) {
+      if (error instanceof RuntimeError && error.code === "precondition" && !isUnimplemented(error)) {
+        throw error;
+      }
       this.#parts.log.info("a workload gets no standby", { id, reason: reasonOf(error) });
     }
   }

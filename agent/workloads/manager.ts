@@ -15,7 +15,7 @@ import { parseIdOrName } from "./parse_spawn.ts";
 import { listedName } from "./replica_name.ts";
 import { domainUrl, workloadUrl } from "./routes.ts";
 import { restartWorkload } from "./manual_restart.ts";
-import { dryRun, spawnWorkload, type WorkloadStart } from "./spawner.ts";
+import { checkNode, dryRun, spawnWorkload, type WorkloadStart } from "./spawner.ts";
 import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/sleeper.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
@@ -65,6 +65,11 @@ export class WorkloadManager implements AsyncDisposable {
     } finally {
       signal.removeEventListener("abort", onAbort);
     }
+  }
+
+  /** Rejects with the reason if this node admits no workload at all; see {@linkcode checkNode}. */
+  checkNode(): Promise<void> {
+    return checkNode(this.#context);
   }
 
   /** Checks whether this node would admit a spawn request, without creating anything. Rejects if it would not. */

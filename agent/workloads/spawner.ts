@@ -35,9 +35,7 @@ import { reasonOf } from "../../runtime/reason.ts";
 export async function dryRun(context: WorkloadContext, request: VmSpawnRequest): Promise<void> {
   const { node, policies, volumes, devices } = context.options;
   const spec = parseSpawn(request, node);
-  checkRuntime(context);
-  checkRunning(context);
-  await context.options.ballast?.requireRoom("spawn the workload");
+  await checkNode(context);
   const chosen = await policies?.choose(request);
   await Promise.all([volumes?.check(spec.mounts), devices?.check(spec)]);
   if (spec.backup !== undefined) await context.options.backupProgram?.require();
@@ -51,10 +49,14 @@ export async function dryRun(context: WorkloadContext, request: VmSpawnRequest):
   await using _ports = await reservePorts(context, spec);
 }
 
-/** Throws `precondition` if this node cannot start containers. */
-function checkRuntime({ options: { runtimeCheck } }: WorkloadContext): void {
-  if (runtimeCheck?.failure === undefined) return;
-  throw new RuntimeError("precondition", `Cannot admit the workload: ${runtimeCheck.failure}`);
+/** Throws if this node admits no workload at all: it cannot start containers, it is stopping, or its disk is full. */
+export async function checkNode(context: WorkloadContext): Promise<void> {
+  const { runtimeCheck, ballast } = context.options;
+  if (runtimeCheck?.failure !== undefined) {
+    throw new RuntimeError("precondition", `Cannot admit the workload: ${runtimeCheck.failure}`);
+  }
+  checkRunning(context);
+  await ballast?.requireRoom("spawn the workload");
 }
 
 /**
@@ -120,8 +122,7 @@ async function admit(
 ): Promise<{ workload: Workload; admission: Admission | undefined }> {
   const { node, nowMs, policies, devices } = context.options;
   const spec = parseSpawn(request, node);
-  checkRuntime(context);
-  await context.options.ballast?.requireRoom("spawn the workload");
+  await checkNode(context);
   await devices?.check(spec);
   const chosen = await policies?.choose(request);
   if (spec.backup !== undefined) await context.options.backupProgram?.require();
