@@ -23,8 +23,9 @@ export function containerMounts(
     source,
     options,
   });
+  // The files can be on a file system such as /run, whose options a user namespace may not clear.
   const bind = (destination: string, source: string) =>
-    mount(destination, "bind", ["bind", "rprivate", "nosuid", "nodev"], source);
+    mount(destination, "bind", ["bind", "rprivate", ...noExec], source);
   return [
     mount("/proc", "proc", noExec),
     mount("/dev", "tmpfs", ["nosuid", "strictatime", "mode=755", "size=65536k"]),

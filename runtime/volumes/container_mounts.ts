@@ -5,6 +5,7 @@ import { KeyedLock } from "../keyed_lock.ts";
 import { type LayerAccess, snapshotLayers, type SnapshotMount, type SpecMount } from "../oci/mod.ts";
 import { fillVolume } from "./fill_volume.ts";
 import { anonymousName } from "./names.ts";
+import { isNoExec } from "./no_exec.ts";
 import { TakenVolumes } from "./taken_volumes.ts";
 import { kernelDirectory, MAX_MOUNTS, targetProblem } from "./targets.ts";
 import { volumeSize } from "./volume_size.ts";
@@ -202,7 +203,8 @@ async function resolveMount(
     return specMount("tmpfs", { source: "tmpfs", target, isReadOnly }, ["noexec", "mode=1777", size]);
   }
   const source = mount.type === "bind" ? mount.source : await volumePath(mount);
-  return specMount("bind", { source, target, isReadOnly }, ["rbind", "rprivate"]);
+  const kept = mount.type === "bind" && await isNoExec(source) ? ["noexec"] : [];
+  return specMount("bind", { source, target, isReadOnly }, ["rbind", "rprivate", ...kept]);
 }
 
 interface VolumeRequest extends MountRequest {
