@@ -8,6 +8,7 @@ services:
     environment:
       PGHOST: db
       PGUSER: postgres
+      PGCONNECT_TIMEOUT: "5"
       PGPASSWORD: &password ${DB_PASSWORD:-change-me}
     ports:
       - "8081:8080"

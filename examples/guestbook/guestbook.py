@@ -23,7 +23,7 @@ class GuestBook(BaseHTTPRequestHandler):
 
     def do_GET(self):
         # The environment has the address and the password of the database.
-        with psycopg2.connect(connect_timeout=5) as connection, connection.cursor() as cursor:
+        with psycopg2.connect() as connection, connection.cursor() as cursor:
             cursor.execute("select text from entries order by id desc limit 20")
             entries = "".join(f"<li>{html.escape(text)}" for (text,) in cursor.fetchall())
             cursor.execute("select count(*) from entries")
@@ -32,7 +32,7 @@ class GuestBook(BaseHTTPRequestHandler):
 
     def do_POST(self):
         form = parse_qs(self.rfile.read(int(self.headers["content-length"])).decode())
-        with psycopg2.connect(connect_timeout=5) as connection, connection.cursor() as cursor:
+        with psycopg2.connect() as connection, connection.cursor() as cursor:
             cursor.execute("insert into entries (text) values (%s)", [form["text"][0][:200]])
         self.answer(303, "", location="/")
 
@@ -45,7 +45,7 @@ class GuestBook(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
-with psycopg2.connect(connect_timeout=5) as connection, connection.cursor() as cursor:
+with psycopg2.connect() as connection, connection.cursor() as cursor:
     cursor.execute("select pg_advisory_xact_lock(1)")  # the replicas start at the same time
     cursor.execute("create table if not exists entries (id serial primary key, text text not null)")
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())

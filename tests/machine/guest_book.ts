@@ -17,9 +17,10 @@ export class GuestBook {
   async deploy(): Promise<void> {
     await this.#machine.put(["guestbook"], { from: `${ROOT}/examples`, to: `${ROOT}/examples` });
     const env = { HYPERCORE: `${VM_SCRIPT} run hypercore` };
-    // Under emulation, frequent health checks take half of the machine's time.
-    const checks = "{healthcheck: {interval: 2m, timeout: 1m, start_period: 10m, start_interval: 5s}}";
-    await this.#machine.run(`echo 'services: {web: ${checks}, db: ${checks}}' >/root/emulated.yaml`);
+    // Under emulation, frequent health checks take half of the machine's time, and a connection can take more than 5 s.
+    const healthcheck = { interval: "2m", timeout: "1m", start_period: "10m", start_interval: "5s" };
+    const services = { web: { healthcheck, environment: { PGCONNECT_TIMEOUT: "120" } }, db: { healthcheck } };
+    await this.#machine.run(`echo '${JSON.stringify({ services })}' >/root/emulated.yaml`);
     await this.#machine.onHost(
       `${ROOT}/examples/deploy.sh`,
       ["guestbook", "--file", "/root/emulated.yaml"],
