@@ -25,7 +25,7 @@ export async function shutDown(context: WorkloadContext): Promise<void> {
   }
   await stopInOrder(all, {
     dependenciesOf,
-    stop: (workload) => logged(workload.id, log, endProcess(context, workload)),
+    stop: (workload) => logged(workload.id, log, () => endProcess(context, workload)),
   });
 }
 
@@ -55,13 +55,13 @@ export async function shutDownUnattended(engine: ContainerEngine, log: Log): Pro
   await Promise.all((await engine.list()).map(async ({ id, labels, status }) => {
     const record = decodeLabels(labels);
     if (record === undefined || record instanceof Error || status === "no-task") return;
-    await logged(id, log, engine.end(id, { graceMs: parseStored(record.request).stopGraceMs }));
+    await logged(id, log, () => engine.end(id, { graceMs: parseStored(record.request).stopGraceMs }));
   }));
 }
 
-async function logged(id: string, log: Log, ending: Promise<void>): Promise<void> {
+async function logged(id: string, log: Log, end: () => Promise<void>): Promise<void> {
   try {
-    await ending;
+    await end();
     log.info("workload stopped for the shutdown", { id });
   } catch (error) {
     log.error("cannot stop a workload for the shutdown", { id, error: reasonOf(error) });
