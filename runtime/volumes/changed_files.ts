@@ -120,7 +120,7 @@ export class ChangedFiles {
     };
     await runOn(distrusted(), ["touch", "--no-dereference", `--date=${NEVER}`], { path, signal });
     await find.end();
-    // With `--acls`, rsync fails if it must replace a directory by a hard link.
+    // rsync can fail if it must replace a directory by a hard link.
     if (this.#hasAllDirectories && goneDirectories.length > 0) {
       await runOn(goneDirectories, ["rm", "--recursive"], { path, signal });
     }

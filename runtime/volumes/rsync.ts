@@ -10,11 +10,14 @@ const COMMON = ["--checksum-choice=xxh128", "--numeric-ids", "--inplace"];
  * Options of the sending rsync. They are exactly those that an rsync with the options {@linkcode RECEIVER} would pass to its sender
  * through a remote shell.
  */
-const SENDER = ["--server", "--sender", "-lHogDtpAXrSe.LsfxCIvu", ...COMMON];
+const SENDER = ["--server", "--sender", "-lHogDtpXrSe.LsfxCIvu", ...COMMON];
 /** With incremental recursion, rsync may never finish if a file with several names is deleted during the pass. */
 const RECEIVER = [
   "--blocking-io",
-  "-aHAXS",
+  "-aHXS",
+  // ACLs are copied as the attributes that they are. With `--acls`, a copy could keep wrong permissions of the file's group.
+  "--filter=+x system.posix_acl_*",
+  "--filter=-x system.*",
   "--no-inc-recursive",
   "--delete",
   "--modify-window=-1",
