@@ -16,6 +16,7 @@ const NEVER = "@0.123456789";
  *
  * - `d INODE CTIME MTIME PATH` for each directory, with times in seconds since the epoch;
  * - `f PATH` for each other file whose inode has changed since `sinceMs`, unless that is zero;
+ * - `special` for each FIFO, socket and device;
  * - at the end `complete`, or `incomplete` if some directories could not be read.
  */
 export async function* listChanges(
@@ -24,7 +25,8 @@ export async function* listChanges(
 ): AsyncGenerator<Uint8Array> {
   const directories = ["-type", "d", "-printf", "d %i %C@ %T@ %P\\0"];
   const files = sinceMs === 0 ? [] : ["-o", "-newerct", `@${sinceMs / 1_000}`, "-printf", "f %P\\0"];
-  const args = [path, "-ignore_readdir_race", "-mindepth", "1", ...directories, ...files];
+  const specials = ["-type", "b,c,p,s", "-printf", "special\\0", ","];
+  const args = [path, "-ignore_readdir_race", "-mindepth", "1", ...specials, ...directories, ...files];
   await using find = new FileHelper("find", args, signal);
   yield* find.output;
   yield Buffer.from(await find.end({ accepted: [1] }) === 0 ? "complete\0" : "incomplete\0");
@@ -46,6 +48,8 @@ export class ChangedFiles {
   /** Inode numbers of the sender's directories in the last pass, by path. */
   #inodes = new Map<string, string>();
   #hasAllDirectories = false;
+  #hasSpecialFiles = false;
+  #lacksDirectories = false;
   #changedFiles = new Set<string>();
   /** Directories that have had the same path since the last pass. The root is the empty path. */
   #steadyDirectories = new Set<string>();
@@ -59,6 +63,11 @@ export class ChangedFiles {
     return this.#last === undefined ? 0 : this.#last.senderMs - 2 * TIME_STEP_MS;
   }
 
+  /** Whether the pass that {@linkcode distrust} has prepared may create directories, FIFOs, sockets or devices. */
+  get mayCreateNonRegular(): boolean {
+    return !this.#hasAllDirectories || this.#lacksDirectories || this.#hasSpecialFiles;
+  }
+
   /**
    * Reads the sender's list for a new pass from `data`. Returns the bytes that follow it in the last chunk that was read; undefined
    * if the data ends before the list.
@@ -69,6 +78,7 @@ export class ChangedFiles {
     const isComparable = last !== undefined &&
       start.senderMs - last.senderMs > start.askedMs - last.answeredMs - TIME_STEP_MS;
     this.#inodes = new Map();
+    this.#hasSpecialFiles = false;
     this.#changedFiles = new Set();
     this.#steadyDirectories = new Set(isComparable ? [""] : []);
     const entries = new Entries(data);
@@ -81,6 +91,7 @@ export class ChangedFiles {
         return entries.rest;
       }
       if (count > this.#maxChanges) this.#steadyDirectories.clear();
+      else if (entry === "special") this.#hasSpecialFiles = true;
       else if (entry.startsWith("f ")) this.#changedFiles.add(entry.slice(2));
       else {
         const [, inode, ctime, mtime, path] = /^d (\S+) (\S+) (\S+) (.*)$/s.exec(entry) ?? [];
@@ -104,14 +115,13 @@ export class ChangedFiles {
     const entries = new Entries(find.output[Symbol.asyncIterator]());
     const [changed, steady, directories] = [this.#changedFiles, this.#steadyDirectories, this.#inodes];
     const goneDirectories: string[] = [];
-    let hasLinks = false;
+    let hasLinks = false, keptDirectories = 0;
     const distrusted = async function* () {
       for (let entry; (entry = await entries.next()) !== undefined;) {
         const file = entry.slice(entry.indexOf(" ") + 1), parent = parentOf(file);
         if (entry.startsWith("d")) {
-          if (!directories.has(file) && (parent === "" || directories.has(parent))) {
-            goneDirectories.push(file);
-          }
+          if (directories.has(file)) keptDirectories++;
+          else if (parent === "" || directories.has(parent)) goneDirectories.push(file);
         } else if (!steady.has(parent) || changed.has(file)) {
           hasLinks ||= !entry.startsWith("1 ", 1);
           yield file;
@@ -120,6 +130,7 @@ export class ChangedFiles {
     };
     await runOn(distrusted(), ["touch", "--no-dereference", `--date=${NEVER}`], { path, signal });
     await find.end();
+    this.#lacksDirectories = keptDirectories < directories.size;
     // rsync can fail if it must replace a directory by a hard link.
     if (this.#hasAllDirectories && goneDirectories.length > 0) {
       await runOn(goneDirectories, ["rm", "--recursive"], { path, signal });

@@ -15,7 +15,7 @@ const SENDER = ["--server", "--sender", "-lHogDtpXrSe.LsfxCIvu", ...COMMON];
 const RECEIVER = [
   "--blocking-io",
   "-aHXS",
-  // ACLs are copied as the attributes that they are. With `--acls`, a copy could keep wrong permissions of the file's group.
+  // ACLs are copied as the attributes that they are. With `--acls`, the group of a new sticky directory can lose its permissions.
   "--filter=+x system.posix_acl_*",
   "--filter=-x system.*",
   "--no-inc-recursive",
@@ -42,6 +42,9 @@ const BROKEN_OFF = 12;
 const LIVE_ATTEMPTS = 3;
 /** Timeout of `rsync --version`, milliseconds. */
 const VERSION_MS = 60_000;
+
+/** A run of rsync: while the workload runs, after it has stopped, or once more after that, without comparing any content. */
+type Pass = "live" | "final" | "attributes";
 
 /** Byte stream between the sender and the receiver of a pass. */
 export interface PassStream {
@@ -101,24 +104,30 @@ export class FileReceiver {
    * returns only when the copy is on the disk. After a failure, a new receiver must continue.
    */
   async receive({ isFinal, signal }: { isFinal: boolean; signal: AbortSignal }): Promise<void> {
-    for (let left = isFinal ? 0 : LIVE_ATTEMPTS - 1;; left--) {
-      if (await this.#attempt({ isFinal, canRepeat: left > 0, signal })) break;
+    if (!isFinal) {
+      for (let left = LIVE_ATTEMPTS - 1;; left--) {
+        if (await this.#attempt("live", { canRepeat: left > 0, signal })) return;
+      }
     }
-    if (isFinal) await syncFileSystem(this.#path, signal);
+    await this.#attempt("final", { signal });
+    // New directories and special files inherit their parent's default ACL, which rsync removes only when it finds them again.
+    if (this.#changes.mayCreateNonRegular) await this.#attempt("attributes", { signal });
+    await syncFileSystem(this.#path, signal);
   }
 
   /** Runs rsync once. Returns false if the pass has broken off and may be repeated. */
   async #attempt(
-    { isFinal, canRepeat, signal }: { isFinal: boolean; canRepeat: boolean; signal: AbortSignal },
+    pass: Pass,
+    { canRepeat = false, signal }: { canRepeat?: boolean; signal: AbortSignal },
   ): Promise<boolean> {
     this.#isMarked = false;
     const args = ["-c", RECEIVE, "sh", ...RECEIVER, "--rsh", RELAY, "source:/", `${this.#path}/`];
     const done = new AbortController();
     using scope = new AbortScope([signal, done.signal]);
     await using process = new FileHelper("sh", args, signal);
-    const fed = process.feed(this.#exchange(process.output, scope.signal));
+    const fed = process.feed(this.#exchange(pass, process.output, scope.signal));
     try {
-      const accepted = isFinal ? [] : CHANGED;
+      const accepted = pass === "live" ? CHANGED : [];
       const code = await process.end({ accepted: [...accepted, BROKEN_OFF] });
       if (code === BROKEN_OFF && canRepeat && this.#isMarked) return false;
       await process.end({ accepted });
@@ -130,14 +139,18 @@ export class FileReceiver {
   }
 
   /** Sends the output of the local rsync, and yields that of the sender's. rsync waits for it before it looks at the copy. */
-  async *#exchange(output: AsyncIterable<Uint8Array>, signal: AbortSignal): AsyncGenerator<Uint8Array> {
+  async *#exchange(
+    pass: Pass,
+    output: AsyncIterable<Uint8Array>,
+    signal: AbortSignal,
+  ): AsyncGenerator<Uint8Array> {
     const askedMs = performance.now();
     for await (const { stream, startedAtMs: senderMs } of this.#open(this.#changes.sinceMs, signal)) {
       stream.send(output).catch(() => {}); // the process reports it
       const data = stream.data()[Symbol.asyncIterator]();
       const rest = await this.#changes.read(data, { senderMs, askedMs, answeredMs: performance.now() });
       if (rest === undefined) continue; // the end of the call, or rsync, reports it
-      await this.#changes.distrust(this.#path, signal);
+      if (pass !== "attributes") await this.#changes.distrust(this.#path, signal);
       this.#isMarked = true;
       yield rest;
       yield* { [Symbol.asyncIterator]: () => data };

@@ -89,6 +89,30 @@ seeded("a move copies files exactly, however they change meanwhile", [1, 2, 3, 4
   }
 });
 
+Deno.test("the files of a move inherit no ACL that their originals lack", async () => {
+  await using disk = await TestDisk.create({ sizeBytes: 32 << 20 });
+  const [data, copy] = [`${disk.path}/data`, `${disk.path}/copy`];
+  for (const path of [data, copy]) await Deno.mkdir(path);
+  await using files = new RandomFiles(data, 1);
+  const python = async (code: string) => {
+    const args = ["-c", `import os, struct\n${code}`];
+    assert((await new Deno.Command("/usr/bin/python3", { args, cwd: data }).output()).success);
+  };
+  await python(`
+entries = [(1, 7, -1), (2, 5, 1000), (4, 7, -1), (16, 7, -1), (32, 0, -1)]
+os.mkdir("shared", 0o1770)
+for name in "access", "default":
+    os.setxattr("shared", f"system.posix_acl_{name}", struct.pack("<I" + 5 * "HHi", 2, *sum(entries, ())))`);
+  const receiver = new FileReceiver(copy, sender(disk.path));
+  await receiver.receive({ isFinal: false, signal });
+  assertSameTree(await files.describe(copy), await files.describe());
+  for (const create of ["mkdir", "mkfifo"]) {
+    await python(`os.${create}("new"); os.rename("new", "shared/${create}")`);
+    await receiver.receive({ isFinal: true, signal });
+    assertSameTree(await files.describe(copy), await files.describe());
+  }
+});
+
 seeded("a pass that breaks off while the workload runs is repeated", [1], async ({ dir, files, target }) => {
   const copy = `${target.path}/copy`;
   await Deno.mkdir(copy);
