@@ -91,10 +91,11 @@ Deno.test("a workload that exhausts a resource meets its limit, and its neighbor
   });
 
   await t.step("disk, by its own limit", async () => {
-    const write = "dd if=/dev/zero of=/file bs=1M count=60";
+    const write = "dd if=/dev/zero of=/file bs=1M count=60; echo done $?";
     const [id, larger] = await Promise.all(["50m", "100m"].map((limit) => spawn(write, "--disk", limit)));
     const reason = await ended(id);
     assert.match(reason, /its files take \d+\.\d MiB, more than its limit of 50\.0 MiB/);
+    assert.equal(await result(larger), 0);
     assert.equal((await agent.ok("exec", larger, "stat", "-c", "%s", "/file")).trim(), String(60 << 20));
     await agent.ok("stop", "--grace", "0", id, larger);
   });
