@@ -113,11 +113,13 @@ export interface ClusterConfig {
   profile: "hypercore" | "lan" | "wan" | "local";
   /** Tags of this node, set by the operator for placement policies. */
   tags: Readonly<Record<string, string>>;
+  /** Whether this node also reschedules standalone workloads of failed nodes. It always replaces replicas of applications. */
+  respawn: boolean;
   /**
-   * When this node reschedules workloads of failed nodes: never (`off`), always (`any`), or only while it reaches more than half of
-   * the members (`majority`).
+   * When this node reschedules workloads, creates volumes and starts scheduled runs: only while it reaches more than half of the
+   * members (`majority`), or always (`any`).
    */
-  respawn: "off" | "any" | "majority";
+  quorum: "any" | "majority";
   /**
    * Whether nodes that run the Go original can join without enrolment. If so, every participant in gossip can publish states, and
    * start and stop workloads.

@@ -124,7 +124,8 @@ function clusterConfig(
     tags,
     allowsOriginals: options.allowOriginalNodes === true,
     requireSigned: options.requireSigned === true,
-    respawn: options.respawnOnNodeFailure === true ? options.respawnQuorum : "off",
+    respawn: options.respawnOnNodeFailure === true,
+    quorum: options.respawnQuorum,
   };
 }
 

@@ -333,7 +333,12 @@ function addMembershipOptions(command: Command) {
         .default("hypercore" as const),
     )
     .addOption(new Option("--encrypt <key>", "gossip key in base64, or @file (default: made at first start)"))
-    .addOption(new Option("--respawn-on-node-failure", "reschedule the workloads of a dead node"))
+    .addOption(
+      new Option(
+        "--respawn-on-node-failure",
+        "also reschedule a dead node's workloads of spawn, not only replicas",
+      ),
+    )
     .addOption(
       new Option(
         "--respawn-quorum <rule>",

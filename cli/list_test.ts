@@ -108,15 +108,27 @@ Deno.test("stop continues with the other workloads if one cannot be stopped", as
 });
 
 Deno.test("info reports when workloads of failed nodes are rescheduled", async () => {
-  const table: [rule: string, members: number, alive: number, text: RegExp][] = [
-    ["off", 3, 3, /^respawn +off$/m],
-    ["any", 2, 1, /^respawn +on, also without a majority$/m],
-    ["majority", 3, 2, /^respawn +on, while more than half of the members can be reached$/m],
-    ["majority", 4, 2, /^respawn +paused: 2 of 4 members can be reached/m],
-    ["majority", 2, 2, /^respawn +never with two members, .* unless --respawn-quorum is any$/m],
+  const table: [rule: string, all: boolean, members: number, alive: number, text: RegExp][] = [
+    [
+      "majority",
+      false,
+      3,
+      3,
+      /^respawn +only replicas, while more than half of the members can be reached$/m,
+    ],
+    ["any", true, 2, 1, /^respawn +all workloads, also without a majority$/m],
+    ["majority", true, 3, 2, /^respawn +all workloads, while more than half of the members can be reached$/m],
+    ["majority", true, 4, 2, /^respawn +all workloads, paused: 2 of 4 members can be reached/m],
+    [
+      "majority",
+      true,
+      2,
+      2,
+      /^respawn +all workloads, never with two members, .* unless --respawn-quorum is any$/m,
+    ],
   ];
-  for (const [respawn, quorumMembers, quorumAlive, text] of table) {
-    const node: FakeApi["node"] = { info: () => ({ respawn, quorumMembers, quorumAlive }) };
+  for (const [respawn, respawnsAll, quorumMembers, quorumAlive, text] of table) {
+    const node: FakeApi["node"] = { info: () => ({ respawn, respawnsAll, quorumMembers, quorumAlive }) };
     assert.match((await against({ node }, ["info"])).out, text);
   }
 });

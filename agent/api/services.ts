@@ -84,10 +84,10 @@ export interface ClusterFacts {
   membersAlive: number;
   cordoned: boolean;
   clusterWorkloads: number;
-  /**
-   * Whether workloads of failed nodes are rescheduled: "off" (never), "majority" (only with quorum) or "any" (also without quorum).
-   */
+  /** When workloads of failed nodes are rescheduled: "majority" (only with quorum) or "any" (also without quorum). */
   respawn: string;
+  /** Whether standalone workloads are rescheduled, and not only replicas of applications. */
+  respawnsAll: boolean;
   /** Number of agents that count toward the quorum. */
   quorumMembers: number;
   /** Number of agents that count toward the quorum and are reachable. */

@@ -15,7 +15,7 @@ const MAX_RANK = 3;
 /** Dependencies of {@linkcode LiveAppsView}. */
 export interface AppsViewParts {
   nodeId: string;
-  config: Pick<ClusterConfig, "respawn">;
+  config: Pick<ClusterConfig, "quorum">;
   store: AppStore;
   core: Pick<
     ClusterCore,
@@ -62,7 +62,7 @@ export class LiveAppsView implements AppsView {
   }
 
   get hasQuorum(): boolean {
-    return this.#parts.config.respawn === "any" || this.#parts.core.hasMajority;
+    return this.#parts.config.quorum === "any" || this.#parts.core.hasMajority;
   }
 }
 

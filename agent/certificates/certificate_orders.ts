@@ -48,7 +48,7 @@ export interface CertificateOrdersParts {
   nodeId: string;
   nodeName: string;
   acme: AcmeConfig;
-  config: Pick<ClusterConfig, "respawn">;
+  config: Pick<ClusterConfig, "quorum">;
   client: AcmeClient;
   certificateRecords: CertificateRecords;
   core: Pick<ClusterCore, "nodes" | "hasMajority">;
@@ -179,7 +179,7 @@ export class CertificateOrders implements Disposable {
     this.#dueSince.set(domain, sinceMs);
     const startMs = sinceMs + turnDelay({
       rank: this.#rank(domain),
-      hasMajority: core.hasMajority || config.respawn === "any",
+      hasMajority: core.hasMajority || config.quorum === "any",
       hasCertificate: certificate !== undefined,
     });
     if (startMs > now) return startMs - now;
@@ -263,7 +263,7 @@ export class CertificateOrders implements Disposable {
     const problem = isChecked ? await this.#dnsProblem(domain, { mustAnswer: isSibling, signal }) : undefined;
     if (problem !== undefined) throw new AcmeError(problem, { type: isSibling ? UNUSED : MISDIRECTED });
     log.info("ordering a certificate", { domain });
-    const needsMajority = core.hasMajority && config.respawn !== "any";
+    const needsMajority = core.hasMajority && config.quorum !== "any";
     const next = new CertificateOrder(domain, {
       ...this.#parts,
       accounts: this.#accounts,

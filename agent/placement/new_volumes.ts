@@ -15,7 +15,7 @@ const ANSWER_MS = 2_000;
 /** Dependencies of {@linkcode NewVolumes}. */
 export interface NewVolumesParts {
   nodeId: string;
-  config: Pick<ClusterConfig, "respawn">;
+  config: Pick<ClusterConfig, "quorum">;
   core: Pick<ClusterCore, "arbiters" | "hasMajority" | "headcount" | "nodes">;
   network: Pick<PeerNetwork, "client">;
   recordSync: Pick<RecordSync, "isBehind">;
@@ -24,7 +24,7 @@ export interface NewVolumesParts {
 
 /**
  * Decides whether this node may create a volume. This requires a quorum, because the other side of a partition could have a volume
- * with the same name. If `respawn` is "any", no quorum is required.
+ * with the same name. If `quorum` is "any", no quorum is required.
  */
 export class NewVolumes implements VolumeCluster {
   readonly records: VolumeRecords;
@@ -42,7 +42,7 @@ export class NewVolumes implements VolumeCluster {
   uncertainty(): string | undefined {
     const { config, core, recordSync } = this.#parts;
     if (recordSync.isBehind) return "this node has not received the cluster's records yet";
-    if (config.respawn === "any" || core.hasMajority) return undefined;
+    if (config.quorum === "any" || core.hasMajority) return undefined;
     const { alive, known } = core.headcount;
     return `only ${alive} of ${known} members can be reached`;
   }
@@ -68,7 +68,7 @@ export class NewVolumes implements VolumeCluster {
     const holder = answers.flatMap((volumes) => volumes ?? []).at(0);
     if (holder !== undefined) return `its data is on "${holder.node}"`;
     const answered = answers.filter((volumes) => volumes !== undefined).length;
-    if (config.respawn === "any" || answered * 2 > asked.length) return undefined;
+    if (config.quorum === "any" || answered * 2 > asked.length) return undefined;
     return `it may exist on another node: only ${answered} of ${asked.length} members answer`;
   }
 }

@@ -25,7 +25,7 @@ const MAX_RANK = 6;
 /** Dependencies of {@linkcode Electors}. */
 export interface ElectorsParts {
   nodeId: string;
-  config: Pick<ClusterConfig, "respawn">;
+  config: Pick<ClusterConfig, "quorum">;
   core: Pick<ClusterCore, "nodes" | "hasMajority" | "headcount">;
   network: Pick<PeerNetwork, "client">;
   runVotes: Pick<RunVotes, "vote">;
@@ -55,17 +55,17 @@ export class Electors {
     return ranking.position(keyOf(scheduleId), this.#parts.nodeId, { most: MAX_RANK });
   }
 
-  /** Error message if this node lacks the quorum to start runs; otherwise undefined. No quorum is needed if `respawn` is "any". */
+  /** Error message if this node lacks the quorum to start runs; otherwise undefined. No quorum is needed if `quorum` is "any". */
   get obstacle(): string | undefined {
     const { config, core } = this.#parts;
-    if (config.respawn === "any" || core.hasMajority) return undefined;
+    if (config.quorum === "any" || core.hasMajority) return undefined;
     const { alive, known } = core.headcount;
     return `only ${alive} of ${known} members can be reached`;
   }
 
   /**
    * Asks the electors whether this node may decide about the runs of a schedule up to a due time. Returns undefined if a quorum
-   * agrees, otherwise the objection. A quorum is more than half of the electors, or any one of them if `respawn` is "any".
+   * agrees, otherwise the objection. A quorum is more than half of the electors, or any one of them if `quorum` is "any".
    */
   async objection(scheduleId: string, dueMs: number): Promise<string | undefined> {
     const { config, core } = this.#parts;
@@ -85,7 +85,7 @@ export class Electors {
     answers.push(...await Promise.all(electors.slice(answers.length).map(ask)));
     const agreeing = answers.filter((answer) => answer?.objection === "").length;
     const isTaken = answers.some((answer) => answer?.taken);
-    const isEnough = config.respawn === "any" ? agreeing > 0 && !isTaken : agreeing * 2 > electors.length;
+    const isEnough = config.quorum === "any" ? agreeing > 0 && !isTaken : agreeing * 2 > electors.length;
     if (isEnough) return undefined;
     return answers.find((answer) => answer?.objection)?.objection ??
       `only ${agreeing} of ${electors.length} members agree`;

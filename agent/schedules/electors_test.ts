@@ -13,7 +13,7 @@ async function cluster(dir: string, { count, dead = 0 }: { count: number; dead?:
   const all = ids.map((nodeId) =>
     new Electors({
       nodeId,
-      config: { respawn: "off" },
+      config: { quorum: "majority" },
       core: {
         hasMajority: true,
         headcount: { alive: count, known: count },

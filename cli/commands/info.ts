@@ -25,7 +25,12 @@ export async function info(options: ClientOptions & { json?: true }, io: Io): Pr
     baseUrl: answer.baseUrl,
     workloads: answer.workloads,
     clusterWorkloads: answer.clusterWorkloads,
-    respawn: { rule: answer.respawn, members: answer.quorumMembers, alive: answer.quorumAlive },
+    respawn: {
+      rule: answer.respawn,
+      all: answer.respawnsAll,
+      members: answer.quorumMembers,
+      alive: answer.quorumAlive,
+    },
     vcpus: { used: answer.vcpusUsed, total: answer.vcpusTotal },
     memoryBytes: { used: Number(answer.memoryUsedBytes), total: Number(answer.memoryTotalBytes) },
     containerd: {
@@ -57,7 +62,7 @@ export async function info(options: ClientOptions & { json?: true }, io: Io): Pr
       }`,
     ],
     ["members", `${facts.membersAlive} alive`],
-    ["respawn", respawnText(facts.respawn)],
+    ["respawn", `${facts.respawn.all ? "all workloads" : "only replicas"}, ${respawnText(facts.respawn)}`],
     [
       "workloads",
       `${facts.workloads} here, ${facts.clusterWorkloads} in the cluster, at <name>.${facts.baseUrl}`,
@@ -78,13 +83,13 @@ export async function info(options: ClientOptions & { json?: true }, io: Io): Pr
   return exitCode.ok;
 }
 
-/** Describes whether this node reschedules workloads of failed nodes, with the reason if it does not. */
+/** Describes when this node reschedules workloads of failed nodes, with the reason if it does not. */
 function respawnText({ rule, members, alive }: { rule: string; members: number; alive: number }): string {
-  if (rule !== "majority") return rule === "any" ? "on, also without a majority" : "off";
+  if (rule === "any") return "also without a majority";
   if (members === 2) {
     return "never with two members, of which one is no majority, unless --respawn-quorum is any";
   }
   return alive * 2 > members
-    ? "on, while more than half of the members can be reached"
+    ? "while more than half of the members can be reached"
     : `paused: ${alive} of ${members} members can be reached, which is no majority`;
 }

@@ -65,8 +65,8 @@ HYPERCORE_CLUSTER_BASE_URL=localhost
 # Cluster to join. "hypercore join-token create" on one of its nodes prints TOKEN@ADDRESS.
 ${join === undefined ? "#HYPERCORE_JOIN=TOKEN@10.0.0.1:7946" : `HYPERCORE_JOIN=${join}`}
 
-# Start the workloads of failed nodes on others. Use the same value on all nodes.
-#HYPERCORE_RESPAWN_ON_NODE_FAILURE=true
+# Start a failed node's workloads of "hypercore spawn" on others, like the replicas of applications. Use the same value on all nodes.
+HYPERCORE_RESPAWN_ON_NODE_FAILURE=true
 `;
 }
 

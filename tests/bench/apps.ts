@@ -105,7 +105,7 @@ function cpuMs(store: AppStore, nodes: number): number {
   };
   const parts = {
     nodeId: "node-0",
-    config: { respawn: "majority" },
+    config: { quorum: "majority" },
     store,
     core,
     recordSync: { isBehind: false },

@@ -122,7 +122,7 @@ export class Lab {
       nodeId: id,
       nodeName: id,
       acme: { directory, ...this.acme },
-      config: { respawn: "off" },
+      config: { quorum: "majority" },
       client: new AcmeClient({
         directory,
         fetch: async (url, init) => {

@@ -131,6 +131,28 @@ Deno.test("rule 5c: completed workloads and those without restarts or with data 
   assert.deepEqual([...new Set(started)].sort(), ["reader000000", "service00000", "shared000000"]);
 });
 
+Deno.test("rule 4c: by default only replicas are rescheduled, and only with a majority", () => {
+  const replica = create(ReplicaSchema, { application: "shop", service: "web", slot: 1 });
+  const mounts = [create(MountSchema, { type: "volume", source: "pg", target: "/data" })];
+  const workloads = [
+    workload("standalone00"),
+    workload("replica00000", { sourceRequest: spawnRequest({ replica }) }),
+    workload("volume000000", { sourceRequest: spawnRequest({ replica, mounts }) }),
+  ];
+  for (const [failed, expected] of [[["a"], ["replica00000"]], [["a", "b"], []]]) {
+    const bench = new Bench();
+    const [a] = ["a", "b", "c"].map((id) => bench.add(id, { respawn: false, respawnQuorum: "majority" }));
+    bench.feed("a", a.localChanged(bench.nowMs, local(workloads)));
+    for (const id of ["b", "c"]) bench.feed(id, bench.cores.get(id)!.localChanged(bench.nowMs, local([])));
+    bench.advance(1_000);
+    for (const id of failed) bench.cut.add(id);
+    for (const id of failed) bench.setStatus(id, "failed");
+    bench.advance(60_000);
+    const started = ["b", "c"].flatMap((id) => bench.seen(id, "reschedule").map((effect) => effect.id));
+    assert.deepEqual([...new Set(started)], expected);
+  }
+});
+
 Deno.test("rule 5c: a workload with a backup is rescheduled only after the chosen time", () => {
   const bench = new Bench();
   const [a] = ["a", "b", "c"].map((id) => bench.add(id));

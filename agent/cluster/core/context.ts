@@ -1,3 +1,4 @@
+import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StateUpdate } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { Random } from "../../../gossip/random.ts";
 import { CopyIndex } from "./copies.ts";
@@ -27,7 +28,7 @@ export class CoreContext {
   refresh: (nodeId: string) => void = () => {};
   #effects: ClusterEffect[] = [];
   readonly #counts = new Map<ClusterEffect["kind"], number>();
-  #ranking: Rendezvous | undefined;
+  #rankings: { replica?: Rendezvous; standalone?: Rendezvous } = {};
 
   constructor(
     readonly parts: {
@@ -35,7 +36,7 @@ export class CoreContext {
       random: Random;
       own: OwnState;
       table: StateTable;
-      /** Whether this node reschedules workloads of failed nodes. */
+      /** Whether this node also reschedules standalone workloads of failed nodes. */
       respawn: boolean;
       /** Start time of this agent, milliseconds since the epoch. */
       startedMs: number;
@@ -162,11 +163,16 @@ export class CoreContext {
     return false;
   }
 
-  /** Returns the ranking of the live nodes that reschedule workloads. It differs for each workload (rendezvous hashing). */
-  ranking(): Rendezvous {
-    if (this.#ranking !== undefined) return this.#ranking;
+  /**
+   * Returns the ranking of the live nodes that would reschedule a workload: all for a replica of an application, otherwise those with
+   * `respawn`. It differs for each workload id (rendezvous hashing).
+   */
+  ranking({ sourceRequest }: WorkloadState): Rendezvous {
+    if (sourceRequest?.replica !== undefined) {
+      return this.#rankings.replica ??= new Rendezvous(this.liveNodes());
+    }
     const { selfId, table, respawn } = this.parts;
-    return this.#ranking = new Rendezvous(
+    return this.#rankings.standalone ??= new Rendezvous(
       this.liveNodes().filter((id) => {
         return id === selfId ? respawn : table.get(id)!.member.tags[TAG.respawn] === "1";
       }),
@@ -175,6 +181,6 @@ export class CoreContext {
 
   /** Invalidates the cached ranking after a change of the members. */
   forgetRanking(): void {
-    this.#ranking = undefined;
+    this.#rankings = {};
   }
 }

@@ -10,7 +10,7 @@ export interface ClusterCoreOptions {
   random: Random;
   /** Current time, milliseconds since the epoch. */
   nowMs: number;
-  /** Whether this node reschedules workloads of failed nodes. */
+  /** Whether this node also reschedules standalone workloads of failed nodes, and not only replicas of applications. */
   respawn: boolean;
   /** With `majority`, this node reschedules workloads only while more than half of the known members are reachable. */
   respawnQuorum?: "none" | "majority";

@@ -45,11 +45,10 @@ export class Failover implements RescheduleView {
   constructor(context: CoreContext, options: FailoverOptions) {
     this.#context = context;
     this.#options = options;
-    const { selfId, random, respawn } = context.parts;
+    const { selfId, random } = context.parts;
     this.witnesses = new Witnesses(random);
     this.#rescheduler = new Rescheduler({
       selfId,
-      isEnabled: respawn,
       random,
       view: this,
       takeoverMs: options.takeoverMs,
@@ -105,7 +104,8 @@ export class Failover implements RescheduleView {
   }
 
   get #needsMajority(): boolean {
-    return this.#context.parts.respawn && this.#options.quorum === "majority";
+    const { parts: { respawn }, replicas } = this.#context;
+    return (respawn || replicas.size > 0) && this.#options.quorum === "majority";
   }
 
   /** Shortens the backoff of failed reschedulings, because resources may have become available. */
@@ -188,8 +188,8 @@ export class Failover implements RescheduleView {
     return this.replicas.has(id);
   }
 
-  ranking(): Rendezvous {
-    return this.#context.ranking();
+  ranking(id: string): Rendezvous {
+    return this.#context.ranking(this.#best(id)!.state);
   }
 
   /**
@@ -259,7 +259,7 @@ export class Failover implements RescheduleView {
       if (state.status !== "stopping" && !hasEnded(state) && needsReplica(state)) secret.push(id);
     }
     this.#replication.plan(secret, {
-      ranking: this.#context.ranking(),
+      rankingOf: (id) => this.#context.ranking(own.workloads.get(id)!.state),
       selfId,
       nowMs,
       incarnationOf: this.#incarnationOf,

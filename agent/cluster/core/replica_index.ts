@@ -12,6 +12,11 @@ export class ReplicaIndex {
     this.#copies = copies;
   }
 
+  /** Number of replicas of all applications. */
+  get size(): number {
+    return this.#applications.size;
+  }
+
   /** Re-evaluates a workload after a change of its copies or their nodes. */
   touch(id: string): void {
     const before = this.#applications.get(id);

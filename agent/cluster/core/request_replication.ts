@@ -97,22 +97,22 @@ export class RequestReplication {
 
   /**
    * Recalculates which nodes should store a replica of each request. `ids` are the workloads whose requests need replicas.
-   * `ranking` ranks the members that reschedule workloads.
+   * `rankingOf` ranks the members that reschedule a workload.
    */
   plan(ids: Iterable<string>, options: {
-    ranking: Rendezvous;
+    rankingOf: (id: string) => Rendezvous;
     selfId: string;
     nowMs: number;
     incarnationOf: (nodeId: string) => bigint | undefined;
   }): void {
-    const { ranking, selfId, nowMs, incarnationOf } = options;
+    const { rankingOf, selfId, nowMs, incarnationOf } = options;
     this.#deadline.changed();
     const seen = new Set<string>();
     for (const id of ids) {
       seen.add(id);
       const known = this.#holders.get(id) ?? new Map<string, Holder>();
       const next = new Map<string, Holder>();
-      for (const nodeId of ranking.first(id, MAX_RESCHEDULERS, selfId)) {
+      for (const nodeId of rankingOf(id).first(id, MAX_RESCHEDULERS, selfId)) {
         const incarnation = incarnationOf(nodeId);
         const holder = known.get(nodeId);
         const isLost = holder?.state === "given" && holder.incarnation !== incarnation;

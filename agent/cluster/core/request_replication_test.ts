@@ -27,7 +27,7 @@ Deno.test("requests are replicated to the first three candidates", () => {
   const incarnationOf = (nodeId: string) => incarnations.get(nodeId);
   const plan = (nodes: string[]) =>
     replication.plan(["w"], {
-      ranking: new Rendezvous(["self", ...nodes]),
+      rankingOf: () => new Rendezvous(["self", ...nodes]),
       selfId: "self",
       nowMs: 0,
       incarnationOf,
@@ -47,7 +47,7 @@ Deno.test("requests are replicated to the first three candidates", () => {
   const fourth = ["a", "b", "c", "d"].find((nodeId) => !first.includes(nodeId))!;
   plan(["a", "b", "c", "d"].filter((nodeId) => nodeId !== first[1]));
   assert.deepEqual(give(3), [fourth]);
-  replication.plan([], { ranking: new Rendezvous([]), selfId: "self", nowMs: 0, incarnationOf });
+  replication.plan([], { rankingOf: () => new Rendezvous([]), selfId: "self", nowMs: 0, incarnationOf });
   assert.equal(replication.size, 0);
 });
 
@@ -55,7 +55,7 @@ Deno.test("failed replications are retried with limited concurrency", () => {
   const replication = new RequestReplication();
   const ids = Array.from({ length: 40 }, (_, i) => `w${i}`);
   const options = {
-    ranking: new Rendezvous(["self", "a"]),
+    rankingOf: () => new Rendezvous(["self", "a"]),
     selfId: "self",
     nowMs: 0,
     incarnationOf: () => 1n,

@@ -34,8 +34,8 @@ export interface RescheduleView {
   canStart(id: string): boolean;
   /** Reports whether this node stores a replica of a workload's spawn request. */
   hasReplica(id: string): boolean;
-  /** Returns the ranking of the members that reschedule workloads. It includes this node if rescheduling is enabled here. */
-  ranking(): Rendezvous;
+  /** Returns the ranking of the members that reschedule a lost workload. */
+  ranking(id: string): Rendezvous;
   /** Reports whether this node may reschedule a workload now: the failure is confirmed and the required quorum is reached. */
   isAllowed(lost: LostWorkload): boolean;
 }
@@ -76,8 +76,6 @@ const FORGET_FAILURES_MS = 120_000;
 /** Options of {@linkcode Rescheduler}. */
 export interface ReschedulerOptions {
   selfId: string;
-  /** If false, this node never reschedules. */
-  isEnabled: boolean;
   random: Random;
   view: RescheduleView;
   takeoverMs?: number;
@@ -111,8 +109,7 @@ export class Rescheduler {
 
   /** Re-evaluates a workload after a change of its copies, the members or the replicated requests. */
   check(id: string, nowMs: number): void {
-    const { isEnabled, view } = this.#options;
-    const lost = isEnabled ? view.lost(id) : undefined;
+    const lost = this.#options.view.lost(id);
     const position = lost === undefined ? -1 : this.#position(id);
     const known = this.#cases.get(id);
     if (lost === undefined || position < 0) {
@@ -238,7 +235,7 @@ export class Rescheduler {
   #position(id: string): number {
     const { selfId, view } = this.#options;
     const most = view.hasReplica(id) ? Infinity : MAX_RESCHEDULERS;
-    const position = view.ranking().position(id, selfId, { most });
+    const position = view.ranking(id).position(id, selfId, { most });
     return position < most ? position : -1;
   }
 

@@ -15,11 +15,10 @@ import { Rescheduler, type RescheduleView } from "./reschedule.ts";
 const NODES = ["a", "b", "c", "d", "e"];
 
 /** Simulates the failure of node "dead" with these workloads at time zero. */
-function scene(selfId: string, ids: string[], view: Partial<RescheduleView> = {}, isEnabled = true) {
+function scene(selfId: string, ids: string[], view: Partial<RescheduleView> = {}) {
   const lost = new Set(ids);
   const rescheduler = new Rescheduler({
     selfId,
-    isEnabled,
     random: seededRandom(1),
     view: {
       lost: (id) => lost.has(id) ? { id, from: "dead", deadMs: 0, generation: 4n } : undefined,
@@ -56,16 +55,11 @@ Deno.test("rule 4b: the first three candidates take over one after the other", (
   assert.equal(trusted.rescheduler.due(DEATH_SETTLE_MS + 3 * TAKEOVER_MS).length, 1);
 });
 
-Deno.test("rule 4c: no rescheduling with a live copy, or if it is disabled", () => {
+Deno.test("a workload with a live copy is not rescheduled", () => {
   const { lost, rescheduler } = scene(order("w")[1], ["w"]);
   lost.clear();
   assert.deepEqual(rescheduler.due(60_000), []);
   assert.equal(rescheduler.size, 0);
-  const off =
-    scene(order("w")[0], [], { lost: () => ({ id: "w", from: "dead", deadMs: 0, generation: 1n }) }, false)
-      .rescheduler;
-  off.check("w", 0);
-  assert.equal(off.size, 0);
 });
 
 Deno.test("failed reschedulings are retried with backoff", () => {

@@ -8,7 +8,7 @@ export const TAG = {
   fingerprint: "fp",
   /** Port on which the node's proxy accepts requests that other nodes forward. */
   hopPort: "hp",
-  /** "1" if the agent reschedules workloads of failed nodes. */
+  /** "1" if the agent reschedules standalone workloads of failed nodes. All agents reschedule replicas of applications. */
   respawn: "respawn",
   /** "1" if the agent starts scheduled jobs. */
   schedules: "jobs",

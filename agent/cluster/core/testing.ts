@@ -91,7 +91,8 @@ export class Bench {
   add(id: string, options: Partial<ClusterCoreOptions> = {}): ClusterCore {
     const added = core(id, { nowMs: this.nowMs, random: seededRandom(this.cores.size + 1), ...options });
     this.cores.set(id, added);
-    this.members.set(id, member(id));
+    const tags = { ...member(id).tags, [TAG.respawn]: options.respawn === false ? "" : "1" };
+    this.members.set(id, member(id, { tags }));
     this.shareMembers();
     return added;
   }

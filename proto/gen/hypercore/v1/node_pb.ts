@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/node.proto.
  */
 export const file_hypercore_v1_node: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvbm9kZS5wcm90bxIMaHlwZXJjb3JlLnYxIg0KC0luZm9SZXF1ZXN0It0ECgxJbmZvUmVzcG9uc2USEQoJbm9kZV9uYW1lGAEgASgJEg8KB3ZlcnNpb24YAiABKAkSGgoSY29udGFpbmVyZF92ZXJzaW9uGAMgASgJEhkKEWNvbnRhaW5lcmRfc29ja2V0GAQgASgJEhwKFGNvbnRhaW5lcmRfbmFtZXNwYWNlGAUgASgJEhoKEmNvbnRhaW5lcmRfcHJpdmF0ZRgGIAEoCBITCgt2Y3B1c190b3RhbBgHIAEoDRISCgp2Y3B1c191c2VkGAggASgNEhoKEm1lbW9yeV90b3RhbF9ieXRlcxgJIAEoBBIZChFtZW1vcnlfdXNlZF9ieXRlcxgKIAEoBBIRCgl3b3JrbG9hZHMYCyABKA0SEAoIaW5zZWN1cmUYDCABKAgSEAoIYmFzZV91cmwYDSABKAkSDwoHbm9kZV9pZBgOIAEoCRIWCg5nb3NzaXBfYWRkcmVzcxgPIAEoCRIYChBnb3NzaXBfZW5jcnlwdGVkGBAgASgIEhUKDW1lbWJlcnNfYWxpdmUYESABKA0SEAoIY29yZG9uZWQYEiABKAgSGQoRY2x1c3Rlcl93b3JrbG9hZHMYEyABKA0SDwoHcmVzcGF3bhgUIAEoCRIWCg5xdW9ydW1fbWVtYmVycxgVIAEoDRIUCgxxdW9ydW1fYWxpdmUYFiABKA0SDwoHYXBpX3BpbhgXIAEoCRIYChBhbGxvd3Nfb3JpZ2luYWxzGBggASgIEhcKD3VzZXJuc19vYnN0YWNsZRgZIAEoCRIXCg9ydW50aW1lX2ZhaWx1cmUYGiABKAkyTAoLTm9kZVNlcnZpY2USPQoESW5mbxIZLmh5cGVyY29yZS52MS5JbmZvUmVxdWVzdBoaLmh5cGVyY29yZS52MS5JbmZvUmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChdoeXBlcmNvcmUvdjEvbm9kZS5wcm90bxIMaHlwZXJjb3JlLnYxIg0KC0luZm9SZXF1ZXN0IvMECgxJbmZvUmVzcG9uc2USEQoJbm9kZV9uYW1lGAEgASgJEg8KB3ZlcnNpb24YAiABKAkSGgoSY29udGFpbmVyZF92ZXJzaW9uGAMgASgJEhkKEWNvbnRhaW5lcmRfc29ja2V0GAQgASgJEhwKFGNvbnRhaW5lcmRfbmFtZXNwYWNlGAUgASgJEhoKEmNvbnRhaW5lcmRfcHJpdmF0ZRgGIAEoCBITCgt2Y3B1c190b3RhbBgHIAEoDRISCgp2Y3B1c191c2VkGAggASgNEhoKEm1lbW9yeV90b3RhbF9ieXRlcxgJIAEoBBIZChFtZW1vcnlfdXNlZF9ieXRlcxgKIAEoBBIRCgl3b3JrbG9hZHMYCyABKA0SEAoIaW5zZWN1cmUYDCABKAgSEAoIYmFzZV91cmwYDSABKAkSDwoHbm9kZV9pZBgOIAEoCRIWCg5nb3NzaXBfYWRkcmVzcxgPIAEoCRIYChBnb3NzaXBfZW5jcnlwdGVkGBAgASgIEhUKDW1lbWJlcnNfYWxpdmUYESABKA0SEAoIY29yZG9uZWQYEiABKAgSGQoRY2x1c3Rlcl93b3JrbG9hZHMYEyABKA0SDwoHcmVzcGF3bhgUIAEoCRIUCgxyZXNwYXduc19hbGwYGyABKAgSFgoOcXVvcnVtX21lbWJlcnMYFSABKA0SFAoMcXVvcnVtX2FsaXZlGBYgASgNEg8KB2FwaV9waW4YFyABKAkSGAoQYWxsb3dzX29yaWdpbmFscxgYIAEoCBIXCg91c2VybnNfb2JzdGFjbGUYGSABKAkSFwoPcnVudGltZV9mYWlsdXJlGBogASgJMkwKC05vZGVTZXJ2aWNlEj0KBEluZm8SGS5oeXBlcmNvcmUudjEuSW5mb1JlcXVlc3QaGi5oeXBlcmNvcmUudjEuSW5mb1Jlc3BvbnNlYgZwcm90bzM");
 
 /**
  * @generated from message hypercore.v1.InfoRequest
@@ -135,11 +135,18 @@ export type InfoResponse = Message<"hypercore.v1.InfoResponse"> & {
   clusterWorkloads: number;
 
   /**
-   * Rescheduling of failed nodes' workloads by this node: "off", "majority" (only while it reaches one) or "any".
+   * When this node reschedules workloads of failed nodes: "majority" (only while it reaches one) or "any".
    *
    * @generated from field: string respawn = 20;
    */
   respawn: string;
+
+  /**
+   * Whether it reschedules standalone workloads, and not only replicas of applications.
+   *
+   * @generated from field: bool respawns_all = 27;
+   */
+  respawnsAll: boolean;
 
   /**
    * Number of agents that determine the majority, including this one and failed ones.
