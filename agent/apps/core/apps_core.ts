@@ -161,6 +161,7 @@ export class AppsCore {
       isStopped,
       isKnown: (revision) => view.revision(application, revision) !== undefined,
       isCordoned: (nodeId) => view.isCordoned(nodeId),
+      isLive: (nodeId) => view.isLive(nodeId),
       memory,
     });
     return isBegun || steps.some(({ kind }) => kind === "write")

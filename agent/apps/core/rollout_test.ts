@@ -246,6 +246,26 @@ Deno.test("a replica with volumes stops before its successor starts, and returns
   assert.deepEqual([db.nodeId, db.workload.generation], [nodeId, 2n]);
 });
 
+Deno.test("a failed update does not pin a service to the node that once had its volumes", () => {
+  const volume = "data";
+  for (const fate of ["missing", "updated", "moved"]) {
+    const bench = deployed({ db: { image: "db:v1", volume } });
+    bench.controller = "n2";
+    bench.deploy({ db: { image: "db:sick", volume } });
+    bench.advance(SETTLED_MS);
+    const [[id, copy]] = bench.copies;
+    assert.deepEqual([bench.phase, copy.nodeId], ["failed", "n1"]);
+    if (fate === "moved") bench.copies.set(id, { ...copy, nodeId: "n3" });
+    bench.kill(fate === "moved" ? "n3" : "n1");
+    if (fate === "missing") bench.copies.clear();
+    else bench.deploy({ db: { image: "db:v2", volume } });
+    // The operator has restored the volume on n2.
+    bench.placesOn = "n2";
+    bench.advance(SETTLED_MS);
+    assert.deepEqual([...bench.copies.values()].map(({ nodeId }) => nodeId), ["n2"], fate);
+  }
+});
+
 Deno.test("a replica with volumes runs on if the image of its successor cannot be pulled", () => {
   const bench = deployed({ db: { image: "db:v1", volume: "data" } });
   bench.deploy({ db: { image: "db:missing", volume: "data" } });

@@ -21,6 +21,7 @@ export interface Situation {
   /** Reports whether this node has the record of a revision. */
   isKnown(revision: string): boolean;
   isCordoned(nodeId: string): boolean;
+  isLive(nodeId: string): boolean;
   memory: AppMemory;
 }
 

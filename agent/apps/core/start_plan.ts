@@ -124,11 +124,16 @@ export class StartPlan {
    */
   #nodeWithData(replica: Replica): string | undefined {
     const template = replica.release.service!.template!;
-    const { rollout: { halted }, copies } = this.#situation;
+    const { rollout: { halted }, copies, isLive } = this.#situation;
     const before = halted.some(({ id }) => id === replica.id) ? replica.id : this.#predecessor(replica);
     if (before === undefined) return undefined;
-    const haltedOn = halted.find(({ id }) => id === before)?.nodeId;
-    if (requestedVolumes(template).length > 0) return haltedOn;
+    const halt = halted.find(({ id }) => id === before);
+    // The entry outlives a failed rollout. If the replica has started again since, its volumes may have moved.
+    const hasRunAgain = halt !== undefined &&
+      (copies.get(before)?.workload.generation ?? 0n) > halt.generation;
+    const haltedOn = hasRunAgain ? undefined : halt?.nodeId;
+    // The placement knows whether the volumes of an unreachable node are still there, or were restored or given up.
+    if (requestedVolumes(template).length > 0) return haltedOn && isLive(haltedOn) ? haltedOn : undefined;
     const earlier = this.#templates.get(before)!;
     const stays = [template, earlier].every((each) => pinnedFolders(each).length > 0) &&
       namedNode(template) === undefined;

@@ -58,6 +58,8 @@ export class AppBench implements AppsView {
   nowMs = 1_000_000;
   /** Node that controls the application. */
   controller = "n1";
+  /** Node that the placement chooses; the first live one by default. */
+  placesOn: string | undefined;
   hasQuorum = true;
   isCurrent = true;
   readonly copies = new Map<string, ListedCopy>();
@@ -231,7 +233,7 @@ export class AppBench implements AppsView {
   ): void {
     const tag = request.imageRef.split(":")[1];
     if (tag === "missing") return done({ reason: "no such image", isFinal: true });
-    const nodeId = to ?? this.#pick();
+    const nodeId = to ?? this.placesOn ?? this.#pick();
     const base = {
       id,
       generation: BigInt(generation),
