@@ -27,7 +27,7 @@ export function nextSteps(situation: Situation): AppStep[] {
     case "rolling":
       return roll(situation);
     case "failed":
-      return keep(situation, replicasIn(situation.serving), survivors(situation));
+      return rollBack(situation);
     default:
       return keep(situation, replicasIn(situation.target));
   }
@@ -87,6 +87,29 @@ function roll(situation: Situation): AppStep[] {
   }
   if (starts.refusal !== undefined) return [failed(situation, starts.refusal.replica, starts.refusal.reason)];
   return areReady ? [succeeded(situation, desired)] : starts.finish();
+}
+
+/**
+ * Returns the next steps after a failed rollout, which keep the old replicas running.
+ *
+ * If the node with the volumes of a stopped old replica has failed, only the rescheduling of its successor restores them. The
+ * successor is therefore stopped only once it has started elsewhere, or the old replica has.
+ */
+function rollBack(situation: Situation): AppStep[] {
+  const { serving, rollout, copies } = situation;
+  const tolerated = survivors(situation);
+  const desired = replicasIn(serving).filter(({ id, slot, release: { service } }) => {
+    if (copies.has(id) || !rollout.halted.some((each) => each.id === id)) return true;
+    const successor = copies.values().find(({ isLive, workload: { sourceRequest, status, generation } }) =>
+      sourceRequest?.replica?.service === service!.name && sourceRequest.replica.slot === slot &&
+      (sourceRequest.backup?.restoreAfterSeconds ?? 0) > 0 &&
+      (!isLive || (status === "starting" && generation > 1n))
+    );
+    if (successor !== undefined) tolerated.add(successor.workload.id);
+    // The start of the old replica would stop a reachable successor.
+    return successor?.isLive !== true;
+  });
+  return keep(situation, desired, tolerated);
 }
 
 /** Returns the ids of the new replicas that continue to run although their rollout has failed. */

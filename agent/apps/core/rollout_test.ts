@@ -4,7 +4,7 @@ import { MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.
 import { AppRecordSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { Serving } from "../../cluster/core/serving.ts";
 import { AppMemory } from "./app_memory.ts";
-import { ARRIVAL_MS, MISSING_MS, READY_MS, UNRECORDED_MS } from "./limits.ts";
+import { ARRIVAL_MS, MAX_RETRY_MS, MISSING_MS, READY_MS, UNRECORDED_MS } from "./limits.ts";
 import { AppBench, type Services } from "./testing.ts";
 
 const SETTLED_MS = 30_000;
@@ -260,10 +260,36 @@ Deno.test("a failed update does not pin a service to the node that once had its 
     if (fate === "missing") bench.copies.clear();
     else bench.deploy({ db: { image: "db:v2", volume } });
     // The operator has restored the volume on n2.
-    bench.placesOn = "n2";
+    bench.dataOn = "n2";
     bench.advance(SETTLED_MS);
     assert.deepEqual([...bench.copies.values()].map(({ nodeId }) => nodeId), ["n2"], fate);
   }
+});
+
+Deno.test("the volumes of a node that fails during an update are restored for the old replica", () => {
+  const mounts = [{ type: "volume", source: "data", target: "/data" }];
+  const db = (image: string) => ({
+    image,
+    template: { imageRef: image, mounts, backup: { restoreAfterSeconds: 600 } },
+  });
+  const bench = deployed({ db: db("db:v1") });
+  bench.controller = "n2";
+  bench.deploy({ db: db("db:slow") });
+  bench.advance(2_000);
+  const [[id, copy]] = bench.copies;
+  bench.dataOn = "n1";
+  bench.kill("n1");
+  bench.advance(600_000);
+  assert.deepEqual([bench.phase, bench.running, bench.stopped.has(id)], ["failed", [], false]);
+  // The cluster reschedules the new replica, with its backup.
+  bench.dataOn = "n3";
+  for (const status of ["starting", "running"]) {
+    assert.equal(bench.stopped.has(id), false);
+    bench.copies.set(id, { ...copy, nodeId: "n3", workload: { ...copy.workload, status, generation: 2n } });
+    bench.changed();
+    bench.advance(2 * MAX_RETRY_MS);
+  }
+  assert.deepEqual([bench.running, [...bench.copies.values()][0].nodeId], [["db.1 v1"], "n3"]);
 });
 
 Deno.test("a replica with volumes runs on if the image of its successor cannot be pulled", () => {

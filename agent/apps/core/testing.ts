@@ -58,8 +58,8 @@ export class AppBench implements AppsView {
   nowMs = 1_000_000;
   /** Node that controls the application. */
   controller = "n1";
-  /** Node that the placement chooses; the first live one by default. */
-  placesOn: string | undefined;
+  /** Node with the volumes, which the placement must choose; by default it chooses the first live one. */
+  dataOn: string | undefined;
   hasQuorum = true;
   isCurrent = true;
   readonly copies = new Map<string, ListedCopy>();
@@ -233,7 +233,10 @@ export class AppBench implements AppsView {
   ): void {
     const tag = request.imageRef.split(":")[1];
     if (tag === "missing") return done({ reason: "no such image", isFinal: true });
-    const nodeId = to ?? this.placesOn ?? this.#pick();
+    const nodeId = to ?? this.dataOn ?? this.#pick();
+    if (this.dataOn !== undefined && this.down.has(nodeId)) {
+      return done({ reason: "its node is unreachable", isFinal: false });
+    }
     const base = {
       id,
       generation: BigInt(generation),
