@@ -1,6 +1,6 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
-import type { EntrustRequest, PeerService, PlaceRequest } from "../../proto/gen/hypercore/v1/peer_pb.ts";
+import type { PeerService, PlaceRequest } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { SpawnEventSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import { pullProgress } from "../workloads/convert.ts";
@@ -10,7 +10,6 @@ import { streamProgress } from "../lib/progress.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Claims } from "../placement/claims.ts";
-import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { ClusterKeyring } from "../members/cluster_keyring.ts";
 import { callerOf } from "../peer/mod.ts";
 import type { RecordStore } from "../records/records.ts";
@@ -30,7 +29,6 @@ const MAX_LEASE_MS = 60_000;
 /** Dependencies of {@linkcode peerService}. */
 export interface PeerServiceParts extends SignedCallParts {
   core: ClusterCore;
-  driver: CoreDriver;
   local: LocalNode;
   manager: WorkloadManager;
   images: Pick<Images, "ensure">;
@@ -81,8 +79,7 @@ export function peerService(parts: PeerServiceParts): ServiceImpl<typeof PeerSer
       return { stopped: core.isStopped(id) };
     },
     async fetchRequest({ id }) {
-      const request = manager.list().find((each) => each.id === id)?.record.request ??
-        core.requestReplica(id);
+      const request = manager.list().find((each) => each.id === id)?.record.request;
       if (request === undefined) {
         throw new RuntimeError(
           "not-found",
@@ -90,11 +87,6 @@ export function peerService(parts: PeerServiceParts): ServiceImpl<typeof PeerSer
         );
       }
       return await Promise.resolve({ request });
-    },
-    entrust(request, context) {
-      if (callerOf(context).nodeId === request.ownerNodeId) return storeRequest(parts, request);
-      const id = request.id.slice(0, 40);
-      throw new RuntimeError("denied", `Cannot keep the request of "${id}": the caller does not run it`);
     },
     async installKeys({ keys, records }) {
       if (parts.keyring === undefined || keys === undefined) {
@@ -145,27 +137,4 @@ async function* place(
       ? { event: { case: event.case, value: pullProgress(event.value) } }
       : { event };
   }
-}
-
-/**
- * Stores the spawn request of a workload that runs on the calling node. If that node fails, the request is used to reschedule the
- * workload.
- */
-function storeRequest(
-  { core, driver }: Pick<PeerServiceParts, "core" | "driver">,
-  { id, ownerNodeId, request }: EntrustRequest,
-): Record<string, never> {
-  if (request === undefined || !ID.test(id)) {
-    throw new RuntimeError("invalid", `Cannot keep the request of "${id.slice(0, 40)}": it is none`);
-  }
-  let refusal: string | undefined;
-  driver.input((nowMs) => {
-    const result = core.storeRequest(nowMs, { id, ownerNodeId, request });
-    refusal = result.refusal;
-    return result.effects;
-  });
-  if (refusal !== undefined) {
-    throw new RuntimeError("exhausted", `Cannot keep the request of "${id}": ${refusal}`);
-  }
-  return {};
 }

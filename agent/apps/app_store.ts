@@ -9,7 +9,11 @@ import {
   type Content,
   type Dependency,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { type Replica, ReplicaSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type Replica,
+  ReplicaSchema,
+  type VmSpawnRequest,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Address, type AddressOwners, applicationId } from "../placement/uniqueness.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records } from "../records/records.ts";
@@ -109,6 +113,13 @@ export class AppStore implements AddressOwners {
     const key = this.rollout(application)?.value.serving || this.record(application)?.revision;
     const revision = this.revision(application, key ?? "");
     return allDependencies(revision?.services.map((release) => release.service!) ?? [], service);
+  }
+
+  /** Returns the template of a replica in the desired or the serving revision; undefined if it is in neither. */
+  templateOf(name: string, id: string): VmSpawnRequest | undefined {
+    return [this.record(name)?.revision, this.rollout(name)?.value.serving]
+      .flatMap((key) => this.revision(name, key ?? "")?.services ?? [])
+      .find(({ replicaIds }) => replicaIds.includes(id))?.service?.template;
   }
 
   /** Returns the revisions of an application, newest first. */

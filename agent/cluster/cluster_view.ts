@@ -61,10 +61,16 @@ export class ClusterView {
     }
     const states = this.#core.nodes().flatMap(({ id, name, header, member }) => {
       const workloads = byNode.get(id) ?? [];
+      byNode.delete(id);
       if (header === undefined && workloads.length === 0) return [];
       const node = create(NodeSchema, { id, ip: member?.address.host ?? header?.node?.ip ?? "", name });
       return [{ ...(header ?? create(NodeStateResponseSchema)), node, workloads }];
     });
+    // Absent nodes, of which only stored requests are known.
+    for (const [id, workloads] of byNode) {
+      const node = create(NodeSchema, { id, name: this.nodeName(id) });
+      states.push({ ...create(NodeStateResponseSchema), node, workloads });
+    }
     return create(NodesStateResponseSchema, { states });
   }
 
@@ -192,7 +198,7 @@ export class ClusterView {
   }
 
   nodeName(nodeId: string): string {
-    return this.#core.nodes().find(({ id }) => id === nodeId)?.name ?? nodeId;
+    return this.#core.nodeName(nodeId) ?? nodeId;
   }
 }
 

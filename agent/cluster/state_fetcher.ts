@@ -75,6 +75,6 @@ export class StateFetcher {
 }
 
 /** Returns a caught value as an Error. */
-export function asError(error: unknown): Error {
+function asError(error: unknown): Error {
   return error instanceof Error ? error : new Error(String(error));
 }

@@ -13,6 +13,7 @@ import type { SecretService } from "../../proto/gen/hypercore/v1/secret_pb.ts";
 import type { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { HOST_ARCHITECTURE } from "../../runtime/image/platform.ts";
+import { reasonOf } from "../../runtime/reason.ts";
 import { certificateService } from "../api/certificate_service.ts";
 import type { ClusterCalls } from "../api/cluster_calls.ts";
 import { dashboardService } from "../api/dashboard/dashboard_service.ts";
@@ -146,6 +147,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
         tombstones: await durable.tombstones(),
         signer: parts.signer,
         verifier: parts.verifier,
+        requests: parts.requestRecords,
         recordsDigest: () => parts.records.table.digest,
       });
       return new Cluster(parts, { membership, core });
@@ -261,8 +263,11 @@ export class Cluster implements ClusterServices, AsyncDisposable {
    * Leaves the cluster, so that other nodes withdraw their routes to this one, and releases all resources.
    */
   async [Symbol.asyncDispose](): Promise<void> {
-    const { membership, driver, network, durable, records } = this.#parts;
+    const { membership, driver, network, durable, records, requestRecords, log } = this.#parts;
     await this.backups[Symbol.asyncDispose]();
+    await requestRecords.leave().catch((error) => {
+      log.warn("cannot record that this node leaves", { reason: reasonOf(error) });
+    });
     if (membership.serf.aliveCount > 1) await membership.leave();
     this.#closing.abort();
     driver[Symbol.dispose]();

@@ -2,7 +2,7 @@ import type { Log } from "../../runtime/log.ts";
 import type { Audit } from "../api/audit/audit_log.ts";
 import { GOSSIP } from "../api/audit/entry.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
-import type { ClusterEffect } from "../cluster/core/contract.ts";
+import type { ClusterEffect, RequestPlan } from "../cluster/core/contract.ts";
 import type { AppSignals } from "../apps/app_signals.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
@@ -10,8 +10,8 @@ import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { DurableFacts } from "../cluster/durable.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
-import { asError, type StateFetcher } from "../cluster/state_fetcher.ts";
-import type { PeerNetwork } from "../peer/mod.ts";
+import type { RequestRecords } from "../cluster/request_records.ts";
+import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { Claims } from "../placement/claims.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { RecordSync } from "../records/record_sync.ts";
@@ -29,7 +29,7 @@ export interface ClusterEffectsParts {
   manager: WorkloadManager;
   placer: Pick<Placer, "place">;
   claims: Pick<Claims, "take">;
-  network: Pick<PeerNetwork, "peer">;
+  requestRecords: Pick<RequestRecords, "store" | "remove">;
   durable: DurableFacts;
   events: ClusterEvents;
   audit: Pick<Audit, "record">;
@@ -46,6 +46,7 @@ export interface ClusterEffectsParts {
 /** Performs the effects that the cluster core requests, and passes their results to the core. Makes no decisions. */
 export class ClusterEffects {
   readonly #parts: ClusterEffectsParts;
+  #areRequestsStored = true;
 
   constructor(parts: ClusterEffectsParts) {
     this.#parts = parts;
@@ -76,9 +77,10 @@ export class ClusterEffects {
         return this.#background(() => this.#end(effect, effect.from));
       case "reschedule":
         return this.#background(() => this.#reschedule(effect));
-      case "replicate-request":
-        for (const nodeId of effect.to) this.#background(() => this.#replicateRequest(effect.id, nodeId));
-        return;
+      case "store-requests":
+        return this.#background(() => this.#storeRequests(effect));
+      case "remove-requests":
+        return this.#background(() => this.#parts.requestRecords.remove(effect.nodeId, effect.ids));
       case "compare-records":
         return this.#parts.recordSync.heard(effect.nodeId, effect.digest);
       case "save-tombstones":
@@ -171,14 +173,19 @@ export class ClusterEffects {
     this.#report((nowMs) => core.rescheduled(nowMs, { id, generation, error }));
   }
 
-  async #replicateRequest(id: string, nodeId: string): Promise<void> {
-    const { core, manager, membership, network, signal } = this.#parts;
-    const request = manager.list().find((each) => each.id === id)?.record.request;
-    if (request === undefined) return;
-    const ownerNodeId = membership.self.id;
-    const error = await network.peer(nodeId).entrust({ id, ownerNodeId, request }, { signal })
-      .then(() => undefined, asError);
-    this.#report((nowMs) => core.replicationDone(nowMs, { id, nodeId, error }));
+  /** The core repeats the effect, so only the first of consecutive failures is reported. */
+  async #storeRequests(plan: RequestPlan): Promise<void> {
+    const { requestRecords, membership, events } = this.#parts;
+    try {
+      await requestRecords.store(plan);
+      this.#areRequestsStored = true;
+    } catch (error) {
+      if (!this.#areRequestsStored) return;
+      this.#areRequestsStored = false;
+      const text = `new workloads of this node may not be rescheduled if it fails: ${reasonOf(error)}`;
+      events.emit(membership.self.name, { case: "note", value: text });
+      throw error;
+    }
   }
 
   #report(give: (nowMs: number) => ClusterEffect[]): void {

@@ -18,6 +18,7 @@ import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { StateSigner, StateVerifier } from "../cluster/core/contract.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
+import type { RequestRecords } from "../cluster/request_records.ts";
 import type { SerfMember, SerfMemberOptions } from "../cluster/serf_member.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { CertificateRecords } from "../certificates/certificate_records.ts";
@@ -83,6 +84,7 @@ export interface ClusterParts {
   proxy: Pick<Proxy, "requests" | "setCertificates" | "setChallenges">;
   schedules: ScheduleRecords;
   apps: AppStore;
+  requestRecords: RequestRecords;
   /** This node's votes on which node starts each scheduled run. */
   runVotes: RunVotes;
   /** Clock for schedules and certificates, milliseconds since the epoch. */

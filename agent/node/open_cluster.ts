@@ -10,6 +10,7 @@ import { Cluster } from "./cluster.ts";
 import type { ClusterParts } from "./cluster_parts.ts";
 import { DurableFacts } from "../cluster/durable.ts";
 import { loadPeerCertificate, PeerMetrics, PeerNetwork } from "../peer/mod.ts";
+import { RequestRecords } from "../cluster/request_records.ts";
 import { HopPort } from "../cluster/hop_port.ts";
 import type { HopEnd } from "../proxy/mod.ts";
 import { DENIED_PREFIX } from "../records/core/record.ts";
@@ -49,6 +50,7 @@ export interface MemberOptions extends
     | "certificateRecords"
     | "schedules"
     | "apps"
+    | "requestRecords"
     | "runVotes"
     | "enrolled"
     | "enrolServer"
@@ -117,6 +119,7 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
   stack.defer(records.listen(DENIED_PREFIX, () => hop.renew()));
   const { automatic } = options.addresses;
   const advertise = automatic === undefined ? config.advertise : { ...network.address, host: automatic };
+  const apps = new AppStore(records);
   const member = await Cluster.open({
     ...options,
     signer: new IdentitySigner(options.identity),
@@ -136,7 +139,14 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
     backupRecords: new BackupRecords(records),
     certificateRecords: new CertificateRecords(records),
     schedules: new ScheduleRecords(records),
-    apps: new AppStore(records),
+    apps,
+    requestRecords: new RequestRecords({
+      ...options,
+      records,
+      apps,
+      enrolled: enrolment.enrolled,
+      ownRequests: () => new Map(options.manager.list().map(({ id, record }) => [id, record.request])),
+    }),
     runVotes: await RunVotes.open(`${dir}/${VOTE_FILE}`),
     hopPort: hop.port,
     gossip: {

@@ -160,7 +160,7 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   list(prefix: string): StoredRecord[] {
-    return [...this.table.records].filter(({ key, value }) => value !== undefined && key.startsWith(prefix))
+    return this.table.withPrefix(prefix).filter(({ value }) => value !== undefined)
       .sort((a, b) => a.key < b.key ? -1 : 1);
   }
 

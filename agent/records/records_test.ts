@@ -51,7 +51,7 @@ Deno.test("concurrent writes share a disk access, and the file is rarely rewritt
   }
   assert.ok(disk.appends <= 25, `${disk.appends}`);
   assert.ok(disk.written.replaced < 2 * disk.written.appended, JSON.stringify(disk.written));
-  assert.ok(disk.content!.length < 2.5 * store.table.bytes);
+  assert.ok(disk.content!.length < 2.5 * store.table.usage.general.bytes);
   assert.equal((await memoryStore({ disk })).table.digest, store.table.digest);
 });
 

@@ -10,8 +10,8 @@ import { printable } from "./printable.ts";
 import { parseInteger } from "./values.ts";
 
 /**
- * Maximum delay of a restore after a node's failure, seconds. After 24 hours, a failed node is removed from the membership, and its
- * workloads can no longer be restored automatically.
+ * Maximum delay of a restore after a node's failure, seconds. Less than the 24 hours after which a failed node is removed from
+ * the membership.
  */
 const MAX_RESTORE_SECONDS = 23 * 3_600;
 

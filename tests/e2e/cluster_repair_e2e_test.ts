@@ -42,11 +42,10 @@ Deno.test("rules 3 and 4: a failed node's workload is rescheduled exactly once",
   for (const name of ["n1", "n2"]) await n1.ok("uncordon", name);
   await cluster.until("n1 knows it", async () => (await findOn(n1, id))?.node === "n3");
   const before = (await findOn(n1, id))!;
-  // Secrets are not gossiped. Nodes that may have to reschedule the workload receive its complete request by
-  // a call.
+  // Secrets are not gossiped. All nodes receive the complete request in a sealed record.
   for (const agent of [n1, n2]) {
-    await cluster.until(`${agent.name} has its request in trust`, async () => {
-      return /^hypercore_cluster_size\{kind="replicas"\} 1$/m.test(
+    await cluster.until(`${agent.name} has stored its request`, async () => {
+      return /^hypercore_request_records 1$/m.test(
         await agent.curl("http://127.0.0.1:8001/metrics"),
       );
     });

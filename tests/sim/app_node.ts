@@ -86,6 +86,9 @@ export class AppNode implements AppsView {
       services: releases,
       previous: record?.revision ?? "",
     });
+    for (const { service, replicaIds } of releases) {
+      for (const id of replicaIds) this.#cluster.world.requests.templates.set(id, service!.template!);
+    }
     this.#records.put(`app-revision/${name}/${key}`, revision);
     const byMinority = !this.#agent.core.hasMajority;
     this.#records.put(`app/${name}`, create(AppRecordSchema, { revision: key, byMinority }));

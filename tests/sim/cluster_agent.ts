@@ -1,9 +1,5 @@
 import { create } from "@bufbuild/protobuf";
-import {
-  CapacitySchema,
-  type Offer,
-  type VmSpawnRequest,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { CapacitySchema, type Offer } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StateUpdate } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { ClusterCore } from "../../agent/cluster/core/cluster_core.ts";
 import { OfferRanking } from "../../agent/placement/offer_ranking.ts";
@@ -95,9 +91,11 @@ export class SimAgent {
       // workloads may have been replaced even if their generations do not show it.
       isJoining: this.#hasStarted && world.options.canary !== "no-generations",
       tombstones: this.#disk.tombstones,
+      requests: world.requests,
       derive: world.derive,
     });
     this.#hasStarted = true;
+    world.requests.members.add(this.id);
     this.#wakeMs = Infinity;
     this.#members = new MemberList(world.members);
     this.runtime.supervise();
@@ -316,8 +314,10 @@ export class SimAgent {
           this.#feed((nowMs) => core.rescheduled(nowMs, { id, generation, error }));
         });
       }
-      case "replicate-request":
-        return this.#replicateRequest(effect.id, effect.to);
+      case "store-requests":
+        return world.requests.store(this.id, effect, (id) => this.runtime.workloads.get(id)?.request);
+      case "remove-requests":
+        return world.requests.remove(effect);
       case "save-tombstones":
         this.#disk.tombstones = core.tombstones();
         return;
@@ -330,36 +330,5 @@ export class SimAgent {
       case "compare-records":
         return;
     }
-  }
-
-  #replicateRequest(id: string, to: readonly string[]): void {
-    const { core } = this;
-    const request = this.runtime.workloads.get(id)?.request;
-    for (const nodeId of to) {
-      const finish = (error?: Error) =>
-        this.#feed((nowMs) => core.replicationDone(nowMs, { id, nodeId, error }));
-      if (request === undefined) finish(new Error("it is gone"));
-      else {
-        this.call<true>(
-          nodeId,
-          PEER_MS,
-          (other, reply) => reply(other.keep(id, this.id, request)),
-          (answer) => {
-            finish(answer instanceof Error ? answer : undefined);
-          },
-        );
-      }
-    }
-  }
-
-  /** Simulates the call `Entrust`: stores the request of another node's workload. */
-  keep(id: string, ownerNodeId: string, request: VmSpawnRequest): true | Error {
-    let refusal: string | undefined;
-    this.#feed((nowMs) => {
-      const result = this.core.storeRequest(nowMs, { id, ownerNodeId, request });
-      refusal = result.refusal;
-      return result.effects;
-    });
-    return refusal === undefined ? true : new Error(refusal);
   }
 }

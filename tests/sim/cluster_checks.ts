@@ -1,11 +1,5 @@
 import { heartbeatMs } from "../../agent/cluster/core/announcer.ts";
-import {
-  MAX_FETCHES,
-  MAX_REPLICAS,
-  MAX_RESCHEDULES,
-  MAX_STATES,
-  MAX_TOMBSTONES,
-} from "../../agent/cluster/core/limits.ts";
+import { MAX_FETCHES, MAX_RESCHEDULES, MAX_STATES, MAX_TOMBSTONES } from "../../agent/cluster/core/limits.ts";
 import type { SimAgent } from "./cluster_agent.ts";
 import type { ClusterWorld } from "./cluster_world.ts";
 import { Violation } from "./checks.ts";
@@ -62,7 +56,7 @@ export class ClusterChecks {
       ["duplicates", sizes.duplicates, agent.runtime.workloads.size + 1],
       ["reschedules", sizes.reschedules, workloads],
       ["reschedules under way", sizes.reschedulesUnderWay, MAX_RESCHEDULES],
-      ["requests in trust", sizes.replicas, Math.min(workloads, MAX_REPLICAS)],
+      ["absent nodes", sizes.absentNodes, all],
       ["event queue", agent.node.core.sizes.eventQueue, 4_096],
     ];
     for (const [what, size, limit] of limits) {

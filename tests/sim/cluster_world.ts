@@ -8,6 +8,7 @@ import { commonStates } from "./common_states.ts";
 import { clusterEventSubject } from "../../agent/cluster/core/event_subject.ts";
 import type { Derive } from "../../agent/cluster/core/contract.ts";
 import { MAX_EVENT_BYTES } from "../../agent/cluster/core/limits.ts";
+import { SharedRequests } from "../../agent/cluster/core/testing.ts";
 import type { Profile } from "../../gossip/memberlist/config.ts";
 import type { Random } from "../../gossip/random.ts";
 import { MemberStatus } from "../../gossip/serf/member.ts";
@@ -52,6 +53,8 @@ export interface Wanted {
 export class ClusterWorld {
   readonly gossip: World;
   readonly agents: SimAgent[];
+  /** Requests for failover. The replication of their records is simulated in `records_test.ts`. */
+  readonly requests = new SharedRequests();
   readonly counts = { reschedules: 0, events: 0, eventBytes: 0, calls: 0, spawns: 0, stops: 0, moves: 0 };
   /** Workloads whose spawn was acknowledged. */
   readonly wanted = new Map<string, Wanted>();

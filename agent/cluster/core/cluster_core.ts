@@ -1,5 +1,4 @@
 import { create, fromBinary } from "@bufbuild/protobuf";
-import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   HeartbeatSchema,
   type StateUpdate,
@@ -31,6 +30,7 @@ import type { Headcount } from "./standing.ts";
 import type { ServingRevision } from "./serving.ts";
 import { StateTracker } from "./state_tracker.ts";
 import { type NodeView, StateTable } from "./state_table.ts";
+import { NO_REQUESTS } from "./stored_requests.ts";
 import { Traffic } from "./traffic.ts";
 import type { WitnessQuestion } from "./witnesses.ts";
 import { GOSSIP } from "./tags.ts";
@@ -70,6 +70,7 @@ export class ClusterCore {
       random,
       own,
       table,
+      requests: options.requests ?? NO_REQUESTS,
       respawn,
       startedMs: Number(incarnation),
       isJoining,
@@ -83,7 +84,6 @@ export class ClusterCore {
     this.#sync = new StateTracker(context, {
       tombstones: (tombstones, from) => this.#burial.learn(tombstones, from),
       life: (view) => this.#lifeChanged(view),
-      restart: () => this.#failover.replan(),
     });
     this.#duplicates = new DuplicateWatch({ selfId: node.id, copies: context.copies });
     this.#names = new NameWatch({ selfId: node.id, copies: context.copies });
@@ -126,6 +126,7 @@ export class ClusterCore {
         this.#failover.witnesses.forget(view.id);
         this.#originals.forget(view);
       }
+      this.#context.absent.changed([...change.appeared, ...change.disappeared, ...change.forgotten]);
       if (change.appeared.length > 0) this.#failover.roomMayBe();
       if (change.isRankingChanged) this.#rankingChanged();
       this.#count();
@@ -183,22 +184,6 @@ export class ClusterCore {
    */
   tombstone(nowMs: number, stopped: { id: string; generation: bigint }): ClusterEffect[] {
     return this.#input(nowMs, () => this.#burial.stop(stopped.id, stopped.generation));
-  }
-
-  /** Stores the spawn request of another node's workload. If the request is rejected, `refusal` is the reason. */
-  storeRequest(
-    nowMs: number,
-    given: { id: string; ownerNodeId: string; request: VmSpawnRequest },
-  ): { effects: ClusterEffect[]; refusal?: string } {
-    let refusal: string | undefined;
-    const effects = this.#input(nowMs, () => refusal = this.#failover.storeRequest(given));
-    return { effects, refusal };
-  }
-
-  /** Handles the result of the effect `replicate-request` for one node. */
-  replicationDone(nowMs: number, result: { id: string; nodeId: string; error?: Error }): ClusterEffect[] {
-    const ok = result.error === undefined;
-    return this.#input(nowMs, () => this.#failover.replicationDone(result.id, result.nodeId, ok));
   }
 
   /** Broadcasts a record that this node has written. */
@@ -324,9 +309,9 @@ export class ClusterCore {
     yield* this.#table.updates();
   }
 
-  /** Returns the replicated spawn request of another node's workload. */
-  requestReplica(id: string): VmSpawnRequest | undefined {
-    return this.#failover.replicas.get(id);
+  /** Returns the name of a node, also of an absent one; undefined if the node is unknown. */
+  nodeName(nodeId: string): string | undefined {
+    return this.#reads.nodeName(nodeId);
   }
 
   /** Serializes the tombstones for storage on disk. */
@@ -354,6 +339,7 @@ export class ClusterCore {
     return {
       nodes: this.#table.nodes.size,
       workloads: this.#context.copies.size,
+      absentNodes: this.#context.absent.size,
       duplicates: this.#duplicates.size,
       names: this.#names.size,
       refused: this.#sync.refused + this.#originals.refused,
@@ -429,6 +415,7 @@ export class ClusterCore {
     const change = view.life === "live" ? "sends heartbeats again" : "sends no heartbeats";
     this.#context.note(view.id, `Node "${view.member.name}" ${change}`);
     touch(this.#context, view);
+    this.#context.absent.changed([view]);
     this.#rankingChanged();
     this.#count();
   }
@@ -440,6 +427,7 @@ export class ClusterCore {
     const change = standing.counted(count, nowMs);
     if (change === undefined) return;
     if (change === "lost") this.#failover.majorityLost(count);
+    else this.#context.absent.restartTimers();
     this.#updateOwn();
   }
 

@@ -1,6 +1,7 @@
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StateUpdate } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { Random } from "../../../gossip/random.ts";
+import { AbsentNodes } from "./absent_nodes.ts";
 import { CopyIndex } from "./copies.ts";
 import type { OwnState } from "./own_state.ts";
 import type { ClusterEffect, LocalState } from "./contract.ts";
@@ -9,6 +10,7 @@ import { ReplicaIndex } from "./replica_index.ts";
 import type { NodeView, StateTable } from "./state_table.ts";
 import { type Headcount, OwnStanding, standingOf } from "./standing.ts";
 import { SteadyClock } from "./steady_clock.ts";
+import type { StoredRequests } from "./stored_requests.ts";
 import { Tombstones } from "./tombstones.ts";
 import { TAG } from "./tags.ts";
 import { changeOf } from "./workload_change.ts";
@@ -17,6 +19,7 @@ import { changeOf } from "./workload_change.ts";
 export class CoreContext {
   readonly clock = new SteadyClock();
   readonly copies: CopyIndex;
+  readonly absent: AbsentNodes = new AbsentNodes(this);
   readonly replicas: ReplicaIndex;
   readonly tombstones = new Tombstones();
   readonly standing: OwnStanding;
@@ -28,7 +31,7 @@ export class CoreContext {
   refresh: (nodeId: string) => void = () => {};
   #effects: ClusterEffect[] = [];
   readonly #counts = new Map<ClusterEffect["kind"], number>();
-  #rankings: { replica?: Rendezvous; standalone?: Rendezvous } = {};
+  #rankings: { all?: Rendezvous; standalone?: Rendezvous } = {};
 
   constructor(
     readonly parts: {
@@ -36,6 +39,7 @@ export class CoreContext {
       random: Random;
       own: OwnState;
       table: StateTable;
+      requests: StoredRequests;
       /** Whether this node also reschedules standalone workloads of failed nodes. */
       respawn: boolean;
       /** Start time of this agent, milliseconds since the epoch. */
@@ -163,14 +167,17 @@ export class CoreContext {
     return false;
   }
 
+  /** Returns the ranking of all live nodes. */
+  liveRanking(): Rendezvous {
+    return this.#rankings.all ??= new Rendezvous(this.liveNodes());
+  }
+
   /**
    * Returns the ranking of the live nodes that would reschedule a workload: all for a replica of an application, otherwise those with
    * `respawn`. It differs for each workload id (rendezvous hashing).
    */
   ranking({ sourceRequest }: WorkloadState): Rendezvous {
-    if (sourceRequest?.replica !== undefined) {
-      return this.#rankings.replica ??= new Rendezvous(this.liveNodes());
-    }
+    if (sourceRequest?.replica !== undefined) return this.liveRanking();
     const { selfId, table, respawn } = this.parts;
     return this.#rankings.standalone ??= new Rendezvous(
       this.liveNodes().filter((id) => {

@@ -1,6 +1,7 @@
 import type {
   NodeStateResponse,
   VmSpawnRequest,
+  WorkloadState,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { WorkloadChange } from "./workload_change.ts";
 
@@ -26,6 +27,14 @@ export type LocalState =
 export interface StateVersion {
   incarnation: bigint;
   version: bigint;
+}
+
+/** The requests that a node must have stored. Those of its other workloads are removed. */
+export interface RequestPlan {
+  /** Published states of the workloads whose requests are written or updated. */
+  wanted: readonly WorkloadState[];
+  /** Ids of workloads that cannot fail over yet. Requests that they already have remain. */
+  kept: readonly string[];
 }
 
 /**
@@ -63,8 +72,10 @@ export type ClusterEffect =
   }
   /** Asks the witness `nodeId` which of the nodes in `about` it cannot reach. Result: `witnessed`. */
   | { kind: "ask-witness"; nodeId: string; about: readonly string[] }
-  /** Replicates the spawn request of a local workload to these nodes. Result: `replicationDone` for each node. */
-  | { kind: "replicate-request"; id: string; to: readonly string[] }
+  /** Updates the records with the requests of this node's workloads. Repeated periodically, so a failure needs no result. */
+  | { kind: "store-requests" } & RequestPlan
+  /** Removes the stored requests of an unreachable node's workloads that were stopped or run elsewhere. Repeated likewise. */
+  | { kind: "remove-requests"; nodeId: string; ids: readonly string[] }
   /** Compares this node's records with those of node `nodeId`, which has announced `digest`. */
   | { kind: "compare-records"; nodeId: string; digest: bigint }
   /** Stores the tombstones on disk. */

@@ -1,5 +1,6 @@
 import type { Random } from "../../../gossip/random.ts";
 import type { Derive, StateSigner, StateVerifier } from "./contract.ts";
+import type { StoredRequests } from "./stored_requests.ts";
 
 /** Options of `ClusterCore`. */
 export interface ClusterCoreOptions {
@@ -23,6 +24,8 @@ export interface ClusterCoreOptions {
   verifier?: StateVerifier;
   /** Returns the digest of this node's records, for gossip events; 0 if the node has no records. */
   recordsDigest?: () => bigint;
+  /** Records with the requests of workloads; none by default. */
+  requests?: StoredRequests;
   /** Caches decoded messages and states, so that the nodes of a simulation can share them. */
   derive?: Derive;
 }

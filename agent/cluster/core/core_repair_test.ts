@@ -7,13 +7,6 @@ import { HEARTBEAT_MS, QUORUM_REGAINED_MS, TAKEOVER_MS } from "./limits.ts";
 import { GOSSIP } from "./tags.ts";
 import { Bench, core, local, member, spawnRequest, START_MS, workload } from "./testing.ts";
 
-const DIGEST = `sha256:${"a".repeat(64)}`;
-const secret = (generation = 1n) =>
-  workload("aaaaaaaaaaaa", {
-    generation,
-    sourceRequest: spawnRequest({ env: ["KEY=***"], imageDigest: DIGEST }),
-  });
-
 /** Lets a failed node that was removed from the membership return after three days. */
 function returnAfterDays(bench: Bench, id: string): void {
   bench.nowMs += 3 * 24 * 3_600_000;
@@ -108,66 +101,6 @@ Deno.test("other nodes keep the routes to a restarted agent's workloads", () => 
   bench.advance(10_000);
   assert.equal(bench.cores.get("b")!.root("a")!.incarnation, 2_000n);
   assert.deepEqual(bench.seen("b", "routes"), []);
-});
-
-Deno.test("a workload with secrets is rescheduled with its complete request", () => {
-  const bench = new Bench();
-  const [a] = ["a", "b", "c", "d", "e"].map((id) => bench.add(id));
-  bench.feed("a", a.localChanged(bench.nowMs, local([secret()])));
-  bench.advance(1_000);
-  const [{ id, to }] = bench.seen("a", "replicate-request");
-  assert.deepEqual([id, to.length], ["aaaaaaaaaaaa", 3]);
-  const request = spawnRequest({ env: ["KEY=value"] });
-  for (const nodeId of to) {
-    const { effects, refusal } = bench.cores.get(nodeId)!.storeRequest(bench.nowMs, {
-      id,
-      ownerNodeId: "a",
-      request,
-    });
-    assert.equal(refusal, undefined);
-    bench.feed(nodeId, effects);
-    bench.feed("a", a.replicationDone(bench.nowMs, { id, nodeId }));
-  }
-  bench.cut.add("a");
-  bench.setStatus("a", "failed");
-  bench.advance(4_000);
-  const [start] = bench.log.filter(({ effect }) => effect.kind === "reschedule");
-  assert.equal(start.nodeId, to[0]);
-  assert.ok(start.effect.kind === "reschedule");
-  assert.deepEqual(start.effect.request.env, ["KEY=value"]);
-  assert.equal(
-    start.effect.request.imageDigest,
-    DIGEST,
-    "the version that ran, not known when it was entrusted",
-  );
-});
-
-Deno.test("a node gets the requests that it stored again after its agent restarts", () => {
-  const bench = new Bench();
-  const [a] = ["a", "b"].map((id) => bench.add(id));
-  bench.feed("a", a.localChanged(bench.nowMs, local([secret()])));
-  bench.advance(1_000);
-  const [{ id }] = bench.seen("a", "replicate-request");
-  bench.feed("a", a.replicationDone(bench.nowMs, { id, nodeId: "b" }));
-  bench.log.length = 0;
-  // So quickly that membership does not notice it.
-  const again = bench.add("b", { incarnation: 2_000n });
-  bench.feed("b", again.localChanged(bench.nowMs, local([])));
-  bench.advance(5_000);
-  assert.deepEqual(bench.seen("a", "replicate-request").map(({ to }) => to), [["b"]]);
-});
-
-Deno.test("a workload whose secrets were not replicated is not rescheduled", () => {
-  const bench = new Bench();
-  const [a] = ["a", "b"].map((id) => bench.add(id));
-  bench.feed("a", a.localChanged(bench.nowMs, local([secret()])));
-  bench.advance(1_000);
-  bench.cut.add("a");
-  bench.setStatus("a", "failed");
-  bench.advance(120_000);
-  assert.equal(bench.seen("b", "reschedule").length, 0);
-  const notes = bench.seen("b", "note").filter(({ text }) => text.includes("no replica of its request"));
-  assert.equal(notes.length, 1);
 });
 
 /** Simulates five nodes that need a majority for rescheduling; the given ones fail one after the other. */

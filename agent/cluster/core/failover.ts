@@ -10,13 +10,14 @@ import { type Copy, hasEnded } from "./copies.ts";
 import type { Rendezvous } from "./rendezvous.ts";
 import { type Headcount, isMajority } from "./standing.ts";
 import { type LostWorkload, Rescheduler, type RescheduleView } from "./reschedule.ts";
-import { needsReplica } from "./published_workload.ts";
-import { RequestReplicas, RequestReplication } from "./request_replication.ts";
+import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
+import { completeRequest } from "./published_workload.ts";
 import { Witnesses } from "./witnesses.ts";
 
 /** Minimum interval between updates of the failover plan (see {@linkcode Failover.replan}), in milliseconds. */
 const REPLAN_MS = 500;
-const REPLICA_SWEEP_MS = 60_000;
+/** Interval of the check for a cluster of two members, in milliseconds. */
+const PAIR_SWEEP_MS = 60_000;
 
 /** Options of {@linkcode Failover}. */
 export interface FailoverOptions {
@@ -26,21 +27,22 @@ export interface FailoverOptions {
 }
 
 /**
- * Reschedules this node's share of the workloads of failed nodes. Also replicates the spawn requests of this node's own workloads
- * to the nodes that would reschedule them.
+ * Reschedules this node's share of the workloads of failed nodes. Also decides which spawn requests are stored for that, and
+ * when they are removed.
  */
 export class Failover implements RescheduleView {
-  readonly replicas = new RequestReplicas();
   readonly #context: CoreContext;
   readonly #options: FailoverOptions;
   readonly #rescheduler: Rescheduler;
-  readonly #replication = new RequestReplication();
   readonly witnesses: Witnesses;
   #isRankingStale = false;
   #replanMs = 0;
-  #replicaSweepMs = 0;
+  #requestSweepMs = REQUEST_SWEEP_MS;
+  #pairSweepMs = 0;
   /** Number of consecutive periodic checks that found exactly two members. */
   #pairSweeps = 0;
+  /** Whether this node has reported that it lacks the majority for the workloads of absent nodes. */
+  #hasReportedUnseen = false;
 
   constructor(context: CoreContext, options: FailoverOptions) {
     this.#context = context;
@@ -59,8 +61,6 @@ export class Failover implements RescheduleView {
     return {
       reschedules: this.#rescheduler.size,
       reschedulesUnderWay: this.#rescheduler.underWay,
-      replicas: this.replicas.size,
-      replications: this.#replication.size,
     };
   }
 
@@ -113,24 +113,14 @@ export class Failover implements RescheduleView {
     this.#rescheduler.nudge(this.#context.nowMs);
   }
 
-  /** Stores the spawn request of another node's workload. Returns the reason if it is rejected. */
-  storeRequest(given: { id: string; ownerNodeId: string; request: VmSpawnRequest }): string | undefined {
-    const refusal = this.replicas.keep(given.id, given.ownerNodeId, given.request);
-    this.check(given.id);
-    return refusal;
-  }
-
-  replicationDone(id: string, nodeId: string, ok: boolean): void {
-    this.#replication.done(id, nodeId, { ok, nowMs: this.#context.nowMs });
-  }
-
   rescheduled(id: string, result: { generation: bigint; ok: boolean }): void {
     this.#rescheduler.done(id, { ...result, nowMs: this.#context.nowMs });
   }
 
-  /** Emits the effects that are due: reschedulings, questions to witnesses, and replications of requests. */
+  /** Emits the effects that are due: reschedulings, questions to witnesses, and changes of stored requests. */
   tick(): void {
-    const { nowMs, copies } = this.#context;
+    const { nowMs } = this.#context;
+    if (nowMs >= this.#requestSweepMs) this.#sweepRequests();
     if (this.#isRankingStale && nowMs >= this.#replanMs) this.#replan();
     for (const action of this.#rescheduler.due(nowMs)) {
       const { lost } = action;
@@ -138,7 +128,7 @@ export class Failover implements RescheduleView {
       else {
         this.#context.note(
           lost.from,
-          `Cannot start workload "${lost.id}" elsewhere: this node has no replica of its request`,
+          `Cannot start workload "${lost.id}" elsewhere: this node does not have its request`,
         );
       }
     }
@@ -146,46 +136,36 @@ export class Failover implements RescheduleView {
     for (const question of this.witnesses.due(nowMs, others)) {
       this.#context.emit({ kind: "ask-witness", ...question });
     }
-    for (const [id, to] of this.#replication.due(nowMs, this.#incarnationOf)) {
-      this.#context.emit({ kind: "replicate-request", id, to });
-    }
-    if (nowMs >= this.#replicaSweepMs) {
-      this.#replicaSweepMs = nowMs + REPLICA_SWEEP_MS;
-      this.replicas.sweep(nowMs, (id) => copies.of(id).length > 0);
+    if (nowMs >= this.#pairSweepMs) {
+      this.#pairSweepMs = nowMs + PAIR_SWEEP_MS;
       this.#warnOfPair();
     }
   }
 
   nextMs(): number {
     const replanMs = this.#isRankingStale ? this.#replanMs : Infinity;
-    return Math.min(replanMs, this.#replicaSweepMs, this.#rescheduler.nextMs(), this.#replication.nextMs());
+    return Math.min(replanMs, this.#requestSweepMs, this.#pairSweepMs, this.#rescheduler.nextMs());
   }
 
   // ---- Interface for the rescheduler.
 
   lost(id: string): LostWorkload | undefined {
     const best = this.#best(id);
-    if (best === undefined || hasEnded(best.state) || best.state.sourceRequest?.restart === "no") {
-      return undefined;
-    }
-    const waitMs = restoreDelay(best.state);
-    // Not rescheduled, because the workload needs its data, which is on the failed node.
-    if (waitMs === undefined) return undefined;
-    const { deadMs } = this.#context.parts.table.get(best.nodeId)!;
+    if (best === undefined || !canFailOver(best.state)) return undefined;
+    const absent = this.#context.absent.get(best.nodeId);
+    const hasBackup = absent?.copies.get(id)?.hasBackup ?? best.state.backupAtMs > 0n;
+    if (hasVolumes(best.state) && !hasBackup) return undefined;
+    const deadMs = (absent ?? this.#context.parts.table.get(best.nodeId))?.deadMs;
     if (deadMs === undefined) return undefined;
+    // Nobody may have seen an absent node fail: it can be the last one to start.
+    const waitMs = Math.max(restoreDelay(best.state)!, absent === undefined ? 0 : QUORUM_REGAINED_MS);
     const generations = this.#context.copies.of(id).map(({ state }) => state.generation);
     const generation = generations.reduce((a, b) => a > b ? a : b);
     return { id, from: best.nodeId, deadMs, generation, waitMs };
   }
 
   canStart(id: string): boolean {
-    const best = this.#best(id);
-    if (best === undefined) return false;
-    return this.replicas.has(id) || (best.state.sourceRequest !== undefined && !needsReplica(best.state));
-  }
-
-  hasReplica(id: string): boolean {
-    return this.replicas.has(id);
+    return this.#requestOf(id) !== undefined;
   }
 
   ranking(id: string): Rendezvous {
@@ -200,11 +180,37 @@ export class Failover implements RescheduleView {
    * briefly look like a majority.
    */
   isAllowed({ from, deadMs }: LostWorkload): boolean {
-    const { nowMs, standing } = this.#context;
+    const { nowMs, standing, absent } = this.#context;
+    const isAbsent = absent.get(from) !== undefined;
+    // A live node whose state is still unknown may have the workload.
+    if (isAbsent && !this.#knowsLiveNodes) return false;
     if (this.#options.quorum === "none") return this.witnesses.agree(from, { deadMs, nowMs, known: 1 });
     const count = this.#context.headcount(deadMs);
-    return standing.isSteady(nowMs) && isMajority(count) &&
+    return standing.isSteady(nowMs) && isMajority(count) && (!isAbsent || this.#isMajorityOfAll(count)) &&
       this.witnesses.agree(from, { deadMs, nowMs, known: count.known });
+  }
+
+  get #knowsLiveNodes(): boolean {
+    return this.#context.parts.table.nodes.values()
+      .every(({ kind, life, state }) => kind !== "hypercore" || life !== "live" || state !== undefined);
+  }
+
+  /**
+   * Reports whether the reachable members are a majority also of those that gossip has not reported, and warns once if not. Nodes
+   * that start during a partition know only each other, and would take the rest of the cluster for failed.
+   */
+  #isMajorityOfAll({ alive, known }: Headcount): boolean {
+    const all = { alive, known: known + this.#context.absent.unseen };
+    const isEnough = isMajority(all);
+    if (!isEnough && !this.#hasReportedUnseen) {
+      this.#context.note(
+        this.#context.parts.selfId,
+        `Cannot reschedule workloads: ${alive} of ${all.known} members can be reached; ` +
+          `that takes more than half of them, so revoke those that are gone for good`,
+      );
+    }
+    this.#hasReportedUnseen = !isEnough;
+    return isEnough;
   }
 
   /** Returns the highest-ranked copy of a workload on failed nodes; undefined if a reachable node has a copy in any state. */
@@ -213,8 +219,8 @@ export class Failover implements RescheduleView {
     const dead: Copy[] = [];
     for (const copy of copies.of(id)) {
       const view = table.get(copy.nodeId);
-      if (copy.nodeId === selfId || view === undefined || view.life === "live") return undefined;
-      if (view.kind !== "hypercore" || copy.state.status === "stopping") continue;
+      if (copy.nodeId === selfId || view?.life === "live") return undefined;
+      if (view?.kind === "foreign" || copy.state.status === "stopping") continue;
       dead.push(copy);
     }
     return dead.length > 1 ? copies.ranked(dead)[0] : dead[0];
@@ -227,48 +233,105 @@ export class Failover implements RescheduleView {
       id: lost.id,
       generation,
       from: lost.from,
-      request: this.#wholeRequest(lost.id, state),
+      request: this.#requestOf(lost.id)!,
       createdAtMs: state.createdAtMs,
       restarts: state.restarts,
     });
     this.#context.note(lost.from, `Starting workload "${lost.id}" elsewhere, generation ${generation}`);
   }
 
-  /**
-   * Returns the spawn request for rescheduling a workload, with the digest of the image that it ran. Prefers this node's replica of
-   * the request, because the published request may be incomplete.
-   */
-  #wholeRequest(id: string, { sourceRequest }: WorkloadState): VmSpawnRequest {
-    const request = this.replicas.get(id) ?? sourceRequest!;
-    const imageDigest = request.imageDigest || sourceRequest?.imageDigest || "";
-    return request.imageDigest === imageDigest
-      ? request
-      : create(VmSpawnRequestSchema, { ...request, imageDigest });
+  /** Returns the complete request of a lost workload, with the digest of the image that it ran; undefined if this node has none. */
+  #requestOf(id: string): VmSpawnRequest | undefined {
+    const best = this.#best(id);
+    if (best === undefined) return undefined;
+    const { copies, parts: { requests } } = this.#context;
+    const { replica, imageDigest = "" } = best.state.sourceRequest ?? {};
+    const template = isInRevision(best.state) ? requests.templateOf(replica!.application, id) : undefined;
+    // The best copy's node may have failed before it stored the request that an earlier node still has.
+    const stored = [best, ...copies.of(id)].values()
+      .map(({ nodeId }) => requests.ofNode(nodeId)?.copies.get(id)?.request).find((each) =>
+        each !== undefined
+      );
+    const request = template ?? stored ?? completeRequest(best.state);
+    return request &&
+      create(VmSpawnRequestSchema, { ...request, replica, imageDigest: imageDigest || request.imageDigest });
   }
 
   #replan(): void {
-    const { nowMs, parts: { own, selfId, table } } = this.#context;
+    const { nowMs, absent, parts: { table } } = this.#context;
     this.#isRankingStale = false;
     this.#replanMs = nowMs + REPLAN_MS;
     for (const view of table.nodes.values()) {
       if (view.deadMs === undefined) continue;
       for (const id of view.state?.workloads.keys() ?? []) this.check(id);
     }
-    const secret: string[] = [];
-    for (const [id, { state }] of own.workloads) {
-      if (state.status !== "stopping" && !hasEnded(state) && needsReplica(state)) secret.push(id);
-    }
-    this.#replication.plan(secret, {
-      rankingOf: (id) => this.#context.ranking(own.workloads.get(id)!.state),
-      selfId,
-      nowMs,
-      incarnationOf: this.#incarnationOf,
-    });
+    absent.touch();
+    this.#storeRequests();
   }
 
-  #incarnationOf = (nodeId: string): bigint | undefined => {
-    return this.#context.parts.table.get(nodeId)?.state?.incarnation;
-  };
+  #sweepRequests(): void {
+    const { nowMs, absent } = this.#context;
+    this.#requestSweepMs = nowMs + REQUEST_SWEEP_MS;
+    absent.sweep();
+    this.#storeRequests();
+    this.#removeRequests();
+  }
+
+  /** Asks for the requests of this node's workloads to be stored, once they have started and another node would take them over. */
+  #storeRequests(): void {
+    const { own, selfId, requests, respawn } = this.#context.parts;
+    // This node's workloads are not known yet.
+    if (own.at.version === 0n) return;
+    const wanted: WorkloadState[] = [];
+    const kept: string[] = [];
+    for (const [id, { state }] of own.workloads) {
+      if (state.status === "stopping" || !canFailOver(state) || isInRevision(state)) continue;
+      const isRanked = respawn || state.sourceRequest?.replica !== undefined;
+      const hasSuccessor = this.#context.ranking(state).size > Number(isRanked);
+      if (hasSuccessor && state.status !== "starting") wanted.push(state);
+      else kept.push(id);
+    }
+    if (wanted.length === 0 && requests.ofNode(selfId) === undefined) return;
+    this.#context.emit({ kind: "store-requests", wanted, kept });
+  }
+
+  /**
+   * Removes requests of unreachable nodes that would start a workload again that was stopped, has ended, or was stored by another
+   * node. One live node is responsible for each unreachable one. If that was only cut off, it writes its records again.
+   */
+  #removeRequests(): void {
+    const { copies, tombstones, parts: { selfId, table, requests } } = this.#context;
+    const isObsolete = (id: string) =>
+      tombstones.has(id) ||
+      copies.live(id).some(({ nodeId, state }) =>
+        hasEnded(state) || isInRevision(state) || requests.ofNode(nodeId)?.copies.has(id)
+      );
+    for (const nodeId of [...requests.nodeIds()]) {
+      if (nodeId === selfId || table.get(nodeId)?.life === "live") continue;
+      if (this.#context.liveRanking().position(nodeId, selfId, { most: 1 }) !== 0) continue;
+      const ids = [...requests.ofNode(nodeId)?.copies.keys() ?? []].filter(isObsolete);
+      if (ids.length > 0) this.#context.emit({ kind: "remove-requests", nodeId, ids });
+    }
+  }
+}
+
+/** Reports whether a workload is of a kind that another node starts if its node fails. */
+function canFailOver(state: WorkloadState): boolean {
+  const { restart, node } = state.sourceRequest ?? {};
+  return !hasEnded(state) && restart !== "no" && !node && restoreDelay(state) !== undefined;
+}
+
+function hasVolumes({ sourceRequest }: WorkloadState): boolean {
+  return sourceRequest?.mounts.some(({ type }) => type === "volume") === true;
+}
+
+/**
+ * Reports whether a workload needs no stored request, because its application's revision has it. If its node becomes absent, the
+ * application's controller starts it as a missing replica. That does not apply to a replica with volumes: the controller restores
+ * no backups, and the revision lacks the volumes that the image declares.
+ */
+function isInRevision(state: WorkloadState): boolean {
+  return state.sourceRequest?.replica !== undefined && !hasVolumes(state);
 }
 
 /**
@@ -276,12 +339,12 @@ export class Failover implements RescheduleView {
  *
  * - undefined for a workload with a pinned folder, which no backup contains
  * - 0 for a workload without volumes
- * - the time set by the user if the workload's volumes have a backup
+ * - the time that the user has set for the restore of its volumes
  * - undefined otherwise: the workload waits for its node
  */
-function restoreDelay({ sourceRequest, backupAtMs }: WorkloadState): number | undefined {
-  if (sourceRequest?.mounts.some(isPinned)) return undefined;
-  if (!sourceRequest?.mounts.some(({ type }) => type === "volume")) return 0;
-  const seconds = sourceRequest.backup?.restoreAfterSeconds ?? 0;
-  return seconds > 0 && backupAtMs > 0n ? seconds * 1000 : undefined;
+function restoreDelay(state: WorkloadState): number | undefined {
+  if (state.sourceRequest?.mounts.some(isPinned)) return undefined;
+  if (!hasVolumes(state)) return 0;
+  const seconds = state.sourceRequest!.backup?.restoreAfterSeconds ?? 0;
+  return seconds > 0 ? seconds * 1000 : undefined;
 }

@@ -137,7 +137,7 @@ export const TOMBSTONE_CONFLICT_MS = 5_000;
  * does.
  */
 export const TAKEOVER_MS = 5_000;
-/** Number of highest-ranked nodes that may reschedule a workload, and therefore store a replica of its spawn request. */
+/** Number of highest-ranked nodes that may reschedule a workload. */
 export const MAX_RESCHEDULERS = 3;
 /** Maximum number of witnesses that are asked per round to confirm failures. */
 export const MAX_WITNESSES = 6;
@@ -169,16 +169,11 @@ export const RESCHEDULE_RETRY_MS = 2_000;
 /** Maximum delay between attempts to reschedule a workload, without jitter, milliseconds. */
 export const RESCHEDULE_RETRY_MAX_MS = 60_000;
 
-/** Maximum number of spawn requests that a node stores for workloads of other nodes. */
-export const MAX_REPLICAS = 8_192;
-/** Maximum total size of the spawn requests that a node stores for workloads of other nodes, bytes. */
-export const MAX_REPLICA_BYTES = 64 << 20;
-/** Maximum number of concurrent transfers of spawn requests to other nodes. */
-export const MAX_REPLICATIONS = 32;
-/** Delay before a failed replication of a request is retried, milliseconds. */
-export const REPLICATION_RETRY_MS = 10_000;
-/** Retention time of a replicated spawn request after its workload has disappeared, in milliseconds. */
-export const REPLICA_KEEP_MS = 10 * 60_000;
+/**
+ * Interval at which the stored requests are compared with the workloads and the members, in milliseconds. Also the time after an
+ * agent's start in which no node counts as absent, because gossip has yet to report the members.
+ */
+export const REQUEST_SWEEP_MS = 5_000;
 
 /**
  * Maximum step of the cluster core's clock, in milliseconds. Without this limit, all other nodes would appear to have failed after

@@ -47,13 +47,9 @@ export function publishedWorkload(given: WorkloadState): PublishedWorkload {
   return { state: bare, ...workloadDigest(bare) };
 }
 
-/**
- * Reports whether other nodes need a replica of the spawn request to start the workload, because the published request is
- * incomplete.
- */
-export function needsReplica(state: WorkloadState): boolean {
-  const { sourceRequest, requestIsCut } = state;
-  return requestIsCut || isIncomplete(sourceRequest);
+/** Returns the published request of a workload if another node can start the workload with it; otherwise undefined. */
+export function completeRequest({ sourceRequest, requestIsCut }: WorkloadState): VmSpawnRequest | undefined {
+  return requestIsCut || isIncomplete(sourceRequest) ? undefined : sourceRequest;
 }
 
 /**

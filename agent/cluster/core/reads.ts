@@ -85,6 +85,14 @@ export class Reads {
     return [self, ...others];
   }
 
+  /** Returns the name of a node, also of an absent one; undefined if the node is unknown. */
+  nodeName(nodeId: string): string | undefined {
+    const { absent, parts: { table } } = this.#context;
+    return nodeId === this.#self.id
+      ? this.#self.name
+      : table.get(nodeId)?.member.name ?? absent.get(nodeId)?.name;
+  }
+
   /** Returns the latest known version of a node's state, and the root hash of this state. */
   root(nodeId: string): (StateVersion & { root: Uint8Array }) | undefined {
     const { table, own } = this.#context.parts;
@@ -171,7 +179,7 @@ export class Reads {
     const view = this.#context.parts.table.get(nodeId);
     return {
       nodeId,
-      nodeName: view?.member.name ?? nodeId,
+      nodeName: this.nodeName(nodeId) ?? nodeId,
       isSelf: false,
       isLive: view?.life === "live",
       workload,

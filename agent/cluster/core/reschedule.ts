@@ -32,8 +32,6 @@ export interface RescheduleView {
   lost(id: string): LostWorkload | undefined;
   /** Reports whether this node has the complete spawn request of a workload. */
   canStart(id: string): boolean;
-  /** Reports whether this node stores a replica of a workload's spawn request. */
-  hasReplica(id: string): boolean;
   /** Returns the ranking of the members that reschedule a lost workload. */
   ranking(id: string): Rendezvous;
   /** Reports whether this node may reschedule a workload now: the failure is confirmed and the required quorum is reached. */
@@ -107,7 +105,7 @@ export class Rescheduler {
     return this.#underWay;
   }
 
-  /** Re-evaluates a workload after a change of its copies, the members or the replicated requests. */
+  /** Re-evaluates a workload after a change of its copies or the members. */
   check(id: string, nowMs: number): void {
     const lost = this.#options.view.lost(id);
     const position = lost === undefined ? -1 : this.#position(id);
@@ -234,9 +232,8 @@ export class Rescheduler {
   /** Returns this node's position among the nodes that can reschedule a workload; -1 if it is not one of them. */
   #position(id: string): number {
     const { selfId, view } = this.#options;
-    const most = view.hasReplica(id) ? Infinity : MAX_RESCHEDULERS;
-    const position = view.ranking(id).position(id, selfId, { most });
-    return position < most ? position : -1;
+    const position = view.ranking(id).position(id, selfId, { most: MAX_RESCHEDULERS });
+    return position < MAX_RESCHEDULERS ? position : -1;
   }
 
   #newCase(id: string): Case {

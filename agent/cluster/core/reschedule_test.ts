@@ -23,7 +23,6 @@ function scene(selfId: string, ids: string[], view: Partial<RescheduleView> = {}
     view: {
       lost: (id) => lost.has(id) ? { id, from: "dead", deadMs: 0, generation: 4n } : undefined,
       canStart: () => true,
-      hasReplica: () => false,
       ranking: () => new Rendezvous(NODES),
       isAllowed: () => true,
       ...view,
@@ -51,8 +50,6 @@ Deno.test("rule 4b: the first three candidates take over one after the other", (
     assert.equal(rescheduler.due(DEATH_SETTLE_MS + k * TAKEOVER_MS).length, 1);
   }
   assert.equal(scene(order("w")[3], ["w"]).rescheduler.size, 0);
-  const trusted = scene(order("w")[3], ["w"], { hasReplica: () => true });
-  assert.equal(trusted.rescheduler.due(DEATH_SETTLE_MS + 3 * TAKEOVER_MS).length, 1);
 });
 
 Deno.test("a workload with a live copy is not rescheduled", () => {

@@ -37,7 +37,6 @@ export class StateTracker {
   readonly #fetches: FetchPlan;
   readonly #onTombstones: (tombstones: readonly Tombstone[], from: string) => void;
   readonly #onLife: (view: NodeView) => void;
-  readonly #onRestart: () => void;
   /** Ids of nodes whose next fetch must request the complete state instead of only the changes. */
   readonly #whole = new Set<string>();
   /** Latest announced state version that this node still has to fetch, by node id. */
@@ -62,8 +61,6 @@ export class StateTracker {
     tombstones: (tombstones: readonly Tombstone[], from: string) => void;
     /** Called when a node becomes stale or sends heartbeats again. */
     life: (view: NodeView) => void;
-    /** Called when the agent of a node has restarted, which loses the spawn requests that it stored for other nodes. */
-    restart: () => void;
   }) {
     this.#context = context;
     this.#fetches = new FetchPlan(context.parts.random);
@@ -73,7 +70,6 @@ export class StateTracker {
     this.#firstAsked = context.parts.random.int(2 ** 31);
     this.#onTombstones = on.tombstones;
     this.#onLife = on.life;
-    this.#onRestart = on.restart;
   }
 
   /** Whether this node has joined other members and knows the state of every live Hypercore node. */
@@ -229,7 +225,6 @@ export class StateTracker {
     switch (outcome.kind) {
       case "applied":
         this.#context.copied(view!, outcome.ids, before === undefined);
-        if (before !== undefined && before.incarnation !== view!.state!.incarnation) this.#onRestart();
         if (before !== undefined && standingOf(before.header) !== standingOf(view!.state!.header)) {
           touch(this.#context, view!);
         }

@@ -9,8 +9,9 @@ import {
 import { seededRandom } from "../../../gossip/random.ts";
 import { ClusterCore } from "./cluster_core.ts";
 import type { ClusterCoreOptions } from "./core_options.ts";
-import type { ClusterEffect, ClusterMember, LocalState } from "./contract.ts";
+import type { ClusterEffect, ClusterMember, LocalState, RequestPlan } from "./contract.ts";
 import type { ServingRevision } from "./serving.ts";
+import type { StoredCopy, StoredNode, StoredRequests } from "./stored_requests.ts";
 import { TAG } from "./tags.ts";
 
 /** Returns a running workload of generation 1 on host port 80. */
@@ -70,12 +71,56 @@ export function core(id: string, options: Partial<ClusterCoreOptions> = {}): Clu
 /** Initial time of test clocks, in milliseconds. */
 export const START_MS = 1_000_000;
 
+/** Stored requests that all nodes of a test share, as if records were replicated at once. */
+export class SharedRequests implements StoredRequests {
+  readonly nodes = new Map<string, StoredNode>();
+  /** Templates of replicas, by workload id. */
+  readonly templates = new Map<string, VmSpawnRequest>();
+  readonly members = new Set<string>();
+
+  nodeIds = () => this.nodes.keys();
+  ofNode = (nodeId: string) => this.nodes.get(nodeId);
+  templateOf = (_application: string, id: string) => this.templates.get(id);
+  memberIds = () => this.members;
+
+  /** Performs the effect `store-requests`. `requestOf` returns the complete request of a workload. */
+  store(
+    nodeId: string,
+    { wanted, kept }: RequestPlan,
+    requestOf: (id: string) => VmSpawnRequest | undefined,
+  ): void {
+    const before = this.nodes.get(nodeId)?.copies ?? new Map<string, StoredCopy>();
+    const copies = new Map([...before].filter(([id]) => kept.includes(id)));
+    for (const state of wanted) {
+      const request = requestOf(state.id) ?? state.sourceRequest!;
+      const known = before.get(state.id);
+      const hasBackup = state.backupAtMs > 0n || known?.hasBackup === true;
+      copies.set(state.id, { state: known?.state ?? { ...state, backupAtMs: 0n }, request, hasBackup });
+    }
+    this.#set(nodeId, { name: `name-${nodeId}`, hasLeft: false, copies });
+  }
+
+  /** Performs the effect `remove-requests`. */
+  remove({ nodeId, ids }: { nodeId: string; ids: readonly string[] }): void {
+    const node = this.nodes.get(nodeId)!;
+    this.#set(nodeId, { ...node, copies: new Map([...node.copies].filter(([id]) => !ids.includes(id))) });
+  }
+
+  #set(nodeId: string, node: StoredNode): void {
+    if (node.copies.size === 0) this.nodes.delete(nodeId);
+    else this.nodes.set(nodeId, node);
+  }
+}
+
 /** Connects cluster cores by an ideal network: events arrive immediately, and fetches are answered within the same millisecond. */
 export class Bench {
   nowMs = START_MS;
   readonly cores = new Map<string, ClusterCore>();
   readonly members = new Map<string, ClusterMember>();
-  /** All effects emitted so far, except events, with the id of the node that emitted each. */
+  readonly requests = new SharedRequests();
+  /** Complete requests by workload id; by default those in the states. */
+  readonly wholeRequests = new Map<string, VmSpawnRequest>();
+  /** All effects emitted so far, except events and changes of `requests`, with the id of the node that emitted each. */
   readonly log: { nodeId: string; effect: ClusterEffect }[] = [];
   /** Ids of disconnected nodes. */
   readonly cut = new Set<string>();
@@ -89,7 +134,13 @@ export class Bench {
   readonly #queue: (() => void)[] = [];
 
   add(id: string, options: Partial<ClusterCoreOptions> = {}): ClusterCore {
-    const added = core(id, { nowMs: this.nowMs, random: seededRandom(this.cores.size + 1), ...options });
+    this.requests.members.add(id);
+    const added = core(id, {
+      nowMs: this.nowMs,
+      requests: this.requests,
+      random: seededRandom(this.cores.size + 1),
+      ...options,
+    });
     this.cores.set(id, added);
     const tags = { ...member(id).tags, [TAG.respawn]: options.respawn === false ? "" : "1" };
     this.members.set(id, member(id, { tags }));
@@ -177,6 +228,10 @@ export class Bench {
         const error = other === undefined ? new Error("unreachable") : undefined;
         return this.feed(nodeId, self.learnedAll(this.nowMs, effect.nodeId, error));
       }
+      case "store-requests":
+        return this.requests.store(nodeId, effect, (id) => this.wholeRequests.get(id));
+      case "remove-requests":
+        return this.requests.remove(effect);
       default:
         this.log.push({ nodeId, effect });
     }

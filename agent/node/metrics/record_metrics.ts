@@ -8,8 +8,19 @@ export function addRecordMetrics(
   { table }: Pick<RecordStore, "table">,
   sync: Pick<RecordSync, "counters" | "differing">,
 ): void {
-  gauge("hypercore_records", "Records on this node, including tombstones", () => table.size);
-  gauge("hypercore_record_bytes", "Size of all records", () => table.bytes);
+  const { general, requests } = table.usage;
+  gauge(
+    "hypercore_records",
+    "Records on this node except requests, including tombstones",
+    () => general.size,
+  );
+  gauge("hypercore_record_bytes", "Size of all records except requests", () => general.bytes);
+  gauge(
+    "hypercore_request_records",
+    "Stored requests for failover, including tombstones",
+    () => requests.size,
+  );
+  gauge("hypercore_request_record_bytes", "Size of all stored requests", () => requests.bytes);
   gauge("hypercore_record_history", "Lost revisions in the history", () => table.history.length);
   gauge("hypercore_record_members_differing", "Members with other records", () => sync.differing);
   const { counters } = sync;

@@ -1,6 +1,14 @@
 import { MAX_COUNTER_STEP, MAX_RECORDS, MAX_TOTAL_BYTES, MERGE_FACTOR } from "./limits.ts";
-import { compareRecords, DENIED_PREFIX, isConcurrent, type SignedRecord, sizeOf } from "./record.ts";
-import { isExpired, type LostRecord, type RecordTable, type TableEntry } from "./table.ts";
+import {
+  compareRecords,
+  DENIED_PREFIX,
+  isConcurrent,
+  type Quota,
+  quotaOf,
+  type SignedRecord,
+  sizeOf,
+} from "./record.ts";
+import { isExpired, type LostRecord, type RecordTable, type TableEntry, type Usage } from "./table.ts";
 
 /** Result of {@linkcode Batch.merge}. */
 export type MergeOutcome = { kind: "taken" } | { kind: "known" } | { kind: "refused"; reason: string };
@@ -15,14 +23,12 @@ export class Batch {
   /** Changed records by key; undefined for records moved to the history. */
   readonly #changed = new Map<string, SignedRecord | undefined>();
   #counter: number;
-  #size: number;
-  #bytes: number;
+  readonly #usage: Record<Quota, Usage>;
 
   constructor(table: RecordTable) {
     this.#table = table;
     this.#counter = table.counter;
-    this.#size = table.size;
-    this.#bytes = table.bytes;
+    this.#usage = { general: { ...table.usage.general }, requests: { ...table.usage.requests } };
   }
 
   /** Returns the latest revision of a record, including pending changes. It can be a tombstone. */
@@ -77,7 +83,7 @@ export class Batch {
       const reason = `node ${record.version.writer} ${
         value === undefined ? "removed" : "changed"
       } it concurrently`;
-      this.entries.push({ kind: "lost", lost: { record: before, reason } });
+      this.#lose({ record: before, reason });
     }
     this.#set(record);
     return { kind: "taken" };
@@ -85,16 +91,24 @@ export class Batch {
 
   /** Moves a record from the table to the history, without a tombstone. */
   demote(record: SignedRecord, reason: string): void {
-    this.entries.push({ kind: "lost", lost: { record, reason } }, { kind: "forgotten", key: record.key });
-    this.#size--;
-    this.#bytes -= sizeOf(record);
+    this.#lose({ record, reason });
+    this.entries.push({ kind: "forgotten", key: record.key });
+    const usage = this.#usage[quotaOf(record.key)];
+    usage.size--;
+    usage.bytes -= sizeOf(record);
     this.#changed.set(record.key, undefined);
+  }
+
+  /** Adds a revision to the history, unless it is a request: no user has written it, and it would evict those that users have. */
+  #lose(lost: LostRecord): void {
+    if (quotaOf(lost.record.key) === "general") this.entries.push({ kind: "lost", lost });
   }
 
   #set(record: SignedRecord): void {
     const before = this.get(record.key);
-    this.#size += before === undefined ? 1 : 0;
-    this.#bytes += sizeOf(record) - (before === undefined ? 0 : sizeOf(before));
+    const usage = this.#usage[quotaOf(record.key)];
+    usage.size += before === undefined ? 1 : 0;
+    usage.bytes += sizeOf(record) - (before === undefined ? 0 : sizeOf(before));
     this.#counter = Math.max(this.#counter, record.version.counter);
     this.#changed.set(record.key, record);
     this.entries.push({ kind: "record", record });
@@ -102,12 +116,15 @@ export class Batch {
 
   #overflow({ key, bytes, factor }: { key: string; bytes: number; factor: number }): string | undefined {
     const before = this.get(key);
-    if (before === undefined && this.#size >= factor * MAX_RECORDS) {
-      return `there are ${this.#size} records, the limit is ${factor * MAX_RECORDS}`;
+    const quota = quotaOf(key);
+    const usage = this.#usage[quota];
+    const what = quota === "general" ? "records" : "stored requests";
+    if (before === undefined && usage.size >= factor * MAX_RECORDS) {
+      return `there are ${usage.size} ${what}, the limit is ${factor * MAX_RECORDS}`;
     }
     const growth = bytes - (before === undefined ? 0 : sizeOf(before));
-    if (growth > 0 && this.#bytes + growth > factor * MAX_TOTAL_BYTES) {
-      return `all records would have ${this.#bytes + growth} bytes, the limit is ${factor * MAX_TOTAL_BYTES}`;
+    if (growth > 0 && usage.bytes + growth > factor * MAX_TOTAL_BYTES) {
+      return `all ${what} would have ${usage.bytes + growth} bytes, the limit is ${factor * MAX_TOTAL_BYTES}`;
     }
   }
 }

@@ -78,7 +78,7 @@ Deno.test("an exclusion cannot be removed, and fits while other records are refu
   assert.deepEqual(merge(record("denied/x", 2, { value: undefined })), ["an exclusion cannot be removed"]);
   assert.deepEqual(merge(record("app/x", 2), record("app/x", 3, { value: undefined })), ["taken", "taken"]);
   assert.equal(own.expire(40 * 24 * 3_600_000), 1);
-  assert.equal(own.size, 1);
+  assert.equal(own.usage.general.size, 1);
 });
 
 Deno.test("rule 8: the number of records is limited; those of other members may exceed it", () => {
@@ -123,4 +123,17 @@ Deno.test("rule 8: a record with an implausible counter is refused", () => {
   const { merge } = table();
   assert.deepEqual(merge(record("app/x", MAX_COUNTER_STEP + 1)), ["its counter 4294967297 is implausible"]);
   assert.deepEqual(merge(record("app/x", MAX_COUNTER_STEP)), ["taken"]);
+});
+
+Deno.test("rule 8: stored requests have their own limits, and leave the history alone", () => {
+  const large = { value: new Uint8Array(MAX_VALUE_BYTES) };
+  for (const [count, fields] of [[MAX_RECORDS, {}], [MAX_TOTAL_BYTES / MAX_VALUE_BYTES, large]] as const) {
+    const { table: own, merge } = table();
+    merge(...Array.from({ length: count }, (_, i) => record(`request/a/${i}`, i + 1, fields)));
+    const batch = new Batch(own);
+    assert.match(batch.refusal("request/a/new", 100)!, /stored requests.* the limit is/);
+    assert.equal(batch.refusal("secret/db", MAX_VALUE_BYTES), undefined);
+    assert.deepEqual(merge(record("request/a/0", 2, { writer: "b", value: EMPTY })), ["taken"]);
+    assert.deepEqual([own.history, own.withPrefix("").length, own.withPrefix("secret/")], [[], count, []]);
+  }
 });

@@ -1,6 +1,6 @@
 import { BUCKETS, TOMBSTONE_MS } from "./limits.ts";
 import { DENIED_PREFIX, digestOf, type RecordVersion, type SignedRecord } from "./record.ts";
-import { bucketOf, type RecordTable } from "./table.ts";
+import type { RecordTable } from "./table.ts";
 
 /** Version and digest of a record, without its value. */
 export interface ListedVersion {
@@ -48,13 +48,11 @@ export function bucketsOf(table: RecordTable, nowMs: number): bigint[] {
  * of that member's buckets. If it is empty, returns the versions of all records.
  */
 export function versionsFor(table: RecordTable, buckets: readonly bigint[]): ListedVersion[] {
-  const found: ListedVersion[] = [];
-  for (const record of table.records) {
-    const bucket = bucketOf(record.key);
-    if (buckets.length === BUCKETS && buckets[bucket] === table.buckets[bucket]) continue;
-    found.push({ key: record.key, version: record.version, digest: digestOf(record) });
-  }
-  return found;
+  const differs = (bucket: number) => buckets.length !== BUCKETS || buckets[bucket] !== table.buckets[bucket];
+  return Array.from(
+    table.inBuckets(differs),
+    (record) => ({ key: record.key, version: record.version, digest: digestOf(record) }),
+  );
 }
 
 /**

@@ -4,9 +4,9 @@
 export const MAX_KEY_LENGTH = 256;
 /** Maximum size of a record's value, bytes. */
 export const MAX_VALUE_BYTES = 524_288;
-/** Maximum number of records, including tombstones. At the limit, clients cannot add keys. */
+/** Maximum number of records of each quota, including tombstones. At the limit, clients cannot add keys. */
 export const MAX_RECORDS = 16_384;
-/** Maximum total size of all keys and values, bytes. At the limit, clients cannot add data. */
+/** Maximum total size of the keys and values of each quota, bytes. At the limit, clients cannot add data. */
 export const MAX_TOTAL_BYTES = 33_554_432;
 /**
  * Factor by which {@linkcode MAX_RECORDS} and {@linkcode MAX_TOTAL_BYTES} are higher for records from other members. During a

@@ -1,6 +1,14 @@
 import { crc32 } from "node:zlib";
 import { BUCKETS, MAX_HISTORY, MAX_HISTORY_BYTES, REVISION_TOMBSTONE_MS, TOMBSTONE_MS } from "./limits.ts";
-import { DENIED_PREFIX, digestOf, type SignedRecord, sizeOf } from "./record.ts";
+import {
+  DENIED_PREFIX,
+  digestOf,
+  type Quota,
+  quotaOf,
+  REQUEST_PREFIX,
+  type SignedRecord,
+  sizeOf,
+} from "./record.ts";
 
 /** A revision in the history. It lost a conflict with a concurrent revision, or was removed without a tombstone. */
 export interface LostRecord {
@@ -17,35 +25,52 @@ export type TableEntry =
   /** Time of the last sync with another member, milliseconds since the epoch, and the highest known Lamport counter. */
   | { kind: "progress"; syncedAtMs: number; counter: number };
 
+/** Number of a quota's records and tombstones, and the size of their keys and values. */
+export interface Usage {
+  size: number;
+  bytes: number;
+}
+
 /** All records of this node, with digests for the comparison with other members. */
 export class RecordTable {
-  readonly #records = new Map<string, SignedRecord>();
+  /** Records of the general quota, in the order of their arrival. */
+  readonly #general = new Map<string, SignedRecord>();
+  /** Requests by hash bucket. They are many and change often, so listings and comparisons must not have to read them all. */
+  readonly #requests = new Map<number, Map<string, SignedRecord>>();
+  readonly #usage: Record<Quota, Usage> = { general: { size: 0, bytes: 0 }, requests: { size: 0, bytes: 0 } };
   readonly #buckets = new BigUint64Array(BUCKETS);
   #digest = 0n;
   #history: LostRecord[] = [];
   #historyBytes = 0;
-  #bytes = 0;
   #counter = 0;
   #syncedAtMs = 0;
 
   /** Returns the latest revision of a record, which can be a tombstone. */
   get(key: string): SignedRecord | undefined {
-    return this.#records.get(key);
+    return (quotaOf(key) === "general" ? this.#general : this.#requests.get(bucketOf(key)))?.get(key);
   }
 
   /** All records and tombstones. */
   get records(): Iterable<SignedRecord> {
-    return this.#records.values();
+    return [this.#general, ...this.#requests.values()].values().flatMap((records) => records.values());
   }
 
-  /** Number of records and tombstones. */
-  get size(): number {
-    return this.#records.size;
+  /** Yields the records and tombstones in the hash buckets that `isWanted` accepts. Requests come last. */
+  *inBuckets(isWanted: (bucket: number) => boolean): Generator<SignedRecord> {
+    for (const record of this.#general.values()) if (isWanted(bucketOf(record.key))) yield record;
+    for (const [bucket, records] of this.#requests) if (isWanted(bucket)) yield* records.values();
   }
 
-  /** Size of all keys and values, bytes. */
-  get bytes(): number {
-    return this.#bytes;
+  /** Returns the records and tombstones whose key starts with `prefix`, unordered. */
+  withPrefix(prefix: string): SignedRecord[] {
+    const hasRequests = quotaOf(prefix) === "requests" || REQUEST_PREFIX.startsWith(prefix);
+    return [...hasRequests ? this.records : this.#general.values()].filter(({ key }) =>
+      key.startsWith(prefix)
+    );
+  }
+
+  get usage(): Readonly<Record<Quota, Readonly<Usage>>> {
+    return this.#usage;
   }
 
   /** Highest Lamport counter of all known revisions. */
@@ -89,7 +114,7 @@ export class RecordTable {
 
   /** Removes expired tombstones. Returns their number. */
   expire(nowMs: number): number {
-    const expired = [...this.#records.values()].filter((record) => isExpired(record, nowMs));
+    const expired = [...this.records].filter((record) => isExpired(record, nowMs));
     for (const { key } of expired) this.#set(key, undefined);
     return expired.length;
   }
@@ -98,7 +123,7 @@ export class RecordTable {
   *entries(): Generator<TableEntry> {
     yield { kind: "progress", syncedAtMs: this.#syncedAtMs, counter: this.#counter };
     for (const lost of this.#history) yield { kind: "lost", lost };
-    for (const record of this.#records.values()) yield { kind: "record", record };
+    for (const record of this.records) yield { kind: "record", record };
   }
 
   /** Re-encrypts the records in the history with `reseal`. Returns whether any of them changed. */
@@ -109,19 +134,25 @@ export class RecordTable {
   }
 
   #set(key: string, record: SignedRecord | undefined): void {
-    const before = this.#records.get(key);
+    const before = this.get(key);
     const bucket = bucketOf(key);
     const change = (before === undefined ? 0n : digestOf(before)) ^
       (record === undefined ? 0n : digestOf(record));
     this.#buckets[bucket] ^= change;
     this.#digest ^= change;
+    const quota = quotaOf(key);
+    const usage = this.#usage[quota];
+    if (quota === "requests" && !this.#requests.has(bucket)) this.#requests.set(bucket, new Map());
+    const records = quota === "general" ? this.#general : this.#requests.get(bucket)!;
     if (before !== undefined) {
-      this.#bytes -= sizeOf(before);
-      this.#records.delete(key);
+      usage.size--;
+      usage.bytes -= sizeOf(before);
+      records.delete(key);
     }
     if (record === undefined) return;
-    this.#records.set(key, record);
-    this.#bytes += sizeOf(record);
+    records.set(key, record);
+    usage.size++;
+    usage.bytes += sizeOf(record);
     this.#counter = Math.max(this.#counter, record.version.counter);
   }
 

@@ -18,7 +18,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/peer.proto.
  */
 export const file_hypercore_v1_peer: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxImQKEkluc3RhbGxLZXlzUmVxdWVzdBInCgRrZXlzGAEgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYAiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkIhUKE0luc3RhbGxLZXlzUmVzcG9uc2UiJQoRQ2hlY2tOb2Rlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiMgoSQ2hlY2tOb2Rlc1Jlc3BvbnNlEhwKFHVucmVhY2hhYmxlX25vZGVfaWRzGAEgAygJIjkKEUZldGNoU3RhdGVSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEg8KB3ZlcnNpb24YAiABKAQiFAoSRmV0Y2hTdGF0ZXNSZXF1ZXN0ItsBCgtTdGF0ZVVwZGF0ZRI2CgVzdGF0ZRgBIAEoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlEhQKDGJhc2VfdmVyc2lvbhgCIAEoBBIPCgdyZW1vdmVkGAMgAygJEgwKBGhhc2gYBCABKAYSEwoLc2FtZV9oZWFkZXIYBSABKAgSOQoQa25vd25fdG9tYnN0b25lcxgGIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIPCgdyZWNvcmRzGAcgASgGImEKCUhlYXJ0YmVhdBIPCgdub2RlX2lkGAEgASgJEhMKC2luY2FybmF0aW9uGAIgASgEEg8KB3ZlcnNpb24YAyABKAQSDAoEaGFzaBgEIAEoBhIPCgdyZWNvcmRzGAUgASgGIuUBCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbiKBAQoOU3RhbmRCeVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEiwKB3JlY29yZHMYAyADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbiIiCg9TdGFuZEJ5UmVzcG9uc2USDwoHY3JlYXRlZBgBIAEoCCJiCgxFdmljdFJlcXVlc3QSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIVCghncmFjZV9tcxgDIAEoDUgAiAEBEg4KBnJlYXNvbhgEIAEoCUILCglfZ3JhY2VfbXMiIAoNRXZpY3RSZXNwb25zZRIPCgdzdG9wcGVkGAEgASgIIiEKE0ZldGNoUmVxdWVzdFJlcXVlc3QSCgoCaWQYASABKAkiTQoURmV0Y2hSZXF1ZXN0UmVzcG9uc2USNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0ImoKDkVudHJ1c3RSZXF1ZXN0EgoKAmlkGAEgASgJEhUKDW93bmVyX25vZGVfaWQYAiABKAkSNQoHcmVxdWVzdBgDIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0IhEKD0VudHJ1c3RSZXNwb25zZSI8ChFGZXRjaEltYWdlUmVxdWVzdBIRCglpbWFnZV9yZWYYASABKAkSFAoMaW1hZ2VfZGlnZXN0GAIgASgJIhQKEkZldGNoSW1hZ2VSZXNwb25zZSIhCg1Db3Jkb25SZXF1ZXN0EhAKCGNvcmRvbmVkGAEgASgIIhAKDkNvcmRvblJlc3BvbnNlImAKDENsYWltUmVxdWVzdBILCgNrZXkYASABKAkSEAoIY2xhaW1hbnQYAiABKAkSDgoGaG9sZGVyGAMgASgJEhAKCGxlYXNlX21zGAQgASgNEg8KB25vZGVfaWQYBSABKAkiQQoNQ2xhaW1SZXNwb25zZRIPCgdncmFudGVkGAEgASgIEg4KBmhvbGRlchgCIAEoCRIPCgdub2RlX2lkGAMgASgJMuIHCgtQZWVyU2VydmljZRJICgpGZXRjaFN0YXRlEh8uaHlwZXJjb3JlLnYxLkZldGNoU3RhdGVSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlN0YXRlVXBkYXRlEkwKC0ZldGNoU3RhdGVzEiAuaHlwZXJjb3JlLnYxLkZldGNoU3RhdGVzUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZTABElQKBU9mZmVyEiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QaJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2USPwoFUGxhY2USGi5oeXBlcmNvcmUudjEuUGxhY2VSZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlNwYXduRXZlbnQwARJGCgdTdGFuZEJ5EhwuaHlwZXJjb3JlLnYxLlN0YW5kQnlSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlN0YW5kQnlSZXNwb25zZRJPCgpGZXRjaEltYWdlEh8uaHlwZXJjb3JlLnYxLkZldGNoSW1hZ2VSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkZldGNoSW1hZ2VSZXNwb25zZRJACgVFdmljdBIaLmh5cGVyY29yZS52MS5FdmljdFJlcXVlc3QaGy5oeXBlcmNvcmUudjEuRXZpY3RSZXNwb25zZRJVCgxGZXRjaFJlcXVlc3QSIS5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVxdWVzdBoiLmh5cGVyY29yZS52MS5GZXRjaFJlcXVlc3RSZXNwb25zZRJGCgdFbnRydXN0EhwuaHlwZXJjb3JlLnYxLkVudHJ1c3RSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkVudHJ1c3RSZXNwb25zZRJDCgZDb3Jkb24SGy5oeXBlcmNvcmUudjEuQ29yZG9uUmVxdWVzdBocLmh5cGVyY29yZS52MS5Db3Jkb25SZXNwb25zZRJACgVDbGFpbRIaLmh5cGVyY29yZS52MS5DbGFpbVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2xhaW1SZXNwb25zZRJPCgpDaGVja05vZGVzEh8uaHlwZXJjb3JlLnYxLkNoZWNrTm9kZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkNoZWNrTm9kZXNSZXNwb25zZRJSCgtJbnN0YWxsS2V5cxIgLmh5cGVyY29yZS52MS5JbnN0YWxsS2V5c1JlcXVlc3QaIS5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxImQKEkluc3RhbGxLZXlzUmVxdWVzdBInCgRrZXlzGAEgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYAiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkIhUKE0luc3RhbGxLZXlzUmVzcG9uc2UiJQoRQ2hlY2tOb2Rlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiMgoSQ2hlY2tOb2Rlc1Jlc3BvbnNlEhwKFHVucmVhY2hhYmxlX25vZGVfaWRzGAEgAygJIjkKEUZldGNoU3RhdGVSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEg8KB3ZlcnNpb24YAiABKAQiFAoSRmV0Y2hTdGF0ZXNSZXF1ZXN0ItsBCgtTdGF0ZVVwZGF0ZRI2CgVzdGF0ZRgBIAEoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlEhQKDGJhc2VfdmVyc2lvbhgCIAEoBBIPCgdyZW1vdmVkGAMgAygJEgwKBGhhc2gYBCABKAYSEwoLc2FtZV9oZWFkZXIYBSABKAgSOQoQa25vd25fdG9tYnN0b25lcxgGIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIPCgdyZWNvcmRzGAcgASgGImEKCUhlYXJ0YmVhdBIPCgdub2RlX2lkGAEgASgJEhMKC2luY2FybmF0aW9uGAIgASgEEg8KB3ZlcnNpb24YAyABKAQSDAoEaGFzaBgEIAEoBhIPCgdyZWNvcmRzGAUgASgGIuUBCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbiKBAQoOU3RhbmRCeVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEiwKB3JlY29yZHMYAyADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbiIiCg9TdGFuZEJ5UmVzcG9uc2USDwoHY3JlYXRlZBgBIAEoCCJiCgxFdmljdFJlcXVlc3QSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIVCghncmFjZV9tcxgDIAEoDUgAiAEBEg4KBnJlYXNvbhgEIAEoCUILCglfZ3JhY2VfbXMiIAoNRXZpY3RSZXNwb25zZRIPCgdzdG9wcGVkGAEgASgIIiEKE0ZldGNoUmVxdWVzdFJlcXVlc3QSCgoCaWQYASABKAkiTQoURmV0Y2hSZXF1ZXN0UmVzcG9uc2USNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0IrEBCg1SZXF1ZXN0UmVjb3JkEgoKAmlkGAEgASgJEjUKB3JlcXVlc3QYAiABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBISCgpnZW5lcmF0aW9uGAMgASgEEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSCwoDdXJsGAUgASgJEhEKCW5vZGVfbmFtZRgGIAEoCRISCgpoYXNfYmFja3VwGAcgASgIIjwKEUZldGNoSW1hZ2VSZXF1ZXN0EhEKCWltYWdlX3JlZhgBIAEoCRIUCgxpbWFnZV9kaWdlc3QYAiABKAkiFAoSRmV0Y2hJbWFnZVJlc3BvbnNlIiEKDUNvcmRvblJlcXVlc3QSEAoIY29yZG9uZWQYASABKAgiEAoOQ29yZG9uUmVzcG9uc2UiYAoMQ2xhaW1SZXF1ZXN0EgsKA2tleRgBIAEoCRIQCghjbGFpbWFudBgCIAEoCRIOCgZob2xkZXIYAyABKAkSEAoIbGVhc2VfbXMYBCABKA0SDwoHbm9kZV9pZBgFIAEoCSJBCg1DbGFpbVJlc3BvbnNlEg8KB2dyYW50ZWQYASABKAgSDgoGaG9sZGVyGAIgASgJEg8KB25vZGVfaWQYAyABKAkymgcKC1BlZXJTZXJ2aWNlEkgKCkZldGNoU3RhdGUSHy5oeXBlcmNvcmUudjEuRmV0Y2hTdGF0ZVJlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUSTAoLRmV0Y2hTdGF0ZXMSIC5oeXBlcmNvcmUudjEuRmV0Y2hTdGF0ZXNSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlN0YXRlVXBkYXRlMAESVAoFT2ZmZXISJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBolLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXNwb25zZRI/CgVQbGFjZRIaLmh5cGVyY29yZS52MS5QbGFjZVJlcXVlc3QaGC5oeXBlcmNvcmUudjEuU3Bhd25FdmVudDABEkYKB1N0YW5kQnkSHC5oeXBlcmNvcmUudjEuU3RhbmRCeVJlcXVlc3QaHS5oeXBlcmNvcmUudjEuU3RhbmRCeVJlc3BvbnNlEk8KCkZldGNoSW1hZ2USHy5oeXBlcmNvcmUudjEuRmV0Y2hJbWFnZVJlcXVlc3QaIC5oeXBlcmNvcmUudjEuRmV0Y2hJbWFnZVJlc3BvbnNlEkAKBUV2aWN0EhouaHlwZXJjb3JlLnYxLkV2aWN0UmVxdWVzdBobLmh5cGVyY29yZS52MS5FdmljdFJlc3BvbnNlElUKDEZldGNoUmVxdWVzdBIhLmh5cGVyY29yZS52MS5GZXRjaFJlcXVlc3RSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlc3BvbnNlEkMKBkNvcmRvbhIbLmh5cGVyY29yZS52MS5Db3Jkb25SZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLkNvcmRvblJlc3BvbnNlEkAKBUNsYWltEhouaHlwZXJjb3JlLnYxLkNsYWltUmVxdWVzdBobLmh5cGVyY29yZS52MS5DbGFpbVJlc3BvbnNlEk8KCkNoZWNrTm9kZXMSHy5oeXBlcmNvcmUudjEuQ2hlY2tOb2Rlc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuQ2hlY2tOb2Rlc1Jlc3BvbnNlElIKC0luc3RhbGxLZXlzEiAuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVxdWVzdBohLmh5cGVyY29yZS52MS5JbnN0YWxsS2V5c1Jlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.InstallKeysRequest
@@ -439,44 +439,57 @@ export const FetchRequestResponseSchema: GenMessage<FetchRequestResponse> = /*@_
   messageDesc(file_hypercore_v1_peer, 14);
 
 /**
- * @generated from message hypercore.v1.EntrustRequest
+ * Record "request/NODE/N": a workload of that node that can fail over. Sealed, because the request contains secrets.
+ *
+ * @generated from message hypercore.v1.RequestRecord
  */
-export type EntrustRequest = Message<"hypercore.v1.EntrustRequest"> & {
+export type RequestRecord = Message<"hypercore.v1.RequestRecord"> & {
   /**
    * @generated from field: string id = 1;
    */
   id: string;
 
   /**
-   * @generated from field: string owner_node_id = 2;
-   */
-  ownerNodeId: string;
-
-  /**
-   * @generated from field: cluster.services.api.VmSpawnRequest request = 3;
+   * @generated from field: cluster.services.api.VmSpawnRequest request = 2;
    */
   request?: VmSpawnRequest | undefined;
+
+  /**
+   * Generation at the time of the write. Restarts on the same node do not update it.
+   *
+   * @generated from field: uint64 generation = 3;
+   */
+  generation: bigint;
+
+  /**
+   * @generated from field: int64 created_at_ms = 4;
+   */
+  createdAtMs: bigint;
+
+  /**
+   * @generated from field: string url = 5;
+   */
+  url: string;
+
+  /**
+   * @generated from field: string node_name = 6;
+   */
+  nodeName: string;
+
+  /**
+   * Whether the workload's volumes have had a backup.
+   *
+   * @generated from field: bool has_backup = 7;
+   */
+  hasBackup: boolean;
 };
 
 /**
- * Describes the message hypercore.v1.EntrustRequest.
- * Use `create(EntrustRequestSchema)` to create a new message.
+ * Describes the message hypercore.v1.RequestRecord.
+ * Use `create(RequestRecordSchema)` to create a new message.
  */
-export const EntrustRequestSchema: GenMessage<EntrustRequest> = /*@__PURE__*/
+export const RequestRecordSchema: GenMessage<RequestRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 15);
-
-/**
- * @generated from message hypercore.v1.EntrustResponse
- */
-export type EntrustResponse = Message<"hypercore.v1.EntrustResponse"> & {
-};
-
-/**
- * Describes the message hypercore.v1.EntrustResponse.
- * Use `create(EntrustResponseSchema)` to create a new message.
- */
-export const EntrustResponseSchema: GenMessage<EntrustResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 16);
 
 /**
  * @generated from message hypercore.v1.FetchImageRequest
@@ -500,7 +513,7 @@ export type FetchImageRequest = Message<"hypercore.v1.FetchImageRequest"> & {
  * Use `create(FetchImageRequestSchema)` to create a new message.
  */
 export const FetchImageRequestSchema: GenMessage<FetchImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 17);
+  messageDesc(file_hypercore_v1_peer, 16);
 
 /**
  * @generated from message hypercore.v1.FetchImageResponse
@@ -513,7 +526,7 @@ export type FetchImageResponse = Message<"hypercore.v1.FetchImageResponse"> & {
  * Use `create(FetchImageResponseSchema)` to create a new message.
  */
 export const FetchImageResponseSchema: GenMessage<FetchImageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 18);
+  messageDesc(file_hypercore_v1_peer, 17);
 
 /**
  * @generated from message hypercore.v1.CordonRequest
@@ -530,7 +543,7 @@ export type CordonRequest = Message<"hypercore.v1.CordonRequest"> & {
  * Use `create(CordonRequestSchema)` to create a new message.
  */
 export const CordonRequestSchema: GenMessage<CordonRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 19);
+  messageDesc(file_hypercore_v1_peer, 18);
 
 /**
  * @generated from message hypercore.v1.CordonResponse
@@ -543,7 +556,7 @@ export type CordonResponse = Message<"hypercore.v1.CordonResponse"> & {
  * Use `create(CordonResponseSchema)` to create a new message.
  */
 export const CordonResponseSchema: GenMessage<CordonResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 20);
+  messageDesc(file_hypercore_v1_peer, 19);
 
 /**
  * Serializes operations on one name or one workload across the cluster.
@@ -592,7 +605,7 @@ export type ClaimRequest = Message<"hypercore.v1.ClaimRequest"> & {
  * Use `create(ClaimRequestSchema)` to create a new message.
  */
 export const ClaimRequestSchema: GenMessage<ClaimRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 21);
+  messageDesc(file_hypercore_v1_peer, 20);
 
 /**
  * @generated from message hypercore.v1.ClaimResponse
@@ -623,7 +636,7 @@ export type ClaimResponse = Message<"hypercore.v1.ClaimResponse"> & {
  * Use `create(ClaimResponseSchema)` to create a new message.
  */
 export const ClaimResponseSchema: GenMessage<ClaimResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 22);
+  messageDesc(file_hypercore_v1_peer, 21);
 
 /**
  * Calls between nodes, on mutually authenticated connections. Calls are never forwarded to a third node. Nodes also
@@ -705,8 +718,7 @@ export const PeerService: GenService<{
     output: typeof EvictResponseSchema;
   },
   /**
-   * Returns the complete spawn request, secrets included, of a workload that the callee runs or stores for another
-   * node.
+   * Returns the complete spawn request, secrets included, of a workload that the callee runs.
    *
    * @generated from rpc hypercore.v1.PeerService.FetchRequest
    */
@@ -714,17 +726,6 @@ export const PeerService: GenService<{
     methodKind: "unary";
     input: typeof FetchRequestRequestSchema;
     output: typeof FetchRequestResponseSchema;
-  },
-  /**
-   * Stores the complete spawn request of the caller's workload, so that the workload can be rescheduled. Gossip must
-   * not carry secrets.
-   *
-   * @generated from rpc hypercore.v1.PeerService.Entrust
-   */
-  entrust: {
-    methodKind: "unary";
-    input: typeof EntrustRequestSchema;
-    output: typeof EntrustResponseSchema;
   },
   /**
    * @generated from rpc hypercore.v1.PeerService.Cordon

@@ -1,0 +1,109 @@
+import type { ClusterEffect } from "./contract.ts";
+import type { CopyIndex } from "./copies.ts";
+import type { NodeView, StateTable } from "./state_table.ts";
+import type { StoredNode, StoredRequests } from "./stored_requests.ts";
+import type { Tombstones } from "./tombstones.ts";
+
+/** The part of `CoreContext` that {@linkcode AbsentNodes} uses. */
+interface Context {
+  readonly nowMs: number;
+  readonly copies: CopyIndex;
+  readonly touched: Set<string>;
+  readonly tombstones: Tombstones;
+  readonly parts: { selfId: string; table: StateTable; requests: StoredRequests };
+  emit(effect: ClusterEffect): void;
+}
+
+/** An unreachable node of whose workloads only the stored requests are known. */
+export interface AbsentNode extends StoredNode {
+  /** Monotonic time since which the node counts as failed, in milliseconds; undefined if it has left gracefully. */
+  deadMs: number | undefined;
+}
+
+/**
+ * Adds the workloads of absent nodes to the index of copies, so that they are listed, stopped and rescheduled like those of any
+ * unreachable node. A node is absent if it has stored requests, is not live, and its state is unknown: it failed before this agent
+ * started, as in an outage of all members, or it was revoked or removed from the membership.
+ */
+export class AbsentNodes {
+  readonly #context: Context;
+  readonly #nodes = new Map<string, AbsentNode>();
+  #unseen = 0;
+
+  constructor(context: Context) {
+    this.#context = context;
+  }
+
+  get size(): number {
+    return this.#nodes.size;
+  }
+
+  /** Number of members of which gossip has reported nothing to this agent. Only up to date while a node is absent. */
+  get unseen(): number {
+    return this.#unseen;
+  }
+
+  get(nodeId: string): AbsentNode | undefined {
+    return this.#nodes.get(nodeId);
+  }
+
+  /** Re-evaluates all nodes. */
+  sweep(): void {
+    const { requests } = this.#context.parts;
+    for (const nodeId of new Set([...this.#nodes.keys(), ...requests.nodeIds()])) this.#update(nodeId);
+    this.#countUnseen();
+  }
+
+  /** Re-evaluates nodes after a change of their reachability, or their removal from the membership. */
+  changed(views: readonly NodeView[]): void {
+    for (const { id, deadMs } of views) this.#update(id, deadMs);
+    if (views.length > 0) this.#countUnseen();
+  }
+
+  /** Counts the absences from now on. Called when a majority has returned: the other machines may be about to follow. */
+  restartTimers(): void {
+    const { nowMs } = this.#context;
+    for (const node of this.#nodes.values()) if (node.deadMs !== undefined) node.deadMs = nowMs;
+    this.touch();
+  }
+
+  /** Marks the workloads of all absent nodes for re-evaluation. */
+  touch(): void {
+    for (const { copies } of this.#nodes.values()) {
+      for (const id of copies.keys()) this.#context.touched.add(id);
+    }
+  }
+
+  /** `failedMs` is the time at which gossip reported the node's failure, if it has. */
+  #update(nodeId: string, failedMs?: number): void {
+    const { nowMs, copies, touched, tombstones, parts: { selfId, table, requests } } = this.#context;
+    const view = table.get(nodeId);
+    const isKnown = nodeId === selfId || view?.life === "live" || view?.state !== undefined;
+    const stored = isKnown ? undefined : requests.ofNode(nodeId);
+    const before = this.#nodes.get(nodeId);
+    for (const [id, { state }] of before?.copies ?? []) {
+      // The node's own state may have replaced the copy already.
+      if (stored?.copies.has(id) || copies.copyOf(id, nodeId)?.state !== state) continue;
+      copies.set(id, nodeId, undefined);
+      touched.add(id);
+    }
+    if (stored === undefined) return void this.#nodes.delete(nodeId);
+    const hasLeft = view === undefined ? stored.hasLeft : view.life === "left";
+    const deadMs = hasLeft ? undefined : before?.deadMs ?? failedMs ?? nowMs;
+    this.#nodes.set(nodeId, { ...stored, deadMs });
+    let isExpected = false;
+    for (const [id, { state }] of stored.copies) {
+      if (copies.copyOf(id, nodeId)?.state === state && deadMs === before?.deadMs) continue;
+      copies.set(id, nodeId, state);
+      touched.add(id);
+      if (tombstones.expectReturn(id)) isExpected = true;
+    }
+    if (isExpected) this.#context.emit({ kind: "save-tombstones" });
+  }
+
+  #countUnseen(): void {
+    if (this.#nodes.size === 0) return;
+    const { selfId, table, requests } = this.#context.parts;
+    this.#unseen = [...requests.memberIds()].filter((id) => id !== selfId && !table.get(id)).length;
+  }
+}
