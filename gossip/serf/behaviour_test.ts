@@ -192,6 +192,29 @@ Deno.test("a pruned member is alive on all nodes as soon as it is back", () => {
   }
 });
 
+Deno.test("a member that is pruned before its failure is detected can return at any time", () => {
+  for (let awayMs = 0; awayMs <= 18_000; awayMs += 1_500) {
+    const bench = cluster(["a", "b", "c"]);
+    bench.cut("c");
+    bench.cores.get("a")!.forceLeave(bench.nowMs, "c", { prune: true }, () => {});
+    bench.advance(awayMs);
+    bench.cut("c", false);
+    bench.add("c", 1002);
+    assert.equal(bench.join("c", "a"), undefined);
+    bench.advance(60_000);
+    const seen = ["a", "b"].map((observer) => status(bench, observer, "c"));
+    assert.deepEqual(seen, ["alive", "alive"], `after ${awayMs} ms`);
+  }
+});
+
+Deno.test("a member that is pruned before its failure is detected is removed afterwards", () => {
+  const bench = cluster(["a", "b", "c"]);
+  bench.cut("c");
+  bench.cores.get("a")!.forceLeave(bench.nowMs, "c", { prune: true }, () => {});
+  bench.advance(60_000);
+  for (const observer of ["a", "b"]) assert.equal(status(bench, observer, "c"), undefined);
+});
+
 Deno.test("a member refutes an old leave intent after it has come back", () => {
   const bench = cluster(["a", "b"]);
   const { nowMs } = bench;

@@ -144,6 +144,7 @@ export class Members {
     member.statusLTime = intent.ltime;
     if (member.status === MemberStatus.leaving) {
       member.status = MemberStatus.alive;
+      this.#options.arrived(member.name);
       // Users of events may have seen the member as leaving, and would otherwise never learn of its return.
       this.#emit("member-update", member);
     }
@@ -186,8 +187,16 @@ export class Members {
 
   #prune(member: Member): void {
     this.#options.pruned(member.name);
-    if (member.status === MemberStatus.leaving) this.#options.later(() => this.#erase(member));
-    else this.#erase(member);
+    this.#eraseOnceGone(member);
+  }
+
+  /**
+   * Erases a member once memberlist has reported it as gone, unless it returns before. Memberlist reports no join of a node that it
+   * considers alive, so a member that was erased earlier would stay unknown.
+   */
+  #eraseOnceGone(member: Member): void {
+    if (member.status === MemberStatus.leaving) this.#options.later(() => this.#eraseOnceGone(member));
+    else if (member.status === MemberStatus.left) this.#erase(member);
   }
 
   #remember(type: Intent["type"], message: JoinIntent, nowMs: number): boolean {
