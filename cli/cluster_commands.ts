@@ -199,6 +199,7 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
   }
   clientCommand(program, "drain").description("cordon a node and move its workloads elsewhere")
     .argument("<node>", "name or id")
+    .addOption(minUptimeOption())
     .addOption(jsonOption())
     .action(async (node, options) => {
       const { drain } = await import("./commands/drain.ts");
@@ -207,9 +208,18 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
   clientCommand(program, "move").description("move a workload to another node; its id and URL stay")
     .argument("<id>", "id or name")
     .option("--to <node>", "name or id of the node; the best other one without it")
+    .addOption(minUptimeOption())
     .addOption(jsonOption())
     .action(async (id, options) => {
       const { move } = await import("./commands/drain.ts");
       finish(await move(id, options, io));
     });
+}
+
+function minUptimeOption() {
+  return parsed(
+    "--min-uptime <duration>",
+    "how long a workload without a health check must run on its new node (default: 10s)",
+    (text) => parseDuration(text, { minMs: 0, maxMs: 3_600_000 }),
+  );
 }

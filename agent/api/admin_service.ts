@@ -98,8 +98,10 @@ export function adminService(parts: AdminParts): ServiceImpl<typeof ClusterAdmin
       await mover.cordon(node, cordoned, { by: clientName(context) });
       return {};
     },
-    drain: ({ node }, context) => mover.drain(node, { signal: context.signal, by: clientName(context) }),
-    move: ({ id, to }, context) => mover.move(id, { to, signal: context.signal, by: clientName(context) }),
+    drain: ({ node, minUptimeMs }, context) =>
+      mover.drain(node, { minUptimeMs, signal: context.signal, by: clientName(context) }),
+    move: ({ id, to, minUptimeMs }, context) =>
+      mover.move(id, { to, minUptimeMs, signal: context.signal, by: clientName(context) }),
     watchCluster: (_request, { signal }) => events.watch(signal),
   };
 }

@@ -114,7 +114,8 @@ export function peerService(parts: PeerServiceParts): ServiceImpl<typeof PeerSer
 /** Starts a workload on this node, and yields its progress. */
 async function* place(
   local: Pick<LocalNode, "start">,
-  { request, id, generation, createdAtMs, restarts, dataFrom, lostNodeId }: PlaceRequest,
+  { request, id, generation, createdAtMs, restarts, dataFrom, lostNodeId, minUptimeMs, returning }:
+    PlaceRequest,
   signal: AbortSignal,
 ): AsyncGenerator<MessageInitShape<typeof SpawnEventSchema>> {
   if (request === undefined || !ID.test(id)) {
@@ -128,6 +129,8 @@ async function* place(
       restarts,
       dataFrom: dataFrom === "" ? undefined : dataFrom,
       lostNodeId: lostNodeId || undefined,
+      minUptimeMs,
+      isReturning: returning,
       signal,
       ...report,
     })

@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_session.ts";
 import { until } from "../../tests/support/until.ts";
-import { callContext, startNodes } from "./testing.ts";
+import { callContext, clientOf, startNodes, type TestNode } from "./testing.ts";
 
 const { signal } = new AbortController();
 
@@ -39,4 +40,59 @@ Deno.test("every node routes only to healthy workloads, and a move waits for the
   await move();
   assert.deepEqual([(await n2.engine.list()).length, (await n3.engine.list()).length], [0, 1]);
   await until("it is served from there", () => seen() === "served");
+});
+
+Deno.test("a workload without a health check has moved only once it keeps running", async (t) => {
+  await using cluster = await startNodes(["n1", "n2"]);
+  const [n1, n2] = cluster.nodes;
+  const admin = clientOf(n1, ClusterAdminService);
+  const spawn = async (fields: object) => {
+    const request = { imageRef: "web:1", memory: 64, node: "n1", ports: { 80: 8080 }, ...fields };
+    return (await n1.running.cluster.calls.spawn(create(VmSpawnRequestSchema, request))).id;
+  };
+  const pidOn = async ({ engine }: TestNode, id: string) =>
+    (await engine.list()).find((each) => each.id === id && each.status === "running")?.pid;
+  /** Lets the workload crash on n2 whenever it runs there, until the result is disposed of. */
+  const crashing = (id: string) => {
+    const timer = setInterval(() => pidOn(n2, id).then((pid) => pid && n2.engine.exit(id, 3)), 20);
+    return { [Symbol.dispose]: () => clearInterval(timer) };
+  };
+  const minUptimeMs = 60_000;
+
+  await t.step("the old copy serves until then, and stays if the new one crashes", async () => {
+    const id = await spawn({});
+    const pid = await pidOn(n1, id);
+    using undo = new DisposableStack();
+    await assert.rejects(async () => {
+      for await (const { step } of admin.move({ id, minUptimeMs })) {
+        if (step !== "started") continue;
+        assert.deepEqual(n2.running.cluster.core.routes().map(({ target }) => target.kind), ["node"]);
+        undo.use(crashing(id));
+      }
+    }, /it is unhealthy on node "n2": .*exit code 3/);
+    assert.deepEqual([await pidOn(n1, id), await n2.engine.list()], [pid, []]);
+    undo.dispose();
+    await Array.fromAsync(admin.move({ id, minUptimeMs: 200 }));
+    assert.deepEqual(await n1.engine.list(), []);
+    assert.deepEqual(n2.running.cluster.core.routes().map(({ target }) => target.kind), ["local"]);
+  });
+
+  await t.step("one with a volume returns with its latest data, also to a drained node", async () => {
+    const id = await spawn({ mounts: [{ type: "volume", source: "pg", target: "/data" }] });
+    const data = ({ dataDir }: TestNode) => `${dataDir}/volumes/pg/data`;
+    // The test engine mounts nothing, which would create the directory.
+    await Deno.mkdir(data(n1));
+    using undo = new DisposableStack();
+    let last = "";
+    for await (const { step, detail } of admin.drain({ node: "n1", minUptimeMs })) {
+      last = `${step}: ${detail}`;
+      if (step !== "started") continue;
+      await Deno.writeTextFile(`${data(n2)}/row`, "confirmed");
+      undo.use(crashing(id));
+    }
+    assert.match(last, /^failed: .*unhealthy on node "n2": .*exit code 3.*; it runs on node "n1" again$/);
+    assert(await pidOn(n1, id));
+    assert.equal(await Deno.readTextFile(`${data(n1)}/row`), "confirmed");
+    assert(n1.running.cluster.isCordoned);
+  });
 });

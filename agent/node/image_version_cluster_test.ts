@@ -26,7 +26,7 @@ Deno.test("a moved workload keeps its image version", async () => {
     {
       method: "POST",
       headers: { "content-type": "application/connect+json" },
-      body: envelope({ id, to: "n2" }),
+      body: envelope({ id, to: "n2", minUptimeMs: 0 }),
     },
   );
   assert.match(await move.text(), /"moved"/);

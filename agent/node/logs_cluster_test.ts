@@ -56,7 +56,7 @@ Deno.test("logs outlive their workloads and follow them to other nodes", async (
       for (const to of [n3, n1]) {
         for await (
           const _ of n2.running.cluster.admin.move(
-            { id, to: to.name } as never,
+            { id, to: to.name, minUptimeMs: 0 } as never,
             callContext(signal),
           ) as AsyncIterable<unknown>
         );

@@ -87,7 +87,7 @@ async function startScene() {
     async move(id: string, to: Name, signal = new AbortController().signal): Promise<MoveEvent[]> {
       const { admin } = nodes.get("n1")!.running.cluster;
       return await Array.fromAsync(
-        admin.move({ id, to } as never, callContext(signal)) as AsyncIterable<MoveEvent>,
+        admin.move({ id, to, minUptimeMs: 0 } as never, callContext(signal)) as AsyncIterable<MoveEvent>,
       );
     },
     /** Starts an agent again after it was disposed of. */

@@ -146,7 +146,9 @@ Deno.test("a cluster places workloads by policy", async (t) => {
 
   const move = async (id: string, to: string) => {
     const context = callContext(new AbortController().signal);
-    for await (const _ of n1.running.cluster.admin.move({ id, to } as never, context)) { /* steps */ }
+    for await (
+      const _ of n1.running.cluster.admin.move({ id, to, minUptimeMs: 0 } as never, context)
+    ) { /* steps */ }
   };
 
   await t.step("a move is subject to the policies", async () => {

@@ -22,7 +22,7 @@ async function steps(events: unknown): Promise<string[]> {
 }
 
 function move({ running }: TestNode, id: string, to: string): Promise<string[]> {
-  return steps(running.cluster.admin.move({ id, to } as never, callContext(signal)));
+  return steps(running.cluster.admin.move({ id, to, minUptimeMs: 0 } as never, callContext(signal)));
 }
 
 /** Blocks all starts on a node until they are released; `begun` resolves with the first. */
@@ -126,7 +126,9 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
     const held = holdStarts(n2);
     const first = move(n3, id, "n2");
     await held.begun;
-    const drained = steps(n4.running.cluster.admin.drain({ node: "n1" } as never, callContext(signal)));
+    const drained = steps(
+      n4.running.cluster.admin.drain({ node: "n1", minUptimeMs: 0 } as never, callContext(signal)),
+    );
     await until("n1 is cordoned", () => n1.running.cluster.isCordoned);
     held.release();
     assert.equal((await first).at(-1), "moved n2");

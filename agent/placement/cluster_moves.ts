@@ -1,5 +1,9 @@
 import { setTimeout } from "node:timers/promises";
-import type { Replica, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type {
+  Replica,
+  VmSpawnRequest,
+  WorkloadState,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { signCommand } from "../beacon/signed_command.ts";
@@ -17,13 +21,18 @@ import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import type { LocalNode } from "./local_node.ts";
-import type { Movable, MoveOptions, MoverParts, PlaceMoved } from "./mover.ts";
+import type { Movable, MoveOptions, MoverParts, PlaceMoved, WatchOptions } from "./mover.ts";
 import type { Placer } from "./placer.ts";
 
 /** Maximum wait for the first successful health check of a moved workload, milliseconds. */
 const MAX_HEALTH_WAIT_MS = 600_000;
 /** Interval at which the published health of a moved workload is polled, milliseconds. */
 const HEALTH_POLL_MS = 100;
+/**
+ * Number of attempts to move a workload back, and the delay between them in milliseconds. An attempt fails if the workload is just
+ * being restarted.
+ */
+const [RETURNS, RETURN_AGAIN_MS] = [3, 500];
 /** Timeout of a call that stops a workload's copy on another node, milliseconds; longer than any grace period. */
 const EVICT_MS = MAX_GRACE_MS + 60_000;
 
@@ -117,7 +126,7 @@ export class ClusterMoves implements MoverParts {
 
   async place(
     request: VmSpawnRequest,
-    { workload, to, onTry, onPull, signal, by }: PlaceMoved,
+    { workload, to, onTry, onPull, minUptimeMs, signal, by }: PlaceMoved,
   ): ReturnType<MoverParts["place"]> {
     const { placer, view } = this.#parts;
     const { id, generation, createdAtMs, restarts, nodeId } = workload;
@@ -130,34 +139,79 @@ export class ClusterMoves implements MoverParts {
       exclude: new Set([nodeId]),
       to,
       dataFrom: nodeId,
+      minUptimeMs,
       onPull,
       onTry: (tried) => onTry(view.nodeName(tried)),
       signal,
       by,
     });
-    return { id: placedOn, name: response.node, hasHealthCheck: response.hasHealthCheck };
+    await this.#catchUp(placedOn);
+    return { id: placedOn, name: response.node, tookVolumes: response.tookVolumes };
   }
 
-  async illness(
-    id: string,
-    { nodeId, signal }: { nodeId: string; signal: AbortSignal },
-  ): Promise<string | undefined> {
-    const { core } = this.#parts;
-    const endMs = performance.now() + MAX_HEALTH_WAIT_MS;
-    while (performance.now() < endMs) {
-      const found = core.find(id);
-      const copies = found.kind === "found" ? found.copies : [];
-      const workload = copies.find((copy) => copy.nodeId === nodeId)?.workload;
-      if (workload?.health === "unhealthy") return workload.healthReason;
-      // A job can complete before its first health check.
-      if (workload !== undefined && (isServing(workload) || workload.status === "completed")) {
-        return undefined;
+  async putBack(
+    request: VmSpawnRequest,
+    { workload: { id, nodeId: to }, signal, by }: MoveOptions & { workload: Movable },
+  ): Promise<void> {
+    for (let attempt = 1;; attempt++) {
+      const { nodeId: dataFrom, generation, createdAtMs, restarts } = this.find(id);
+      const start = { id, to, dataFrom, generation: generation + 1, createdAtMs, restarts, signal, by };
+      try {
+        await this.#parts.placer.putBack(request, start);
+        return await this.#catchUp(to);
+      } catch (error) {
+        const isRefused = error instanceof RuntimeError && error.code === "precondition";
+        if (!isRefused || attempt === RETURNS) throw error;
+        await setTimeout(RETURN_AGAIN_MS, undefined, { signal });
       }
-      const { status = "starting", reason } = workload ?? {};
-      if (status !== "starting" && status !== "running") return reason || `it is ${status}`;
+    }
+  }
+
+  async illness(id: string, { nodeId, minUptimeMs, signal }: WatchOptions): Promise<string | undefined> {
+    const endMs = performance.now() + minUptimeMs + MAX_HEALTH_WAIT_MS;
+    let wasSeen = false;
+    while (performance.now() < endMs) {
+      const copy = this.#copy(id, nodeId);
+      if (copy !== undefined) {
+        const { workload, isLive } = copy;
+        if (!isLive) return "the node is unreachable";
+        if (workload.health === "unhealthy") return workload.healthReason;
+        // A job can complete before its first health check.
+        if (isServing(workload) || workload.status === "completed") return undefined;
+        if (workload.status !== "starting" && workload.status !== "running") return endOf(workload);
+        wasSeen = true;
+      } else if (wasSeen || this.isStopped(id)) return "it was stopped";
       await setTimeout(HEALTH_POLL_MS, undefined, { signal });
     }
     return "no health check has passed in time";
+  }
+
+  async crash(
+    { id, restarts }: Movable,
+    { nodeId, minUptimeMs, signal }: WatchOptions,
+  ): Promise<string | undefined> {
+    const endMs = performance.now() + minUptimeMs;
+    while (performance.now() < endMs) {
+      if (this.isStopped(id)) return "it was stopped";
+      const { workload, isLive } = this.#copy(id, nodeId) ?? {};
+      if (workload !== undefined) {
+        if (!isLive) return "the node is unreachable";
+        // A health check has passed before the volumes were handed over.
+        if (workload.health !== "" || workload.status === "completed") return undefined;
+        const hasExited = workload.status === "backing-off" || workload.status === "failed";
+        if (hasExited || workload.restarts > restarts) return endOf(workload);
+      }
+      await setTimeout(HEALTH_POLL_MS, undefined, { signal });
+    }
+  }
+
+  #copy(id: string, nodeId: string): ListedCopy | undefined {
+    const found = this.#parts.core.find(id);
+    return found.kind === "found" ? found.copies.find((copy) => copy.nodeId === nodeId) : undefined;
+  }
+
+  async #catchUp(nodeId: string): Promise<void> {
+    if (nodeId !== this.#parts.nodeId) await this.#parts.states.catchUp(nodeId);
   }
 
   async evict(
@@ -205,4 +259,10 @@ function movable({ nodeId, nodeName, isLive, workload }: ListedCopy): Movable {
     throw new RuntimeError("precondition", `Cannot move workload "${id}": it has ${workload.status}`);
   }
   return { id, nodeId, nodeName, generation: Number(generation), createdAtMs: Number(createdAtMs), restarts };
+}
+
+/** Returns why the process of a copy has ended. */
+function endOf({ reason, exitReason, exitCode, status }: WorkloadState): string {
+  return reason || exitReason ||
+    (exitCode === undefined ? `it is ${status}` : `it ended with exit code ${exitCode}`);
 }

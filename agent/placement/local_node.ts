@@ -57,6 +57,17 @@ export interface Adopters {
   adopted(workload: { id: string; name?: string }): Replica | undefined;
 }
 
+/** Options of {@linkcode LocalNode.start}. */
+export interface LocalStart extends CreateOptions, WorkloadStart {
+  id: string;
+  /** In a move: id of the node from which the workload's volumes are transferred. */
+  dataFrom?: string;
+  /** In a reschedule: id of the failed node whose volumes are restored from backups. */
+  lostNodeId?: string;
+  /** Whether the workload returns to its node after a failed move. The node takes it even if it is cordoned. */
+  isReturning?: boolean;
+}
+
 /** This node's role in the placement of workloads: makes offers, starts workloads and publishes the node's state. */
 export class LocalNode {
   readonly #parts: LocalNodeParts;
@@ -112,19 +123,16 @@ export class LocalNode {
   /**
    * Starts a workload on this node. Idempotent: if there is already a copy of the same or a later generation, returns that copy.
    * Throws the errors of a spawn, and `precondition` for a permanently stopped workload.
-   *
-   * - `dataFrom`: in a move, id of the node from which the volumes are transferred
-   * - `lostNodeId`: in a reschedule, id of the failed node whose volumes are restored from backups
    */
   async start(
     request: VmSpawnRequest,
-    options: CreateOptions & WorkloadStart & { id: string; dataFrom?: string; lostNodeId?: string },
+    options: LocalStart,
   ): Promise<VmSpawnResponse> {
     const { manager, core } = this.#parts;
     const { id, generation = 1, dataFrom, lostNodeId } = options;
     const present = manager.list().find((each) => each.id === id);
     if (present === undefined || present.record.generation < generation) {
-      this.#checkOpen();
+      this.#checkOpen(options);
       if (core.isStopped(id)) {
         throw new RuntimeError("precondition", `Cannot start workload "${id}": it was stopped for good`);
       }
@@ -152,14 +160,11 @@ export class LocalNode {
       ? undefined
       : await this.#parts.lostVolumes.restore(request, { id, lostNodeId, signal: options.signal });
     // A drain that ended during the transfer did not find the workload here.
-    if (taken !== undefined || restored !== undefined) this.#checkOpen();
+    if (taken !== undefined || restored !== undefined) this.#checkOpen(options);
     const start = { ...options, notice: restored?.notice };
     await manager.spawn(wanted, taken === undefined ? start : { ...start, ...startOf(taken, dataFrom) });
     await restored?.keep();
-    const answer = this.#answer(id);
-    // A workload with volumes was healthy before the handover. If the mover waited for another health check and that failed, it would
-    // stop the only copy.
-    return taken === undefined ? answer : { ...answer, hasHealthCheck: false };
+    return { ...this.#answer(id), tookVolumes: taken !== undefined };
   }
 
   /**
@@ -226,8 +231,8 @@ export class LocalNode {
     });
   }
 
-  #checkOpen(): void {
-    if (this.isCordoned) {
+  #checkOpen({ isReturning }: Pick<LocalStart, "isReturning"> = {}): void {
+    if (this.isCordoned && !isReturning) {
       throw new RuntimeError("precondition", "Cannot take the workload: the node is cordoned");
     }
   }

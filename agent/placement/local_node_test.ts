@@ -22,7 +22,7 @@ Deno.test("a node that is cordoned while it copies volumes does not start the wo
   assert.deepEqual(deeds, ["released"]);
 });
 
-Deno.test("a workload that has moved with its volumes needs no other health check", async () => {
+Deno.test("a workload that has moved with its volumes is reported as taken over", async () => {
   const workload = { id: "w", health: { status: "starting" }, spec: { mounts: [] } };
   const hold = { generation: 2, [Symbol.asyncDispose]: () => Promise.resolve() };
   const node = new LocalNode({
@@ -32,6 +32,6 @@ Deno.test("a workload that has moved with its volumes needs no other health chec
     manager: { list: () => [], spawn: () => Promise.resolve(), get: () => workload, url: () => "" },
     taker: { take: () => Promise.resolve(hold) },
   } as unknown as LocalNodeParts);
-  const { hasHealthCheck } = await node.start(spawnRequest(), { id: "w", generation: 2, dataFrom: "a" });
-  assert.equal(hasHealthCheck, false);
+  const { tookVolumes } = await node.start(spawnRequest(), { id: "w", generation: 2, dataFrom: "a" });
+  assert.equal(tookVolumes, true);
 });

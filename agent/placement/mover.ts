@@ -6,6 +6,7 @@ import { RuntimeError, type RuntimeErrorCode } from "../../runtime/errors.ts";
 import type { PullProgress } from "../../runtime/image/mod.ts";
 import { streamProgress } from "../lib/progress.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
+import { MIN_UPTIME_MS } from "../workloads/limits.ts";
 import type { Claim, ClaimConflict } from "./claims.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 
@@ -45,12 +46,16 @@ export interface MoverParts {
    * Transfers the volumes of a workload to another node, and starts a new copy there. `onTry` receives the name of each node that
    * is tried.
    */
-  place(
-    request: VmSpawnRequest,
-    options: PlaceMoved,
-  ): Promise<{ id: string; name: string; hasHealthCheck: boolean }>;
-  /** Waits for the health check of a new copy. Returns the reason if the copy is unhealthy, otherwise undefined. */
-  illness(id: string, options: { nodeId: string; signal: AbortSignal }): Promise<string | undefined>;
+  place(request: VmSpawnRequest, options: PlaceMoved): Promise<Target>;
+  /** Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. */
+  putBack(request: VmSpawnRequest, options: MoveOptions & { workload: Movable }): Promise<void>;
+  /** Waits until a new copy receives requests. Returns the reason if it is unhealthy or ends before, otherwise undefined. */
+  illness(id: string, options: WatchOptions): Promise<string | undefined>;
+  /**
+   * Watches a new copy for `minUptimeMs`, unless it has a health check. Returns the reason if its process ends in this time,
+   * otherwise undefined.
+   */
+  crash(workload: Movable, options: WatchOptions): Promise<string | undefined>;
   /**
    * Stops a node's copy of a workload if the copy's generation is lower than `generation`. Returns whether the workload itself was
    * stopped permanently in the meantime.
@@ -62,8 +67,25 @@ export interface MoverParts {
   cordon(node: string, cordoned: boolean, options: OnBehalf): Promise<void>;
 }
 
+/** The node on which a move has started a new copy. */
+export interface Target {
+  id: string;
+  name: string;
+  /** Whether the node has taken over the workload's volumes. The old copy has then stopped for good. */
+  tookVolumes: boolean;
+}
+
 /** Options of a move. */
 export interface MoveOptions extends OnBehalf {
+  signal: AbortSignal;
+  /** Time that a workload without a health check must run on the new node, milliseconds; {@linkcode MIN_UPTIME_MS} by default. */
+  minUptimeMs?: number;
+}
+
+/** Options for watching the new copy on the node `nodeId`. */
+export interface WatchOptions {
+  nodeId: string;
+  minUptimeMs: number;
   signal: AbortSignal;
 }
 
@@ -79,8 +101,10 @@ export interface PlaceMoved extends MoveOptions {
 /** Interval at which a drain retries to claim a workload that is already being moved, milliseconds. */
 const MOVED_POLL_MS = 250;
 
-/** Maximum number of concurrent moves of a drain. */
+/** Maximum number of moves of a drain that copy data or start a container at the same time. */
 export const MOVES_AT_ONCE = 4;
+/** Maximum value of {@linkcode MoveOptions.minUptimeMs}. */
+export const LONGEST_UPTIME_MS = 3_600_000;
 
 /**
  * Moves workloads between live nodes: starts a new copy, waits until it is healthy, switches the routes, and stops the old copy.
@@ -95,6 +119,7 @@ export class Mover {
 
   /** Moves a workload and yields each step. Throws if it cannot be moved; the old copy then keeps running. */
   async *move(idOrName: string, options: MoveOptions & { to: string }): AsyncGenerator<MoveStep> {
+    checkUptime(options);
     const { id } = this.#parts.find(idOrName);
     const to = options.to === "" ? undefined : this.#parts.node(options.to);
     const claim = await this.#parts.claim(id, movingTo(to?.name));
@@ -113,7 +138,7 @@ export class Mover {
     id: string,
     options: MoveOptions & { to?: ReturnType<MoverParts["node"]>; from?: string },
   ): AsyncGenerator<MoveStep> {
-    const { to, from, signal, by } = options;
+    const { to, from, signal, by, minUptimeMs = MIN_UPTIME_MS } = options;
     let changed: string | undefined;
     try {
       // Another move may have ended just before.
@@ -127,8 +152,8 @@ export class Mover {
       yield { id, step: "placing", node: to?.name };
       const request = await this.#parts.request(workload, { signal, by });
       const onTry = (name: string) => to?.name === name || claim.describe(movingTo(name));
-      const placing = { workload, to: to?.id, onTry, signal, by };
-      let node!: Awaited<ReturnType<MoverParts["place"]>>;
+      const placing = { workload, to: to?.id, onTry, minUptimeMs, signal, by };
+      let node!: Target;
       for await (
         const event of streamProgress((report) => this.#parts.place(request, { ...placing, ...report }))
       ) {
@@ -137,11 +162,25 @@ export class Mover {
       }
       changed = node.id;
       yield { id, step: "started", node: node.name };
-      if (node.hasHealthCheck) await this.#requireHealth(workload, node, options);
+      if (!node.tookVolumes) await this.#requireHealth(workload, node, options);
       yield { id, step: "stopping", node: nodeName };
       const generation = workload.generation + 1;
       const isStopped = await this.#parts.evict(workload, { generation, signal, by });
       if (isStopped) throw refusal(id, "not-found", STOPPED);
+      const crash = node.tookVolumes
+        ? await this.#parts.crash(workload, { nodeId: node.id, minUptimeMs, signal })
+        : undefined;
+      if (crash !== undefined) {
+        const outcome = await this.#parts.putBack(request, { workload, signal, by }).then(
+          () => {
+            changed = workload.nodeId;
+            return `it runs on node "${nodeName}" again`;
+          },
+          (error) =>
+            `its data stays there, because it cannot return to node "${nodeName}": ${reasonOf(error)}`,
+        );
+        throw refusal(id, "precondition", `it is unhealthy on node "${node.name}": ${crash}; ${outcome}`);
+      }
       yield { id, step: "moved", node: node.name };
     } catch (cause) {
       const isExplained = cause instanceof RuntimeError && cause.code === "not-found";
@@ -158,18 +197,21 @@ export class Mover {
    */
   async #requireHealth(
     workload: Movable,
-    node: { id: string; name: string },
-    { signal, by }: MoveOptions,
+    node: Target,
+    { signal, by, minUptimeMs = MIN_UPTIME_MS }: MoveOptions,
   ): Promise<void> {
     const { id } = workload;
     try {
-      const reason = await this.#parts.illness(id, { nodeId: node.id, signal });
+      const reason = await this.#parts.illness(id, { nodeId: node.id, minUptimeMs, signal });
       if (reason === undefined) return;
       throw refusal(id, "precondition", `it is unhealthy on node "${node.name}": ${reason}`);
     } catch (error) {
       // Each restart has increased the generation of the new copy. It would replace the old one if it continued to run.
       const all = { generation: Number.MAX_SAFE_INTEGER, signal: new AbortController().signal, by };
-      await this.#parts.evict({ ...workload, nodeId: node.id }, all);
+      await this.#parts.evict({ ...workload, nodeId: node.id }, all).catch((cause) => {
+        const left = `${reasonOf(error)}; its copy on node "${node.name}" may be left: ${reasonOf(cause)}`;
+        throw new RuntimeError("unavailable", left, { cause });
+      });
       throw error;
     }
   }
@@ -180,10 +222,10 @@ export class Mover {
   }
 
   /**
-   * Cordons a node and moves all its workloads, {@linkcode MOVES_AT_ONCE} at a time. Workloads that cannot be
-   * moved stay and are reported as "failed".
+   * Cordons a node and moves all its workloads. Workloads that cannot be moved stay and are reported as "failed".
    */
   async *drain(node: string, options: MoveOptions): AsyncGenerator<MoveStep> {
+    checkUptime(options);
     const nodeId = this.#parts.node(node).id;
     await this.#parts.cordon(nodeId, true, options);
     const found = new Set<string>();
@@ -195,16 +237,21 @@ export class Mover {
     };
     look();
     const running = new Map<AsyncGenerator<MoveStep>, Promise<NextStep>>();
+    // Moves that only wait for the health of their new copy do not hold up others.
+    const placing = new Set<AsyncGenerator<MoveStep>>();
     const advance = (move: AsyncGenerator<MoveStep>) => {
       running.set(move, move.next().then((result) => ({ move, result })));
     };
     try {
       while (waiting.length > 0 || running.size > 0) {
         options.signal.throwIfAborted();
-        while (running.size < MOVES_AT_ONCE && waiting.length > 0) {
-          advance(this.#moveOff(nodeId, waiting.shift()!.id, options));
+        while (placing.size < MOVES_AT_ONCE && waiting.length > 0) {
+          const move = this.#moveOff(nodeId, waiting.shift()!.id, options);
+          placing.add(move);
+          advance(move);
         }
         const { move, result } = await Promise.race(running.values());
+        if (result.done || result.value.step === "started") placing.delete(move);
         if (result.done) {
           running.delete(move);
           // Workloads whose start was in progress when the node was cordoned appear later.
@@ -251,6 +298,12 @@ interface NextStep {
 }
 
 const STOPPED = "it was stopped meanwhile";
+
+function checkUptime({ minUptimeMs = 0 }: MoveOptions): void {
+  if (minUptimeMs <= LONGEST_UPTIME_MS) return;
+  const reason = `a minimum uptime of ${minUptimeMs} ms is more than ${LONGEST_UPTIME_MS} ms`;
+  throw new RuntimeError("invalid", `Cannot move workloads: ${reason}`);
+}
 
 function refusal(id: string, code: RuntimeErrorCode, reason: string, options?: ErrorOptions): RuntimeError {
   return new RuntimeError(code, `Cannot move workload "${id}": ${reason}`, options);

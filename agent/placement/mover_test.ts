@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
-import { type Movable, Mover, type MoverParts } from "./mover.ts";
+import { LONGEST_UPTIME_MS, type Movable, Mover, type MoverParts, MOVES_AT_ONCE } from "./mover.ts";
 
 const { signal } = new AbortController();
 
@@ -27,9 +27,11 @@ function scene(node: MoverParts["node"], parts: Partial<MoverParts> = {}) {
     request: () => Promise.resolve(create(VmSpawnRequestSchema)),
     place(_request, { to }) {
       deeds.push(`place on ${to}`);
-      return Promise.resolve({ id: to!, name: `name-${to}`, hasHealthCheck: true });
+      return Promise.resolve({ id: to!, name: `name-${to}`, tookVolumes: false });
     },
+    putBack: (_request, { workload }) => Promise.resolve(void deeds.push(`put back on ${workload.nodeId}`)),
     illness: () => Promise.resolve(undefined),
+    crash: () => Promise.resolve(undefined),
     evict({ nodeId }, { generation }) {
       deeds.push(`evict from ${nodeId} what is older than ${generation}`);
       return Promise.resolve(false);
@@ -39,7 +41,7 @@ function scene(node: MoverParts["node"], parts: Partial<MoverParts> = {}) {
   });
   return {
     deeds,
-    move: () => Array.fromAsync(mover.move("web", { to: "there", signal })),
+    move: (minUptimeMs?: number) => Array.fromAsync(mover.move("web", { to: "there", minUptimeMs, signal })),
     drain: () => Array.fromAsync(mover.drain("a", { signal })),
     drainLive: () => mover.drain("a", { signal }),
   };
@@ -74,6 +76,16 @@ Deno.test("a move that is canceled before the next copy is healthy keeps only th
   assert.match(deeds[1], /^evict from b /);
 });
 
+Deno.test("a workload that crashes after its volumes have moved is not stopped", async () => {
+  const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }), {
+    place: () => Promise.resolve({ id: "b", name: "name-b", tookVolumes: true }),
+    crash: () => Promise.resolve("exit code 1"),
+    putBack: () => Promise.reject(new Error("the disk is full")),
+  });
+  await assert.rejects(move(), /exit code 1; its data stays there, .* node "name-a": the disk is full$/);
+  assert.deepEqual(deeds, ["evict from a what is older than 4"]);
+});
+
 Deno.test("impossible moves are rejected without an effect", async () => {
   const refused = async (node: ReturnType<MoverParts["node"]>, message: string) => {
     const { deeds, move } = scene(() => node);
@@ -82,6 +94,9 @@ Deno.test("impossible moves are rejected without an effect", async () => {
   };
   await refused({ id: "a", name: "name-a" }, 'it is on node "name-a" already');
   await refused({ id: "b", name: "name-b", refusal: "is unreachable" }, 'node "name-b" is unreachable');
+  const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }));
+  await assert.rejects(move(LONGEST_UPTIME_MS + 1), { code: "invalid" });
+  assert.deepEqual(deeds, []);
 });
 
 Deno.test("a drain reports a workload whose image no other node gets, but not a stopped one", async () => {
@@ -103,7 +118,7 @@ Deno.test("a drain also moves workloads that started on the node at the same tim
   const { drain } = scene(() => ({ id: "a", name: "name-a" }), {
     on: () => present.map((id) => ({ ...WEB, id })),
     find: (id) => ({ ...WEB, id }),
-    place: () => Promise.resolve({ id: "b", name: "name-b", hasHealthCheck: false }),
+    place: () => Promise.resolve({ id: "b", name: "name-b", tookVolumes: false }),
     evict({ id }) {
       present.splice(present.indexOf(id), 1, ...id === "web" ? ["late"] : []);
       return Promise.resolve(false);
@@ -121,7 +136,7 @@ Deno.test("a drain reports each step of concurrent moves when it happens", async
     async place(_request, { onPull }) {
       onPull?.({ digest: "data", status: "copying", bytes: 1, totalBytes: 2, bytesPerSecond: 1 });
       await placed.promise;
-      return { id: "b", name: "name-b", hasHealthCheck: false };
+      return { id: "b", name: "name-b", tookVolumes: false };
     },
   });
   const steps: string[] = [];
@@ -132,4 +147,21 @@ Deno.test("a drain reports each step of concurrent moves when it happens", async
   }
   assert.deepEqual(steps.slice(0, 4).sort(), ["db copying", "db placing", "web copying", "web placing"]);
   assert.equal(steps.filter((step) => step.endsWith("moved")).length, 2);
+});
+
+Deno.test("a drain starts further workloads while it waits for the health of others", async () => {
+  const ids = Array.from({ length: 2 * MOVES_AT_ONCE }, (_, i) => `web${i}`);
+  const healthy = Promise.withResolvers<undefined>();
+  const { drainLive } = scene(() => ({ id: "a", name: "name-a" }), {
+    on: () => ids.map((id) => ({ ...WEB, id })),
+    find: (id) => ({ ...WEB, id }),
+    illness: () => healthy.promise,
+  });
+  const counts = { placing: 0, started: 0, stopping: 0, moved: 0 };
+  for await (const { step } of drainLive()) {
+    counts[step as keyof typeof counts]++;
+    assert(counts.placing - counts.started <= MOVES_AT_ONCE);
+    if (counts.started === ids.length) healthy.resolve(undefined);
+  }
+  assert.equal(counts.moved, ids.length);
 });

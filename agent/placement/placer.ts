@@ -28,13 +28,12 @@ import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { pinnedFolders } from "../workloads/folders.ts";
 import { invalid } from "../workloads/invalid.ts";
 import { parseSpawn } from "../workloads/parse_spawn.ts";
-import type { WorkloadStart } from "../workloads/spawner.ts";
 import { placementCandidates } from "./candidates.ts";
 import type { Claim } from "./claims.ts";
 import type { ClusterPolicies } from "./cluster_policies.ts";
 import { chooseByFolders } from "./folder_choice.ts";
 import type { FolderRecords } from "./folder_records.ts";
-import type { LocalNode } from "./local_node.ts";
+import type { LocalNode, LocalStart } from "./local_node.ts";
 import type { PlacementCandidate } from "./offer_ranking.ts";
 import { OriginalNodes } from "./original_nodes.ts";
 import { NO_IMAGE, Round, type RoundOptions } from "./round.ts";
@@ -75,18 +74,13 @@ export interface PlacerParts {
 }
 
 /** Options of {@linkcode Placer.place}. */
-export interface PlaceOptions extends CreateOptions, WorkloadStart, OnBehalf {
-  id: string;
+export interface PlaceOptions extends LocalStart, OnBehalf {
   /** Ids of excluded nodes. */
   exclude?: ReadonlySet<string>;
   /** Id of the target node; by default, any node is allowed. */
   to?: string;
   /** Id of the node with the workload's standby, which is preferred to otherwise similar nodes. */
   standbyOn?: string;
-  /** In a move: id of the node from which the workload's volumes are transferred. */
-  dataFrom?: string;
-  /** In a reschedule: id of the failed node whose volumes are restored from backups. */
-  lostNodeId?: string;
   /** Called with the id of each node before the node receives the request to start the workload. */
   onTry?: (nodeId: string) => void;
 }
@@ -254,6 +248,11 @@ export class Placer {
     return new Round(this.#parts, judged, { ...options, candidates, isAlone });
   }
 
+  /** Starts a workload on the node from which a failed move has taken it, even if that node is cordoned. */
+  async putBack(request: VmSpawnRequest, options: PlaceOptions & { to: string }): Promise<void> {
+    await this.#start(options.to, request, { ...options, isReturning: true });
+  }
+
   #start(nodeId: string, request: VmSpawnRequest, options: PlaceOptions): Promise<VmSpawnResponse> {
     const { local, membership } = this.#parts;
     if (nodeId === this.#parts.nodeId) return local.start(request, options);
@@ -324,6 +323,8 @@ function placeRequest(
     dataFrom: options.dataFrom ?? "",
     lostNodeId: options.lostNodeId,
     records: options.records,
+    minUptimeMs: options.minUptimeMs,
+    returning: options.isReturning,
   });
 }
 

@@ -139,6 +139,10 @@ export class WorkloadContext {
     this.health = new HealthChecks({
       ...options,
       onResult: (workload, { status, reason }) => this.#checked(workload, { status, reason }),
+      onProven: (workload) => {
+        workload.endProbation();
+        void this.syncRoutes();
+      },
     });
   }
 

@@ -135,3 +135,5 @@ export const MAX_CHECK_SHELLS = 128;
 
 /** Delay after which the agent removes a completed temporary job, in milliseconds. Usually the client removes the job earlier. */
 export const TEMPORARY_MS = 60_000;
+/** Uptime after which a new replica or a moved workload counts as ready if it has no health check, in milliseconds. */
+export const MIN_UPTIME_MS = 10_000;

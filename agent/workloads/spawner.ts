@@ -88,6 +88,8 @@ export interface WorkloadStart {
   createdAtMs?: number;
   /** Id of the source node during a move with volumes to this node. The source node owns the workload until the handover. */
   takenFrom?: string;
+  /** In a move: see {@linkcode Workload.probationMs}. Ignored with `takenFrom`, because the old copy has stopped then. */
+  minUptimeMs?: number;
   /** Message for the operator about this start. */
   notice?: string;
 }
@@ -138,6 +140,7 @@ async function admit(
   context.ledger.change(id, spec);
   const kept = chosen === undefined ? request : withPolicy(request, chosen.policyJson);
   const workload = new Workload(id, spec, newRecord(kept, options, nowMs()), context.changed);
+  if (options.takenFrom === undefined) workload.probationMs = options.minUptimeMs ?? 0;
   context.workloads.set(id, workload);
   context.options.onChange?.();
   return { workload, admission };

@@ -57,8 +57,13 @@ export class Workload {
   container?: ContainerInfo;
   /** Reason why the workload does not run. */
   reason = "";
-  /** Result of the health checks; absent while the workload does not run, and if it has no health check. */
+  /** Result of the health checks; absent while the workload does not run, and if it has neither a health check nor a probation. */
   health?: WorkloadHealth;
+  /**
+   * Probation of a copy that a move has started: without a health check, its health is "starting" until one run has lasted this
+   * long, in milliseconds. Until then the old copy continues to serve. 0 if there is no probation.
+   */
+  probationMs = 0;
   /** Status of the periodic backups; absent if the workload has none, or while the status is unknown. */
   backup?: WorkloadBackup;
   /** Time of the next restart, milliseconds since the epoch. Valid only in the phase "backing-off". */
@@ -119,6 +124,12 @@ export class Workload {
   setHealth(health: WorkloadHealth): void {
     this.health = health;
     this.record = { ...this.record, health: health.status };
+    this.version++;
+    this.#changed(this);
+  }
+
+  endProbation(): void {
+    this.probationMs = 0;
     this.version++;
     this.#changed(this);
   }

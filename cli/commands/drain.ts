@@ -8,6 +8,8 @@ import { requireId } from "../workload_id.ts";
 import { WorkloadNames } from "../workload_names.ts";
 
 type Options = ClientOptions & { json?: true };
+/** `minUptime` is in milliseconds. */
+type MoveOptions = Options & { minUptime?: number };
 
 /**
  * Runs `hypercore cordon NODE`, which excludes a node from the placement of new workloads, or `uncordon NODE`, which includes it
@@ -27,20 +29,25 @@ export async function cordon(
 }
 
 /** Runs `hypercore drain NODE`. Moves the node's workloads to other nodes, and exits with 1 if one could not be moved. */
-export function drain(node: string, options: Options, io: Io): Promise<number> {
+export function drain(node: string, options: MoveOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  return follow(api.client(ClusterAdminService).drain({ node }, { timeoutMs: 0 }), {
-    action: `Cannot drain "${node}"`,
-    api,
-    json: options.json,
-  }, io);
+  return follow(
+    api.client(ClusterAdminService).drain({ node, minUptimeMs: options.minUptime }, { timeoutMs: 0 }),
+    {
+      action: `Cannot drain "${node}"`,
+      api,
+      json: options.json,
+    },
+    io,
+  );
 }
 
 /** Runs `hypercore move ID [--to NODE]`. */
-export function move(given: string, options: Options & { to?: string }, io: Io): Promise<number> {
+export function move(given: string, options: MoveOptions & { to?: string }, io: Io): Promise<number> {
   const id = requireId(given);
   const api = connectApi(options, io);
-  const stream = api.client(ClusterAdminService).move({ id, to: options.to ?? "" }, { timeoutMs: 0 });
+  const request = { id, to: options.to ?? "", minUptimeMs: options.minUptime };
+  const stream = api.client(ClusterAdminService).move(request, { timeoutMs: 0 });
   return follow(stream, { action: `Cannot move "${id}"`, api, json: options.json }, io);
 }
 

@@ -45,7 +45,7 @@ export async function moveBench({ mebibytes = 1_024, rounds = 3 } = {}): Promise
     const beat = agents[0].cli(["exec", id, "sh", "-c", BEAT]);
     await until("rows are written", async () => Number(await query("select count(*) from beat")) > 0);
     const startMs = performance.now();
-    const steps = await agents[0].ok("move", "db", "--to", agents[to].name, "--json");
+    const steps = await agents[0].ok("move", "db", "--to", agents[to].name, "--json", "--min-uptime", "0s");
     moves.push((performance.now() - startMs) / 1_000);
     rates.push(
       ...steps.trim().split("\n").map((step) => JSON.parse(step).bytesPerSecond ?? 0).filter((rate) =>

@@ -60,7 +60,7 @@ Deno.test("an application on three nodes finds its services by name, and loses n
 
   for (const [name, node] of [["db", "n2"], ["cache", "n3"], ["web", "n1"]]) {
     let isOver = false;
-    const moved = n2.ok("move", name, "--to", node).finally(() => isOver = true);
+    const moved = n2.ok("move", name, "--to", node, "--min-uptime", "1s").finally(() => isOver = true);
     moved.catch(() => {}); // awaited below
     while (!isOver) await order();
     await moved;

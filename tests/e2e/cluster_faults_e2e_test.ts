@@ -48,7 +48,7 @@ Deno.test("five agents survive crashes, partitions and restarts", async (test) =
   const placeOn = async (...some: typeof agents) => {
     for (const agent of some) {
       const id = ids[agents.indexOf(agent)];
-      if (!copies(id).includes(agent.name)) await n1.ok("move", id, "--to", agent.name);
+      if (!copies(id).includes(agent.name)) await n1.ok("move", id, "--to", agent.name, "--min-uptime", "1s");
     }
     await settled();
     for (const agent of some) {

@@ -105,7 +105,7 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
     const next = await n2.spawn(...args, "--node", "n3");
     assert.equal(await n3.page(next), "two");
     await n2.ok("stop", next, "--grace", "0");
-    await n1.ok("move", id, "--to", "n2");
+    await n1.ok("move", id, "--to", "n2", "--min-uptime", "1s");
     await everywhere("it is served from n2", async (agent) => (await findOn(agent, id))?.node === "n2");
     assert.equal(await n2.page(id), "one");
     assert.equal(await n1.ok("exec", id, "hostname"), "own.lan\n");
@@ -308,7 +308,9 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
       await load.until(30);
       for (const node of ["n1", "n2", "n3"]) {
         const from = (await findOn(n2, web))?.node;
-        const steps = (await n2.ok("move", "web", "--to", node, "--json")).trim().split("\n");
+        const steps = (await n2.ok("move", "web", "--to", node, "--json", "--min-uptime", "1s")).trim().split(
+          "\n",
+        );
         assert.deepEqual(steps.map((line) => JSON.parse(line)), [
           { id: web, step: "placing", node, detail: "" },
           { id: web, step: "started", node, detail: "" },
@@ -390,7 +392,9 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
     async () => {
       await using load = new Load([n1.host, n2.host], `${web}.example.com`);
       await load.until(20);
-      const steps = (await n1.ok("drain", "n3", "--json")).trim().split("\n").map((line) => JSON.parse(line));
+      const steps = (await n1.ok("drain", "n3", "--json", "--min-uptime", "1s")).trim().split("\n").map((
+        line,
+      ) => JSON.parse(line));
       assert.deepEqual(steps.map(({ step }) => step), ["placing", "started", "stopping", "moved"]);
       assert.match(steps[3].node, /^n[12]$/);
       assert.deepEqual(steps[3], { id: web, step: "moved", node: steps[3].node, detail: "" });
@@ -408,7 +412,7 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
         "n3 takes workloads",
         async (agent) => (await listedMembers(agent)).every(({ cordoned }) => !cordoned),
       );
-      await n1.ok("move", "web", "--to", "n3");
+      await n1.ok("move", "web", "--to", "n3", "--min-uptime", "1s");
       await knownOn("n3");
     },
   );

@@ -100,7 +100,7 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
     const volumes: { name: string; node: string }[] = JSON.parse(await n1.ok("volume", "list", "--json"));
     return volumes.filter(({ name }) => name.startsWith("pg")).map((volume) => volume.node);
   };
-  await table.insertDuring(n1.ok("move", "db", "--to", "n3"));
+  await table.insertDuring(n1.ok("move", "db", "--to", "n3", "--min-uptime", "1s"));
   await table.isComplete();
   assert.deepEqual(await holders(), ["n3"]);
   assert.match(await Deno.readTextFile(n3.logFile), /container started from its standby/);
@@ -113,7 +113,7 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
   ) => {
     const [from] = running();
     const to = from === n1 ? n3 : n1;
-    const moving = n2.cli(["move", "db", "--to", to.name]);
+    const moving = n2.cli(["move", "db", "--to", to.name, "--min-uptime", "1s"]);
     const hasEnded = () => from.workloadPids(table.id).length === 0;
     await cluster.until("its process has ended", hasEnded, { isUrgent: true });
     await fault(from, to);
@@ -143,9 +143,9 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
   assert.match(refused.err, /Cannot copy volume "pg": the disk is full/);
   await table.isComplete();
   await n2.host.run("umount", volumes);
-  await table.insertDuring(n1.ok("move", "db", "--to", "n2"));
+  await table.insertDuring(n1.ok("move", "db", "--to", "n2", "--min-uptime", "1s"));
   await table.isComplete();
   assert.deepEqual(await holders(), ["n2"]);
-  await table.insertDuring(n1.ok("drain", "n2"));
+  await table.insertDuring(n1.ok("drain", "n2", "--min-uptime", "1s"));
   await table.isComplete();
 });

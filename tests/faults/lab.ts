@@ -9,6 +9,8 @@ import { type Listed, type Model, nodeName, type NodeView, type Observation, typ
 import { type Action, NODES } from "./schedule.ts";
 
 const CLUSTER = "cluster.services.api.ClusterService";
+/** Time that a moved workload must run on its new node, milliseconds. Short, so that a round has many moves. */
+const MIN_UPTIME_MS = 1_000;
 const ADMIN = "hypercore.v1.ClusterAdminService";
 const IMAGE = "test/faults:1";
 const KEY_LABEL = "test-workload";
@@ -67,9 +69,13 @@ export class Lab implements AsyncDisposable {
         return await this.#stream(action.via, "Move", {
           id: this.#id(action.workload),
           to: action.to === undefined ? "" : nodeName(action.to),
+          minUptimeMs: MIN_UPTIME_MS,
         });
       case "drain":
-        return await this.#stream(action.via, "Drain", { node: nodeName(action.node) });
+        return await this.#stream(action.via, "Drain", {
+          node: nodeName(action.node),
+          minUptimeMs: MIN_UPTIME_MS,
+        });
       case "cordon":
         return await this.#call(action.via, `${ADMIN}/Cordon`, {
           node: nodeName(action.node),

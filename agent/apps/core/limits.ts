@@ -11,8 +11,6 @@ export const MAX_CONTENTS = 256;
 /** Number of revisions that are kept per application. */
 export const MAX_REVISIONS = 10;
 
-/** Minimum uptime after which a replica without a health check counts as ready, in milliseconds. */
-export const SETTLE_MS = 10_000;
 /** Maximum time between the start of a replica and its first successful health check, milliseconds. */
 export const READY_MS = 300_000;
 /**

@@ -2,14 +2,8 @@ import type { WorkloadState } from "../../../proto/gen/cluster/services/api/clus
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isRunning } from "../../cluster/core/copies.ts";
 import { hasData } from "../../workloads/folders.ts";
-import {
-  INITIAL_DATA_MS,
-  MAX_LONE_RESTARTS,
-  MAX_RESTARTS,
-  MAX_STARTS,
-  READY_MS,
-  SETTLE_MS,
-} from "./limits.ts";
+import { MIN_UPTIME_MS } from "../../workloads/limits.ts";
+import { INITIAL_DATA_MS, MAX_LONE_RESTARTS, MAX_RESTARTS, MAX_STARTS, READY_MS } from "./limits.ts";
 import { type Replica, replicasIn, type Situation } from "./situation.ts";
 
 /** Reports whether a service is a job, that is, whether another service depends on its completion. */
@@ -21,7 +15,7 @@ function isJob({ target }: Situation, name: string): boolean {
 
 /**
  * Reports whether a replica is ready: it has completed, it is healthy or, if it has no health check, it has run for
- * {@linkcode SETTLE_MS}.
+ * {@linkcode MIN_UPTIME_MS}.
  */
 export function isReady(situation: Situation, { id, release }: Replica): boolean {
   const { copies, memory, nowMs, rollout } = situation;
@@ -30,7 +24,7 @@ export function isReady(situation: Situation, { id, release }: Replica): boolean
   if (copy === undefined || !copy.isLive || !isRunning(copy.workload)) return false;
   if (isJob(situation, release.service!.name)) return false;
   if (copy.workload.health !== "") return copy.workload.health === "healthy";
-  return rollout.servingIds.includes(id) || memory.isUpFor(copy, SETTLE_MS, nowMs);
+  return rollout.servingIds.includes(id) || memory.isUpFor(copy, MIN_UPTIME_MS, nowMs);
 }
 
 /** Reports whether a replica has completed its work. */

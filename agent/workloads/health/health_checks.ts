@@ -1,3 +1,4 @@
+import type { ContainerInfo } from "../../../runtime/engine.ts";
 import { Semaphore } from "../../../runtime/semaphore.ts";
 import { Slots } from "../../lib/slots.ts";
 import { MAX_CHECK_SHELLS, MAX_CONCURRENT_CHECKS } from "../limits.ts";
@@ -9,12 +10,16 @@ import { HealthWatch, type HealthWatchParts } from "./health_watch.ts";
 export interface HealthChecksOptions extends Omit<HealthWatchParts, "places" | "shells"> {
   /** Returns the current time, milliseconds since the epoch. */
   nowMs: () => number;
+  /** Called when a workload has run for the time of its probation. */
+  onProven: (workload: Workload) => void;
 }
 
 /** Runs the health checks of all workloads of this node. */
 export class HealthChecks implements AsyncDisposable {
   readonly #parts: HealthChecksOptions & HealthWatchParts;
   readonly #watches = new Map<string, HealthWatch>();
+  /** Runs of workloads that are on probation, by workload id. */
+  readonly #probations = new Map<string, { workload: Workload; container: ContainerInfo; cancel(): void }>();
   /** Pending disposals of health watches. */
   readonly #ending = new Set<Promise<void>>();
 
@@ -32,16 +37,27 @@ export class HealthChecks implements AsyncDisposable {
    */
   follow(workload: Workload): void {
     const { id, phase, container, spec, record } = workload;
-    const watch = this.#watches.get(id);
+    // A workload that sleeps has worked until then, and its next request must not wait.
+    if (phase === "sleeping") workload.probationMs = 0;
+    const watch = this.#watches.get(id) ?? (workload.probationMs > 0 ? this.#probations.get(id) : undefined);
     const isRunning = phase === "running" && container !== undefined;
     if (isRunning && watch?.workload === workload && watch.container === container) return;
     this.end(workload);
-    const check = isRunning ? healthCheck(spec.health, container.healthcheck) : undefined;
-    if (check === undefined || container === undefined) return;
+    if (!isRunning) return;
+    const check = healthCheck(spec.health, container.healthcheck);
+    if (check === undefined) return this.#beginProbation(workload, container);
     const status = record.health ?? "starting";
     workload.health = { status, reason: "" };
     const ageMs = this.#parts.nowMs() - record.startedAtMs;
     this.#watches.set(id, new HealthWatch(workload, container, { ...this.#parts, check, status, ageMs }));
+  }
+
+  #beginProbation(workload: Workload, container: ContainerInfo): void {
+    if (workload.probationMs === 0) return;
+    const { setTimer, onProven } = this.#parts;
+    workload.health = { status: "starting", reason: "" };
+    const cancel = setTimer(() => onProven(workload), workload.probationMs);
+    this.#probations.set(workload.id, { workload, container, cancel });
   }
 
   /** Suspends the checks of a workload. Resolves once a check in progress has ended. Disposing of the result resumes the checks. */
@@ -51,6 +67,11 @@ export class HealthChecks implements AsyncDisposable {
 
   end(workload: Workload): void {
     workload.health = undefined;
+    const probation = this.#probations.get(workload.id);
+    if (probation?.workload === workload) {
+      probation.cancel();
+      this.#probations.delete(workload.id);
+    }
     const watch = this.#watches.get(workload.id);
     if (watch?.workload !== workload) return;
     this.#watches.delete(workload.id);
@@ -59,7 +80,7 @@ export class HealthChecks implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    for (const { workload } of this.#watches.values()) this.end(workload);
+    for (const { workload } of [...this.#watches.values(), ...this.#probations.values()]) this.end(workload);
     await Promise.all(this.#ending);
   }
 }
