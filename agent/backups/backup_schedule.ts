@@ -35,10 +35,13 @@ export class BackupSchedule {
     return this.#next.has(id);
   }
 
-  /** Adds a workload. `newestMs` is the time of its newest backup; absent if it has none. */
-  start({ id, everyMs }: Scheduled, { newestMs, nowMs }: { newestMs?: number; nowMs: number }): void {
+  /** Adds a workload. `newestMs` is the time of its newest backup; absent if it has none. With `isUrgent`, the next is due now. */
+  start(
+    { id, everyMs }: Scheduled,
+    { newestMs, isUrgent, nowMs }: { newestMs?: number; isUrgent?: boolean; nowMs: number },
+  ): void {
     const atMs = Math.max(nowMs, newestMs === undefined ? nowMs + FIRST_BACKUP_MS : newestMs + everyMs);
-    this.#next.set(id, { atMs, failures: 0 });
+    this.#next.set(id, { atMs: isUrgent ? nowMs : atMs, failures: 0 });
   }
 
   /**

@@ -25,6 +25,7 @@ const POLL_MS = 5_000;
 
 /** Dependencies of {@linkcode Backups}. */
 export interface BackupsParts {
+  nodeId: string;
   manager: Pick<WorkloadManager, "list" | "find" | "volumes" | "whilePaused" | "backedUp">;
   repositories: VolumeRepositories;
   backupRecords: Pick<BackupRecords, "key" | "places">;
@@ -148,16 +149,19 @@ export class Backups implements AsyncDisposable {
 
   /**
    * Adds a workload to the backup schedule. The next backup is scheduled relative to the newest existing one, which may come from
-   * another node or an earlier run of the agent.
+   * another node or an earlier run of the agent. It is due at once if the volume has moved to a node that stores its backups.
    */
   async #learn(scheduled: Scheduled & { workload: Workload }): Promise<void> {
-    const { repositories, manager, nowMs, log } = this.#parts;
+    const { nodeId, repositories, manager, nowMs, log } = this.#parts;
     const { id, workload } = scheduled;
     let newestMs: number | undefined = Infinity;
+    let isUrgent = false;
     try {
       for (const name of volumeNames(workload.spec.mounts)) {
         const catalogs = await repositories.catalogs(name, this.#closing.signal);
-        const times = catalogs.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0));
+        const remote = catalogs.filter(({ place }) => place.nodeId !== nodeId);
+        isUrgent ||= remote.length < catalogs.length;
+        const times = remote.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0));
         newestMs = Math.min(newestMs, Math.max(0, ...times));
       }
     } catch (error) {
@@ -165,7 +169,7 @@ export class Backups implements AsyncDisposable {
       newestMs = 0;
     }
     if (newestMs === 0 || newestMs === Infinity) newestMs = undefined;
-    this.#schedule.start(scheduled, { newestMs, nowMs: nowMs() });
+    this.#schedule.start(scheduled, { newestMs, isUrgent, nowMs: nowMs() });
     manager.backedUp(id, { atMs: newestMs, problem: "" });
   }
 

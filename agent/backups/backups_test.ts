@@ -171,7 +171,12 @@ Deno.test("all volumes of a workload get a new backup before earlier ones are re
     },
     repositories: {
       open: (volume: StoredVolume) =>
-        Promise.resolve({ volume, places: [], catalog: { backups: [] }, files: { remove() {} } }),
+        Promise.resolve({
+          volume,
+          places: [],
+          catalog: { backups: [] },
+          files: { list: () => [], remove() {} },
+        }),
       add: step("add"),
       complete: step("complete"),
     },

@@ -1,14 +1,17 @@
+import { setTimeout } from "node:timers/promises";
 import { AbortScope } from "../../runtime/abort_scope.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import { syncFileSystem } from "../../runtime/sync_tree.ts";
 import { untilAborted } from "../../runtime/until_aborted.ts";
 import { runCommand } from "../../runtime/network/command.ts";
-import { RESTIC_TIMEOUT_MS } from "./limits.ts";
+import { MAX_PAUSED_SILENCE_MS, RESTIC_TIMEOUT_MS } from "./limits.ts";
 import type { RepositoryFiles } from "./repository.ts";
 import type { Restic } from "./restic.ts";
 
 /** Coarsest expected resolution of file timestamps, in milliseconds. */
 const TIME_STEP_MS = 1_000;
+/** Interval at which the nodes with the repositories are probed while the workload is paused, milliseconds. */
+const PROBE_MS = 250;
 
 /** A volume, and the repository for its backup. */
 export interface VolumeSource {
@@ -90,10 +93,14 @@ export async function backUpConsistently(
     // Fails if restic ends before it has requested the parent snapshot.
     await Promise.all(passes.map(({ started, done }) => Promise.race([started, done.then(tooEarly)])));
     await whilePaused(async (pauseSignal) => {
+      using watch = watchRepositories(sources);
+      using pause = new AbortScope([pauseSignal, watch.lost]);
       atMs = nowMs();
-      for (const { dir } of sources) await markChanged(dir, { sinceMs: beganMs, signal: pauseSignal });
+      for (const { dir } of sources) {
+        await untilAborted(markChanged(dir, { sinceMs: beganMs, signal: pause.signal }), pause.signal);
+      }
       paused.resolve();
-      await untilAborted(all, pauseSignal);
+      await untilAborted(all, pause.signal);
     });
   } catch (error) {
     paused.reject(error);
@@ -108,6 +115,28 @@ export async function backUpConsistently(
     await files.remove({ type: "snapshots", name: drafts[i] }, signal);
   }
   return { atMs, snapshots };
+}
+
+/**
+ * Probes the repositories until disposal. `lost` aborts if one fails or is silent for {@linkcode MAX_PAUSED_SILENCE_MS}. Restic would
+ * wait and retry, and keep the workload paused meanwhile.
+ */
+function watchRepositories(sources: readonly VolumeSource[]): Disposable & { lost: AbortSignal } {
+  const [lost, ended] = [new AbortController(), new AbortController()];
+  const probe = async ({ files }: VolumeSource) => {
+    for (;;) {
+      using scope = new AbortScope([ended.signal], { timeoutMs: MAX_PAUSED_SILENCE_MS, ignoresStalls: true });
+      await untilAborted(Array.fromAsync(files.list("config", scope.signal)), scope.signal);
+      await setTimeout(PROBE_MS, undefined, { signal: ended.signal });
+    }
+  };
+  for (const source of sources) {
+    probe(source).catch((cause) => {
+      const message = `Cannot back up volume "${source.volume}": the node for its backups does not answer`;
+      lost.abort(new RuntimeError("unavailable", message, { cause }));
+    });
+  }
+  return { lost: lost.signal, [Symbol.dispose]: () => ended.abort() };
 }
 
 /** Backs up one volume with `restic backup`. Returns the id of the snapshot. */

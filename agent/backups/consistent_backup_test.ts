@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { openCLibrary } from "../../runtime/deno/c_library.ts";
 import { backUpConsistently } from "./consistent_backup.ts";
+import type { RepositoryFiles } from "./repository.ts";
 import { RepositoryStore } from "./repository_store.ts";
 import { Restic } from "./restic.ts";
 
@@ -56,6 +58,23 @@ Deno.test("a backup has the content of the moment in which its workload is pause
     const source = { ...common, volume: "pg", dir: `${dir}/pg`, parent: snapshot };
     const { snapshots: [next] } = await backUpConsistently([source], { restic, nowMs: Date.now, signal });
     assert.equal((await restic.run(["dump", "--no-lock", next, "/data/mapped"], common)).output, "\x02");
+
+    // The node with the repository loses its cable in the pause, which has no time limit here.
+    let isCut = false;
+    const silence = async (signal?: AbortSignal) => void (isCut && await once(signal!, "abort"));
+    const cable: RepositoryFiles = {
+      ...files,
+      async *list(type, signal) {
+        await silence(signal);
+        yield* files.list(type);
+      },
+      write: (file, content, signal) => silence(signal).then(() => files.write(file, content, signal)),
+    };
+    const whilePaused = (work: (signal: AbortSignal) => Promise<void>) => (isCut = true, work(signal));
+    await assert.rejects(
+      backUpConsistently([{ ...source, files: cable }], { restic, nowMs: Date.now, signal, whilePaused }),
+      /Cannot back up volume "pg": the node for its backups does not answer/,
+    );
 
     for await (const file of files.list("data")) await files.remove(file);
     await assert.rejects(

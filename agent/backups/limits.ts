@@ -6,6 +6,8 @@ export const MAX_REPOSITORY_FILE_BYTES = 1_073_741_824;
 export const MAX_CONCURRENT_BACKUPS = 2;
 /** Timeout of a restic process, in milliseconds. */
 export const RESTIC_TIMEOUT_MS = 86_400_000;
+/** Time for which the node with a repository may be silent while a workload is paused for its backup, milliseconds. */
+export const MAX_PAUSED_SILENCE_MS = 3_000;
 
 /** Grace period before an unreachable node that stores backups is replaced, in milliseconds. */
 export const REPLACE_PLACE_MS = 3_600_000;

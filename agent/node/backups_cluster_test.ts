@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
+import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { until } from "../../tests/support/until.ts";
-import { startNodes, type TestNode } from "./testing.ts";
+import { clientOf, startNodes, type TestNode } from "./testing.ts";
 
 const SPAWN = "cluster.services.api.ClusterService/Spawn";
 const STOP = "cluster.services.api.ClusterService/Stop";
@@ -81,4 +82,15 @@ Deno.test("a volume is backed up to other nodes and restored on any, without cha
   await n2.call(`${BACKUPS}/RemoveAll`, { volume: "pg" });
   assert.deepEqual(await backupsOf(n1, "pg"), []);
   await assert.rejects(restore(n3, {}), /it has no backups/);
+});
+
+Deno.test("a volume that moves to the node with its backups is backed up to another one", async () => {
+  await using cluster = await startNodes(["n1", "n2"]);
+  const [n1] = cluster.nodes;
+  const { id } = await spawnWithData(n1, "pg", { backup: { everySeconds: 86_400 } });
+  assert.deepEqual((await n1.call(`${BACKUPS}/Create`, { volume: "pg" })).nodes, ["n2"]);
+  await Array.fromAsync(clientOf(n1, ClusterAdminService).move({ id: `${id}`, minUptimeMs: 0 }));
+  await until("both backups are only on n1", async () => {
+    return (await backupsOf(n1, "pg")).map(({ nodes }) => nodes.join("+")).join() === "n1,n1";
+  });
 });
