@@ -5,6 +5,7 @@ import { blobService } from "../images/blob_service.ts";
 import { Fetchers } from "../images/fetchers.ts";
 import { imageKey, type RequiredImages } from "../images/image_garbage.ts";
 import { MemberImages } from "../images/member_images.ts";
+import { SPARE_INTERVAL_MS, SpareImages } from "../images/spare_images.ts";
 import type { SharedParts } from "./cluster_parts.ts";
 
 /** Number of versions of a service's image that each node keeps, so that a rollback needs no download. */
@@ -12,7 +13,7 @@ const KEPT_VERSIONS = 2;
 
 /**
  * Shares images and registry credentials among members. This node serves its images to the other members, and can pull images from
- * them.
+ * them. It also keeps its share of the spare copies of loaded images.
  */
 export function shareImages(parts: SharedParts, router: ConnectRouter): void {
   const { images, registryLogins } = parts;
@@ -21,6 +22,9 @@ export function shareImages(parts: SharedParts, router: ConnectRouter): void {
   const fetchers = new Fetchers();
   router.service(BlobService, blobService({ ...parts, blobs: images.blobs, fetchers }));
   images.joinMembers?.(new MemberImages({ ...parts, fetchers }));
+  const spares = new SpareImages({ ...parts, steadyMs: () => performance.now() });
+  const timer = setInterval(() => void spares.fetch(), SPARE_INTERVAL_MS);
+  parts.signal.addEventListener("abort", () => clearInterval(timer));
 }
 
 /** Returns the images that workloads, schedules and applications of the cluster need. */

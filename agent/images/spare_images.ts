@@ -1,0 +1,139 @@
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Log } from "../../runtime/log.ts";
+import { reasonOf } from "../../runtime/reason.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { hasEnded } from "../cluster/core/copies.ts";
+import type { NodeSummary } from "../cluster/core/reads.ts";
+import { Rendezvous } from "../cluster/core/rendezvous.ts";
+import { TAG } from "../cluster/core/tags.ts";
+import { requestedVolumes } from "../workloads/mounts.ts";
+import { isPortable } from "../workloads/portable.ts";
+import type { ImageRecords } from "./image_records.ts";
+import type { Images } from "./images.ts";
+
+/** Number of nodes that keep an image which no registry has. */
+export const IMAGE_KEEPERS = 3;
+/** Interval at which a node looks for images that it must keep, milliseconds. */
+export const SPARE_INTERVAL_MS = 3_000;
+/** Interval at which a node checks that it still has such an image, and maximum backoff after failed downloads, milliseconds. */
+export const SPARE_AGAIN_MS = 300_000;
+
+/** Dependencies of {@linkcode SpareImages}. */
+export interface SpareImagesParts {
+  nodeId: string;
+  core: Pick<ClusterCore, "list" | "nodes">;
+  schedules: { list(): readonly { request: VmSpawnRequest }[] };
+  images: Pick<Images, "ensure">;
+  imageRecords: Pick<ImageRecords, "get" | "digests">;
+  /** Returns the time of a monotonic clock, milliseconds. */
+  steadyMs: () => number;
+  signal: AbortSignal;
+  log: Log;
+}
+
+/** An image that must survive the loss of a node. */
+interface Needed {
+  imageRef: string;
+  /** Id of a node that can run it. */
+  nodeId: string;
+}
+
+/**
+ * Keeps spare copies of loaded images, which no registry has, so that workloads and schedules can start after the node with their
+ * image has failed. The live nodes that rank highest for an image by rendezvous hashing download it. They are among the nodes that
+ * any other one asks for this image.
+ */
+export class SpareImages {
+  readonly #parts: SpareImagesParts;
+  /** Time of the next check of each image that this node keeps, and the number of failed downloads in a row, by digest. */
+  readonly #kept = new Map<string, { dueMs: number; failures: number }>();
+  #isFetching = false;
+
+  constructor(parts: SpareImagesParts) {
+    this.#parts = parts;
+  }
+
+  /** Downloads the images that this node must keep, one at a time. Call it every {@linkcode SPARE_INTERVAL_MS}. Never throws. */
+  async fetch(): Promise<void> {
+    if (this.#isFetching) return;
+    this.#isFetching = true;
+    try {
+      const own = this.#own();
+      for (const digest of this.#kept.keys()) if (!own.has(digest)) this.#kept.delete(digest);
+      for (const [digest, { imageRef }] of own) await this.#keep(imageRef, digest);
+    } catch (error) {
+      const { signal, log } = this.#parts;
+      if (!signal.aborted) log.warn("cannot keep spare images", { reason: reasonOf(error) });
+    } finally {
+      this.#isFetching = false;
+    }
+  }
+
+  async #keep(imageRef: string, digest: string): Promise<void> {
+    const { images, steadyMs, signal, log } = this.#parts;
+    const { dueMs = -Infinity, failures = 0 } = this.#kept.get(digest) ?? {};
+    if (steadyMs() < dueMs) return;
+    try {
+      await images.ensure(imageRef, { digest, signal });
+      this.#kept.set(digest, { dueMs: steadyMs() + SPARE_AGAIN_MS, failures: 0 });
+    } catch (error) {
+      signal.throwIfAborted();
+      const delayMs = Math.min(SPARE_INTERVAL_MS * 2 ** failures, SPARE_AGAIN_MS);
+      this.#kept.set(digest, { dueMs: steadyMs() + delayMs, failures: failures + 1 });
+      log.warn("cannot keep a spare copy of an image", { image: imageRef, digest, reason: reasonOf(error) });
+    }
+  }
+
+  /** Returns the images that this node must keep, by digest. Only nodes with the architecture of an image can store it. */
+  #own(): Map<string, Needed> {
+    const { nodeId: selfId, core } = this.#parts;
+    const needed = this.#needed();
+    if (needed.size === 0) return needed;
+    const nodes = core.nodes().filter(({ kind }) => kind === "hypercore");
+    const architectures = new Map(nodes.map((node) => [node.id, architectureOf(node)]));
+    const own = architectures.get(selfId);
+    const keepers = new Rendezvous(
+      nodes.filter((node) => node.life === "live" && architectureOf(node) === own).map(({ id }) => id),
+    );
+    return new Map([...needed].filter(([digest, { nodeId }]) =>
+      (architectures.get(nodeId) ?? own) === own &&
+      keepers.first(`image/${digest}`, IMAGE_KEEPERS).includes(selfId)
+    ));
+  }
+
+  /** Returns the loaded images of all workloads and schedules that can start without their node, by digest. */
+  #needed(): Map<string, Needed> {
+    const { core, schedules, imageRecords } = this.#parts;
+    const needed = new Map<string, Needed>();
+    const latest = imageRecords.digests();
+    if (latest.size === 0) return needed;
+    const isRespawning = core.nodes().some(({ member }) => member?.tags[TAG.respawn] !== undefined);
+    const others = new Set<string>();
+    for (const { nodeId, workload } of core.list()) {
+      const request = workload.sourceRequest;
+      if (request === undefined || hasEnded(workload) || !canFailOver(request, isRespawning)) continue;
+      const { imageRef, imageDigest } = request;
+      if (imageDigest === "" || needed.has(imageDigest) || others.has(imageRef)) continue;
+      // A workload keeps its version of an image, also after a later one was loaded under the same name.
+      if (latest.has(imageDigest) || imageRecords.get(imageRef)) needed.set(imageDigest, { imageRef, nodeId });
+      else others.add(imageRef);
+    }
+    for (const { request } of schedules.list()) {
+      const { imageRef, imageDigest } = request;
+      const loaded = isPortable(request) ? imageRecords.get(imageRef) : undefined;
+      if (loaded !== undefined) needed.set(imageDigest || loaded.digest, { imageRef, nodeId: loaded.nodeId });
+    }
+    return needed;
+  }
+}
+
+/** Reports whether a workload can start elsewhere after its node has failed: by itself, or when its volumes are restored. */
+function canFailOver(request: VmSpawnRequest, isRespawning: boolean): boolean {
+  if (!isPortable(request) || request.restart === "no") return false;
+  if (requestedVolumes(request).length > 0) return request.backup !== undefined;
+  return request.replica !== undefined || isRespawning;
+}
+
+function architectureOf({ member }: NodeSummary): string | undefined {
+  return member?.tags[TAG.arch];
+}

@@ -1,0 +1,7 @@
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { namedNode, pinnedFolders } from "./folders.ts";
+
+/** Reports whether neither the node that a request names nor its folders keep it on one node. Ignores volumes. */
+export function isPortable(request: VmSpawnRequest): boolean {
+  return namedNode(request) === undefined && pinnedFolders(request).length === 0;
+}
