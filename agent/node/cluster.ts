@@ -34,7 +34,9 @@ import { StateFetcher } from "../cluster/state_fetcher.ts";
 import { ImageGarbage } from "../images/image_garbage.ts";
 import type { Claims } from "../placement/claims.ts";
 import type { ClusterPolicies } from "../placement/cluster_policies.ts";
+import { handOver } from "../placement/hand_over.ts";
 import type { LocalNode } from "../placement/local_node.ts";
+import type { Mover } from "../placement/mover.ts";
 import { NewVolumes } from "../placement/new_volumes.ts";
 import type { PeerUpstream } from "../proxy/mod.ts";
 import type { VolumeCluster } from "../workloads/node_volumes.ts";
@@ -99,6 +101,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
   readonly #parts: SharedParts;
   readonly #closing = new AbortController();
   readonly #local: LocalNode;
+  readonly #mover: Mover;
   readonly #routes: ClusterRoutes;
   readonly #apps: ClusterApps;
   #last: AsyncDisposable | undefined;
@@ -199,6 +202,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     this.proofs = beacon.proofs.service;
     this.queries = services.answers;
     this.#local = placement.local;
+    this.#mover = placement.mover;
     this.#routes = new ClusterRoutes(shared);
     network.resolveWith((id) => shared.enrolled.isMember(id) ? membership.locate(id) : undefined);
     receiveGossip(shared, { ...services, routes: this.#routes, recordSync });
@@ -252,6 +256,11 @@ export class Cluster implements ClusterServices, AsyncDisposable {
   /** Whether this node is cordoned, which means that it accepts no new workloads. */
   get isCordoned(): boolean {
     return this.#local.isCordoned;
+  }
+
+  /** Moves workloads to other nodes because this machine shuts down; see {@linkcode handOver}. */
+  handOver(): Promise<void> {
+    return handOver({ ...this.#parts, local: this.#local, mover: this.#mover });
   }
 
   /** Registers a resource to dispose after all others. */

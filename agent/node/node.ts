@@ -23,7 +23,10 @@ export interface RunningNode extends AsyncDisposable {
   readonly httpAddress: HostPort;
   /** This node as a member of its cluster. */
   readonly cluster: Cluster;
-  /** Stops the processes of all workloads because the machine shuts down. The next agent starts them again. Never throws. */
+  /**
+   * Prepares the shutdown of the machine: moves the workloads that can run elsewhere, and stops the processes of the others. The next
+   * agent starts these again. Never throws.
+   */
   shutDown(): Promise<void>;
 }
 
@@ -100,7 +103,10 @@ export async function startNode(
   return {
     ...ports,
     cluster,
-    shutDown: () => manager.shutDown(),
+    async shutDown() {
+      await cluster.handOver();
+      await manager.shutDown();
+    },
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
   };
 }

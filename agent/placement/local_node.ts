@@ -84,13 +84,20 @@ export class LocalNode {
   >();
 
   #isChangeDue = false;
+  #isClosed = false;
 
   constructor(parts: LocalNodeParts) {
     this.#parts = parts;
   }
 
   get isCordoned(): boolean {
-    return this.#parts.durable.isCordoned;
+    return this.#isClosed || this.#parts.durable.isCordoned;
+  }
+
+  /** Cordons this node until its agent ends, because the machine shuts down. */
+  close(): void {
+    this.#isClosed = true;
+    this.changed();
   }
 
   /** Publishes this node's state after a change. Calls within the same task are coalesced. */
@@ -106,7 +113,7 @@ export class LocalNode {
   /** Cordons or uncordons this node; persists across restarts. */
   async setCordoned(cordoned: boolean): Promise<void> {
     const { nodeName, durable, events } = this.#parts;
-    if (cordoned === this.isCordoned) return;
+    if (cordoned === durable.isCordoned) return;
     await durable.setCordoned(cordoned);
     events.emit(nodeName, { case: "note", value: cordonNote(nodeName, cordoned) });
     this.changed();

@@ -80,6 +80,8 @@ export interface MoveOptions extends OnBehalf {
   signal: AbortSignal;
   /** Time that a workload without a health check must run on the new node, milliseconds; {@linkcode MIN_UPTIME_MS} by default. */
   minUptimeMs?: number;
+  /** Called if the move is canceled while its new copy is not healthy yet. Reports whether that copy stays; by default it does not. */
+  keepsNewCopy?: () => boolean;
 }
 
 /** Options for watching the new copy on the node `nodeId`. */
@@ -198,7 +200,7 @@ export class Mover {
   async #requireHealth(
     workload: Movable,
     node: Target,
-    { signal, by, minUptimeMs = MIN_UPTIME_MS }: MoveOptions,
+    { signal, by, minUptimeMs = MIN_UPTIME_MS, keepsNewCopy }: MoveOptions,
   ): Promise<void> {
     const { id } = workload;
     try {
@@ -206,6 +208,7 @@ export class Mover {
       if (reason === undefined) return;
       throw refusal(id, "precondition", `it is unhealthy on node "${node.name}": ${reason}`);
     } catch (error) {
+      if (signal.aborted && keepsNewCopy?.()) throw error;
       // Each restart has increased the generation of the new copy. It would replace the old one if it continued to run.
       const all = { generation: Number.MAX_SAFE_INTEGER, signal: new AbortController().signal, by };
       await this.#parts.evict({ ...workload, nodeId: node.id }, all).catch((cause) => {
@@ -228,10 +231,18 @@ export class Mover {
     checkUptime(options);
     const nodeId = this.#parts.node(node).id;
     await this.#parts.cordon(nodeId, true, options);
+    yield* this.moveAll(nodeId, options);
+  }
+
+  /** Like {@linkcode drain}, for a node that accepts no workloads already. With `only`, moves only the workloads with these ids. */
+  async *moveAll(
+    nodeId: string,
+    options: MoveOptions & { only?: ReadonlySet<string> },
+  ): AsyncGenerator<MoveStep> {
     const found = new Set<string>();
     const waiting: Movable[] = [];
     const look = () => {
-      const others = this.#parts.on(nodeId).filter(({ id }) => !found.has(id));
+      const others = this.#parts.on(nodeId).filter(({ id }) => !found.has(id) && (options.only?.has(id) ?? true));
       for (const { id } of others) found.add(id);
       waiting.push(...others);
     };

@@ -1,0 +1,104 @@
+import { setTimeout } from "node:timers/promises";
+import type { Log } from "../../runtime/log.ts";
+import { reasonOf } from "../../runtime/reason.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { TAG } from "../cluster/core/tags.ts";
+import type { SerfMember } from "../cluster/serf_member.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import { requestedVolumes } from "../workloads/mounts.ts";
+import { isPortable } from "../workloads/portable.ts";
+import { couldTake } from "./candidates.ts";
+import type { Adopters, LocalNode } from "./local_node.ts";
+import type { Mover } from "./mover.ts";
+
+/** Maximum time by which a hand-over delays the shutdown of a machine, milliseconds. */
+export const MAX_HAND_OVER_MS = 60_000;
+/** Interval at which a hand-over checks whether other nodes still accept workloads, milliseconds. */
+const POLL_MS = 100;
+/** Maximum wait for canceled moves, milliseconds. The other nodes remove the new copies also if this one does not wait. */
+const CANCEL_MS = 1_000;
+
+/** Dependencies of {@linkcode handOver}. */
+export interface HandOverParts {
+  nodeId: string;
+  core: Pick<ClusterCore, "nodes">;
+  membership: Pick<SerfMember, "self">;
+  manager: Pick<WorkloadManager, "list">;
+  apps: Adopters;
+  local: Pick<LocalNode, "close">;
+  mover: Pick<Mover, "moveAll">;
+  /** Time limit of the hand-over; {@linkcode MAX_HAND_OVER_MS} by default. */
+  maxMs?: number;
+  log: Log;
+}
+
+/**
+ * Moves the workloads that can run elsewhere to other nodes, because this machine shuts down. From now on this node accepts no
+ * workloads. Ends at the time limit, or as soon as no other node accepts workloads, as in a shutdown of all machines. Never throws:
+ * workloads that have not moved stop with the machine.
+ */
+export async function handOver(parts: HandOverParts): Promise<void> {
+  const { local, log, maxMs = MAX_HAND_OVER_MS } = parts;
+  local.close();
+  if (openNodes(parts).length === 0) return;
+  const endMs = performance.now() + maxMs;
+  const isLate = () => performance.now() >= endMs;
+  const cancel = new AbortController();
+  // A new copy that is not healthy in time is kept, because it will be the only one.
+  const moved = moveAll(parts, { signal: cancel.signal, keepsNewCopy: isLate });
+  while (!await endsWithin(moved, POLL_MS)) {
+    if (!isLate() && openNodes(parts).length > 0) continue;
+    const reason = isLate() ? "the time is up" : "no other node accepts workloads";
+    log.warn("the hand-over of workloads ends early", { reason });
+    cancel.abort(new Error(`Cannot hand over the workload: ${reason}`));
+    await endsWithin(moved, CANCEL_MS);
+    return;
+  }
+}
+
+/** Moves the workloads. Tries those that are left again if a node has stopped accepting workloads meanwhile. Never throws. */
+async function moveAll(
+  parts: HandOverParts,
+  options: { signal: AbortSignal; keepsNewCopy: () => boolean },
+): Promise<void> {
+  const { nodeId, mover, log } = parts;
+  try {
+    let targets: string[];
+    do {
+      targets = openNodes(parts);
+      const only = new Set(leavingIds(parts));
+      for await (const { id, step, node, detail } of mover.moveAll(nodeId, { ...options, only })) {
+        if (step === "moved") log.info("workload handed over", { id, node });
+        if (step === "failed") log.warn("cannot hand over a workload", { id, reason: detail });
+      }
+    } while (!options.signal.aborted && !new Set(openNodes(parts)).isSupersetOf(new Set(targets)));
+  } catch (error) {
+    if (!options.signal.aborted) log.error("cannot hand over workloads", { reason: reasonOf(error) });
+  }
+}
+
+/** Returns the ids of this node's workloads that would start elsewhere after its failure, and need no data of this node. */
+function leavingIds({ manager, apps, membership }: HandOverParts): string[] {
+  const isRespawning = membership.self.tags[TAG.respawn] !== undefined;
+  return manager.list().filter(({ id, spec, record: { request } }) => {
+    if (!isPortable(request) || request.restart === "no" || request.job !== undefined) return false;
+    const isReplica = (request.replica ?? apps.adopted({ id, name: spec.name })) !== undefined;
+    return requestedVolumes(request).length === 0 && (isReplica || isRespawning);
+  }).map(({ id }) => id);
+}
+
+/** Returns the ids of the other nodes that accept workloads. */
+function openNodes({ core }: HandOverParts): string[] {
+  return core.nodes().filter((node) =>
+    !node.isSelf && node.kind === "hypercore" && couldTake(node) && !node.header?.cordoned
+  ).map(({ id }) => id);
+}
+
+async function endsWithin(work: Promise<void>, ms: number): Promise<boolean> {
+  const timer = new AbortController();
+  try {
+    return await Promise.race([work.then(() => true), setTimeout(ms, false, { signal: timer.signal })]);
+  } finally {
+    timer.abort();
+  }
+}
