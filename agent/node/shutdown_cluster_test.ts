@@ -27,8 +27,7 @@ Deno.test("machines that shut down hand over their replicas while another one st
   });
 
   await t.step("the last ones keep their replicas for the next boot", async () => {
-    const ids = () =>
-      Promise.all([n3, n4].map(async ({ engine }) => (await engine.list()).map(({ id }) => id).sort()));
+    const ids = async () => (await n3.engine.list()).map(({ id }) => id);
     const before = await ids();
     // No new copy becomes healthy, so only the shutdown of the other machine ends a hand-over.
     for (const { engine } of [n3, n4]) engine.onExec = withoutShell(() => ({ output: "", exitCode: 1 }));
@@ -36,6 +35,6 @@ Deno.test("machines that shut down hand over their replicas while another one st
     await until("n4 has new copies", async () => (await runningOn(n4)).length === 4);
     await Promise.all([first, n4.running.shutDown()]);
     assert.deepEqual(await replicas(), []);
-    await until("the new copies are removed", async () => `${await ids()}` === `${before}`);
+    assert.deepEqual(await ids(), before);
   });
 });

@@ -163,8 +163,8 @@ export class Mover {
         if (event.case === "pull" && event.value.status === "copying") yield copying(id, event.value);
       }
       changed = node.id;
-      yield { id, step: "started", node: node.name };
-      if (!node.tookVolumes) await this.#requireHealth(workload, node, options);
+      if (node.tookVolumes) yield { id, step: "started", node: node.name };
+      else yield* this.#awaitHealth(workload, node, options);
       yield { id, step: "stopping", node: nodeName };
       const generation = workload.generation + 1;
       const isStopped = await this.#parts.evict(workload, { generation, signal, by });
@@ -194,28 +194,28 @@ export class Mover {
   }
 
   /**
-   * Waits until the new copy is healthy. If it does not become healthy or the move is canceled, stops it and throws the reason; the old
-   * copy is kept.
+   * Reports the start of the new copy, and waits until it is healthy. If it does not become healthy or the move is canceled, stops
+   * it and throws the reason; the old copy is kept.
    */
-  async #requireHealth(
-    workload: Movable,
-    node: Target,
-    { signal, by, minUptimeMs = MIN_UPTIME_MS, keepsNewCopy }: MoveOptions,
-  ): Promise<void> {
+  async *#awaitHealth(workload: Movable, node: Target, options: MoveOptions): AsyncGenerator<MoveStep> {
+    const { signal, by, minUptimeMs = MIN_UPTIME_MS, keepsNewCopy } = options;
     const { id } = workload;
+    let reason: string | undefined = "the move was canceled";
     try {
-      const reason = await this.#parts.illness(id, { nodeId: node.id, minUptimeMs, signal });
-      if (reason === undefined) return;
+      yield { id, step: "started", node: node.name };
+      reason = await this.#parts.illness(id, { nodeId: node.id, minUptimeMs, signal });
+    } finally {
+      // Also reached if the caller stops reading the steps.
+      if (reason !== undefined && !(signal.aborted && keepsNewCopy?.())) {
+        // Each restart has increased the generation of the new copy. It would replace the old one if it continued to run.
+        const all = { generation: Number.MAX_SAFE_INTEGER, signal: new AbortController().signal, by };
+        await this.#parts.evict({ ...workload, nodeId: node.id }, all).catch((error) => {
+          reason += `; the copy there may be left: ${reasonOf(error)}`;
+        });
+      }
+    }
+    if (reason !== undefined) {
       throw refusal(id, "precondition", `it is unhealthy on node "${node.name}": ${reason}`);
-    } catch (error) {
-      if (signal.aborted && keepsNewCopy?.()) throw error;
-      // Each restart has increased the generation of the new copy. It would replace the old one if it continued to run.
-      const all = { generation: Number.MAX_SAFE_INTEGER, signal: new AbortController().signal, by };
-      await this.#parts.evict({ ...workload, nodeId: node.id }, all).catch((cause) => {
-        const left = `${reasonOf(error)}; its copy on node "${node.name}" may be left: ${reasonOf(cause)}`;
-        throw new RuntimeError("unavailable", left, { cause });
-      });
-      throw error;
     }
   }
 

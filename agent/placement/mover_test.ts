@@ -2,7 +2,14 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
-import { LONGEST_UPTIME_MS, type Movable, Mover, type MoverParts, MOVES_AT_ONCE } from "./mover.ts";
+import {
+  LONGEST_UPTIME_MS,
+  type Movable,
+  type MoveOptions,
+  Mover,
+  type MoverParts,
+  MOVES_AT_ONCE,
+} from "./mover.ts";
 
 const { signal } = new AbortController();
 
@@ -42,6 +49,7 @@ function scene(node: MoverParts["node"], parts: Partial<MoverParts> = {}) {
   return {
     deeds,
     move: (minUptimeMs?: number) => Array.fromAsync(mover.move("web", { to: "there", minUptimeMs, signal })),
+    moveLive: (options: Partial<MoveOptions> = {}) => mover.move("web", { to: "there", signal, ...options }),
     drain: () => Array.fromAsync(mover.drain("a", { signal })),
     drainLive: () => mover.drain("a", { signal }),
   };
@@ -74,6 +82,16 @@ Deno.test("a move that is canceled before the next copy is healthy keeps only th
   await assert.rejects(move(), /the client has left/);
   assert.equal(deeds.length, 2);
   assert.match(deeds[1], /^evict from b /);
+});
+
+Deno.test("a move whose steps are no longer read removes the next copy, unless it must stay", async () => {
+  for (const isKept of [false, true]) {
+    const { deeds, moveLive } = scene(() => ({ id: "b", name: "name-b" }));
+    for await (const { step } of moveLive({ signal: AbortSignal.abort(), keepsNewCopy: () => isKept })) {
+      if (step === "started") break;
+    }
+    assert.deepEqual(deeds.slice(1).map((deed) => deed.slice(0, 12)), isKept ? [] : ["evict from b"]);
+  }
 });
 
 Deno.test("a workload that crashes after its volumes have moved is not stopped", async () => {
