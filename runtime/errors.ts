@@ -3,6 +3,7 @@ export type RuntimeErrorCode =
   | "invalid" // invalid input of the caller
   | "not-found"
   | "already-exists"
+  | "conflict" // a concurrent change has outdated what the caller assumed; it can decide anew
   | "exhausted" // a limit of the node is reached, or the disk is full
   | "precondition" // a missing requirement (shim, /dev/kvm, CNI plugin), or a state that forbids the operation
   | "denied" // forbidden by a policy for all callers

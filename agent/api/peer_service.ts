@@ -114,7 +114,7 @@ export function peerService(parts: PeerServiceParts): ServiceImpl<typeof PeerSer
 /** Starts a workload on this node, and yields its progress. */
 async function* place(
   local: Pick<LocalNode, "start">,
-  { request, id, generation, createdAtMs, restarts, dataFrom, lostNodeId, minUptimeMs, returning }:
+  { request, id, generation, createdAtMs, restarts, dataFrom, lostNodeId, minUptimeMs, returning, siblings }:
     PlaceRequest,
   signal: AbortSignal,
 ): AsyncGenerator<MessageInitShape<typeof SpawnEventSchema>> {
@@ -131,6 +131,7 @@ async function* place(
       lostNodeId: lostNodeId || undefined,
       minUptimeMs,
       isReturning: returning,
+      siblings,
       signal,
       ...report,
     })

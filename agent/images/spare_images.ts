@@ -115,8 +115,9 @@ export class SpareImages {
       const { imageRef, imageDigest } = request;
       if (imageDigest === "" || needed.has(imageDigest) || others.has(imageRef)) continue;
       // A workload keeps its version of an image, also after a later one was loaded under the same name.
-      if (latest.has(imageDigest) || imageRecords.get(imageRef)) needed.set(imageDigest, { imageRef, nodeId });
-      else others.add(imageRef);
+      if (latest.has(imageDigest) || imageRecords.get(imageRef)) {
+        needed.set(imageDigest, { imageRef, nodeId });
+      } else others.add(imageRef);
     }
     for (const { request } of schedules.list()) {
       const { imageRef, imageDigest } = request;

@@ -8,6 +8,7 @@ import { ClusterMoves } from "../placement/cluster_moves.ts";
 import { Placer } from "../placement/placer.ts";
 import { PolicyNodes } from "../placement/policy_nodes.ts";
 import { RequestFinder } from "../placement/request_finder.ts";
+import { Spreading } from "../placement/spreading.ts";
 import { Uniqueness } from "../placement/uniqueness.ts";
 import { TransferCalls } from "../placement/transfer_calls.ts";
 import { VolumeNodes } from "../placement/volume_nodes.ts";
@@ -52,7 +53,8 @@ export function clusterPlacement(
     exists: (owner) =>
       owner !== "" && (apps.names.has(owner) || (core.named(owner) ?? schedules.find(owner)) !== undefined),
   });
-  const placer = new Placer({ ...parts, local, policies, uniqueness, volumes, folders });
+  const spreading = new Spreading(parts);
+  const placer = new Placer({ ...parts, local, spreading, policies, uniqueness, volumes, folders });
   const moves = new ClusterMoves({ ...parts, local, claims, placer });
   const mover = new Mover(moves);
   const transfers = new TransferCalls(parts);

@@ -91,6 +91,7 @@ const CODES: Partial<Record<Code, RuntimeErrorCode>> = {
   [Code.InvalidArgument]: "invalid",
   [Code.NotFound]: "not-found",
   [Code.AlreadyExists]: "already-exists",
+  [Code.Aborted]: "conflict",
   [Code.ResourceExhausted]: "exhausted",
   [Code.FailedPrecondition]: "precondition",
   [Code.PermissionDenied]: "denied",

@@ -12,11 +12,6 @@ import type { ListedCopy, NodeSummary } from "../cluster/core/reads.ts";
  * ignore these fields and start the workload without them.
  */
 const FIRST_NEW_FIELD = 150;
-/**
- * Weight of a replica of another revision when a node's replicas of a service are counted. A replica of the requested revision has
- * weight 1. Others count less, because they usually stop soon.
- */
-const OTHER_REVISION = 0.1;
 
 /** Returns the candidates for a workload's placement, with their properties as known by gossip. */
 export function placementCandidates(
@@ -32,7 +27,6 @@ export function placementCandidates(
     if (!isLive || hasEnded(workload) || workload.sourceRequest?.imageRef !== imageRef) continue;
     sameImage.set(nodeId, (sameImage.get(nodeId) ?? 0) + 1);
   }
-  const siblings = siblingsByNode(core.list(), request);
   return core.nodes()
     .filter((each) => couldTake(each, node) && (!isNew || each.kind === "hypercore"))
     .map(({ id, name, member, header }) => ({
@@ -42,22 +36,7 @@ export function placementCandidates(
       cordoned: header?.cordoned ?? false,
       capacity: header?.capacity,
       sameImage: sameImage.get(id) ?? 0,
-      siblings: siblings.get(id) ?? 0,
     }));
-}
-
-/** Returns how many replicas of the requested service run on each node, by node id. Replicas of other revisions count less. */
-function siblingsByNode(copies: readonly ListedCopy[], { replica }: VmSpawnRequest): Map<string, number> {
-  const siblings = new Map<string, number>();
-  if (replica === undefined) return siblings;
-  for (const { nodeId, isLive, workload } of copies) {
-    const other = workload.sourceRequest?.replica;
-    if (!isLive || hasEnded(workload) || other?.application !== replica.application) continue;
-    if (other.service !== replica.service) continue;
-    const weight = other.revision === replica.revision ? 1 : OTHER_REVISION;
-    siblings.set(nodeId, (siblings.get(nodeId) ?? 0) + weight);
-  }
-  return siblings;
 }
 
 /**

@@ -28,6 +28,7 @@ import type { WorkloadStart } from "../workloads/spawner.ts";
 import type { WorkloadRecord } from "../workloads/labels.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
+import type { SiblingLimit } from "./spreading.ts";
 import type { TakenWorkload, VolumeTaker } from "./volume_taker.ts";
 
 /** Dependencies of {@linkcode LocalNode}. */
@@ -66,6 +67,7 @@ export interface LocalStart extends CreateOptions, WorkloadStart {
   lostNodeId?: string;
   /** Whether the workload returns to its node after a failed move. The node takes it even if it is cordoned. */
   isReturning?: boolean;
+  siblings?: SiblingLimit;
 }
 
 /** This node's role in the placement of workloads: makes offers, starts workloads and publishes the node's state. */
@@ -83,6 +85,8 @@ export class LocalNode {
     }
   >();
 
+  /** Starts in progress. Their workloads may be unknown to the manager yet. */
+  readonly #starting = new Set<LocalStart>();
   #isChangeDue = false;
   #isClosed = false;
 
@@ -129,12 +133,29 @@ export class LocalNode {
 
   /**
    * Starts a workload on this node. Idempotent: if there is already a copy of the same or a later generation, returns that copy.
-   * Throws the errors of a spawn, and `precondition` for a permanently stopped workload.
+   * Throws the errors of a spawn, `precondition` for a permanently stopped workload, and `conflict` if it exceeds `siblings`.
    */
-  async start(
-    request: VmSpawnRequest,
-    options: LocalStart,
-  ): Promise<VmSpawnResponse> {
+  async start(request: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
+    this.#checkSiblings(options);
+    this.#starting.add(options);
+    try {
+      return await this.#start(request, options);
+    } finally {
+      this.#starting.delete(options);
+    }
+  }
+
+  #checkSiblings({ id, siblings }: LocalStart): void {
+    if (siblings === undefined) return;
+    const active = this.#parts.manager.list().filter(({ phase, record }) =>
+      phase !== "stopping" && record.outcome === undefined
+    );
+    const here = new Set([...active, ...this.#starting].map((each) => each.id));
+    if (here.has(id) || siblings.ids.filter((other) => here.has(other)).length <= siblings.max) return;
+    throw new RuntimeError("conflict", "Cannot take the workload: another replica has just started here");
+  }
+
+  async #start(request: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
     const { manager, core } = this.#parts;
     const { id, generation = 1, dataFrom, lostNodeId } = options;
     const present = manager.list().find((each) => each.id === id);

@@ -242,7 +242,9 @@ export class Mover {
     const found = new Set<string>();
     const waiting: Movable[] = [];
     const look = () => {
-      const others = this.#parts.on(nodeId).filter(({ id }) => !found.has(id) && (options.only?.has(id) ?? true));
+      const others = this.#parts.on(nodeId).filter(({ id }) =>
+        !found.has(id) && (options.only?.has(id) ?? true)
+      );
       for (const { id } of others) found.add(id);
       waiting.push(...others);
     };

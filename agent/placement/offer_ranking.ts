@@ -12,10 +12,6 @@ export interface PlacementCandidate extends ConstraintFacts {
   capacity?: Capacity;
   /** Number of workloads on the node that run the requested image. */
   sameImage: number;
-  /**
-   * Number of replicas of the same service on the node; 0 if the workload is not a replica. Replicas of other revisions count less.
-   */
-  siblings: number;
 }
 
 /** Evaluates nodes for a request according to the policies. */
@@ -31,21 +27,20 @@ export interface OfferRankingOptions {
   policy?: PlacementPolicy;
   /** Id of the node with the workload's standby. */
   standbyOn?: string;
+  /** For a replica: returns the current number of the other replicas of its service on each node, by node id. */
+  siblings?: () => ReadonlyMap<string, number>;
   random: Random;
 }
 
-/** Weights of the ranking criteria. */
+/** Weights of the ranking criteria. `spread` and `policy` decide first, then the number of siblings, and then the others. */
 export const WEIGHT = {
-  /** Weight of the policy score. A difference of one {@linkcode POLICY_STEP} outweighs all other criteria except `spread`. */
+  /** Weight of the policy score. */
   policy: 1_000,
-  /**
-   * Penalty for replicas of the same service on the node. Among the nodes with an offer, the one with the most replicas gets the
-   * full penalty, and the others a proportional part.
-   */
-  siblings: -8,
+  /** Penalty for each replica of the same service on the node, when the nodes to ask are selected in a large cluster. */
+  sibling: -8,
   /** Weight of the fraction of memory that stays free once the workload runs. */
   freeMemory: 4,
-  /** Weight of the workload's standby on the node. Spreading replicas is more important. */
+  /** Weight of the workload's standby on the node. */
   standby: 1.5,
   /** Weight of the image's presence on the node. */
   imagePresent: 1,
@@ -129,6 +124,17 @@ export class OfferRanking {
     return [...this.#asked].filter((id) => !this.#offers.has(id) && !this.#refusals.has(id));
   }
 
+  /** Returns the nodes that have not responded, and that would get a replica because they have fewer of its siblings. */
+  silentWithFewerSiblings(): string[] {
+    const siblings = this.#options.siblings?.();
+    const [best] = siblings === undefined ? [] : this.order();
+    if (siblings === undefined || best === undefined) return [];
+    const points = policyPoints(this.#offers.get(best)!.policyScore);
+    return this.silent().filter((id) =>
+      (siblings.get(id) ?? 0) < (siblings.get(best) ?? 0) && this.#preference(this.#byId.get(id)!) >= points
+    );
+  }
+
   /** Records a node's offer, even if the node was not queried. Ignores offers of ineligible nodes. */
   offered(nodeId: string, offer: Offer | undefined): void {
     const candidate = this.#byId.get(nodeId);
@@ -155,10 +161,10 @@ export class OfferRanking {
    *
    * - responses from at least half of the queried nodes
    * - at least one offer
-   * - no pending node with a higher policy score than the best offer, or with the same score and the standby
+   * - no pending node with a higher policy score than the best offer, or with the same score and the standby or fewer siblings
    */
   get isGoodEnough(): boolean {
-    if (this.#offers.size === 0) return false;
+    if (this.#offers.size === 0 || this.silentWithFewerSiblings().length > 0) return false;
     let answered = 0;
     const best = Math.max(
       ...Array.from(this.#offers.values(), ({ policyScore }) => policyPoints(policyScore)),
@@ -177,12 +183,25 @@ export class OfferRanking {
     return id;
   }
 
+  /** Lets {@linkcode next} return a node again. */
+  reconsider(nodeId: string): void {
+    this.#tried.delete(nodeId);
+  }
+
   /** Returns the nodes with a valid offer, best first. */
   order(): string[] {
     const offers = [...this.#offers.values()];
-    const scores = new Map(offers.map((offered) => [offered, this.#score(offered, offers)]));
+    const counts = this.#options.siblings?.();
+    const ranked = offers.map((offered) => ({
+      id: offered.candidate.id,
+      required: policyPoints(offered.policyScore) + this.#spreadPoints(offered.candidate),
+      siblings: counts?.get(offered.candidate.id) ?? 0,
+      score: this.#score(offered, offers),
+    }));
     // Sorting is stable: of equal offers the first response wins.
-    return offers.sort((a, b) => scores.get(b)! - scores.get(a)!).map(({ candidate }) => candidate.id);
+    return ranked.sort((a, b) => b.required - a.required || a.siblings - b.siblings || b.score - a.score).map(
+      ({ id }) => id,
+    );
   }
 
   /** Returns the error for a failed placement. It contains the reasons of all nodes; equal reasons are combined. */
@@ -229,9 +248,11 @@ export class OfferRanking {
   /** Selects the best nodes according to gossip, and some at random. */
   #preselect(left: readonly PlacementCandidate[]): PlacementCandidate[] {
     const { random } = this.#options;
+    const siblings = this.#options.siblings?.();
     const ranked = left.map((candidate) => ({
       candidate,
-      promise: this.#promise(candidate) + random.float() * 0.01,
+      promise: this.#promise(candidate) + WEIGHT.sibling * (siblings?.get(candidate.id) ?? 0) +
+        random.float() * 0.01,
     }))
       .sort((a, b) => b.promise - a.promise).map(({ candidate }) => candidate);
     const chosen = ranked.slice(0, MAX_ASKED - ASKED_BY_CHANCE);
@@ -244,14 +265,16 @@ export class OfferRanking {
 
   #promise(candidate: PlacementCandidate): number {
     const { capacity } = candidate;
-    const { request } = this.#options;
-    const group = this.#preference(candidate) +
-      (request.spread === "" ? 0 : WEIGHT.spread * this.#groupSize(candidate));
+    const group = this.#preference(candidate) + this.#spreadPoints(candidate);
     if (capacity === undefined) return group;
     const freeMilliCpus = capacity.milliCpus - capacity.usedMilliCpus;
     const free = Number(capacity.memoryBytes - capacity.usedMemoryBytes) - this.#wantedBytes();
     if (free < 0 || freeMilliCpus < this.#wantedMilliCpus()) return group + WEIGHT.spread / 2;
     return group + WEIGHT.freeMemory * (free / Number(capacity.memoryBytes));
+  }
+
+  #spreadPoints(candidate: PlacementCandidate): number {
+    return this.#options.request.spread === "" ? 0 : WEIGHT.spread * this.#groupSize(candidate);
   }
 
   #standbyPoints({ id }: PlacementCandidate): number {
@@ -269,14 +292,11 @@ export class OfferRanking {
   #score(offered: Offered, offers: readonly Offered[]): number {
     const sameImage = (each: Offered) => each.offer?.sameImage ?? each.candidate.sameImage;
     const most = Math.max(1, ...offers.map(sameImage));
-    const { candidate, offer, policyScore } = offered;
+    const { candidate, offer } = offered;
     const share = this.#freeShare(offered, offers);
-    let score = policyPoints(policyScore) + WEIGHT.freeMemory * Math.round(share / MEMORY_STEP) * MEMORY_STEP;
+    let score = WEIGHT.freeMemory * Math.round(share / MEMORY_STEP) * MEMORY_STEP;
     score += WEIGHT.sameImage * (sameImage(offered) / most);
-    const mostSiblings = Math.max(...offers.map((each) => each.candidate.siblings));
-    if (mostSiblings > 0) score += WEIGHT.siblings * (candidate.siblings / mostSiblings);
     if (offer?.imagePresent) score += WEIGHT.imagePresent;
-    if (this.#options.request.spread !== "") score += WEIGHT.spread * this.#groupSize(candidate);
     return score + this.#standbyPoints(candidate);
   }
 

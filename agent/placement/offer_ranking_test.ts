@@ -15,7 +15,7 @@ const GIB = 1n << 30n;
 
 function candidate(id: string, init: Partial<PlacementCandidate> = {}): PlacementCandidate {
   const capacity = create(CapacitySchema, { milliCpus: 8_000, memoryBytes: 8n * GIB });
-  return { id, name: `name-${id}`, tags: {}, cordoned: false, capacity, sameImage: 0, siblings: 0, ...init };
+  return { id, name: `name-${id}`, tags: {}, cordoned: false, capacity, sameImage: 0, ...init };
 }
 
 function offer(freeGib: number, init: Partial<Omit<Offer, "$typeName">> = {}): Offer {
@@ -89,9 +89,12 @@ Deno.test("spreading outweighs free memory", () => {
 });
 
 Deno.test("replicas of a service run on different nodes, even if one has much more memory and the image", () => {
-  const placing = placement([candidate("a", { siblings: 1 }), candidate("b", { siblings: 0.1 })]);
+  const placing = placement([candidate("a"), candidate("b")], {}, {
+    siblings: () => new Map([["a", 21], ["b", 20]]),
+  });
   placing.ask();
   placing.offered("a", offer(8, { imagePresent: true }));
+  assert.deepEqual([placing.isGoodEnough, placing.silentWithFewerSiblings()], [false, ["b"]]);
   placing.offered("b", offer(1, { sameImage: 1 }));
   assert.deepEqual(placing.order(), ["b", "a"]);
 });
@@ -210,8 +213,10 @@ Deno.test("policy scores outweigh memory and images, but not spreading", () => {
 });
 
 Deno.test("the node with a standby is awaited and preferred, unless replicas would not be spread", () => {
-  const first = (init: Partial<PlacementCandidate>, request: Partial<VmSpawnRequest> = {}) => {
-    const placing = placement([candidate("a"), candidate("b", init)], request, { standbyOn: "b" });
+  const first = (init: { sameImage?: number; siblings?: number }, request: Partial<VmSpawnRequest> = {}) => {
+    const siblings = () => new Map([["b", init.siblings ?? 0]]);
+    const nodes = [candidate("a"), candidate("b", { sameImage: init.sameImage ?? 0 })];
+    const placing = placement(nodes, request, { standbyOn: "b", siblings });
     placing.ask();
     placing.offered("a", offer(8, { imagePresent: true }));
     assert.equal(placing.isGoodEnough, false);

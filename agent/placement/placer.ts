@@ -37,6 +37,7 @@ import type { LocalNode, LocalStart } from "./local_node.ts";
 import type { PlacementCandidate } from "./offer_ranking.ts";
 import { OriginalNodes } from "./original_nodes.ts";
 import { NO_IMAGE, Round, type RoundOptions } from "./round.ts";
+import type { Spreading } from "./spreading.ts";
 import type { Uniqueness } from "./uniqueness.ts";
 import type { VolumeNodes } from "./volume_nodes.ts";
 
@@ -63,6 +64,7 @@ export interface PlacerParts {
   imageRecords: Pick<ImageRecords, "get">;
   records: Pick<Records, "get">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
+  spreading: Pick<Spreading, "begin">;
   volumes: Pick<VolumeNodes, "withData">;
   folders: Pick<FolderRecords, "uses" | "claim" | "add">;
   /** Records in a node's reputation whether the node started the workload that it had offered to run. */
@@ -169,8 +171,10 @@ export class Placer {
     await using folderClaim = pinnedFolders(request).length === 0
       ? undefined
       : await this.#parts.folders.claim(request, options.signal);
+    // Pinned folders determine the nodes of their replicas.
+    using spread = folderClaim === undefined ? this.#parts.spreading.begin(request, options.id) : undefined;
     const { nodes, reason } = await this.#candidates(request, options);
-    const round = await this.#round(request, { ...options, nodes, isSure: true });
+    const round = await this.#round(request, { ...options, nodes, spread, isSure: true });
     try {
       return await this.#tryNodes(round, { ...options, folderClaim });
     } catch (error) {
@@ -194,9 +198,10 @@ export class Placer {
       await folderClaim?.[Symbol.asyncDispose]();
       let response: VmSpawnResponse;
       try {
-        response = await this.#start(nodeId, request, options);
+        response = await this.#start(nodeId, request, { ...options, siblings: round.siblings });
       } catch (error) {
         options.signal?.throwIfAborted();
+        if (round.wasCrowded(nodeId, error)) continue;
         // The node may have started the workload. A job must not run twice, and pinned folders may have data now.
         const isOnce = request.job !== undefined || use !== undefined;
         if (isOnce && nodeId !== this.#parts.nodeId && isUncertain(error)) throw error;
@@ -325,6 +330,7 @@ function placeRequest(
     records: options.records,
     minUptimeMs: options.minUptimeMs,
     returning: options.isReturning,
+    siblings: options.siblings,
   });
 }
 

@@ -8,13 +8,14 @@ import type { JudgedRequest } from "./cluster_policies.ts";
 import type { LocalNode } from "./local_node.ts";
 import { OfferRanking, type PlacementCandidate } from "./offer_ranking.ts";
 import { askForOffers } from "./offers.ts";
+import type { SiblingLimit, Spread } from "./spreading.ts";
 import { withoutVolumes } from "./volume_taker.ts";
 
 /** Timeout for the nodes' offers, milliseconds. The wait ends earlier once enough nodes have responded. */
 export const OFFER_WAIT_MS = 400;
 /**
  * Timeouts of the retries for nodes that sent no offer in time, milliseconds. Retries happen only if no other node accepts the
- * workload.
+ * workload, or if only nodes with more replicas of its service do.
  */
 export const ASK_AGAIN_MS: readonly number[] = [1_000, 4_000];
 
@@ -39,6 +40,7 @@ export interface RoundOptions {
   dataFrom?: string;
   lostNodeId?: string;
   isSure?: boolean;
+  spread?: Spread;
   /** Id of the workload; absent if it will not be started. */
   id?: string;
 }
@@ -47,6 +49,9 @@ export interface RoundOptions {
 export class Round {
   readonly offers = new Map<string, Offer | undefined>();
   readonly isAlone: boolean;
+  /** Condition for the start on the node that {@linkcode next} has returned last; absent if there is none. */
+  siblings: SiblingLimit | undefined;
+  readonly #spread: Spread | undefined;
   readonly #parts: RoundParts;
   readonly #judged: JudgedRequest;
   /**
@@ -78,6 +83,7 @@ export class Round {
     this.isAlone = isAlone;
     this.#isSure = options.isSure ?? false;
     this.#parts = parts;
+    this.#spread = options.spread;
     this.#judged = judged;
     const isElsewhere = (options.dataFrom ?? options.lostNodeId) !== undefined;
     const checked = isElsewhere ? withoutVolumes(request) : request;
@@ -87,7 +93,8 @@ export class Round {
     this.#names = new Map(candidates.map(({ id, name }) => [id, name]));
     try {
       const { random } = parts;
-      this.#ranking = new OfferRanking({ request: this.#question, candidates, policy, standbyOn, random });
+      const ranking = { candidates, policy, standbyOn, siblings: options.spread?.counts, random };
+      this.#ranking = new OfferRanking({ ...ranking, request: this.#question });
     } catch (error) {
       throw new RuntimeError("invalid", reasonOf(error), {
         cause: error,
@@ -121,6 +128,15 @@ export class Round {
     return true;
   }
 
+  /** Handles a start that a node has refused because of its siblings: ranks the node anew. Returns false for other errors. */
+  wasCrowded(nodeId: string, error: unknown): boolean {
+    if (!(error instanceof RuntimeError && error.code === "conflict")) return false;
+    if (this.siblings === undefined || !this.#spread!.exceeded(nodeId, this.siblings)) return false;
+    this.#tried.delete(nodeId);
+    this.#ranking.reconsider(nodeId);
+    return true;
+  }
+
   failed(nodeId: string, error: unknown): void {
     this.#ranking.refused(nodeId, reasonOf(error));
   }
@@ -128,9 +144,16 @@ export class Round {
   /** Returns the next node to try. Throws if there is none left. */
   async next(): Promise<string> {
     for (;;) {
+      if (this.#spread !== undefined && this.offers.size > 0) await this.#spread.turn;
+      const better = this.#ranking.silentWithFewerSiblings();
+      if (better.length > 0 && this.#timesAgain < ASK_AGAIN_MS.length) {
+        await this.#ask(new Set(better), ASK_AGAIN_MS[this.#timesAgain++]);
+        continue;
+      }
       const nodeId = this.#ranking.next();
       if (nodeId !== undefined) {
         this.#tried.add(nodeId);
+        this.siblings = this.#spread?.choose(nodeId);
         return nodeId;
       }
       const asked = this.#ranking.ask();
@@ -143,7 +166,10 @@ export class Round {
         if (this.isAlone && this.#ownRefusal !== undefined) throw this.#ownRefusal;
         throw new RuntimeError("exhausted", this.#ranking.error().message);
       }
-      if (this.isAlone && this.#isSure) return asked[0];
+      if (this.isAlone && this.#isSure) {
+        this.#spread?.choose(asked[0]);
+        return asked[0];
+      }
       await this.#ask(new Set(asked), OFFER_WAIT_MS);
     }
   }

@@ -9,6 +9,7 @@ const CODES: Readonly<Record<RuntimeErrorCode, Code>> = {
   invalid: Code.InvalidArgument,
   "not-found": Code.NotFound,
   "already-exists": Code.AlreadyExists,
+  conflict: Code.Aborted,
   exhausted: Code.ResourceExhausted,
   precondition: Code.FailedPrecondition,
   denied: Code.PermissionDenied,

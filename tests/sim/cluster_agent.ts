@@ -127,7 +127,6 @@ export class SimAgent {
       cordoned: node.header?.cordoned ?? false,
       capacity: node.header?.capacity,
       sameImage: 0,
-      siblings: 0,
     }));
     const placement = new OfferRanking({
       request: record.request,

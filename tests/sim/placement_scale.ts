@@ -69,7 +69,6 @@ export function measurePlacement(options: PlacementScaleOptions): PlacementScale
     }),
     cordoned: false,
     sameImage: 0,
-    siblings: 0,
   }));
   const tookMs: number[] = [];
   let offers = 0;

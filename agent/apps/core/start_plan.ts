@@ -208,7 +208,6 @@ export class StartPlan {
    * Reports whether `replica` must wait until `other` has started, for one of these reasons:
    *
    * - The first replica of a service resolves the image tag to the digest that all replicas use.
-   * - The first two replicas of a service start one after the other, so that they are placed on different nodes.
    * - The first replica that uses a new volume determines the volume's node.
    * - The first replica with pinned folders determines the node for the others of its application.
    */
@@ -216,10 +215,9 @@ export class StartPlan {
     const [own, theirs] = [replica, other].map(({ release }) => release.service!.template!);
     const needsVersion = replica.release === other.release && this.#digest(replica) === "" &&
       !own.imageRef.includes("@");
-    const areFirst = replica.release === other.release && Math.max(replica.slot, other.slot) <= 2;
     const needsNode = [own, theirs].every((each) => pinnedFolders(each).length > 0) &&
       this.#nodeWithData(replica) === undefined;
-    return needsVersion || areFirst || needsNode || shareData(own, theirs);
+    return needsVersion || needsNode || shareData(own, theirs);
   }
 
   /** Returns the id of the replica that this one replaces: that of the serving revision in the same slot. */

@@ -18,7 +18,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/peer.proto.
  */
 export const file_hypercore_v1_peer: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxImQKEkluc3RhbGxLZXlzUmVxdWVzdBInCgRrZXlzGAEgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYAiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkIhUKE0luc3RhbGxLZXlzUmVzcG9uc2UiJQoRQ2hlY2tOb2Rlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiMgoSQ2hlY2tOb2Rlc1Jlc3BvbnNlEhwKFHVucmVhY2hhYmxlX25vZGVfaWRzGAEgAygJIjkKEUZldGNoU3RhdGVSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEg8KB3ZlcnNpb24YAiABKAQiFAoSRmV0Y2hTdGF0ZXNSZXF1ZXN0ItsBCgtTdGF0ZVVwZGF0ZRI2CgVzdGF0ZRgBIAEoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlEhQKDGJhc2VfdmVyc2lvbhgCIAEoBBIPCgdyZW1vdmVkGAMgAygJEgwKBGhhc2gYBCABKAYSEwoLc2FtZV9oZWFkZXIYBSABKAgSOQoQa25vd25fdG9tYnN0b25lcxgGIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIPCgdyZWNvcmRzGAcgASgGImEKCUhlYXJ0YmVhdBIPCgdub2RlX2lkGAEgASgJEhMKC2luY2FybmF0aW9uGAIgASgEEg8KB3ZlcnNpb24YAyABKAQSDAoEaGFzaBgEIAEoBhIPCgdyZWNvcmRzGAUgASgGIo8CCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbhIVCg1taW5fdXB0aW1lX21zGBQgASgNEhEKCXJldHVybmluZxgVIAEoCCKBAQoOU3RhbmRCeVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEiwKB3JlY29yZHMYAyADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbiIiCg9TdGFuZEJ5UmVzcG9uc2USDwoHY3JlYXRlZBgBIAEoCCJiCgxFdmljdFJlcXVlc3QSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIVCghncmFjZV9tcxgDIAEoDUgAiAEBEg4KBnJlYXNvbhgEIAEoCUILCglfZ3JhY2VfbXMiIAoNRXZpY3RSZXNwb25zZRIPCgdzdG9wcGVkGAEgASgIIiEKE0ZldGNoUmVxdWVzdFJlcXVlc3QSCgoCaWQYASABKAkiTQoURmV0Y2hSZXF1ZXN0UmVzcG9uc2USNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0IrEBCg1SZXF1ZXN0UmVjb3JkEgoKAmlkGAEgASgJEjUKB3JlcXVlc3QYAiABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBISCgpnZW5lcmF0aW9uGAMgASgEEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSCwoDdXJsGAUgASgJEhEKCW5vZGVfbmFtZRgGIAEoCRISCgpoYXNfYmFja3VwGAcgASgIIjwKEUZldGNoSW1hZ2VSZXF1ZXN0EhEKCWltYWdlX3JlZhgBIAEoCRIUCgxpbWFnZV9kaWdlc3QYAiABKAkiFAoSRmV0Y2hJbWFnZVJlc3BvbnNlIiEKDUNvcmRvblJlcXVlc3QSEAoIY29yZG9uZWQYASABKAgiEAoOQ29yZG9uUmVzcG9uc2UiYAoMQ2xhaW1SZXF1ZXN0EgsKA2tleRgBIAEoCRIQCghjbGFpbWFudBgCIAEoCRIOCgZob2xkZXIYAyABKAkSEAoIbGVhc2VfbXMYBCABKA0SDwoHbm9kZV9pZBgFIAEoCSJBCg1DbGFpbVJlc3BvbnNlEg8KB2dyYW50ZWQYASABKAgSDgoGaG9sZGVyGAIgASgJEg8KB25vZGVfaWQYAyABKAkymgcKC1BlZXJTZXJ2aWNlEkgKCkZldGNoU3RhdGUSHy5oeXBlcmNvcmUudjEuRmV0Y2hTdGF0ZVJlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUSTAoLRmV0Y2hTdGF0ZXMSIC5oeXBlcmNvcmUudjEuRmV0Y2hTdGF0ZXNSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlN0YXRlVXBkYXRlMAESVAoFT2ZmZXISJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBolLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXNwb25zZRI/CgVQbGFjZRIaLmh5cGVyY29yZS52MS5QbGFjZVJlcXVlc3QaGC5oeXBlcmNvcmUudjEuU3Bhd25FdmVudDABEkYKB1N0YW5kQnkSHC5oeXBlcmNvcmUudjEuU3RhbmRCeVJlcXVlc3QaHS5oeXBlcmNvcmUudjEuU3RhbmRCeVJlc3BvbnNlEk8KCkZldGNoSW1hZ2USHy5oeXBlcmNvcmUudjEuRmV0Y2hJbWFnZVJlcXVlc3QaIC5oeXBlcmNvcmUudjEuRmV0Y2hJbWFnZVJlc3BvbnNlEkAKBUV2aWN0EhouaHlwZXJjb3JlLnYxLkV2aWN0UmVxdWVzdBobLmh5cGVyY29yZS52MS5FdmljdFJlc3BvbnNlElUKDEZldGNoUmVxdWVzdBIhLmh5cGVyY29yZS52MS5GZXRjaFJlcXVlc3RSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlc3BvbnNlEkMKBkNvcmRvbhIbLmh5cGVyY29yZS52MS5Db3Jkb25SZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLkNvcmRvblJlc3BvbnNlEkAKBUNsYWltEhouaHlwZXJjb3JlLnYxLkNsYWltUmVxdWVzdBobLmh5cGVyY29yZS52MS5DbGFpbVJlc3BvbnNlEk8KCkNoZWNrTm9kZXMSHy5oeXBlcmNvcmUudjEuQ2hlY2tOb2Rlc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuQ2hlY2tOb2Rlc1Jlc3BvbnNlElIKC0luc3RhbGxLZXlzEiAuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVxdWVzdBohLmh5cGVyY29yZS52MS5JbnN0YWxsS2V5c1Jlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxImQKEkluc3RhbGxLZXlzUmVxdWVzdBInCgRrZXlzGAEgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYAiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkIhUKE0luc3RhbGxLZXlzUmVzcG9uc2UiJQoRQ2hlY2tOb2Rlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiMgoSQ2hlY2tOb2Rlc1Jlc3BvbnNlEhwKFHVucmVhY2hhYmxlX25vZGVfaWRzGAEgAygJIjkKEUZldGNoU3RhdGVSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEg8KB3ZlcnNpb24YAiABKAQiFAoSRmV0Y2hTdGF0ZXNSZXF1ZXN0ItsBCgtTdGF0ZVVwZGF0ZRI2CgVzdGF0ZRgBIAEoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlEhQKDGJhc2VfdmVyc2lvbhgCIAEoBBIPCgdyZW1vdmVkGAMgAygJEgwKBGhhc2gYBCABKAYSEwoLc2FtZV9oZWFkZXIYBSABKAgSOQoQa25vd25fdG9tYnN0b25lcxgGIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIPCgdyZWNvcmRzGAcgASgGImEKCUhlYXJ0YmVhdBIPCgdub2RlX2lkGAEgASgJEhMKC2luY2FybmF0aW9uGAIgASgEEg8KB3ZlcnNpb24YAyABKAQSDAoEaGFzaBgEIAEoBhIPCgdyZWNvcmRzGAUgASgGIr0CCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbhIVCg1taW5fdXB0aW1lX21zGBQgASgNEhEKCXJldHVybmluZxgVIAEoCBIsCghzaWJsaW5ncxgWIAEoCzIaLmh5cGVyY29yZS52MS5TaWJsaW5nTGltaXQiKAoMU2libGluZ0xpbWl0EgsKA2lkcxgBIAMoCRILCgNtYXgYAiABKA0igQEKDlN0YW5kQnlSZXF1ZXN0EjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIKCgJpZBgCIAEoCRIsCgdyZWNvcmRzGAMgAygLMhsuaHlwZXJjb3JlLnYxLlJlY29yZFZlcnNpb24iIgoPU3RhbmRCeVJlc3BvbnNlEg8KB2NyZWF0ZWQYASABKAgiYgoMRXZpY3RSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSFQoIZ3JhY2VfbXMYAyABKA1IAIgBARIOCgZyZWFzb24YBCABKAlCCwoJX2dyYWNlX21zIiAKDUV2aWN0UmVzcG9uc2USDwoHc3RvcHBlZBgBIAEoCCIhChNGZXRjaFJlcXVlc3RSZXF1ZXN0EgoKAmlkGAEgASgJIk0KFEZldGNoUmVxdWVzdFJlc3BvbnNlEjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdCKxAQoNUmVxdWVzdFJlY29yZBIKCgJpZBgBIAEoCRI1CgdyZXF1ZXN0GAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSEgoKZ2VuZXJhdGlvbhgDIAEoBBIVCg1jcmVhdGVkX2F0X21zGAQgASgDEgsKA3VybBgFIAEoCRIRCglub2RlX25hbWUYBiABKAkSEgoKaGFzX2JhY2t1cBgHIAEoCCI8ChFGZXRjaEltYWdlUmVxdWVzdBIRCglpbWFnZV9yZWYYASABKAkSFAoMaW1hZ2VfZGlnZXN0GAIgASgJIhQKEkZldGNoSW1hZ2VSZXNwb25zZSIhCg1Db3Jkb25SZXF1ZXN0EhAKCGNvcmRvbmVkGAEgASgIIhAKDkNvcmRvblJlc3BvbnNlImAKDENsYWltUmVxdWVzdBILCgNrZXkYASABKAkSEAoIY2xhaW1hbnQYAiABKAkSDgoGaG9sZGVyGAMgASgJEhAKCGxlYXNlX21zGAQgASgNEg8KB25vZGVfaWQYBSABKAkiQQoNQ2xhaW1SZXNwb25zZRIPCgdncmFudGVkGAEgASgIEg4KBmhvbGRlchgCIAEoCRIPCgdub2RlX2lkGAMgASgJMpoHCgtQZWVyU2VydmljZRJICgpGZXRjaFN0YXRlEh8uaHlwZXJjb3JlLnYxLkZldGNoU3RhdGVSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlN0YXRlVXBkYXRlEkwKC0ZldGNoU3RhdGVzEiAuaHlwZXJjb3JlLnYxLkZldGNoU3RhdGVzUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZTABElQKBU9mZmVyEiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QaJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2USPwoFUGxhY2USGi5oeXBlcmNvcmUudjEuUGxhY2VSZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlNwYXduRXZlbnQwARJGCgdTdGFuZEJ5EhwuaHlwZXJjb3JlLnYxLlN0YW5kQnlSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlN0YW5kQnlSZXNwb25zZRJPCgpGZXRjaEltYWdlEh8uaHlwZXJjb3JlLnYxLkZldGNoSW1hZ2VSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkZldGNoSW1hZ2VSZXNwb25zZRJACgVFdmljdBIaLmh5cGVyY29yZS52MS5FdmljdFJlcXVlc3QaGy5oeXBlcmNvcmUudjEuRXZpY3RSZXNwb25zZRJVCgxGZXRjaFJlcXVlc3QSIS5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVxdWVzdBoiLmh5cGVyY29yZS52MS5GZXRjaFJlcXVlc3RSZXNwb25zZRJDCgZDb3Jkb24SGy5oeXBlcmNvcmUudjEuQ29yZG9uUmVxdWVzdBocLmh5cGVyY29yZS52MS5Db3Jkb25SZXNwb25zZRJACgVDbGFpbRIaLmh5cGVyY29yZS52MS5DbGFpbVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2xhaW1SZXNwb25zZRJPCgpDaGVja05vZGVzEh8uaHlwZXJjb3JlLnYxLkNoZWNrTm9kZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkNoZWNrTm9kZXNSZXNwb25zZRJSCgtJbnN0YWxsS2V5cxIgLmh5cGVyY29yZS52MS5JbnN0YWxsS2V5c1JlcXVlc3QaIS5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.InstallKeysRequest
@@ -306,6 +306,13 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
    * @generated from field: bool returning = 21;
    */
   returning: boolean;
+
+  /**
+   * For a replica: the callee refuses with ABORTED if it has more of its siblings than the caller has counted there.
+   *
+   * @generated from field: hypercore.v1.SiblingLimit siblings = 22;
+   */
+  siblings?: SiblingLimit | undefined;
 };
 
 /**
@@ -314,6 +321,30 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
  */
 export const PlaceRequestSchema: GenMessage<PlaceRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 8);
+
+/**
+ * @generated from message hypercore.v1.SiblingLimit
+ */
+export type SiblingLimit = Message<"hypercore.v1.SiblingLimit"> & {
+  /**
+   * Ids of the other replicas of the service.
+   *
+   * @generated from field: repeated string ids = 1;
+   */
+  ids: string[];
+
+  /**
+   * @generated from field: uint32 max = 2;
+   */
+  max: number;
+};
+
+/**
+ * Describes the message hypercore.v1.SiblingLimit.
+ * Use `create(SiblingLimitSchema)` to create a new message.
+ */
+export const SiblingLimitSchema: GenMessage<SiblingLimit> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 9);
 
 /**
  * @generated from message hypercore.v1.StandByRequest
@@ -342,7 +373,7 @@ export type StandByRequest = Message<"hypercore.v1.StandByRequest"> & {
  * Use `create(StandByRequestSchema)` to create a new message.
  */
 export const StandByRequestSchema: GenMessage<StandByRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 9);
+  messageDesc(file_hypercore_v1_peer, 10);
 
 /**
  * @generated from message hypercore.v1.StandByResponse
@@ -361,7 +392,7 @@ export type StandByResponse = Message<"hypercore.v1.StandByResponse"> & {
  * Use `create(StandByResponseSchema)` to create a new message.
  */
 export const StandByResponseSchema: GenMessage<StandByResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 10);
+  messageDesc(file_hypercore_v1_peer, 11);
 
 /**
  * @generated from message hypercore.v1.EvictRequest
@@ -397,7 +428,7 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
  * Use `create(EvictRequestSchema)` to create a new message.
  */
 export const EvictRequestSchema: GenMessage<EvictRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 11);
+  messageDesc(file_hypercore_v1_peer, 12);
 
 /**
  * @generated from message hypercore.v1.EvictResponse
@@ -416,7 +447,7 @@ export type EvictResponse = Message<"hypercore.v1.EvictResponse"> & {
  * Use `create(EvictResponseSchema)` to create a new message.
  */
 export const EvictResponseSchema: GenMessage<EvictResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 12);
+  messageDesc(file_hypercore_v1_peer, 13);
 
 /**
  * @generated from message hypercore.v1.FetchRequestRequest
@@ -433,7 +464,7 @@ export type FetchRequestRequest = Message<"hypercore.v1.FetchRequestRequest"> & 
  * Use `create(FetchRequestRequestSchema)` to create a new message.
  */
 export const FetchRequestRequestSchema: GenMessage<FetchRequestRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 13);
+  messageDesc(file_hypercore_v1_peer, 14);
 
 /**
  * @generated from message hypercore.v1.FetchRequestResponse
@@ -450,7 +481,7 @@ export type FetchRequestResponse = Message<"hypercore.v1.FetchRequestResponse"> 
  * Use `create(FetchRequestResponseSchema)` to create a new message.
  */
 export const FetchRequestResponseSchema: GenMessage<FetchRequestResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 14);
+  messageDesc(file_hypercore_v1_peer, 15);
 
 /**
  * Record "request/NODE/N": a workload of that node that can fail over. Sealed, because the request contains secrets.
@@ -503,7 +534,7 @@ export type RequestRecord = Message<"hypercore.v1.RequestRecord"> & {
  * Use `create(RequestRecordSchema)` to create a new message.
  */
 export const RequestRecordSchema: GenMessage<RequestRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 15);
+  messageDesc(file_hypercore_v1_peer, 16);
 
 /**
  * @generated from message hypercore.v1.FetchImageRequest
@@ -527,7 +558,7 @@ export type FetchImageRequest = Message<"hypercore.v1.FetchImageRequest"> & {
  * Use `create(FetchImageRequestSchema)` to create a new message.
  */
 export const FetchImageRequestSchema: GenMessage<FetchImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 16);
+  messageDesc(file_hypercore_v1_peer, 17);
 
 /**
  * @generated from message hypercore.v1.FetchImageResponse
@@ -540,7 +571,7 @@ export type FetchImageResponse = Message<"hypercore.v1.FetchImageResponse"> & {
  * Use `create(FetchImageResponseSchema)` to create a new message.
  */
 export const FetchImageResponseSchema: GenMessage<FetchImageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 17);
+  messageDesc(file_hypercore_v1_peer, 18);
 
 /**
  * @generated from message hypercore.v1.CordonRequest
@@ -557,7 +588,7 @@ export type CordonRequest = Message<"hypercore.v1.CordonRequest"> & {
  * Use `create(CordonRequestSchema)` to create a new message.
  */
 export const CordonRequestSchema: GenMessage<CordonRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 18);
+  messageDesc(file_hypercore_v1_peer, 19);
 
 /**
  * @generated from message hypercore.v1.CordonResponse
@@ -570,7 +601,7 @@ export type CordonResponse = Message<"hypercore.v1.CordonResponse"> & {
  * Use `create(CordonResponseSchema)` to create a new message.
  */
 export const CordonResponseSchema: GenMessage<CordonResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 19);
+  messageDesc(file_hypercore_v1_peer, 20);
 
 /**
  * Serializes operations on one name or one workload across the cluster.
@@ -619,7 +650,7 @@ export type ClaimRequest = Message<"hypercore.v1.ClaimRequest"> & {
  * Use `create(ClaimRequestSchema)` to create a new message.
  */
 export const ClaimRequestSchema: GenMessage<ClaimRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 20);
+  messageDesc(file_hypercore_v1_peer, 21);
 
 /**
  * @generated from message hypercore.v1.ClaimResponse
@@ -650,7 +681,7 @@ export type ClaimResponse = Message<"hypercore.v1.ClaimResponse"> & {
  * Use `create(ClaimResponseSchema)` to create a new message.
  */
 export const ClaimResponseSchema: GenMessage<ClaimResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 21);
+  messageDesc(file_hypercore_v1_peer, 22);
 
 /**
  * Calls between nodes, on mutually authenticated connections. Calls are never forwarded to a third node. Nodes also
