@@ -106,6 +106,11 @@ export class ClusterMoves implements MoverParts {
     return kind === "hypercore" ? { id, name } : { id, name, refusal: "takes no workloads with an id" };
   }
 
+  generation({ id, nodeId }: Pick<Movable, "id" | "nodeId">): number | undefined {
+    const workload = this.#copy(id, nodeId)?.workload;
+    return workload === undefined || workload.status === "stopping" ? undefined : Number(workload.generation);
+  }
+
   on(nodeId: string): Movable[] {
     const copies = this.#parts.core.list().filter((copy) => copy.nodeId === nodeId && copy.isLive);
     return copies.filter(({ workload }) => !hasEnded(workload)).map(movable);

@@ -38,6 +38,8 @@ export interface MoverParts {
   node(node: string): { id: string; name: string; refusal?: string };
   /** Reports whether a workload was stopped permanently. */
   isStopped(id: string): boolean;
+  /** Returns the generation of a workload's copy on its node; undefined if that copy has ended or is being stopped. */
+  generation(workload: Pick<Movable, "id" | "nodeId">): number | undefined;
   /** Returns the workloads of a node. */
   on(nodeId: string): Movable[];
   /** Returns the complete spawn request of a workload, including secrets. */
@@ -166,7 +168,9 @@ export class Mover {
       if (node.tookVolumes) yield { id, step: "started", node: node.name };
       else yield* this.#awaitHealth(workload, node, options);
       yield { id, step: "stopping", node: nodeName };
-      const generation = workload.generation + 1;
+      // The old copy may have restarted during the wait. After a transfer of volumes it does not.
+      const latest = node.tookVolumes ? undefined : this.#parts.generation(workload);
+      const generation = (latest ?? workload.generation) + 1;
       const isStopped = await this.#parts.evict(workload, { generation, signal, by });
       if (isStopped) throw refusal(id, "not-found", STOPPED);
       const crash = node.tookVolumes
@@ -206,7 +210,9 @@ export class Mover {
       reason = await this.#parts.illness(id, { nodeId: node.id, minUptimeMs, signal });
     } finally {
       // Also reached if the caller stops reading the steps.
-      if (reason !== undefined && !(signal.aborted && keepsNewCopy?.())) {
+      const isKept = reason === undefined || (signal.aborted && keepsNewCopy?.());
+      // Without the old copy, the new one is all that is left of the workload.
+      if (!isKept && this.#parts.generation(workload) !== undefined) {
         // Each restart has increased the generation of the new copy. It would replace the old one if it continued to run.
         const all = { generation: Number.MAX_SAFE_INTEGER, signal: new AbortController().signal, by };
         await this.#parts.evict({ ...workload, nodeId: node.id }, all).catch((error) => {
@@ -224,9 +230,7 @@ export class Mover {
     await this.#parts.cordon(node, cordoned, options);
   }
 
-  /**
-   * Cordons a node and moves all its workloads. Workloads that cannot be moved stay and are reported as "failed".
-   */
+  /** Cordons a node and moves all its workloads. Workloads that cannot be moved stay and are reported as "failed". */
   async *drain(node: string, options: MoveOptions): AsyncGenerator<MoveStep> {
     checkUptime(options);
     const nodeId = this.#parts.node(node).id;

@@ -30,6 +30,7 @@ function scene(node: MoverParts["node"], parts: Partial<MoverParts> = {}) {
     isStopped: () => false,
     find: () => WEB,
     node,
+    generation: () => WEB.generation,
     on: () => [WEB],
     request: () => Promise.resolve(create(VmSpawnRequestSchema)),
     place(_request, { to }) {
@@ -92,6 +93,16 @@ Deno.test("a move whose steps are no longer read removes the next copy, unless i
     }
     assert.deepEqual(deeds.slice(1).map((deed) => deed.slice(0, 12)), isKept ? [] : ["evict from b"]);
   }
+});
+
+Deno.test("a move never ends the only copy, and ends an old one that has restarted", async () => {
+  const node = () => ({ id: "b", name: "name-b" });
+  const alone = scene(node, { illness: () => Promise.resolve("exit code 1"), generation: () => undefined });
+  await assert.rejects(alone.move(), /exit code 1/);
+  assert.deepEqual(alone.deeds, ["place on b"]);
+  const restarted = scene(node, { generation: () => 7 });
+  await restarted.move();
+  assert.deepEqual(restarted.deeds, ["place on b", "evict from a what is older than 8"]);
 });
 
 Deno.test("a workload that crashes after its volumes have moved is not stopped", async () => {
