@@ -12,7 +12,6 @@ Deno.test("a database continues with its backup when its node is lost, which kee
   await n1.load(image, IMAGE);
   const backup = ["--volume", `pg:${DATA}`, "--backup", "every=1h,copies=2,restore-after=1s"];
   const { id } = JSON.parse(await n1.ok(...SPAWN, ...backup));
-  await n3.load(image, IMAGE);
   const table = new Table(n1, id);
   await table.create();
   await table.insert();
@@ -21,9 +20,14 @@ Deno.test("a database continues with its backup when its node is lost, which kee
   await n1.ok("exec", id, "psql", "-qc", "create table newer ()");
   const backupAt = async () => (await findOn(n2, id) as { backupAt?: string } | undefined)?.backupAt;
   await cluster.until("n2 knows the backup", async () => await backupAt() !== undefined);
+  // Only n1 has loaded the image, and no registry has it.
+  for (const agent of [n2, n3]) {
+    await cluster.until(`${agent.name} has the image`, async () => {
+      return (await agent.ok("image", "list", "--json")).includes(image.manifest.digest);
+    });
+  }
 
   await cluster.lan.cut([0], [1, 2]);
-  // Usually on n3, which has the image. If n3 does not answer in time, n2 copies the image.
   let node: string | undefined;
   await cluster.until("it runs on another node", async () => {
     const found = await findOn(n2, id);
