@@ -10,12 +10,25 @@ import {
   talkWebSocket,
   upgraded,
 } from "./echo_workload.ts";
+import { fakeSystemd } from "./fake_systemd.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { findOn, listOn, LiveCluster, memberOf, step } from "./live_cluster.ts";
 import { Load } from "./load.ts";
 import { type Refusal, refuses } from "./refusals.ts";
 
+/** An application with a service on every node, and one whose image only a single node needs. */
+const SHOP = `
+x-service: &service
+  cpus: 0.1
+  healthcheck: { test: [CMD, "true"] }
+  stop_signal: SIGKILL
+services:
+  web: { <<: *service, image: test/web:1, ports: ["8080:8080"], deploy: { replicas: 3 } }
+  worker: { <<: *service, image: test/worker:1 }
+`;
+
 Deno.test("workloads are placed, controlled, moved and drained on three agents", async (test) => {
+  await using stack = new AsyncDisposableStack();
   await using cluster = await LiveCluster.start(3, {
     flags: ["--profile", "lan"],
     flagsOf: (i) => [
@@ -38,6 +51,10 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
   /** Waits until all nodes know that `web` is on `node`; from then on any of them can control it. */
   const knownOn = (node: string) =>
     everywhere(`it is on ${node}`, async (agent) => (await findOn(agent, web))?.node === node);
+  /** Returns the nodes on which the replicas of a service run. */
+  const nodesOf = async (service: string) =>
+    (await listOn(n1)).filter(({ name, status }) => name.startsWith(service) && status === "running")
+      .map(({ node }) => node).sort();
   let web = "";
 
   await step(test, "rule 6: constraints, spread and --node determine the node", async () => {
@@ -477,4 +494,41 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
       await isBack();
     },
   );
+
+  await step(
+    test,
+    "replicas are spread, and all nodes get a loaded image that one of them runs",
+    async () => {
+      const worker = busyboxImage({ text: "worker" });
+      await n1.load(worker, "test/worker:1");
+      await Deno.writeTextFile(`${n1.dir}/compose.yaml`, SHOP);
+      await n1.ok("deploy", "--file", `${n1.dir}/compose.yaml`, "--project-name", "shop");
+      assert.deepEqual(await nodesOf("shop/web"), ["n1", "n2", "n3"]);
+      await everywhere("the image is present", async (agent) => {
+        return (await agent.ok("image", "list", "--json")).includes(worker.manifest.digest);
+      });
+    },
+  );
+
+  await step(test, "a machine that shuts down hands its replicas over, and no request fails", async () => {
+    const setSystemState = await fakeSystemd(n3, stack);
+    await n3.end("SIGTERM");
+    await n3.run();
+    await cluster.isWhole();
+    await using load = new Load([n1.host, n2.host], "shop.example.com");
+    await load.until(20);
+    await setSystemState("stopping");
+    assert.equal(await n3.end("SIGTERM"), 0);
+    await load.until(20);
+    assert.deepEqual((await load.end()).failures, []);
+    assert.match((await nodesOf("shop/web")).join(), /^n1,n[12],n2$/);
+    await setSystemState("running");
+    await n3.run();
+    await cluster.isWhole();
+    await everywhere(
+      "n3 takes workloads",
+      async (agent) => (await listedMembers(agent)).every(({ cordoned }) => !cordoned),
+    );
+    assert.equal((await n3.inventory()).containers.length, 1, "the workload with --node has stayed");
+  });
 });

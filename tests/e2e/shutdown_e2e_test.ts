@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { removeIfEmpty } from "../../runtime/containerd/shim_cgroup.ts";
 import { busyboxImage } from "../support/images.ts";
 import { until } from "../support/until.ts";
+import { fakeSystemd } from "./fake_systemd.ts";
 import { LiveAgent } from "./live_agent.ts";
 
 /** Each service notes its start, its readiness and its stop in one file. Both take a moment, so that a wrong order shows. */
@@ -31,14 +31,7 @@ const STARTS = ["db starts", "db ready", "web starts", "web ready"];
 Deno.test("workloads stop with the machine, but not with the agent", async (t) => {
   await using stack = new AsyncDisposableStack();
   await using agent = await LiveAgent.prepare();
-  stack.defer(() => removeIfEmpty(`${agent.namespace}-shims`));
-  const socket = `${agent.dir}/notify`;
-  stack.adopt(Deno.listenDatagram({ transport: "unixpacket", path: socket }), (systemd) => systemd.close());
-  await Deno.mkdir(`${agent.dir}/bin`);
-  const setSystemState = (state: string) =>
-    Deno.writeTextFile(`${agent.dir}/bin/systemctl`, `#!/bin/sh\necho ${state}\n`, { mode: 0o755 });
-  await setSystemState("running");
-  agent.wrapper = ["env", `NOTIFY_SOCKET=${socket}`, `PATH=${agent.dir}/bin:${Deno.env.get("PATH")}`];
+  const setSystemState = await fakeSystemd(agent, stack);
   await agent.run();
   await agent.load(busyboxImage(), "box:1");
   await Deno.writeTextFile(`${agent.dir}/compose.yaml`, COMPOSE);
