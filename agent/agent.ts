@@ -2,6 +2,8 @@ import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.t
 import { imageStore, type ImageStoreParts, openRuntime } from "../runtime/mod.ts";
 import { Ballast } from "../runtime/ballast.ts";
 import { hasContainers } from "../runtime/traces.ts";
+import { WatchdogFence } from "../runtime/container/fence.ts";
+import { shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import { shortenPacketThreads } from "../runtime/deno/time_slices.ts";
 import type { Log } from "../runtime/log.ts";
@@ -120,6 +122,8 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   ]);
   runtimeCheck.start(options.onRuntimeResult);
   const access = own.access = new GuestAccess({ networks, log });
+  const cgroup = options.isService ? shimCgroup(config.containerdNamespace) : undefined;
+  const fence = new WatchdogFence({ ...config, cgroup });
   const node = stack.use(
     await startNode(
       config,
@@ -127,6 +131,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         engine,
         runtimeCheck,
         images,
+        fence,
         proxy,
         networks,
         nameServer,

@@ -29,7 +29,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       finish(await volumeBackup(name, options, io));
     });
   clientCommand(volume, "restore").description("create a new volume from a backup")
-    .argument("<name>", "of the volume that was backed up")
+    .argument("<name>", "or id of the volume that was backed up")
     .addOption(parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseTime))
     .option(
       "--as <name>",
@@ -40,6 +40,13 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     .action(async (name, options) => {
       const { volumeRestore } = await import("./commands/backup.ts");
       finish(await volumeRestore(name, options, io));
+    });
+  clientCommand(volume, "acknowledge").description("end the announcement that a volume was restored")
+    .argument("<name>", "of the volume")
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { volumeAcknowledge } = await import("./commands/volume.ts");
+      finish(await volumeAcknowledge(name, options, io));
     });
   clientCommand(volume, "remove").alias("rm").description("delete a volume and its data")
     .argument("<name>", "of the volume")

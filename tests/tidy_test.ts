@@ -59,6 +59,7 @@ const AGENT_ORDER: readonly string[] = [
   "discovery",
   "cluster",
   "workloads",
+  "volumes",
   "secrets",
   "members",
   "peer",
@@ -188,8 +189,8 @@ Deno.test("the policy engine has no side effects", () => {
   );
 });
 
-Deno.test("the cores of applications, the cluster and records are synchronous and have no side effects", () => {
-  const cores = code.filter(({ path }) => /^agent\/(apps|cluster|records)\/core\//.test(path));
+Deno.test("the cores of the agent are synchronous and have no side effects", () => {
+  const cores = code.filter(({ path }) => /^agent\/(apps|cluster|records|volumes)\/core\//.test(path));
   assert.ok(cores.length > 0);
   const wrong = cores.filter(({ text }) =>
     IMPURE.test(withoutComments(text)) || /\bawait\b/.test(withoutComments(text))

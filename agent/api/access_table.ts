@@ -148,6 +148,7 @@ export const ACCESS: Readonly<Record<string, AccessRule>> = {
   // Denied to tokens with a scope, because volume names can reveal workloads outside it.
   "VolumeService/List": read,
   "VolumeService/Remove": changes("operate", "name", "node"),
+  "VolumeService/Acknowledge": changes("operate", "name"),
   "VolumeService/Export": { role: "operate", recorded: { fields: ["name", "node"], isSession: true } },
   "VolumeService/Import": { role: "operate", recorded: { fields: ["name", "node"], isSession: true } },
 

@@ -1,13 +1,15 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import { BackupService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
+import { findBackedUp } from "../backups/backed_up_volume.ts";
+import type { BackupRecords } from "../backups/backup_records.ts";
 import type { Backups } from "../backups/backups.ts";
 import type { Restorer } from "../backups/restorer.ts";
 import type { VolumeRepositories } from "../backups/volume_repositories.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { onBehalfOf } from "../peer/on_behalf.ts";
-import type { VolumeRecords } from "../workloads/volume_records.ts";
+import type { Registers } from "../volumes/registers.ts";
 import { clientName } from "./principal.ts";
 
 /** Dependencies of {@linkcode localBackups}. */
@@ -16,11 +18,13 @@ export interface LocalBackupsParts {
   backups: Pick<Backups, "backUp">;
   restorer: Pick<Restorer, "restore">;
   repositories: Pick<VolumeRepositories, "removeAll">;
+  backupRecords: Pick<BackupRecords, "hasKey">;
+  registers: Pick<Registers, "records" | "publish">;
 }
 
 /** Returns the backup service for calls from other nodes. It covers only this node's volumes. */
 export function localBackups(
-  { nodeName, backups, restorer, repositories }: LocalBackupsParts,
+  { nodeName, backups, restorer, repositories, backupRecords, registers }: LocalBackupsParts,
 ): ServiceImpl<typeof BackupService> {
   return {
     async create({ volume }, { signal }) {
@@ -33,7 +37,10 @@ export function localBackups(
       return { volume: restored.name, node: nodeName, atMs: BigInt(restored.atMs) };
     },
     async removeAll({ volume }) {
-      await repositories.removeAll(volume);
+      const action = "delete the backups of";
+      const found = findBackedUp(volume, { volumeRecords: registers.records, backupRecords, action });
+      await repositories.removeAll(found);
+      await registers.publish(found.id);
       return {};
     },
   };
@@ -44,17 +51,16 @@ export interface ClusterBackupsParts extends LocalBackupsParts {
   nodeId: string;
   view: Pick<ClusterView, "nodeId">;
   network: Pick<PeerNetwork, "client">;
-  volumeRecords: Pick<VolumeRecords, "holders">;
 }
 
 /** Returns the backup service for clients. It forwards each call to the volume's node. */
 export function clusterBackups(parts: ClusterBackupsParts): ServiceImpl<typeof BackupService> {
-  const { nodeId: selfId, view, network, volumeRecords } = parts;
+  const { nodeId: selfId, view, network, registers } = parts;
   const local = localBackups(parts);
   return {
     async create(request, context) {
       const { volume, node } = request;
-      const holders = volumeRecords.holders(volume);
+      const holders = registers.records.holders(volume);
       if (holders.length > 1 && node === "") {
         const names = holders.map(({ nodeName }) => nodeName).join(" and ");
         throw refusal("precondition", volume, `${names} have one each; choose with --node`);

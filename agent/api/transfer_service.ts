@@ -7,7 +7,7 @@ import { volumeSize } from "../../runtime/volumes/volume_size.ts";
 import type { Command } from "../beacon/signed_command.ts";
 import { Slots } from "../lib/slots.ts";
 import { callerOf, type PeerNetwork } from "../peer/mod.ts";
-import type { NodeVolumes } from "../workloads/node_volumes.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Successor } from "../workloads/transfer/successor.ts";
 import { requireSigned, type SignedCallParts } from "./signed_calls.ts";
@@ -26,7 +26,7 @@ export interface TransferServiceParts extends SignedCallParts {
     WorkloadManager,
     "get" | "volumes" | "volumesOf" | "sharingWith" | "hold" | "renewHold" | "give"
   >;
-  volumes: Pick<NodeVolumes, "accept">;
+  volumes: Pick<NodeVolumes, "handover">;
   network: Pick<PeerNetwork, "streams">;
 }
 
@@ -48,6 +48,7 @@ export function transferService(parts: TransferServiceParts): ServiceImpl<typeof
       return {
         volumes: await Promise.all(found.map(async ({ path, ...volume }) => ({
           ...volume,
+          ...await volumes.handover.describe(volume.name, signal),
           sizeBytes: BigInt(await volumeSize(path, signal)),
         }))),
       };
@@ -80,7 +81,7 @@ export function transferService(parts: TransferServiceParts): ServiceImpl<typeof
       return { given: await manager.give(id, successor) };
     },
     async accept({ names }, context) {
-      return { names: await volumes.accept(names, callerOf(context).nodeId) };
+      return { names: await volumes.handover.accept(names, callerOf(context).nodeId) };
     },
   };
 }

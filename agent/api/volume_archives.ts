@@ -13,7 +13,7 @@ import { Slots } from "../lib/slots.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { onBehalfOf } from "../peer/on_behalf.ts";
 import type { Claims } from "../placement/claims.ts";
-import type { NodeVolumes } from "../workloads/node_volumes.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { clientName } from "./principal.ts";
 
@@ -62,7 +62,7 @@ export function localArchives({ nodeName, manager, volumes }: LocalArchivesParts
           throw refusal("import", name, reasonOf(cause));
         });
       };
-      await volumes.create({ name, workload: "", target: "" }, { fill });
+      await volumes.create(name, { workload: "", target: "", fill });
       return { node: nodeName };
     },
   };

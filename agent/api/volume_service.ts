@@ -14,12 +14,12 @@ import { isAnonymous, isOfSlot } from "../../runtime/volumes/names.ts";
 import { listBackups, type ListedBackup } from "../backups/backup_list.ts";
 import type { BackupRecords } from "../backups/backup_records.ts";
 import type { RepositoryNodes } from "../backups/repository_nodes.ts";
-import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { NO_TIMEOUT } from "../peer/client.ts";
 import { onBehalfOf } from "../peer/on_behalf.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import type { VolumeRecords } from "../workloads/volume_records.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { askNodes } from "./ask_nodes.ts";
 import { clientName } from "./principal.ts";
 import {
@@ -33,12 +33,15 @@ type Volumes = ServiceImpl<typeof VolumeService>;
 
 /** Dependencies of {@linkcode localVolumes}. */
 export interface LocalVolumesParts extends LocalArchivesParts {
+  nodeId: string;
   manager: Pick<WorkloadManager, "volumes" | "removeVolume">;
+  volumes: LocalArchivesParts["volumes"] & Pick<NodeVolumes, "giveUp" | "restores">;
+  volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers">;
 }
 
 /** Returns the volume service for calls from other nodes. It covers only this node's volumes. */
 export function localVolumes(parts: LocalVolumesParts): Volumes {
-  const { nodeName, manager } = parts;
+  const { nodeId, nodeName, manager, volumeRecords } = parts;
   return {
     ...localArchives(parts),
     async list({ name, sizes }, { signal }) {
@@ -48,6 +51,8 @@ export function localVolumes(parts: LocalVolumesParts): Volumes {
         volumes.push(create(VolumeSchema, {
           ...volume,
           node: nodeName,
+          nodeId,
+          restoredAtMs: BigInt(volumeRecords.get(volume.id)?.restoredAtMs ?? 0),
           anonymous: isAnonymous(volume.name) || isOfSlot(volume.name),
           createdAtMs: BigInt(createdAtMs),
           usedBy,
@@ -64,7 +69,15 @@ export function localVolumes(parts: LocalVolumesParts): Volumes {
       if (volume.path === undefined && !lost) {
         throw refusal("remove", name, "its data is missing on its node; --lost gives it up");
       }
-      await manager.removeVolume(name);
+      if (volume.path === undefined && volume.usedBy === undefined) {
+        await parts.volumes.giveUp({ id: volume.id, name, nodeId });
+      } else await manager.removeVolume(name);
+      return {};
+    },
+    async acknowledge({ name }) {
+      const registers = volumeRecords.registers(name).filter(({ holder }) => holder !== "");
+      if (registers.length === 0) throw notFound(name);
+      for (const register of registers) await parts.volumes.restores.acknowledge(register);
       return {};
     },
   };
@@ -73,15 +86,21 @@ export function localVolumes(parts: LocalVolumesParts): Volumes {
 /** Dependencies of {@linkcode clusterVolumes}. */
 export interface ClusterVolumesParts extends LocalVolumesParts, Omit<ClusterArchivesParts, "local" | "find"> {
   core: Pick<ClusterCore, "nodes">;
-  volumeRecords: Pick<VolumeRecords, "holders" | "remove">;
   backupRecords: BackupRecords;
   repositoryNodes: Pick<RepositoryNodes, "catalogs">;
 }
 
 /** Returns the volume service for clients. It covers the volumes of all nodes. */
 export function clusterVolumes(parts: ClusterVolumesParts): Volumes {
-  const { core, view, network, volumeRecords } = parts;
+  const { core, network, volumeRecords } = parts;
   const local = localVolumes(parts);
+  /** Returns the backups of all volumes that have or had a name, or of all volumes, by volume id. */
+  const backupsByName = async (name: string, signal: AbortSignal) => {
+    if (name === "") return await listBackups(parts, { signal });
+    const ids = isAnonymous(name) ? [name] : volumeRecords.registers(name).map(({ id }) => id);
+    const found = await Promise.all(ids.map((volume) => listBackups(parts, { volume, signal })));
+    return new Map(found.flatMap((backups) => [...backups]));
+  };
   const list: Volumes["list"] = async (request, context) => {
     const response = create(ListVolumesResponseSchema);
     const answered = new Set<string>();
@@ -100,43 +119,53 @@ export function clusterVolumes(parts: ClusterVolumesParts): Volumes {
     });
     for (const holder of volumeRecords.holders(request.name || undefined)) {
       if (answered.has(holder.nodeId)) continue;
-      const { name, nodeName: node, createdAtMs } = holder;
+      // During a move, another node can hold the volume already.
+      if (response.volumes.some(({ id }) => id === holder.id)) continue;
+      const { id, name, nodeId, nodeName: node } = holder;
+      const times = { createdAtMs: BigInt(holder.createdAtMs), restoredAtMs: BigInt(holder.restoredAtMs) };
       const problem = "its node is unreachable";
-      response.volumes.push(create(VolumeSchema, { name, node, createdAtMs: BigInt(createdAtMs), problem }));
+      response.volumes.push(create(VolumeSchema, { id, name, node, nodeId, ...times, problem }));
     }
-    const { signal } = context;
-    const backups = await listBackups(parts, { volume: request.name || undefined, signal });
-    for (const volume of response.volumes) volume.backups = messagesOf(backups.get(volume.name));
-    for (const [name, left] of backups) {
-      if (response.volumes.some((volume) => volume.name === name)) continue;
+    const backups = await backupsByName(request.name, context.signal);
+    for (const volume of response.volumes) volume.backups = messagesOf(backups.get(volume.id));
+    for (const [id, left] of backups) {
+      if (response.volumes.some((volume) => volume.id === id)) continue;
+      const name = volumeRecords.get(id)?.name ?? id;
       response.volumes.push(
-        create(VolumeSchema, { name, backups: messagesOf(left), problem: "only backups exist" }),
+        create(VolumeSchema, { id, name, backups: messagesOf(left), problem: "only backups exist" }),
       );
     }
     response.volumes.sort((a, b) => a.name < b.name || (a.name === b.name && a.node < b.node) ? -1 : 1);
     return response;
   };
   /** Returns the node of the volume with this name, see {@linkcode ClusterArchivesParts.find}. */
-  const find: ClusterArchivesParts["find"] = async (action, request, context) => {
+  const find = async (...[action, request, context]: Parameters<ClusterArchivesParts["find"]>) => {
     const { name } = request;
     const found = (await list({ $typeName: "hypercore.v1.ListVolumesRequest", name, sizes: false }, context))
       .volumes as Volume[];
-    const wanted = request.node === "" ? undefined : nodeName(view, request.node);
-    const volumes = found.filter(({ node }) => node !== "" && (wanted === undefined || node === wanted));
+    const volumes = found.filter(({ node, nodeId }) =>
+      node !== "" && ["", node, nodeId].includes(request.node)
+    );
     if (volumes.length === 0) throw notFound(name);
     if (volumes.length > 1) {
       const nodes = volumes.map(({ node }) => node).join(" and ");
       throw refusal(action, name, `${nodes} have one each; choose with --node`);
     }
-    const [{ node }] = volumes;
-    return { node, live: core.nodes().find((each) => each.name === node && each.life === "live") };
+    const [{ id, node, nodeId }] = volumes;
+    return {
+      id,
+      node,
+      nodeId,
+      live: core.nodes().find((each) => each.id === nodeId && each.life === "live"),
+    };
   };
   return {
     ...clusterArchives({ ...parts, local, find }),
     list,
+    acknowledge: local.acknowledge,
     async remove(request, context) {
       const { name, lost } = request;
-      const { node, live } = await find("remove", request, context);
+      const { id, node, nodeId, live } = await find("remove", request, context);
       if (live?.isSelf) return await local.remove(request, context);
       if (live !== undefined) {
         const headers = onBehalfOf(clientName(context));
@@ -150,9 +179,7 @@ export function clusterVolumes(parts: ClusterVolumesParts): Volumes {
         const reason = `node "${node}" is unreachable; if it does not return, --lost gives its data up`;
         throw refusal("remove", name, reason);
       }
-      for (const holder of volumeRecords.holders(name).filter((each) => each.nodeName === node)) {
-        await volumeRecords.remove(holder);
-      }
+      await parts.volumes.giveUp({ id, name, nodeId });
       return {};
     },
   };
@@ -160,16 +187,6 @@ export function clusterVolumes(parts: ClusterVolumesParts): Volumes {
 
 function messagesOf(backups: readonly ListedBackup[] = []): VolumeBackup[] {
   return backups.map((backup) => create(VolumeBackupSchema, backup));
-}
-
-/** Returns the name of a node, or its id if the node has left the cluster. */
-function nodeName(view: Pick<ClusterView, "node">, node: string): string {
-  try {
-    return view.node(node).name;
-  } catch (error) {
-    if (error instanceof RuntimeError && error.code === "not-found") return node;
-    throw error;
-  }
 }
 
 function notFound(name: string): RuntimeError {

@@ -20,14 +20,14 @@ function scene(nodes: number) {
     core: { nodes: () => names.map((id) => ({ id, name: id, life: "live", kind: "hypercore" })) },
     network: {
       client: (_service: unknown, id: string) => ({
-        list: () => Promise.resolve({ volumes: [{ name: `v-${id}`, node: id }] }),
+        list: () => Promise.resolve({ volumes: [{ id: `v-${id}`, name: `v-${id}`, node: id, nodeId: id }] }),
         remove(_request: unknown, { timeoutMs }: CallOptions) {
           deadlines.push(timeoutMs);
           return Promise.resolve({});
         },
       }),
     },
-    volumeRecords: { holders: () => [] },
+    volumeRecords: { holders: () => [], registers: () => [] },
     backupRecords: { places: () => names.map((nodeId) => ({ nodeId, volume: `v-${nodeId}` })) },
     repositoryNodes: {
       async catalogs(id: string) {

@@ -11,7 +11,7 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import type { RequestFinder } from "../placement/request_finder.ts";
 import { parseImage } from "../workloads/parse_spawn.ts";
-import type { VolumeRecords } from "../workloads/volume_records.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { applicationAddresses } from "./app_addresses.ts";
 import type { AppClaims } from "./app_claims.ts";
 import type { AppStore } from "./app_store.ts";

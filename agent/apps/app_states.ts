@@ -15,7 +15,7 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import { pinnedFolders } from "../workloads/folders.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
-import type { VolumeRecords } from "../workloads/volume_records.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import type { AppUrls } from "./app_urls.ts";
 import { changesBetween } from "./core/plan.ts";
@@ -94,6 +94,11 @@ export class AppStates {
       ready: replicaIds.filter(isReady).length,
       workloadIds: replicaIds,
       volumes: Object.fromEntries([...holders.map(({ name, nodeName }) => [name, nodeName]), ...folders]),
+      restoredAtMs: Object.fromEntries(
+        holders.filter(({ restoredAtMs }) => restoredAtMs > 0).map((
+          each,
+        ) => [each.name, BigInt(each.restoredAtMs)]),
+      ),
     });
   }
 

@@ -2,7 +2,7 @@ import type { Plan, Service, ServiceRelease } from "../../proto/gen/hypercore/v1
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { applicationId } from "../placement/uniqueness.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
-import type { VolumeHolder, VolumeRecords } from "../workloads/volume_records.ts";
+import type { VolumeHolder, VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
 import { slotId } from "./core/slot_id.ts";
 

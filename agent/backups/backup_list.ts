@@ -22,7 +22,7 @@ export interface BackupListParts {
 }
 
 /**
- * Returns the backups of one volume or of all volumes, grouped by volume name and ordered from oldest to newest. Omits backups on
+ * Returns the backups of one volume or of all volumes, grouped by volume id and ordered from oldest to newest. Omits backups on
  * nodes that do not respond.
  */
 export async function listBackups(

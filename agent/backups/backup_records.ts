@@ -15,6 +15,7 @@ export interface RepositoryKey {
 
 /** A node that stores backups of a volume. */
 export interface BackupPlace {
+  /** Id of the volume. */
   volume: string;
   nodeId: string;
   nodeName: string;
@@ -23,7 +24,7 @@ export interface BackupPlace {
 /**
  * Records about backups: `backup/VOLUME@NODE_ID` for each node that stores backups of a volume, and `backup-key/VOLUME`
  * with the password that decrypts them. The password is not derived from the cluster's keys, so backups remain readable
- * after a key rotation.
+ * after a key rotation. Volumes are given by their id, so the backups of a removed one never pass to a new one with its name.
  */
 export class BackupRecords {
   readonly #records: Pick<Records, "get" | "list" | "open" | "put" | "remove">;
@@ -42,6 +43,10 @@ export class BackupRecords {
     const { password } = fromBinary(BackupKeySchema, this.#records.open(record));
     const keyId = createHash("sha256").update(password).digest("hex").slice(0, 16);
     return { repository: `${volume}@${keyId}`, password };
+  }
+
+  hasKey(volume: string): boolean {
+    return this.#records.get(`${KEY_PREFIX}${volume}`) !== undefined;
   }
 
   /** Creates the password for the backups of a volume. Throws `precondition` if another member has created one in the meantime. */

@@ -3,6 +3,7 @@ import { RuntimeError } from "../../runtime/errors.ts";
 import { KeyedLock } from "../../runtime/keyed_lock.ts";
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import {
   type BackupPlan,
   DEFAULT_BACKUPS,
@@ -16,7 +17,6 @@ import type { BackupRecords } from "./backup_records.ts";
 import { BackupSchedule, type Scheduled } from "./backup_schedule.ts";
 import { MAX_DATE_MS, newestBackup } from "./catalog.ts";
 import { backUpConsistently } from "./consistent_backup.ts";
-import type { LostVolumes } from "./lost_volumes.ts";
 import type { Restic } from "./restic.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
 
@@ -30,7 +30,7 @@ export interface BackupsParts {
   repositories: VolumeRepositories;
   backupRecords: Pick<BackupRecords, "key" | "places">;
   restic: Restic;
-  lostVolumes: Pick<LostVolumes, "rename">;
+  volumes: Pick<NodeVolumes, "confirm">;
   nowMs: () => number;
   log: Log;
 }
@@ -91,7 +91,7 @@ export class Backups implements AsyncDisposable {
       return await this.#backUpWorkload(workload, plan, signal);
     }
     // Without a backup plan, all earlier backups are kept, on as many nodes as before.
-    const copies = Math.min(MAX_BACKUP_COPIES, Math.max(1, backupRecords.places(name).length));
+    const copies = Math.min(MAX_BACKUP_COPIES, Math.max(1, backupRecords.places(volume.id).length));
     const manual = { ...DEFAULT_BACKUPS, copies, keep: MAX_KEPT_BACKUPS };
     return await this.#run([volume], { workload, plan: manual, signal });
   }
@@ -109,7 +109,6 @@ export class Backups implements AsyncDisposable {
     while (!signal.aborted) {
       const { nowMs, log } = this.#parts;
       try {
-        await this.#parts.lostVolumes.rename();
         const all = this.#scheduled();
         const ids = new Set(all.map(({ id }) => id));
         for (const key of this.#incomplete.keys()) if (!ids.has(key)) this.#incomplete.delete(key);
@@ -131,7 +130,7 @@ export class Backups implements AsyncDisposable {
     try {
       const volumes = await manager.volumes();
       await restic.cleanCache(
-        new Set(volumes.flatMap(({ name }) => backupRecords.key(name)?.repository ?? [])),
+        new Set(volumes.flatMap(({ id }) => backupRecords.key(id)?.repository ?? [])),
       );
     } catch (error) {
       log.warn("cannot clean the cache of backups", { reason: reasonOf(error) });
@@ -157,8 +156,8 @@ export class Backups implements AsyncDisposable {
     let newestMs: number | undefined = Infinity;
     let isUrgent = false;
     try {
-      for (const name of volumeNames(workload.spec.mounts)) {
-        const catalogs = await repositories.catalogs(name, this.#closing.signal);
+      for (const volume of await this.#volumesOf(workload)) {
+        const catalogs = await repositories.catalogs(volume.id, this.#closing.signal);
         const remote = catalogs.filter(({ place }) => place.nodeId !== nodeId);
         isUrgent ||= remote.length < catalogs.length;
         const times = remote.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0));
@@ -190,10 +189,9 @@ export class Backups implements AsyncDisposable {
 
   async #backUpWorkload(workload: Workload, plan: BackupPlan, signal: AbortSignal): Promise<CompletedBackup> {
     const { manager } = this.#parts;
-    const { id, spec } = workload;
+    const { id } = workload;
     try {
-      const names = volumeNames(spec.mounts);
-      const volumes = (await manager.volumes()).filter(({ name }) => names.includes(name));
+      const volumes = await this.#volumesOf(workload);
       const backup = await this.#run(volumes, { workload, plan, signal });
       manager.backedUp(id, { atMs: backup.atMs, problem: "" });
       return backup;
@@ -201,6 +199,16 @@ export class Backups implements AsyncDisposable {
       if (!this.#closing.signal.aborted) manager.backedUp(id, { problem: reasonOf(error) });
       throw error;
     }
+  }
+
+  /** Returns the named volumes of a workload. Throws `precondition` if this node no longer holds one of them. */
+  async #volumesOf({ spec }: Workload): Promise<NodeVolume[]> {
+    const all = await this.#parts.manager.volumes();
+    return Array.from(new Set(volumeNames(spec.mounts)), (name) => {
+      const volume = all.find((each) => each.name === name);
+      if (volume !== undefined) return volume;
+      throw new RuntimeError("precondition", `Cannot back up volume "${name}": this node does not hold it`);
+    });
   }
 
   /** Backs up several volumes as of the same point in time. `workload` is the workload that uses them, if any. */
@@ -252,6 +260,8 @@ export class Backups implements AsyncDisposable {
       ...(workload !== undefined && { whilePaused: (work) => manager.whilePaused(workload.id, work) }),
     });
     if (workload === undefined) await this.#requireUnused(volumes);
+    // A backup of an outdated copy would count as the newest one.
+    for (const { name } of volumes) await this.#parts.volumes.confirm(name, signal);
     // Retention and restores order backups by their time, so it must increase even if a clock was ahead.
     const newestMs = Math.max(...open.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0)));
     const atMs = Math.max(clockMs, Math.min(newestMs + 1, MAX_DATE_MS));

@@ -53,7 +53,8 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
     addPlace: (place: BackupPlace) => Promise.resolve(void places.set(place.nodeId, place)),
     removePlace: ({ nodeId }: BackupPlace) => Promise.resolve(void places.delete(nodeId)),
   };
-  const parts = { backupRecords, restic, nowMs: () => nowMs++, log: silentLog };
+  const volumes = { confirm: () => Promise.resolve() };
+  const parts = { backupRecords, restic, volumes, nowMs: () => nowMs++, log: silentLog };
   const repositories = new VolumeRepositories({
     ...parts,
     nodeId: "n1",
@@ -89,7 +90,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
       remove: (nodeId: string) => Promise.resolve(void catalogs.delete(nodeId)),
     },
   } as unknown as VolumeRepositoriesParts);
-  const volume = { name: "pg", path: "/pg/data", createdAtMs: 1, workload: "", target: "" };
+  const volume = { id: "pg", name: "pg", path: "/pg/data", createdAtMs: 1, workload: "", target: "" };
   const manager = { volumes: () => Promise.resolve([volume]) };
   const backups = new Backups({ ...parts, repositories, manager } as unknown as BackupsParts);
   const stored = () => {
@@ -97,7 +98,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
       return [id, catalog.backups.map(({ snapshot }) => snapshot)];
     }));
   };
-  return { backups, catalogs, stored, silent, pass: (ms: number) => nowMs += ms };
+  return { backups, catalogs, stored, silent, volumes, pass: (ms: number) => nowMs += ms };
 }
 
 Deno.test("a retry replaces the backup whose second copy failed", async () => {
@@ -111,6 +112,14 @@ Deno.test("a retry replaces the backup whose second copy failed", async () => {
   await backups.backUp("pg", signal);
   await backups.backUp("pg", signal);
   assert.deepEqual(stored().n2, ["4", "5"]);
+});
+
+Deno.test("a copy that is outdated by the end of its backup adds none", async () => {
+  const { backups, stored, volumes } = scene(["n2"]);
+  await backups.backUp("pg", signal);
+  volumes.confirm = () => Promise.reject(new Error('it is on node "n3" now'));
+  await assert.rejects(backups.backUp("pg", signal), /is on node "n3" now/);
+  assert.deepEqual(stored(), { n2: ["1"] });
 });
 
 Deno.test("a backup after the clock was set back counts as the newest", async () => {
@@ -188,6 +197,7 @@ Deno.test("all volumes of a workload get a new backup before earlier ones are re
         return { isComplete: true, snapshots: ["1"] };
       },
     },
+    volumes: { confirm: () => Promise.resolve() },
     nowMs: Date.now,
   } as unknown as BackupsParts);
   try {

@@ -2,37 +2,19 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { BackupSchema } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { BackupSchedule } from "./backup_schedule.ts";
-import { expiredBackups, FORMER_VOLUME_MS, newestBackup } from "./catalog.ts";
+import { expiredBackups, newestBackup } from "./catalog.ts";
 import { choosePlaces } from "./choose_places.ts";
 import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, MAX_CONCURRENT_BACKUPS, REPLACE_PLACE_MS } from "./limits.ts";
 
-Deno.test("the newest backups are kept, and those of a former volume for a time", () => {
-  const backup = (snapshot: string, atMs: number, created: number) =>
-    create(BackupSchema, { snapshot, atMs: BigInt(atMs), volumeCreatedAtMs: BigInt(created) });
-  const backups = [backup("old", 1, 1), backup("a", 10, 2), backup("b", 30, 2), backup("c", 20, 2)];
-  const expired = (keep: number, nowMs: number) =>
-    expiredBackups({ backups }, { volumeCreatedAtMs: 2, keep, nowMs });
-  assert.deepEqual(expired(2, 40), ["a"]);
-  assert.deepEqual(expired(0, 40), ["c", "a", "old"]);
-  assert.deepEqual(expired(3, FORMER_VOLUME_MS + 2), ["old"]);
+Deno.test("the newest backups are kept", () => {
+  const backup = (snapshot: string, atMs: number) => create(BackupSchema, { snapshot, atMs: BigInt(atMs) });
+  const backups = [backup("old", 1), backup("a", 10), backup("b", 30), backup("c", 20)];
+  assert.deepEqual(expiredBackups({ backups }, 2), ["a", "old"]);
+  assert.deepEqual(expiredBackups({ backups }, 0), ["c", "a", "old"]);
+  assert.deepEqual(expiredBackups({ backups }, 4), []);
   assert.equal(newestBackup({ backups })?.snapshot, "b");
   assert.equal(newestBackup({ backups }, 29)?.snapshot, "c");
   assert.equal(newestBackup({ backups }, 0), undefined);
-});
-
-Deno.test("backups from before a move are kept as long as they are among the newest", () => {
-  const day = 86_400_000;
-  const backup = (week: number, created: number) =>
-    create(BackupSchema, {
-      snapshot: `${week}`,
-      atMs: BigInt(week * 7 * day),
-      volumeCreatedAtMs: BigInt(created),
-    });
-  const backups = [...[1, 2, 3, 4, 5, 6, 7, 8].map((week) => backup(week, 1)), backup(9, 2)];
-  const expired = (keep: number) =>
-    expiredBackups({ backups }, { volumeCreatedAtMs: 2, keep, nowMs: 63 * day });
-  assert.deepEqual(expired(24), []);
-  assert.deepEqual(expired(8), ["1"]);
 });
 
 Deno.test("backups stay on their nodes, and move only after a long absence of one", () => {

@@ -57,7 +57,7 @@ export function isSnapshot(text: string): boolean {
   return HASH.test(text);
 }
 
-/** Extracts the volume name from a repository name of the form `VOLUME@KEY`. Throws `invalid` for other names. */
+/** Extracts the volume's id from a repository name of the form `VOLUME@KEY`. Throws `invalid` for other names. */
 export function volumeOf(repository: string): string {
   const [volume, keyId, ...more] = repository.split("@");
   if (isVolumeName(volume) && KEY_ID.test(keyId ?? "") && more.length === 0) return volume;

@@ -1,6 +1,9 @@
 import { RuntimeError } from "../../runtime/errors.ts";
-import type { NodeVolumes } from "../workloads/node_volumes.ts";
-import type { VolumeRecords } from "../workloads/volume_records.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import type { Registers } from "../volumes/registers.ts";
+import type { Restore } from "../volumes/restores.ts";
+import { nameWithTime } from "../volumes/volume_copies.ts";
+import { type BackedUpVolume, findBackedUp } from "./backed_up_volume.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { newestBackup } from "./catalog.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
@@ -11,8 +14,8 @@ import type { StoredCatalog, VolumeRepositories } from "./volume_repositories.ts
 export interface RestorerParts {
   repositories: Pick<VolumeRepositories, "catalogs">;
   backupRecords: BackupRecords;
-  volumeRecords: Pick<VolumeRecords, "holders">;
-  volumes: Pick<NodeVolumes, "create">;
+  registers: Pick<Registers, "records" | "read">;
+  volumes: Pick<NodeVolumes, "create" | "restores">;
   repositoryNodes: Pick<RepositoryNodes, "files">;
   restic: Restic;
 }
@@ -24,10 +27,8 @@ export interface RestoreOptions {
    * the newest backup.
    */
   atMs?: number;
-  /** Name of the new volume. By default the name of the backed-up volume, with the backup's time appended if the name is taken. */
+  /** Name of the restored volume. By default the name of the backed-up volume, with the backup's time appended if the name is taken. */
   newName?: string;
-  /** Id of a failed node. The new volume replaces that node's volume of the same name. */
-  lostNodeId?: string;
   signal: AbortSignal;
 }
 
@@ -46,34 +47,49 @@ export class Restorer {
     this.#parts = parts;
   }
 
-  /** Restores a volume. Throws `not-found` if it has no matching backup, and `precondition` if the new name is taken. */
-  async restore(
-    volume: string,
-    { atMs, newName, lostNodeId, signal }: RestoreOptions,
-  ): Promise<RestoredVolume> {
-    const { restic, repositoryNodes, volumes, volumeRecords } = this.#parts;
-    await restic.require();
-    const { place, backup, key } = await this.#find(volume, { atMs, signal });
-    const backupMs = Number(backup.atMs);
-    const isTaken = volumeRecords.holders(volume).length > 0;
-    const name = newName ?? (isTaken ? `${volume}-${timeSuffix(backupMs)}` : volume);
-    const files = repositoryNodes.files(place.nodeId, key.repository);
-    const sizeBytes = await restic.sizeOf(backup.snapshot, { ...key, files, signal });
-    await volumes.create({ name, workload: backup.workload, target: backup.target }, {
-      sizeBytes,
-      replaced: lostNodeId,
-      fill: (target) => restic.restore(backup.snapshot, { ...key, files, target, signal }),
-    });
-    return { name, atMs: backupMs };
+  /**
+   * Restores a volume, given by name or id. A removed volume that gets its name back continues with its id and its backups; any other
+   * name makes a new volume. Throws `not-found` if there is no matching backup, and `precondition` if the name is taken.
+   */
+  async restore(nameOrId: string, { newName, ...options }: RestoreOptions): Promise<RestoredVolume> {
+    const { registers, registers: { records }, backupRecords, volumes } = this.#parts;
+    const volume = findBackedUp(nameOrId, { volumeRecords: records, backupRecords, action: "restore" });
+    const { content, atMs } = await this.open(volume, options);
+    const known = records.get(volume.id);
+    // Another node may have given the volume up a moment ago.
+    const register = known && (await registers.read(known)).value;
+    const isTaken = register === undefined || records.holders(volume.name).length > 0;
+    const name = newName ?? (isTaken ? nameWithTime(volume.name, atMs) : volume.name);
+    if (register?.holder === "" && name === volume.name) {
+      await volumes.restores.revive({ register, content, atMs });
+    } else await volumes.create(name, content);
+    return { name, atMs };
   }
 
-  async #find(volume: string, { atMs = Infinity, signal }: { atMs?: number; signal: AbortSignal }) {
+  /** Finds the backup of a volume. Returns its time, and how to write its data. Throws `not-found` if there is none. */
+  async open(
+    volume: BackedUpVolume,
+    { atMs, signal }: Omit<RestoreOptions, "newName">,
+  ): Promise<Omit<Restore, "register">> {
+    const { restic, repositoryNodes } = this.#parts;
+    await restic.require();
+    const { place, backup: { snapshot, workload, target, ...backup }, key } = await this.#find(volume, {
+      atMs,
+      signal,
+    });
+    const run = { ...key, files: repositoryNodes.files(place.nodeId, key.repository), signal };
+    const sizeBytes = await restic.sizeOf(snapshot, run);
+    const fill = (dir: string) => restic.restore(snapshot, { ...run, target: dir });
+    return { atMs: Number(backup.atMs), content: { workload, target, sizeBytes, fill } };
+  }
+
+  async #find({ id, name }: BackedUpVolume, { atMs = Infinity, signal }: Omit<RestoreOptions, "newName">) {
     const { repositories, backupRecords } = this.#parts;
     const refuse = (reason: string) =>
-      new RuntimeError("not-found", `Cannot restore volume "${volume.slice(0, 128)}": ${reason}`);
-    const key = backupRecords.key(volume);
+      new RuntimeError("not-found", `Cannot restore volume "${name}": ${reason}`);
+    const key = backupRecords.key(id);
     if (key === undefined) throw refuse("it has no backups");
-    const catalogs = await repositories.catalogs(volume, signal);
+    const catalogs = await repositories.catalogs(id, signal);
     const newestOf = ({ catalog }: StoredCatalog) => newestBackup(catalog, atMs);
     const [newest] = catalogs.toSorted((a, b) =>
       Number((newestOf(b)?.atMs ?? 0n) - (newestOf(a)?.atMs ?? 0n))
@@ -83,14 +99,9 @@ export class Restorer {
     if (catalogs.some(({ catalog }) => catalog.backups.length > 0)) {
       throw refuse("all its backups are younger");
     }
-    const places = backupRecords.places(volume).map(({ nodeName }) => `"${nodeName}"`).join(" and ");
+    const places = backupRecords.places(id).map(({ nodeName }) => `"${nodeName}"`).join(" and ");
     throw refuse(
       places === "" ? "it has no backups" : `its backups are on ${places}, which cannot be reached`,
     );
   }
-}
-
-/** Formats a time as `YYYYMMDD-HHMMSS` in UTC, for the name of a volume. */
-export function timeSuffix(ms: number): string {
-  return new Date(ms).toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-");
 }

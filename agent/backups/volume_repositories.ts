@@ -7,9 +7,10 @@ import {
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
-import type { StoredVolume } from "../../runtime/volumes/volume_store.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import type { ListedVolume } from "../volumes/node_volumes.ts";
 import type { BackupPlan } from "../workloads/backup_plan.ts";
+import type { BackedUpVolume } from "./backed_up_volume.ts";
 import type { BackupPlace, BackupRecords, RepositoryKey } from "./backup_records.ts";
 import { expiredBackups, hasMoreBackups, newestBackup, wouldLoseBackups } from "./catalog.ts";
 import { choosePlaces } from "./choose_places.ts";
@@ -44,7 +45,7 @@ export interface StoredCatalog {
 
 /** The repository for the next backup of a volume. */
 export interface OpenRepository extends RepositoryKey {
-  volume: StoredVolume;
+  volume: ListedVolume;
   files: RepositoryFiles;
   /** Nodes that will store the backup. Restic writes to the first node, and the others mirror its repository. */
   places: BackupPlace[];
@@ -65,7 +66,7 @@ export class VolumeRepositories {
     this.#parts = parts;
   }
 
-  /** Returns the backup catalogs of a volume from all reachable nodes that store its backups. */
+  /** Returns the backup catalogs of the volume with this id from all reachable nodes that store its backups. */
   async catalogs(volume: string, signal: AbortSignal): Promise<StoredCatalog[]> {
     const { repositoryNodes, backupRecords } = this.#parts;
     const key = backupRecords.key(volume);
@@ -84,20 +85,19 @@ export class VolumeRepositories {
 
   /** Chooses the nodes for the next backup and prepares their repository. Throws `unavailable` if no node can store the backup. */
   async open(
-    volume: StoredVolume,
+    volume: ListedVolume,
     { copies, keep }: BackupPlan,
     signal: AbortSignal,
   ): Promise<OpenRepository> {
     const { core, repositoryNodes, backupRecords, nodeId, nowMs, restic } = this.#parts;
-    const { name } = volume;
-    if (backupRecords.key(name) === undefined) await backupRecords.createKey(name);
-    const key = backupRecords.key(name)!;
-    const catalogs = await this.catalogs(name, signal);
-    const known = backupRecords.places(name);
+    const { id: volumeId, name } = volume;
+    if (backupRecords.key(volumeId) === undefined) await backupRecords.createKey(volumeId);
+    const key = backupRecords.key(volumeId)!;
+    const catalogs = await this.catalogs(volumeId, signal);
+    const known = backupRecords.places(volumeId);
     const newestMs = ({ catalog }: StoredCatalog) => Number(newestBackup(catalog)?.atMs ?? 0);
     const [other] = catalogs.filter(newestMs).sort((a, b) => newestMs(b) - newestMs(a));
     const catalogOn = (id: string) => catalogs.find(({ place }) => place.nodeId === id)?.catalog;
-    const retention = { volumeCreatedAtMs: volume.createdAtMs, keep, nowMs: nowMs() };
     const chosen = choosePlaces({
       places: known.filter((place) => place.nodeId !== nodeId).map((place) => {
         const stored = catalogOn(place.nodeId);
@@ -108,7 +108,7 @@ export class VolumeRepositories {
       full: new Set([...this.#full].filter(([, sinceMs]) => nowMs() - sinceMs < FULL_MS).map(([id]) => id)),
       isMirror(id, first) {
         const [own, mirrored] = [catalogOn(id), catalogOn(first) ?? other?.catalog];
-        return own === undefined || mirrored === undefined || !wouldLoseBackups(own, mirrored, retention);
+        return own === undefined || mirrored === undefined || !wouldLoseBackups(own, mirrored, keep);
       },
       copies,
       nowMs: nowMs(),
@@ -117,7 +117,7 @@ export class VolumeRepositories {
       throw new RuntimeError("unavailable", `Cannot back up volume "${name}": ${chosen.reason}`);
     }
     const names = new Map(core.nodes().map((node) => [node.id, node.name]));
-    const places = chosen.used.map((id) => ({ volume: name, nodeId: id, nodeName: names.get(id) ?? id }));
+    const places = chosen.used.map((id) => ({ volume: volumeId, nodeId: id, nodeName: names.get(id) ?? id }));
     const [first] = places;
     const remote = repositoryNodes.files(first.nodeId, key.repository);
     const files: RepositoryFiles = {
@@ -153,7 +153,6 @@ export class VolumeRepositories {
     const added = create(BackupSchema, {
       snapshot,
       atMs: BigInt(atMs),
-      volumeCreatedAtMs: BigInt(volume.createdAtMs),
       workload: volume.workload,
       target: volume.target,
     });
@@ -169,21 +168,20 @@ export class VolumeRepositories {
     open: OpenRepository,
     { keep, replaced = [], signal }: { keep: number; replaced?: readonly string[]; signal: AbortSignal },
   ): Promise<void> {
-    const { repositoryNodes, backupRecords, nowMs } = this.#parts;
+    const { repositoryNodes, backupRecords } = this.#parts;
     const { repository, volume, places: [first, ...others] } = open;
     const backups = open.catalog.backups.filter((each) => !replaced.includes(each.snapshot));
-    const retention = { volumeCreatedAtMs: volume.createdAtMs, keep, nowMs: nowMs() };
-    const removed = [...replaced, ...expiredBackups({ backups }, retention)];
+    const removed = [...replaced, ...expiredBackups({ backups }, keep)];
     const catalog = await repositoryNodes.change(first.nodeId, { repository, removed }, { signal });
     await this.#prune(open, catalog, signal);
     const catalogOn = async (nodeId: string) => {
-      const catalogs = await repositoryNodes.catalogs(nodeId, { volume: volume.name, signal });
+      const catalogs = await repositoryNodes.catalogs(nodeId, { volume: volume.id, signal });
       return catalogs.find((each) => each.repository === repository);
     };
     for (const place of others) {
       // Checked again, because a node that has just returned may not have sent its catalog when the nodes were chosen.
       const own = await catalogOn(place.nodeId);
-      if (own !== undefined && wouldLoseBackups(own, open.catalog, retention)) {
+      if (own !== undefined && wouldLoseBackups(own, open.catalog, keep)) {
         throw new RuntimeError(
           "unavailable",
           `Cannot copy the backup of volume "${volume.name}": node "${place.nodeName}" has other backups`,
@@ -194,8 +192,8 @@ export class VolumeRepositories {
     }
     for (const nodeId of open.surplus) {
       const old = await catalogOn(nodeId);
-      if (old !== undefined && hasMoreBackups(old, catalog, retention)) continue;
-      await this.remove({ volume: volume.name, nodeId }, repository);
+      if (old !== undefined && hasMoreBackups(old, catalog, keep)) continue;
+      await this.remove({ volume: volume.id, nodeId }, repository);
     }
   }
 
@@ -209,10 +207,10 @@ export class VolumeRepositories {
   /**
    * Deletes all backups of a volume. If a node that stores some of them is unreachable, throws `unavailable` and deletes nothing.
    */
-  async removeAll(volume: string): Promise<void> {
+  async removeAll({ id: volume, name }: BackedUpVolume): Promise<void> {
     const { core, backupRecords } = this.#parts;
     const refuse = (code: "not-found" | "unavailable", reason: string) =>
-      new RuntimeError(code, `Cannot delete the backups of volume "${volume.slice(0, 128)}": ${reason}`);
+      new RuntimeError(code, `Cannot delete the backups of volume "${name}": ${reason}`);
     const key = backupRecords.key(volume);
     if (key === undefined) throw refuse("not-found", "it has none");
     const nodes = new Map(core.nodes().map(({ id, life }) => [id, life]));

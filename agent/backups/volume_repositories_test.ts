@@ -18,7 +18,7 @@ Deno.test("a node loses its backups to another one only if its disk is full", as
   const dir = await Deno.makeTempDir({ prefix: "hc-repository-" });
   try {
     const { signal } = new AbortController();
-    const volume = { name: "pg", createdAtMs: 1, workload: "", target: "" };
+    const volume = { id: "pg", name: "pg", createdAtMs: 1, workload: "", target: "" };
     const full = new RepositoryStore(dir, { reserve: 1 });
     let files: Pick<RepositoryFiles, "list" | "write"> = {
       list: async function* () {},
@@ -54,7 +54,7 @@ Deno.test("a node loses its backups to another one only if its disk is full", as
 
 Deno.test("backups on a node that was replaced while it was away are kept until they expire", async () => {
   const backup = (atMs: number) => {
-    return create(BackupSchema, { snapshot: `${atMs}`, atMs: BigInt(atMs), volumeCreatedAtMs: 1n });
+    return create(BackupSchema, { snapshot: `${atMs}`, atMs: BigInt(atMs) });
   };
   const catalogOf = (backups: Backup[]) =>
     create(BackupCatalogSchema, { repository: REPOSITORY, backups, prunedAtMs: 1n });
@@ -77,7 +77,7 @@ Deno.test("backups on a node that was replaced while it was away are kept until 
     assert.deepEqual([...stored.keys()], ["n2", "n3"]);
     const open = {
       repository: REPOSITORY,
-      volume: { name: "pg", createdAtMs: 1, workload: "", target: "" },
+      volume: { id: "pg", name: "pg", createdAtMs: 1, workload: "", target: "" },
       places: [{ volume: "pg", nodeId: "n3", nodeName: "n3" }],
       surplus: ["n2"],
       catalog: stored.get("n3"),

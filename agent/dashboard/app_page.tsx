@@ -67,7 +67,7 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
 }
 
 function ServiceCard({ name, service }: { name: string; service: ServiceState }) {
-  const { replicas, ready, image, volumes } = service;
+  const { replicas, ready, image, volumes, restoredAtMs } = service;
   return (
     <li class="card">
       <div class="head">
@@ -77,6 +77,11 @@ function ServiceCard({ name, service }: { name: string; service: ServiceState })
       <small>{image}</small>
       {Object.entries(volumes).map(([volume, node]) => (
         <small key={volume}>{volume.startsWith("/") ? "Folder" : "Volume"} {volume} on {node}</small>
+      ))}
+      {Object.entries(restoredAtMs).map(([volume, atMs]) => (
+        <small key={volume} class="bad">
+          Volume {volume} is restored as of {new Date(Number(atMs)).toLocaleString()}
+        </small>
       ))}
       <ActionButton
         label="Scale"

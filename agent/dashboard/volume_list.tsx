@@ -49,7 +49,17 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
         </>
       ),
     },
-    { title: "Problem", cell: (item) => item.problem && <span class="bad">{item.problem}</span> },
+    {
+      title: "Problem",
+      cell: ({ problem, restoredAtMs }) => (
+        <>
+          {problem && <span class="bad">{problem}</span>}
+          {restoredAtMs > 0n && (
+            <small class="reason bad">restored as of {new Date(Number(restoredAtMs)).toLocaleString()}</small>
+          )}
+        </>
+      ),
+    },
   ];
   const missing = Object.entries(value?.missing ?? {});
   return (
@@ -64,7 +74,7 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
           caption="Volumes"
           columns={columns}
           items={value.volumes}
-          keyOf={(item) => `${item.name} ${item.node}`}
+          keyOf={(item) => `${item.id} ${item.node}`}
           textOf={(item) => `${item.name} ${item.node} ${item.workload}`}
           empty={<p>There are no volumes.</p>}
         />

@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../../tests/support/until.ts";
+import { memoryIdentity } from "../beacon/testing.ts";
 import { clientOf, startNodes, type TestNode } from "./testing.ts";
 
 const SPAWN = "cluster.services.api.ClusterService/Spawn";
@@ -72,9 +74,33 @@ Deno.test("a volume is backed up to other nodes and restored on any, without cha
 
   await n1.call(STOP, { id });
   await n1.call(`${VOLUMES}/Remove`, { name: "pg" });
-  await until("n3 knows that", () => n3.running.cluster.records.list("volume/pg@").length === 0);
+  await until("n3 knows that", () => n3.running.cluster.volumes.registers.records.holders("pg").length === 0);
+  // A new volume with the name does not get the backups.
+  const other = await spawnWithData(n2, "pg");
+  await until(
+    "n3 knows the new volume",
+    () => n3.running.cluster.volumes.registers.records.holders("pg").length,
+  );
+  const refusal = await restore(n3, {}).then(() => "", String);
+  const [, removedId] = /it has no backups; for those of a removed volume .* give its id (\w+)$/.exec(
+    refusal,
+  )!;
+  assert.equal(
+    await textOf(n3, (await restore(n3, { volume: removedId, newName: "by-id" })).volume),
+    "three",
+  );
+  await n2.call(STOP, { id: other.id, removeVolumes: true });
+  await until("n3 knows that", () => n3.running.cluster.volumes.registers.records.holders("pg").length === 0);
   assert.equal((await restore(n3, {})).volume, "pg");
   assert.equal(await textOf(n3, "pg"), "three");
+  const restoredAt = async () => {
+    const { volumes } = await n1.call(`${VOLUMES}/List`, { name: "pg" });
+    return (volumes as { id: string; restoredAtMs?: string }[]).find(({ id }) => id === removedId)!
+      .restoredAtMs;
+  };
+  assert.match(await restoredAt() ?? "", /^[0-9]{13}$/);
+  await n3.call(`${VOLUMES}/Acknowledge`, { name: "pg" });
+  assert.equal(await restoredAt(), undefined);
   // n3 has the volume and its backups now; the next one moves them to another node, and keeps all of them.
   await n3.call(`${BACKUPS}/Create`, { volume: "pg" });
   const moved = await backupsOf(n3, "pg");
@@ -93,4 +119,43 @@ Deno.test("a volume that moves to the node with its backups is backed up to anot
   await until("both backups are only on n1", async () => {
     return (await backupsOf(n1, "pg")).map(({ nodes }) => nodes.join("+")).join() === "n1,n1";
   });
+});
+
+Deno.test("a node that returns with a volume that was given up stops its workload and sets it aside", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dataDir = await Deno.makeTempDir({ prefix: "hc-given-up-" });
+  stack.defer(() => Deno.remove(dataDir, { recursive: true }));
+  const engine = new MemoryEngine();
+  const machine = { config: { dataDir }, parts: { identity: memoryIdentity(), engine } };
+  const { nodes: [n1, n2, n3] } = stack.use(
+    await startNodes(["n1", "n2", "n3"], (name) => name === "n3" ? machine : {}),
+  );
+  const { host, port } = n1.running.cluster.membership.self.address;
+  const cluster = { joins: [`${host}:${port}`] };
+  const listed = async () => {
+    const { volumes } = await n2.call(`${VOLUMES}/List`, {});
+    return (volumes as { name: string; node: string }[]).map(({ name, node }) => `${name} ${node}`).join();
+  };
+  const { data } = await spawnWithData({ ...n3, dataDir }, "pg");
+  await Deno.writeTextFile(`${data}/table`, "old");
+  await n3.call(`${BACKUPS}/Create`, { volume: "pg" });
+  await until("n1 knows the backup", async () => (await backupsOf(n1, "pg")).length === 1);
+  await Deno.writeTextFile(`${data}/table`, "newer");
+  await n3[Symbol.asyncDispose]();
+  {
+    // A machine with the same name is not the holder.
+    await using _reinstalled = await startNodes(["n3"], () => ({ cluster }));
+    await until("n1 knows the new n3", () => {
+      const live = n1.running.cluster.core.nodes().filter(({ life }) => life === "live");
+      return live.length === 3 && live.every(({ id }) => id !== n3.identity.nodeId);
+    });
+    await n1.call(`${VOLUMES}/Remove`, { name: "pg", lost: true });
+  }
+  assert.equal((await n1.call(`${BACKUPS}/Restore`, { volume: "pg" })).volume, "pg");
+
+  stack.use(await startNodes(["n3"], () => ({ ...machine, cluster })));
+  const [, kept] = await until("it is set aside", async () => /^pg n1,(pg-[0-9-]+) n3$/.exec(await listed()));
+  assert.deepEqual(await engine.list(), []);
+  assert.equal(await Deno.readTextFile(`${dataDir}/volumes/${kept}/data/table`), "newer");
+  assert.equal(await Deno.readTextFile(`${n1.dataDir}/volumes/pg/data/table`), "old");
 });

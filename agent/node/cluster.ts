@@ -37,9 +37,9 @@ import type { ClusterPolicies } from "../placement/cluster_policies.ts";
 import { handOver } from "../placement/hand_over.ts";
 import type { LocalNode } from "../placement/local_node.ts";
 import type { Mover } from "../placement/mover.ts";
-import { NewVolumes } from "../placement/new_volumes.ts";
+import { VolumeMembers } from "../placement/volume_members.ts";
 import type { PeerUpstream } from "../proxy/mod.ts";
-import type { VolumeCluster } from "../workloads/node_volumes.ts";
+import type { VolumeCluster } from "../volumes/volume_cluster.ts";
 import type { RecordStore } from "../records/records.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { TransferPeers } from "../workloads/transfer/peers.ts";
@@ -123,6 +123,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
         ...(config.respawn && { [TAG.respawn]: "1" }),
         [TAG.schedules]: "1",
         [TAG.applications]: "1",
+        [TAG.voter]: parts.registers.voter.id,
         ...(parts.acme && { [TAG.certificates]: "1" }),
       },
       ...gossip,
@@ -236,7 +237,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
    * name.
    */
   get volumes(): VolumeCluster {
-    return new NewVolumes({ ...this.#parts, recordSync: this.recordSync });
+    return new VolumeMembers({ ...this.#parts, recordSync: this.recordSync });
   }
 
   /** Returns the services that a replica's service depends on, directly or indirectly. */
@@ -274,6 +275,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     const { membership, driver, network, durable, records, requestRecords, log } = this.#parts;
     await this.backups[Symbol.asyncDispose]();
+    await this.#parts.volumes[Symbol.asyncDispose]();
     await requestRecords.leave().catch((error) => {
       log.warn("cannot record that this node leaves", { reason: reasonOf(error) });
     });

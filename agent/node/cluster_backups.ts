@@ -19,7 +19,7 @@ export function nodeBackups(parts: SharedParts): NodeBackups {
   const repositoryNodes = new RepositoryNodes(parts);
   const repositories = new VolumeRepositories({ ...parts, repositoryNodes, nowMs: Date.now });
   const restorer = new Restorer({ ...parts, repositories, repositoryNodes });
-  const lostVolumes = new LostVolumes({ ...parts, repositories, restorer, nowMs: Date.now });
-  const backups = new Backups({ ...parts, repositories, lostVolumes, nowMs: Date.now });
+  const lostVolumes = new LostVolumes({ ...parts, repositories, restorer, restores: parts.volumes.restores });
+  const backups = new Backups({ ...parts, repositories, nowMs: Date.now });
   return { repositoryNodes, repositories, backups, restorer, lostVolumes };
 }

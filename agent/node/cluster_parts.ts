@@ -39,8 +39,9 @@ import type { SecretRecords } from "../secrets/secret_records.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import type { NodeProofs } from "./proofs.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import type { NodeVolumes } from "../workloads/node_volumes.ts";
-import type { VolumeRecords } from "../workloads/volume_records.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import type { Registers } from "../volumes/registers.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { DurableFacts } from "../cluster/durable.ts";
 
 /** Dependencies of {@linkcode Cluster}. */
@@ -70,6 +71,7 @@ export interface ClusterParts {
   registryLogins: RegistryLogins;
   workloadSecrets: WorkloadSecrets;
   volumeRecords: VolumeRecords;
+  registers: Registers;
   volumes: NodeVolumes;
   backupRecords: BackupRecords;
   /** Repositories on this node, which contain backups of other nodes' volumes. */

@@ -6,6 +6,7 @@ import { BackupService, RepositoryService } from "../../proto/gen/hypercore/v1/b
 import { CertificateOrderService } from "../../proto/gen/hypercore/v1/certificate_pb.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
+import { RegisterService } from "../../proto/gen/hypercore/v1/register_pb.ts";
 import { RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import { FigureService } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
@@ -91,6 +92,7 @@ export function clusterServices(
     router.service(StatsService, localStats(parts));
     router.service(FigureService, parts.figures.service);
     router.service(TransferService, transferService(parts));
+    router.service(RegisterService, parts.registers.service());
     router.service(BackupService, localBackups({ ...parts, ...backups }));
     router.service(RepositoryService, repositoryService(parts.repositoryStore, network));
     router.service(FileService, files);

@@ -1,3 +1,4 @@
+import type { Fence } from "../../runtime/container/fence.ts";
 import type { RuntimeCheck } from "../../runtime/container/runtime_check.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
@@ -16,6 +17,8 @@ export interface NodeParts extends NodeKeys {
   /** Result of the check whether the engine can start containers; absent if it always can. */
   runtimeCheck?: Readonly<Pick<RuntimeCheck, "failure" | "hasResult">>;
   images: Images;
+  /** Ends workloads whose volumes have lost their lease. */
+  fence: Fence;
   proxy: Proxy;
   /** Container network, on which the private networks of workloads are based; absent if private networks are not supported. */
   networks?: Pick<GuestNetworks, "gateway" | "setVirtualAddresses">;

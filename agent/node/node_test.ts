@@ -22,6 +22,7 @@ import { memoryIdentity } from "../beacon/testing.ts";
 import type { Images } from "../images/images.ts";
 import { startNode } from "./node.ts";
 import { TEST_CONFIG } from "./testing.ts";
+import { MemoryFence } from "../volumes/testing.ts";
 import { FakeProxy } from "../workloads/testing.ts";
 
 const TOKEN = "test-token-0123456789";
@@ -58,7 +59,17 @@ async function start(overrides: Partial<AgentConfig> = {}, token: string | undef
   const proxy = new FakeProxy();
   const identity = memoryIdentity();
   const ring = { keys: [], isNew: false };
-  const parts = { engine, images, proxy, identity, ring, token, version: "1.2.3", log: silentLog };
+  const parts = {
+    engine,
+    images,
+    fence: new MemoryFence(),
+    proxy,
+    identity,
+    ring,
+    token,
+    version: "1.2.3",
+    log: silentLog,
+  };
   const dataDir = await Deno.makeTempDir({ prefix: "hc-node-" });
   await using undo = new AsyncDisposableStack();
   undo.defer(() => Deno.remove(dataDir, { recursive: true }));

@@ -14,7 +14,8 @@ import { reservedMemoryMib } from "../workloads/memory_limit.ts";
 import { WorkloadManager } from "../workloads/manager.ts";
 import { SLEEPING_BYTES } from "../workloads/sleep/sleep_plan.ts";
 import { NodeDevices } from "../workloads/node_devices.ts";
-import { NodeVolumes } from "../workloads/node_volumes.ts";
+import { LEASE_MS } from "../volumes/leases.ts";
+import { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Cluster } from "./cluster.ts";
 import { BeaconMetrics } from "./metrics/beacon_metrics.ts";
 import type { AgentMetrics } from "./metrics/metrics.ts";
@@ -114,14 +115,14 @@ export async function openWorkloads(
     }),
   );
   const newId = () => crypto.getRandomValues(new Uint8Array(6)).toHex();
-  const volumes = openVolumes(config, parts);
+  const volumes = openVolumes(config, parts, () => manager);
   const restic = new Restic(`${config.dataDir}/${BACKUP_CACHE_DIR}`);
   const repositoryStore = new RepositoryStore(`${config.dataDir}/${BACKUPS_DIR}`, {
     reserve: config.diskReserve,
   });
   await repositoryStore.clean();
   const workloadSecrets = new WorkloadSecrets();
-  const manager = stack.use(
+  const manager: WorkloadManager = stack.use(
     await openManager(config, { parts, metrics, link, policies, volumes, restic, workloadSecrets, newId }),
   );
   const proofs = stack.use(
@@ -150,13 +151,22 @@ export async function openWorkloads(
   };
 }
 
-function openVolumes(config: AgentConfig, { identity, log }: NodeParts): NodeVolumes {
+function openVolumes(
+  config: AgentConfig,
+  { identity, fence, log }: NodeParts,
+  manager: () => WorkloadManager,
+): NodeVolumes {
   return new NodeVolumes({
     store: new VolumeStore(`${config.dataDir}/${VOLUMES_DIR}`),
     nodeId: identity.nodeId,
     nodeName: config.nodeName,
     allowedDirs: config.allowedMounts ?? [],
     diskReserve: config.diskReserve,
+    fence,
+    leaseMs: LEASE_MS,
+    users: () => manager().volumeUsers(),
+    interrupt: (id, options) => manager().interrupt(id, options),
+    evict: (name, reason) => manager().evict(name, reason),
     nowMs: Date.now,
     log,
   });

@@ -25,11 +25,15 @@ import { RunVotes } from "../schedules/run_votes.ts";
 import { ScheduleRecords } from "../schedules/schedule_records.ts";
 import { RegistryLogins } from "../secrets/registry_logins.ts";
 import { SecretRecords } from "../secrets/secret_records.ts";
-import { VolumeRecords } from "../workloads/volume_records.ts";
+import { RecordFile } from "../records/record_file.ts";
+import { Registers } from "../volumes/registers.ts";
+import { VolumeRecords } from "../volumes/volume_records.ts";
+import { VoteStore } from "../volumes/vote_store.ts";
 
 /** Name of the directory with the cluster's persistent state, in the data directory. */
 export const CLUSTER_DIR = "cluster";
 const SNAPSHOT_FILE = "gossip.snapshot";
+const VOLUME_VOTES_FILE = "volume-votes";
 const VOTE_FILE = "run-votes.json";
 
 /**
@@ -46,6 +50,7 @@ export interface MemberOptions extends
     | "secrets"
     | "registryLogins"
     | "volumeRecords"
+    | "registers"
     | "backupRecords"
     | "certificateRecords"
     | "schedules"
@@ -120,6 +125,11 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
   const { automatic } = options.addresses;
   const advertise = automatic === undefined ? config.advertise : { ...network.address, host: automatic };
   const apps = new AppStore(records);
+  const disk = new RecordFile(`${dir}/${VOLUME_VOTES_FILE}`, () => options.ballast?.makeRoom("routine"));
+  const votes = stack.use(await VoteStore.open({ disk, nowMs: Date.now, log }));
+  const volumeRecords = new VolumeRecords({ nodeId, records, votes });
+  const backupRecords = new BackupRecords(records);
+  const hasBackups = (id: string) => backupRecords.hasKey(id);
   const member = await Cluster.open({
     ...options,
     signer: new IdentitySigner(options.identity),
@@ -135,8 +145,9 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
     imageRecords: new ImageRecords(records),
     secrets: new SecretRecords(records),
     registryLogins: new RegistryLogins(records),
-    volumeRecords: new VolumeRecords(records),
-    backupRecords: new BackupRecords(records),
+    volumeRecords,
+    registers: new Registers({ nodeId, votes, records: volumeRecords, network, hasBackups, log }),
+    backupRecords,
     certificateRecords: new CertificateRecords(records),
     schedules: new ScheduleRecords(records),
     apps,

@@ -14,6 +14,7 @@ import { ClusterSecrets, newSecret } from "../members/cluster_secrets.ts";
 import { type RunningNode, startNode } from "./node.ts";
 import { openKeys } from "./node_keys.ts";
 import type { NodeParts } from "./node_parts.ts";
+import { MemoryFence } from "../volumes/testing.ts";
 import { FakeProxy } from "../workloads/testing.ts";
 import { until } from "../../tests/support/until.ts";
 
@@ -162,6 +163,7 @@ async function startTestNode(
           engine.images?.has(ref) === false ? Promise.reject(notFound(ref)) : Promise.resolve(),
       },
       proxy: new FakeProxy(),
+      fence: new MemoryFence(),
       identity,
       ...keys,
       version: "test",

@@ -24,6 +24,9 @@ import type { LocalState } from "../cluster/core/contract.ts";
 import { cordonNote } from "../cluster/core/state_tracker.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { DurableFacts } from "../cluster/durable.ts";
+import { wentBack } from "../volumes/restores.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
+import { requestedVolumes } from "../workloads/mounts.ts";
 import type { WorkloadStart } from "../workloads/spawner.ts";
 import type { WorkloadRecord } from "../workloads/labels.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
@@ -49,6 +52,7 @@ export interface LocalNodeParts {
   taker: Pick<VolumeTaker, "take">;
   /** Restores the volumes of failed nodes from backups. */
   lostVolumes: Pick<LostVolumes, "restore">;
+  volumeRecords: Pick<VolumeRecords, "holders">;
   apps: Adopters;
 }
 
@@ -186,12 +190,12 @@ export class LocalNode {
       : await this.#parts.taker.take(wanted, { ...options, generation, from: dataFrom });
     await using restored = lostNodeId === undefined
       ? undefined
-      : await this.#parts.lostVolumes.restore(request, { id, lostNodeId, signal: options.signal });
+      : await this.#parts.lostVolumes.restore(request, { lostNodeId, signal: options.signal });
     // A drain that ended during the transfer did not find the workload here.
     if (taken !== undefined || restored !== undefined) this.#checkOpen(options);
-    const start = { ...options, notice: restored?.notice };
+    const start = { ...options, notice: restored?.notice ?? this.#restoreNotice(request) };
     await manager.spawn(wanted, taken === undefined ? start : { ...start, ...startOf(taken, dataFrom) });
-    await restored?.keep();
+    restored?.keep();
     return { ...this.#answer(id), tookVolumes: taken !== undefined };
   }
 
@@ -257,6 +261,12 @@ export class LocalNode {
       warnings: spawnWarnings(workload),
       hasHealthCheck: workload.health !== undefined && workload.health.status !== "healthy",
     });
+  }
+
+  /** Returns the message for a workload whose volumes went back to a backup, unless an operator has acknowledged that. */
+  #restoreNotice(request: VmSpawnRequest): string | undefined {
+    const volumes = requestedVolumes(request).flatMap((name) => this.#parts.volumeRecords.holders(name));
+    return volumes.filter(({ restoredAtMs }) => restoredAtMs > 0).map(wentBack).join("; ") || undefined;
   }
 
   #checkOpen({ isReturning }: Pick<LocalStart, "isReturning"> = {}): void {

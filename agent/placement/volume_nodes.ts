@@ -2,8 +2,8 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
-import { dataIsOn } from "../workloads/node_volumes.ts";
-import type { VolumeRecords } from "../workloads/volume_records.ts";
+import { dataIsOn } from "../volumes/node_volumes.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 
 /** Dependencies of {@linkcode VolumeNodes}. */
 export interface VolumeNodesParts {

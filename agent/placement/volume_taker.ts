@@ -13,9 +13,11 @@ import type { NodeIdentity } from "../beacon/identity.ts";
 import { signCommand } from "../beacon/signed_command.ts";
 import { isUnimplemented } from "../peer/errors.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
+import { nextCopy } from "../volumes/core/epochs.ts";
+import { randomId } from "../volumes/vote_store.ts";
 import { MAX_GRACE_MS } from "../workloads/limits.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
-import type { NodeVolumes } from "../workloads/node_volumes.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { CopyProgress } from "./copy_progress.ts";
 
@@ -149,9 +151,9 @@ export class VolumeTaker {
     try {
       await hold.begin();
       for (const copy of copiers) await copy({ isFinal: true, signal: hold.signal });
-      for (const { name, workload, target } of volumes) {
-        const volume = { name, workload, target, createdAtMs: Date.now() };
-        await own.taken.complete(volume, options.from);
+      for (const { name, workload, target, ...epoch } of volumes) {
+        const copy = epoch.id === "" ? undefined : nextCopy(epoch, randomId());
+        await own.taken.complete({ name, copy, workload, target, createdAtMs: Date.now() }, options.from);
       }
       hold.signal.throwIfAborted();
       return hold;

@@ -7,6 +7,7 @@ import type { WorkloadContext } from "./context.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "./limits.ts";
+import { volumeNames } from "./mounts.ts";
 import { parseStored } from "./parse_spawn.ts";
 import { type Action, reconcile } from "./reconcile.ts";
 import { type Outcome, outcomeOf } from "./restart_policy.ts";
@@ -14,7 +15,7 @@ import { stopWorkload } from "./stopper.ts";
 import { decideLater } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
 
-/** Delay before containerd's event stream is reopened after an error, milliseconds. */
+/** Delay before containerd's event stream is reopened after an error, and before refused volumes are tried again, milliseconds. */
 export const RETRY_MS = 1_000;
 
 /** Exit code of a process that was killed by SIGKILL. */
@@ -243,6 +244,7 @@ export class Caretaker {
   async #restart(workload: Workload): Promise<void> {
     const { closing, options: { engine, nowMs, observe }, starts } = this.#context;
     if (workload.phase !== "backing-off" || closing.signal.aborted || workload.abort.signal.aborted) return;
+    if (volumeNames(workload.spec.mounts).length > 0 && !await this.#hasVolumes(workload)) return;
     workload.enter("starting", workload.reason);
     const { record, isBooting } = workload;
     const next: WorkloadRecord = {
@@ -278,6 +280,25 @@ export class Caretaker {
     const occasion = isBooting ? "after an interruption" : `restart ${next.restarts}`;
     this.#context.emit("started", workload.id, `${occasion}${notice}`);
     await this.#context.syncRoutes();
+  }
+
+  /** Reports whether a workload may start with its volumes now. If not, it asks again later, which counts as no failure. */
+  async #hasVolumes(workload: Workload): Promise<boolean> {
+    const { closing, options: { volumes, setTimer, log } } = this.#context;
+    using scope = new AbortScope([workload.abort.signal, closing.signal]);
+    const reason = await volumes?.requireCurrent(workload.spec.mounts, scope.signal).then(
+      () => undefined,
+      reasonOf,
+    );
+    if (workload.phase !== "backing-off" || scope.signal.aborted) return false;
+    if (reason === undefined) return true;
+    if (reason !== workload.reason) {
+      workload.enter("backing-off", reason);
+      log.warn("a workload waits for its volumes", { id: workload.id, reason });
+      this.#context.emit("failed", workload.id, `the restart failed: ${reason}`);
+    }
+    workload.setTimer(setTimer(() => this.#queueRestart(workload), RETRY_MS));
+    return false;
   }
 
   /** Returns the container of a failed restart if its process runs nevertheless, for example after a timeout. Otherwise throws `error`. */

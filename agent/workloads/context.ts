@@ -6,6 +6,7 @@ import type { Log } from "../../runtime/log.ts";
 import { untilAborted } from "../../runtime/until_aborted.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { OpenedSecrets, WorkloadSecrets } from "../secrets/workload_secrets.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import { AdmissionLedger, type Capacity } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
 import { EventFanout } from "../lib/event_fanout.ts";
@@ -14,7 +15,6 @@ import { HealthChecks } from "./health/health_checks.ts";
 import { encodeState } from "./labels.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "./limits.ts";
 import type { NodeDevices } from "./node_devices.ts";
-import type { NodeVolumes } from "./node_volumes.ts";
 import type { ParseContext } from "./parse_spawn.ts";
 import type { AdmissionPolicies } from "./admission_policies.ts";
 import { planGuests, planRoutes } from "./routes.ts";
@@ -59,10 +59,8 @@ export interface WorkloadManagerOptions {
     | "list"
     | "remove"
     | "of"
-    | "areOwn"
-    | "areGivenUp"
-    | "accept"
-    | "discard"
+    | "requireCurrent"
+    | "handover"
     | "taken"
   >;
   /** Decrypts the secrets of workloads; absent if workloads cannot use secrets. */

@@ -1,21 +1,23 @@
 import { RuntimeError } from "../../runtime/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
-import type { StoredVolume } from "../../runtime/volumes/volume_store.ts";
 import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { VolumeUser } from "../volumes/leases.ts";
+import type { ListedVolume } from "../volumes/node_volumes.ts";
 import type { Capacity, Usage } from "./admission.ts";
 import { Caretaker } from "./caretaker.ts";
 import { DiskWatch } from "./disk_watch.ts";
 import { WorkloadContext, type WorkloadManagerOptions } from "./context.ts";
 import { UNNAMED_LABELS } from "./labels.ts";
 import { MAX_GRACE_MS } from "./limits.ts";
+import { volumeNames } from "./mounts.ts";
 import { applyNetworkPolicies } from "./network_policy.ts";
 import { whilePaused } from "./pause.ts";
 import { parseIdOrName } from "./parse_spawn.ts";
 import { listedName } from "./replica_name.ts";
 import { domainUrl, workloadUrl } from "./routes.ts";
-import { restartWorkload } from "./manual_restart.ts";
 import { checkNode, dryRun, spawnWorkload, type WorkloadStart } from "./spawner.ts";
+import { interruptWorkload, restartWorkload } from "./manual_restart.ts";
 import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/sleeper.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
@@ -28,9 +30,7 @@ import { volumesOf } from "./transfer/moved_volumes.ts";
 import type { Workload, WorkloadBackup, WorkloadEvent } from "./workload.ts";
 
 /** A volume of this node. */
-export interface NodeVolume extends StoredVolume {
-  /** Path of the volume's data; absent if the data is missing. */
-  path?: string;
+export interface NodeVolume extends ListedVolume {
   /** Id of the workload that uses the volume; absent for none. */
   usedBy?: string;
 }
@@ -173,9 +173,26 @@ export class WorkloadManager implements AsyncDisposable {
     return volumes.map((volume) => ({ ...volume, usedBy: this.#volumeOwner(volume.name) }));
   }
 
-  /** Reports whether a workload other than `id` uses a volume of this node. */
-  isVolumeShared(name: string, id: string): boolean {
-    return this.#context.ledger.volumeOwner(name, id) !== undefined;
+  /** Returns the workloads that have a volume among their mounts and have not ended permanently. */
+  usersOf(name: string): Workload[] {
+    return [...this.#context.workloads.values()].filter(({ spec, record }) =>
+      record.outcome === undefined && volumeNames(spec.mounts).includes(name)
+    );
+  }
+
+  /** Returns the workloads that have volumes and have not ended permanently. */
+  volumeUsers(): VolumeUser[] {
+    return [...this.#context.workloads.values()].flatMap(({ id, spec, record, phase }) => {
+      const volumes = volumeNames(spec.mounts);
+      if (volumes.length === 0 || record.outcome !== undefined) return [];
+      const mayFailOver = (spec.backup?.restoreAfterSeconds ?? 0) > 0 && record.request.restart !== "no";
+      return { id, volumes, mayFailOver, isRunning: phase === "running" };
+    });
+  }
+
+  /** Stops the process of a workload for a while; see {@linkcode interruptWorkload}. */
+  async interrupt(id: string, options: { reason: string; graceMs: number }): Promise<void> {
+    await interruptWorkload(this.#context, this.get(id), options);
   }
 
   /** Deletes a volume of this node and its data. Throws `precondition` while a workload uses it. */
@@ -186,6 +203,14 @@ export class WorkloadManager implements AsyncDisposable {
     }
     await this.#context.options.ballast?.makeRoom("removal");
     await this.#context.options.volumes?.remove(name);
+  }
+
+  /** Stops and removes the workloads that use a volume, because this node's copy of it is outdated. `reason` is for the operator. */
+  async evict(name: string, reason: string): Promise<void> {
+    const users = this.usersOf(name);
+    await Promise.all(users.map((workload) => stopWorkload(this.#context, workload, { replaced: reason })));
+    // A standby has mounted the copy already.
+    await this.#standbys.removeAll();
   }
 
   /** Restarts a workload in place by id or name; see {@linkcode restartWorkload}. */
@@ -310,7 +335,7 @@ export class WorkloadManager implements AsyncDisposable {
     closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
     for (const workload of workloads.values()) workload.setTimer(undefined);
     this.#sleeper[Symbol.dispose]();
-    await this.#standbys[Symbol.asyncDispose]();
+    await this.#standbys.removeAll();
     await this.#context.health[Symbol.asyncDispose]();
     await this.#caring;
     await queue.idle();

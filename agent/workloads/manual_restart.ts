@@ -50,6 +50,23 @@ export async function restartWorkload(
   }
 }
 
+/** Stops the process of a running workload, and starts it again as soon as that is possible, regardless of its restart policy. */
+export function interruptWorkload(
+  context: WorkloadContext,
+  workload: Workload,
+  options: { reason: string; graceMs: number },
+): Promise<void> {
+  return context.queue.run(workload.id, async () => {
+    if (workload.phase !== "running") return;
+    context.emit("exited", workload.id, options.reason);
+    try {
+      await endRun(context, workload, options);
+    } finally {
+      await context.resume(workload);
+    }
+  });
+}
+
 /**
  * Withdraws a workload's routes and stops its process, but keeps the workload. {@linkcode WorkloadContext.resume} starts the
  * process again. If the agent is killed before that, the next agent starts it.

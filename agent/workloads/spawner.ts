@@ -219,6 +219,7 @@ async function createContainer(
   const acquired = await volumes?.acquire(spec.mounts, {
     takenFrom: record.takenFrom,
     isShared: (name) => ledger.volumeOwner(name, id) !== undefined,
+    signal: options.signal,
   });
   const slot = spec.replica && new SlotVolumes(context, workload);
   const mounts = acquired?.mounts ?? spec.mounts;

@@ -35,7 +35,7 @@ interface Standby {
  * A standby is not a workload: it is not published, routed or restarted, and it owns no names, ports or volumes. It is allocated
  * only the memory of its task. The spawn is admitted like any other, and the engine uses the standby only if it fits.
  */
-export class Standbys implements AsyncDisposable {
+export class Standbys {
   readonly #context: WorkloadContext;
   readonly #standbys = new Map<string, Standby>();
 
@@ -68,7 +68,8 @@ export class Standbys implements AsyncDisposable {
     if (standby !== undefined) await (standby.removal ??= this.#remove(id, standby));
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {
+  /** Removes all standbys. Never throws. */
+  async removeAll(): Promise<void> {
     await Promise.all([...this.#standbys.keys()].map((id) => this.remove(id)));
   }
 

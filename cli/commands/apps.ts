@@ -37,13 +37,30 @@ export async function apps(
 }
 
 function overview(applications: readonly AppState[]): string {
-  return formatTable(
+  const table = formatTable(
     ["NAME", "REVISION", "STATUS", "READY", "URL"],
     applications.map(({ name, revision, status, services, urls }) => {
       const [ready, replicas] = [sum(services, "ready"), sum(services, "replicas")];
       return [name, revisionText(revision), status, `${ready}/${replicas}`, urls.join(" ")];
     }),
   );
+  return table + applications.flatMap(restoreLines).map((line) => `${printable(line, 2_000)}\n`).join("");
+}
+
+/** Returns a line for each volume of an application that went back to a backup. */
+function restoreLines({ services }: AppState): string[] {
+  const times = new Map(services.flatMap(({ restoredAtMs }) => Object.entries(restoredAtMs)));
+  return Array.from(
+    times,
+    ([volume, atMs]) =>
+      `volume ${volume} is restored as of ${
+        timeText(atMs)
+      }; acknowledge with: hypercore volume acknowledge ${volume}`,
+  );
+}
+
+function timeText(ms: bigint): string {
+  return new Date(Number(ms)).toISOString();
 }
 
 function sum(services: readonly ServiceState[], field: "ready" | "replicas"): number {
@@ -60,6 +77,7 @@ function details(application: AppState, nowMs: number): string {
   const head = [
     isServing ? `${name}: the last rollout failed, revision ${revision} still serves` : `${name}: ${status}`,
     ...(problem === "" ? [] : [problem]),
+    ...restoreLines(application),
     ...urls,
   ];
   return [
@@ -99,13 +117,18 @@ function appJson({ name, revision, status, problem, services, revisions, urls }:
     status,
     problem: problem || undefined,
     urls,
-    services: services.map(({ name, image, replicas, ready, workloadIds, volumes }) => ({
+    services: services.map(({ name, image, replicas, ready, workloadIds, volumes, restoredAtMs }) => ({
       name,
       image,
       replicas,
       ready,
       workloadIds,
       volumes,
+      ...(Object.keys(restoredAtMs).length > 0 && {
+        restoredAt: Object.fromEntries(
+          Object.entries(restoredAtMs).map(([name, atMs]) => [name, timeText(atMs)]),
+        ),
+      }),
     })),
     ...(revisions.length > 0 && { revisions: revisions.map(revisionJson) }),
   };

@@ -13,13 +13,13 @@ export async function volumeList(options: ClientOptions & { json?: true }, io: I
   else {
     await io.out(formatTable(
       ["NAME", "NODE", "WORKLOAD", "PATH", "BACKUP", "STATUS"],
-      volumes.map(({ name, node, workload, target, usedBy, backups, problem }) => [
+      volumes.map(({ name, node, workload, target, backups, ...volume }) => [
         name,
         node,
         workload,
         target,
         backups.length === 0 ? "" : formatAge(Date.now() - Number(backups.at(-1)!.atMs)),
-        problem || (usedBy === "" ? "free" : "in use"),
+        statusOf({ ...volume, node }),
       ]),
       { width: terminalWidth(io), optional: ["WORKLOAD", "BACKUP", "PATH"] },
     ));
@@ -50,6 +50,20 @@ export async function volumeRemove(
   return exitCode.ok;
 }
 
+/** Runs `hypercore volume acknowledge NAME`. */
+export async function volumeAcknowledge(
+  name: string,
+  options: ClientOptions & { json?: true },
+  io: Io,
+): Promise<number> {
+  const api = connectApi(options, io);
+  await api.client(VolumeService).acknowledge({ name }, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
+    throw apiError(`Cannot acknowledge the restore of volume "${printable(name)}"`, api, error);
+  });
+  await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
+  return exitCode.ok;
+}
+
 /** Timeout for removing a volume, milliseconds. Long, because a volume can have millions of files. */
 const REMOVE_TIMEOUT_MS = 10 * 60_000;
 
@@ -66,8 +80,21 @@ async function read(api: Api, request: { name: string; sizes: boolean }, io: Io)
   return { volumes: answer.volumes, isComplete: missing.length === 0 };
 }
 
-function volumeJson({ name, node, anonymous, createdAtMs, sizeBytes, ...rest }: Volume) {
+function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "restoredAtMs">): string {
+  const { id, node, usedBy, problem } = volume;
+  // The name of a removed volume may belong to another one.
+  if (node === "") return `${problem}, id ${id}`;
+  const status = problem || (usedBy === "" ? "free" : "in use");
+  return volume.restoredAtMs === 0n ? status : `${status}, restored as of ${restoreTime(volume)}`;
+}
+
+function restoreTime({ restoredAtMs }: Pick<Volume, "restoredAtMs">): string | undefined {
+  return restoredAtMs === 0n ? undefined : new Date(Number(restoredAtMs)).toISOString();
+}
+
+function volumeJson({ id, name, node, anonymous, createdAtMs, sizeBytes, ...rest }: Volume) {
   return {
+    id,
     name,
     node,
     anonymous,
@@ -78,6 +105,7 @@ function volumeJson({ name, node, anonymous, createdAtMs, sizeBytes, ...rest }: 
     path: rest.path || undefined,
     sizeBytes: sizeBytes === undefined ? undefined : Number(sizeBytes),
     problem: rest.problem || undefined,
+    restoredAt: restoreTime(rest),
     backups: rest.backups.map(({ atMs, nodes }) => ({ at: new Date(Number(atMs)).toISOString(), nodes })),
   };
 }

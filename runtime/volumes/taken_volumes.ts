@@ -47,6 +47,13 @@ export class TakenVolumes {
     await syncDirectory(this.#store.dir);
   }
 
+  /** Returns a complete copy that node `from` has sent and that is not accepted yet, even if it is withdrawn. */
+  async received(name: string, from: string): Promise<StoredVolume | undefined> {
+    const path = this.#store.path(name);
+    const volume = await this.#store.read(name, await isDirectory(path) ? path : this.#incoming(name));
+    return volume.takenFrom === from ? volume : undefined;
+  }
+
   /**
    * Takes ownership of a copy after the sender has handed over the volume. Returns whether this node now owns the volume. Needs no
    * free disk space.
@@ -86,16 +93,15 @@ export class TakenVolumes {
 
   /**
    * Hides abandoned copies after their retention period. Returns a function that deletes their data, which may take long;
-   * {@linkcode VolumeStore.clean} finds them too. Keeps a complete copy if no node is recorded as the volume's owner, because the
-   * sender may have been lost. `hasHolder` reports whether an owner is recorded.
+   * {@linkcode VolumeStore.clean} finds them too. Keeps the copies of undecided moves, which may have the newest data.
    */
-  async clean(nowMs: number, hasHolder: (name: string) => boolean): Promise<() => Promise<void>> {
+  async clean(nowMs: number): Promise<() => Promise<void>> {
     const deletions: (() => Promise<void>)[] = [];
     for (const name of await directories(this.#store.dir)) {
       if (!name.startsWith(INCOMING)) continue;
       const dir = `${this.#store.dir}/${name}`;
       const { mtime } = await Deno.stat(dir);
-      const isNeeded = await markOf(dir) !== undefined && !hasHolder(name.slice(INCOMING.length));
+      const isNeeded = await markOf(dir) !== undefined;
       if (isNeeded || nowMs - (mtime?.getTime() ?? 0) <= KEPT_MS) continue;
       deletions.push(await this.#store.hideDirectory(dir));
     }

@@ -18,10 +18,25 @@ export const TAKEN_FROM_FILE = "taken-from";
 /** Prefix of directories whose removal is incomplete; no valid name begins with it. */
 const REMOVED = ".removed-";
 
+/** A fact about a copy that an empty file in its directory records, so that it needs no free space. */
+export type VolumeMark = "released" | "leased";
+
+/** Identity of a node's copy of a volume. */
+export interface VolumeCopy {
+  /** Id of this copy. */
+  id: string;
+  volumeId: string;
+  /** Generation and epoch of the volume for which the copy was made. */
+  generation: number;
+  epoch: number;
+}
+
 /** Description of a volume, stored next to its data. */
 export interface StoredVolume {
   name: string;
-  /** Creation time, milliseconds since the epoch. Name and creation time together identify a volume. */
+  /** Absent for an anonymous volume, and if the description is damaged. */
+  copy?: VolumeCopy;
+  /** Creation time of the copy, milliseconds since the epoch. */
   createdAtMs: number;
   /** Name or id of the last workload that mounted the volume; empty before the first mount. */
   workload: string;
@@ -29,8 +44,12 @@ export interface StoredVolume {
   target: string;
   /** Id of the node that sent this copy and still owns the volume; absent if this node owns it. */
   takenFrom?: string;
-  /** Whether the volume was restored for a failover, and no workload has mounted it yet. {@linkcode VolumeStore.put} resets it. */
+  /** Whether the copy was restored from a backup, and has never been the current one. {@linkcode VolumeStore.put} resets it. */
   isProvisional?: boolean;
+  /** Whether this node has allowed another one to take the volume. */
+  isReleased?: boolean;
+  /** Whether this node has proposed that the volume be held under a lease. */
+  isLeased?: boolean;
 }
 
 /**
@@ -55,21 +74,32 @@ export class VolumeStore {
   /** Returns all volumes, ordered by name. */
   async list(): Promise<StoredVolume[]> {
     const names = (await directories(this.dir)).filter(isVolumeName).sort();
-    return await Promise.all(names.map((name) => this.#read(name)));
+    return await Promise.all(names.map((name) => this.read(name)));
   }
 
   /** Returns a volume; undefined if there is none. */
   async get(name: string): Promise<StoredVolume | undefined> {
-    return await isDirectory(this.path(name)) ? await this.#read(name) : undefined;
+    return await isDirectory(this.path(name)) ? await this.read(name) : undefined;
   }
 
   /** Creates a volume without data, or updates the description of an existing one. */
-  async put({ name, createdAtMs, workload, target }: StoredVolume): Promise<void> {
+  async put({ name, copy, createdAtMs, workload, target }: StoredVolume): Promise<void> {
     const path = this.path(name);
     // Mode 0700 prevents access by other users of the host, whose ids can coincide with those of file owners in the volume.
     await makeDirectory(this.dir, { mode: 0o700 });
     await makeDirectory(path, { mode: 0o700 });
-    await writeAtomically(`${path}/volume.json`, JSON.stringify({ name, createdAtMs, workload, target }));
+    await writeAtomically(
+      `${path}/volume.json`,
+      JSON.stringify({ name, copy, createdAtMs, workload, target }),
+    );
+  }
+
+  /** Sets or removes a mark of an existing volume. Resolves when that is on the disk. */
+  async mark(name: string, mark: VolumeMark, isSet: boolean): Promise<void> {
+    const path = `${this.path(name)}/${mark}`;
+    if (isSet) await Deno.writeFile(path, new Uint8Array(), { mode: 0o600 });
+    else if (await exists(path)) await Deno.remove(path);
+    await syncDirectory(this.path(name));
   }
 
   /**
@@ -106,7 +136,6 @@ export class VolumeStore {
     }
     await Deno.rename(this.path(name), this.path(newName));
     await syncDirectory(this.dir);
-    await this.put(await this.#read(newName));
   }
 
   /** Deletes a volume and its data, if it exists. It must not be mounted. */
@@ -140,25 +169,47 @@ export class VolumeStore {
     };
   }
 
-  /** Reads the description of a volume. Replaces damaged values by defaults, so that the data can still be used. */
-  async #read(name: string): Promise<StoredVolume> {
+  /** Reads the description of a volume in the directory `dir`. Replaces damaged values by defaults, so that the data can still be used. */
+  async read(name: string, dir = this.path(name)): Promise<StoredVolume> {
+    const [text, takenFrom, isReleased, isLeased] = await Promise.all([
+      readText(`${dir}/volume.json`),
+      readText(`${dir}/${TAKEN_FROM_FILE}`),
+      exists(`${dir}/released`),
+      exists(`${dir}/leased`),
+    ]);
     let stored: Partial<StoredVolume> = {};
     try {
-      stored = JSON.parse(await Deno.readTextFile(`${this.path(name)}/volume.json`)) ?? {};
+      stored = JSON.parse(text ?? "{}") ?? {};
     } catch (error) {
-      if (!(error instanceof SyntaxError || error instanceof Deno.errors.NotFound)) throw error;
+      if (!(error instanceof SyntaxError)) throw error;
     }
-    const { createdAtMs, workload, target, isProvisional } = stored;
-    const takenFrom = await Deno.readTextFile(`${this.path(name)}/${TAKEN_FROM_FILE}`).catch((error) => {
-      if (!(error instanceof Deno.errors.NotFound)) throw error;
-    });
+    const { copy, createdAtMs, workload, target, isProvisional } = stored;
     return {
       ...(takenFrom !== undefined && { takenFrom }),
       ...(isProvisional === true && { isProvisional }),
+      ...(isReleased && { isReleased }),
+      ...(isLeased && { isLeased }),
+      ...(isCopy(copy) && { copy }),
       name,
       createdAtMs: Number.isSafeInteger(createdAtMs) ? createdAtMs! : 0,
       workload: typeof workload === "string" ? workload : "",
       target: typeof target === "string" ? target : "",
     };
   }
+}
+
+function isCopy(copy: Partial<VolumeCopy> | undefined): copy is VolumeCopy {
+  return typeof copy?.id === "string" && typeof copy.volumeId === "string" &&
+    Number.isSafeInteger(copy.generation) && Number.isSafeInteger(copy.epoch);
+}
+
+async function exists(path: string): Promise<boolean> {
+  return await readText(path) !== undefined;
+}
+
+function readText(path: string): Promise<string | undefined> {
+  return Deno.readTextFile(path).catch((error) => {
+    if (error instanceof Deno.errors.NotFound) return undefined;
+    throw error;
+  });
 }

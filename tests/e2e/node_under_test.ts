@@ -1,6 +1,7 @@
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
 import { startNode } from "../../agent/node/node.ts";
 import { TEST_CONFIG } from "../../agent/node/testing.ts";
+import { MemoryFence } from "../../agent/volumes/testing.ts";
 import { FakeProxy } from "../../agent/workloads/testing.ts";
 import { silentLog } from "../../runtime/log.ts";
 import { imageStore, openRuntime } from "../../runtime/mod.ts";
@@ -60,6 +61,7 @@ export async function startNodeUnderTest(): Promise<NodeUnderTest> {
   const parts = {
     engine,
     images,
+    fence: new MemoryFence(),
     identity: memoryIdentity(),
     proxy: new FakeProxy(),
     ring: { keys: [], isNew: false },

@@ -15,6 +15,14 @@ Deno.test("a database continues with its backup when its node is lost, which kee
   const table = new Table(n1, id);
   await table.create();
   await table.insert();
+  const [server] = n1.workloadPids(id);
+  await n1.end("SIGTERM");
+  await n1.run();
+  await cluster.isWhole();
+  assert(n1.workloadPids(id).includes(server), "a restart of the agent ends no workload");
+  // A start makes sure that the lease is short again.
+  await n1.ok("restart", id);
+  await table.isComplete();
   const { nodes } = JSON.parse(await n3.ok("volume", "backup", "pg", "--json"));
   assert.deepEqual(nodes.toSorted(), ["n2", "n3"]);
   await n1.ok("exec", id, "psql", "-qc", "create table newer ()");
@@ -28,12 +36,23 @@ Deno.test("a database continues with its backup when its node is lost, which kee
   }
 
   await cluster.lan.cut([0], [1, 2]);
+  // Only the fence can end the database now.
+  n1.signal("SIGSTOP");
+  using stalled = new DisposableStack();
+  stalled.defer(() => n1.signal("SIGCONT"));
+  await cluster.until("the fence has ended it", async () => {
+    const found = await findOn(n2, id);
+    const hasEnded = n1.workloadPids(id).length === 0;
+    assert(hasEnded || found?.node === "n1", "two databases run");
+    return hasEnded;
+  });
   let node: string | undefined;
   await cluster.until("it runs on another node", async () => {
     const found = await findOn(n2, id);
     node = found?.node;
     return node !== "n1" && found?.status === "running";
   });
+  stalled.dispose();
   const successor = node === "n2" ? n2 : n3;
   table.agent = successor;
   await table.isComplete();

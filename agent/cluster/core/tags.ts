@@ -16,6 +16,8 @@ export const TAG = {
   applications: "apps",
   /** "1" if the agent orders certificates for domains. */
   certificates: "acme",
+  /** Id of the node's store of votes on volumes. */
+  voter: "vt",
   /** CPU architecture in OCI notation: "amd64", "arm64". */
   arch: "arch",
 } as const;

@@ -30,9 +30,9 @@ export const MAX_COUNTER_STEP = 4_294_967_296;
 /** Lifetime of the tombstone of a removed record, milliseconds. */
 export const TOMBSTONE_MS = 30 * 24 * 3_600_000;
 /**
- * Lifetime of the tombstones of old application revisions and their file contents, in milliseconds. It is short because there are
- * many such tombstones. A member that was offline for longer can restore removed records; garbage collection then removes them
- * again.
+ * Lifetime of the tombstones of old application revisions, their file contents, and volumes, in milliseconds. It is short because
+ * there are many such tombstones. A member that was offline for longer can restore removed records; garbage collection then removes
+ * them again.
  */
 export const REVISION_TOMBSTONE_MS = 24 * 3_600_000;
 /** Minimum interval between two writes of the last sync time to disk, in milliseconds. */

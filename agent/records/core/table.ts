@@ -173,7 +173,7 @@ export function bucketOf(key: string): number {
 
 /** Reports whether a record is a tombstone whose lifetime has ended. Tombstones of revocations never expire. */
 export function isExpired({ key, value, atMs }: SignedRecord, nowMs: number): boolean {
-  const isRevision = key.startsWith("app-revision/") || key.startsWith("content/");
-  const lifetimeMs = isRevision ? REVISION_TOMBSTONE_MS : TOMBSTONE_MS;
+  const isFrequent = ["app-revision/", "content/", "volume/"].some((prefix) => key.startsWith(prefix));
+  const lifetimeMs = isFrequent ? REVISION_TOMBSTONE_MS : TOMBSTONE_MS;
   return value === undefined && nowMs - atMs > lifetimeMs && !key.startsWith(DENIED_PREFIX);
 }

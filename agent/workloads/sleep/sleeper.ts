@@ -271,8 +271,9 @@ export class Sleeper implements WorkloadSleeper {
 
   /** Starts the created task of a sleeping workload. If this fails or the secrets have changed, creates and starts a new task. */
   async #start(workload: Workload, next: WorkloadRecord, signal: AbortSignal): Promise<void> {
-    const { starts, options: { engine } } = this.#context;
+    const { starts, options: { engine, volumes } } = this.#context;
     const { id, container } = workload;
+    await volumes?.requireCurrent(workload.spec.mounts, signal);
     const secrets = await this.#context.openSecrets(workload, signal);
     const isPrepared = container !== undefined && isDeepStrictEqual(this.#prepared.get(id), secrets);
     const waitedMs = isPrepared ? await this.#startPrepared(id, signal) : undefined;

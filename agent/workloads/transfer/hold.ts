@@ -4,6 +4,7 @@ import { givenLabels } from "../labels.ts";
 import { endRun } from "../manual_restart.ts";
 import { stopWorkload } from "../stopper.ts";
 import type { Workload } from "../workload.ts";
+import { volumesOf } from "./moved_volumes.ts";
 import type { Hold, Successor } from "./successor.ts";
 
 /** Retry delay for the write that stores a workload's handover, in milliseconds. */
@@ -64,8 +65,8 @@ export function releaseWorkload(context: WorkloadContext, workload: Workload, su
 }
 
 /**
- * Hands a held workload over to its successor. This is the commit point of a move: one durable write, after which this node never
- * starts the workload again. Returns false if the workload stays on this node.
+ * Releases a held workload and its volumes for its successor, which can then begin their next epoch. After one durable write, this node
+ * never starts the workload again. Returns false if the workload stays on this node.
  */
 export function giveWorkload(
   context: WorkloadContext,
@@ -78,6 +79,7 @@ export function giveWorkload(
     const isHeld = isHeldFor(workload, successor) && workload.record.isHeld === true;
     if (!isHeld || workload.phase !== "backing-off") return false;
     await context.options.ballast?.makeRoom("removal");
+    await context.options.volumes?.handover.release(await volumesOf(context, workload));
     await storeSurely(context, () => context.options.engine.setLabels(id, givenLabels(successor.nodeId)));
     dropHold(workload);
     workload.record = { ...workload.record, givenTo: successor.nodeId, isStopping: true };

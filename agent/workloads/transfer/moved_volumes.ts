@@ -17,7 +17,7 @@ export async function discardVolumes(context: WorkloadContext, workload: Workloa
   const accepted = await context.transfers().accept(givenTo!, names);
   for (const name of names) {
     if (accepted.includes(name)) {
-      await volumes?.discard(name);
+      await volumes?.handover.discard(name);
       continue;
     }
     log.warn("a volume stays, because the node that took it over does not have it", { id, volume: name });

@@ -39,7 +39,7 @@ export async function takeOver(
   workload.run(container, { ...workload.record, request, startedAtMs: context.options.nowMs() });
   await requireUp(context, workload, signal);
   signal.throwIfAborted();
-  // From here on, `signal` is ignored: only the former node's response decides the outcome of the move.
+  // From here on, `signal` is ignored: only the former node and the volumes' voters decide the outcome of the move.
   let isGiven: boolean;
   try {
     isGiven = await askPatiently(context, workload);
@@ -106,12 +106,12 @@ async function decide(context: WorkloadContext, workload: Workload, failures: nu
   }
 }
 
-/** Makes this node the owner of a workload and its volumes. Idempotent. */
+/** Makes this node the owner of a workload whose volumes it holds. Idempotent. */
 async function complete(context: WorkloadContext, workload: Workload): Promise<void> {
   const { engine, volumes } = context.options;
   const { id, record } = workload;
   if (record.takenFrom === undefined) return;
-  await volumes?.accept(await volumesOf(context, workload), record.takenFrom);
+  await volumes?.requireCurrent(workload.spec.mounts, context.closing.signal);
   const own = { ...record, takenFrom: undefined, isComplete: true };
   await engine.setLabels(id, encodeState(own));
   workload.record = own;
@@ -129,24 +129,27 @@ async function askPatiently(context: WorkloadContext, workload: Workload): Promi
   }
 }
 
-/** Reports whether the former node has handed the workload over. Throws if it does not answer. */
+/**
+ * Takes the volumes if the former node has released them. Reports whether this node holds them. Throws if the former node or their
+ * voters do not answer.
+ */
 async function isGiven(context: WorkloadContext, workload: Workload): Promise<boolean> {
-  const { volumes } = context.options;
+  const handover = context.options.volumes?.handover;
   const { id, record: { takenFrom, generation } } = workload;
   if (takenFrom === undefined) return true;
   const names = await volumesOf(context, workload);
-  const areOwn = () => volumes?.areOwn(names) ?? false;
-  if (await areOwn()) return true;
+  if (await handover?.areOwn(names)) return true;
   workload.isUndecided = true;
-  try {
-    const isGiven = await context.transfers().isGiven(takenFrom, { id, generation });
-    workload.isUndecided = false;
-    // The former node also returns false once it has removed the workload. In that case, this node already owns the volumes.
-    return isGiven || await areOwn();
-  } catch (error) {
-    if (volumes?.areGivenUp(names, takenFrom)) return true;
+  const isReleased = await context.transfers().isGiven(takenFrom, { id, generation }).catch(async (error) => {
+    if (await handover?.areGivenUp(names, takenFrom)) return true;
     throw error;
-  }
+  });
+  // The former node also returns false once it has removed the workload. In that case, this node already holds the volumes.
+  const isHeld = isReleased
+    ? (await handover?.accept(names, takenFrom) ?? names).length === names.length
+    : await handover?.areOwn(names) ?? false;
+  workload.isUndecided = false;
+  return isHeld;
 }
 
 /**

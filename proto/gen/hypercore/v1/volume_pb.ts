@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/volume.proto.
  */
 export const file_hypercore_v1_volume: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEi9QEKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cEINCgtfc2l6ZV9ieXRlcyIsCgxWb2x1bWVCYWNrdXASDQoFYXRfbXMYASABKAMSDQoFbm9kZXMYAiADKAkiMQoSTGlzdFZvbHVtZXNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFc2l6ZXMYAiABKAgirQEKE0xpc3RWb2x1bWVzUmVzcG9uc2USJQoHdm9sdW1lcxgBIAMoCzIULmh5cGVyY29yZS52MS5Wb2x1bWUSPwoHbWlzc2luZxgCIAMoCzIuLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlLk1pc3NpbmdFbnRyeRouCgxNaXNzaW5nRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI/ChNSZW1vdmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIMCgRsb3N0GAMgASgIIhYKFFJlbW92ZVZvbHVtZVJlc3BvbnNlIjEKE0V4cG9ydFZvbHVtZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJIiQKFEV4cG9ydFZvbHVtZVJlc3BvbnNlEgwKBGRhdGEYASABKAwicQoTSW1wb3J0Vm9sdW1lUmVxdWVzdBIwCgVzdGFydBgBIAEoCzIfLmh5cGVyY29yZS52MS5JbXBvcnRWb2x1bWVTdGFydEgAEg4KBGRhdGEYAiABKAxIABINCgNlbmQYAyABKAhIAEIJCgdyZXF1ZXN0Ii8KEUltcG9ydFZvbHVtZVN0YXJ0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCSIkChRJbXBvcnRWb2x1bWVSZXNwb25zZRIMCgRub2RlGAEgASgJIk0KDFZvbHVtZVJlY29yZBIRCglub2RlX25hbWUYASABKAkSFQoNY3JlYXRlZF9hdF9tcxgCIAEoAxITCgtyZXN0b3JlZF9vbhgDIAEoCSJeCgxGb2xkZXJSZWNvcmQSEQoJbm9kZV9uYW1lGAEgASgJEg0KBW93bmVyGAIgASgJEg8KB3NlcnZpY2UYAyABKAkSDAoEc2xvdBgEIAEoDRINCgVwYXRocxgFIAMoCTLTAgoNVm9sdW1lU2VydmljZRJLCgRMaXN0EiAuaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVxdWVzdBohLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlEk8KBlJlbW92ZRIhLmh5cGVyY29yZS52MS5SZW1vdmVWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlJlbW92ZVZvbHVtZVJlc3BvbnNlElEKBkV4cG9ydBIhLmh5cGVyY29yZS52MS5FeHBvcnRWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkV4cG9ydFZvbHVtZVJlc3BvbnNlMAESUQoGSW1wb3J0EiEuaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lUmVzcG9uc2UoAWIGcHJvdG8z");
+  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEiqgIKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cBIKCgJpZBgMIAEoCRIPCgdub2RlX2lkGA0gASgJEhYKDnJlc3RvcmVkX2F0X21zGA4gASgDQg0KC19zaXplX2J5dGVzIiwKDFZvbHVtZUJhY2t1cBINCgVhdF9tcxgBIAEoAxINCgVub2RlcxgCIAMoCSIxChJMaXN0Vm9sdW1lc1JlcXVlc3QSDAoEbmFtZRgBIAEoCRINCgVzaXplcxgCIAEoCCKtAQoTTGlzdFZvbHVtZXNSZXNwb25zZRIlCgd2b2x1bWVzGAEgAygLMhQuaHlwZXJjb3JlLnYxLlZvbHVtZRI/CgdtaXNzaW5nGAIgAygLMi4uaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVzcG9uc2UuTWlzc2luZ0VudHJ5Gi4KDE1pc3NpbmdFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIj8KE1JlbW92ZVZvbHVtZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEgwKBGxvc3QYAyABKAgiFgoUUmVtb3ZlVm9sdW1lUmVzcG9uc2UiKAoYQWNrbm93bGVkZ2VWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiGwoZQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZSIxChNFeHBvcnRWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCSIkChRFeHBvcnRWb2x1bWVSZXNwb25zZRIMCgRkYXRhGAEgASgMInEKE0ltcG9ydFZvbHVtZVJlcXVlc3QSMAoFc3RhcnQYASABKAsyHy5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lU3RhcnRIABIOCgRkYXRhGAIgASgMSAASDQoDZW5kGAMgASgISABCCQoHcmVxdWVzdCIvChFJbXBvcnRWb2x1bWVTdGFydBIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkiJAoUSW1wb3J0Vm9sdW1lUmVzcG9uc2USDAoEbm9kZRgBIAEoCSJeCgxGb2xkZXJSZWNvcmQSEQoJbm9kZV9uYW1lGAEgASgJEg0KBW93bmVyGAIgASgJEg8KB3NlcnZpY2UYAyABKAkSDAoEc2xvdBgEIAEoDRINCgVwYXRocxgFIAMoCTKzAwoNVm9sdW1lU2VydmljZRJLCgRMaXN0EiAuaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVxdWVzdBohLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlEk8KBlJlbW92ZRIhLmh5cGVyY29yZS52MS5SZW1vdmVWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlJlbW92ZVZvbHVtZVJlc3BvbnNlElEKBkV4cG9ydBIhLmh5cGVyY29yZS52MS5FeHBvcnRWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkV4cG9ydFZvbHVtZVJlc3BvbnNlMAESUQoGSW1wb3J0EiEuaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lUmVzcG9uc2UoARJeCgtBY2tub3dsZWRnZRImLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZVZvbHVtZVJlcXVlc3QaJy5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.Volume
@@ -86,6 +86,25 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
    * @generated from field: repeated hypercore.v1.VolumeBackup backups = 11;
    */
   backups: VolumeBackup[];
+
+  /**
+   * A name that is removed and used again gets another id. An anonymous volume has its name as id.
+   *
+   * @generated from field: string id = 12;
+   */
+  id: string;
+
+  /**
+   * @generated from field: string node_id = 13;
+   */
+  nodeId: string;
+
+  /**
+   * Time of the backup to which its data went back; zero if it did not, or an operator has acknowledged it.
+   *
+   * @generated from field: int64 restored_at_ms = 14;
+   */
+  restoredAtMs: bigint;
 };
 
 /**
@@ -216,6 +235,36 @@ export const RemoveVolumeResponseSchema: GenMessage<RemoveVolumeResponse> = /*@_
   messageDesc(file_hypercore_v1_volume, 5);
 
 /**
+ * @generated from message hypercore.v1.AcknowledgeVolumeRequest
+ */
+export type AcknowledgeVolumeRequest = Message<"hypercore.v1.AcknowledgeVolumeRequest"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+};
+
+/**
+ * Describes the message hypercore.v1.AcknowledgeVolumeRequest.
+ * Use `create(AcknowledgeVolumeRequestSchema)` to create a new message.
+ */
+export const AcknowledgeVolumeRequestSchema: GenMessage<AcknowledgeVolumeRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_volume, 6);
+
+/**
+ * @generated from message hypercore.v1.AcknowledgeVolumeResponse
+ */
+export type AcknowledgeVolumeResponse = Message<"hypercore.v1.AcknowledgeVolumeResponse"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.AcknowledgeVolumeResponse.
+ * Use `create(AcknowledgeVolumeResponseSchema)` to create a new message.
+ */
+export const AcknowledgeVolumeResponseSchema: GenMessage<AcknowledgeVolumeResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_volume, 7);
+
+/**
  * @generated from message hypercore.v1.ExportVolumeRequest
  */
 export type ExportVolumeRequest = Message<"hypercore.v1.ExportVolumeRequest"> & {
@@ -237,7 +286,7 @@ export type ExportVolumeRequest = Message<"hypercore.v1.ExportVolumeRequest"> & 
  * Use `create(ExportVolumeRequestSchema)` to create a new message.
  */
 export const ExportVolumeRequestSchema: GenMessage<ExportVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 6);
+  messageDesc(file_hypercore_v1_volume, 8);
 
 /**
  * @generated from message hypercore.v1.ExportVolumeResponse
@@ -254,7 +303,7 @@ export type ExportVolumeResponse = Message<"hypercore.v1.ExportVolumeResponse"> 
  * Use `create(ExportVolumeResponseSchema)` to create a new message.
  */
 export const ExportVolumeResponseSchema: GenMessage<ExportVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 7);
+  messageDesc(file_hypercore_v1_volume, 9);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeRequest
@@ -291,7 +340,7 @@ export type ImportVolumeRequest = Message<"hypercore.v1.ImportVolumeRequest"> & 
  * Use `create(ImportVolumeRequestSchema)` to create a new message.
  */
 export const ImportVolumeRequestSchema: GenMessage<ImportVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 8);
+  messageDesc(file_hypercore_v1_volume, 10);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeStart
@@ -315,7 +364,7 @@ export type ImportVolumeStart = Message<"hypercore.v1.ImportVolumeStart"> & {
  * Use `create(ImportVolumeStartSchema)` to create a new message.
  */
 export const ImportVolumeStartSchema: GenMessage<ImportVolumeStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 9);
+  messageDesc(file_hypercore_v1_volume, 11);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeResponse
@@ -334,39 +383,7 @@ export type ImportVolumeResponse = Message<"hypercore.v1.ImportVolumeResponse"> 
  * Use `create(ImportVolumeResponseSchema)` to create a new message.
  */
 export const ImportVolumeResponseSchema: GenMessage<ImportVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 10);
-
-/**
- * Value of the record volume/NAME@NODE_ID.
- *
- * @generated from message hypercore.v1.VolumeRecord
- */
-export type VolumeRecord = Message<"hypercore.v1.VolumeRecord"> & {
-  /**
-   * @generated from field: string node_name = 1;
-   */
-  nodeName: string;
-
-  /**
-   * @generated from field: int64 created_at_ms = 2;
-   */
-  createdAtMs: bigint;
-
-  /**
-   * Set after the volume was restored on another node: name of that node. When this one returns, it keeps its volume under
-   * another name.
-   *
-   * @generated from field: string restored_on = 3;
-   */
-  restoredOn: string;
-};
-
-/**
- * Describes the message hypercore.v1.VolumeRecord.
- * Use `create(VolumeRecordSchema)` to create a new message.
- */
-export const VolumeRecordSchema: GenMessage<VolumeRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 11);
+  messageDesc(file_hypercore_v1_volume, 12);
 
 /**
  * Value of the record folder/HASH@NODE_ID: a service or workload has used directories of this node as its data.
@@ -411,7 +428,7 @@ export type FolderRecord = Message<"hypercore.v1.FolderRecord"> & {
  * Use `create(FolderRecordSchema)` to create a new message.
  */
 export const FolderRecordSchema: GenMessage<FolderRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 12);
+  messageDesc(file_hypercore_v1_volume, 13);
 
 /**
  * Volumes of the whole cluster. Each belongs to the node that has its data. Implemented in agent/api/volume_service.ts.
@@ -456,6 +473,16 @@ export const VolumeService: GenService<{
     methodKind: "client_streaming";
     input: typeof ImportVolumeRequestSchema;
     output: typeof ImportVolumeResponseSchema;
+  },
+  /**
+   * Ends the announcement that a volume was restored from a backup.
+   *
+   * @generated from rpc hypercore.v1.VolumeService.Acknowledge
+   */
+  acknowledge: {
+    methodKind: "unary";
+    input: typeof AcknowledgeVolumeRequestSchema;
+    output: typeof AcknowledgeVolumeResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_volume, 0);

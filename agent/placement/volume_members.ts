@@ -1,38 +1,75 @@
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
+import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { Rendezvous } from "../cluster/core/rendezvous.ts";
+import { TAG } from "../cluster/core/tags.ts";
 import type { ClusterConfig } from "../config.ts";
+import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import { isUnimplemented } from "../peer/errors.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { RecordSync } from "../records/record_sync.ts";
-import type { VolumeCluster } from "../workloads/node_volumes.ts";
-import type { VolumeRecords } from "../workloads/volume_records.ts";
+import { MAX_VOTERS } from "../volumes/core/voter_choice.ts";
+import type { Voter } from "../volumes/core/register.ts";
+import type { Registers } from "../volumes/registers.ts";
+import type { VolumeCluster } from "../volumes/volume_cluster.ts";
 
 /** Maximum number of members to query for an existing volume before a new one with the same name is created. */
 const MAX_ASKED = 9;
 /** Timeout of a member's response, milliseconds. */
 const ANSWER_MS = 2_000;
 
-/** Dependencies of {@linkcode NewVolumes}. */
-export interface NewVolumesParts {
+/** Dependencies of {@linkcode VolumeMembers}. */
+export interface VolumeMembersParts {
   nodeId: string;
   config: Pick<ClusterConfig, "quorum">;
   core: Pick<ClusterCore, "arbiters" | "hasMajority" | "headcount" | "nodes">;
   network: Pick<PeerNetwork, "client">;
   recordSync: Pick<RecordSync, "isBehind">;
-  volumeRecords: VolumeRecords;
+  nodeName: string;
+  enrolled: Pick<EnrolledNodes, "isDenied">;
+  events: Pick<ClusterEvents, "emit">;
+  registers: Registers;
 }
 
 /**
- * Decides whether this node may create a volume. This requires a quorum, because the other side of a partition could have a volume
- * with the same name. If `quorum` is "any", no quorum is required.
+ * Implements {@linkcode VolumeCluster} with this node's view of the members. A new volume requires a quorum, because the other side of
+ * a partition could have one with the same name. If `quorum` is "any", no quorum is required.
  */
-export class NewVolumes implements VolumeCluster {
-  readonly records: VolumeRecords;
-  readonly #parts: NewVolumesParts;
+export class VolumeMembers implements VolumeCluster {
+  readonly registers: Registers;
+  readonly #parts: VolumeMembersParts;
 
-  constructor(parts: NewVolumesParts) {
+  constructor(parts: VolumeMembersParts) {
     this.#parts = parts;
-    this.records = parts.volumeRecords;
+    this.registers = parts.registers;
+  }
+
+  get isBehind(): boolean {
+    return this.#parts.recordSync.isBehind;
+  }
+
+  get hasMajority(): boolean {
+    return this.#parts.core.hasMajority;
+  }
+
+  isRevoked(nodeId: string): boolean {
+    return this.#parts.enrolled.isDenied(nodeId);
+  }
+
+  voters(): Voter[] {
+    const { core, nodeId } = this.#parts;
+    const ids = new Map<string, string>();
+    for (const { id, isSelf, life, member } of core.nodes()) {
+      const voterId = member?.tags[TAG.voter];
+      if (!isSelf && life === "live" && voterId !== undefined && !this.isRevoked(id)) ids.set(id, voterId);
+    }
+    // Ranked for the node and not for the volume, so that all its volumes have the same few voters.
+    const preferred = new Rendezvous(ids.keys()).first(nodeId, MAX_VOTERS);
+    return Array.from(new Set([...preferred, ...ids.keys()]), (nodeId) => ({ id: ids.get(nodeId)!, nodeId }));
+  }
+
+  note(text: string): void {
+    this.#parts.events.emit(this.#parts.nodeName, { case: "note", value: text });
   }
 
   isLive(nodeId: string): boolean {

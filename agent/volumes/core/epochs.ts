@@ -1,0 +1,100 @@
+/**
+ * The steps from one epoch of a volume to the next, and what an epoch means for the copies on disks. Each step is an
+ * {@linkcode Update} that applies only to the epoch for which it was prepared.
+ *
+ * @module
+ */
+import type { VolumeCopy } from "../../../runtime/volumes/volume_store.ts";
+import type { Update } from "./proposer.ts";
+import type { Register, Voter } from "./register.ts";
+
+/** The fields of a register that name a node and its copy. */
+export type Holding = Pick<Register, "holder" | "holderName" | "copyId">;
+
+/** An epoch of a volume. */
+export type Epoch = Pick<Register, "generation" | "epoch">;
+
+/**
+ * State of a copy on a node's disk:
+ *
+ * - `current`: the node may mount it
+ * - `foreign`: it is the newest, but its holder has another node id, because the disk was moved or the identity was replaced
+ * - `pending`: it was made for an epoch that is not known to have begun
+ * - `outdated`: another copy counts, or the volume was removed
+ */
+export type CopyState = "current" | "foreign" | "pending" | "outdated";
+
+/** Returns the state of a copy on the node `nodeId`. */
+export function copyState(
+  copy: VolumeCopy,
+  { register, nodeId }: { register: Register; nodeId: string },
+): CopyState {
+  if (register.copyId === copy.id) return register.holder === nodeId ? "current" : "foreign";
+  return (register.generation - copy.generation || register.epoch - copy.epoch) < 0 ? "pending" : "outdated";
+}
+
+/** Returns the first value of a new volume's register. */
+export function firstValue(
+  volume: Pick<Register, "id" | "name" | "createdAtMs"> & Holding,
+  voters: Voter[],
+): Register {
+  const first = { generation: 0, founder: "", version: 1, epoch: 1, restoredAtMs: 0, hasOldCopies: false };
+  return { ...volume, ...first, voters, leaseMs: 0, priorLeaseMs: 0 };
+}
+
+/** Returns the description of a copy that is made for the epoch after `current`. */
+export function nextCopy(current: Epoch & Pick<Register, "id">, id: string): VolumeCopy {
+  return { id, volumeId: current.id, generation: current.generation, epoch: current.epoch + 1 };
+}
+
+/** Step of a move: the holder `from` has stored that it releases its copy, and the next holder has received all its data. */
+export function handOver(copy: VolumeCopy, { from, to }: { from: string; to: Holding }): Update {
+  return (current) =>
+    precedes(current, copy) && current.holder === from
+      ? { ...current, ...to, epoch: current.epoch + 1 }
+      : undefined;
+}
+
+/** Step that makes a released copy usable again. The move for which it was released can no longer complete. */
+export function takeBack({ holder, copyId }: Pick<Holding, "holder" | "copyId">): Update {
+  return (current) =>
+    current.holder === holder && current.copyId === copyId
+      ? { ...current, epoch: current.epoch + 1 }
+      : undefined;
+}
+
+/** Step of a failover. It is refused for a volume without a lease, whose holder would not stop. */
+export function failOver(...[after, to]: Parameters<typeof takeOver>): Update {
+  return (current) => current.leaseMs > 0 ? takeOver(after, to)(current) : undefined;
+}
+
+/** Step that needs no consent of the holder of the epoch `after`. The next holder waits for the end of its lease. */
+export function takeOver(after: Epoch, to: Holding & Partial<Pick<Register, "restoredAtMs">>): Update {
+  return (current) => {
+    if (current.generation !== after.generation || current.epoch !== after.epoch) return undefined;
+    const hasOldCopies = current.hasOldCopies || current.holder !== "";
+    const priorLeaseMs = Math.max(current.priorLeaseMs, current.leaseMs);
+    return { ...current, ...to, epoch: current.epoch + 1, hasOldCopies, priorLeaseMs };
+  };
+}
+
+/** Notes that the holder of an epoch has waited for the lease of its predecessor. */
+export function endWait({ generation, epoch }: Epoch): Update {
+  return (current) =>
+    current.generation === generation && current.epoch === epoch && current.priorLeaseMs > 0
+      ? { ...current, priorLeaseMs: 0 }
+      : undefined;
+}
+
+/** Step that ends a volume. `by` is the node that proposes it: the holder removes a volume, any other node gives it up. */
+export function remove(after: Epoch, by: string): Update {
+  return (current) => {
+    const next = takeOver(after, { holder: "", holderName: "", copyId: "", restoredAtMs: 0 })(current);
+    const { holder, hasOldCopies, priorLeaseMs } = current;
+    return next && { ...next, leaseMs: 0, ...(holder === by && { hasOldCopies, priorLeaseMs }) };
+  };
+}
+
+function precedes(current: Epoch, copy: VolumeCopy): boolean {
+  return current.generation === copy.generation && current.epoch + 1 === copy.epoch;
+}

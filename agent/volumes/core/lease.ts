@@ -1,0 +1,49 @@
+/**
+ * Leases of volumes that may fail over.
+ *
+ * A lease is a read. If a value was still current after the holder had asked, every later value is chosen after that moment. The holder
+ * may therefore serve for `leaseMs` from then, and a node that takes the volume waits longer than that after its value was chosen. The
+ * voters keep no time, and clocks only need to run at about the same rate.
+ *
+ * @module
+ */
+import { majorityOf, type Register, type Vote } from "./register.ts";
+
+/** Factor by which a new holder waits longer than the lease of the old one, for the delay of its fence and the drift of clocks. */
+const MARGIN = 1.2;
+
+/** Reports whether the voters of a register have a majority without its holder. Otherwise it cannot fail over, and needs no lease. */
+export function canFailOver({ voters }: Pick<Register, "voters">): boolean {
+  return voters.length >= 3;
+}
+
+/** Returns how long a new holder waits before it mounts a volume, from when it learns of its epoch, milliseconds. */
+export function waitMsOf({ priorLeaseMs }: Pick<Register, "priorLeaseMs">): number {
+  return priorLeaseMs * MARGIN;
+}
+
+/** Returns the end of a lease that `value` has confirmed, if the holder asked at `askedMs` and wants `leaseMs`. */
+export function leaseEndMs(
+  value: Register,
+  { askedMs, leaseMs }: { askedMs: number; leaseMs: number },
+): number {
+  return askedMs + Math.min(leaseMs, value.leaseMs || leaseMs);
+}
+
+/** Returns a voter's answer to a renewal: the stamps of all leased values of a holder for which it has accepted no successor. */
+export function confirmedStamps(votes: readonly Vote[], holder: string): string[] {
+  return votes.filter(({ chosen, accepted }) =>
+    chosen.holder === holder && chosen.leaseMs > 0 && accepted === undefined
+  )
+    .map(({ chosen }) => stampOf(chosen));
+}
+
+/** Reports whether a majority of a value's voters has confirmed it. `answers` has their stamps, by the id of the voter. */
+export function isConfirmed(value: Register, answers: ReadonlyMap<string, ReadonlySet<string>>): boolean {
+  const stamp = stampOf(value);
+  return value.voters.filter(({ id }) => answers.get(id)?.has(stamp)).length >= majorityOf(value);
+}
+
+function stampOf({ id, generation, founder, version }: Register): string {
+  return [id, generation, founder, version].join("/");
+}

@@ -1,0 +1,119 @@
+/**
+ * The register of a volume, and the rules of its voters.
+ *
+ * A register is a chain of values. The voters that a value names choose its successor by single-decree Paxos (Lamport, "Paxos Made
+ * Simple", 2001). As in CASPaxos (Rystsov, 2018) there is no leader and no log: each value is the whole state. The first value needs
+ * no vote, because only its creator knows the new id.
+ *
+ * @module
+ */
+
+/** A store of votes. */
+export interface Voter {
+  /** Random id of the store. A node that has lost its store returns with another id, and thus as another voter. */
+  id: string;
+  /** Node at which the store is reached. */
+  nodeId: string;
+}
+
+/** A value of a volume's register. */
+export interface Register {
+  /** Id of the volume. A name that is removed and used again gets another id. */
+  id: string;
+  name: string;
+  /** Time of the volume's creation, milliseconds since 1970. */
+  createdAtMs: number;
+  /** Number of times that the voters were replaced without a vote. A later generation outranks all values of earlier ones. */
+  generation: number;
+  /** Random id that orders generations which were begun concurrently; empty for the first one. */
+  founder: string;
+  /** Position of the value in its chain. */
+  version: number;
+  /** Voters that choose the next value. */
+  voters: Voter[];
+  /** Increases whenever another node or copy may get the volume. */
+  epoch: number;
+  /** Id of the only node that may mount the volume; empty if the volume was removed. */
+  holder: string;
+  /** Name that the holder had when it got the volume, for messages. */
+  holderName: string;
+  /** Id of the holder's copy. All other copies are outdated. */
+  copyId: string;
+  /** Time to which the data went back, milliseconds since 1970. Zero if it did not, or an operator has acknowledged it. */
+  restoredAtMs: number;
+  /** Whether the volume was ever taken from a node without its consent. Such a node can return at any time. */
+  hasOldCopies: boolean;
+  /** Duration of the holder's leases, milliseconds. Zero if it needs none; the volume then never fails over. */
+  leaseMs: number;
+  /** Duration of a former holder's lease that may still run, milliseconds. The holder clears it after it has waited that long. */
+  priorLeaseMs: number;
+}
+
+/** Number of a proposal. No two proposals have the same. */
+export interface Ballot {
+  round: number;
+  /** Random id of the proposer's operation. */
+  proposer: string;
+}
+
+/** What a voter stores about a register. It is also the answer to every request. */
+export interface Vote {
+  /** Latest value that the voter knows to be chosen. The other fields concern its successor. */
+  chosen: Register;
+  promised?: Ballot;
+  accepted?: { ballot: Ballot; value: Register };
+}
+
+/** A request to a voter: with `ballot` to promise, with `ballot` and `value` to accept, with neither to report its vote. */
+export interface VoteRequest {
+  /** A chosen value. A voter that is behind catches up with it, so a new voter needs no other preparation. */
+  base: Register;
+  ballot?: Ballot;
+  value?: Register;
+}
+
+/** Returns a voter's vote after a request; the same object if nothing changes. It must be on disk before it is sent. */
+export function nextVote(stored: Vote | undefined, { base, ballot, value }: VoteRequest): Vote {
+  const vote = stored === undefined || compareValues(base, stored.chosen) > 0 ? { chosen: base } : stored;
+  if (ballot === undefined || compareValues(base, vote.chosen) < 0) return vote;
+  if (vote.promised !== undefined && compareBallots(ballot, vote.promised) < 0) return vote;
+  return { ...vote, promised: ballot, ...(value !== undefined && { accepted: { ballot, value } }) };
+}
+
+/** Orders chosen values of one register, the oldest first. */
+export function compareValues(a: Register, b: Register): number {
+  return a.generation - b.generation || compareTexts(a.founder, b.founder) || a.version - b.version;
+}
+
+/** Orders ballots, the lowest first. */
+export function compareBallots(a: Ballot, b: Ballot): number {
+  return a.round - b.round || compareTexts(a.proposer, b.proposer);
+}
+
+/** Returns the smallest number of a value's voters that is more than half of them. */
+export function majorityOf({ voters }: Pick<Register, "voters">): number {
+  return Math.floor(voters.length / 2) + 1;
+}
+
+/**
+ * Returns a value that counts as chosen without a vote, with one voter. It outranks all that the former voters have chosen or will
+ * choose, so it is only for an operator's decision that they are lost.
+ */
+export function nextGeneration(
+  value: Register,
+  { voter, founder }: { voter: Voter; founder: string },
+): Register {
+  const { generation, version } = value;
+  return {
+    ...value,
+    generation: generation + 1,
+    founder,
+    version: version + 1,
+    voters: [voter],
+    hasOldCopies: true,
+  };
+}
+
+function compareTexts(a: string, b: string): number {
+  return a < b ? -1 : a > b ? 1 : 0;
+}

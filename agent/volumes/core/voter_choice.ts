@@ -1,0 +1,48 @@
+import type { Voter } from "./register.ts";
+
+/** Numbers of voters that a register can have, the largest first. An even number would tolerate no more failures. */
+const SIZES = [5, 3, 1];
+
+/** Maximum number of voters of a register. */
+export const MAX_VOTERS = SIZES[0];
+
+/**
+ * State of a voter:
+ *
+ * - `live`: its node is reachable
+ * - `away`: its node has been unreachable for a short time
+ * - `absent`: for a long time, so that any live node is better
+ * - `gone`: it cannot return, because its node was revoked or has lost its store of votes
+ */
+export type VoterState = "live" | "away" | "absent" | "gone";
+
+/** What the holder of a volume knows about possible voters. */
+export interface Electorate {
+  /** Live voters in the order of preference, the holder's own first. */
+  live: readonly Voter[];
+  stateOf(voter: Voter): VoterState;
+}
+
+/** Returns the voters that a register should have. */
+export function wantedVoters(current: readonly Voter[], { live, stateOf }: Electorate): Voter[] {
+  const having = (state: VoterState) => current.filter((voter) => stateOf(voter) === state);
+  const all = [live[0], ...having("away"), ...live.slice(1), ...having("absent")];
+  const distinct = all.filter(({ id }, at) => all.findIndex((other) => other.id === id) === at);
+  return distinct.slice(0, SIZES.find((size) => size <= distinct.length));
+}
+
+/** Returns the voters after one of them was added, removed or replaced; undefined if the register has those that it should. */
+export function nextVoters(current: readonly Voter[], electorate: Electorate): Voter[] | undefined {
+  const wanted = wantedVoters(current, electorate);
+  const lacking = (voters: readonly Voter[]) => (voter: Voter) =>
+    !voters.some(({ id, nodeId }) => id === voter.id && nodeId === voter.nodeId);
+  const [added] = wanted.filter(lacking(current));
+  const surplus = current.filter(lacking(wanted));
+  // A store that has moved to another node must not vote twice.
+  const moved = surplus.find(({ id }) => id === added?.id);
+  if (moved === undefined && current.length < wanted.length) return [...current, added];
+  const removed = moved ?? surplus.find((voter) => electorate.stateOf(voter) !== "live") ?? surplus.at(0);
+  if (removed === undefined) return undefined;
+  const kept = current.filter((voter) => voter !== removed);
+  return added === undefined ? kept : [...kept, added];
+}

@@ -1,0 +1,364 @@
+import { statfs } from "node:fs/promises";
+import type { ContainerMount } from "../../runtime/engine.ts";
+import { RuntimeError } from "../../runtime/errors.ts";
+import { reasonOf } from "../../runtime/reason.ts";
+import { makeDirectory } from "../../runtime/sync_path.ts";
+import { isAnonymous } from "../../runtime/volumes/names.ts";
+import { TakenVolumes } from "../../runtime/volumes/taken_volumes.ts";
+import { volumeSize } from "../../runtime/volumes/volume_size.ts";
+import type { StoredVolume } from "../../runtime/volumes/volume_store.ts";
+import { remove } from "./core/epochs.ts";
+import { Handover } from "./handover.ts";
+import { Leases, type LeasesParts } from "./leases.ts";
+import { noMajority } from "./registers.ts";
+import { Restores, type VolumeContent } from "./restores.ts";
+import type { VolumeCluster } from "./volume_cluster.ts";
+import { VolumeCopies, type VolumeCopiesParts } from "./volume_copies.ts";
+import type { VolumeHolder } from "./volume_records.ts";
+
+/** Dependencies of {@linkcode NodeVolumes}. */
+export interface NodeVolumesParts extends VolumeCopiesParts, LeasesParts {
+  /** Directories of this node that workloads can bind-mount, including their subdirectories. */
+  allowedDirs: readonly string[];
+  /** Fraction of the disk that must stay free when volumes are copied to this node. */
+  diskReserve: number;
+}
+
+/** A volume of this node. */
+export interface ListedVolume extends StoredVolume {
+  /** Id of the volume. An anonymous volume has its name as id. */
+  id: string;
+  /** Path of the volume's data; absent if the data is missing. */
+  path?: string;
+}
+
+/** Result of {@linkcode NodeVolumes.acquire}. */
+export interface AcquiredMounts {
+  /** The requested mounts, with symbolic links in the sources of bind mounts resolved. */
+  mounts: ContainerMount[];
+  /** Removes the volumes that were created for these mounts, except shared ones. Called if the workload cannot start. */
+  undo(): Promise<void>;
+}
+
+/**
+ * Manages the volumes of this node. Creates a new volume only if the cluster has no record of its name. Otherwise, an empty volume
+ * could replace data that is on another node or was lost.
+ */
+export class NodeVolumes implements AsyncDisposable {
+  /** Volumes that are copied to this node while their workloads move here. */
+  readonly taken: TakenVolumes;
+  readonly handover: Handover;
+  readonly restores: Restores;
+  readonly #copies: VolumeCopies;
+  readonly #leases: Leases;
+  readonly #parts: NodeVolumesParts;
+
+  constructor(parts: NodeVolumesParts) {
+    const { store, nowMs } = this.#parts = parts;
+    const copies = this.#copies = new VolumeCopies(parts);
+    this.#leases = new Leases(parts, copies);
+    this.taken = new TakenVolumes(store);
+    this.handover = new Handover({ store, taken: this.taken, copies });
+    this.restores = new Restores({
+      store,
+      copies,
+      nowMs,
+      requireFree: (name, bytes) => this.#requireFree(bytes, `create volume "${name}"`),
+      requireUnused: (name) => this.#requireUnused(name),
+    });
+  }
+
+  /** Begins to follow the registers of the cluster's volumes. No volume is mounted before. */
+  async join(cluster: VolumeCluster): Promise<void> {
+    const { store, nowMs, log } = this.#parts;
+    await this.taken.clean(nowMs());
+    // In the background, because it may take long, or fail for files that cannot be deleted.
+    const completeRemovals = await store.clean();
+    completeRemovals().catch((error) =>
+      log.error("cannot delete removed volumes", { reason: reasonOf(error) })
+    );
+    await this.#copies.join(cluster);
+    await this.#leases.join();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#leases[Symbol.asyncDispose]();
+    await this.#copies[Symbol.asyncDispose]();
+  }
+
+  /** Checks that this node can provide these mounts, without creating anything. Otherwise throws `precondition` with the reason. */
+  async check(mounts: readonly ContainerMount[]): Promise<void> {
+    for (const name of namesIn(mounts)) await this.#find(name);
+    for (const mount of mounts) if (mount.type === "bind") await this.#realPath(mount.source);
+  }
+
+  /**
+   * Prepares the mounts of a workload that is about to start. Creates missing volumes. Throws like {@linkcode check} and
+   * {@linkcode requireCurrent}.
+   *
+   * - `takenFrom`: source node, if the workload is moving to this node. Volumes copied from there can be used before the handover.
+   * - `isShared`: reports whether another workload uses a volume too. After a failure, such volumes are kept.
+   */
+  async acquire(
+    mounts: readonly ContainerMount[],
+    { takenFrom, isShared = () => false, signal }: {
+      takenFrom?: string;
+      isShared?: (name: string) => boolean;
+      signal?: AbortSignal;
+    } = {},
+  ): Promise<AcquiredMounts> {
+    const { store, nowMs, log } = this.#parts;
+    const copies = this.#copies;
+    const created: string[] = [];
+    const undo = async () => {
+      for (const name of created) {
+        if (isShared(name)) continue;
+        await this.remove(name).catch((error) =>
+          log.warn("cannot remove the new volume of a failed start", { name, reason: reasonOf(error) })
+        );
+      }
+    };
+    const createIfMissing = async (name: string) => {
+      if (await this.#find(name, takenFrom) !== undefined) return;
+      const objection = await copies.cluster.objection(name);
+      if (objection !== undefined) throw refusal(name, objection);
+      const volume = { name, createdAtMs: nowMs(), workload: "", target: "" };
+      created.push(name);
+      await copies.register(volume, (copy) => store.put({ ...volume, copy }));
+    };
+    try {
+      for (const name of namesIn(mounts)) {
+        const found = await this.#find(name, takenFrom);
+        if (found === undefined) await copies.lock.run(name, () => createIfMissing(name), { signal });
+        if (found?.takenFrom === undefined) await this.#require(name, signal);
+        else await this.#leases.forget(name);
+      }
+      return { mounts: await this.resolve(mounts), undo };
+    } catch (error) {
+      await undo();
+      throw error;
+    }
+  }
+
+  /**
+   * Resolves once a process may start with these mounts: this node holds the newest epoch of each volume, and its lease if it needs one. Waits until the node has
+   * joined its cluster. Throws `unavailable` with the reason if it may not start.
+   */
+  async requireCurrent(mounts: readonly ContainerMount[], signal?: AbortSignal): Promise<void> {
+    for (const name of namesIn(mounts)) await this.#require(name, signal);
+  }
+
+  /** Asks the voters whether this node still holds a volume; a leased one needs their majority. Throws `unavailable` if not. */
+  async confirm(name: string, signal: AbortSignal): Promise<void> {
+    if (isAnonymous(name)) return;
+    const { register } = await this.#copies.require(name, { signal });
+    const { value, isCurrent } = await this.#copies.cluster.registers.read(register);
+    if (!isCurrent && value.leaseMs > 0) throw noMajority(value);
+    await this.#copies.require(name, { signal });
+  }
+
+  /** Returns the mounts with symbolic links in the sources of bind mounts resolved. Throws `precondition` for a forbidden source. */
+  resolve(mounts: readonly ContainerMount[]): Promise<ContainerMount[]> {
+    return Promise.all(
+      mounts.map(async (mount) =>
+        mount.type === "bind" ? { ...mount, source: await this.#realPath(mount.source) } : mount
+      ),
+    );
+  }
+
+  /**
+   * Creates a new volume with data. Throws `exhausted` if the disk has no space for it, because a full disk would fail the writes of all
+   * workloads. Throws `precondition` if a member already has a volume with this name.
+   */
+  async create(name: string, { sizeBytes = 0, fill, ...description }: VolumeContent): Promise<void> {
+    const { store, nowMs } = this.#parts;
+    await this.#requireUnused(name);
+    await this.#requireFree(sizeBytes, `create volume "${name}"`);
+    const volume = { ...description, name, createdAtMs: nowMs() };
+    await this.#copies.lock.run(
+      name,
+      () =>
+        this.#copies.register(volume, (copy) =>
+          store.create({ ...volume, copy }, async (dir) => {
+            await fill(dir);
+            // Checked again, because another node may have created a volume with this name in the meantime.
+            await this.#requireUnused(name);
+          })),
+    );
+  }
+
+  /** Returns the volumes of this node, including those whose data is missing. Omits copies that are about to be set aside. */
+  async list(): Promise<ListedVolume[]> {
+    const { store, nodeId } = this.#parts;
+    const copies = this.#copies;
+    const holders = copies.hasJoined ? copies.cluster.registers.records.holders() : [];
+    const stored = await store.list();
+    const own = stored.filter((volume) =>
+      volume.takenFrom === undefined && !["pending", "outdated"].includes(copies.stateOf(volume) ?? "")
+    );
+    const names = new Set(stored.map(({ name }) => name));
+    const lost = holders.filter((holder) => holder.nodeId === nodeId && !names.has(holder.name));
+    return [
+      ...own.map((volume) => ({
+        ...volume,
+        id: volume.copy?.volumeId ?? volume.name,
+        path: store.dataPath(volume.name),
+      })),
+      ...lost.map(({ id, name, createdAtMs }) => ({ id, name, createdAtMs, workload: "", target: "" })),
+    ];
+  }
+
+  /**
+   * Deletes a volume of this node and its data. It must not be mounted. Throws `unavailable` and deletes nothing if no majority of its
+   * voters answers.
+   */
+  async remove(name: string): Promise<void> {
+    const { store, nodeId } = this.#parts;
+    if (isAnonymous(name)) return await store.remove(name);
+    const copies = this.#copies;
+    const { registers } = copies.cluster;
+    await copies.lock.run(name, async () => {
+      const own = registers.records.holders(name).find((holder) => holder.nodeId === nodeId);
+      if (own === undefined) return;
+      const { value, isCurrent } = await registers.read(registers.records.get(own.id)!);
+      if (!isCurrent) throw noMajority(value);
+      if (value.holder !== nodeId) throw refusal(name, "this node no longer holds it");
+      // The data is deleted first. Otherwise, an undecided removal could take effect after the volume was used again.
+      const volume = await store.get(name);
+      if (volume !== undefined && copies.stateOf(volume) === "current") await store.remove(name);
+      await registers.change(value, remove(value, nodeId));
+    });
+  }
+
+  /**
+   * Gives up a volume whose node or data is lost, so that its name is free. If that node returns, it sets its copy aside. Without a
+   * majority of the voters, begins a new generation. Throws `precondition` if the volume has another holder by now.
+   */
+  async giveUp({ id, name, nodeId: holder }: Pick<VolumeHolder, "id" | "name" | "nodeId">): Promise<void> {
+    const { cluster, cluster: { registers } } = this.#copies;
+    const after = await registers.force(
+      registers.records.get(id)!,
+      (current) => current.holder === holder ? remove(current, this.#parts.nodeId)(current) : undefined,
+    );
+    if (after.holder !== "") {
+      const reason = `it is on node "${after.holderName}" now`;
+      throw new RuntimeError("precondition", `Cannot give up volume "${name}": ${reason}`);
+    }
+    cluster.note(`volume "${name}" was given up`);
+  }
+
+  /** Returns the names of a workload's volumes, including those that its image declares. */
+  async of({ id, mounts }: { id: string; mounts: readonly ContainerMount[] }): Promise<string[]> {
+    const stored = await this.#parts.store.list();
+    const anonymous = stored.filter(({ name }) => isAnonymous(name) && name.startsWith(id));
+    return [...new Set([...namesIn(mounts), ...anonymous.map(({ name }) => name)])];
+  }
+
+  /** Deletes old copies from failed moves. Keeps those of undecided moves, which this node may still have to accept. */
+  async removeAbandonedCopies(): Promise<void> {
+    const deleteData = await this.taken.clean(this.#parts.nowMs());
+    await deleteData();
+  }
+
+  /**
+   * Checks that volumes of another node can be copied here. Throws `precondition` if this node has a different volume with one of
+   * the names, and `exhausted` if there is not enough free space.
+   */
+  async requireRoom(volumes: readonly { name: string; sizeBytes: number }[]): Promise<void> {
+    const { store } = this.#parts;
+    let neededBytes = 0;
+    for (const { name, sizeBytes } of volumes) {
+      const present = await store.get(name);
+      if (present !== undefined && present.takenFrom === undefined) {
+        throw refusal(name, "this node has another one with this name");
+      }
+      const path = await this.taken.begin(name);
+      neededBytes += Math.max(0, sizeBytes - await volumeSize(path));
+    }
+    await this.#requireFree(neededBytes, "copy the volumes");
+  }
+
+  async #requireFree(neededBytes: number, action: string): Promise<void> {
+    const { store, diskReserve } = this.#parts;
+    await makeDirectory(store.dir, { mode: 0o700 });
+    const { bavail, blocks, bsize } = await statfs(store.dir);
+    const freeBytes = bavail * bsize - diskReserve * blocks * bsize;
+    if (neededBytes < freeBytes) return;
+    const [needed, free] = [neededBytes, freeBytes].map((bytes) => Math.max(0, Math.ceil(bytes / 2 ** 20)));
+    throw new RuntimeError(
+      "exhausted",
+      `Cannot ${action}: ${needed} MiB are needed, ${free} MiB are free`,
+    );
+  }
+
+  async #require(name: string, signal: AbortSignal | undefined): Promise<void> {
+    if (!isAnonymous(name)) {
+      await this.#leases.require((await this.#copies.require(name, { signal, takesBack: true })).volume);
+    }
+  }
+
+  /** Throws `precondition` if a member has, or may have, a volume with this name. */
+  async #requireUnused(name: string): Promise<void> {
+    const { cluster } = this.#copies;
+    const holders = cluster.registers.records.holders(name);
+    if (holders.length > 0) throw refusal(name, dataIsOn(holders));
+    const reason = cluster.uncertainty() ?? await cluster.objection(name);
+    if (reason !== undefined) throw refusal(name, reason);
+  }
+
+  /**
+   * Returns a volume of this node; undefined if no member has a volume with this name. Throws if the volume cannot be used on this
+   * node.
+   */
+  async #find(name: string, takenFrom?: string): Promise<StoredVolume | undefined> {
+    const { store, nodeId } = this.#parts;
+    const volume = await store.get(name);
+    if (volume?.takenFrom !== undefined && volume.takenFrom !== takenFrom) {
+      throw refusal(name, "it is being moved to this node");
+    }
+    if (volume !== undefined) return volume;
+    if (isAnonymous(name)) throw refusal(name, "this node does not have it");
+    if (!this.#copies.hasJoined) throw refusal(name, "this node is joining the cluster");
+    const { cluster } = this.#copies;
+    const holders = cluster.registers.records.holders(name);
+    if (holders.some((holder) => holder.nodeId === nodeId)) {
+      throw refusal(name, "its data is missing on this node; `volume remove --lost` allows a new, empty one");
+    }
+    if (holders.length > 0) throw refusal(name, dataIsOn(holders));
+    const reason = cluster.uncertainty();
+    if (reason !== undefined) throw refusal(name, `it may exist on another node: ${reason}`);
+  }
+
+  async #realPath(source: string): Promise<string> {
+    const refuse = (reason: string) =>
+      new RuntimeError("precondition", `Cannot mount directory "${source.slice(0, 256)}": ${reason}`);
+    const { allowedDirs } = this.#parts;
+    if (allowedDirs.length === 0) throw refuse("this node allows none (agent --allow-mount)");
+    const resolve = (path: string) => Deno.realPath(path).catch(() => undefined); // does not exist
+    const real = await resolve(source);
+    const allowed = await Promise.all(allowedDirs.map(resolve));
+    // Missing and forbidden paths cause the same error, which therefore does not reveal whether a path exists.
+    if (real === undefined || !allowed.some((dir) => dir !== undefined && isWithin(real, dir))) {
+      throw refuse(`it is no directory within ${allowedDirs.join(", ")}`);
+    }
+    if (!(await Deno.stat(real)).isDirectory) throw refuse("it is no directory");
+    return real;
+  }
+}
+
+/** Returns an error reason with the names of the nodes that have the data of a volume. */
+export function dataIsOn(holders: readonly Pick<VolumeHolder, "nodeName">[]): string {
+  return `its data is on ${holders.map(({ nodeName }) => `"${nodeName}"`).join(" and ")}`;
+}
+
+function namesIn(mounts: readonly ContainerMount[]): Set<string> {
+  return new Set(mounts.flatMap((mount) => mount.type === "volume" ? mount.name : []));
+}
+
+function isWithin(path: string, dir: string): boolean {
+  return path === dir || path.startsWith(dir.endsWith("/") ? dir : `${dir}/`);
+}
+
+function refusal(name: string, reason: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot use volume "${name}": ${reason}`);
+}

@@ -1,0 +1,213 @@
+import { createHash } from "node:crypto";
+import { setTimeout } from "node:timers/promises";
+import type { ServiceImpl } from "@connectrpc/connect";
+import { RegisterService } from "../../proto/gen/hypercore/v1/register_pb.ts";
+import { RuntimeError } from "../../runtime/errors.ts";
+import type { Log } from "../../runtime/log.ts";
+import { reasonOf } from "../../runtime/reason.ts";
+import { callerOf, type PeerNetwork } from "../peer/mod.ts";
+import { confirmedStamps } from "./core/lease.ts";
+import {
+  changeRegister,
+  type Operation,
+  type Outcome,
+  type Poll,
+  readRegister,
+  type Update,
+} from "./core/proposer.ts";
+import {
+  compareValues,
+  nextGeneration,
+  type Register,
+  type Vote,
+  type Voter,
+  type VoteRequest,
+} from "./core/register.ts";
+import { isRegister, type VolumeRecords } from "./volume_records.ts";
+import { randomId, type VoteStore } from "./vote_store.ts";
+
+/** Timeout of a voter's answer, milliseconds. */
+const ANSWER_MS = 4_000;
+/** Maximum delay of the next round for each one that was lost to another proposer, milliseconds. */
+const CONFLICT_MS = 50;
+const DIGEST_BYTES = 16;
+
+/** Dependencies of {@linkcode Registers}. */
+export interface RegistersParts {
+  nodeId: string;
+  votes: VoteStore;
+  records: VolumeRecords;
+  network: Pick<PeerNetwork, "client">;
+  /** Reports whether a volume has backups. Its record then remains after its removal, because it has their name. */
+  hasBackups: (id: string) => boolean;
+  log: Log;
+}
+
+/** Reads and changes the registers of volumes by calling their voters, and answers the calls of other nodes. */
+export class Registers {
+  readonly records: VolumeRecords;
+  readonly votes: VoteStore;
+  /** This node as a voter. */
+  readonly voter: Voter;
+  readonly #parts: RegistersParts;
+  /** Latest answers to renewals, by the id of the voter's node. */
+  readonly #stamps = new Map<string, { digest: Uint8Array; stamps: ReadonlySet<string> }>();
+
+  constructor(parts: RegistersParts) {
+    this.#parts = parts;
+    this.records = parts.records;
+    this.votes = parts.votes;
+    this.voter = { id: parts.votes.id, nodeId: parts.nodeId };
+  }
+
+  /** Returns the service through which other nodes ask for this node's votes. */
+  service(): ServiceImpl<typeof RegisterService> {
+    const requireSelf = (voterId: string) => {
+      if (voterId !== this.voter.id) {
+        throw new RuntimeError("not-found", "Cannot vote: this is another voter");
+      }
+    };
+    return {
+      renew: ({ voterId, digest: known }, context) => {
+        requireSelf(voterId);
+        const stamps = confirmedStamps(this.votes.list(), callerOf(context).nodeId);
+        const digest = createHash("sha256").update(stamps.join()).digest().subarray(0, DIGEST_BYTES);
+        return digest.equals(known) ? {} : { digest, stamps };
+      },
+      vote: async ({ voterId, base, ballot, value }) => {
+        requireSelf(voterId);
+        if (!isRegister(base) || (value !== undefined && !(isRegister(value) && value.id === base.id))) {
+          throw new RuntimeError("invalid", "Cannot vote: the value is malformed");
+        }
+        const { chosen, promised, accepted } = await this.votes.vote({ base, ballot, value });
+        return { chosen, promised, accepted };
+      },
+    };
+  }
+
+  /** Returns the stamps of this node's leased volumes that a voter confirms now; undefined if it does not answer. */
+  async confirmed({ id: voterId, nodeId }: Voter): Promise<ReadonlySet<string> | undefined> {
+    const { network, log } = this.#parts;
+    if (voterId === this.voter.id) return new Set(confirmedStamps(this.votes.list(), this.voter.nodeId));
+    const known = this.#stamps.get(nodeId);
+    try {
+      const { digest, stamps } = await network.client(RegisterService, nodeId)
+        .renew({ voterId, digest: known?.digest }, { timeoutMs: ANSWER_MS });
+      if (digest.length === 0) return known?.stamps;
+      this.#stamps.set(nodeId, { digest, stamps: new Set(stamps) });
+      return new Set(stamps);
+    } catch (error) {
+      log.debug("a voter does not answer", { nodeId, reason: reasonOf(error) });
+      return undefined;
+    }
+  }
+
+  /** Stores and publishes the first value of a new volume's register. */
+  async create(value: Register): Promise<void> {
+    await Promise.all([this.votes.learn(value), this.records.publish(value)]);
+  }
+
+  /** Asks the voters for the current value. Without a majority, returns the latest one that those who answer know. */
+  async read(known: Register): Promise<Outcome> {
+    const outcome = await this.#run(readRegister(known, randomId()));
+    if (compareValues(outcome.value, known) > 0) await this.votes.learn(outcome.value);
+    return outcome;
+  }
+
+  /**
+   * Applies `update` to the current value, and returns the value afterwards. Throws `unavailable` without a majority of the voters;
+   * the update may then still take effect later.
+   */
+  async change(known: Register, update: Update): Promise<Register> {
+    const { value, isCurrent } = await this.#propose(known, update);
+    if (!isCurrent) throw noMajority(value);
+    return value;
+  }
+
+  /** Like {@linkcode change}, but begins a new generation if no majority answers. Only for decisions of an operator. */
+  async force(known: Register, update: Update): Promise<Register> {
+    const { value, isCurrent } = await this.#propose(known, update);
+    const next = isCurrent ? undefined : update(value);
+    if (next === undefined) return value;
+    const first = nextGeneration(next, { voter: this.voter, founder: randomId() });
+    this.#parts.log.warn("most voters of a volume are lost; beginning a new generation", {
+      volume: value.name,
+    });
+    await this.votes.vote({ base: first });
+    await this.#announce(first, value.voters);
+    return first;
+  }
+
+  /** Brings the record of a volume up to date, or removes it once nothing of the volume is left. Never throws. */
+  async publish(id: string): Promise<void> {
+    const { records, hasBackups, log } = this.#parts;
+    const value = records.get(id);
+    if (value === undefined) return;
+    const isNeeded = value.holder !== "" || value.hasOldCopies || hasBackups(id);
+    await (isNeeded ? records.publish(value) : records.withdraw(id)).catch((error) =>
+      log.error("cannot announce a volume", { volume: value.name, reason: reasonOf(error) })
+    );
+  }
+
+  async #propose(known: Register, update: Update): Promise<Outcome> {
+    const outcome = await this.#run(changeRegister(known, { proposer: randomId(), update }));
+    if (compareValues(outcome.value, known) > 0) await this.#announce(outcome.value, known.voters);
+    return outcome;
+  }
+
+  async #run(operation: Operation): Promise<Outcome> {
+    let step = operation.next();
+    while (!step.done) step = operation.next(await this.#poll(step.value));
+    return step.value;
+  }
+
+  /** Tells a chosen value to its voters, to `former` ones, and to all members. */
+  async #announce(value: Register, former: readonly Voter[]): Promise<void> {
+    const learned = this.votes.learn(value);
+    const told = new Map([...former, ...value.voters].map((voter) => [voter.id, voter]));
+    for (const voter of told.values()) void this.#ask(voter, { base: value });
+    await Promise.all([learned, this.publish(value.id)]);
+  }
+
+  async #poll({ request, conflicts, isEnough }: Poll): Promise<Vote[]> {
+    if (conflicts > 0) await setTimeout(Math.random() * conflicts * CONFLICT_MS);
+    const votes: Vote[] = [];
+    const enough = Promise.withResolvers<void>();
+    const all = request.base.voters.map(async (voter) => {
+      const vote = await this.#ask(voter, request);
+      if (vote !== undefined) votes.push(vote);
+      if (isEnough(votes)) enough.resolve();
+    });
+    await Promise.race([enough.promise, Promise.all(all)]);
+    return [...votes];
+  }
+
+  /** Returns a voter's answer; undefined if it gives none, or a malformed one. */
+  async #ask({ id, nodeId }: Voter, request: VoteRequest): Promise<Vote | undefined> {
+    const { network, log } = this.#parts;
+    try {
+      if (id === this.voter.id) return await this.votes.vote(request);
+      const { chosen, promised, accepted } = await network.client(RegisterService, nodeId)
+        .vote({ voterId: id, ...request }, { timeoutMs: ANSWER_MS });
+      const isValid = (value?: Register): value is Register =>
+        isRegister(value) && value.id === request.base.id;
+      if (!isValid(chosen)) return undefined;
+      if (accepted === undefined) return { chosen, promised };
+      const { ballot, value } = accepted;
+      return ballot !== undefined && isValid(value)
+        ? { chosen, promised, accepted: { ballot, value } }
+        : undefined;
+    } catch (error) {
+      log.debug("a voter does not answer", { nodeId, reason: reasonOf(error) });
+      return undefined;
+    }
+  }
+}
+
+/** Returns the error for an operation on a volume that needs a majority of its voters. */
+export function noMajority({ name, voters }: Register): RuntimeError {
+  const reason = voters.length === 1
+    ? "the node that votes on it does not answer"
+    : `no majority of the ${voters.length} nodes that vote on it answers`;
+  return new RuntimeError("unavailable", `Cannot decide about volume "${name}": ${reason}`);
+}

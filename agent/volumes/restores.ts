@@ -1,0 +1,151 @@
+import { RuntimeError } from "../../runtime/errors.ts";
+import type { StoredVolume, VolumeStore } from "../../runtime/volumes/volume_store.ts";
+import { failOver, nextCopy, takeOver } from "./core/epochs.ts";
+import type { Register } from "./core/register.ts";
+import type { VolumeCopies } from "./volume_copies.ts";
+import { randomId } from "./vote_store.ts";
+
+/** The data of a volume that is about to be created. */
+export interface VolumeContent extends Pick<StoredVolume, "workload" | "target"> {
+  /** Space that the data needs, if it is known. */
+  sizeBytes?: number;
+  /** Writes the data to the subdirectory `data` of a directory, and syncs it. */
+  fill: (dir: string) => Promise<void>;
+}
+
+/** The backup with which a volume continues. */
+export interface Restore {
+  /** Latest known value of the volume's register. The restore fails if another epoch has begun since. */
+  register: Register;
+  content: VolumeContent;
+  /** Time of the backup, milliseconds since the epoch. */
+  atMs: number;
+}
+
+/** Dependencies of {@linkcode Restores}. */
+export interface RestoresParts {
+  store: VolumeStore;
+  copies: VolumeCopies;
+  /** Throws `exhausted` if the disk has no space for a volume. */
+  requireFree: (name: string, bytes: number) => Promise<void>;
+  /** Throws `precondition` if a member has a volume with this name. */
+  requireUnused: (name: string) => Promise<void>;
+  nowMs: () => number;
+}
+
+/** Continues volumes on this node with the data of a backup, in their next epoch. Waits for the leases of former holders. */
+export class Restores {
+  readonly #parts: RestoresParts;
+
+  constructor(parts: RestoresParts) {
+    this.#parts = parts;
+  }
+
+  /**
+   * Takes volumes from their failed holder. All are copied first; then `requireLost` can still refuse, and nothing has changed. Throws
+   * `unavailable` without a majority of the voters, and `precondition` if another node was faster.
+   */
+  async failOver(restores: readonly Restore[], requireLost: () => void): Promise<void> {
+    const { registers } = this.#parts.copies.cluster;
+    await this.#restore(restores, {
+      check: requireLost,
+      step: failOver,
+      change: registers.change.bind(registers),
+    });
+  }
+
+  /** Brings a removed volume back under its name. Throws `precondition` if the name is taken. */
+  async revive(restore: Restore): Promise<void> {
+    const { copies: { cluster: { registers } }, requireUnused } = this.#parts;
+    const check = () => requireUnused(restore.register.name);
+    await check();
+    // Nobody replaces the voters of a removed volume, so they may be gone.
+    await this.#restore([restore], { check, step: takeOver, change: registers.force.bind(registers) });
+  }
+
+  /**
+   * Undoes a failover whose workload has not started: the volume goes back to the holder of `before`, whose data is newer if it
+   * returns. The restored copy is deleted, or set aside if `isUsed` reports that a workload has it after all.
+   */
+  async giveBack(before: Register, isUsed: () => boolean): Promise<void> {
+    const { copies } = this.#parts;
+    const { registers } = copies.cluster;
+    const { name, holder, holderName, copyId, restoredAtMs } = before;
+    const taken = { generation: before.generation, epoch: before.epoch + 1 };
+    await copies.lock.run(name, async () => {
+      // If the step stays undecided, it must not take effect after the copy was used.
+      await this.#parts.store.mark(name, "released", true);
+      const step = takeOver(taken, { holder, holderName, copyId, restoredAtMs });
+      const after = await registers.change(registers.records.get(before.id)!, step);
+      if (after.copyId === copyId && !isUsed()) await copies.discard(name);
+    });
+  }
+
+  /** Records that an operator knows that a volume went back in time. */
+  async acknowledge(register: Register): Promise<void> {
+    // Not a later restore, which the operator has not seen.
+    await this.#parts.copies.cluster.registers.change(
+      register,
+      (current) =>
+        current.restoredAtMs === 0 || current.restoredAtMs !== register.restoredAtMs
+          ? undefined
+          : { ...current, restoredAtMs: 0 },
+    );
+  }
+
+  async #restore(
+    restores: readonly Restore[],
+    { check, step, change }: {
+      step: typeof takeOver;
+      check: () => Promise<void> | void;
+      change: VolumeCopies["cluster"]["registers"]["change"];
+    },
+  ): Promise<void> {
+    const { store, copies, requireFree, nowMs } = this.#parts;
+    // In the same order on all nodes, so that the first volume decides between concurrent failovers.
+    const ordered = restores.toSorted((a, b) => a.register.name < b.register.name ? -1 : 1);
+    const names = ordered.map(({ register }) => register.name);
+    for (const name of names) await copies.settle(name);
+    let work = async () => {
+      const volumes: StoredVolume[] = [];
+      for (const { register, content: { sizeBytes = 0, fill, ...description } } of ordered) {
+        const { name } = register;
+        await requireFree(name, sizeBytes);
+        const volume = { ...description, name, copy: nextCopy(register, randomId()), createdAtMs: nowMs() };
+        await store.create({ ...volume, isProvisional: true }, fill);
+        volumes.push(volume);
+      }
+      await check();
+      for (const [i, { register, atMs }] of ordered.entries()) {
+        const volume = volumes[i];
+        await change(register, step(register, { ...copies.holding(volume.copy!), restoredAtMs: atMs }));
+        if (copies.stateOf(volume) !== "current") {
+          throw new RuntimeError(
+            "precondition",
+            `Cannot restore volume "${volume.name}": it has changed meanwhile`,
+          );
+        }
+        await store.put(volume);
+        copies.cluster.note(wentBack({ name: volume.name, restoredAtMs: atMs }));
+      }
+    };
+    for (const name of names.toReversed()) {
+      const inner = work;
+      work = () => copies.lock.run(name, inner);
+    }
+    try {
+      await work();
+    } finally {
+      // Deletes the copies that have not become current, as soon as that is certain.
+      for (const name of names) copies.settleSoon(name);
+    }
+    await Promise.all(names.map((name) => copies.require(name)));
+  }
+}
+
+/** Returns the message for a volume that was restored from a backup. */
+export function wentBack({ name, restoredAtMs }: Pick<Register, "name" | "restoredAtMs">): string {
+  return `volume "${name}" is restored as of ${
+    new Date(restoredAtMs).toISOString()
+  }; later changes are missing`;
+}

@@ -1,0 +1,343 @@
+import { setTimeout } from "node:timers/promises";
+import { RuntimeError } from "../../runtime/errors.ts";
+import { KeyedLock } from "../../runtime/keyed_lock.ts";
+import type { Log } from "../../runtime/log.ts";
+import { reasonOf } from "../../runtime/reason.ts";
+import { Semaphore } from "../../runtime/semaphore.ts";
+import { untilAborted } from "../../runtime/until_aborted.ts";
+import { isAnonymous } from "../../runtime/volumes/names.ts";
+import type { StoredVolume, VolumeCopy, VolumeStore } from "../../runtime/volumes/volume_store.ts";
+import {
+  type CopyState,
+  copyState,
+  endWait,
+  firstValue,
+  type Holding,
+  takeBack,
+  takeOver,
+} from "./core/epochs.ts";
+import { waitMsOf } from "./core/lease.ts";
+import type { Register } from "./core/register.ts";
+import { wantedVoters } from "./core/voter_choice.ts";
+import { RegisterUpkeep } from "./register_upkeep.ts";
+import type { VolumeCluster } from "./volume_cluster.ts";
+import { randomId } from "./vote_store.ts";
+
+/** Interval of the upkeep of registers, and of retries for copies that could not be settled, milliseconds. */
+const UPKEEP_MS = 2_000;
+/** Maximum number of registers that are read at once after the agent's start. */
+const MAX_FIRST_READS = 32;
+/** Length to which a name is truncated before a time is appended, in characters. */
+const MAX_STEM_LENGTH = 112;
+
+/** Dependencies of {@linkcode VolumeCopies}. */
+export interface VolumeCopiesParts {
+  store: VolumeStore;
+  nodeId: string;
+  nodeName: string;
+  /** Stops and removes the workloads that use a volume of this node. `reason` is for the operator. */
+  evict: (name: string, reason: string) => Promise<void>;
+  nowMs: () => number;
+  log: Log;
+}
+
+/**
+ * Keeps the copies on this node's disk in line with the registers of their volumes: only the copy of the newest epoch is mounted, and
+ * any other is set aside as a new volume under another name.
+ */
+export class VolumeCopies implements AsyncDisposable {
+  /** Serializes the changes of a copy, by its name. */
+  readonly lock = new KeyedLock();
+  readonly #parts: VolumeCopiesParts;
+  readonly #joined = Promise.withResolvers<void>();
+  readonly #closing = new AbortController();
+  readonly #reads = new Semaphore(MAX_FIRST_READS);
+  /** First reads of registers since the agent's start, by volume id. */
+  readonly #asked = new Map<string, Promise<unknown>>();
+  /** Names of the copies that may have to be settled. */
+  readonly #unsettled = new Set<string>();
+  /** Ends of the waits for former holders, by volume and epoch, on a monotonic clock in milliseconds. */
+  readonly #waits = new Map<string, number>();
+  readonly #settling = new Set<Promise<void>>();
+  #member: { cluster: VolumeCluster; upkeep: RegisterUpkeep } | undefined;
+  #running: Promise<void> = Promise.resolve();
+
+  constructor(parts: VolumeCopiesParts) {
+    this.#parts = parts;
+  }
+
+  get hasJoined(): boolean {
+    return this.#member !== undefined;
+  }
+
+  /** The cluster. Throws `unavailable` until this node has joined it. */
+  get cluster(): VolumeCluster {
+    if (this.#member !== undefined) return this.#member.cluster;
+    throw new RuntimeError("unavailable", "Cannot use volumes: this node is joining the cluster");
+  }
+
+  /** Begins to follow the registers. */
+  async join(cluster: VolumeCluster): Promise<void> {
+    const { store, nodeId, nowMs, log } = this.#parts;
+    const { records, votes } = cluster.registers;
+    const upkeep = new RegisterUpkeep({ nodeId, cluster, nowMs, log });
+    const volumes = await store.list();
+    this.#member = { cluster, upkeep };
+    // The store of votes may be new.
+    for (const value of records.registers()) if (value.holder === nodeId) void votes.learn(value);
+    votes.onChosen = ({ id, name, holder }) => {
+      if (holder !== nodeId) this.#asked.delete(id);
+      this.settleSoon(name);
+    };
+    const stop = records.listen((value) => {
+      if (value.holder === nodeId || votes.get(value.id) !== undefined) void votes.learn(value);
+      else this.settleSoon(value.name);
+    });
+    this.#closing.signal.addEventListener("abort", stop);
+    for (const { name } of volumes) this.settleSoon(name);
+    this.#joined.resolve();
+    this.#running = this.#keepUp(upkeep);
+  }
+
+  /** Returns the state of a copy by the latest known value of its register; undefined if it has none. */
+  stateOf({ copy }: Pick<StoredVolume, "copy">): CopyState | undefined {
+    const register = copy && this.#member?.cluster.registers.records.get(copy.volumeId);
+    return register && copyState(copy!, { register, nodeId: this.#parts.nodeId });
+  }
+
+  /** Returns the fields of a register that make this node the holder, with one of its copies. */
+  holding({ id }: Pick<VolumeCopy, "id">): Holding {
+    return { holder: this.#parts.nodeId, holderName: this.#parts.nodeName, copyId: id };
+  }
+
+  /**
+   * Resolves once this node holds a volume, and no former holder can still serve. That needs no majority, unless the copy was released
+   * for a move or has just taken over. Throws `unavailable` if another copy counts, or if it is released and `takesBack` is not set:
+   * taking it back would defeat a move in progress.
+   */
+  async require(
+    name: string,
+    { signal = this.#closing.signal, takesBack = false }: { signal?: AbortSignal; takesBack?: boolean } = {},
+  ): Promise<{ volume: StoredVolume; register: Register }> {
+    const { store } = this.#parts;
+    await untilAborted(this.#joined.promise, signal);
+    const { registers } = this.cluster;
+    for (;;) {
+      const volume = await store.get(name);
+      await this.#askOnce(volume?.copy);
+      if (volume === undefined || volume.isReleased || this.stateOf(volume) !== "current") {
+        await this.lock.run(name, () => this.#reclaim(name, takesBack), { signal });
+        continue;
+      }
+      const register = registers.records.get(volume.copy!.volumeId)!;
+      if (register.priorLeaseMs === 0) return { volume, register };
+      await this.#outwait(register, signal);
+    }
+  }
+
+  /** Makes a new volume of a directory: `write` stores it with its description. The caller has the lock of the name. */
+  async register(
+    { name, createdAtMs }: Pick<StoredVolume, "name" | "createdAtMs">,
+    write: (copy: VolumeCopy) => Promise<void>,
+  ): Promise<void> {
+    const { registers } = this.cluster;
+    const copy = { id: randomId(), volumeId: randomId(), generation: 0, epoch: 1 };
+    await write(copy);
+    const voters = wantedVoters([], this.#member!.upkeep.electorate());
+    this.#asked.set(copy.volumeId, Promise.resolve());
+    await registers.create(
+      firstValue({ id: copy.volumeId, name, createdAtMs, ...this.holding(copy) }, voters),
+    );
+  }
+
+  /** Settles a copy in the background, and retries until that succeeds. */
+  settleSoon(name: string): void {
+    const { signal } = this.#closing;
+    if (signal.aborted || isAnonymous(name)) return;
+    this.#unsettled.delete(name);
+    const work = this.settle(name).catch((error) => {
+      this.#unsettled.add(name);
+      const level = error instanceof RuntimeError && error.code === "unavailable" ? "debug" : "warn";
+      if (!signal.aborted) {
+        this.#parts.log[level]("cannot settle a volume yet", { name, reason: reasonOf(error) });
+      }
+    }).finally(() => this.#settling.delete(work));
+    this.#settling.add(work);
+  }
+
+  /**
+   * Makes sure that a name has a current copy or none: sets an outdated one aside, after its workloads have stopped. Must not be
+   * awaited by an operation of such a workload.
+   */
+  async settle(name: string): Promise<void> {
+    const { store, evict } = this.#parts;
+    const seen = await store.get(name);
+    // A move decides about the copy that it has brought.
+    if (seen === undefined || seen.takenFrom !== undefined) return;
+    await this.#askOnce(seen.copy);
+    if (this.stateOf(seen) === "current") return;
+    const options = { signal: this.#closing.signal };
+    const outdated = await this.lock.run(name, () => this.#judge(name), options);
+    if (outdated === undefined) return;
+    // Without the lock, because the stop of a workload that has moved deletes its volumes.
+    await evict(name, `its volume "${name}" ${outdated.reason}`);
+    await this.lock.run(name, async () => {
+      const still = await this.#judge(name);
+      if (still === undefined || still.volume.copy?.id !== outdated.volume.copy?.id) return;
+      if (still.volume.isProvisional) await this.discard(name);
+      else await this.#setAside(still.volume, still.reason);
+    }, options);
+  }
+
+  /** Deletes a copy. Its data is deleted in the background. The caller has the lock of the name. */
+  async discard(name: string): Promise<void> {
+    const { store, log } = this.#parts;
+    const deleteData = await store.hide(name);
+    deleteData().catch((error) =>
+      log.error("cannot delete a copy of a volume", { name, reason: reasonOf(error) })
+    );
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
+    await this.#running;
+    await Promise.all(this.#settling);
+  }
+
+  async #keepUp(upkeep: RegisterUpkeep): Promise<void> {
+    const { signal } = this.#closing;
+    while (!signal.aborted) {
+      await upkeep.run(signal);
+      for (const name of [...this.#unsettled]) this.settleSoon(name);
+      await setTimeout(UPKEEP_MS, undefined, { signal }).catch(() => {}); // the agent is stopping
+    }
+  }
+
+  /** Asks the reachable voters once after the agent's start, because the volume may have been taken from this node meanwhile. */
+  async #askOnce(copy: VolumeCopy | undefined): Promise<void> {
+    const { registers } = this.cluster;
+    const known = copy && registers.records.get(copy.volumeId);
+    if (known === undefined) return;
+    if (!this.#asked.has(known.id)) {
+      this.#asked.set(known.id, this.#reads.run(() => registers.read(known), this.#closing.signal));
+    }
+    await this.#asked.get(known.id);
+  }
+
+  /** Waits until the lease of the former holder has certainly ended, and stores that in the register. */
+  async #outwait(register: Register, signal: AbortSignal): Promise<void> {
+    const { id, name, generation, epoch } = register;
+    const key = `${id}/${generation}/${epoch}`;
+    const endMs = this.#waits.get(key) ?? performance.now() + waitMsOf(register);
+    if (!this.#waits.has(key)) {
+      this.#parts.log.info("waiting for the lease of a volume's former holder", { name });
+    }
+    this.#waits.set(key, endMs);
+    await setTimeout(Math.max(0, endMs - performance.now()), undefined, { signal });
+    await this.cluster.registers.change(register, endWait(register));
+    this.#waits.delete(key);
+  }
+
+  /** Makes a copy current and not released, or throws why it cannot be mounted. The caller has the lock of the name. */
+  async #reclaim(name: string, takesBack: boolean): Promise<void> {
+    const { store } = this.#parts;
+    const { registers } = this.cluster;
+    const refuse = (reason: string) =>
+      new RuntimeError("unavailable", `Cannot use volume "${name}": ${reason}`);
+    let outdated = await this.#judge(name);
+    const volume = await store.get(name);
+    if (volume === undefined) throw refuse("this node does not have it");
+    if (volume.takenFrom !== undefined) throw refuse("it is being moved to this node");
+    const copy = volume.copy!;
+    if (outdated === undefined && volume.isReleased) {
+      if (!takesBack) throw refuse("it is being moved to another node");
+      await registers.change(registers.records.get(copy.volumeId)!, takeBack(this.holding(copy)));
+      outdated = await this.#judge(name);
+      if (outdated === undefined) await store.mark(name, "released", false);
+    }
+    if (outdated === undefined) return;
+    this.settleSoon(name);
+    throw refuse(`it ${outdated.reason}`);
+  }
+
+  /**
+   * Decides about a copy that is not known to be current. Returns why it must give up its name; undefined if it is current now, or
+   * missing. Throws `unavailable` if that cannot be decided yet. The caller has the lock of the name.
+   */
+  async #judge(name: string): Promise<{ volume: StoredVolume; reason: string } | undefined> {
+    const { registers, isLive } = this.cluster;
+    const volume = await this.#parts.store.get(name);
+    if (volume === undefined || volume.takenFrom !== undefined) return undefined;
+    const { copy } = volume;
+    let register = copy && registers.records.get(copy.volumeId);
+    if (copy === undefined || register?.name !== name) return await this.#identify(volume);
+    if (this.stateOf(volume) === "pending") {
+      // A change without effect defeats a proposal for this copy that only a minority has accepted.
+      register = await registers.change(register, (current) => current);
+    }
+    if (this.stateOf(volume) === "foreign") {
+      if (isLive(register.holder)) return { volume, reason: `is on node "${register.holderName}"` };
+      register = await registers.change(register, takeOver(register, this.holding(copy)));
+    }
+    if (this.stateOf(volume) === "current") return undefined;
+    const reason = register.holder === "" ? "was given up" : `is on node "${register.holderName}" now`;
+    return { volume, reason };
+  }
+
+  /**
+   * Gives an identity to a directory without a known one: its description was damaged, its creation or renaming was interrupted, or an
+   * operator has put it there. Returns a reason like {@linkcode #judge} if another volume has its name.
+   */
+  async #identify(volume: StoredVolume): Promise<{ volume: StoredVolume; reason: string } | undefined> {
+    const { store, nodeId } = this.#parts;
+    const { name } = volume;
+    const { registers: { records }, isBehind } = this.cluster;
+    const holders = records.holders(name);
+    const own = holders.find((holder) => holder.nodeId === nodeId);
+    if (own !== undefined && volume.copy === undefined) {
+      const { copyId: id, generation, epoch } = records.get(own.id)!;
+      // It may have been released for a move.
+      await store.mark(name, "released", true);
+      return void await store.put({ ...volume, copy: { id, volumeId: own.id, generation, epoch } });
+    }
+    if (isBehind) {
+      throw new RuntimeError(
+        "unavailable",
+        `Cannot use volume "${name}": this node lacks the cluster's records`,
+      );
+    }
+    if (holders.length > 0) return { volume, reason: `is on node "${holders[0].nodeName}"` };
+    await this.#renew(volume);
+  }
+
+  async #setAside(volume: StoredVolume, reason: string): Promise<void> {
+    const { store, nowMs, log } = this.#parts;
+    const { name } = volume;
+    const newName = nameWithTime(name, nowMs());
+    await this.lock.run(newName, async () => {
+      await store.rename(name, newName);
+      log.warn("an outdated copy of a volume is kept under another name", { name, newName });
+      this.cluster.note(`volume "${name}" ${reason}; the data that this node had is kept as "${newName}"`);
+      await this.#renew({ ...volume, name: newName }).catch((error) => {
+        this.#unsettled.add(newName);
+        throw error;
+      });
+    });
+  }
+
+  /** Makes a new volume of an existing directory. */
+  #renew(volume: StoredVolume): Promise<void> {
+    const { store } = this.#parts;
+    return this.register(volume, async (copy) => {
+      await store.put({ ...volume, copy });
+      await store.mark(volume.name, "released", false);
+      await store.mark(volume.name, "leased", false);
+    });
+  }
+}
+
+/** Returns `NAME-YYYYMMDD-HHMMSS` with a time in UTC, as the name of a volume's older data. */
+export function nameWithTime(name: string, atMs: number): string {
+  const time = new Date(atMs).toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-");
+  return `${name.slice(0, MAX_STEM_LENGTH)}-${time}`;
+}

@@ -1,0 +1,112 @@
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { RegisterValueSchema } from "../../proto/gen/hypercore/v1/register_pb.ts";
+import { isVolumeName, slotPrefix } from "../../runtime/volumes/names.ts";
+import type { StoredRecord } from "../records/core/record.ts";
+import type { Records } from "../records/records.ts";
+import { compareValues, type Register } from "./core/register.ts";
+import type { VoteStore } from "./vote_store.ts";
+
+const PREFIX = "volume/";
+
+/** A volume, and the node that has its data. */
+export interface VolumeHolder extends Pick<Register, "id" | "name" | "createdAtMs" | "restoredAtMs"> {
+  nodeId: string;
+  nodeName: string;
+}
+
+/** Dependencies of {@linkcode VolumeRecords}. */
+export interface VolumeRecordsParts {
+  nodeId: string;
+  records: Pick<Records, "get" | "list" | "put" | "remove" | "listen">;
+  votes: Pick<VoteStore, "get" | "list">;
+}
+
+/**
+ * The latest known values of the registers of all volumes. The record `volume/ID` tells all members a chosen value, so that they find
+ * the volume and its voters. It can be behind, and decides nothing.
+ */
+export class VolumeRecords {
+  readonly #parts: VolumeRecordsParts;
+  readonly #decoded = new WeakMap<StoredRecord, Register | undefined>();
+
+  constructor(parts: VolumeRecordsParts) {
+    this.#parts = parts;
+  }
+
+  /** Returns the latest known value of a volume's register; undefined for an unknown id. */
+  get(id: string): Register | undefined {
+    const [published, own] = [this.published(id), this.#parts.votes.get(id)?.chosen];
+    return published === undefined || (own !== undefined && compareValues(own, published) > 0)
+      ? own
+      : published;
+  }
+
+  /** Returns the value in a volume's record; undefined if there is no valid one. */
+  published(id: string): Register | undefined {
+    return this.#decode(this.#parts.records.get(`${PREFIX}${id}`));
+  }
+
+  /** Returns the registers with this name, or all. Includes removed volumes that have backups, or may have copies. */
+  registers(name?: string): Register[] {
+    const { nodeId, records, votes } = this.#parts;
+    const own = votes.list().map(({ chosen }) => chosen).filter(({ holder }) => holder === nodeId);
+    const known = [...records.list(PREFIX).flatMap((record) => this.#decode(record) ?? []), ...own];
+    const ids = new Set(known.filter((each) => name === undefined || each.name === name).map(({ id }) => id));
+    return Array.from(ids, (id) => this.get(id)!);
+  }
+
+  /** Returns the existing volumes with this name, or all. Volumes that were created on both sides of a partition can share a name. */
+  holders(name?: string): VolumeHolder[] {
+    return this.registers(name).filter(({ holder }) => holder !== "").map((register) => {
+      const { id, name, createdAtMs, restoredAtMs, holder: nodeId, holderName: nodeName } = register;
+      return { id, name, createdAtMs, restoredAtMs, nodeId, nodeName };
+    });
+  }
+
+  /** Returns the volumes of a slot (the position of a replica in an application). */
+  ofSlot(slotId: string): VolumeHolder[] {
+    return this.holders().filter(({ name }) => name.startsWith(slotPrefix(slotId)));
+  }
+
+  /** Writes a chosen value to its record, unless that has it or a later one. */
+  async publish(value: Register): Promise<void> {
+    const published = this.published(value.id);
+    if (published !== undefined && compareValues(published, value) >= 0) return;
+    const bytes = toBinary(RegisterValueSchema, create(RegisterValueSchema, value));
+    await this.#parts.records.put(`${PREFIX}${value.id}`, bytes);
+  }
+
+  /** Removes the record of a removed volume. */
+  async withdraw(id: string): Promise<void> {
+    await this.#parts.records.remove(`${PREFIX}${id}`);
+  }
+
+  /** Calls `changed` with each value that a member publishes. Returns a function that removes the listener. */
+  listen(changed: (value: Register) => void): () => void {
+    return this.#parts.records.listen(PREFIX, (record) => {
+      const value = this.#decode(record);
+      if (value !== undefined) changed(value);
+    });
+  }
+
+  #decode(record: StoredRecord | undefined): Register | undefined {
+    if (record?.value === undefined) return undefined;
+    if (!this.#decoded.has(record)) this.#decoded.set(record, decode(record.key, record.value));
+    return this.#decoded.get(record);
+  }
+}
+
+/** Reports whether a value that another node has sent is well-formed. Its id and name become parts of paths. */
+export function isRegister(value: Register | undefined): value is Register {
+  return value !== undefined && /^[0-9a-f]{16}$/.test(value.id) && isVolumeName(value.name) &&
+    value.voters.length > 0 && new Set(value.voters.map(({ id }) => id)).size === value.voters.length;
+}
+
+function decode(key: string, bytes: Uint8Array): Register | undefined {
+  try {
+    const value = fromBinary(RegisterValueSchema, bytes);
+    return isRegister(value) && key === `${PREFIX}${value.id}` ? value : undefined;
+  } catch {
+    return undefined; // one invalid record must not hide all volumes
+  }
+}
