@@ -17,9 +17,11 @@ import {
 import { type Address, type AddressOwners, applicationId } from "../placement/uniqueness.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records } from "../records/records.ts";
+import { groupsOf, isOfGroup, type ServiceGroup, type ServiceGroups } from "../workloads/groups.ts";
+import { requestedVolumes } from "../workloads/mounts.ts";
 import type { Origin } from "./core/apps_core.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
-import { allDependencies } from "./core/releases.ts";
+import { allDependencies, inOrder } from "./core/releases.ts";
 import { slotId } from "./core/slot_id.ts";
 
 const APP = "app/";
@@ -37,7 +39,7 @@ export interface StoredRevision {
 }
 
 /** Typed access to the records of applications, which all members store. */
-export class AppStore implements AddressOwners {
+export class AppStore implements AddressOwners, ServiceGroups {
   readonly #records: Records;
   readonly #names = new Set<string>();
   readonly #decoded = new WeakMap<StoredRecord, AppRecord | AppRollout>();
@@ -113,6 +115,35 @@ export class AppStore implements AddressOwners {
     const key = this.rollout(application)?.value.serving || this.record(application)?.revision;
     const revision = this.revision(application, key ?? "");
     return allDependencies(revision?.services.map((release) => release.service!) ?? [], service);
+  }
+
+  /** Returns the group of a replica. During a rollout it has the services of both revisions, those of the desired one first. */
+  groupOf({ application, service, slotId: own }: Parameters<ServiceGroups["groupOf"]>[0]): ServiceGroup {
+    const [desired, rollout] = [this.record(application)?.revision, this.rollout(application)?.value];
+    const hasFailed = rollout?.phase === "failed" && rollout.revision === desired && rollout.serving !== "";
+    const all = [...new Set([hasFailed ? "" : desired, rollout?.serving])].flatMap((key) =>
+      inOrder(this.revision(application, key ?? "")?.services.map((release) => release.service!) ?? [])
+    );
+    const volumesOf = (name: string) =>
+      all.filter((each) => each.name === name).flatMap(({ template }) => requestedVolumes(template!));
+    const group = groupsOf(new Set(all.map(({ name }) => name)), volumesOf)
+      .find(({ members }) => members.includes(service));
+    if (group === undefined) return { services: [], volumes: [], slotIds: [own] };
+    const slotIds = this.revisions(application).flatMap(({ value }) => value.services)
+      .filter((release) => group.members.includes(release.service!.name))
+      .flatMap(({ service, replicaIds }) =>
+        replicaIds.map((_, at) => slotId({ application, service: service!.name, slot: at + 1 }))
+      );
+    return {
+      services: group.members.map((name) => all.find((each) => each.name === name)!),
+      volumes: group.volumes,
+      slotIds: [...new Set([own, ...slotIds])],
+    };
+  }
+
+  /** Reports whether a volume belongs to the group of a replica. */
+  isInGroup(volume: string, replica: Parameters<ServiceGroups["groupOf"]>[0]): boolean {
+    return isOfGroup(volume, this.groupOf(replica));
   }
 
   /** Returns the template of a replica in the desired or the serving revision; undefined if it is in neither. */
