@@ -110,7 +110,9 @@ export class NodeVolumes implements AsyncDisposable {
     const { store, nowMs, log } = this.#parts;
     const copies = this.#copies;
     const created: string[] = [];
+    const starts: (() => void)[] = [];
     const undo = async () => {
+      for (const cancel of starts.splice(0)) cancel();
       for (const name of created) {
         if (isShared(name)) continue;
         await this.remove(name).catch((error) =>
@@ -130,7 +132,7 @@ export class NodeVolumes implements AsyncDisposable {
       for (const name of namesIn(mounts)) {
         const found = await this.#find(name, takenFrom);
         if (found === undefined) await copies.lock.run(name, () => createIfMissing(name), { signal });
-        if (found?.takenFrom === undefined) await this.#require(name, signal);
+        if (found?.takenFrom === undefined) starts.push(await this.#require(name, signal));
         else await this.#leases.forget(name);
       }
       return { mounts: await this.resolve(mounts), undo };
@@ -291,9 +293,17 @@ export class NodeVolumes implements AsyncDisposable {
     );
   }
 
-  async #require(name: string, signal: AbortSignal | undefined): Promise<void> {
-    if (!isAnonymous(name)) {
-      await this.#leases.require((await this.#copies.require(name, { signal, takesBack: true })).volume);
+  /** Resolves once a process may start with a volume. Returns a function for the case that it does not start. */
+  async #require(name: string, signal: AbortSignal | undefined): Promise<() => void> {
+    if (isAnonymous(name)) return () => {};
+    const { volume } = await this.#copies.require(name, { signal, takesBack: true });
+    const cancel = this.restores.noteStart(name);
+    try {
+      await this.#leases.require(volume);
+      return cancel;
+    } catch (error) {
+      cancel();
+      throw error;
     }
   }
 

@@ -36,6 +36,8 @@ export interface RestoresParts {
 /** Continues volumes on this node with the data of a backup, in their next epoch. Waits for the leases of former holders. */
 export class Restores {
   readonly #parts: RestoresParts;
+  /** Numbers of the starts with the copies that restores have made, by the name of the volume. */
+  readonly #starts = new Map<string, { count: number; isReturning?: boolean }>();
 
   constructor(parts: RestoresParts) {
     this.#parts = parts;
@@ -64,21 +66,38 @@ export class Restores {
   }
 
   /**
+   * Notes that a process is about to start with a volume, so that its failover is not undone. Returns a function for the case that the
+   * start fails. Throws `unavailable` if the volume is being given back.
+   */
+  noteStart(name: string): () => void {
+    const starts = this.#starts.get(name) ?? { count: 0 };
+    if (starts.isReturning) {
+      throw new RuntimeError("unavailable", `Cannot use volume "${name}": it goes back to its former node`);
+    }
+    starts.count++;
+    return () => void starts.count--;
+  }
+
+  /**
    * Undoes a failover whose workload has not started: the volume goes back to the holder of `before`, whose data is newer if it
-   * returns. The restored copy is deleted, or set aside if `isUsed` reports that a workload has it after all.
+   * returns. The restored copy is deleted, or set aside if `isUsed` reports that a workload waits for it. Does nothing if any process
+   * has started with the copy, because that may have confirmed writes.
    */
   async giveBack(before: Register, isUsed: () => boolean): Promise<void> {
     const { copies } = this.#parts;
     const { registers } = copies.cluster;
     const { name, holder, holderName, copyId, restoredAtMs } = before;
     const taken = { generation: before.generation, epoch: before.epoch + 1 };
+    const starts = this.#starts.get(name);
+    if (starts?.count !== 0) return;
+    starts.isReturning = true;
     await copies.lock.run(name, async () => {
       // If the step stays undecided, it must not take effect after the copy was used.
       await this.#parts.store.mark(name, "released", true);
       const step = takeOver(taken, { holder, holderName, copyId, restoredAtMs });
       const after = await registers.change(registers.records.get(before.id)!, step);
       if (after.copyId === copyId && !isUsed()) await copies.discard(name);
-    });
+    }).finally(() => this.#starts.get(name) === starts && this.#starts.delete(name));
   }
 
   /** Records that an operator knows that a volume went back in time. */
@@ -113,6 +132,7 @@ export class Restores {
         await requireFree(name, sizeBytes);
         const volume = { ...description, name, copy: nextCopy(register, randomId()), createdAtMs: nowMs() };
         await store.create({ ...volume, isProvisional: true }, fill);
+        this.#starts.set(name, { count: 0 });
         volumes.push(volume);
       }
       await check();
