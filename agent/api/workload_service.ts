@@ -64,7 +64,7 @@ export class WorkloadApi {
     const workload = manager.get(id);
     const [info, spec] = await Promise.all([engine.get(workload.id), engine.spec(workload.id)]);
     return {
-      workload: workloadState(workload, manager.url(workload)),
+      workload: workloadState(workload, manager.url(workload), manager.restoreNotice(workload)),
       node: localCalls.node,
       address: info.address ?? "",
       pid: info.pid,

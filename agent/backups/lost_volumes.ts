@@ -28,8 +28,6 @@ export interface LostVolumesParts {
  * {@linkcode RestoredVolumes.keep} was called or another workload uses them.
  */
 export interface RestoredVolumes extends AsyncDisposable {
-  /** Message for the operator with the time of the backup; absent if this node had the volumes already. */
-  notice?: string;
   keep(): void;
 }
 
@@ -52,7 +50,7 @@ export class LostVolumes {
       signal?: AbortSignal;
     },
   ): Promise<RestoredVolumes> {
-    const { restorer, restores, manager, view, nodeId } = this.#parts;
+    const { restorer, restores, manager, nodeId } = this.#parts;
     const all = await Promise.all(
       [...new Set(requestedVolumes(request))].map((name) => this.#read(name, lostNodeId)),
     );
@@ -75,9 +73,7 @@ export class LostVolumes {
     await restores.failOver(planned, requireLost);
     const isLive = this.#isLive.bind(this);
     let isKept = false;
-    const time = new Date(atMs).toISOString();
     return {
-      notice: `node "${view.nodeName(lostNodeId)}" failed: its volumes are restored as of ${time}`,
       keep: () => void (isKept = true),
       async [Symbol.asyncDispose]() {
         if (isKept) return;

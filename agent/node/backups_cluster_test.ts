@@ -99,8 +99,19 @@ Deno.test("a volume is backed up to other nodes and restored on any, without cha
       .restoredAtMs;
   };
   assert.match(await restoredAt() ?? "", /^[0-9]{13}$/);
+  const user = await spawnWithData(n3, "pg");
+  const notices = async () => {
+    const { workload } = await n3.call("hypercore.v1.WorkloadService/Inspect", { id: user.id });
+    const listed = n1.running.cluster.core.list().map((copy) => copy.workload.notice);
+    return [(workload as { notice?: string }).notice ?? "", ...listed];
+  };
+  await until("inspect and list announce it", async () => {
+    return (await notices()).filter((text) => text.startsWith('volume "pg" is restored as of')).length === 2;
+  });
   await n3.call(`${VOLUMES}/Acknowledge`, { name: "pg" });
   assert.equal(await restoredAt(), undefined);
+  await until("the notice ends", async () => (await notices()).join("") === "");
+  await n3.call(STOP, { id: user.id });
   // n3 has the volume and its backups now; the next one moves them to another node, and keeps all of them.
   await n3.call(`${BACKUPS}/Create`, { volume: "pg" });
   const moved = await backupsOf(n3, "pg");

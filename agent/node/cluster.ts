@@ -212,6 +212,9 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     this.localChanged();
     this.#closing.signal.addEventListener("abort", shared.enrolled.listen(() => membership.membersChanged()));
     this.#closing.signal.addEventListener("abort", followRollouts(shared));
+    // The state of a workload tells whether its volumes were restored.
+    const volumeChanged = ({ holder }: { holder: string }) => holder === parts.nodeId && this.localChanged();
+    this.#closing.signal.addEventListener("abort", shared.volumeRecords.listen(volumeChanged));
     membership.keepJoining(parts.config.joins);
   }
 

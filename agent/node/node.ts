@@ -69,6 +69,7 @@ export async function startNode(
   // Waits for the routes of other nodes. Without them, requests for their workloads would get 404.
   await cluster.joined(signal);
   await workloads.volumes.join(cluster.volumes);
+  cluster.localChanged();
   const cleaning = setInterval(() => {
     workloads.volumes.removeAbandonedCopies().catch((error) =>
       parts.log.warn("cannot delete copies of failed moves", { reason: reasonOf(error) })

@@ -24,9 +24,6 @@ import type { LocalState } from "../cluster/core/contract.ts";
 import { cordonNote } from "../cluster/core/state_tracker.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { DurableFacts } from "../cluster/durable.ts";
-import { wentBack } from "../volumes/restores.ts";
-import type { VolumeRecords } from "../volumes/volume_records.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
 import type { WorkloadStart } from "../workloads/spawner.ts";
 import type { WorkloadRecord } from "../workloads/labels.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
@@ -52,7 +49,6 @@ export interface LocalNodeParts {
   taker: Pick<VolumeTaker, "take">;
   /** Restores the volumes of failed nodes from backups. */
   lostVolumes: Pick<LostVolumes, "restore">;
-  volumeRecords: Pick<VolumeRecords, "holders">;
   apps: Adopters;
 }
 
@@ -85,6 +81,7 @@ export class LocalNode {
       record: WorkloadRecord;
       proof: Workload["proof"];
       isAdopted: boolean;
+      notice: string;
       state: WorkloadState;
     }
   >();
@@ -193,8 +190,7 @@ export class LocalNode {
       : await this.#parts.lostVolumes.restore(request, { lostNodeId, signal: options.signal });
     // A drain that ended during the transfer did not find the workload here.
     if (taken !== undefined || restored !== undefined) this.#checkOpen(options);
-    const start = { ...options, notice: restored?.notice ?? this.#restoreNotice(request) };
-    await manager.spawn(wanted, taken === undefined ? start : { ...start, ...startOf(taken, dataFrom) });
+    await manager.spawn(wanted, taken === undefined ? options : { ...options, ...startOf(taken, dataFrom) });
     restored?.keep();
     return { ...this.#answer(id), tookVolumes: taken !== undefined };
   }
@@ -241,13 +237,14 @@ export class LocalNode {
     const cached = this.#states.get(workload);
     const replica = this.#parts.apps.adopted({ id: workload.id, name: workload.spec.name });
     const isAdopted = replica !== undefined;
+    const notice = this.#parts.manager.restoreNotice(workload);
     const isCurrent = cached?.version === version && cached.record === record && cached.proof === proof &&
-      cached.isAdopted === isAdopted;
+      cached.isAdopted === isAdopted && cached.notice === notice;
     if (isCurrent) return cached.state;
-    const state = workloadState(workload, this.#parts.manager.url(workload));
+    const state = workloadState(workload, this.#parts.manager.url(workload), notice);
     // The workload's name now belongs to the service.
     if (isAdopted) Object.assign(state.sourceRequest!, { replica, name: "" });
-    this.#states.set(workload, { version, record, proof, isAdopted, state });
+    this.#states.set(workload, { version, record, proof, isAdopted, notice, state });
     return state;
   }
 
@@ -261,12 +258,6 @@ export class LocalNode {
       warnings: spawnWarnings(workload),
       hasHealthCheck: workload.health !== undefined && workload.health.status !== "healthy",
     });
-  }
-
-  /** Returns the message for a workload whose volumes went back to a backup, unless an operator has acknowledged that. */
-  #restoreNotice(request: VmSpawnRequest): string | undefined {
-    const volumes = requestedVolumes(request).flatMap((name) => this.#parts.volumeRecords.holders(name));
-    return volumes.filter(({ restoredAtMs }) => restoredAtMs > 0).map(wentBack).join("; ") || undefined;
   }
 
   #checkOpen({ isReturning }: Pick<LocalStart, "isReturning"> = {}): void {

@@ -11,7 +11,7 @@ import { remove } from "./core/epochs.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesParts } from "./leases.ts";
 import { noMajority } from "./registers.ts";
-import { Restores, type VolumeContent } from "./restores.ts";
+import { Restores, type VolumeContent, wentBack } from "./restores.ts";
 import type { VolumeCluster } from "./volume_cluster.ts";
 import { VolumeCopies, type VolumeCopiesParts } from "./volume_copies.ts";
 import type { VolumeHolder } from "./volume_records.ts";
@@ -148,6 +148,12 @@ export class NodeVolumes implements AsyncDisposable {
    */
   async requireCurrent(mounts: readonly ContainerMount[], signal?: AbortSignal): Promise<void> {
     for (const name of namesIn(mounts)) await this.#require(name, signal);
+  }
+
+  /** Returns a message for each of these volumes that went back to a backup, until an operator acknowledges that. */
+  restoreNotices(mounts: readonly ContainerMount[]): string[] {
+    return Array.from(namesIn(mounts), (name) => ({ name, restoredAtMs: this.#copies.restoredAtMs(name) }))
+      .filter(({ restoredAtMs }) => restoredAtMs > 0).map(wentBack);
   }
 
   /** Asks the voters whether this node still holds a volume; a leased one needs their majority. Throws `unavailable` if not. */

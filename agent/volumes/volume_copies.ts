@@ -59,6 +59,8 @@ export class VolumeCopies implements AsyncDisposable {
   /** Ends of the waits for former holders, by volume and epoch, on a monotonic clock in milliseconds. */
   readonly #waits = new Map<string, number>();
   readonly #settling = new Set<Promise<void>>();
+  /** Result of {@linkcode restoredAtMs} for all volumes; absent after a change of a register. */
+  #restored: ReadonlyMap<string, number> | undefined;
   #member: { cluster: VolumeCluster; upkeep: RegisterUpkeep } | undefined;
   #running: Promise<void> = Promise.resolve();
 
@@ -87,6 +89,7 @@ export class VolumeCopies implements AsyncDisposable {
     for (const value of records.registers()) if (value.holder === nodeId) void votes.learn(value);
     votes.onChosen = ({ id, name, holder }) => {
       if (holder !== nodeId) this.#asked.delete(id);
+      this.#restored = undefined;
       this.settleSoon(name);
     };
     const stop = records.listen((value) => {
@@ -103,6 +106,16 @@ export class VolumeCopies implements AsyncDisposable {
   stateOf({ copy }: Pick<StoredVolume, "copy">): CopyState | undefined {
     const register = copy && this.#member?.cluster.registers.records.get(copy.volumeId);
     return register && copyState(copy!, { register, nodeId: this.#parts.nodeId });
+  }
+
+  /** Returns the time to which a volume of this node went back; zero if it did not, or an operator has acknowledged that. */
+  restoredAtMs(name: string): number {
+    if (this.#member === undefined) return 0;
+    this.#restored ??= new Map(
+      this.cluster.registers.records.holders().filter(({ nodeId }) => nodeId === this.#parts.nodeId)
+        .map((holder) => [holder.name, holder.restoredAtMs]),
+    );
+    return this.#restored.get(name) ?? 0;
   }
 
   /** Returns the fields of a register that make this node the holder, with one of its copies. */

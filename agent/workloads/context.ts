@@ -60,6 +60,7 @@ export interface WorkloadManagerOptions {
     | "remove"
     | "of"
     | "requireCurrent"
+    | "restoreNotices"
     | "handover"
     | "taken"
   >;

@@ -17,7 +17,7 @@ import type { Workload } from "./workload.ts";
 export const REDACTED = "***";
 
 /** Converts a workload to its API message. Redacts arguments and the values of environment variables, which may be secret. */
-export function workloadState(workload: Workload, url: string): WorkloadState {
+export function workloadState(workload: Workload, url: string, restoreNotice = ""): WorkloadState {
   const { id, phase, reason, record } = workload;
   return create(WorkloadStateSchema, {
     id,
@@ -32,7 +32,7 @@ export function workloadState(workload: Workload, url: string): WorkloadState {
     startedAtMs: BigInt(record.startedAtMs),
     exitCode: record.exitCode,
     exitReason: record.exitReason,
-    notice: workload.diskWarning ?? record.notice,
+    notice: [workload.diskWarning ?? record.notice, restoreNotice].filter(Boolean).join("; "),
     reason: reason || (record.exitReason === undefined ? "" : `restarted: ${record.exitReason}`),
     health: workload.health?.status,
     healthReason: workload.health?.reason,

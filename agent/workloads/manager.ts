@@ -190,6 +190,11 @@ export class WorkloadManager implements AsyncDisposable {
     });
   }
 
+  /** Returns the message for a workload whose volumes went back to a backup; empty if they did not, or that was acknowledged. */
+  restoreNotice({ spec }: Workload): string {
+    return this.#context.options.volumes?.restoreNotices(spec.mounts).join("; ") ?? "";
+  }
+
   /** Stops the process of a workload for a while; see {@linkcode interruptWorkload}. */
   async interrupt(id: string, options: { reason: string; graceMs: number }): Promise<void> {
     await interruptWorkload(this.#context, this.get(id), options);

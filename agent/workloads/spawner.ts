@@ -90,8 +90,6 @@ export interface WorkloadStart {
   takenFrom?: string;
   /** In a move: see {@linkcode Workload.probationMs}. Ignored with `takenFrom`, because the old copy has stopped then. */
   minUptimeMs?: number;
-  /** Message for the operator about this start. */
-  notice?: string;
 }
 
 /**
@@ -344,7 +342,6 @@ function newRecord(request: VmSpawnRequest, placement: WorkloadStart, nowMs: num
     createdAtMs: placement.createdAtMs ?? nowMs,
     startedAtMs: 0,
     takenFrom: placement.takenFrom,
-    notice: placement.notice,
   };
 }
 

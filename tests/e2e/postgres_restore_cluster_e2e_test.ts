@@ -59,7 +59,7 @@ Deno.test("a database continues with its backup when its node is lost, which kee
   assert.match((await successor.cli(["exec", id, "psql", "-qc", "select from newer"])).err, /does not exist/);
   assert.match(
     JSON.parse(await n2.ok("inspect", id, "--json")).notice,
-    /^node "n1" failed: .* restored as of 20/,
+    /^volume "pg" is restored as of 20/,
   );
 
   await cluster.lan.heal();
