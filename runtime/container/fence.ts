@@ -1,7 +1,9 @@
 import { spawn } from "node:child_process";
 import { existsSync } from "node:fs";
 import { moveToCgroup } from "../containerd/shim_cgroup.ts";
+import { isDiskFull } from "../disk_full.ts";
 import { RuntimeError } from "../errors.ts";
+import { overwriteFile } from "../overwrite_file.ts";
 import { reasonOf } from "../reason.ts";
 import { writeAtomically } from "../write_atomically.ts";
 import { readIfThere } from "./lost_processes.ts";
@@ -15,6 +17,8 @@ while [ -e "$1" ]; do
   read -r now rest </proc/uptime
   while read -r deadline id; do
     [ "\${now%.*}" -ge "$deadline" ] && [ -d "$2/$id" ] || continue
+    # On a full disk the file changes in place, so the line may be a mix of two.
+    grep -qx "$deadline $id" "$1" || continue
     pids=$(find "$2/$id" -name cgroup.procs -exec cat {} +)
     [ -z "$pids" ] || kill -9 $pids
   done <"$1"
@@ -70,8 +74,7 @@ export class WatchdogFence implements Fence {
         return;
       }
       const lines = Array.from(deadlines, ([id, atMs]) => `${Math.floor(atMs / 1000)} ${id}\n`);
-      // No container survives the power failure that would lose this file.
-      await writeAtomically(this.#path, lines.join(""), { isVolatile: true });
+      await replace(this.#path, lines.join(""));
       if (pid === undefined) await this.#start();
     } catch (cause) {
       throw new RuntimeError("failed", `Cannot set the deadlines of leases: ${reasonOf(cause)}`, { cause });
@@ -93,7 +96,18 @@ export class WatchdogFence implements Fence {
     const child = spawn("/bin/sh", args, { detached: true, cwd: "/", env, stdio: "ignore" });
     await new Promise((resolve, reject) => child.once("spawn", resolve).once("error", reject));
     child.unref();
-    await writeAtomically(`${this.#path}.pid`, String(child.pid), { isVolatile: true });
+    await replace(`${this.#path}.pid`, String(child.pid));
     if (cgroup !== undefined) await moveToCgroup(child.pid!, cgroup);
+  }
+}
+
+/** Replaces a file, also on a full disk. Syncs nothing: no container survives the power failure that would lose it. */
+async function replace(path: string, text: string): Promise<void> {
+  try {
+    await writeAtomically(path, text, { isVolatile: true });
+  } catch (error) {
+    if (!isDiskFull(error) || !existsSync(path)) throw error;
+    // In one write, which leaves nothing of the former text.
+    await overwriteFile(path, text.padEnd((await Deno.stat(path)).size, "\n"));
   }
 }

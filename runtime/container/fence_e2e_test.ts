@@ -1,12 +1,13 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
+import { TestDisk } from "../../tests/support/disk.ts";
 import { WatchdogFence } from "./fence.ts";
 import { removeCgroup } from "./lost_processes.ts";
 
 Deno.test("the watchdog kills the processes of a container at its deadline, and no others", async () => {
   await using stack = new AsyncDisposableStack();
-  const stateDir = await Deno.makeTempDir({ prefix: "hc-fence-" });
-  stack.defer(() => Deno.remove(stateDir, { recursive: true }));
+  const disk = stack.use(await TestDisk.create({ sizeBytes: 8 << 20 }));
+  const stateDir = disk.path;
   const containerdNamespace = `hc-fence-${crypto.randomUUID()}`;
   const root = existsSync("/sys/fs/cgroup/cgroup.controllers") ? "/sys/fs/cgroup" : "/sys/fs/cgroup/pids";
   const start = async (cgroup: string) => {
@@ -23,7 +24,8 @@ Deno.test("the watchdog kills the processes of a container at its deadline, and 
   await fence.set(new Map([["late", lateMs], ["due", lateMs]]));
   const watchdog = await Deno.readTextFile(`${stateDir}/fence.pid`);
 
-  // As the next agent would.
+  // As the next agent would. Renewals must not depend on free space.
+  await disk.fill();
   const next = new WatchdogFence({ stateDir, containerdNamespace });
   await next.set((await next.read()).set("due", next.nowMs() + 1_000));
   assert.equal((await due.status).signal, "SIGKILL");
