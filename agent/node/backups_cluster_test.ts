@@ -123,13 +123,21 @@ Deno.test("a volume is backed up to other nodes and restored on any, without cha
 
 Deno.test("a volume that moves to the node with its backups is backed up to another one", async () => {
   await using cluster = await startNodes(["n1", "n2"]);
-  const [n1] = cluster.nodes;
+  const [n1, n2] = cluster.nodes;
   const { id } = await spawnWithData(n1, "pg", { backup: { everySeconds: 86_400 } });
   assert.deepEqual((await n1.call(`${BACKUPS}/Create`, { volume: "pg" })).nodes, ["n2"]);
   await Array.fromAsync(clientOf(n1, ClusterAdminService).move({ id: `${id}`, minUptimeMs: 0 }));
+  assert((await backupsOf(n2, "pg"))[0].nodes.includes("n1"), "n1 has the backup when the move ends");
   await until("both backups are only on n1", async () => {
     return (await backupsOf(n1, "pg")).map(({ nodes }) => nodes.join("+")).join() === "n1,n1";
   });
+
+  // Without periodic backups, and by a restore.
+  await n2.call(STOP, { id });
+  await n2.call(`${VOLUMES}/Remove`, { name: "pg" });
+  await until("n1 knows that", () => n1.running.cluster.volumes.registers.records.holders("pg").length === 0);
+  await n1.call(`${BACKUPS}/Restore`, { volume: "pg", node: "n1" });
+  await until("n2 has the backups", async () => (await backupsOf(n1, "pg"))[1].nodes.includes("n2"));
 });
 
 Deno.test("a node that returns with a volume that was given up stops its workload and sets it aside", async () => {

@@ -21,6 +21,7 @@ import { LocalFigures } from "../api/dashboard/local_figures.ts";
 import type { QueryAnswers } from "../api/query_answers.ts";
 import type { ClusterFacts, ClusterServices } from "../api/services.ts";
 import { AppSignals } from "../apps/app_signals.ts";
+import type { BackupCustody } from "../backups/backup_custody.ts";
 import type { Backups } from "../backups/backups.ts";
 import { ClusterEvents } from "../cluster/cluster_events.ts";
 import { ClusterRoutes } from "../cluster/cluster_routes.ts";
@@ -88,6 +89,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
   readonly dashboard: ReturnType<typeof dashboardService>;
   /** Backups of this node's volumes. */
   readonly backups: Backups;
+  readonly backupCustody: BackupCustody;
   readonly imageGarbage: ImageGarbage;
   readonly proofs: JoinedProofs["service"];
   /** Answers queries of nodes that run the original Go implementation, and counts them for the metrics. */
@@ -167,7 +169,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     const beacon = new ClusterBeacon(shared);
     const backups = nodeBackups(shared);
     const recordSync = this.recordSync = joinRecords(shared);
-    const placement = clusterPlacement(shared, { lostVolumes: backups.lostVolumes, recordSync });
+    const placement = clusterPlacement(shared, { backups, recordSync });
     const signals = new AppSignals();
     driver.performWith(new ClusterEffects({ ...shared, ...placement, beacon, recordSync, signals }).perform);
     const certificates = this.certificates = new ClusterCertificates(shared, { ...placement, recordSync });
@@ -193,6 +195,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     this.stats = services.stats;
     this.backupService = services.backupService;
     this.backups = backups.backups;
+    this.backupCustody = backups.custody;
     const required = () => requiredImages(shared);
     this.imageGarbage = new ImageGarbage({ ...shared, required, nowMs: Date.now });
     shared.images.whenFull?.((bytes) => this.imageGarbage.collect(bytes));
@@ -278,6 +281,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     const { membership, driver, network, durable, records, requestRecords, log } = this.#parts;
     await this.backups[Symbol.asyncDispose]();
+    await this.backupCustody[Symbol.asyncDispose]();
     await this.#parts.volumes[Symbol.asyncDispose]();
     await requestRecords.leave().catch((error) => {
       log.warn("cannot record that this node leaves", { reason: reasonOf(error) });

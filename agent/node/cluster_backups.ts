@@ -1,3 +1,4 @@
+import { BackupCustody } from "../backups/backup_custody.ts";
 import { Backups } from "../backups/backups.ts";
 import { LostVolumes } from "../backups/lost_volumes.ts";
 import { RepositoryNodes } from "../backups/repository_nodes.ts";
@@ -10,6 +11,7 @@ export interface NodeBackups {
   repositoryNodes: RepositoryNodes;
   repositories: VolumeRepositories;
   backups: Backups;
+  custody: BackupCustody;
   restorer: Restorer;
   lostVolumes: LostVolumes;
 }
@@ -17,9 +19,10 @@ export interface NodeBackups {
 /** Creates the components for backups and restores. */
 export function nodeBackups(parts: SharedParts): NodeBackups {
   const repositoryNodes = new RepositoryNodes(parts);
+  const custody = new BackupCustody({ ...parts, repositoryNodes });
   const repositories = new VolumeRepositories({ ...parts, repositoryNodes, nowMs: Date.now });
   const restorer = new Restorer({ ...parts, repositories, repositoryNodes });
   const lostVolumes = new LostVolumes({ ...parts, repositories, restorer, restores: parts.volumes.restores });
   const backups = new Backups({ ...parts, repositories, nowMs: Date.now });
-  return { repositoryNodes, repositories, backups, restorer, lostVolumes };
+  return { repositoryNodes, repositories, backups, custody, restorer, lostVolumes };
 }

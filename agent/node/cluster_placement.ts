@@ -1,4 +1,3 @@
-import type { LostVolumes } from "../backups/lost_volumes.ts";
 import { Claims } from "../placement/claims.ts";
 import { ClusterPolicies } from "../placement/cluster_policies.ts";
 import { FolderRecords } from "../placement/folder_records.ts";
@@ -14,6 +13,7 @@ import { TransferCalls } from "../placement/transfer_calls.ts";
 import { VolumeNodes } from "../placement/volume_nodes.ts";
 import { VolumeTaker } from "../placement/volume_taker.ts";
 import type { RecordSync } from "../records/record_sync.ts";
+import type { NodeBackups } from "./cluster_backups.ts";
 import type { SharedParts } from "./cluster_parts.ts";
 
 /** Components that select nodes for workloads, start the workloads there, and move them. */
@@ -32,9 +32,9 @@ export interface ClusterPlacement {
 /** Creates the components for the placement of workloads. */
 export function clusterPlacement(
   parts: SharedParts,
-  { lostVolumes, recordSync }: { lostVolumes: LostVolumes; recordSync: RecordSync },
+  { backups: { lostVolumes, custody }, recordSync }: { backups: NodeBackups; recordSync: RecordSync },
 ): ClusterPlacement {
-  const local = new LocalNode({ ...parts, lostVolumes, taker: new VolumeTaker(parts) });
+  const local = new LocalNode({ ...parts, lostVolumes, taker: new VolumeTaker({ ...parts, custody }) });
   const claims = new Claims(parts);
   const policies = new ClusterPolicies({
     ...parts,

@@ -84,6 +84,7 @@ export async function startNode(
   });
   link.isServing = true;
   cluster.backups.start();
+  cluster.backupCustody.start();
   await cluster.certificates.proxy.start();
   await manager.syncRoutes();
 

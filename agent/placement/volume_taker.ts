@@ -8,6 +8,7 @@ import { RuntimeError } from "../../runtime/errors.ts";
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { FileReceiver, requireRsync } from "../../runtime/volumes/rsync.ts";
+import type { BackupCustody } from "../backups/backup_custody.ts";
 import type { Restic } from "../backups/restic.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { signCommand } from "../beacon/signed_command.ts";
@@ -57,6 +58,7 @@ export interface VolumeTakerParts {
   volumes: Pick<NodeVolumes, "taken" | "requireRoom">;
   /** Backup program (restic). A node must have it to run workloads with backups. */
   restic: Pick<Restic, "require">;
+  custody: Pick<BackupCustody, "share">;
   log: Log;
 }
 
@@ -137,6 +139,8 @@ export class VolumeTaker {
     await own.requireRoom(volumes.map(({ name, sizeBytes }) => ({ name, sizeBytes: Number(sizeBytes) })));
     const digest = request.imageDigest || undefined;
     await images.ensure(request.imageRef, { digest, signal, onProgress });
+    // The move continues if no node has room for the backups, because it may be what frees a full disk.
+    for (const volume of volumes) await this.#parts.custody.share(volume.id, signal);
     const copiers = await Promise.all(volumes.map((volume) => this.#copier(volume, options)));
     for (let pass = 1; pass <= MAX_LIVE_PASSES; pass++) {
       const startMs = performance.now();
