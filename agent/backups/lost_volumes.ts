@@ -7,15 +7,12 @@ import { noMajority, type Registers } from "../volumes/registers.ts";
 import type { Restore, Restores } from "../volumes/restores.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
-import { newestBackup } from "./catalog.ts";
 import type { Restorer } from "./restorer.ts";
-import type { VolumeRepositories } from "./volume_repositories.ts";
 
 /** Dependencies of {@linkcode LostVolumes}. */
 export interface LostVolumesParts {
   nodeId: string;
-  repositories: Pick<VolumeRepositories, "catalogs">;
-  restorer: Pick<Restorer, "open">;
+  restorer: Pick<Restorer, "open" | "newestMoment">;
   restores: Pick<Restores, "failOver" | "giveBack">;
   registers: Pick<Registers, "records" | "read">;
   manager: Pick<WorkloadManager, "usersOf">;
@@ -65,7 +62,7 @@ export class LostVolumes {
         "its node holds it without a lease, which takes three members; `volume remove --lost` gives it up";
       throw new RuntimeError("precondition", `Cannot restore volume "${unleased.name}": ${reason}`);
     }
-    const atMs = Math.min(...await Promise.all(lost.map((register) => this.#newestMs(register, signal))));
+    const atMs = await restorer.newestMoment(lost, signal);
     const planned: Restore[] = [];
     for (const register of lost) {
       planned.push({ register, ...await restorer.open(register, { atMs, signal }) });
@@ -97,13 +94,6 @@ export class LostVolumes {
     }
     if (!outcome.isCurrent) throw noMajority(outcome.value);
     return outcome.value;
-  }
-
-  async #newestMs({ id, name }: Register, signal: AbortSignal): Promise<number> {
-    const catalogs = await this.#parts.repositories.catalogs(id, signal);
-    const atMs = Math.max(0, ...catalogs.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0)));
-    if (atMs > 0) return atMs;
-    throw new RuntimeError("not-found", `Cannot restore volume "${name}": no backup of it can be reached`);
   }
 
   /** Throws `precondition` if the holder of a volume is live, because its data is newer than any backup. */

@@ -6,6 +6,7 @@ import { nameWithTime } from "../volumes/volume_copies.ts";
 import { type BackedUpVolume, findBackedUp } from "./backed_up_volume.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { newestBackup } from "./catalog.ts";
+import { commonTimes } from "./moments.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
 import type { Restic } from "./restic.ts";
 import type { StoredCatalog, VolumeRepositories } from "./volume_repositories.ts";
@@ -64,6 +65,26 @@ export class Restorer {
       await volumes.restores.revive({ register, content, atMs });
     } else await volumes.create(name, content);
     return { name, atMs };
+  }
+
+  /**
+   * Returns the newest moment of which all these volumes have a backup on a reachable node, in milliseconds since the epoch. Throws
+   * `not-found` if there is none.
+   */
+  async newestMoment(volumes: readonly BackedUpVolume[], signal: AbortSignal): Promise<number> {
+    const times = await Promise.all(volumes.map(async ({ id, name }) => {
+      const catalogs = await this.#parts.repositories.catalogs(id, signal);
+      const own = catalogs.flatMap(({ catalog }) => catalog.backups.map(({ atMs }) => Number(atMs)));
+      if (own.length > 0) return own;
+      throw new RuntimeError("not-found", `Cannot restore volume "${name}": no backup of it can be reached`);
+    }));
+    const atMs = commonTimes(times).at(-1);
+    if (atMs !== undefined) return atMs;
+    const names = volumes.map(({ name }) => `"${name}"`).join(" and ");
+    throw new RuntimeError(
+      "not-found",
+      `Cannot restore volumes ${names}: they have no backups of one moment`,
+    );
   }
 
   /** Finds the backup of a volume. Returns its time, and how to write its data. Throws `not-found` if there is none. */

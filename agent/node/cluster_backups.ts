@@ -22,7 +22,7 @@ export function nodeBackups(parts: SharedParts): NodeBackups {
   const custody = new BackupCustody({ ...parts, repositoryNodes });
   const repositories = new VolumeRepositories({ ...parts, repositoryNodes, nowMs: Date.now });
   const restorer = new Restorer({ ...parts, repositories, repositoryNodes });
-  const lostVolumes = new LostVolumes({ ...parts, repositories, restorer, restores: parts.volumes.restores });
+  const lostVolumes = new LostVolumes({ ...parts, restorer, restores: parts.volumes.restores });
   const backups = new Backups({ ...parts, repositories, nowMs: Date.now });
   return { repositoryNodes, repositories, backups, custody, restorer, lostVolumes };
 }
