@@ -81,10 +81,16 @@ Deno.test("rule 4f: a workload returns after an outage of all nodes, and after a
       workloads.map(({ status, sourceRequest }) => `${sourceRequest!.env} ${status} on ${node!.name}`)
     );
   await until("it is listed", () => listed().join() === "PASSWORD=*** unreachable on n3");
-  const holder = await runsOnOneOf(nodes, id);
+  await runsOnOneOf(nodes, id);
+  const holder = await until(
+    "only the new node's request remains",
+    () =>
+      nodes.find(({ identity }) =>
+        nodes.every((node) => storedOn(node).join() === `request/${identity.nodeId}/0`)
+      ),
+  );
+  await runsOnOneOf([holder], id);
   const last = nodes.find((node) => node !== holder)!;
-  const expected = `request/${holder.identity.nodeId}/0`;
-  await until("only the new node's request remains", () => storedOn(last).join() === expected);
 
   await holder.running[Symbol.asyncDispose]();
   for (const node of ["n3", holder.name]) {

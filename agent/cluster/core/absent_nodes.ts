@@ -60,9 +60,13 @@ export class AbsentNodes {
     if (views.length > 0) this.#countUnseen();
   }
 
-  /** Counts the absences from now on. Called when a majority has returned: the other machines may be about to follow. */
+  /**
+   * Counts the absences from now on. Called when a majority has returned: the other machines may be about to follow. All nodes then
+   * count from the same moment, so that they take their turns in rescheduling.
+   */
   restartTimers(): void {
     const { nowMs } = this.#context;
+    this.sweep();
     for (const node of this.#nodes.values()) if (node.deadMs !== undefined) node.deadMs = nowMs;
     this.touch();
   }

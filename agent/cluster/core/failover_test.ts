@@ -6,7 +6,7 @@ import {
   ReplicaSchema,
   type WorkloadState,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
+import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS, TAKEOVER_MS } from "./limits.ts";
 import { Bench, local, spawnRequest, workload } from "./testing.ts";
 
 const ID = "aaaaaaaaaaaa";
@@ -113,9 +113,21 @@ Deno.test("rule 4f: after an outage of all nodes, those that return replace the 
   assert.deepEqual(started(bench), []);
   const listed = bench.cores.get("b")!.list().map(({ nodeName, isLive }) => [nodeName, isLive]);
   assert.deepEqual(listed, [["name-a", false]]);
-  bench.advance(REQUEST_SWEEP_MS + 3_000);
+  bench.advance(3_000);
   const starts = started(bench).map(({ from, generation, request }) => [from, generation, request.env]);
   assert.deepEqual(starts, [["a", 2n, ["KEY=value"]]]);
+});
+
+Deno.test("rule 4f: nodes that start at different times do not both replace a workload", () => {
+  for (const [first, second] of [["b", "c"], ["c", "b"]]) {
+    const bench = cluster([withSecret()]);
+    outage(bench, [first]);
+    bench.advance(2 * REQUEST_SWEEP_MS);
+    start(bench, second);
+    while (started(bench).length === 0) bench.advance(500);
+    bench.advance(TAKEOVER_MS - 2_000);
+    assert.equal(started(bench).length, 1);
+  }
 });
 
 Deno.test("rule 4f: after an outage the time until a restore begins with the majority", () => {

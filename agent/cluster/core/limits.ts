@@ -171,7 +171,7 @@ export const RESCHEDULE_RETRY_MAX_MS = 60_000;
 
 /**
  * Interval at which the stored requests are compared with the workloads and the members, in milliseconds. Also the time after an
- * agent's start in which no node counts as absent, because gossip has yet to report the members.
+ * agent's start in which no node counts as absent without a majority, because gossip has yet to report the members.
  */
 export const REQUEST_SWEEP_MS = 5_000;
 
