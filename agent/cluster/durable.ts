@@ -7,6 +7,7 @@ import { writeAtomically } from "../../runtime/write_atomically.ts";
 const INCARNATION_FILE = "incarnation";
 const CORDON_FILE = "cordoned";
 const PEERS_FILE = "had-peers";
+const LEFT_BEHIND_FILE = "left-behind";
 const TOMBSTONE_FILE = "tombstones.json";
 /** Delay before tombstones are written again after a failure, for example of a full disk, milliseconds. */
 const RETRY_MS = 5_000;
@@ -74,6 +75,21 @@ export class DurableFacts {
     writeWhole(`${this.#dir}/${PEERS_FILE}`, "\n").catch((error) => {
       this.#log.error("cannot note that there are other members", { error: String(error) });
     });
+  }
+
+  /** Stores the ids of the members that run on after this agent has stopped. Throws an Error that contains the path. */
+  async saveLeftBehind(nodeIds: readonly string[]): Promise<void> {
+    if (nodeIds.length > 0) await writeWhole(`${this.#dir}/${LEFT_BEHIND_FILE}`, nodeIds.join("\n"));
+  }
+
+  /** Returns the ids that the previous agent has stored with {@linkcode saveLeftBehind}, and deletes them. */
+  async takeLeftBehind(): Promise<string[]> {
+    const path = `${this.#dir}/${LEFT_BEHIND_FILE}`;
+    const text = await readIfThere(path);
+    if (text === undefined) return [];
+    await Deno.remove(path);
+    await syncDirectory(this.#dir);
+    return text.split("\n");
   }
 
   get isCordoned(): boolean {

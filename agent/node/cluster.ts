@@ -150,6 +150,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
         nowMs: Date.now(),
         respawn: config.respawn,
         respawnQuorum: config.quorum === "majority" ? "majority" : "none",
+        awaited: await durable.takeLeftBehind(),
         tombstones: await durable.tombstones(),
         signer: parts.signer,
         verifier: parts.verifier,
@@ -283,9 +284,11 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     await this.backups[Symbol.asyncDispose]();
     await this.backupCustody[Symbol.asyncDispose]();
     await this.#parts.volumes[Symbol.asyncDispose]();
-    await requestRecords.leave().catch((error) => {
-      log.warn("cannot record that this node leaves", { reason: reasonOf(error) });
-    });
+    await Promise.all([requestRecords.leave(), durable.saveLeftBehind(this.core.leftBehind)]).catch(
+      (error) => {
+        log.warn("cannot record that this node leaves", { reason: reasonOf(error) });
+      },
+    );
     if (membership.serf.aliveCount > 1) await membership.leave();
     this.#closing.abort();
     driver[Symbol.dispose]();

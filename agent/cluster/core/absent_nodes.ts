@@ -10,7 +10,7 @@ interface Context {
   readonly copies: CopyIndex;
   readonly touched: Set<string>;
   readonly tombstones: Tombstones;
-  readonly parts: { selfId: string; table: StateTable; requests: StoredRequests };
+  readonly parts: { selfId: string; table: StateTable; requests: StoredRequests; awaited: Set<string> };
   emit(effect: ClusterEffect): void;
 }
 
@@ -18,6 +18,11 @@ interface Context {
 export interface AbsentNode extends StoredNode {
   /** Monotonic time since which the node counts as failed, in milliseconds; undefined if it has left gracefully. */
   deadMs: number | undefined;
+  /**
+   * Whether it was live when this node's agent was stopped gracefully, and has been neither seen nor revoked since. In a planned shutdown
+   * of all members, the last ones have nobody to tell that they leave.
+   */
+  isAwaited: boolean;
 }
 
 /**
@@ -45,6 +50,13 @@ export class AbsentNodes {
 
   get(nodeId: string): AbsentNode | undefined {
     return this.#nodes.get(nodeId);
+  }
+
+  /** Ids of the members that the next agent awaits if this one is stopped now; see {@linkcode AbsentNode.isAwaited}. */
+  get leftBehind(): string[] {
+    const { table, awaited } = this.#context.parts;
+    const live = table.nodes.values().filter(({ kind, life }) => kind === "hypercore" && life === "live");
+    return [...new Set([...awaited, ...live.map(({ id }) => id)])];
   }
 
   /** Re-evaluates all nodes. */
@@ -80,9 +92,12 @@ export class AbsentNodes {
 
   /** `failedMs` is the time at which gossip reported the node's failure, if it has. */
   #update(nodeId: string, failedMs?: number): void {
-    const { nowMs, copies, touched, tombstones, parts: { selfId, table, requests } } = this.#context;
+    const { nowMs, copies, touched, tombstones, parts: { selfId, table, requests, awaited } } = this.#context;
     const view = table.get(nodeId);
     const isKnown = nodeId === selfId || view?.life === "live" || view?.state !== undefined;
+    if (isKnown || (awaited.has(nodeId) && !new Set(requests.memberIds()).has(nodeId))) {
+      awaited.delete(nodeId);
+    }
     const stored = isKnown ? undefined : requests.ofNode(nodeId);
     const before = this.#nodes.get(nodeId);
     for (const [id, { state }] of before?.copies ?? []) {
@@ -94,10 +109,12 @@ export class AbsentNodes {
     if (stored === undefined) return void this.#nodes.delete(nodeId);
     const hasLeft = view === undefined ? stored.hasLeft : view.life === "left";
     const deadMs = hasLeft ? undefined : before?.deadMs ?? failedMs ?? nowMs;
-    this.#nodes.set(nodeId, { ...stored, deadMs });
+    const isAwaited = awaited.has(nodeId);
+    this.#nodes.set(nodeId, { ...stored, deadMs, isAwaited });
+    const isSame = deadMs === before?.deadMs && isAwaited === before?.isAwaited;
     let isExpected = false;
     for (const [id, { state }] of stored.copies) {
-      if (copies.copyOf(id, nodeId)?.state === state && deadMs === before?.deadMs) continue;
+      if (copies.copyOf(id, nodeId)?.state === state && isSame) continue;
       copies.set(id, nodeId, state);
       touched.add(id);
       if (tombstones.expectReturn(id)) isExpected = true;

@@ -72,6 +72,7 @@ export class ClusterCore {
       table,
       requests: options.requests ?? NO_REQUESTS,
       respawn,
+      awaited: new Set(options.awaited),
       startedMs: Number(incarnation),
       isJoining,
     });
@@ -327,6 +328,11 @@ export class ClusterCore {
   /** Whether this node has quorum: it can reach more than half of the known members. */
   get hasMajority(): boolean {
     return this.#context.standing.hasMajority;
+  }
+
+  /** Ids of the members whose volumes the next agent does not restore until it has seen them, if this one is stopped now. */
+  get leftBehind(): string[] {
+    return this.#context.absent.leftBehind;
   }
 
   /** Version of this node's state. */

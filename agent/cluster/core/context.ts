@@ -42,6 +42,8 @@ export class CoreContext {
       requests: StoredRequests;
       /** Whether this node also reschedules standalone workloads of failed nodes. */
       respawn: boolean;
+      /** Ids of the nodes for which `AbsentNode.isAwaited` may hold. */
+      awaited: Set<string>;
       /** Start time of this agent, milliseconds since the epoch. */
       startedMs: number;
       /** Whether other members may have rescheduled this node's workloads while its agent was down. */

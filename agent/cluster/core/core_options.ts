@@ -17,6 +17,8 @@ export interface ClusterCoreOptions {
   respawnQuorum?: "none" | "majority";
   /** Whether other members may have rescheduled this node's workloads while its agent was down. */
   isJoining?: boolean;
+  /** Value of `ClusterCore.leftBehind` when the previous agent was stopped gracefully; empty if it was not. */
+  awaited?: readonly string[];
   takeoverMs?: number;
   /** Tombstones from an earlier run, serialized by `ClusterCore.tombstones`. */
   tombstones?: string;

@@ -154,7 +154,8 @@ export class Failover implements RescheduleView {
     if (best === undefined || !canFailOver(best.state)) return undefined;
     const absent = this.#context.absent.get(best.nodeId);
     const hasBackup = absent?.copies.get(id)?.hasBackup ?? best.state.backupAtMs > 0n;
-    if (hasVolumes(best.state) && !hasBackup) return undefined;
+    // A clean shutdown must not cause a restore, which would lose writes.
+    if (hasVolumes(best.state) && (!hasBackup || absent?.isAwaited)) return undefined;
     const deadMs = (absent ?? this.#context.parts.table.get(best.nodeId))?.deadMs;
     if (deadMs === undefined) return undefined;
     // Nobody may have seen an absent node fail: it can be the last one to start.

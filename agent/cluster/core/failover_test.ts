@@ -130,6 +130,32 @@ Deno.test("rule 4f: nodes that start at different times do not both replace a wo
   }
 });
 
+Deno.test("after a clean shutdown of all nodes, volumes wait for a late node", () => {
+  for (const end of ["revoked", "returns and fails"]) {
+    const bench = cluster([database(), workload("service00000")]);
+    const awaited = new Map(["b", "c"].map((id) => [id, bench.cores.get(id)!.leftBehind]));
+    outage(bench, []);
+    for (const id of awaited.keys()) {
+      bench.cut.delete(id);
+      const restarted = { isJoining: true, incarnation: BigInt(bench.nowMs), awaited: awaited.get(id) };
+      bench.add(id, { respawnQuorum: "majority", ...restarted });
+      run(bench, id, []);
+    }
+    const isRestored = () => started(bench).some(({ id }) => id === ID);
+    bench.advance(RESTORE_MS + 60_000);
+    assert.deepEqual([started(bench).length > 0, isRestored()], [true, false]);
+    assert(bench.cores.get("b")!.leftBehind.includes("a"), "also after another restart");
+    if (end === "revoked") revoke(bench, "a");
+    else {
+      start(bench, "a", [database()]);
+      bench.advance(5_000);
+      fail(bench, "a");
+    }
+    bench.advance(RESTORE_MS + 60_000);
+    assert(isRestored(), end);
+  }
+});
+
 Deno.test("rule 4f: after an outage the time until a restore begins with the majority", () => {
   for (const isBack of [false, true]) {
     const bench = cluster([database()]);
