@@ -10,6 +10,7 @@ import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { DurableFacts } from "../cluster/durable.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
+import { isMachineSilent } from "../cluster/machine_probe.ts";
 import type { RequestRecords } from "../cluster/request_records.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { Claims } from "../placement/claims.ts";
@@ -18,10 +19,12 @@ import type { RecordSync } from "../records/record_sync.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import type { StopOptions } from "../workloads/stopper.ts";
 import { reasonOf } from "../../runtime/reason.ts";
+import type { ClusterConfig } from "../config.ts";
 import type { ClusterBeacon } from "./cluster_beacon.ts";
 
 /** Dependencies of {@linkcode ClusterEffects}. */
 export interface ClusterEffectsParts {
+  config: Pick<ClusterConfig, "profile">;
   core: ClusterCore;
   driver: CoreDriver;
   states: StateFetcher;
@@ -66,6 +69,8 @@ export class ClusterEffects {
         return this.#background(() => this.#parts.states.fetch(effect));
       case "fetch-all":
         return this.#background(() => this.#parts.states.fetchAll(effect));
+      case "probe-machine":
+        return this.#background(() => this.#probeMachine(effect.nodeId));
       case "ask-witness":
         return this.#background(() => this.#parts.states.askWitness(effect));
       case "end-duplicate":
@@ -100,6 +105,14 @@ export class ClusterEffects {
         return events.emit(view.nodeName(effect.nodeId), { case: "note", value: effect.text });
     }
   };
+
+  async #probeMachine(nodeId: string): Promise<void> {
+    const { config, core, membership, signal } = this.#parts;
+    // Between sites, interruptions of a few seconds are normal.
+    const address = config.profile === "wan" ? undefined : membership.locate(nodeId);
+    if (address === undefined || !await isMachineSilent(address, signal)) return;
+    this.#report((nowMs) => core.machineIsSilent(nowMs, nodeId));
+  }
 
   #endDuplicate(effect: ClusterEffect & { kind: "end-duplicate" }): void {
     const { log, view } = this.#parts;

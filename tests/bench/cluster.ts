@@ -1,5 +1,6 @@
 import { LiveCluster } from "../e2e/live_cluster.ts";
 import type { LiveAgent } from "../e2e/live_agent.ts";
+import { detectionMs, type DetectionOptions, isFalseAlarm } from "../sim/failure_detection.ts";
 import { measureAgent, measureGossip } from "../sim/cluster_scale.ts";
 import { measurePlacement } from "../sim/placement_scale.ts";
 import { OFFER_WAIT_MS } from "../../agent/placement/round.ts";
@@ -33,6 +34,35 @@ export async function clusterBench(): Promise<string> {
     ...await fiveNodes(),
     ...await deaths("hypercore"),
     ...await deaths("lan"),
+  ].join("\n");
+}
+
+/** Simulates failures and interruptions of one of three nodes, without and with probes of machines. Returns Markdown. */
+export function detectionBench(): string {
+  const seeds = Array.from({ length: 12 }, (_, i) => i + 1);
+  const row = (what: string, cell: (runs: DetectionOptions[]) => string) => {
+    const cells = [false, true].map((probesMachines) =>
+      cell(seeds.map((seed) => ({ seed, nodes: 3, probesMachines })))
+    );
+    return `| ${what} | ${cells.join(" | ")} |`;
+  };
+  const seconds = [3, 5, 7, 9, 12, 15, 18];
+  return [
+    "| | heartbeats alone | with probes |",
+    "|---|---|---|",
+    row("power failure until the rescheduling, ms", (runs) => {
+      const times = runs.map(detectionMs).map(Math.round);
+      return `${Math.min(...times)} to ${Math.max(...times)}`;
+    }),
+    ...(["stall", "crash", "silence"] as const).map((kind) =>
+      row(
+        `false alarms in ${seeds.length} runs: ${kind} for ${seconds.join(", ")} s`,
+        (runs) =>
+          seconds.map((s) =>
+            runs.filter((run) => isFalseAlarm({ ...run, kind, durationMs: s * 1000 })).length
+          ).join(", "),
+      )
+    ),
   ].join("\n");
 }
 

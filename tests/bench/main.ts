@@ -1,7 +1,7 @@
 import { appsBench } from "./apps.ts";
 import { cyclesBench, nodeBench } from "./node.ts";
 import { certificatesBench } from "./certificates.ts";
-import { clusterBench, clusterScaleBench } from "./cluster.ts";
+import { clusterBench, clusterScaleBench, detectionBench } from "./cluster.ts";
 import { containBench } from "./contain.ts";
 import { deployBench } from "./deploy.ts";
 import { dnsBench } from "./dns.ts";
@@ -47,6 +47,7 @@ const BENCHES = {
   network: { title: "Connections in a private network", run: networkBench },
   dns: { title: "Names of workloads", run: dnsBench },
   cluster: { title: "Cluster", run: clusterBench },
+  detection: { title: "Failure detection, simulated", run: () => Promise.resolve(detectionBench()) },
   join: { title: "Joins and idle nodes", run: joinBench },
   scale: { title: "Large clusters, simulated", run: () => Promise.resolve(clusterScaleBench()) },
 };

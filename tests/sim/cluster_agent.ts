@@ -38,6 +38,8 @@ export class SimAgent {
   readonly runtime: SimRuntime;
   core!: ClusterCore;
   isCordoned = false;
+  /** Whether the machine has no power. Otherwise its kernel answers, also for an agent that is stalled or dead. */
+  isOff = false;
   /** Messages that the core emitted to the event stream. */
   readonly notes: string[] = [];
   /** Clock skew, milliseconds. */
@@ -95,6 +97,7 @@ export class SimAgent {
       derive: world.derive,
     });
     this.#hasStarted = true;
+    this.isOff = false;
     world.requests.members.add(this.id);
     this.#wakeMs = Infinity;
     this.#members = new MemberList(world.members);
@@ -290,6 +293,10 @@ export class SimAgent {
             this.#feed((nowMs) => core.learnedAll(nowMs, effect.nodeId, error));
           },
         );
+      case "probe-machine":
+        return world.probeMachine(this, effect.nodeId, () => {
+          if (this.core === core) this.#feed((nowMs) => core.machineIsSilent(nowMs, effect.nodeId));
+        });
       case "ask-witness":
         return this.call<string[]>(
           effect.nodeId,

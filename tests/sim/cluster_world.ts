@@ -7,7 +7,7 @@ import { type StateUpdate, StateUpdateSchema } from "../../proto/gen/hypercore/v
 import { commonStates } from "./common_states.ts";
 import { clusterEventSubject } from "../../agent/cluster/core/event_subject.ts";
 import type { Derive } from "../../agent/cluster/core/contract.ts";
-import { MAX_EVENT_BYTES } from "../../agent/cluster/core/limits.ts";
+import { MACHINE_PROBE_MS, MACHINE_RETRY_MS, MAX_EVENT_BYTES } from "../../agent/cluster/core/limits.ts";
 import { SharedRequests } from "../../agent/cluster/core/testing.ts";
 import type { Profile } from "../../gossip/memberlist/config.ts";
 import type { Random } from "../../gossip/random.ts";
@@ -23,6 +23,9 @@ export const CANARIES = ["no-tombstones", "no-generations", "every-node-reschedu
 /** One of {@linkcode CANARIES}. */
 export type Canary = typeof CANARIES[number];
 
+/** Size of a TCP segment without data, bytes. */
+const SEGMENT_BYTES = 40;
+
 /** Options of {@linkcode ClusterWorld}. */
 export interface ClusterWorldOptions {
   seed: number;
@@ -36,6 +39,8 @@ export interface ClusterWorldOptions {
    * memory.
    */
   isApart?: boolean;
+  /** Whether agents probe the machines of nodes whose heartbeat is late; by default, in all profiles but `wan`. */
+  probesMachines?: boolean;
   /** Maximum clock skew, milliseconds. */
   skewMs?: number;
 }
@@ -129,6 +134,7 @@ export class ClusterWorld {
   /** Kills an agent; with `machine` its containers as well. */
   kill(agent: SimAgent, options: { machine: boolean }): void {
     this.gossip.kill(agent.node);
+    agent.isOff = options.machine;
     if (options.machine) agent.runtime.halt();
     else agent.runtime.abandon();
   }
@@ -198,6 +204,22 @@ export class ClusterWorld {
         });
       });
     });
+  }
+
+  /** Simulates attempts to connect to the machine of another agent. Calls `onSilence` if it answers none. */
+  probeMachine(from: SimAgent, nodeId: string, onSilence: () => void): void {
+    const { profile, probesMachines = profile !== "wan" } = this.options;
+    const to = this.#byId.get(nodeId);
+    if (!probesMachines || to === undefined) return;
+    const arrives = (a: SimAgent, b: SimAgent) =>
+      this.gossip.network.packet(a.node.index, b.node.index, SEGMENT_BYTES).length > 0;
+    const attempt = (leftMs: number) => {
+      if (leftMs <= 0) return onSilence();
+      if (arrives(from, to) && !to.isOff && arrives(to, from)) return;
+      const pauseMs = Math.min(leftMs, MACHINE_RETRY_MS);
+      this.after(pauseMs, () => this.whenAwake(from.node, () => attempt(leftMs - pauseMs)));
+    };
+    attempt(MACHINE_PROBE_MS);
   }
 
   /** Encodes and decodes an update, as its receiver gets it. */

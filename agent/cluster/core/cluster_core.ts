@@ -155,6 +155,11 @@ export class ClusterCore {
     return this.#input(nowMs, () => this.#sync.fetched(nodeId, answer));
   }
 
+  /** Handles the result of the effect `probe-machine`. */
+  machineIsSilent(nowMs: number, nodeId: string): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#sync.machineIsSilent(nodeId));
+  }
+
   /** Handles one of the states received from the node `from` by the effect `fetch-all`. */
   learned(nowMs: number, update: StateUpdate, from: string): ClusterEffect[] {
     return this.#input(nowMs, () => this.#sync.learned(update, from));

@@ -272,6 +272,17 @@ Deno.test("rule 2f: an unresponsive node is marked stale soon after three heartb
   assert.equal(b.nodes()[1].life, "stale");
 });
 
+Deno.test("rule 2f: a node whose machine is silent is stale after one late heartbeat", () => {
+  const { bench, b } = cutOff({ refuses: false });
+  assert.deepEqual(bench.seen("b", "probe-machine"), [{ kind: "probe-machine", nodeId: "a" }]);
+  b.machineIsSilent(bench.nowMs, "a");
+  assert.equal(b.nodes()[1].life, "stale");
+  bench.cut.delete("a");
+  bench.advance(6_000);
+  b.machineIsSilent(bench.nowMs, "a");
+  assert.equal(b.nodes()[1].life, "live", "a later heartbeat outweighs the probe");
+});
+
 Deno.test("workloads of a node that left gracefully are not rescheduled", () => {
   const bench = new Bench();
   const a = bench.add("a");

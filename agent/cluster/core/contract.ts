@@ -51,6 +51,11 @@ export type ClusterEffect =
   | { kind: "fetch"; nodeId: string; since?: StateVersion }
   /** Fetches the states of all nodes from one peer. Results: `learned` for each state, then `learnedAll`. */
   | { kind: "fetch-all"; nodeId: string }
+  /**
+   * Finds out whether a node's machine answers a TCP connection, by accepting or refusing it. Its kernel does so even if the agent is
+   * stalled or has crashed. Result, if it does not: `machineIsSilent`.
+   */
+  | { kind: "probe-machine"; nodeId: string }
   /** Removes the name of a local workload, because the older workload with the id `winner` has the same name. */
   | { kind: "lose-name"; id: string; winner: string }
   /**

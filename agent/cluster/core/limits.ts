@@ -19,6 +19,17 @@ export const FOLLOW_UP_MS = 10_000;
 export const HEARTBEATS_PER_DIGEST = 8;
 /** Number of missed heartbeats after which a node becomes stale, unless it still responds to a fetch of its state. */
 export const MISSED_HEARTBEATS = 3;
+/** Time by which a heartbeat may be late before the node's machine is probed, milliseconds. */
+export const HEARTBEAT_LATE_MS = 500;
+/** Time for which a machine may ignore attempts to connect to it before its node becomes stale, milliseconds. */
+export const MACHINE_PROBE_MS = 2_000;
+/** Interval between these attempts, milliseconds. Shorter than TCP's first retransmission, so that a few lost packets do not matter. */
+export const MACHINE_RETRY_MS = 300;
+/**
+ * Number of nodes up to which the others are asked for their states as soon as one has failed. Rescheduling needs to have heard from a
+ * majority since then. In larger clusters, the next heartbeats take little longer.
+ */
+export const MAX_ROLL_CALL_NODES = 16;
 /** Interval of state broadcasts for nodes that run the Go original, milliseconds. */
 export const FRAGMENTS_MS = 5_000;
 

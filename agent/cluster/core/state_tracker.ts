@@ -8,6 +8,10 @@ import {
   FETCH_ALL_RETRY_MS,
   FETCH_FAILURES_BEFORE_RELAY,
   FETCH_TIMEOUT_MS,
+  HEARTBEAT_FULL_RATE_NODES,
+  HEARTBEAT_LATE_MS,
+  HEARTBEAT_MS,
+  MAX_ROLL_CALL_NODES,
   MISSED_HEARTBEATS,
   SILENT_FETCH_MS,
 } from "./limits.ts";
@@ -41,6 +45,8 @@ export class StateTracker {
   readonly #whole = new Set<string>();
   /** Latest announced state version that this node still has to fetch, by node id. */
   readonly #missed = new Map<string, StateVersion>();
+  /** Time of the latest probe of each node's machine, by node id. */
+  readonly #probedMs = new Map<string, number>();
   readonly #notedMs = new Map<string, number>();
   /**
    * Current or scheduled fetch of all nodes' states from a single peer. Needed when this node joins the cluster, and when the owner
@@ -98,6 +104,7 @@ export class StateTracker {
     this.#fetches.drop(nodeId);
     this.#whole.delete(nodeId);
     this.#missed.delete(nodeId);
+    this.#probedMs.delete(nodeId);
   }
 
   /** Removes all data about a node that was removed from the membership. */
@@ -142,6 +149,20 @@ export class StateTracker {
     if (outcome?.kind === "missing") this.#whole.add(nodeId);
     this.#fetches.done(nodeId, { ok: ok && outcome.kind !== "missing", nowMs });
     if (!ok && this.#fetches.failures(nodeId) === FETCH_FAILURES_BEFORE_RELAY) this.#askAnother();
+  }
+
+  /** Handles a probe that a node's machine has not answered. The node becomes stale, unless it was heard from meanwhile. */
+  machineIsSilent(nodeId: string): void {
+    const { nowMs, size, parts: { table } } = this.#context;
+    const view = table.get(nodeId);
+    if (view?.life !== "live" || view.heardMs >= (this.#probedMs.get(nodeId) ?? -Infinity)) return;
+    table.setLife(view, "stale", nowMs);
+    this.#onLife(view);
+    if (size <= MAX_ROLL_CALL_NODES) {
+      for (const id of this.#context.liveNodes()) {
+        this.#context.refresh(id);
+      }
+    }
   }
 
   /** Handles a state relayed by the node `from`. */
@@ -287,6 +308,7 @@ export class StateTracker {
     const periodMs = heartbeatMs(size);
     for (const view of table.nodes.values()) {
       if (view.kind !== "hypercore" || view.life !== "live" || view.member.status !== "alive") continue;
+      if (table.nodes.size < HEARTBEAT_FULL_RATE_NODES) this.#probeIfLate(view);
       const silentMs = nowMs - view.heardMs;
       if (silentMs < (MISSED_HEARTBEATS - 1) * periodMs) continue;
       if (!this.#fetches.has(view.id)) this.#need(view.id, true);
@@ -297,6 +319,15 @@ export class StateTracker {
         this.#onLife(view);
       }
     }
+  }
+
+  /** Probes the machine of a node for each heartbeat that is late. */
+  #probeIfLate({ id, heardMs }: NodeView): void {
+    const { nowMs } = this.#context;
+    const dueMs = Math.max(heardMs, this.#probedMs.get(id) ?? -Infinity) + HEARTBEAT_MS + HEARTBEAT_LATE_MS;
+    if (nowMs < dueMs) return void (this.#sweepMs = Math.min(this.#sweepMs, dueMs));
+    this.#probedMs.set(id, nowMs);
+    this.#context.emit({ kind: "probe-machine", nodeId: id });
   }
 
   #askAnother(): void {
