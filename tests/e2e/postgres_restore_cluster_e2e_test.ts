@@ -46,6 +46,11 @@ Deno.test("a database continues with its backup when its node is lost, which kee
     assert(hasEnded || found?.node === "n1", "two databases run");
     return hasEnded;
   });
+  // A step of its own, because the new holder then waits for the lease.
+  await cluster.until("another node has restored its volume", async () => {
+    const [volume] = JSON.parse(await n2.ok("volume", "list", "--json"));
+    return volume.restoredAt !== undefined;
+  });
   let node: string | undefined;
   await cluster.until("it runs on another node", async () => {
     const found = await findOn(n2, id);
