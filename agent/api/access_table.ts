@@ -182,6 +182,7 @@ export const RECORDED_PEER_CALLS: Readonly<Record<string, Recorded>> = {
   "TransferService/Hold": { fields: ["id"] },
   "TransferService/Give": { fields: ["id"] },
   "VolumeService/Remove": { fields: ["name"] },
+  "VolumeService/Acknowledge": { fields: ["name"] },
   "BackupService/Create": { fields: ["volume"] },
   "BackupService/Restore": { fields: ["volume", "newName"] },
   "BackupService/RemoveAll": { fields: ["volume"] },

@@ -10,6 +10,7 @@ const OF_NODES = [
   "FigureService",
   "PeerService",
   "RecordService",
+  "RegisterService",
   "RepositoryService",
   "RunVoteService",
   "TransferService",
