@@ -10,6 +10,7 @@ import { type EnrolledNodes, MEMBER_PREFIX } from "../members/enrolled_nodes.ts"
 import { REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { redactRequest } from "../workloads/convert.ts";
+import { requestedVolumes } from "../workloads/mounts.ts";
 import type { RequestPlan } from "./core/contract.ts";
 import { publishedWorkload } from "./core/published_workload.ts";
 import type { StoredCopy, StoredNode, StoredRequests } from "./core/stored_requests.ts";
@@ -24,6 +25,8 @@ export interface RequestRecordsParts {
   records: Pick<RecordStore, "get" | "list" | "put" | "remove" | "open" | "listen" | "table">;
   enrolled: Pick<EnrolledNodes, "isDenied">;
   apps: Pick<StoredRequests, "templateOf">;
+  /** Reports whether the volume with this name has backups. */
+  isBackedUp: (volume: string) => boolean;
   /** Returns the complete requests of this node's workloads, by id. */
   ownRequests: () => ReadonlyMap<string, VmSpawnRequest>;
 }
@@ -82,6 +85,10 @@ export class RequestRecords implements StoredRequests {
 
   templateOf(application: string, id: string): VmSpawnRequest | undefined {
     return this.#parts.apps.templateOf(application, id);
+  }
+
+  hasBackups({ sourceRequest }: WorkloadState): boolean {
+    return sourceRequest !== undefined && requestedVolumes(sourceRequest).some(this.#parts.isBackedUp);
   }
 
   memberIds(): Iterable<string> {
@@ -158,17 +165,7 @@ export class RequestRecords implements StoredRequests {
       // An application may have adopted the workload.
       const request = { ...whole, name: sourceRequest!.name, replica: sourceRequest!.replica };
       const known = before && this.#decode(before)!.record;
-      // A restarted agent does not know the time of the backup at once.
-      const hasBackup = state.backupAtMs > 0n || known?.hasBackup;
-      const next = create(RequestRecordSchema, {
-        id,
-        request,
-        generation,
-        createdAtMs,
-        url,
-        nodeName,
-        hasBackup,
-      });
+      const next = create(RequestRecordSchema, { id, request, generation, createdAtMs, url, nodeName });
       // Each restart and each wake-up has a new generation, which is not worth a write on all members.
       if (known && equals(RequestRecordSchema, next, { ...known, generation })) {
         this.#matches.set(state, before);
@@ -211,7 +208,7 @@ export class RequestRecords implements StoredRequests {
     const { state } = publishedWorkload(
       create(WorkloadStateSchema, { id, sourceRequest, status: "running", generation, createdAtMs, url }),
     );
-    const decoded = { record, state, request, hasBackup: record.hasBackup };
+    const decoded = { record, state, request };
     this.#decoded.set(stored, decoded);
     return decoded;
   }

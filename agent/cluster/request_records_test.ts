@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { MountSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { toJsonString } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { memoryStore } from "../records/testing.ts";
@@ -19,6 +21,7 @@ async function setUp() {
       records,
       enrolled: { isDenied: (id) => denied.has(id) },
       apps: { templateOf: () => undefined },
+      isBackedUp: (volume) => volume === "saved",
       ownRequests: () => new Map(Array.from({ length: 20 }, (_, i) => [`w${i}`, request])),
     });
   return { records, denied, restart, requests: restart() };
@@ -51,12 +54,13 @@ Deno.test("a request is written again after a change, but not after a restart", 
   assert.equal(requests.ofNode("a")!.copies.get("w0")!.request.name, "web");
 });
 
-Deno.test("a record says whether there was a backup, also while a restarted agent does not know", async () => {
+Deno.test("a workload has backups if its volume has, whatever its state says", async () => {
   const { requests } = await setUp();
-  for (const [backupAtMs, hasBackup] of [[0n, false], [5n, true], [0n, true]] as const) {
-    await requests.store({ wanted: [workload("w0", { backupAtMs })], kept: [] });
-    assert.equal(requests.ofNode("a")!.copies.get("w0")!.hasBackup, hasBackup);
-  }
+  const hasBackups = (source: string) => {
+    const mounts = [create(MountSchema, { type: "volume", source, target: "/data" })];
+    return requests.hasBackups(workload("w0", { sourceRequest: spawnRequest({ mounts }) }));
+  };
+  assert.deepEqual(["saved", "new"].map(hasBackups), [true, false]);
 });
 
 Deno.test("rule 8: new requests reuse the keys of removed ones", async () => {

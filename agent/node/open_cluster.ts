@@ -156,6 +156,7 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
       records,
       apps,
       enrolled: enrolment.enrolled,
+      isBackedUp: (volume) => volumeRecords.holders(volume).some(({ id }) => hasBackups(id)),
       ownRequests: () => new Map(options.manager.list().map(({ id, record }) => [id, record.request])),
     }),
     runVotes: await RunVotes.open(`${dir}/${VOTE_FILE}`),

@@ -153,7 +153,7 @@ export class Failover implements RescheduleView {
     const best = this.#best(id);
     if (best === undefined || !canFailOver(best.state)) return undefined;
     const absent = this.#context.absent.get(best.nodeId);
-    const hasBackup = absent?.copies.get(id)?.hasBackup ?? best.state.backupAtMs > 0n;
+    const hasBackup = best.state.backupAtMs > 0n || this.#context.parts.requests.hasBackups(best.state);
     // A clean shutdown must not cause a restore, which would lose writes.
     if (hasVolumes(best.state) && (!hasBackup || absent?.isAwaited)) return undefined;
     const deadMs = (absent ?? this.#context.parts.table.get(best.nodeId))?.deadMs;

@@ -171,6 +171,20 @@ Deno.test("rule 4f: after an outage the time until a restore begins with the maj
   }
 });
 
+Deno.test("a workload that has just started fails over with the earlier backups of its volume", () => {
+  for (const isOutage of [false, true]) {
+    const bench = cluster([{ ...database(), backupAtMs: 0n }]);
+    bench.requests.backedUp.add(ID);
+    if (isOutage) outage(bench, ["b", "c"]);
+    else {
+      bench.cut.add("a");
+      bench.setStatus("a", "failed");
+    }
+    bench.advance(RESTORE_MS + 60_000);
+    assert.notDeepEqual(started(bench), []);
+  }
+});
+
 Deno.test("after an outage a workload whose volumes never had a backup waits for its node", () => {
   const bench = cluster([{ ...database(), backupAtMs: 0n }]);
   outage(bench, ["b", "c"]);

@@ -6,8 +6,6 @@ export interface StoredCopy {
   state: WorkloadState;
   /** The complete spawn request. */
   request: VmSpawnRequest;
-  /** Whether its volumes have had a backup. `state` does not have the time, which would be outdated. */
-  hasBackup: boolean;
 }
 
 /** What a node has stored about its workloads. */
@@ -27,6 +25,8 @@ export interface StoredRequests {
   ofNode(nodeId: string): StoredNode | undefined;
   /** Returns the template of a replica in the desired or the serving revision of its application; undefined if it is in neither. */
   templateOf(application: string, id: string): VmSpawnRequest | undefined;
+  /** Reports whether a workload's volumes have backups. Its state tells that only some seconds after each start. */
+  hasBackups(state: WorkloadState): boolean;
   /** Returns the ids of all members that were not revoked, whether or not they take part in gossip. */
   memberIds(): Iterable<string>;
 }
@@ -36,5 +36,6 @@ export const NO_REQUESTS: StoredRequests = {
   nodeIds: () => [],
   ofNode: () => undefined,
   templateOf: () => undefined,
+  hasBackups: () => false,
   memberIds: () => [],
 };

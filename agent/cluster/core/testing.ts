@@ -77,7 +77,10 @@ export class SharedRequests implements StoredRequests {
   /** Templates of replicas, by workload id. */
   readonly templates = new Map<string, VmSpawnRequest>();
   readonly members = new Set<string>();
+  /** Ids of the workloads whose volumes have backups. */
+  readonly backedUp = new Set<string>();
 
+  hasBackups = ({ id }: WorkloadState) => this.backedUp.has(id);
   nodeIds = () => this.nodes.keys();
   ofNode = (nodeId: string) => this.nodes.get(nodeId);
   templateOf = (_application: string, id: string) => this.templates.get(id);
@@ -94,8 +97,8 @@ export class SharedRequests implements StoredRequests {
     for (const state of wanted) {
       const request = requestOf(state.id) ?? state.sourceRequest!;
       const known = before.get(state.id);
-      const hasBackup = state.backupAtMs > 0n || known?.hasBackup === true;
-      copies.set(state.id, { state: known?.state ?? { ...state, backupAtMs: 0n }, request, hasBackup });
+      if (state.backupAtMs > 0n) this.backedUp.add(state.id);
+      copies.set(state.id, { state: known?.state ?? { ...state, backupAtMs: 0n }, request });
     }
     this.#set(nodeId, { name: `name-${nodeId}`, hasLeft: false, copies });
   }
