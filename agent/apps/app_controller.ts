@@ -128,9 +128,9 @@ export class AppController implements Disposable {
     const by = this.#author(application);
     switch (step.kind) {
       case "start": {
-        const { id, request, generation, to } = step;
+        const { id, request, generation, to, lostNodeId } = step;
         log.info("starting a replica", { application, service: request.replica?.service, id });
-        const placed = await placer.place(request, { id, generation, to, signal, by });
+        const placed = await placer.place(request, { id, generation, to, lostNodeId, signal, by });
         if (placed.nodeId !== nodeId) await states.catchUp(placed.nodeId);
         return;
       }

@@ -3,9 +3,12 @@ import type { NodeSummary } from "../cluster/core/reads.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import type { ClusterConfig } from "../config.ts";
+import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { RecordSync } from "../records/record_sync.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppsView } from "./core/apps_core.ts";
+import type { AbsentHolder } from "./core/situation.ts";
 
 /** Lifetime of the cached ranking of the live nodes, in milliseconds. */
 const RANKING_MS = 1_000;
@@ -21,6 +24,8 @@ export interface AppsViewParts {
     ClusterCore,
     "nodes" | "replicas" | "isStopped" | "unreachable" | "hasMajority" | "hasJoined" | "headcount"
   >;
+  enrolled: Pick<EnrolledNodes, "isDenied">;
+  volumeRecords: Pick<VolumeRecords, "holders">;
   recordSync: Pick<RecordSync, "isBehind">;
 }
 
@@ -44,6 +49,16 @@ export class LiveAppsView implements AppsView {
 
   isCordoned(nodeId: string): boolean {
     return this.#parts.core.nodes().find(({ id }) => id === nodeId)?.header?.cordoned === true;
+  }
+
+  absentHolder(volumes: readonly string[]): AbsentHolder | undefined {
+    const { core, enrolled, volumeRecords } = this.#parts;
+    const [nodeId] = core.unreachable(
+      volumes.flatMap((name) => volumeRecords.holders(name)).map(({ nodeId }) => nodeId),
+    );
+    if (nodeId === undefined) return undefined;
+    const life = core.nodes().find(({ id }) => id === nodeId)?.life;
+    return { nodeId, hasFailed: life === "failed" || life === "stale" || enrolled.isDenied(nodeId) };
   }
 
   rank(application: string): number {

@@ -1,8 +1,6 @@
 import assert from "node:assert/strict";
-import { create } from "@bufbuild/protobuf";
-import { MountSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { toJsonString } from "@bufbuild/protobuf";
-import { WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { create, toJsonString } from "@bufbuild/protobuf";
+import { MountSchema, WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { memoryStore } from "../records/testing.ts";
 import { spawnRequest, workload } from "./core/testing.ts";
 import { RequestRecords } from "./request_records.ts";

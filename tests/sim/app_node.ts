@@ -107,6 +107,7 @@ export class AppNode implements AppsView {
   replicas = (name: string) => this.#agent.core.replicas(name);
   isStopped = (id: string) => this.#agent.core.isStopped(id);
   isCordoned = () => false;
+  absentHolder = () => undefined;
   isLive = (nodeId: string) => this.#agent.core.unreachable([nodeId]).length === 0;
 
   rollout(name: string) {

@@ -4,7 +4,7 @@ import { AppMemory } from "./app_memory.ts";
 import { ARRIVAL_MS, RETRY_MS, SWEEP_MS, TAKEOVER_MS, UNRECORDED_MS } from "./limits.ts";
 import { begin, nextSteps } from "./next_steps.ts";
 import { removalSteps } from "./removal.ts";
-import type { AppStep } from "./situation.ts";
+import type { AppStep, Situation } from "./situation.ts";
 
 /**
  * Version of a record: its writer and Lamport timestamp (`counter`). `atMs` is the time of the write by the writer's clock, in
@@ -34,6 +34,7 @@ export interface AppsView {
   isStopped(id: string): boolean;
   isCordoned(nodeId: string): boolean;
   isLive(nodeId: string): boolean;
+  absentHolder: Situation["absentHolder"];
   /** Returns this node's rank among the live nodes that can control an application; 0 is the first choice. */
   rank(application: string): number;
   /** Whether this node is up to date with the records and states of the other members. */
@@ -162,6 +163,7 @@ export class AppsCore {
       isKnown: (revision) => view.revision(application, revision) !== undefined,
       isCordoned: (nodeId) => view.isCordoned(nodeId),
       isLive: (nodeId) => view.isLive(nodeId),
+      absentHolder: (volumes) => view.absentHolder(volumes),
       memory,
     });
     return isBegun || steps.some(({ kind }) => kind === "write")

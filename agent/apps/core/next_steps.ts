@@ -161,7 +161,7 @@ function keep(
     const isHalted = rollout.halted.some((each) => each.id === id);
     if (!isHalted && !memory.hasHeld(`missing ${id}`, MISSING_MS, nowMs)) continue;
     if (isStopped(id)) stopped.push(id);
-    else starts.start(replica);
+    else starts.resume(replica);
   }
   steps.push(...starts.finish());
   if (stopped.length > 0) steps.push({ kind: "replace", ids: stopped });

@@ -4,7 +4,7 @@ import { MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.
 import { AppRecordSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { Serving } from "../../cluster/core/serving.ts";
 import { AppMemory } from "./app_memory.ts";
-import { ARRIVAL_MS, MAX_RETRY_MS, MISSING_MS, READY_MS, UNRECORDED_MS } from "./limits.ts";
+import { ARRIVAL_MS, MAX_RETRY_MS, MISSING_MS, READY_MS, SWEEP_MS, UNRECORDED_MS } from "./limits.ts";
 import { AppBench, type Services } from "./testing.ts";
 
 const SETTLED_MS = 30_000;
@@ -290,6 +290,42 @@ Deno.test("the volumes of a node that fails during an update are restored for th
     bench.advance(2 * MAX_RETRY_MS);
   }
   assert.deepEqual([bench.running, [...bench.copies.values()][0].nodeId], [["db.1 v1"], "n3"]);
+});
+
+/** Returns a bench whose node n1 is down in the middle of an update: its old replica has stopped, and the new one has not started. */
+function interruptedUpdate(restoreAfterSeconds: number): AppBench {
+  const mounts = [{ type: "volume", source: "data", target: "/data" }];
+  const db = (image: string) => ({
+    image,
+    template: { imageRef: image, mounts, backup: { restoreAfterSeconds } },
+  });
+  const bench = deployed({ db: db("db:v1") });
+  bench.controller = "n2";
+  bench.deploy({ db: db("db:v2") });
+  while (!bench.log.includes("halt db.1 v1")) bench.advance(100);
+  bench.dataOn = "n1";
+  bench.kill("n1");
+  return bench;
+}
+
+Deno.test("volumes are restored also if their node fails while no replica has them", () => {
+  const bench = interruptedUpdate(600);
+  bench.advance(600_000);
+  assert.deepEqual([bench.phase, bench.running, bench.dataOn], ["failed", [], "n1"]);
+  bench.advance(2 * MISSING_MS);
+  assert.deepEqual([bench.running, bench.dataOn], [["db.1 v1"], "n2"]);
+});
+
+Deno.test("a replica whose volumes must not be restored starts soon after their node is back", () => {
+  for (const hasLeft of [false, true]) {
+    const bench = interruptedUpdate(hasLeft ? 1 : 0);
+    if (hasLeft) bench.left.add("n1");
+    bench.advance(2 * MAX_RETRY_MS);
+    assert.deepEqual(bench.running, []);
+    bench.down.delete("n1");
+    bench.advance(SWEEP_MS + 1_000);
+    assert.deepEqual([bench.running, bench.dataOn], [["db.1 v1"], "n1"]);
+  }
 });
 
 Deno.test("a replica with volumes runs on if the image of its successor cannot be pulled", () => {

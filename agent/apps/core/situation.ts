@@ -22,7 +22,16 @@ export interface Situation {
   isKnown(revision: string): boolean;
   isCordoned(nodeId: string): boolean;
   isLive(nodeId: string): boolean;
+  /** Returns an unreachable node that has one of these volumes; undefined if there is none. */
+  absentHolder(volumes: readonly string[]): AbsentHolder | undefined;
   memory: AppMemory;
+}
+
+/** An unreachable node with volumes. */
+export interface AbsentHolder {
+  nodeId: string;
+  /** Whether it is known to have failed, or was revoked. Otherwise its agent may have been stopped on purpose. */
+  hasFailed: boolean;
 }
 
 /** A step of a rollout or removal. */
@@ -39,8 +48,18 @@ export type AppStep =
     nodeId: string;
     standby?: VmSpawnRequest;
   }
-  /** Starts a replica. If a node already has the replica's data, `to` is the id of that node. */
-  | { kind: "start"; id: string; request: VmSpawnRequest; generation: number; to?: string }
+  /**
+   * Starts a replica. If a node already has the replica's data, `to` is the id of that node. With `lostNodeId`, the volumes of this
+   * failed node are restored from their backups first.
+   */
+  | {
+    kind: "start";
+    id: string;
+    request: VmSpawnRequest;
+    generation: number;
+    to?: string;
+    lostNodeId?: string;
+  }
   /** Stops a workload permanently. */
   | { kind: "stop"; id: string }
   /** Stops a workload temporarily. It can start again with a higher generation number. */

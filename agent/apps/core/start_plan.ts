@@ -9,6 +9,7 @@ import {
   HaltedReplicaSchema,
   type Service,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { hasEnded } from "../../cluster/core/copies.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
 import {
   commonFolder,
@@ -19,6 +20,7 @@ import {
   writtenFolders,
 } from "../../workloads/folders.ts";
 import { requestedVolumes } from "../../workloads/mounts.ts";
+import { MISSING_MS, SWEEP_MS } from "./limits.ts";
 import { slotId } from "./slot_id.ts";
 import { type AppStep, type Replica, replicasIn, type Situation } from "./situation.ts";
 
@@ -72,8 +74,31 @@ export class StartPlan {
     if (!memory.isBackingOff(`stop ${id}`, nowMs)) this.#steps.push({ kind: "stop", id });
   }
 
-  /** Starts a replica as soon as no old replica uses its data. */
-  start(replica: Replica): void {
+  /**
+   * Starts a replica of the serving revision that no node has. While the node with its volumes is unreachable, it waits. If that node
+   * has failed without a workload that the cluster would reschedule with them, as in the middle of an update, this start restores them.
+   */
+  resume(replica: Replica): void {
+    const { nowMs, memory, copies, absentHolder } = this.#situation;
+    const template = replica.release.service!.template!;
+    const holder = absentHolder(requestedVolumes(template));
+    if (holder === undefined) return this.start(replica);
+    // The return of a node without replicas is no change of the application.
+    memory.wakeAt(nowMs + SWEEP_MS);
+    const afterMs = (template.backup?.restoreAfterSeconds ?? 0) * 1000;
+    const isBound = template.restart === "no" || template.node !== "" || pinnedFolders(template).length > 0;
+    const isRescheduled = copies.values().some(({ nodeId, workload }) =>
+      nodeId === holder.nodeId && !hasEnded(workload) && workload.status !== "stopping" &&
+      shareData(template, this.#templates.get(workload.id) ?? workload.sourceRequest!)
+    );
+    if (!holder.hasFailed || afterMs === 0 || isBound || isRescheduled) return;
+    if (memory.hasHeld(`lost ${replica.id} ${holder.nodeId}`, MISSING_MS + afterMs, nowMs)) {
+      this.start(replica, holder.nodeId);
+    }
+  }
+
+  /** Starts a replica as soon as no old replica uses its data. `lostNodeId` is a failed node whose volumes are restored for it. */
+  start(replica: Replica, lostNodeId?: string): void {
     const { nowMs, memory, copies, rollout } = this.#situation;
     const { id, release } = replica;
     const step = `start ${id}`;
@@ -99,6 +124,7 @@ export class StartPlan {
       request: this.#request(replica),
       generation: Number(known) + 1,
       to: this.#nodeWithData(replica),
+      lostNodeId,
     });
   }
 

@@ -65,6 +65,8 @@ export class AppBench implements AppsView {
   readonly copies = new Map<string, ListedCopy>();
   readonly stopped = new Set<string>();
   readonly down = new Set<string>();
+  /** Those of the nodes that are down whose agent was stopped. */
+  readonly left = new Set<string>();
   readonly cordoned = new Set<string>();
   /** Steps that were performed, such as `start web.1 v2`. */
   readonly log: string[] = [];
@@ -155,6 +157,11 @@ export class AppBench implements AppsView {
   isLive = (nodeId: string) => !this.down.has(nodeId);
   rank = () => 0;
 
+  absentHolder(volumes: readonly string[]) {
+    const nodeId = volumes.length > 0 ? this.dataOn : undefined;
+    if (nodeId !== undefined && this.down.has(nodeId)) return { nodeId, hasFailed: !this.left.has(nodeId) };
+  }
+
   #coreOf(nodeId: string): AppsCore {
     const core = this.#cores.get(nodeId) ?? new AppsCore({ selfId: nodeId, view: this });
     this.#cores.set(nodeId, core);
@@ -228,11 +235,12 @@ export class AppBench implements AppsView {
   }
 
   #start(
-    { id, request, generation, to }: AppEffect["step"] & { kind: "start" },
+    { id, request, generation, to, lostNodeId }: AppEffect["step"] & { kind: "start" },
     done: (failure?: { reason: string; isFinal: boolean }) => void,
   ): void {
     const tag = request.imageRef.split(":")[1];
     if (tag === "missing") return done({ reason: "no such image", isFinal: true });
+    if (lostNodeId !== undefined) this.dataOn = this.#pick();
     const nodeId = to ?? this.dataOn ?? this.#pick();
     if (this.dataOn !== undefined && this.down.has(nodeId)) {
       return done({ reason: "its node is unreachable", isFinal: false });
