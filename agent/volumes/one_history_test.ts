@@ -216,3 +216,13 @@ Deno.test("a node finds its volumes again with a new identity, or with a damaged
   assert.deepEqual(again.registers.records.holders().map(({ id, nodeId }) => [id, nodeId]), [[id, "again"]]);
   assert.equal(await textsOn(again), "pg=first");
 });
+
+Deno.test("voters are added to a volume whose register its holder has read from a record", async () => {
+  await using at = await volumeScene();
+  const n1 = await at.start("n1");
+  await n1.volumes.create("pg", contentWith("first"));
+  const [n2] = [await at.start("n2"), await at.start("n3")];
+  await until("the record has three voters", () => registerOn(n2).voters.length === 3);
+  at.away.add("n1");
+  assert((await n2.registers.read(registerOn(n2))).isCurrent);
+});

@@ -23,7 +23,7 @@ import {
   type Voter,
   type VoteRequest,
 } from "./core/register.ts";
-import { isRegister, type VolumeRecords } from "./volume_records.ts";
+import { isRegister, plain, type VolumeRecords } from "./volume_records.ts";
 import { randomId, type VoteStore } from "./vote_store.ts";
 
 /** Timeout of a voter's answer, milliseconds. */
@@ -74,7 +74,8 @@ export class Registers {
         const digest = createHash("sha256").update(stamps.join()).digest().subarray(0, DIGEST_BYTES);
         return digest.equals(known) ? {} : { digest, stamps };
       },
-      vote: async ({ voterId, base, ballot, value }) => {
+      vote: async (request) => {
+        const { voterId, base, ballot, value } = plain(request);
         requireSelf(voterId);
         if (!isRegister(base) || (value !== undefined && !(isRegister(value) && value.id === base.id))) {
           throw new RuntimeError("invalid", "Cannot vote: the value is malformed");
@@ -187,8 +188,10 @@ export class Registers {
     const { network, log } = this.#parts;
     try {
       if (id === this.voter.id) return await this.votes.vote(request);
-      const { chosen, promised, accepted } = await network.client(RegisterService, nodeId)
-        .vote({ voterId: id, ...request }, { timeoutMs: ANSWER_MS });
+      const { chosen, promised, accepted } = plain(
+        await network.client(RegisterService, nodeId)
+          .vote({ voterId: id, ...request }, { timeoutMs: ANSWER_MS }),
+      );
       const isValid = (value?: Register): value is Register =>
         isRegister(value) && value.id === request.base.id;
       if (!isValid(chosen)) return undefined;

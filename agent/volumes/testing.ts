@@ -1,4 +1,4 @@
-import { create } from "@bufbuild/protobuf";
+import { create, type DescMessage, fromBinary, toBinary } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { RegisterService } from "../../proto/gen/hypercore/v1/register_pb.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
@@ -68,7 +68,7 @@ export async function volumeScene() {
           const context = { values: { get: () => ({ nodeId: from }) } };
           const { input, output } = RegisterService.method[method];
           const handle = nodes.get(to)!.registers.service()[method];
-          return create(output, await handle(create(input, request) as never, context as never));
+          return transmit(output, await handle(transmit(input, request) as never, context as never));
         },
       }),
   } as Pick<PeerNetwork, "client">);
@@ -144,4 +144,9 @@ export async function volumeScene() {
     stop,
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
   };
+}
+
+/** Returns a message as its receiver decodes it. */
+function transmit(schema: DescMessage, init: Record<string, unknown>) {
+  return fromBinary(schema, toBinary(schema, create(schema, init)));
 }

@@ -102,9 +102,17 @@ export function isRegister(value: Register | undefined): value is Register {
     value.voters.length > 0 && new Set(value.voters.map(({ id }) => id)).size === value.voters.length;
 }
 
+/**
+ * Returns the fields of a decoded message as plain objects. A changed copy of a message would keep its `$typeName`; `create` then does
+ * not convert the plain objects in it, such as a new voter, and it cannot be encoded.
+ */
+export function plain<T extends object>(message: T): T {
+  return JSON.parse(JSON.stringify(message, (key, value) => key.startsWith("$") ? undefined : value));
+}
+
 function decode(key: string, bytes: Uint8Array): Register | undefined {
   try {
-    const value = fromBinary(RegisterValueSchema, bytes);
+    const value = plain(fromBinary(RegisterValueSchema, bytes));
     return isRegister(value) && key === `${PREFIX}${value.id}` ? value : undefined;
   } catch {
     return undefined; // one invalid record must not hide all volumes
