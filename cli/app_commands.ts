@@ -2,6 +2,7 @@ import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "./exit.ts";
 import type { Io } from "./io.ts";
 import { argument, clientCommand, collected, jsonOption, parsed, workloadCommand } from "./options.ts";
+import { parseAppBackup, parseTime } from "./parse/backup.ts";
 import { parseServiceScale, type ServiceScale } from "./parse/service.ts";
 import { parseImageRef, parseInteger, parseName } from "./parse/values.ts";
 import { onlyFlag } from "./settings.ts";
@@ -19,6 +20,13 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(onlyFlag(collected("--profile <name>", "also the services with this profile", text)))
     .addOption(
       onlyFlag(collected("--env-file <file>", "variables of the Compose file (default: .env)", text)),
+    )
+    .addOption(
+      onlyFlag(parsed(
+        "--backup <every=…,copies=…,keep=…,restore-after=…>",
+        "back up its volumes from now on, e.g. every=1h; until --backup off",
+        parseAppBackup,
+      )),
     )
     .option("--dry-run", "print the changes, and change nothing")
     .addOption(jsonOption())
@@ -76,4 +84,24 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       const { remove } = await import("./commands/app_changes.ts");
       finish(await remove(app, options, io));
     });
+  addBackupCommands(program, io, finish);
+}
+
+function addBackupCommands(program: Command, io: Io, finish: Finish): void {
+  const command = (name: string, description: string) =>
+    clientCommand(program, name).description(description)
+      .addArgument(argument("<app>", "its name", parseName))
+      .addOption(jsonOption());
+  const load = () => import("./commands/app_backups.ts");
+  command("backup", "back up all volumes of an application now, as of one moment")
+    .action(async (app, options) => finish(await (await load()).backup(app, options, io)));
+  command("backups", "list the moments to which an application can be restored")
+    .action(async (app, options) => finish(await (await load()).backups(app, options, io)));
+  command("restore", "put the volumes of an application back to a backup; the replaced data is kept")
+    .addOption(
+      onlyFlag(parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseTime)),
+    )
+    .action(async (app, options) => finish(await (await load()).restore(app, options, io)));
+  command("acknowledge", "end the announcement that an application was restored")
+    .action(async (app, options) => finish(await (await load()).acknowledge(app, options, io)));
 }

@@ -8,6 +8,7 @@ const OF_NODES = [
   "BlobService",
   "CertificateOrderService",
   "FigureService",
+  "JointService",
   "PeerService",
   "RecordService",
   "RegisterService",

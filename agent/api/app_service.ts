@@ -2,6 +2,7 @@ import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { Adoption } from "../apps/adoption.ts";
+import type { AppBackups } from "../apps/app_backups.ts";
 import type { AppChanges, Change } from "../apps/app_changes.ts";
 import type { AppStates } from "../apps/app_states.ts";
 import {
@@ -17,6 +18,7 @@ export interface AppServiceParts {
   changes: Pick<AppChanges, "deploy" | "rollback" | "scale" | "restart" | "setImage" | "remove">;
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
+  backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge">;
   rollouts: RolloutStreamParts;
 }
 
@@ -25,15 +27,15 @@ export interface AppServiceParts {
  * nodes.
  */
 export function appService(parts: AppServiceParts): ServiceImpl<typeof AppService> {
-  const { changes, adoption, states, rollouts } = parts;
+  const { changes, adoption, states, backups, rollouts } = parts;
   const follow = (name: string, change: Change, { signal }: HandlerContext) =>
     followRollout(name, change, { parts: rollouts, signal });
   return {
-    async *deploy({ application, dryRun }, context) {
+    async *deploy({ application, dryRun, backup }, context) {
       if (application === undefined) {
         throw new RuntimeError("invalid", "Cannot deploy: there is no application");
       }
-      const change = await changes.deploy(application, { ...optionsOf(context), isDryRun: dryRun });
+      const change = await changes.deploy(application, { ...optionsOf(context), isDryRun: dryRun, backup });
       if (dryRun) yield { event: { case: "plan", value: change.plan } } satisfies RolloutMessage;
       else yield* follow(application.name, change, context);
     },
@@ -60,6 +62,22 @@ export function appService(parts: AppServiceParts): ServiceImpl<typeof AppServic
       const removal = await changes.remove(application, { ...optionsOf(context), removesVolumes });
       yield* followRemoval(application, removal, { parts: rollouts, signal: context.signal });
     },
+    async backup({ application }, { signal }) {
+      const { folders, ...moment } = await backups.backUp(application, signal);
+      return { moment: { ...moment, atMs: BigInt(moment.atMs) }, folders };
+    },
+    async listBackups({ application }, { signal }) {
+      const moments = await backups.list(application, signal);
+      return { moments: moments.map((moment) => ({ ...moment, atMs: BigInt(moment.atMs) })) };
+    },
+    async restore({ application, atMs }, context) {
+      const restored = await backups.restore(application, {
+        ...optionsOf(context),
+        atMs: Number(atMs) || undefined,
+      });
+      return { ...restored, atMs: BigInt(restored.atMs) };
+    },
+    acknowledge: async ({ application }) => ({ volumes: await backups.acknowledge(application) }),
     list({ application }) {
       const applications = states.list(application);
       if (application === "" || applications.length > 0) return { applications };

@@ -93,6 +93,7 @@ export class Adoption {
     const service = create(ServiceSchema, {
       name,
       template,
+      declaredBackup: request.backup,
       replicas: 1,
       stopFirst: request.publish.length > 0,
     });

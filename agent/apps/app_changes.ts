@@ -1,4 +1,5 @@
 import { create } from "@bufbuild/protobuf";
+import type { BackupPolicy } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   type Application,
   type AppRevision,
@@ -19,11 +20,14 @@ import type { Claim } from "../placement/claims.ts";
 import type { FolderRecords } from "../placement/folder_records.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
+import { parseBackup } from "../workloads/backup_plan.ts";
 import { applicationAddresses } from "./app_addresses.ts";
 import type { AppClaims } from "./app_claims.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
 import { checkApplication, specOf } from "./check_application.ts";
+import { isSameBackups, withBackups } from "./core/backup_policies.ts";
+import { earlierRevision } from "./core/earlier_revision.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { changesBetween, isNoChange } from "./core/plan.ts";
 import { releasesOf, survivorsOf } from "./core/releases.ts";
@@ -66,6 +70,8 @@ interface Next {
   services: readonly Service[];
   contents?: readonly Content[];
   cause: string;
+  /** New backup settings of the services that declare none; a zero interval removes them. */
+  backup?: BackupPolicy;
   /** Reports whether all replicas of a service must be replaced. */
   isRenewed?: (service: string) => boolean;
   isUsable?: (id: string) => boolean;
@@ -99,12 +105,22 @@ export class AppChanges {
   }
 
   /** Deploys an application. Replicas of unchanged services are kept. */
-  async deploy(application: Application, options: ChangeOptions = {}): Promise<Change> {
+  async deploy(
+    application: Application,
+    { backup, ...options }: ChangeOptions & Pick<Next, "backup"> = {},
+  ): Promise<Change> {
     const { name, contents } = application;
     const action = `deploy "${name.slice(0, 64)}"`;
-    const services = checkApplication(application, action).map((service) => this.#withLoadedImage(service));
+    const services = checkApplication(application, action).map((service) =>
+      this.#withLoadedImage({ ...service, declaredBackup: service.template!.backup })
+    );
+    parseBackup(backup);
     await this.#checkSecrets(application, { action, ...options });
-    return await this.#change(name, { action, ...options }, () => ({ services, contents, cause: "deploy" }));
+    return await this.#change(
+      name,
+      { action, ...options },
+      () => ({ services, contents, backup, cause: "deploy" }),
+    );
   }
 
   /**
@@ -299,7 +315,10 @@ export class AppChanges {
   /** Returns the next revision. If the change has no effect, returns the current desired revision. */
   #revise(name: string, next: Next & { current: Current | undefined }, { by }: ChangeOptions) {
     const { core, newId, nowMs } = this.#parts;
-    const { current, services, contents = [], cause, isRenewed } = next;
+    const { current, contents = [], cause, isRenewed } = next;
+    const before = (current?.bases[0] ?? current?.revision)?.backup;
+    const backup = next.backup?.everySeconds === 0 ? undefined : next.backup ?? before;
+    const services = withBackups(next.services, backup);
     const ended = new Set(
       core.replicas(name).filter(({ workload }) => workload.status === "failed")
         .map(({ workload }) => workload.id),
@@ -311,7 +330,8 @@ export class AppChanges {
       isUsable: (id) => !core.isStopped(id) && !ended.has(id) && next.isUsable?.(id) !== false,
       newId,
     });
-    const isCurrent = current !== undefined && bases[0] === current.revision;
+    const isCurrent = current !== undefined && bases[0] === current.revision &&
+      isSameBackups(current.revision, { services, backup });
     if (isCurrent && isNoChange(changesBetween(current.revision.services, releases))) {
       return { revision: current.revision, key: current.key, contents, isNew: false };
     }
@@ -322,6 +342,7 @@ export class AppChanges {
       createdAtMs: BigInt(nowMs()),
       createdBy: by ?? "",
       cause,
+      backup,
       previous: current?.key ?? "",
     });
     return { revision, key: revisionKey(number, newId()), contents, isNew: true };
@@ -348,12 +369,7 @@ export class AppChanges {
     return { revision, key: record.revision, rollout, bases: [...new Set(bases)], survivors };
   }
 
-  /**
-   * Returns the revision to roll back to:
-   * - revision `number`, unless `number` is 0
-   * - otherwise the serving revision, unless it is already the desired one
-   * - otherwise the latest earlier revision that has different settings and no failed rollout
-   */
+  /** Returns the revision to roll back to: revision `number`, or that of {@linkcode earlierRevision} if `number` is 0. */
   #earlier(
     { key: desired, rollout }: Current,
     { name, number, action }: { name: string; number: number; action: string },
@@ -365,16 +381,8 @@ export class AppChanges {
       const known = revisions.map(({ value }) => value.number).join(", ");
       throw refusal(action, "not-found", `there is no revision ${number}, only ${known}`);
     }
-    const serving = revisions.find(({ key }) => key === rollout?.serving);
-    if (serving !== undefined && serving.key !== desired) return serving.value;
-    const isFailed = (key: string) => rollout?.failures.some(({ revision }) => revision === key);
-    const before = revisions.find(({ key, value }) =>
-      serving !== undefined && numberOf(key) < numberOf(serving.key) && !isFailed(key) &&
-      changesBetween(serving.value.services, value.services).some(({ action }) =>
-        !["keep", "restart"].includes(action)
-      )
-    );
-    if (before !== undefined) return before.value;
+    const before = earlierRevision(revisions, { desired, rollout });
+    if (before !== undefined) return before;
     throw refusal(action, "precondition", "no earlier revision with other settings has received requests");
   }
 

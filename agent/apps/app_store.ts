@@ -8,6 +8,7 @@ import {
   AppRolloutSchema,
   type Content,
   type Dependency,
+  type ServiceRelease,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import {
   type Replica,
@@ -144,6 +145,14 @@ export class AppStore implements AddressOwners, ServiceGroups {
   /** Reports whether a volume belongs to the group of a replica. */
   isInGroup(volume: string, replica: Parameters<ServiceGroups["groupOf"]>[0]): boolean {
     return isOfGroup(volume, this.groupOf(replica));
+  }
+
+  /** Returns the services that count now: those of the desired revision, unless another serves after its failure, then the serving ones. */
+  releases(name: string): ServiceRelease[] {
+    const [desired, rollout] = [this.record(name)?.revision, this.rollout(name)?.value];
+    const hasFailed = rollout?.phase === "failed" && rollout.revision === desired && rollout.serving !== "";
+    return [...new Set([hasFailed ? "" : desired, rollout?.serving])]
+      .flatMap((key) => this.revision(name, key ?? "")?.services ?? []);
   }
 
   /** Returns the template of a replica in the desired or the serving revision; undefined if it is in neither. */

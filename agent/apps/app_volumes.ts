@@ -1,6 +1,8 @@
 import type { Plan, Service, ServiceRelease } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { isOfSlot, slotPrefix } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { applicationId } from "../placement/uniqueness.ts";
+import { type BackupPlan, parseBackup } from "../workloads/backup_plan.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import type { VolumeHolder, VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
@@ -8,7 +10,7 @@ import { slotId } from "./core/slot_id.ts";
 
 /** Dependencies of {@linkcode AppVolumes}. */
 export interface AppVolumesParts {
-  store: Pick<AppStore, "record" | "rollout" | "revision" | "revisions" | "owner">;
+  store: Pick<AppStore, "record" | "rollout" | "revision" | "revisions" | "releases" | "owner">;
   volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot">;
   view: Pick<ClusterView, "withVolume">;
 }
@@ -17,6 +19,12 @@ export interface AppVolumesParts {
 export interface AppVolume extends VolumeHolder {
   /** Why `remove --volumes` keeps it; undefined if it is deleted. */
   keptFor: string | undefined;
+}
+
+/** A volume that an application uses now. */
+export interface UsedVolume extends VolumeHolder {
+  /** Absent if it has no periodic backups. */
+  plan?: BackupPlan;
 }
 
 /** A removal that has begun. */
@@ -64,13 +72,41 @@ export class AppVolumes {
       const declared = [...slots].flatMap(([id, service]) =>
         volumeRecords.ofSlot(id).map((holder) => ({
           ...holder,
-          keptFor: current.some(({ name }) => name === service)
+          keptFor: isOfSlot(holder.name) && current.some(({ name }) => name === service)
             ? this.#otherUser(application, holder.name)
             : UNUSED,
         }))
       );
       return [...named, ...declared];
     };
+  }
+
+  /** Returns the volumes of an application's services, with those that their images declare, ordered by name. */
+  used(application: string): UsedVolume[] {
+    const { store, volumeRecords } = this.#parts;
+    const holders = volumeRecords.holders();
+    const slots = [
+      ...slotsOf(application, store.revisions(application).flatMap(({ value }) => value.services)),
+    ];
+    const used = new Map<string, UsedVolume>();
+    for (const { service, replicaIds } of store.releases(application)) {
+      const named = requestedVolumes(service!.template!);
+      // The former slots of a service with named volumes stay with these. Others may be on any node.
+      const own = slots.filter(([, name]) => name === service!.name).map(([id]) => id);
+      const current = Array.from(
+        { length: replicaIds.length || 1 },
+        (_, i) => slotId({ application, service: service!.name, slot: i + 1 }),
+      );
+      const prefixes = (named.length > 0 ? own : current).map(slotPrefix);
+      const plan = parseBackup(service!.template!.backup);
+      for (const holder of holders) {
+        const { id, name } = holder;
+        const isOwn = named.includes(name) ||
+          (isOfSlot(name) && prefixes.some((each) => name.startsWith(each)));
+        if (isOwn && !used.has(id)) used.set(id, { ...holder, plan });
+      }
+    }
+    return [...used.values()].sort((a, b) => a.name < b.name ? -1 : 1);
   }
 
   #otherUser(application: string, volume: string): string | undefined {

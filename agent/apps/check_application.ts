@@ -61,7 +61,7 @@ export function checkApplication(
 
 /** Parses the template of a service. Throws `invalid` if it is malformed. */
 export function specOf({ template }: Service): WorkloadSpec {
-  return parseSpawn(template!, { nodeName: template!.node, reservedPorts: new Set() });
+  return parseSpawn(template!, { nodeName: template!.node, reservedPorts: new Set(), isService: true });
 }
 
 function checkService(service: Service, names: ReadonlySet<string>): void {

@@ -18,7 +18,7 @@ export function dataNotes(
 ): Pick<Plan, "notes" | "warnings"> {
   const actions = new Map(options.changes.map(({ service, action }) => [service, action]));
   const changed = services.filter((service) =>
-    replicasOf(service) > 0 && actions.get(service.name) !== "keep"
+    replicasOf(service) > 0 && !["keep", "configure"].includes(actions.get(service.name)!)
   );
   return {
     notes: changed.flatMap((service) =>

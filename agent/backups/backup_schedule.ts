@@ -44,6 +44,16 @@ export class BackupSchedule {
     this.#next.set(id, { atMs: isUrgent ? nowMs : atMs, failures: 0 });
   }
 
+  /** Removes a workload, so that it is added again. */
+  forget(id: string): void {
+    this.#next.delete(id);
+  }
+
+  /** Schedules the next backup of a workload after one that began elsewhere has included its volumes at `atMs`. */
+  included({ id, everyMs }: Scheduled, atMs: number): void {
+    if (!this.#running.has(id)) this.#next.set(id, { atMs: atMs + everyMs, failures: 0 });
+  }
+
   /**
    * Records the end of a backup that began at `beganMs`, and schedules the next one. Failed backups are retried with exponential
    * backoff.

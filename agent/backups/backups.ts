@@ -1,61 +1,55 @@
 import { setTimeout } from "node:timers/promises";
+import type { BackupTask } from "../../proto/gen/hypercore/v1/joint_pb.ts";
+import { AbortScope } from "../../runtime/abort_scope.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import { KeyedLock } from "../../runtime/keyed_lock.ts";
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
-import type { NodeVolumes } from "../volumes/node_volumes.ts";
-import {
-  type BackupPlan,
-  DEFAULT_BACKUPS,
-  MAX_BACKUP_COPIES,
-  MAX_KEPT_BACKUPS,
-} from "../workloads/backup_plan.ts";
-import type { NodeVolume, WorkloadManager } from "../workloads/manager.ts";
+import { untilAborted } from "../../runtime/until_aborted.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
 import { volumeNames } from "../workloads/mounts.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { BackupRecords } from "./backup_records.ts";
+import { BackupRuns, type BackupRunsParts, type CompletedBackup } from "./backup_run.ts";
 import { BackupSchedule, type Scheduled } from "./backup_schedule.ts";
-import { MAX_DATE_MS, newestBackup } from "./catalog.ts";
-import { backUpConsistently } from "./consistent_backup.ts";
-import type { Restic } from "./restic.ts";
+import { type BackupScope, tasksOf } from "./backup_scope.ts";
+import { type Connect, type Party, type Report, runJointly } from "./joint_run.ts";
+import { commonTimes } from "./moments.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
 
 /** Interval for checking which backups are due, milliseconds. */
 const POLL_MS = 5_000;
 
 /** Dependencies of {@linkcode Backups}. */
-export interface BackupsParts {
+export interface BackupsParts extends BackupRunsParts {
   nodeId: string;
-  manager: Pick<WorkloadManager, "list" | "find" | "volumes" | "whilePaused" | "backedUp">;
+  manager: BackupRunsParts["manager"] & Pick<WorkloadManager, "list" | "find" | "backedUp">;
   repositories: VolumeRepositories;
   backupRecords: Pick<BackupRecords, "key" | "places">;
-  restic: Restic;
-  volumes: Pick<NodeVolumes, "confirm">;
-  nowMs: () => number;
+  /** Returns the volumes of a workload's group, and those of its application that are due with them. */
+  scopesOf: (workload: Workload) => { group: BackupScope; joint: BackupScope };
+  connect: Connect;
   log: Log;
 }
 
-export interface CompletedBackup {
-  /** Time of the backup by this node's clock, milliseconds since the epoch. */
-  atMs: number;
-  /** Names of the nodes that store the backup. */
-  nodes: string[];
-}
+type ScheduledWorkload = Scheduled & { workload: Workload };
 
-/** Backs up the volumes of this node's workloads periodically, and single volumes on request. */
+/** Leads backups, periodically for this node's workloads and on request, and does this node's part of those that any node leads. */
 export class Backups implements AsyncDisposable {
   readonly counters = { completed: 0, failed: 0 };
   readonly #parts: BackupsParts;
+  readonly #runs: BackupRuns;
   readonly #schedule = new BackupSchedule();
   readonly #running = new Set<Promise<void>>();
   readonly #lock = new KeyedLock();
-  /** Snapshots of backups that some node does not have yet, by workload id or volume name. A retry replaces them. */
-  readonly #incomplete = new Map<string, { atMs: number; snapshots: readonly string[] }>();
+  /** Names of the volumes whose newest backup has data that a restore has replaced. */
+  readonly #restored = new Set<string>();
   readonly #closing = new AbortController();
   #polling: Promise<void> = Promise.resolve();
 
   constructor(parts: BackupsParts) {
     this.#parts = parts;
+    this.#runs = new BackupRuns(parts);
   }
 
   /** Starts the periodic backups. */
@@ -75,25 +69,83 @@ export class Backups implements AsyncDisposable {
   }
 
   /**
-   * Backs up a volume of this node now. If its workload has periodic backups, all volumes of the workload are backed up. Throws
+   * Backs up a volume of this node now. If its workload has periodic backups, all volumes of the workload's group are backed up. Throws
    * `not-found` if this node has no data of the volume.
    */
   async backUp(name: string, signal: AbortSignal): Promise<CompletedBackup> {
-    const { manager, backupRecords, restic } = this.#parts;
-    await restic.require();
-    const volume = (await manager.volumes()).find((each) => each.name === name);
-    if (volume?.path === undefined) {
-      throw new RuntimeError("not-found", `Cannot back up volume "${name}": no data`);
+    const { nodeId, manager, scopesOf } = this.#parts;
+    const workload = manager.usersOf(name).find(({ spec }) => spec.backup !== undefined);
+    if (workload === undefined) {
+      return await this.lead({ volumes: [{ name, nodeId }], isWhole: false }, { signal });
     }
-    const workload = volume.usedBy === undefined ? undefined : manager.find(volume.usedBy);
-    const plan = workload?.spec.backup;
-    if (workload !== undefined && plan !== undefined) {
-      return await this.#backUpWorkload(workload, plan, signal);
+    return await this.lead(scopesOf(workload).group, { signal }).catch((error) => {
+      if (!signal.aborted) manager.backedUp(workload.id, { problem: reasonOf(error) });
+      throw error;
+    });
+  }
+
+  /**
+   * Backs up volumes of any nodes as of one moment. `onLocked` is called once no other backup of them runs, and can throw to end this
+   * one. Throws the first error of a node.
+   */
+  async lead(
+    scope: BackupScope,
+    { onLocked, ...options }: { onLocked?: () => void; signal: AbortSignal },
+  ): Promise<CompletedBackup> {
+    const { connect } = this.#parts;
+    using both = new AbortScope([options.signal, this.#closing.signal]);
+    const { signal } = both;
+    try {
+      const onRound = (round: number) => round === 1 && onLocked?.();
+      const reports = await runJointly(tasksOf(scope), { connect, onRound, signal });
+      this.counters.completed++;
+      const nodes = [...new Set(reports.flatMap(({ nodes }) => nodes))];
+      return { atMs: Number(reports[0].atMs), clockMs: Number(reports[0].clockMs), nodes };
+    } catch (error) {
+      if (!signal.aborted && !(error instanceof Superseded)) this.counters.failed++;
+      throw error;
     }
-    // Without a backup plan, all earlier backups are kept, on as many nodes as before.
-    const copies = Math.min(MAX_BACKUP_COPIES, Math.max(1, backupRecords.places(volume.id).length));
-    const manual = { ...DEFAULT_BACKUPS, copies, keep: MAX_KEPT_BACKUPS };
-    return await this.#run([volume], { workload, plan: manual, signal });
+  }
+
+  /** Does this node's part of a backup. */
+  async takePart(task: BackupTask, party: Party): Promise<Report> {
+    const { manager } = this.#parts;
+    using both = new AbortScope([party.signal, this.#closing.signal]);
+    const { signal } = both;
+    const meet = (report?: Report) => untilAborted(party.meet(report), signal);
+    const names = Object.keys(task.copies);
+    return await this.whileLocked(names, {
+      signal,
+      work: async () => {
+        const { atMs, clockMs, nodes } = await this.#runs.run(task, { meet, signal });
+        for (const name of names) this.#restored.delete(name);
+        for (
+          const { id, spec: { backup, mounts } } of new Set(names.flatMap((name) => manager.usersOf(name)))
+        ) {
+          if (backup === undefined || !volumeNames(mounts).every((name) => names.includes(name))) continue;
+          manager.backedUp(id, { atMs: clockMs, problem: "" });
+          this.#schedule.included({ id, everyMs: backup.everySeconds * 1000 }, clockMs);
+        }
+        return { atMs: BigInt(atMs), clockMs: BigInt(clockMs), nodes };
+      },
+    });
+  }
+
+  /** Runs `work` while no backup of these volumes runs. Concurrent ones would delete each other's files in the repository. */
+  whileLocked<T>(
+    names: readonly string[],
+    { work, signal }: { work: () => Promise<T>; signal: AbortSignal },
+  ): Promise<T> {
+    // The order of the locks is always the same, which prevents deadlocks.
+    return names.toSorted().reduce((inner, name) => () => this.#lock.run(name, inner, { signal }), work)();
+  }
+
+  /** Makes the next backup of restored volumes due. Until then, a failover would bring back the data that was replaced. */
+  restored(names: readonly string[]): void {
+    for (const name of names) {
+      this.#restored.add(name);
+      for (const { id } of this.#parts.manager.usersOf(name)) this.#schedule.forget(id);
+    }
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -110,8 +162,6 @@ export class Backups implements AsyncDisposable {
       const { nowMs, log } = this.#parts;
       try {
         const all = this.#scheduled();
-        const ids = new Set(all.map(({ id }) => id));
-        for (const key of this.#incomplete.keys()) if (!ids.has(key)) this.#incomplete.delete(key);
         for (const each of all) if (!this.#schedule.has(each.id)) await this.#learn(each);
         for (const each of this.#schedule.due(all, nowMs())) {
           const work = this.#backUpDue(each).finally(() => this.#running.delete(work));
@@ -137,172 +187,84 @@ export class Backups implements AsyncDisposable {
     }
   }
 
-  #scheduled(): (Scheduled & { workload: Workload; plan: BackupPlan })[] {
+  #scheduled(): ScheduledWorkload[] {
     return this.#parts.manager.list().flatMap((workload) => {
-      const { id, spec: { backup: plan }, record, phase } = workload;
-      if (plan === undefined || record.outcome !== undefined) return [];
+      const { id, spec: { backup: plan, mounts }, record, phase } = workload;
+      if (plan === undefined || record.outcome !== undefined || volumeNames(mounts).length === 0) return [];
       if (phase !== "running" && phase !== "sleeping") return [];
-      return [{ id, everyMs: plan.everySeconds * 1000, workload, plan }];
+      return [{ id, everyMs: plan.everySeconds * 1000, workload }];
     });
   }
 
   /**
-   * Adds a workload to the backup schedule. The next backup is scheduled relative to the newest existing one, which may come from
-   * another node or an earlier run of the agent. It is due at once if the volume has moved to a node that stores its backups.
+   * Adds a workload to the backup schedule. The next backup is scheduled relative to the newest moment of its group, which may come from
+   * another node or an earlier run of the agent. It is due at once if a volume was restored, or has moved to a node that stores its
+   * backups.
    */
-  async #learn(scheduled: Scheduled & { workload: Workload }): Promise<void> {
-    const { nodeId, repositories, manager, nowMs, log } = this.#parts;
+  async #learn(scheduled: ScheduledWorkload): Promise<void> {
+    const { nodeId, repositories, manager, scopesOf, nowMs, log } = this.#parts;
     const { id, workload } = scheduled;
-    let newestMs: number | undefined = Infinity;
+    let newestMs: number | undefined;
     let isUrgent = false;
     try {
-      for (const volume of await this.#volumesOf(workload)) {
-        const catalogs = await repositories.catalogs(volume.id, this.#closing.signal);
+      const held = await manager.volumes();
+      const times: number[][] = [];
+      for (const { name } of scopesOf(workload).group.volumes) {
+        const volume = held.find((each) => each.name === name);
+        const catalogs = volume === undefined
+          ? []
+          : await repositories.catalogs(volume.id, this.#closing.signal);
         const remote = catalogs.filter(({ place }) => place.nodeId !== nodeId);
-        isUrgent ||= remote.length < catalogs.length;
-        const times = remote.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0));
-        newestMs = Math.min(newestMs, Math.max(0, ...times));
+        isUrgent ||= remote.length < catalogs.length || this.#restored.has(name);
+        times.push(remote.flatMap(({ catalog }) => catalog.backups.map(({ atMs }) => Number(atMs))));
       }
+      newestMs = commonTimes(times).at(-1);
     } catch (error) {
       log.debug("cannot find earlier backups", { id, reason: reasonOf(error) });
-      newestMs = 0;
     }
-    if (newestMs === 0 || newestMs === Infinity) newestMs = undefined;
+    // A backup has ended meanwhile.
+    if (this.#schedule.has(id)) return;
     this.#schedule.start(scheduled, { newestMs, isUrgent, nowMs: nowMs() });
     manager.backedUp(id, { atMs: newestMs, problem: "" });
   }
 
-  async #backUpDue(scheduled: Scheduled & { workload: Workload; plan: BackupPlan }): Promise<void> {
-    const { nowMs, log } = this.#parts;
+  async #backUpDue(scheduled: ScheduledWorkload): Promise<void> {
+    const { manager, nowMs, log } = this.#parts;
+    const { id, workload } = scheduled;
     const beganMs = nowMs();
-    let ok = false;
+    let ok = true;
     try {
-      await this.#backUpWorkload(scheduled.workload, scheduled.plan, this.#closing.signal);
-      ok = true;
+      await this.#backUpWithOthers(workload);
     } catch (error) {
-      if (!this.#closing.signal.aborted) {
-        log.warn("cannot back up a workload", { id: scheduled.id, reason: reasonOf(error) });
+      ok = error instanceof Superseded;
+      if (!ok && !this.#closing.signal.aborted) {
+        log.warn("cannot back up a workload", { id, reason: reasonOf(error) });
+        manager.backedUp(id, { problem: reasonOf(error) });
       }
     }
     this.#schedule.done(scheduled, { ok, beganMs, nowMs: nowMs() });
   }
 
-  async #backUpWorkload(workload: Workload, plan: BackupPlan, signal: AbortSignal): Promise<CompletedBackup> {
-    const { manager } = this.#parts;
-    const { id } = workload;
-    try {
-      const volumes = await this.#volumesOf(workload);
-      const backup = await this.#run(volumes, { workload, plan, signal });
-      manager.backedUp(id, { atMs: backup.atMs, problem: "" });
-      return backup;
-    } catch (error) {
-      if (!this.#closing.signal.aborted) manager.backedUp(id, { problem: reasonOf(error) });
-      throw error;
-    }
-  }
-
-  /** Returns the named volumes of a workload. Throws `precondition` if this node no longer holds one of them. */
-  async #volumesOf({ spec }: Workload): Promise<NodeVolume[]> {
-    const all = await this.#parts.manager.volumes();
-    return Array.from(new Set(volumeNames(spec.mounts)), (name) => {
-      const volume = all.find((each) => each.name === name);
-      if (volume !== undefined) return volume;
-      throw new RuntimeError("precondition", `Cannot back up volume "${name}": this node does not hold it`);
-    });
-  }
-
-  /** Backs up several volumes as of the same point in time. `workload` is the workload that uses them, if any. */
-  async #run(
-    volumes: readonly NodeVolume[],
-    options: { workload: Workload | undefined; plan: BackupPlan; signal: AbortSignal },
-  ): Promise<CompletedBackup> {
-    const signal = AbortSignal.any([options.signal, this.#closing.signal]);
-    const key = options.workload?.id ?? volumes[0].name;
-    try {
-      let copy = () => this.#copy(volumes, { ...options, key, signal });
-      // Locks the volumes, because workloads can share them: concurrent backups would delete each other's files in the repository.
-      // The order of the locks is always the same, which prevents deadlocks.
-      for (const name of volumes.map(({ name }) => name).sort()) {
-        const locked = copy;
-        copy = () => this.#lock.run(name, locked, { signal });
-      }
-      const backup = await copy();
-      this.counters.completed++;
-      return backup;
-    } catch (error) {
-      if (!signal.aborted) this.counters.failed++;
-      throw error;
-    }
-  }
-
-  async #copy(
-    volumes: readonly NodeVolume[],
-    { key, workload, plan, signal }: {
-      key: string;
-      workload: Workload | undefined;
-      plan: BackupPlan;
-      signal: AbortSignal;
-    },
-  ): Promise<CompletedBackup> {
-    const { manager, repositories, restic, nowMs } = this.#parts;
-    const open = [];
-    for (const volume of volumes) open.push(await repositories.open(volume, plan, signal));
-    const sources = open.map(({ volume, catalog, ...repository }) => ({
-      ...repository,
-      volume: volume.name,
-      dir: dirOf(volume),
-      parent: newestBackup(catalog)?.snapshot,
-    }));
-    const { atMs: clockMs, snapshots } = await backUpConsistently(sources, {
-      restic,
-      nowMs,
-      signal,
-      ...(workload !== undefined && { whilePaused: (work) => manager.whilePaused(workload.id, work) }),
-    });
-    if (workload === undefined) await this.#requireUnused(volumes);
-    // A backup of an outdated copy would count as the newest one.
-    for (const { name } of volumes) await this.#parts.volumes.confirm(name, signal);
-    // Retention and restores order backups by their time, so it must increase even if a clock was ahead.
-    const newestMs = Math.max(...open.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0)));
-    const atMs = Math.max(clockMs, Math.min(newestMs + 1, MAX_DATE_MS));
-    const earlier = this.#incomplete.get(key);
-    // Otherwise, frequent retries would evict older backups.
-    const isRetry = earlier !== undefined && atMs - earlier.atMs < plan.everySeconds * 1000;
-    const replaced = isRetry ? earlier.snapshots : [];
-    this.#incomplete.set(key, { atMs, snapshots: [...replaced, ...snapshots] });
-    // All volumes get the new backup before any loses an earlier one. Otherwise, if this node failed in between, a restore would
-    // combine backups of different times.
-    for (const [i, repository] of open.entries()) {
-      await repositories.add(repository, { snapshot: snapshots[i], atMs, signal });
-    }
-    for (const repository of open) {
-      await repositories.complete(repository, { replaced, keep: plan.keep, signal });
-    }
-    this.#incomplete.delete(key);
-    return {
-      atMs: clockMs,
-      nodes: [...new Set(open.flatMap(({ places }) => places.map(({ nodeName }) => nodeName)))],
+  /** Backs up a workload with the rest of its application. If that fails, backs up its group alone, and throws all the same. */
+  async #backUpWithOthers(workload: Workload): Promise<void> {
+    const { signal } = this.#closing;
+    const { group, joint } = this.#parts.scopesOf(workload);
+    const before = workload.backup?.atMs;
+    const onLocked = () => {
+      if (workload.backup?.atMs !== before) throw new Superseded();
     };
-  }
-
-  /**
-   * Throws `precondition` if a workload has started to use one of the volumes during the backup, because the backup may then be
-   * inconsistent.
-   */
-  async #requireUnused(volumes: readonly NodeVolume[]): Promise<void> {
-    const used = (await this.#parts.manager.volumes()).find(({ name, usedBy }) => {
-      return usedBy !== undefined && volumes.some((volume) => volume.name === name);
-    });
-    if (used === undefined) return;
-    throw new RuntimeError(
-      "precondition",
-      `Cannot back up volume "${used.name}": a workload has started with it`,
-    );
+    try {
+      await this.lead(joint, { onLocked, signal });
+    } catch (error) {
+      if (error instanceof Superseded || signal.aborted || joint.volumes.length === group.volumes.length) {
+        throw error;
+      }
+      await this.lead(group, { onLocked, signal });
+      const message = `Its volumes were backed up without the others of its application: ${reasonOf(error)}`;
+      throw new RuntimeError("failed", message, { cause: error });
+    }
   }
 }
 
-/** Returns the parent of a volume's `data` directory. Throws `precondition` if the data is missing. */
-function dirOf({ name, path }: NodeVolume): string {
-  if (path?.endsWith("/data")) return path.slice(0, -"/data".length);
-  throw new RuntimeError("precondition", `Cannot back up volume "${name}": its data is missing`);
-}
+/** Ends a periodic backup because one that another workload or an operator began has included its volumes. */
+class Superseded extends Error {}

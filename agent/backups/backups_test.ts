@@ -3,17 +3,13 @@ import { create } from "@bufbuild/protobuf";
 import { BackupCatalogSchema } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import { silentLog } from "../../runtime/log.ts";
-import type { StoredVolume } from "../../runtime/volumes/volume_store.ts";
 import type { BackupPlace } from "./backup_records.ts";
 import { Backups, type BackupsParts } from "./backups.ts";
+import { type Connect, takePart } from "./joint_run.ts";
 import { REPLACE_PLACE_MS } from "./limits.ts";
 import type { CatalogChange } from "./repository_store.ts";
 import type { ResticRun } from "./restic.ts";
-import {
-  type OpenRepository,
-  VolumeRepositories,
-  type VolumeRepositoriesParts,
-} from "./volume_repositories.ts";
+import { VolumeRepositories, type VolumeRepositoriesParts } from "./volume_repositories.ts";
 
 const REPOSITORY = "pg@0123456789abcdef";
 const { signal } = new AbortController();
@@ -91,8 +87,16 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
     },
   } as unknown as VolumeRepositoriesParts);
   const volume = { id: "pg", name: "pg", path: "/pg/data", createdAtMs: 1, workload: "", target: "" };
-  const manager = { volumes: () => Promise.resolve([volume]) };
-  const backups = new Backups({ ...parts, repositories, manager } as unknown as BackupsParts);
+  const manager = { volumes: () => Promise.resolve([volume]), usersOf: () => [] };
+  const connect: Connect = (_nodeId, { orders, signal }) =>
+    takePart(orders, {
+      work: ({ order }, party) =>
+        order.case === "backup" ? backups.takePart(order.value, party) : assert.fail(),
+      signal,
+    });
+  const backups: Backups = new Backups(
+    { ...parts, nodeId: "n1", repositories, manager, connect } as unknown as BackupsParts,
+  );
   const stored = () => {
     return Object.fromEntries([...catalogs].map(([id, catalog]) => {
       return [id, catalog.backups.map(({ snapshot }) => snapshot)];
@@ -117,7 +121,10 @@ Deno.test("a retry replaces the backup whose second copy failed", async () => {
 Deno.test("a copy that is outdated by the end of its backup adds none", async () => {
   const { backups, stored, volumes } = scene(["n2"]);
   await backups.backUp("pg", signal);
-  volumes.confirm = () => Promise.reject(new Error('it is on node "n3" now'));
+  volumes.confirm = () => {
+    volumes.confirm = () => Promise.reject(new Error('it is on node "n3" now'));
+    return Promise.resolve();
+  };
   await assert.rejects(backups.backUp("pg", signal), /is on node "n3" now/);
   assert.deepEqual(stored(), { n2: ["1"] });
 });
@@ -131,7 +138,7 @@ Deno.test("a backup after the clock was set back counts as the newest", async ()
   const later = await backups.backUp("pg", signal);
   const [first, second] = catalogs.get("n2")!.backups;
   assert(second.atMs > first.atMs, "retention and restores order backups by their time");
-  assert(later.atMs < ahead.atMs, "the age of the backup counts from the clock");
+  assert(later.clockMs < ahead.clockMs, "the age of the backup counts from the clock");
 });
 
 Deno.test("backups move to another node if the disk of theirs is full", async () => {
@@ -158,81 +165,4 @@ Deno.test("a node that returns keeps its earlier backups, which its replacement 
   await assert.rejects(backups.backUp("pg", signal), /node "n2" has other backups/);
   assert.deepEqual((await backups.backUp("pg", signal)).nodes, ["n3", "n4"]);
   assert.deepEqual(stored(), { n2: ["1"], n3: ["3", "5"], n4: ["3", "5"] });
-});
-
-Deno.test("all volumes of a workload get a new backup before earlier ones are removed", async () => {
-  const dir = await Deno.makeTempDir({ prefix: "hc-backup-" });
-  const volumes = ["data", "logs"].map((name) => ({ name, path: `${dir}/${name}/data`, usedBy: "db" }));
-  for (const { path } of volumes) await Deno.mkdir(path, { recursive: true });
-  const mounts = volumes.map(({ name }) => ({ type: "volume", name, target: `/${name}` }));
-  const workload = { id: "db", spec: { mounts, backup: { everySeconds: 60, copies: 1, keep: 1 } } };
-  const steps: string[] = [];
-  const step = (kind: string) => ({ volume }: OpenRepository) => {
-    steps.push(`${kind} ${volume.name}`);
-    return Promise.resolve();
-  };
-  const backups = new Backups({
-    manager: {
-      volumes: () => Promise.resolve(volumes),
-      find: () => workload,
-      whilePaused: (_id: string, work: (signal: AbortSignal) => Promise<void>) => work(signal),
-      backedUp() {},
-    },
-    repositories: {
-      open: (volume: StoredVolume) =>
-        Promise.resolve({
-          volume,
-          places: [],
-          catalog: { backups: [] },
-          files: { list: () => [], remove() {} },
-        }),
-      add: step("add"),
-      complete: step("complete"),
-    },
-    restic: {
-      require: () => Promise.resolve(),
-      forgetSnapshots: () => Promise.resolve(),
-      async run(args: readonly string[], { onSnapshotRead }: ResticRun) {
-        if (args.includes("--parent")) await onSnapshotRead?.(args[args.indexOf("--parent") + 1]);
-        return { isComplete: true, snapshots: ["1"] };
-      },
-    },
-    volumes: { confirm: () => Promise.resolve() },
-    nowMs: Date.now,
-  } as unknown as BackupsParts);
-  try {
-    await backups.backUp("data", signal);
-  } finally {
-    await Deno.remove(dir, { recursive: true });
-  }
-  assert.deepEqual(steps, ["add data", "add logs", "complete data", "complete logs"]);
-});
-
-Deno.test("workloads that share a volume are not backed up at the same time", async () => {
-  const volumes = ["shared", "own"].map((name) => ({ name, path: `/${name}/data`, usedBy: name }));
-  const workload = (id: string, names: string[]) => {
-    const mounts = names.map((name) => ({ type: "volume", name, target: `/${name}` }));
-    return { id, spec: { mounts, backup: { everySeconds: 60, copies: 1, keep: 1 } } };
-  };
-  const workloads = [workload("shared", ["shared"]), workload("own", ["own", "shared"])];
-  let running = 0, most = 0;
-  const backups = new Backups({
-    manager: {
-      volumes: () => Promise.resolve(volumes),
-      find: (id: string) => workloads.find((each) => each.id === id),
-      backedUp() {},
-    },
-    repositories: {
-      async open() {
-        most = Math.max(most, ++running);
-        await new Promise((resolve) => setTimeout(resolve));
-        running--;
-        throw new Error("no node");
-      },
-    },
-    restic: { require: () => Promise.resolve() },
-  } as unknown as BackupsParts);
-  const all = volumes.map(({ name }) => assert.rejects(backups.backUp(name, signal), /no node/));
-  await Promise.all(all);
-  assert.equal(most, 1);
 });

@@ -30,6 +30,8 @@ export interface ConsistentBackupOptions {
   restic: Pick<Restic, "run" | "forgetSnapshots">;
   /** Runs `work` while the workload that uses the volumes is paused; absent if no workload uses them. */
   whilePaused?: (work: (signal: AbortSignal) => Promise<void>) => Promise<void>;
+  /** Awaited between the two passes. */
+  onDrafted?: () => Promise<unknown>;
   /** Milliseconds since the epoch. */
   nowMs: () => number;
   signal: AbortSignal;
@@ -72,6 +74,7 @@ export async function backUpConsistently(
     drafts.push(await pass(source, { restic, signal, isDraft: true }));
     await restic.forgetSnapshots(source.repository);
   }
+  await options.onDrafted?.();
   const paused = Promise.withResolvers<void>();
   paused.promise.catch(() => {}); // the passes report it
   const passes = sources.map((source, i) => {

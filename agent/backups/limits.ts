@@ -2,12 +2,16 @@
 
 /** Maximum size of a file in a repository, bytes. Restic writes files of about 16 MiB. */
 export const MAX_REPOSITORY_FILE_BYTES = 1_073_741_824;
-/** Maximum number of concurrent periodic backups on a node. Each backup covers all volumes of one workload. */
+/** Maximum number of concurrent periodic backups on a node. Its parts of those that other nodes lead do not count. */
 export const MAX_CONCURRENT_BACKUPS = 2;
+/** Maximum number of a node's volumes in one backup. Each has its own process in the pause. */
+export const MAX_MOMENT_VOLUMES = 32;
 /** Timeout of a restic process, in milliseconds. */
 export const RESTIC_TIMEOUT_MS = 86_400_000;
 /** Time for which the node with a repository may be silent while a workload is paused for its backup, milliseconds. */
 export const MAX_PAUSED_SILENCE_MS = 3_000;
+/** Time for which copied workloads stay paused until other nodes have paused theirs, milliseconds. */
+export const MAX_PAUSED_WAIT_MS = 5_000;
 
 /** Grace period before an unreachable node that stores backups is replaced, in milliseconds. */
 export const REPLACE_PLACE_MS = 3_600_000;

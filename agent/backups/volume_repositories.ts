@@ -12,7 +12,7 @@ import type { ListedVolume } from "../volumes/node_volumes.ts";
 import type { BackupPlan } from "../workloads/backup_plan.ts";
 import type { BackedUpVolume } from "./backed_up_volume.ts";
 import type { BackupPlace, BackupRecords, RepositoryKey } from "./backup_records.ts";
-import { expiredBackups, hasMoreBackups, newestBackup, wouldLoseBackups } from "./catalog.ts";
+import { hasMoreBackups, newestBackup, wouldLoseBackups } from "./catalog.ts";
 import { choosePlaces } from "./choose_places.ts";
 import { PRUNE_MS } from "./limits.ts";
 import type { RepositoryFiles } from "./repository.ts";
@@ -86,12 +86,20 @@ export class VolumeRepositories {
   /** Chooses the nodes for the next backup and prepares their repository. Throws `unavailable` if no node can store the backup. */
   async open(
     volume: ListedVolume,
-    { copies, keep }: BackupPlan,
+    { copies, keep }: Pick<BackupPlan, "copies" | "keep">,
     signal: AbortSignal,
   ): Promise<OpenRepository> {
     const { core, repositoryNodes, backupRecords, nodeId, nowMs, restic } = this.#parts;
     const { id: volumeId, name } = volume;
-    if (backupRecords.key(volumeId) === undefined) await backupRecords.createKey(volumeId);
+    if (backupRecords.key(volumeId) === undefined) {
+      if (this.#liveNodes().size < 2) {
+        throw new RuntimeError(
+          "unavailable",
+          `Cannot back up volume "${name}": no other node can be reached`,
+        );
+      }
+      await backupRecords.createKey(volumeId);
+    }
     const key = backupRecords.key(volumeId)!;
     const catalogs = await this.catalogs(volumeId, signal);
     const known = backupRecords.places(volumeId);
@@ -143,16 +151,22 @@ export class VolumeRepositories {
     return { ...key, volume, files, places, surplus: [...chosen.surplus, ...own], catalog };
   }
 
-  /** Adds a new backup to the catalog. {@linkcode complete} must follow. */
+  /** Adds a new backup to the catalog. `volumes` are the ids of all volumes of its moment. {@linkcode complete} must follow. */
   async add(
     open: OpenRepository,
-    { snapshot, atMs, signal }: { snapshot: string; atMs: number; signal: AbortSignal },
+    { snapshot, atMs, volumes, signal }: {
+      snapshot: string;
+      atMs: number;
+      volumes: readonly string[];
+      signal: AbortSignal;
+    },
   ): Promise<void> {
     const { repositoryNodes, backupRecords } = this.#parts;
     const { repository, volume, places: [first] } = open;
     const added = create(BackupSchema, {
       snapshot,
       atMs: BigInt(atMs),
+      volumes: [...volumes],
       workload: volume.workload,
       target: volume.target,
     });
@@ -161,17 +175,15 @@ export class VolumeRepositories {
   }
 
   /**
-   * Completes a new backup: mirrors the repository to the other nodes, and removes expired and surplus backups. `replaced` are
-   * snapshots of earlier backups that the new one replaces.
+   * Completes a new backup: mirrors the repository to the other nodes, and removes the snapshots `removed` and surplus
+   * backups.
    */
   async complete(
     open: OpenRepository,
-    { keep, replaced = [], signal }: { keep: number; replaced?: readonly string[]; signal: AbortSignal },
+    { keep, removed, signal }: { keep: number; removed: readonly string[]; signal: AbortSignal },
   ): Promise<void> {
     const { repositoryNodes, backupRecords } = this.#parts;
     const { repository, volume, places: [first, ...others] } = open;
-    const backups = open.catalog.backups.filter((each) => !replaced.includes(each.snapshot));
-    const removed = [...replaced, ...expiredBackups({ backups }, keep)];
     const catalog = await repositoryNodes.change(first.nodeId, { repository, removed }, { signal });
     await this.#prune(open, catalog, signal);
     const catalogOn = async (nodeId: string) => {

@@ -61,7 +61,7 @@ Deno.test("a volume is backed up to other nodes and restored on any, without cha
   assert.deepEqual([older.volume, older.node], ["old", "n2"]);
   assert.equal(await textOf(n2, "old"), "one");
   await until("n1 knows the new volume", async () => (await backupsOf(n1, "old"), true));
-  await assert.rejects(restore(n3, { newName: "pg" }), /volume "pg": its data is on "n1"/);
+  await assert.rejects(restore(n3, { newName: "pg" }), /volume "pg": it exists already, on "n1"/);
   await assert.rejects(restore(n3, { newName: "../x" }), /\.\.\/x/);
   await assert.rejects(restore(n3, { atMs: "1" }), /all its backups are younger/);
   assert.equal(await textOf(n1, "pg"), "two");

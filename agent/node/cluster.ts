@@ -23,6 +23,7 @@ import type { ClusterFacts, ClusterServices } from "../api/services.ts";
 import { AppSignals } from "../apps/app_signals.ts";
 import type { BackupCustody } from "../backups/backup_custody.ts";
 import type { Backups } from "../backups/backups.ts";
+import type { InPlaceRestores } from "../backups/in_place_restores.ts";
 import { ClusterEvents } from "../cluster/cluster_events.ts";
 import { ClusterRoutes } from "../cluster/cluster_routes.ts";
 import { ClusterView } from "../cluster/cluster_view.ts";
@@ -90,6 +91,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
   /** Backups of this node's volumes. */
   readonly backups: Backups;
   readonly backupCustody: BackupCustody;
+  readonly inPlaceRestores: InPlaceRestores;
   readonly imageGarbage: ImageGarbage;
   readonly proofs: JoinedProofs["service"];
   /** Answers queries of nodes that run the original Go implementation, and counts them for the metrics. */
@@ -179,7 +181,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     const { placer } = placement;
     const { calls } = services;
     this.scheduler = startScheduler(shared, { placer, calls, recordSync });
-    this.#apps = startApps(shared, { placement, calls, recordSync, signals });
+    this.#apps = startApps(shared, { placement, calls, recordSync, signals, backups });
     this.membership = membership;
     this.core = core;
     this.events = events;
@@ -197,6 +199,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     this.backupService = services.backupService;
     this.backups = backups.backups;
     this.backupCustody = backups.custody;
+    this.inPlaceRestores = backups.inPlace;
     const required = () => requiredImages(shared);
     this.imageGarbage = new ImageGarbage({ ...shared, required, nowMs: Date.now });
     shared.images.whenFull?.((bytes) => this.imageGarbage.collect(bytes));
@@ -281,6 +284,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
    */
   async [Symbol.asyncDispose](): Promise<void> {
     const { membership, driver, network, durable, records, requestRecords, log } = this.#parts;
+    await this.inPlaceRestores[Symbol.asyncDispose]();
     await this.backups[Symbol.asyncDispose]();
     await this.backupCustody[Symbol.asyncDispose]();
     await this.#parts.volumes[Symbol.asyncDispose]();

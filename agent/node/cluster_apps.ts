@@ -5,6 +5,7 @@ import { RuntimeError } from "../../runtime/errors.ts";
 import { appService } from "../api/app_service.ts";
 import type { ClusterCalls } from "../api/cluster_calls.ts";
 import { Adoption } from "../apps/adoption.ts";
+import { AppBackups } from "../apps/app_backups.ts";
 import { AppChanges } from "../apps/app_changes.ts";
 import { AppClaims } from "../apps/app_claims.ts";
 import { AppController, type WorkloadCalls } from "../apps/app_controller.ts";
@@ -20,6 +21,7 @@ import { RequestFinder } from "../placement/request_finder.ts";
 import { StandbyPlacer } from "../placement/standby_placer.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { parseImage } from "../workloads/parse_spawn.ts";
+import type { NodeBackups } from "./cluster_backups.ts";
 import type { SharedParts } from "./cluster_parts.ts";
 import type { ClusterPlacement } from "./cluster_placement.ts";
 
@@ -32,11 +34,12 @@ export interface ClusterApps {
 /** Starts this node's application controller. `signals` notifies the controller when replicas change. */
 export function startApps(
   shared: SharedParts,
-  { placement, calls, recordSync, signals }: {
+  { placement, calls, recordSync, signals, backups }: {
     placement: ClusterPlacement;
     calls: ClusterCalls;
     recordSync: RecordSync;
     signals: AppSignals;
+    backups: NodeBackups;
   },
 ): ClusterApps {
   const store = shared.apps;
@@ -60,7 +63,16 @@ export function startApps(
   });
   const states = new AppStates({ ...parts, urls });
   const adoption = new Adoption({ ...parts, claims, requests: new RequestFinder(shared), nowMs: Date.now });
-  return { controller, service: appService({ changes, adoption, states, rollouts: { ...parts, urls } }) };
+  backups.replicaBackups.follow(signals);
+  const appBackups = new AppBackups({ ...parts, ...backups, claims });
+  const service = appService({
+    changes,
+    adoption,
+    states,
+    backups: appBackups,
+    rollouts: { ...parts, urls },
+  });
+  return { controller, service };
 }
 
 /** Performs the application controller's operations on replicas, images and volumes by calling the nodes that have them. */

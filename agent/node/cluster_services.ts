@@ -4,6 +4,7 @@ import type { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_p
 import { AuditService } from "../../proto/gen/hypercore/v1/audit_pb.ts";
 import { BackupService, RepositoryService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { CertificateOrderService } from "../../proto/gen/hypercore/v1/certificate_pb.ts";
+import { JointService } from "../../proto/gen/hypercore/v1/joint_pb.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
 import { RegisterService } from "../../proto/gen/hypercore/v1/register_pb.ts";
@@ -94,6 +95,7 @@ export function clusterServices(
     router.service(TransferService, transferService(parts));
     router.service(RegisterService, parts.registers.service());
     router.service(BackupService, localBackups({ ...parts, ...backups }));
+    router.service(JointService, backups.jointService);
     router.service(RepositoryService, repositoryService(parts.repositoryStore, network));
     router.service(FileService, files);
     shareImages(parts, router);

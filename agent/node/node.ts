@@ -66,9 +66,11 @@ export async function startNode(
   addBackupMetrics(metrics.gossip, cluster.backups);
   addCertificateMetrics(metrics.registry, cluster.certificates);
   addRecordMetrics(metrics.gossip, cluster.records, cluster.recordSync);
+  const continueRestores = await cluster.inPlaceRestores.load();
   // Waits for the routes of other nodes. Without them, requests for their workloads would get 404.
   await cluster.joined(signal);
   await workloads.volumes.join(cluster.volumes);
+  continueRestores();
   cluster.localChanged();
   const cleaning = setInterval(() => {
     workloads.volumes.removeAbandonedCopies().catch((error) =>

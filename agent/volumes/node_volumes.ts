@@ -11,6 +11,7 @@ import { remove } from "./core/epochs.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesParts } from "./leases.ts";
 import { noMajority } from "./registers.ts";
+import { Replacements } from "./replacements.ts";
 import { Restores, type VolumeContent, wentBack } from "./restores.ts";
 import type { VolumeCluster } from "./volume_cluster.ts";
 import { VolumeCopies, type VolumeCopiesParts } from "./volume_copies.ts";
@@ -49,6 +50,7 @@ export class NodeVolumes implements AsyncDisposable {
   readonly taken: TakenVolumes;
   readonly handover: Handover;
   readonly restores: Restores;
+  readonly replacements: Replacements;
   readonly #copies: VolumeCopies;
   readonly #leases: Leases;
   readonly #parts: NodeVolumesParts;
@@ -59,6 +61,11 @@ export class NodeVolumes implements AsyncDisposable {
     this.#leases = new Leases(parts, copies);
     this.taken = new TakenVolumes(store);
     this.handover = new Handover({ store, taken: this.taken, copies });
+    this.replacements = new Replacements({
+      ...parts,
+      copies,
+      requireFree: (name, bytes) => this.#requireFree(bytes, `restore volume "${name}"`),
+    });
     this.restores = new Restores({
       store,
       copies,
@@ -317,7 +324,11 @@ export class NodeVolumes implements AsyncDisposable {
   async #requireUnused(name: string): Promise<void> {
     const { cluster } = this.#copies;
     const holders = cluster.registers.records.holders(name);
-    if (holders.length > 0) throw refusal(name, dataIsOn(holders));
+    if (holders.length > 0) {
+      const nodes = holders.map(({ nodeName }) => `"${nodeName}"`).join(" and ");
+      const reason = `it exists already, on ${nodes}; choose another name`;
+      throw new RuntimeError("precondition", `Cannot create volume "${name}": ${reason}`);
+    }
     const reason = cluster.uncertainty() ?? await cluster.objection(name);
     if (reason !== undefined) throw refusal(name, reason);
   }

@@ -48,6 +48,8 @@ export interface VolumeCopiesParts {
 export class VolumeCopies implements AsyncDisposable {
   /** Serializes the changes of a copy, by its name. */
   readonly lock = new KeyedLock();
+  /** Names of the copies that are being replaced, with the reason. They are neither mounted nor settled. */
+  readonly reserved = new Map<string, string>();
   readonly #parts: VolumeCopiesParts;
   readonly #joined = Promise.withResolvers<void>();
   readonly #closing = new AbortController();
@@ -138,6 +140,9 @@ export class VolumeCopies implements AsyncDisposable {
     for (;;) {
       const volume = await store.get(name);
       await this.#askOnce(volume?.copy);
+      if (this.reserved.has(name)) {
+        throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${this.reserved.get(name)}`);
+      }
       if (volume === undefined || volume.isReleased || this.stateOf(volume) !== "current") {
         await this.lock.run(name, () => this.#reclaim(name, takesBack), { signal });
         continue;
@@ -188,7 +193,7 @@ export class VolumeCopies implements AsyncDisposable {
     // A move decides about the copy that it has brought.
     if (seen === undefined || seen.takenFrom !== undefined) return;
     await this.#askOnce(seen.copy);
-    if (this.stateOf(seen) === "current") return;
+    if (this.reserved.has(name) || this.stateOf(seen) === "current") return;
     const options = { signal: this.#closing.signal };
     const outdated = await this.lock.run(name, () => this.#judge(name), options);
     if (outdated === undefined) return;
@@ -198,8 +203,27 @@ export class VolumeCopies implements AsyncDisposable {
       const still = await this.#judge(name);
       if (still === undefined || still.volume.copy?.id !== outdated.volume.copy?.id) return;
       if (still.volume.isProvisional) await this.discard(name);
-      else await this.#setAside(still.volume, still.reason);
+      else await this.setAside(still.volume, still.reason);
     }, options);
+  }
+
+  /** Keeps a copy as a new volume, and returns the name of that. The caller has the lock of the old name. */
+  async setAside(volume: StoredVolume, reason: string): Promise<string> {
+    const { store, nowMs, log } = this.#parts;
+    const { name } = volume;
+    let atMs = nowMs();
+    while (await store.get(nameWithTime(name, atMs)) !== undefined) atMs += 1_000;
+    const newName = nameWithTime(name, atMs);
+    await this.lock.run(newName, async () => {
+      await store.rename(name, newName);
+      log.warn("an outdated copy of a volume is kept under another name", { name, newName });
+      this.cluster.note(`volume "${name}" ${reason}; the data that this node had is kept as "${newName}"`);
+      await this.#renew({ ...volume, name: newName }).catch((error) => {
+        this.#unsettled.add(newName);
+        throw error;
+      });
+    });
+    return newName;
   }
 
   /** Deletes a copy. Its data is deleted in the background. The caller has the lock of the name. */
@@ -321,21 +345,6 @@ export class VolumeCopies implements AsyncDisposable {
     }
     if (holders.length > 0) return { volume, reason: `is on node "${holders[0].nodeName}"` };
     await this.#renew(volume);
-  }
-
-  async #setAside(volume: StoredVolume, reason: string): Promise<void> {
-    const { store, nowMs, log } = this.#parts;
-    const { name } = volume;
-    const newName = nameWithTime(name, nowMs());
-    await this.lock.run(newName, async () => {
-      await store.rename(name, newName);
-      log.warn("an outdated copy of a volume is kept under another name", { name, newName });
-      this.cluster.note(`volume "${name}" ${reason}; the data that this node had is kept as "${newName}"`);
-      await this.#renew({ ...volume, name: newName }).catch((error) => {
-        this.#unsettled.add(newName);
-        throw error;
-      });
-    });
   }
 
   /** Makes a new volume of an existing directory. */

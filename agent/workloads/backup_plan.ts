@@ -1,4 +1,5 @@
-import type { BackupPolicy } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { equals } from "@bufbuild/protobuf";
+import { type BackupPolicy, BackupPolicySchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { inRange, invalid } from "./invalid.ts";
 import { volumeNames } from "./mounts.ts";
@@ -12,7 +13,7 @@ export const MAX_BACKUP_COPIES = 3;
 /** Maximum number of backups to retain per volume. */
 export const MAX_KEPT_BACKUPS = 1_000;
 /**
- * Maximum number of volumes that a workload with backups can have. Each volume is backed up by its own process while the workload
+ * Maximum number of volumes that a workload of `spawn` with backups can have. Each volume is backed up by its own process while the workload
  * is paused.
  */
 export const MAX_BACKUP_VOLUMES = 8;
@@ -39,14 +40,17 @@ export const DEFAULT_BACKUPS: Readonly<BackupPlan> = {
   restoreAfterSeconds: 0,
 };
 
-/** Validates the backup policy of a request and applies defaults. Returns undefined if the request has none. Throws `invalid`. */
+/**
+ * Validates the backup policy of a request and applies defaults. Returns undefined if the request has none. `mounts` is absent for a
+ * service, whose image may declare volumes. Throws `invalid`.
+ */
 export function parseBackup(
   given: Omit<BackupPolicy, "$typeName" | "$unknown"> | undefined,
-  mounts: readonly ContainerMount[],
+  mounts?: readonly ContainerMount[],
 ): BackupPlan | undefined {
   if (given === undefined) return undefined;
-  const volumes = volumeNames(mounts).length;
-  if (volumes === 0 || volumes > MAX_BACKUP_VOLUMES) {
+  const volumes = mounts && volumeNames(mounts).length;
+  if (volumes !== undefined && (volumes === 0 || volumes > MAX_BACKUP_VOLUMES)) {
     throw invalid("backup", `${volumes} volumes`, `1 to ${MAX_BACKUP_VOLUMES} volumes can be backed up`);
   }
   return {
@@ -71,4 +75,9 @@ export function parseBackup(
       max: MAX_BACKUP_SECONDS,
     }),
   };
+}
+
+/** Reports whether two backup policies are equal; undefined stands for none. */
+export function isSamePolicy(a: BackupPolicy | undefined, b: BackupPolicy | undefined): boolean {
+  return a === undefined || b === undefined ? a === b : equals(BackupPolicySchema, a, b);
 }

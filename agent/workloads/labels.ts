@@ -1,5 +1,7 @@
-import { create, fromJson, toJson } from "@bufbuild/protobuf";
+import { create, fromJson, fromJsonString, toJson, toJsonString } from "@bufbuild/protobuf";
 import {
+  type BackupPolicy,
+  BackupPolicySchema,
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -133,6 +135,13 @@ export function givenLabels(nodeId: string): Record<string, string> {
 /** Labels that mark a workload whose name was removed after a name conflict. They override the name in the stored request. */
 export const UNNAMED_LABELS: Readonly<Record<string, string>> = { [`${LABEL_PREFIX}unnamed`]: "1" };
 
+/** Returns the labels for changed backup settings; `policy` is undefined for none. They override those in the stored request. */
+export function backupLabels(policy: BackupPolicy | undefined): Record<string, string> {
+  return {
+    [`${LABEL_PREFIX}backup`]: policy === undefined ? "none" : toJsonString(BackupPolicySchema, policy),
+  };
+}
+
 /**
  * Parses the labels of a container. Returns undefined for containers of other programs, and an Error for
  * malformed labels.
@@ -146,6 +155,8 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
       ignoreUnknownFields: true,
     });
     if (labels[`${LABEL_PREFIX}unnamed`] === "1") request.name = "";
+    const backup = labels[`${LABEL_PREFIX}backup`];
+    if (backup) request.backup = backup === "none" ? undefined : fromJsonString(BackupPolicySchema, backup);
     const exitCode = labels[`${LABEL_PREFIX}exit-code`] ?? "";
     const exitReason = labels[`${LABEL_PREFIX}exit-reason`] ?? "";
     const notice = labels[`${LABEL_PREFIX}notice`] ?? "";

@@ -1,10 +1,11 @@
 import { RuntimeError } from "../../runtime/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
-import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { BackupPolicy, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { VolumeUser } from "../volumes/leases.ts";
 import type { ListedVolume } from "../volumes/node_volumes.ts";
 import type { Capacity, Usage } from "./admission.ts";
+import { changeBackups } from "./backup_settings.ts";
 import { Caretaker } from "./caretaker.ts";
 import { DiskWatch } from "./disk_watch.ts";
 import { WorkloadContext, type WorkloadManagerOptions } from "./context.ts";
@@ -12,7 +13,7 @@ import { UNNAMED_LABELS } from "./labels.ts";
 import { MAX_GRACE_MS } from "./limits.ts";
 import { volumeNames } from "./mounts.ts";
 import { applyNetworkPolicies } from "./network_policy.ts";
-import { whilePaused } from "./pause.ts";
+import { type PauseWork, whilePaused } from "./pause.ts";
 import { parseIdOrName } from "./parse_spawn.ts";
 import { listedName } from "./replica_name.ts";
 import { domainUrl, workloadUrl } from "./routes.ts";
@@ -24,6 +25,7 @@ import { allocationOf } from "./sleep/sleep_plan.ts";
 import type { WorkloadSpec } from "./spec.ts";
 import { Standbys, type StandbyStart } from "./standbys.ts";
 import { type StopOptions, stopWorkload } from "./stopper.ts";
+import { awaitUsers, resumeUsers, suspendUsers } from "./suspension.ts";
 import { giveWorkload, holdWorkload, releaseWorkload, renewHold } from "./transfer/hold.ts";
 import type { Successor } from "./transfer/successor.ts";
 import { volumesOf } from "./transfer/moved_volumes.ts";
@@ -130,17 +132,39 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /**
-   * Runs `work` while a workload and all workloads that share its volumes are paused. `work` receives a signal that aborts after
-   * {@linkcode MAX_PAUSE_MS}. Throws `not-found`.
+   * Runs `work` while one or more workloads and all that share their volumes are paused. `work` receives a signal that aborts after
+   * {@linkcode MAX_PAUSE_MS}. `onIdle` is awaited just before the pause. Throws `not-found`.
    */
-  whilePaused(id: string, work: (signal: AbortSignal) => Promise<void>): Promise<void> {
-    return whilePaused(this.#context, id, work);
+  whilePaused(ids: string | readonly string[], work: PauseWork, onIdle?: PauseWork): Promise<void> {
+    return whilePaused(this.#context, [ids].flat(), { work, onIdle });
+  }
+
+  /** Changes the backup settings of a workload, which keeps running. `policy` is undefined for none. */
+  changeBackups(workload: Workload, policy: BackupPolicy | undefined): Promise<void> {
+    return changeBackups(this.#context, workload, policy);
+  }
+
+  /** Stops the processes that have one of these volumes; see {@linkcode suspendUsers}. `reason` is for the operator. */
+  async suspendUsers(names: readonly string[], reason: string): Promise<void> {
+    await suspendUsers(this.#context, { names, reason });
+    // A standby has mounted the volumes already.
+    await this.#standbys.removeAll();
+  }
+
+  /** Starts the processes again that {@linkcode suspendUsers} has stopped. */
+  resumeUsers(names: readonly string[]): Promise<void> {
+    return resumeUsers(this.#context, names);
+  }
+
+  /** Waits until the workloads with these volumes serve; see {@linkcode awaitUsers}. */
+  awaitUsers(names: readonly string[], signal: AbortSignal): Promise<string[]> {
+    return awaitUsers(this.#context, { names, signal });
   }
 
   /** Records the result of a workload's backup. Emits an event when backups fail for a new reason, and when they succeed again. */
   backedUp(id: string, { atMs, problem }: WorkloadBackup): void {
     const workload = this.find(id);
-    if (workload === undefined) return;
+    if (workload?.spec.backup === undefined) return;
     const before = workload.backup;
     workload.setBackup({ atMs: atMs ?? before?.atMs, problem });
     if (problem !== "" && problem !== before?.problem) this.#context.emit("backup-failed", id, problem);

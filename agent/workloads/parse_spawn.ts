@@ -47,11 +47,13 @@ export interface ParseContext {
   reservedPorts: ReadonlySet<number>;
   /** Name of this node; requests for other nodes are rejected. */
   nodeName: string;
+  /** Whether the request can be that of a service, although it names no replica. */
+  isService?: boolean;
 }
 
 /** Like {@linkcode parseSpawn}, for a workload that exists: it is accepted even if the node was renamed or now reserves its port. */
 export function parseStored(request: VmSpawnRequest): WorkloadSpec {
-  return parseSpawn(request, { reservedPorts: new Set(), nodeName: request.node });
+  return parseSpawn(request, { reservedPorts: new Set(), nodeName: request.node, isService: true });
 }
 
 /**
@@ -117,7 +119,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     mounts,
     ...(folders.length > 0 && { writtenFolders: folders }),
     secrets: parseSecrets(request),
-    backup: parseBackup(request.backup, mounts),
+    backup: parseBackup(request.backup, context.isService || request.replica ? undefined : mounts),
     ...parseReplica(request),
   };
 }

@@ -7,19 +7,23 @@ import { MAX_PAUSE_MS } from "./limits.ts";
 /** Delay before a failed resume is retried, milliseconds. */
 const RESUME_RETRY_MS = 1_000;
 
+/** Work in a pause, or just before it. It must end when the signal aborts. */
+export type PauseWork = (signal: AbortSignal) => Promise<unknown>;
+
 /**
- * Runs `work` while a workload and all workloads that share its volumes are paused and their health checks are suspended. Other
+ * Runs `work` while workloads and all that share their volumes are paused and their health checks are suspended. Other
  * operations on these workloads wait until `work` has ended. `work` receives a signal that aborts after {@linkcode MAX_PAUSE_MS}.
- * Throws `not-found`.
+ * `onIdle` is awaited when nothing but it delays the pause. Throws `not-found`.
  */
 export async function whilePaused(
   context: WorkloadContext,
-  id: string,
-  work: (signal: AbortSignal) => Promise<void>,
+  ids: readonly string[],
+  { work, onIdle }: { work: PauseWork; onIdle?: PauseWork },
 ): Promise<void> {
+  const [id] = ids;
   const { queue, workloads, health, ledger, closing, options: { setTimer } } = context;
   // In a fixed order, so that concurrent calls cannot deadlock.
-  const [first, ...others] = [id, ...ledger.sharing(id)].sort();
+  const [first, ...others] = [...new Set([...ids, ...ids.flatMap((each) => ledger.sharing(each))])].sort();
   const whileIdle = async (each: string, next: () => Promise<void>, signal?: AbortSignal) => {
     // Must happen outside the queue to avoid a deadlock: `hold` waits for a check in progress, which can itself wait for the queue.
     using _held = await health.hold(each);
@@ -34,9 +38,11 @@ export async function whilePaused(
       timeout.abort(new RuntimeError("timeout", `Cannot pause workload "${id}"${reason}`));
     }, MAX_PAUSE_MS);
     const pause = async () => {
-      if (!workloads.has(id)) {
+      if (!ids.some((each) => workloads.has(each))) {
         throw new RuntimeError("not-found", `Cannot pause workload "${id}": it has ended`);
       }
+      reason = ": others that are paused with it are busy";
+      await onIdle?.(signal);
       reason = ` any longer: ${MAX_PAUSE_MS / 1000} s are the most`;
       await pauseAll(context, [first, ...others], { work, signal });
     };
@@ -56,7 +62,7 @@ export async function whilePaused(
 async function pauseAll(
   context: WorkloadContext,
   ids: readonly string[],
-  { work, signal }: { work: (signal: AbortSignal) => Promise<void>; signal: AbortSignal },
+  { work, signal }: { work: PauseWork; signal: AbortSignal },
 ): Promise<void> {
   const { workloads, options: { engine } } = context;
   const running = ids.filter((id) => workloads.get(id)?.phase === "running");

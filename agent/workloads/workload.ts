@@ -1,5 +1,6 @@
-import type { WorkloadProof } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { BackupPolicy, WorkloadProof } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerInfo } from "../../runtime/engine.ts";
+import type { BackupPlan } from "./backup_plan.ts";
 import type { HealthStatus } from "./health/health_check.ts";
 import type { WorkloadRecord } from "./labels.ts";
 import type { Belief, Phase } from "./reconcile.ts";
@@ -136,6 +137,15 @@ export class Workload {
 
   setBackup(backup: WorkloadBackup): void {
     this.backup = backup;
+    this.version++;
+    this.#changed(this);
+  }
+
+  /** Replaces the backup settings; both are undefined for none. */
+  changeBackups(policy: BackupPolicy | undefined, plan: BackupPlan | undefined): void {
+    this.spec = { ...this.spec, backup: plan };
+    this.record = { ...this.record, request: { ...this.record.request, backup: policy } };
+    if (plan === undefined) this.backup = undefined;
     this.version++;
     this.#changed(this);
   }

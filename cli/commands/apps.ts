@@ -41,21 +41,31 @@ function overview(applications: readonly AppState[]): string {
     ["NAME", "REVISION", "STATUS", "READY", "URL"],
     applications.map(({ name, revision, status, services, urls }) => {
       const [ready, replicas] = [sum(services, "ready"), sum(services, "replicas")];
-      return [name, revisionText(revision), status, `${ready}/${replicas}`, urls.join(" ")];
+      return [
+        name,
+        revisionText(revision),
+        statusText({ status, services }),
+        `${ready}/${replicas}`,
+        urls.join(" "),
+      ];
     }),
   );
   return table + applications.flatMap(restoreLines).map((line) => `${printable(line, 2_000)}\n`).join("");
 }
 
+function statusText({ status, services }: Pick<AppState, "status" | "services">): string {
+  return services.some(({ restoredAtMs }) => Object.keys(restoredAtMs).length > 0)
+    ? `${status}, restored`
+    : status;
+}
+
 /** Returns a line for each volume of an application that went back to a backup. */
-function restoreLines({ services }: AppState): string[] {
+function restoreLines({ name, services }: AppState): string[] {
   const times = new Map(services.flatMap(({ restoredAtMs }) => Object.entries(restoredAtMs)));
   return Array.from(
     times,
     ([volume, atMs]) =>
-      `volume ${volume} is restored as of ${
-        timeText(atMs)
-      }; acknowledge with: hypercore volume acknowledge ${volume}`,
+      `volume ${volume} is restored as of ${timeText(atMs)}; acknowledge with: hypercore acknowledge ${name}`,
   );
 }
 
@@ -75,7 +85,9 @@ function details(application: AppState, nowMs: number): string {
   const { name, revision, status, problem, services, revisions, urls } = application;
   const isServing = status === "failed" && revision !== 0n;
   const head = [
-    isServing ? `${name}: the last rollout failed, revision ${revision} still serves` : `${name}: ${status}`,
+    isServing
+      ? `${name}: the last rollout failed, revision ${revision} still serves`
+      : `${name}: ${statusText(application)}`,
     ...(problem === "" ? [] : [problem]),
     ...restoreLines(application),
     ...urls,

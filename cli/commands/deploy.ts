@@ -4,6 +4,7 @@ import { readApplication } from "../compose/mod.ts";
 import { untilInterrupted } from "../interrupt.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options.ts";
+import type { BackupFields } from "../parse/backup.ts";
 import { followRollout } from "../rollout.ts";
 
 /** Options of `hypercore deploy`. */
@@ -12,6 +13,7 @@ export interface DeployOptions extends ClientOptions {
   projectName?: string;
   profile?: string[];
   envFile?: string[];
+  backup?: BackupFields;
   dryRun?: true;
   json?: true;
 }
@@ -29,7 +31,10 @@ export async function deploy(options: DeployOptions, io: Io): Promise<number> {
     environment: io.environment(),
     cwd: Deno.cwd(),
   });
-  await io.err(notes.map((note) => `note: ${note}\n`).join(""));
+  const { backup } = options;
+  const declaring = application.services.filter(({ template }) => backup && template!.backup);
+  const kept = declaring.map(({ name }) => `${name} keeps the backup settings of its x-hypercore`);
+  await io.err([...notes, ...kept].map((note) => `note: ${note}\n`).join(""));
   const api = connectApi(options, io);
   const action = `Cannot deploy "${application.name}"`;
   const isDryRun = options.dryRun === true;
@@ -45,7 +50,8 @@ export async function deploy(options: DeployOptions, io: Io): Promise<number> {
     api,
     application: application.name,
     action,
-    call: (callOptions) => api.client(AppService).deploy({ application, dryRun: isDryRun }, callOptions),
+    call: (callOptions) =>
+      api.client(AppService).deploy({ application, backup, dryRun: isDryRun }, callOptions),
     json: options.json,
     isDryRun,
   }, io);

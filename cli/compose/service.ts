@@ -87,7 +87,7 @@ const KEYS_OF_FIELDS: Readonly<Record<string, string>> = {
  */
 function checkTemplate({ section, template }: ServiceDraft): void {
   try {
-    parseSpawn(template, { reservedPorts: new Set(), nodeName: "" });
+    parseSpawn(template, { reservedPorts: new Set(), nodeName: "", isService: true });
   } catch (error) {
     const { message } = error as Error;
     const [, field = "", reason = message] = /^Cannot accept ([a-z_]+)\S* (.*)$/s.exec(message) ??

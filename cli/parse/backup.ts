@@ -16,7 +16,7 @@ import { parseInteger } from "./values.ts";
 const MAX_RESTORE_SECONDS = 23 * 3_600;
 
 /** Backup policy of a spawn request; zeros mean the defaults. */
-type BackupFields = Omit<BackupPolicy, "$typeName" | "$unknown">;
+export type BackupFields = Omit<BackupPolicy, "$typeName" | "$unknown">;
 
 /** Parses a backup policy: `every=TIME[,copies=N][,keep=N][,restore-after=TIME]`. */
 export function parseBackupPolicy(text: string): BackupFields {
@@ -34,13 +34,22 @@ export function parseBackupPolicy(text: string): BackupFields {
   return policy;
 }
 
+/** Parses the backup policy of an application: like {@linkcode parseBackupPolicy}, or `off`, which has a zero interval. */
+export function parseAppBackup(text: string): BackupFields {
+  return text === "off"
+    ? { everySeconds: 0, copies: 0, keep: 0, restoreAfterSeconds: 0 }
+    : parseBackupPolicy(text);
+}
+
 function seconds(text: string, min: number, max = MAX_BACKUP_SECONDS): number {
   return Math.floor(parseDuration(text, { minMs: min * 1000, maxMs: max * 1000 }) / 1000);
 }
 
 /** Parses a time such as `2026-01-31T12:00:00Z` to milliseconds since the epoch. */
 export function parseTime(text: string): number {
-  const ms = /^[0-9]{4}-[0-9]{2}-[0-9]{2}/.test(text) ? Date.parse(text) : NaN;
+  const day = /^[0-9]{4}-[0-9]{2}-[0-9]{2}/.exec(text)?.[0];
+  // `Date` takes February 30 for a day in March.
+  const ms = day !== undefined && new Date(day).toJSON()?.startsWith(day) ? Date.parse(text) : NaN;
   if (ms > 0) return ms;
   throw new Error(`"${printable(text)}" is not a time such as 2026-01-31T12:00:00Z`);
 }

@@ -39,8 +39,10 @@ function actionOf(
   fields: readonly FieldChange[],
 ): string {
   if (before === undefined) return "create";
-  if (fields.length > 0) return fields.every(({ field }) => field === "replicas") ? "scale" : "update";
-  return after.replicaIds.some((id) => !before.replicaIds.includes(id)) ? "restart" : "keep";
+  const others = fields.filter(({ field }) => field !== "backup");
+  if (others.length > 0) return others.every(({ field }) => field === "replicas") ? "scale" : "update";
+  if (after.replicaIds.some((id) => !before.replicaIds.includes(id))) return "restart";
+  return fields.length > 0 ? "configure" : "keep";
 }
 
 /** Returns the settings that differ. For a new service, this is only its image. */
@@ -72,7 +74,9 @@ function settingsOf(service: Service): Record<string, string> {
     replicas: String(service.isDisabled ? 0 : service.replicas || 1),
   };
   for (const [name, value] of Object.entries({ ...rest, ...fields })) {
-    if (name !== "name" && name !== "replicas" && name !== "is_disabled") settings[name] = textOf(value);
+    if (!["name", "replicas", "is_disabled", "declared_backup"].includes(name)) {
+      settings[name] = textOf(value);
+    }
   }
   for (const entry of env) settings[`env ${entry.split("=", 1)[0]}`] = entry;
   for (const file of files) settings[`file ${file.target}`] = textOf(file);

@@ -108,11 +108,12 @@ export function allDependencies(services: readonly Service[], name: string): Dep
 
 /**
  * Reports whether two versions of a service have the same template, so that the replicas can be kept. If `after` has no image
- * digest, the digest of `before` is assumed.
+ * digest, the digest of `before` is assumed. Backup settings are changed while the replicas run.
  */
 function isSameTemplate(before: Service, after: Service): boolean {
   const known = before.template!;
-  const next = { ...after.template!, imageDigest: after.template!.imageDigest || known.imageDigest };
+  const imageDigest = after.template!.imageDigest || known.imageDigest;
+  const next = { ...after.template!, imageDigest, backup: known.backup };
   return before.sticky === after.sticky && equals(VmSpawnRequestSchema, known, next);
 }
 

@@ -63,6 +63,14 @@ export function takeBack({ holder, copyId }: Pick<Holding, "holder" | "copyId">)
       : undefined;
 }
 
+/** Step of a restore in place: the holder has stopped the workloads of the copy `oldCopyId`, and continues with another one. */
+export function replaceCopy(oldCopyId: string, to: Holding & Pick<Register, "restoredAtMs">): Update {
+  return (current) =>
+    current.holder === to.holder && current.copyId === oldCopyId
+      ? { ...current, ...to, epoch: current.epoch + 1 }
+      : undefined;
+}
+
 /** Step of a failover. It is refused for a volume without a lease, whose holder would not stop. */
 export function failOver(...[after, to]: Parameters<typeof takeOver>): Update {
   return (current) => current.leaseMs > 0 ? takeOver(after, to)(current) : undefined;

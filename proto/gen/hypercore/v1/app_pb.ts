@@ -4,7 +4,7 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
-import type { VmSpawnRequest, VolumeOutcome } from "../../cluster/services/api/cluster_pb.ts";
+import type { BackupPolicy, VmSpawnRequest, VolumeOutcome } from "../../cluster/services/api/cluster_pb.ts";
 import { file_cluster_services_api_cluster } from "../../cluster/services/api/cluster_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/app.proto.
  */
 export const file_hypercore_v1_app: GenFile = /*@__PURE__*/
-  fileDesc("ChZoeXBlcmNvcmUvdjEvYXBwLnByb3RvEgxoeXBlcmNvcmUudjEibQoLQXBwbGljYXRpb24SDAoEbmFtZRgBIAEoCRInCghzZXJ2aWNlcxgCIAMoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEicKCGNvbnRlbnRzGAMgAygLMhUuaHlwZXJjb3JlLnYxLkNvbnRlbnQi4gEKB1NlcnZpY2USDAoEbmFtZRgBIAEoCRI2Cgh0ZW1wbGF0ZRgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhAKCHJlcGxpY2FzGAMgASgNEhMKC2lzX2Rpc2FibGVkGAQgASgIEiwKCmRlcGVuZHNfb24YBSADKAsyGC5oeXBlcmNvcmUudjEuRGVwZW5kZW5jeRISCgpzdG9wX2ZpcnN0GAYgASgIEg4KBnN0aWNreRgHIAEoCBIYChBleHRlcm5hbF92b2x1bWVzGAggAygJIlMKCkRlcGVuZGVuY3kSDwoHc2VydmljZRgBIAEoCRIRCgljb25kaXRpb24YAiABKAkSDwoHcmVzdGFydBgDIAEoCBIQCghvcHRpb25hbBgEIAEoCCInCgdDb250ZW50Eg4KBmRpZ2VzdBgBIAEoCRIMCgRkYXRhGAIgASgMIlAKDURlcGxveVJlcXVlc3QSLgoLYXBwbGljYXRpb24YASABKAsyGS5oeXBlcmNvcmUudjEuQXBwbGljYXRpb24SDwoHZHJ5X3J1bhgCIAEoCCI4Cg9Sb2xsYmFja1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEAoIcmV2aXNpb24YAiABKAQikAEKDFNjYWxlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRI6CghyZXBsaWNhcxgCIAMoCzIoLmh5cGVyY29yZS52MS5TY2FsZVJlcXVlc3QuUmVwbGljYXNFbnRyeRovCg1SZXBsaWNhc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEiOQoRUmVzdGFydEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDwoHc2VydmljZRgCIAEoCSIzChJVcGRhdGVJbWFnZVJlcXVlc3QSCgoCaWQYASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJIj8KEFJlbW92ZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSFgoOcmVtb3ZlX3ZvbHVtZXMYAiABKAgilwEKDFJvbGxvdXRFdmVudBIiCgRwbGFuGAEgASgLMhIuaHlwZXJjb3JlLnYxLlBsYW5IABIpCgRzdGVwGAIgASgLMhkuaHlwZXJjb3JlLnYxLlJvbGxvdXRTdGVwSAASLwoHb3V0Y29tZRgDIAEoCzIcLmh5cGVyY29yZS52MS5Sb2xsb3V0T3V0Y29tZUgAQgcKBWV2ZW50ImcKBFBsYW4SEAoIcmV2aXNpb24YASABKAQSLAoHY2hhbmdlcxgCIAMoCzIbLmh5cGVyY29yZS52MS5TZXJ2aWNlQ2hhbmdlEg0KBW5vdGVzGAMgAygJEhAKCHdhcm5pbmdzGAQgAygJIlsKDVNlcnZpY2VDaGFuZ2USDwoHc2VydmljZRgBIAEoCRIOCgZhY3Rpb24YAiABKAkSKQoGZmllbGRzGAMgAygLMhkuaHlwZXJjb3JlLnYxLkZpZWxkQ2hhbmdlIjsKC0ZpZWxkQ2hhbmdlEg0KBWZpZWxkGAEgASgJEg4KBmJlZm9yZRgCIAEoCRINCgVhZnRlchgDIAEoCSI6CgtSb2xsb3V0U3RlcBIPCgdzZXJ2aWNlGAEgASgJEgwKBHNsb3QYAiABKA0SDAoEdGV4dBgDIAEoCSKFAQoOUm9sbG91dE91dGNvbWUSEAoIcmV2aXNpb24YASABKAQSDwoHcHJvYmxlbRgCIAEoCRIMCgRsb2dzGAMgASgJEgwKBHVybHMYBCADKAkSNAoHdm9sdW1lcxgFIAMoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZvbHVtZU91dGNvbWUiJgoPTGlzdEFwcHNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIkAKEExpc3RBcHBzUmVzcG9uc2USLAoMYXBwbGljYXRpb25zGAEgAygLMhYuaHlwZXJjb3JlLnYxLkFwcFN0YXRlIrcBCghBcHBTdGF0ZRIMCgRuYW1lGAEgASgJEhAKCHJldmlzaW9uGAIgASgEEg4KBnN0YXR1cxgDIAEoCRIPCgdwcm9ibGVtGAQgASgJEiwKCHNlcnZpY2VzGAUgAygLMhouaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZRIuCglyZXZpc2lvbnMYBiADKAsyGy5oeXBlcmNvcmUudjEuUmV2aXNpb25TdGF0ZRIMCgR1cmxzGAcgAygJIscCCgxTZXJ2aWNlU3RhdGUSDAoEbmFtZRgBIAEoCRINCgVpbWFnZRgCIAEoCRIQCghyZXBsaWNhcxgDIAEoDRINCgVyZWFkeRgEIAEoDRIUCgx3b3JrbG9hZF9pZHMYBSADKAkSOAoHdm9sdW1lcxgGIAMoCzInLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUuVm9sdW1lc0VudHJ5EkQKDnJlc3RvcmVkX2F0X21zGAcgAygLMiwuaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZS5SZXN0b3JlZEF0TXNFbnRyeRouCgxWb2x1bWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARozChFSZXN0b3JlZEF0TXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAM6AjgBIqgBCg1SZXZpc2lvblN0YXRlEg4KBm51bWJlchgBIAEoBBIVCg1jcmVhdGVkX2F0X21zGAIgASgDEhIKCmNyZWF0ZWRfYnkYAyABKAkSDQoFY2F1c2UYBCABKAkSDgoGc3RhdHVzGAUgASgJEg8KB3Byb2JsZW0YBiABKAkSLAoHY2hhbmdlcxgHIAMoCzIbLmh5cGVyY29yZS52MS5TZXJ2aWNlQ2hhbmdlIocBCglBcHBSZWNvcmQSEAoIcmV2aXNpb24YASABKAkSEwoLaXNfcmVtb3ZpbmcYAiABKAgSFwoPcmVtb3Zlc192b2x1bWVzGAMgASgIEhMKC2J5X21pbm9yaXR5GAQgASgIEhEKCWFkZHJlc3NlcxgFIAMoCRISCgphZG9wdGVkX2lkGAYgASgJIpkBCgtBcHBSZXZpc2lvbhIOCgZudW1iZXIYASABKAQSLgoIc2VydmljZXMYAiADKAsyHC5oeXBlcmNvcmUudjEuU2VydmljZVJlbGVhc2USFQoNY3JlYXRlZF9hdF9tcxgDIAEoAxISCgpjcmVhdGVkX2J5GAQgASgJEg0KBWNhdXNlGAUgASgJEhAKCHByZXZpb3VzGAYgASgJIk0KDlNlcnZpY2VSZWxlYXNlEiYKB3NlcnZpY2UYASABKAsyFS5oeXBlcmNvcmUudjEuU2VydmljZRITCgtyZXBsaWNhX2lkcxgCIAMoCSKXAgoKQXBwUm9sbG91dBIQCghyZXZpc2lvbhgBIAEoCRINCgVwaGFzZRgCIAEoCRIPCgdwcm9ibGVtGAMgASgJEgwKBGxvZ3MYBCABKAkSDwoHc2VydmluZxgFIAEoCRITCgtzZXJ2aW5nX2lkcxgGIAMoCRIVCg1jaGFuZ2VkX2F0X21zGAcgASgDEisKBmhhbHRlZBgIIAMoCzIbLmh5cGVyY29yZS52MS5IYWx0ZWRSZXBsaWNhEhUKDWNvbXBsZXRlZF9pZHMYCSADKAkSLgoIZmFpbHVyZXMYCiADKAsyHC5oeXBlcmNvcmUudjEuRmFpbGVkUmV2aXNpb24SGAoQc2VydmluZ19zZXJ2aWNlcxgLIAMoCSJACg1IYWx0ZWRSZXBsaWNhEgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSDwoHbm9kZV9pZBgDIAEoCSIzCg5GYWlsZWRSZXZpc2lvbhIQCghyZXZpc2lvbhgBIAEoCRIPCgdwcm9ibGVtGAIgASgJMoAECgpBcHBTZXJ2aWNlEkMKBkRlcGxveRIbLmh5cGVyY29yZS52MS5EZXBsb3lSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkcKCFJvbGxiYWNrEh0uaHlwZXJjb3JlLnYxLlJvbGxiYWNrUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJBCgVTY2FsZRIaLmh5cGVyY29yZS52MS5TY2FsZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESSAoHUmVzdGFydBIfLmh5cGVyY29yZS52MS5SZXN0YXJ0QXBwUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJICgZVcGRhdGUSIC5oeXBlcmNvcmUudjEuVXBkYXRlSW1hZ2VSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkYKBlJlbW92ZRIeLmh5cGVyY29yZS52MS5SZW1vdmVBcHBSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkUKBExpc3QSHS5oeXBlcmNvcmUudjEuTGlzdEFwcHNSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLkxpc3RBcHBzUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster]);
+  fileDesc("ChZoeXBlcmNvcmUvdjEvYXBwLnByb3RvEgxoeXBlcmNvcmUudjEibQoLQXBwbGljYXRpb24SDAoEbmFtZRgBIAEoCRInCghzZXJ2aWNlcxgCIAMoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEicKCGNvbnRlbnRzGAMgAygLMhUuaHlwZXJjb3JlLnYxLkNvbnRlbnQinwIKB1NlcnZpY2USDAoEbmFtZRgBIAEoCRI2Cgh0ZW1wbGF0ZRgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhAKCHJlcGxpY2FzGAMgASgNEhMKC2lzX2Rpc2FibGVkGAQgASgIEiwKCmRlcGVuZHNfb24YBSADKAsyGC5oeXBlcmNvcmUudjEuRGVwZW5kZW5jeRISCgpzdG9wX2ZpcnN0GAYgASgIEg4KBnN0aWNreRgHIAEoCBIYChBleHRlcm5hbF92b2x1bWVzGAggAygJEjsKD2RlY2xhcmVkX2JhY2t1cBgJIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeSJTCgpEZXBlbmRlbmN5Eg8KB3NlcnZpY2UYASABKAkSEQoJY29uZGl0aW9uGAIgASgJEg8KB3Jlc3RhcnQYAyABKAgSEAoIb3B0aW9uYWwYBCABKAgiJwoHQ29udGVudBIOCgZkaWdlc3QYASABKAkSDAoEZGF0YRgCIAEoDCKEAQoNRGVwbG95UmVxdWVzdBIuCgthcHBsaWNhdGlvbhgBIAEoCzIZLmh5cGVyY29yZS52MS5BcHBsaWNhdGlvbhIPCgdkcnlfcnVuGAIgASgIEjIKBmJhY2t1cBgDIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeSI4Cg9Sb2xsYmFja1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEAoIcmV2aXNpb24YAiABKAQikAEKDFNjYWxlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRI6CghyZXBsaWNhcxgCIAMoCzIoLmh5cGVyY29yZS52MS5TY2FsZVJlcXVlc3QuUmVwbGljYXNFbnRyeRovCg1SZXBsaWNhc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEiOQoRUmVzdGFydEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDwoHc2VydmljZRgCIAEoCSIzChJVcGRhdGVJbWFnZVJlcXVlc3QSCgoCaWQYASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJIj8KEFJlbW92ZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSFgoOcmVtb3ZlX3ZvbHVtZXMYAiABKAgiJwoQQmFja3VwQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSJNChFCYWNrdXBBcHBSZXNwb25zZRInCgZtb21lbnQYASABKAsyFy5oeXBlcmNvcmUudjEuQXBwTW9tZW50Eg8KB2ZvbGRlcnMYAiADKAkiOgoJQXBwTW9tZW50Eg0KBWF0X21zGAEgASgDEg8KB3ZvbHVtZXMYAiADKAkSDQoFbm9kZXMYAyADKAkiLAoVTGlzdEFwcEJhY2t1cHNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIkIKFkxpc3RBcHBCYWNrdXBzUmVzcG9uc2USKAoHbW9tZW50cxgBIAMoCzIXLmh5cGVyY29yZS52MS5BcHBNb21lbnQiNwoRUmVzdG9yZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDQoFYXRfbXMYAiABKAMidwoSUmVzdG9yZUFwcFJlc3BvbnNlEg0KBWF0X21zGAEgASgDEi0KB3ZvbHVtZXMYAiADKAsyHC5oeXBlcmNvcmUudjEuUmVwbGFjZWRWb2x1bWUSEQoJdW5jaGFuZ2VkGAMgAygJEhAKCHByb2JsZW1zGAQgAygJIj0KDlJlcGxhY2VkVm9sdW1lEgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIPCgdrZXB0X2FzGAMgASgJIiwKFUFja25vd2xlZGdlQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSIpChZBY2tub3dsZWRnZUFwcFJlc3BvbnNlEg8KB3ZvbHVtZXMYASADKAkilwEKDFJvbGxvdXRFdmVudBIiCgRwbGFuGAEgASgLMhIuaHlwZXJjb3JlLnYxLlBsYW5IABIpCgRzdGVwGAIgASgLMhkuaHlwZXJjb3JlLnYxLlJvbGxvdXRTdGVwSAASLwoHb3V0Y29tZRgDIAEoCzIcLmh5cGVyY29yZS52MS5Sb2xsb3V0T3V0Y29tZUgAQgcKBWV2ZW50ImcKBFBsYW4SEAoIcmV2aXNpb24YASABKAQSLAoHY2hhbmdlcxgCIAMoCzIbLmh5cGVyY29yZS52MS5TZXJ2aWNlQ2hhbmdlEg0KBW5vdGVzGAMgAygJEhAKCHdhcm5pbmdzGAQgAygJIlsKDVNlcnZpY2VDaGFuZ2USDwoHc2VydmljZRgBIAEoCRIOCgZhY3Rpb24YAiABKAkSKQoGZmllbGRzGAMgAygLMhkuaHlwZXJjb3JlLnYxLkZpZWxkQ2hhbmdlIjsKC0ZpZWxkQ2hhbmdlEg0KBWZpZWxkGAEgASgJEg4KBmJlZm9yZRgCIAEoCRINCgVhZnRlchgDIAEoCSI6CgtSb2xsb3V0U3RlcBIPCgdzZXJ2aWNlGAEgASgJEgwKBHNsb3QYAiABKA0SDAoEdGV4dBgDIAEoCSKFAQoOUm9sbG91dE91dGNvbWUSEAoIcmV2aXNpb24YASABKAQSDwoHcHJvYmxlbRgCIAEoCRIMCgRsb2dzGAMgASgJEgwKBHVybHMYBCADKAkSNAoHdm9sdW1lcxgFIAMoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZvbHVtZU91dGNvbWUiJgoPTGlzdEFwcHNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIkAKEExpc3RBcHBzUmVzcG9uc2USLAoMYXBwbGljYXRpb25zGAEgAygLMhYuaHlwZXJjb3JlLnYxLkFwcFN0YXRlIrcBCghBcHBTdGF0ZRIMCgRuYW1lGAEgASgJEhAKCHJldmlzaW9uGAIgASgEEg4KBnN0YXR1cxgDIAEoCRIPCgdwcm9ibGVtGAQgASgJEiwKCHNlcnZpY2VzGAUgAygLMhouaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZRIuCglyZXZpc2lvbnMYBiADKAsyGy5oeXBlcmNvcmUudjEuUmV2aXNpb25TdGF0ZRIMCgR1cmxzGAcgAygJIscCCgxTZXJ2aWNlU3RhdGUSDAoEbmFtZRgBIAEoCRINCgVpbWFnZRgCIAEoCRIQCghyZXBsaWNhcxgDIAEoDRINCgVyZWFkeRgEIAEoDRIUCgx3b3JrbG9hZF9pZHMYBSADKAkSOAoHdm9sdW1lcxgGIAMoCzInLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUuVm9sdW1lc0VudHJ5EkQKDnJlc3RvcmVkX2F0X21zGAcgAygLMiwuaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZS5SZXN0b3JlZEF0TXNFbnRyeRouCgxWb2x1bWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARozChFSZXN0b3JlZEF0TXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAM6AjgBIqgBCg1SZXZpc2lvblN0YXRlEg4KBm51bWJlchgBIAEoBBIVCg1jcmVhdGVkX2F0X21zGAIgASgDEhIKCmNyZWF0ZWRfYnkYAyABKAkSDQoFY2F1c2UYBCABKAkSDgoGc3RhdHVzGAUgASgJEg8KB3Byb2JsZW0YBiABKAkSLAoHY2hhbmdlcxgHIAMoCzIbLmh5cGVyY29yZS52MS5TZXJ2aWNlQ2hhbmdlIocBCglBcHBSZWNvcmQSEAoIcmV2aXNpb24YASABKAkSEwoLaXNfcmVtb3ZpbmcYAiABKAgSFwoPcmVtb3Zlc192b2x1bWVzGAMgASgIEhMKC2J5X21pbm9yaXR5GAQgASgIEhEKCWFkZHJlc3NlcxgFIAMoCRISCgphZG9wdGVkX2lkGAYgASgJIs0BCgtBcHBSZXZpc2lvbhIOCgZudW1iZXIYASABKAQSLgoIc2VydmljZXMYAiADKAsyHC5oeXBlcmNvcmUudjEuU2VydmljZVJlbGVhc2USFQoNY3JlYXRlZF9hdF9tcxgDIAEoAxISCgpjcmVhdGVkX2J5GAQgASgJEg0KBWNhdXNlGAUgASgJEhAKCHByZXZpb3VzGAYgASgJEjIKBmJhY2t1cBgHIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeSJNCg5TZXJ2aWNlUmVsZWFzZRImCgdzZXJ2aWNlGAEgASgLMhUuaHlwZXJjb3JlLnYxLlNlcnZpY2USEwoLcmVwbGljYV9pZHMYAiADKAkilwIKCkFwcFJvbGxvdXQSEAoIcmV2aXNpb24YASABKAkSDQoFcGhhc2UYAiABKAkSDwoHcHJvYmxlbRgDIAEoCRIMCgRsb2dzGAQgASgJEg8KB3NlcnZpbmcYBSABKAkSEwoLc2VydmluZ19pZHMYBiADKAkSFQoNY2hhbmdlZF9hdF9tcxgHIAEoAxIrCgZoYWx0ZWQYCCADKAsyGy5oeXBlcmNvcmUudjEuSGFsdGVkUmVwbGljYRIVCg1jb21wbGV0ZWRfaWRzGAkgAygJEi4KCGZhaWx1cmVzGAogAygLMhwuaHlwZXJjb3JlLnYxLkZhaWxlZFJldmlzaW9uEhgKEHNlcnZpbmdfc2VydmljZXMYCyADKAkiQAoNSGFsdGVkUmVwbGljYRIKCgJpZBgBIAEoCRISCgpnZW5lcmF0aW9uGAIgASgEEg8KB25vZGVfaWQYAyABKAkiMwoORmFpbGVkUmV2aXNpb24SEAoIcmV2aXNpb24YASABKAkSDwoHcHJvYmxlbRgCIAEoCTLNBgoKQXBwU2VydmljZRJDCgZEZXBsb3kSGy5oeXBlcmNvcmUudjEuRGVwbG95UmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJHCghSb2xsYmFjaxIdLmh5cGVyY29yZS52MS5Sb2xsYmFja1JlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESQQoFU2NhbGUSGi5oeXBlcmNvcmUudjEuU2NhbGVSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkgKB1Jlc3RhcnQSHy5oeXBlcmNvcmUudjEuUmVzdGFydEFwcFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESSAoGVXBkYXRlEiAuaHlwZXJjb3JlLnYxLlVwZGF0ZUltYWdlUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJGCgZSZW1vdmUSHi5oeXBlcmNvcmUudjEuUmVtb3ZlQXBwUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJFCgRMaXN0Eh0uaHlwZXJjb3JlLnYxLkxpc3RBcHBzUmVxdWVzdBoeLmh5cGVyY29yZS52MS5MaXN0QXBwc1Jlc3BvbnNlEkkKBkJhY2t1cBIeLmh5cGVyY29yZS52MS5CYWNrdXBBcHBSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkJhY2t1cEFwcFJlc3BvbnNlElgKC0xpc3RCYWNrdXBzEiMuaHlwZXJjb3JlLnYxLkxpc3RBcHBCYWNrdXBzUmVxdWVzdBokLmh5cGVyY29yZS52MS5MaXN0QXBwQmFja3Vwc1Jlc3BvbnNlEkwKB1Jlc3RvcmUSHy5oeXBlcmNvcmUudjEuUmVzdG9yZUFwcFJlcXVlc3QaIC5oeXBlcmNvcmUudjEuUmVzdG9yZUFwcFJlc3BvbnNlElgKC0Fja25vd2xlZGdlEiMuaHlwZXJjb3JlLnYxLkFja25vd2xlZGdlQXBwUmVxdWVzdBokLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZUFwcFJlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster]);
 
 /**
  * What `hypercore deploy` creates from a Compose file.
@@ -100,6 +100,13 @@ export type Service = Message<"hypercore.v1.Service"> & {
    * @generated from field: repeated string external_volumes = 8;
    */
   externalVolumes: string[];
+
+  /**
+   * Set in revisions: the backup settings that the service was deployed with. Its template has those that apply.
+   *
+   * @generated from field: cluster.services.api.BackupPolicy declared_backup = 9;
+   */
+  declaredBackup?: BackupPolicy | undefined;
 };
 
 /**
@@ -188,6 +195,13 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
    * @generated from field: bool dry_run = 2;
    */
   dryRun: boolean;
+
+  /**
+   * Backup settings of the services that declare none. They remain for later revisions; a zero interval removes them.
+   *
+   * @generated from field: cluster.services.api.BackupPolicy backup = 3;
+   */
+  backup?: BackupPolicy | undefined;
 };
 
 /**
@@ -316,6 +330,241 @@ export const RemoveAppRequestSchema: GenMessage<RemoveAppRequest> = /*@__PURE__*
   messageDesc(file_hypercore_v1_app, 9);
 
 /**
+ * @generated from message hypercore.v1.BackupAppRequest
+ */
+export type BackupAppRequest = Message<"hypercore.v1.BackupAppRequest"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+};
+
+/**
+ * Describes the message hypercore.v1.BackupAppRequest.
+ * Use `create(BackupAppRequestSchema)` to create a new message.
+ */
+export const BackupAppRequestSchema: GenMessage<BackupAppRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 10);
+
+/**
+ * @generated from message hypercore.v1.BackupAppResponse
+ */
+export type BackupAppResponse = Message<"hypercore.v1.BackupAppResponse"> & {
+  /**
+   * @generated from field: hypercore.v1.AppMoment moment = 1;
+   */
+  moment?: AppMoment | undefined;
+
+  /**
+   * Directories of nodes to which its services write. No backup has them.
+   *
+   * @generated from field: repeated string folders = 2;
+   */
+  folders: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.BackupAppResponse.
+ * Use `create(BackupAppResponseSchema)` to create a new message.
+ */
+export const BackupAppResponseSchema: GenMessage<BackupAppResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 11);
+
+/**
+ * Backups of an application's volumes as of one time.
+ *
+ * @generated from message hypercore.v1.AppMoment
+ */
+export type AppMoment = Message<"hypercore.v1.AppMoment"> & {
+  /**
+   * @generated from field: int64 at_ms = 1;
+   */
+  atMs: bigint;
+
+  /**
+   * Names of the volumes, and of the nodes that store their backups.
+   *
+   * @generated from field: repeated string volumes = 2;
+   */
+  volumes: string[];
+
+  /**
+   * @generated from field: repeated string nodes = 3;
+   */
+  nodes: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.AppMoment.
+ * Use `create(AppMomentSchema)` to create a new message.
+ */
+export const AppMomentSchema: GenMessage<AppMoment> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 12);
+
+/**
+ * @generated from message hypercore.v1.ListAppBackupsRequest
+ */
+export type ListAppBackupsRequest = Message<"hypercore.v1.ListAppBackupsRequest"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ListAppBackupsRequest.
+ * Use `create(ListAppBackupsRequestSchema)` to create a new message.
+ */
+export const ListAppBackupsRequestSchema: GenMessage<ListAppBackupsRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 13);
+
+/**
+ * @generated from message hypercore.v1.ListAppBackupsResponse
+ */
+export type ListAppBackupsResponse = Message<"hypercore.v1.ListAppBackupsResponse"> & {
+  /**
+   * Oldest first.
+   *
+   * @generated from field: repeated hypercore.v1.AppMoment moments = 1;
+   */
+  moments: AppMoment[];
+};
+
+/**
+ * Describes the message hypercore.v1.ListAppBackupsResponse.
+ * Use `create(ListAppBackupsResponseSchema)` to create a new message.
+ */
+export const ListAppBackupsResponseSchema: GenMessage<ListAppBackupsResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 14);
+
+/**
+ * @generated from message hypercore.v1.RestoreAppRequest
+ */
+export type RestoreAppRequest = Message<"hypercore.v1.RestoreAppRequest"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+
+  /**
+   * Restores the newest moment that is not younger; zero for the newest of all.
+   *
+   * @generated from field: int64 at_ms = 2;
+   */
+  atMs: bigint;
+};
+
+/**
+ * Describes the message hypercore.v1.RestoreAppRequest.
+ * Use `create(RestoreAppRequestSchema)` to create a new message.
+ */
+export const RestoreAppRequestSchema: GenMessage<RestoreAppRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 15);
+
+/**
+ * @generated from message hypercore.v1.RestoreAppResponse
+ */
+export type RestoreAppResponse = Message<"hypercore.v1.RestoreAppResponse"> & {
+  /**
+   * Time of the moment.
+   *
+   * @generated from field: int64 at_ms = 1;
+   */
+  atMs: bigint;
+
+  /**
+   * @generated from field: repeated hypercore.v1.ReplacedVolume volumes = 2;
+   */
+  volumes: ReplacedVolume[];
+
+  /**
+   * Volumes and directories of nodes that the moment does not have.
+   *
+   * @generated from field: repeated string unchanged = 3;
+   */
+  unchanged: string[];
+
+  /**
+   * Why replicas do not serve with the restored data.
+   *
+   * @generated from field: repeated string problems = 4;
+   */
+  problems: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.RestoreAppResponse.
+ * Use `create(RestoreAppResponseSchema)` to create a new message.
+ */
+export const RestoreAppResponseSchema: GenMessage<RestoreAppResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 16);
+
+/**
+ * @generated from message hypercore.v1.ReplacedVolume
+ */
+export type ReplacedVolume = Message<"hypercore.v1.ReplacedVolume"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: string node = 2;
+   */
+  node: string;
+
+  /**
+   * Name of the volume with the replaced data; empty if that was missing.
+   *
+   * @generated from field: string kept_as = 3;
+   */
+  keptAs: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ReplacedVolume.
+ * Use `create(ReplacedVolumeSchema)` to create a new message.
+ */
+export const ReplacedVolumeSchema: GenMessage<ReplacedVolume> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 17);
+
+/**
+ * @generated from message hypercore.v1.AcknowledgeAppRequest
+ */
+export type AcknowledgeAppRequest = Message<"hypercore.v1.AcknowledgeAppRequest"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+};
+
+/**
+ * Describes the message hypercore.v1.AcknowledgeAppRequest.
+ * Use `create(AcknowledgeAppRequestSchema)` to create a new message.
+ */
+export const AcknowledgeAppRequestSchema: GenMessage<AcknowledgeAppRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 18);
+
+/**
+ * @generated from message hypercore.v1.AcknowledgeAppResponse
+ */
+export type AcknowledgeAppResponse = Message<"hypercore.v1.AcknowledgeAppResponse"> & {
+  /**
+   * Names of the volumes whose restore was announced.
+   *
+   * @generated from field: repeated string volumes = 1;
+   */
+  volumes: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.AcknowledgeAppResponse.
+ * Use `create(AcknowledgeAppResponseSchema)` to create a new message.
+ */
+export const AcknowledgeAppResponseSchema: GenMessage<AcknowledgeAppResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 19);
+
+/**
  * @generated from message hypercore.v1.RolloutEvent
  */
 export type RolloutEvent = Message<"hypercore.v1.RolloutEvent"> & {
@@ -354,7 +603,7 @@ export type RolloutEvent = Message<"hypercore.v1.RolloutEvent"> & {
  * Use `create(RolloutEventSchema)` to create a new message.
  */
 export const RolloutEventSchema: GenMessage<RolloutEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 10);
+  messageDesc(file_hypercore_v1_app, 20);
 
 /**
  * Differences between the desired and the current revision.
@@ -394,7 +643,7 @@ export type Plan = Message<"hypercore.v1.Plan"> & {
  * Use `create(PlanSchema)` to create a new message.
  */
 export const PlanSchema: GenMessage<Plan> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 11);
+  messageDesc(file_hypercore_v1_app, 21);
 
 /**
  * @generated from message hypercore.v1.ServiceChange
@@ -406,7 +655,7 @@ export type ServiceChange = Message<"hypercore.v1.ServiceChange"> & {
   service: string;
 
   /**
-   * "create", "update", "scale", "restart", "remove" or "keep".
+   * "create", "update", "scale", "configure" (only its backup settings change), "restart", "remove" or "keep".
    *
    * @generated from field: string action = 2;
    */
@@ -423,7 +672,7 @@ export type ServiceChange = Message<"hypercore.v1.ServiceChange"> & {
  * Use `create(ServiceChangeSchema)` to create a new message.
  */
 export const ServiceChangeSchema: GenMessage<ServiceChange> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 12);
+  messageDesc(file_hypercore_v1_app, 22);
 
 /**
  * A changed setting. Values of environment variables are not included.
@@ -452,7 +701,7 @@ export type FieldChange = Message<"hypercore.v1.FieldChange"> & {
  * Use `create(FieldChangeSchema)` to create a new message.
  */
 export const FieldChangeSchema: GenMessage<FieldChange> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 13);
+  messageDesc(file_hypercore_v1_app, 23);
 
 /**
  * @generated from message hypercore.v1.RolloutStep
@@ -481,7 +730,7 @@ export type RolloutStep = Message<"hypercore.v1.RolloutStep"> & {
  * Use `create(RolloutStepSchema)` to create a new message.
  */
 export const RolloutStepSchema: GenMessage<RolloutStep> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 14);
+  messageDesc(file_hypercore_v1_app, 24);
 
 /**
  * @generated from message hypercore.v1.RolloutOutcome
@@ -526,7 +775,7 @@ export type RolloutOutcome = Message<"hypercore.v1.RolloutOutcome"> & {
  * Use `create(RolloutOutcomeSchema)` to create a new message.
  */
 export const RolloutOutcomeSchema: GenMessage<RolloutOutcome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 15);
+  messageDesc(file_hypercore_v1_app, 25);
 
 /**
  * @generated from message hypercore.v1.ListAppsRequest
@@ -545,7 +794,7 @@ export type ListAppsRequest = Message<"hypercore.v1.ListAppsRequest"> & {
  * Use `create(ListAppsRequestSchema)` to create a new message.
  */
 export const ListAppsRequestSchema: GenMessage<ListAppsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 16);
+  messageDesc(file_hypercore_v1_app, 26);
 
 /**
  * @generated from message hypercore.v1.ListAppsResponse
@@ -562,7 +811,7 @@ export type ListAppsResponse = Message<"hypercore.v1.ListAppsResponse"> & {
  * Use `create(ListAppsResponseSchema)` to create a new message.
  */
 export const ListAppsResponseSchema: GenMessage<ListAppsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 17);
+  messageDesc(file_hypercore_v1_app, 27);
 
 /**
  * @generated from message hypercore.v1.AppState
@@ -617,7 +866,7 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
  * Use `create(AppStateSchema)` to create a new message.
  */
 export const AppStateSchema: GenMessage<AppState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 18);
+  messageDesc(file_hypercore_v1_app, 28);
 
 /**
  * @generated from message hypercore.v1.ServiceState
@@ -670,7 +919,7 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
  * Use `create(ServiceStateSchema)` to create a new message.
  */
 export const ServiceStateSchema: GenMessage<ServiceState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 19);
+  messageDesc(file_hypercore_v1_app, 29);
 
 /**
  * @generated from message hypercore.v1.RevisionState
@@ -721,7 +970,7 @@ export type RevisionState = Message<"hypercore.v1.RevisionState"> & {
  * Use `create(RevisionStateSchema)` to create a new message.
  */
 export const RevisionStateSchema: GenMessage<RevisionState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 20);
+  messageDesc(file_hypercore_v1_app, 30);
 
 /**
  * Record "app/NAME", written by each change. Removed with the application.
@@ -775,7 +1024,7 @@ export type AppRecord = Message<"hypercore.v1.AppRecord"> & {
  * Use `create(AppRecordSchema)` to create a new message.
  */
 export const AppRecordSchema: GenMessage<AppRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 21);
+  messageDesc(file_hypercore_v1_app, 31);
 
 /**
  * Record "app-revision/NAME/NUMBER-RANDOM"; sealed, because environment variables can be secrets. Never
@@ -817,6 +1066,13 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
    * @generated from field: string previous = 6;
    */
   previous: string;
+
+  /**
+   * Backup settings of the services that declare none.
+   *
+   * @generated from field: cluster.services.api.BackupPolicy backup = 7;
+   */
+  backup?: BackupPolicy | undefined;
 };
 
 /**
@@ -824,7 +1080,7 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
  * Use `create(AppRevisionSchema)` to create a new message.
  */
 export const AppRevisionSchema: GenMessage<AppRevision> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 22);
+  messageDesc(file_hypercore_v1_app, 32);
 
 /**
  * @generated from message hypercore.v1.ServiceRelease
@@ -848,7 +1104,7 @@ export type ServiceRelease = Message<"hypercore.v1.ServiceRelease"> & {
  * Use `create(ServiceReleaseSchema)` to create a new message.
  */
 export const ServiceReleaseSchema: GenMessage<ServiceRelease> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 23);
+  messageDesc(file_hypercore_v1_app, 33);
 
 /**
  * Record "app-rollout/NAME", written by the application's controller. Not sealed, because every node reads it at each change.
@@ -933,7 +1189,7 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
  * Use `create(AppRolloutSchema)` to create a new message.
  */
 export const AppRolloutSchema: GenMessage<AppRollout> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 24);
+  messageDesc(file_hypercore_v1_app, 34);
 
 /**
  * @generated from message hypercore.v1.HaltedReplica
@@ -962,7 +1218,7 @@ export type HaltedReplica = Message<"hypercore.v1.HaltedReplica"> & {
  * Use `create(HaltedReplicaSchema)` to create a new message.
  */
 export const HaltedReplicaSchema: GenMessage<HaltedReplica> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 25);
+  messageDesc(file_hypercore_v1_app, 35);
 
 /**
  * @generated from message hypercore.v1.FailedRevision
@@ -984,7 +1240,7 @@ export type FailedRevision = Message<"hypercore.v1.FailedRevision"> & {
  * Use `create(FailedRevisionSchema)` to create a new message.
  */
 export const FailedRevisionSchema: GenMessage<FailedRevision> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 26);
+  messageDesc(file_hypercore_v1_app, 36);
 
 /**
  * Applications: services that are deployed, updated and removed together. Implemented in agent/apps/.
@@ -1057,6 +1313,46 @@ export const AppService: GenService<{
     methodKind: "unary";
     input: typeof ListAppsRequestSchema;
     output: typeof ListAppsResponseSchema;
+  },
+  /**
+   * Backs up all volumes of an application as of one moment. Returns when the backup is complete.
+   *
+   * @generated from rpc hypercore.v1.AppService.Backup
+   */
+  backup: {
+    methodKind: "unary";
+    input: typeof BackupAppRequestSchema;
+    output: typeof BackupAppResponseSchema;
+  },
+  /**
+   * Returns the moments to which an application can be restored.
+   *
+   * @generated from rpc hypercore.v1.AppService.ListBackups
+   */
+  listBackups: {
+    methodKind: "unary";
+    input: typeof ListAppBackupsRequestSchema;
+    output: typeof ListAppBackupsResponseSchema;
+  },
+  /**
+   * Puts the volumes of an application back to a moment: all of them, or none. The replaced data is kept in new volumes.
+   *
+   * @generated from rpc hypercore.v1.AppService.Restore
+   */
+  restore: {
+    methodKind: "unary";
+    input: typeof RestoreAppRequestSchema;
+    output: typeof RestoreAppResponseSchema;
+  },
+  /**
+   * Ends the announcements that volumes of an application were restored.
+   *
+   * @generated from rpc hypercore.v1.AppService.Acknowledge
+   */
+  acknowledge: {
+    methodKind: "unary";
+    input: typeof AcknowledgeAppRequestSchema;
+    output: typeof AcknowledgeAppResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_app, 0);

@@ -1,0 +1,196 @@
+import { RuntimeError, type RuntimeErrorCode } from "../../runtime/errors.ts";
+import type { BackupRecords } from "../backups/backup_records.ts";
+import type { Backups } from "../backups/backups.ts";
+import type { InPlaceRestores } from "../backups/in_place_restores.ts";
+import { type Moment, momentsOf } from "../backups/moments.ts";
+import type { VolumeRepositories } from "../backups/volume_repositories.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import type { OnBehalf } from "../peer/on_behalf.ts";
+import type { RecordSync } from "../records/record_sync.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import type { Registers } from "../volumes/registers.ts";
+import { writtenFolders } from "../workloads/folders.ts";
+import type { AppClaims } from "./app_claims.ts";
+import type { AppStore } from "./app_store.ts";
+import type { AppVolumes, UsedVolume } from "./app_volumes.ts";
+
+/** Dependencies of {@linkcode AppBackups}. */
+export interface AppBackupsParts {
+  nodeId: string;
+  recordSync: Pick<RecordSync, "catchUpAll">;
+  store: Pick<AppStore, "record" | "rollout" | "releases">;
+  appVolumes: Pick<AppVolumes, "used">;
+  claims: Pick<AppClaims, "take">;
+  core: Pick<ClusterCore, "unreachable">;
+  backups: Pick<Backups, "lead">;
+  inPlace: Pick<InPlaceRestores, "lead">;
+  repositories: Pick<VolumeRepositories, "catalogs">;
+  backupRecords: Pick<BackupRecords, "places">;
+  registers: Pick<Registers, "records" | "read">;
+  volumes: Pick<NodeVolumes, "restores">;
+}
+
+/** Result of a restore of an application. */
+export interface AppRestore {
+  /** Time of the data, milliseconds since the epoch. */
+  atMs: number;
+  /** `keptAs` is the name of the volume with the replaced data; empty if there was none. */
+  volumes: { name: string; node: string; keptAs: string }[];
+  /** Volumes and folders of nodes that the moment does not have. */
+  unchanged: string[];
+  /** Why replicas do not serve afterwards. */
+  problems: string[];
+}
+
+/** Backs up and restores all volumes of an application as of one moment. All methods throw `not-found` for an unknown application. */
+export class AppBackups {
+  readonly #parts: AppBackupsParts;
+
+  constructor(parts: AppBackupsParts) {
+    this.#parts = parts;
+  }
+
+  /** Makes a backup now. Returns its moment with the names of the volumes, and the folders of nodes, which no backup has. */
+  async backUp(name: string, signal: AbortSignal): Promise<Moment & { folders: string[] }> {
+    const action = `back up "${name}"`;
+    const volumes = this.#reachable(name, action);
+    const { atMs, nodes } = await this.#parts.backups.lead({ volumes, isWhole: true }, { signal });
+    // The holders have written where the backups are, which the next command may ask this node.
+    const holders = new Set(volumes.map(({ nodeId }) => nodeId).filter((id) => id !== this.#parts.nodeId));
+    await Promise.all(Array.from(holders, (id) => this.#parts.recordSync.catchUpAll(id)));
+    return {
+      atMs,
+      nodes: nodes.sort(),
+      volumes: volumes.map(({ name }) => name),
+      folders: this.#folders(name),
+    };
+  }
+
+  /** Returns the moments with the names of their volumes, oldest first. Throws `unavailable` if no backup of a volume can be reached. */
+  async list(name: string, signal: AbortSignal): Promise<Moment[]> {
+    return await this.#moments(this.#volumes(name), { action: `list the backups of "${name}"`, signal });
+  }
+
+  /**
+   * Puts the volumes back to the newest moment up to `atMs`, in milliseconds since the epoch. Throws `not-found` if there is none,
+   * `precondition` during a rollout, and `unavailable` if a node that it needs is unreachable.
+   */
+  async restore(
+    name: string,
+    { atMs = Infinity, ...options }: OnBehalf & { atMs?: number; signal: AbortSignal },
+  ): Promise<AppRestore> {
+    const { store, claims, inPlace } = this.#parts;
+    const { signal } = options;
+    const action = `restore "${name}"`;
+    const claim = await claims.take(name, { action, ...options });
+    try {
+      const all = this.#reachable(name, action);
+      const [record, rollout] = [store.record(name)!, store.rollout(name)?.value];
+      if (record.isRemoving) throw refusal(action, "precondition", "it is being removed");
+      if (rollout?.revision !== record.revision || rollout.phase === "rolling") {
+        throw refusal(action, "precondition", "a rollout is in progress; repeat this when it has ended");
+      }
+      const moments = await this.#moments(all, { action, signal });
+      const moment = moments.findLast((each) => each.atMs <= atMs);
+      if (moment === undefined) throw refusal(action, "not-found", noMoment(name, moments.at(0)));
+      const chosen = all.filter(({ name }) => moment.volumes.includes(name));
+      const holders = Object.fromEntries(chosen.map(({ id, nodeId }) => [id, nodeId]));
+      const { keptAs, problems } = await inPlace.lead(holders, { atMs: moment.atMs, signal });
+      await this.#read(chosen);
+      return {
+        atMs: moment.atMs,
+        volumes: chosen.map(({ name, nodeName }) => ({ name, node: nodeName, keptAs: keptAs[name] })),
+        unchanged: [
+          ...all.filter((each) => !chosen.includes(each)).map(({ name }) => name),
+          ...this.#folders(name),
+        ],
+        problems,
+      };
+    } finally {
+      await claim.release();
+    }
+  }
+
+  /** Ends the announcements of restores. Returns the names of the volumes that had one. */
+  async acknowledge(name: string): Promise<string[]> {
+    const restored = (await this.#read(this.#volumes(name))).filter(({ restoredAtMs }) => restoredAtMs > 0);
+    for (const register of restored) await this.#parts.volumes.restores.acknowledge(register);
+    return restored.map(({ name }) => name);
+  }
+
+  /** Returns the current values of the registers, so that this node does not show older ones until their records arrive. */
+  #read(volumes: readonly UsedVolume[]) {
+    const { registers } = this.#parts;
+    const known = volumes.flatMap(({ id }) => registers.records.get(id) ?? []);
+    return Promise.all(known.map(async (register) => (await registers.read(register)).value));
+  }
+
+  async #moments(
+    volumes: readonly UsedVolume[],
+    { action, signal }: { action: string; signal: AbortSignal },
+  ): Promise<Moment[]> {
+    const { repositories, backupRecords } = this.#parts;
+    const hasPlans = volumes.some(({ plan }) => plan !== undefined);
+    const histories = await Promise.all(volumes.map(async ({ id, name, createdAtMs, plan }) => {
+      const catalogs = await repositories.catalogs(id, signal);
+      const places = backupRecords.places(id).map(({ nodeName }) => `"${nodeName}"`).join(" and ");
+      if (catalogs.length === 0 && places !== "") {
+        const reason = `the backups of volume "${name}" are on ${places}, which cannot be reached`;
+        throw refusal(action, "unavailable", reason);
+      }
+      const backups = catalogs.flatMap(({ place, catalog }) =>
+        catalog.backups.map(({ atMs, volumes }) => ({ atMs: Number(atMs), volumes, node: place.nodeName }))
+      );
+      return { id, createdAtMs, isRequired: plan !== undefined || !hasPlans, backups };
+    }));
+    return momentsOf(histories).map((moment) => ({
+      ...moment,
+      volumes: volumes.filter(({ id }) => moment.volumes.includes(id)).map(({ name }) => name),
+    }));
+  }
+
+  #volumes(name: string): UsedVolume[] {
+    const { store, appVolumes } = this.#parts;
+    if (store.record(name) !== undefined) return appVolumes.used(name);
+    throw new RuntimeError("not-found", `Cannot find application "${name.slice(0, 64)}": none has this name`);
+  }
+
+  /** Returns the volumes of an application. Throws if it has none, or if it is not certain that each is on one reachable node. */
+  #reachable(application: string, action: string): UsedVolume[] {
+    const volumes = this.#volumes(application);
+    if (volumes.length === 0) throw refusal(action, "precondition", "it has no volumes");
+    for (const { id, name, nodeId, nodeName } of volumes) {
+      if (volumes.some((other) => other.name === name && other.id !== id)) {
+        throw refusal(
+          action,
+          "precondition",
+          `two nodes have a volume "${name}"; remove one with volume remove --node`,
+        );
+      }
+      if (this.#parts.core.unreachable([nodeId]).length > 0) {
+        throw refusal(action, "unavailable", `node "${nodeName}" with volume "${name}" is unreachable`);
+      }
+    }
+    return volumes;
+  }
+
+  #folders(name: string): string[] {
+    return [
+      ...new Set(
+        this.#parts.store.releases(name).flatMap(({ service }) => writtenFolders(service!.template!)),
+      ),
+    ];
+  }
+}
+
+function noMoment(name: string, oldest: Moment | undefined): string {
+  return oldest === undefined
+    ? `it has no backup of its volumes at one moment; "hypercore backup ${name}" makes one`
+    : `its oldest backup is of ${
+      new Date(oldest.atMs).toISOString()
+    }; "hypercore backups ${name}" lists them`;
+}
+
+function refusal(action: string, code: RuntimeErrorCode, reason: string): RuntimeError {
+  return new RuntimeError(code, `Cannot ${action}: ${reason}`);
+}
