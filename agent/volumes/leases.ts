@@ -15,7 +15,7 @@ export const LEASE_MS = 25_000;
 /** Duration of the lease that an agent takes before it stops, so that a restart or upgrade ends no workload, milliseconds. */
 const RESTART_LEASE_MS = 120_000;
 /** Interval of renewals, and the time before the end of a lease at which the agent stops its workloads, as fractions of the lease. */
-const [RENEW_SHARE, STOP_SHARE] = [1 / 5, 1 / 8];
+const [RENEW_SHARE, STOP_SHARE] = [1 / 4, 1 / 8];
 /** Interval at which deadlines are checked and failed renewals are repeated, milliseconds. */
 const TICK_MS = 500;
 

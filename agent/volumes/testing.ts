@@ -57,6 +57,8 @@ export async function volumeScene() {
   const disks = new Map<string, MemoryMeasures>();
   const away = new Set<string>();
   const calls: string[] = [];
+  /** Sizes of the requests and responses of all calls, bytes. */
+  const messageBytes: number[] = [];
   const reaches = (from: string, to: string) =>
     nodes.has(to) && (from === to || !(away.has(from) || away.has(to)));
   const network = (from: string) => ({
@@ -68,7 +70,13 @@ export async function volumeScene() {
           const context = { values: { get: () => ({ nodeId: from }) } };
           const { input, output } = RegisterService.method[method];
           const handle = nodes.get(to)!.registers.service()[method];
-          return transmit(output, await handle(transmit(input, request) as never, context as never));
+          const asked = transmit(input, request);
+          const answer = transmit(output, await handle(asked as never, context as never));
+          messageBytes.push(
+            toBinary<DescMessage>(input, asked).length,
+            toBinary<DescMessage>(output, answer).length,
+          );
+          return answer;
         },
       }),
   } as Pick<PeerNetwork, "client">);
@@ -139,6 +147,7 @@ export async function volumeScene() {
     disks,
     away,
     calls,
+    messageBytes,
     open,
     start,
     stop,

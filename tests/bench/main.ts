@@ -20,6 +20,7 @@ import { relayBench } from "./relay.ts";
 import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
 import { standbyBench } from "./standby.ts";
+import { volumesBench } from "./volumes.ts";
 import { wakeBench } from "./wake.ts";
 
 const BENCHES = {
@@ -48,6 +49,7 @@ const BENCHES = {
   dns: { title: "Names of workloads", run: dnsBench },
   cluster: { title: "Cluster", run: clusterBench },
   detection: { title: "Failure detection, simulated", run: () => Promise.resolve(detectionBench()) },
+  volumes: { title: "Idle volumes, simulated", run: volumesBench },
   join: { title: "Joins and idle nodes", run: joinBench },
   scale: { title: "Large clusters, simulated", run: () => Promise.resolve(clusterScaleBench()) },
 };

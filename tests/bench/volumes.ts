@@ -1,0 +1,66 @@
+import { setTimeout } from "node:timers/promises";
+import { LEASE_MS } from "../../agent/volumes/leases.ts";
+import { volumeScene } from "../../agent/volumes/testing.ts";
+import { ClusterWorld } from "../sim/cluster_world.ts";
+import { until } from "../support/until.ts";
+
+const VOLUMES = 1_000;
+/** What a call between two agents sends besides its messages, in both directions, bytes. Counted on a loopback interface: ten packets. */
+const CALL_BYTES = 778;
+/** IP and UDP headers and the encryption of a gossip packet, bytes. */
+const PACKET_BYTES = 28 + 29;
+/** Time after which the simulated nodes' buffers of events are full, and the time for which their gossip is measured, milliseconds. */
+const [WARM_UP_MS, GOSSIP_MS] = [1_800_000, 600_000];
+const LEASES = 2;
+
+/** Measures what idle nodes send if each holds 1,000 volumes, compared with their simulated gossip. Returns Markdown. */
+export async function volumesBench(): Promise<string> {
+  const rows = [];
+  for (const nodes of [3, 5]) {
+    const gossip = gossipRate(nodes);
+    const cells = (await volumeRates(nodes)).map((rate) =>
+      `${rate.toFixed(0)} (${(100 * rate / gossip).toFixed(1)} %)`
+    );
+    rows.push(`| ${nodes} | ${gossip.toFixed(0)} | ${cells.join(" | ")} |`);
+  }
+  return [
+    "| nodes | gossip of a node, B/s | 1,000 volumes add | if all are leased |",
+    "|---|---|---|---|",
+    ...rows,
+  ].join("\n");
+}
+
+/** Returns the bytes that an idle node sends per second. */
+function gossipRate(nodes: number): number {
+  const world = new ClusterWorld({ seed: 1, nodes, profile: "hypercore" });
+  const { gossip, gossip: { network } } = world;
+  const sent = () => network.bytes + network.packets * PACKET_BYTES + network.streamBytes;
+  world.startKnown();
+  gossip.advance(WARM_UP_MS);
+  const before = sent();
+  gossip.advance(WARM_UP_MS + GOSSIP_MS);
+  return (sent() - before) / nodes / (GOSSIP_MS / 1_000);
+}
+
+/** Returns the bytes per second that the volumes of one holder cause on all nodes: without leases, and with them. */
+async function volumeRates(nodes: number): Promise<number[]> {
+  await using at = await volumeScene();
+  for (let i = 2; i <= nodes; i++) await at.start(`n${i}`);
+  const names = Array.from({ length: VOLUMES }, (_, i) => `v${i}`);
+  const user = { id: "db", volumes: names, mayFailOver: false, isRunning: true };
+  const { volumes, registers } = await at.start("n1", { leaseMs: LEASE_MS, users: () => [user] });
+  const mounts = names.map((name) => ({ type: "volume", name, target: "/data", isReadOnly: false } as const));
+  const rate = async () => {
+    await setTimeout(LEASE_MS / 2); // the voters still send the stamps of the last changes
+    at.messageBytes.length = 0;
+    await setTimeout(LEASES * LEASE_MS);
+    const bytes = at.messageBytes.reduce((sum, size) => sum + size + CALL_BYTES / 2, 0);
+    return bytes / (LEASES * LEASE_MS / 1_000);
+  };
+  await volumes.acquire(mounts);
+  const unleased = await rate();
+  user.mayFailOver = true;
+  await volumes.requireCurrent(mounts);
+  await until("all are leased", () => registers.records.registers().every(({ leaseMs }) => leaseMs > 0));
+  return [unleased, await rate()];
+}
