@@ -492,6 +492,8 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
       assert.deepEqual(ids.flatMap((id, i) => agents[i].shimPids(id)), []);
       await Promise.all(agents.map((agent) => agent.run()));
       await isBack();
+      for (const id of ids) await n1.ok("stop", id, "--grace", "0");
+      for (const id of ids) await gone(id);
     },
   );
 
@@ -511,6 +513,7 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
   );
 
   await step(test, "a machine that shuts down hands its replicas over, and no request fails", async () => {
+    await n1.spawn("--image", "test/web:1", "--node", "n3");
     const setSystemState = await fakeSystemd(n3, stack);
     await n3.end("SIGTERM");
     await n3.run();
