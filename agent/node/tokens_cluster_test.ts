@@ -52,7 +52,7 @@ const OPERATE = words(`
   ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
   ScheduleService/Create
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set
-  VolumeService/Export VolumeService/Import VolumeService/Remove
+  VolumeService/Acknowledge VolumeService/Export VolumeService/Import VolumeService/Remove
   WorkloadService/Attach WorkloadService/Exec WorkloadService/Restart WorkloadService/Spawn WorkloadService/StreamLogs
 `);
 
