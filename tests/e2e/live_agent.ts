@@ -30,6 +30,8 @@ export interface LiveAgentOptions {
   dataDir?: string;
   /** The agent's own directory, which its disposal removes; a new one by default. */
   dir?: string;
+  /** File to which the agent's log is appended; by default within the agent's own directory. */
+  logFile?: string;
   /** Namespace of containerd; a random one by default. */
   namespace?: string;
   /** Host to run on, which the caller disposes; a new one by default. */
@@ -68,6 +70,8 @@ export class LiveAgent implements AsyncDisposable {
   readonly dataDir: string;
   readonly namespace: string;
   readonly name: string;
+  /** Path of the agent's log. */
+  readonly logFile: string;
   /** Additional flags of `hypercore agent`; changes apply from the next start. */
   flags: readonly string[];
   /** Directory with another containerd; changes apply from the next start. */
@@ -88,6 +92,7 @@ export class LiveAgent implements AsyncDisposable {
     this.#ownsHost = options.host === undefined;
     this.stateDir = `${dir}/state`;
     this.dataDir = options.dataDir ?? `${dir}/data`;
+    this.logFile = options.logFile ?? `${dir}/agent.log`;
     this.flags = options.flags ?? [];
     this.containerdDir = options.containerdDir;
     this.#isUrgent = options.isUrgent ?? false;
@@ -112,13 +117,10 @@ export class LiveAgent implements AsyncDisposable {
   /** Creates the environment; {@linkcode run} starts the agent. */
   static async prepare(options: LiveAgentOptions = {}): Promise<LiveAgent> {
     const dir = options.dir ?? await makeStateDir("hc-live-");
-    await Deno.writeTextFile(`${dir}/agent.log`, ""); // so that tests can read it before the agent writes
-    return new LiveAgent(options.host ?? await TestHost.create(), dir, options);
-  }
-
-  /** Path of the agent's log. */
-  get logFile(): string {
-    return `${this.dir}/agent.log`;
+    const agent = new LiveAgent(options.host ?? await TestHost.create(), dir, options);
+    // So that tests can read it before the agent writes.
+    await Deno.writeTextFile(agent.logFile, "", { append: options.logFile !== undefined });
+    return agent;
   }
 
   /** Command line of `hypercore agent` in this environment. */

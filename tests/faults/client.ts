@@ -31,13 +31,13 @@ export function call(agent: LiveAgent, method: string, body: unknown): Asked {
  * Returns the request of an API call that responds with a stream. Its framed message is written to a file for
  * curl.
  */
-export async function streamCall(agent: LiveAgent, method: string, body: unknown): Promise<Asked> {
+export function streamCall(agent: LiveAgent, method: string, body: unknown): Asked {
   const message = new TextEncoder().encode(JSON.stringify(body));
   const frame = new Uint8Array(5 + message.length);
   new DataView(frame.buffer).setUint32(1, message.length);
   frame.set(message, 5);
   const file = `${agent.dir}/${crypto.randomUUID()}.request`;
-  await Deno.writeFile(file, frame);
+  Deno.writeFileSync(file, frame);
   return [...headers(agent, "application/connect+json"), "--data-binary", `@${file}`, url(method)];
 }
 

@@ -1,61 +1,74 @@
-import { type LiveAgent } from "../e2e/live_agent.ts";
+import type { LiveAgent } from "../e2e/live_agent.ts";
 import { killAndWait } from "../e2e/processes.ts";
-import { LiveCluster } from "../e2e/live_cluster.ts";
 import { residueOf } from "../e2e/residue.ts";
 import { busyboxImage } from "../support/images.ts";
 import { until } from "../support/until.ts";
 import { type Answer, ask, call, page, streamCall } from "./client.ts";
+import { databaseLayers } from "./database_image.ts";
+import { Databases } from "./databases.ts";
+import { allEnded, IMAGE, Machines } from "./machines.ts";
 import { type Listed, type Model, nodeName, type NodeView, type Observation, type Page } from "./model.ts";
-import { type Action, NODES } from "./schedule.ts";
+import type { Action, Size } from "./schedule.ts";
 
 const CLUSTER = "cluster.services.api.ClusterService";
 /** Time that a moved workload must run on its new node, milliseconds. Short, so that a round has many moves. */
 const MIN_UPTIME_MS = 1_000;
 const ADMIN = "hypercore.v1.ClusterAdminService";
-const IMAGE = "test/faults:1";
 const KEY_LABEL = "test-workload";
 /** Timeout of requests that only read, seconds. */
 const READ_S = 10;
 /** Timeout of calls that change the cluster, seconds: a node that they need may be paused. */
 const CHANGE_S = 60;
+/** Interval at which a full disk is filled again, milliseconds. */
+const REFILL_MS = 2_000;
 
 /**
  * Program of each workload: serves its key and two random values, one that stays with the disk and one per
  * start.
  */
 const SERVE = `#!/bin/sh
-[ -e /www/disk ] || cat /proc/sys/kernel/random/uuid >/www/disk
+[ -s /www/disk ] || cat /proc/sys/kernel/random/uuid >/www/disk
 echo "$KEY $(cat /www/disk) $(cat /proc/sys/kernel/random/uuid)" >/www/index.html
 exec /bin/start
 `;
 
-/** Five agents on one Ethernet, on which client calls and faults are performed. */
+/** Options of {@linkcode Lab.start}. */
+export interface LabOptions {
+  size: Size;
+  /** Directory for logs and histories. */
+  dir: string;
+  log: (text: string) => void;
+}
+
+/** A cluster with workloads and databases, on which operations and faults are performed. */
 export class Lab implements AsyncDisposable {
+  readonly databases: Databases;
+  readonly #machines: Machines;
   readonly #log: (text: string) => void;
   /** Failed spawns and stops to retry after the round, by workload key. */
   readonly #open = new Map<string, Action & { kind: "spawn" | "stop" }>();
-  readonly #down = new Set<LiveAgent>();
+  /** Indexes of the nodes whose agent is down or starting. */
+  readonly #down = new Set<number>();
 
-  private constructor(readonly cluster: LiveCluster, readonly model: Model, log: (text: string) => void) {
+  private constructor(machines: Machines, readonly model: Model, { size, dir, log }: LabOptions) {
+    this.#machines = machines;
     this.#log = log;
+    this.databases = new Databases(machines, { count: size.databases, dir, log });
   }
 
-  static async start(model: Model, log: (text: string) => void): Promise<Lab> {
-    const cluster = await LiveCluster.start(NODES, {
-      flags: ["--profile", "lan", "--respawn-on-node-failure"],
-      isUrgent: true,
+  static async start(model: Model, options: LabOptions): Promise<Lab> {
+    const image = busyboxImage({
+      layers: [{ "bin/serve": { content: SERVE, mode: 0o755 } }, ...await databaseLayers()],
+      config: { Cmd: ["/bin/serve"] },
+      compression: "none",
     });
-    try {
-      const image = busyboxImage({
-        layers: [{ "bin/serve": { content: SERVE, mode: 0o755 } }],
-        config: { Cmd: ["/bin/serve"] },
-      });
-      for (const agent of cluster.agents) await agent.load(image, IMAGE);
-      return new Lab(cluster, model, log);
-    } catch (error) {
-      await cluster[Symbol.asyncDispose]();
-      throw error;
-    }
+    const machines = await Machines.start({ count: options.size.nodes, image, logDir: options.dir });
+    return new Lab(machines, model, options);
+  }
+
+  /** Reports whether an action can be performed: the workload that it refers to must exist. */
+  canDo(action: Action): boolean {
+    return action.kind === "spawn" || !("workload" in action) || this.#id(action.workload) !== undefined;
   }
 
   /** Performs an action and waits for its end. Returns the outcome for the timeline. */
@@ -85,20 +98,28 @@ export class Lab implements AsyncDisposable {
       case "kill-shim":
         return await this.#kill(action);
       case "kill-containerd":
-        return await this.#killContainerd(this.cluster.agents[action.node]);
+        return await this.#killContainerd(action.node);
       case "kill-agent":
-      case "kill-machine":
+      case "stop-agent":
       case "pause-agent":
         return await this.#takeDown(action);
+      case "fill-disk":
+        return await this.#fillDisk(action);
+      case "power-off":
+        return await this.#powerOff(action);
+      case "reinstall":
+        return await this.#reinstall(action);
       case "cut":
         return await this.#cut(action);
+      default:
+        return await this.databases.perform(action);
     }
   }
 
   /** Waits until every agent is ready, and uncordons all nodes. */
   async uncordon(): Promise<void> {
-    await Promise.all(this.cluster.agents.map(async (agent, i) => {
-      await this.cluster.until(`${agent.name} is ready`, () => agent.isReady());
+    await Promise.all(this.#machines.agents.map(async (agent, i) => {
+      await until(`${agent.name} is ready`, () => agent.isReady());
       await this.#call(i, `${ADMIN}/Cordon`, { node: agent.name, cordoned: false });
     }));
   }
@@ -113,13 +134,15 @@ export class Lab implements AsyncDisposable {
 
   /** Returns each node's view of the cluster, and the running copies of each workload. */
   async observe(): Promise<Observation> {
-    const { agents } = this.cluster;
+    const { agents } = this.#machines;
     const ids = [...this.model.wanted.values()].map(({ id }) => id);
     const copies = new Map<string, string[]>();
     for (const agent of agents) {
       for (const id of new Set(agent.shimIds())) copies.set(id, [...copies.get(id) ?? [], agent.name]);
     }
-    return { copies, views: await Promise.all(agents.map((agent) => view(agent, ids))) };
+    const others = this.databases.ids;
+    for (const id of others) copies.delete(id);
+    return { copies, views: await Promise.all(agents.map((agent) => view(agent, { ids, others }))) };
   }
 
   /** Stops every workload. */
@@ -136,7 +159,7 @@ export class Lab implements AsyncDisposable {
    */
   async residue(): Promise<Record<string, string>> {
     const ids = [...this.model.stopped.values()];
-    const all = await Promise.all(this.cluster.agents.map(async (agent) => {
+    const all = await Promise.all(this.#machines.agents.map(async (agent) => {
       const { agentFds: _, containerdFds: __, snapshots, ...rest } = await residueOf(agent, ids);
       // The disks of replaced copies are kept for a day, by design.
       const others = [snapshots].flat().filter((name) => !String(name).startsWith("hypercore-kept-"));
@@ -147,12 +170,12 @@ export class Lab implements AsyncDisposable {
 
   /** Returns a workload's page through a node's proxy, or the status and body of another response. */
   async page(node: number, id: string): Promise<Page | string> {
-    const [answer] = await ask(this.cluster.agents[node], [page(id)], READ_S);
-    return pageOf(answer);
+    return pageOf(await this.#machines.ask(node, () => page(id), READ_S));
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.cluster[Symbol.asyncDispose]();
+    await using _machines = this.#machines;
+    await this.databases[Symbol.asyncDispose]();
   }
 
   async #spawn(action: Action & { kind: "spawn" }): Promise<string> {
@@ -167,9 +190,8 @@ export class Lab implements AsyncDisposable {
       name,
       requestId: isRetryable ? key : "",
     };
-    const [{ status, text }] = await ask(this.cluster.agents[via], [
-      call(this.cluster.agents[via], `${CLUSTER}/Spawn`, request),
-    ], CHANGE_S);
+    const spawn = (agent: LiveAgent) => call(agent, `${CLUSTER}/Spawn`, request);
+    const { status, text } = await this.#machines.ask(via, spawn, CHANGE_S);
     if (status === 200) {
       const { id, node } = JSON.parse(text);
       this.model.spawned(key, id);
@@ -185,7 +207,7 @@ export class Lab implements AsyncDisposable {
   }
 
   async #stop(action: Action & { kind: "stop" }): Promise<string> {
-    const id = this.#id(action.workload);
+    const id = this.#id(action.workload)!;
     this.model.stopping(action.workload);
     const outcome = await this.#call(action.via, `${CLUSTER}/Stop`, { id });
     if (!outcome.startsWith("200")) this.#open.set(action.workload, action);
@@ -194,7 +216,7 @@ export class Lab implements AsyncDisposable {
 
   async #stopAgain(key: string): Promise<string> {
     const id = this.model.stopped.get(key)!;
-    const runs = () => this.cluster.agents.some((agent) => agent.shimPids(id).length > 0);
+    const runs = () => this.#machines.agents.some((agent) => agent.shimPids(id).length > 0);
     // Right after a partition, n1 may not know the workload yet.
     const outcome = await until(`n1 knows ${id}, or it has ended`, async () => {
       const outcome = await this.#call(0, `${CLUSTER}/Stop`, { id });
@@ -205,25 +227,20 @@ export class Lab implements AsyncDisposable {
   }
 
   async #call(via: number, method: string, body: unknown): Promise<string> {
-    const agent = this.cluster.agents[via];
-    const [{ status, text }] = await ask(agent, [call(agent, method, body)], CHANGE_S);
+    const { status, text } = await this.#machines.ask(via, (agent) => call(agent, method, body), CHANGE_S);
     return `${status} ${text}`;
   }
 
   async #stream(via: number, method: string, body: unknown): Promise<string> {
-    const agent = this.cluster.agents[via];
-    const [{ status, text }] = await ask(
-      agent,
-      [await streamCall(agent, `${ADMIN}/${method}`, body)],
-      CHANGE_S,
-    );
+    const request = (agent: LiveAgent) => streamCall(agent, `${ADMIN}/${method}`, body);
+    const { status, text } = await this.#machines.ask(via, request, CHANGE_S);
     // Returns the end of the stream as text, without the binary frame headers.
     return `${status} ${text.replace(/[^ -~]+/g, " ").slice(-250)}`;
   }
 
   async #kill({ kind, workload }: Action & { workload: string }): Promise<string> {
-    const id = this.#id(workload);
-    const on = this.cluster.agents.filter((agent) => agent.shimPids(id).length > 0);
+    const id = this.#id(workload)!;
+    const on = this.#machines.agents.filter((agent) => agent.shimPids(id).length > 0);
     for (const agent of on) {
       for (const pid of kind === "kill-shim" ? agent.shimPids(id) : agent.workloadPids(id)) {
         await killAndWait(pid);
@@ -232,32 +249,70 @@ export class Lab implements AsyncDisposable {
     return `on ${on.map(({ name }) => name).join(", ") || "no node"}`;
   }
 
-  async #killContainerd(agent: LiveAgent): Promise<string> {
-    if (this.#down.has(agent)) return "its machine is down";
-    await killAndWait(agent.containerdPid);
+  async #killContainerd(node: number): Promise<string> {
+    if (this.#down.has(node)) return "its agent is down";
+    await killAndWait(this.#machines.agent(node)!.containerdPid);
     return "";
   }
 
   async #takeDown({ kind, node, forMs }: Action & { node: number; forMs: number }): Promise<string> {
-    const agent = this.cluster.agents[node];
+    const agent = this.#machines.agent(node)!;
     if (kind === "pause-agent") {
       agent.signal("SIGSTOP");
       await pause(forMs);
       agent.signal("SIGCONT");
       return "resumed";
     }
-    this.#down.add(agent);
-    if (kind === "kill-agent") await agent.end("SIGKILL");
-    else await agent.killMachine();
+    this.#down.add(node);
+    await agent.end(kind === "kill-agent" ? "SIGKILL" : "SIGTERM");
     await pause(forMs);
     await agent.run();
-    this.#down.delete(agent);
+    this.#down.delete(node);
     return "is back";
   }
 
+  async #fillDisk({ node, forMs }: Action & { node: number; forMs: number }): Promise<string> {
+    const disk = this.#machines.disk(node);
+    // Again and again, because the agent makes room for itself.
+    for (const endMs = performance.now() + forMs; performance.now() < endMs; await pause(REFILL_MS)) {
+      await disk.fill();
+    }
+    await disk.free();
+    return "has space again";
+  }
+
+  async #powerOff({ nodes, forMs }: Action & { kind: "power-off" }): Promise<string> {
+    for (const node of nodes) this.#down.add(node);
+    await this.#machines.powerOff(nodes);
+    await allEnded(nodes.map(async (node, i) => {
+      await pause(forMs[i]);
+      this.#log(`${nodeName(node)} boots`);
+      await this.#machines.powerOn(node);
+      this.#down.delete(node);
+    }));
+    return "is back";
+  }
+
+  async #reinstall({ node, via, isRevokedFirst, forMs }: Action & { kind: "reinstall" }): Promise<string> {
+    const machines = this.#machines;
+    const revoke = async () => {
+      await machines.insist(via, ["members", "revoke", nodeName(node)]);
+      this.#log(`${nodeName(node)} is revoked`);
+    };
+    this.#down.add(node);
+    await (isRevokedFirst ? revoke() : machines.powerOff([node]));
+    await pause(forMs);
+    await (isRevokedFirst ? machines.powerOff([node]) : revoke());
+    const { join } = JSON.parse(await machines.insist(via, ["join-token", "create", "--json"]));
+    await machines.install(node, join);
+    this.#down.delete(node);
+    await this.databases.restoreLost(via);
+    return "has joined";
+  }
+
   async #cut({ nodes, way, forMs }: Action & { kind: "cut" }): Promise<string> {
-    const others = this.cluster.agents.map((_, i) => i).filter((i) => !nodes.includes(i));
-    const { lan } = this.cluster;
+    const others = this.#machines.indexes.filter((i) => !nodes.includes(i));
+    const { lan } = this.#machines;
     if (way === "in") await lan.cut(others, nodes, { oneWay: true });
     else await lan.cut(nodes, others, { oneWay: way === "out" });
     await pause(forMs);
@@ -265,12 +320,17 @@ export class Lab implements AsyncDisposable {
     return "healed";
   }
 
-  #id(key: string): string {
-    return this.model.wanted.get(key)!.id;
+  /** Returns the id of a workload by its key, or by the name of its database. */
+  #id(key: string): string | undefined {
+    return this.model.wanted.get(key)?.id ?? this.databases.idOf(key);
   }
 }
 
-async function view(agent: LiveAgent, ids: readonly string[]): Promise<NodeView> {
+/** Returns a node's view, with the pages of the workloads `ids`, and without the workloads `others`. */
+async function view(
+  agent: LiveAgent,
+  { ids, others }: Record<"ids" | "others", readonly string[]>,
+): Promise<NodeView> {
   const [members, list, ...pages] = await ask(agent, [
     call(agent, `${ADMIN}/Members`, {}),
     call(agent, `${CLUSTER}/List`, {}),
@@ -280,7 +340,7 @@ async function view(agent: LiveAgent, ids: readonly string[]): Promise<NodeView>
     node: agent.name,
     alive: parsed(members).members?.filter(({ status }: { status: string }) => status === "alive")
       .map(({ name }: { name: string }) => name) ?? [],
-    list: (parsed(list).states ?? []).flatMap(listed),
+    list: (parsed(list).states ?? []).flatMap(listed).filter(({ id }: Listed) => !others.includes(id)),
     pages: new Map(ids.map((id, i) => [id, pageOf(pages[i])])),
   };
 }

@@ -1,4 +1,4 @@
-import type { Action, Round } from "./schedule.ts";
+import type { Round } from "./schedule.ts";
 
 /** Content of the page that a workload serves. */
 export interface Page {
@@ -102,11 +102,6 @@ export class Model {
       const { id, last } = this.wanted.get(key)!;
       return last === undefined ? [] : { key, id, page: last.page };
     });
-  }
-
-  /** Reports whether an action can be performed: the workload that it refers to must exist. */
-  canDo(action: Action): boolean {
-    return action.kind === "spawn" || !("workload" in action) || this.wanted.has(action.workload);
   }
 
   /**

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../gossip/random.ts";
 import { type Listed, Model, type NodeView, type Observation } from "./model.ts";
-import { type Action, NODES, type Round, Scheduler } from "./schedule.ts";
+import { type Action, type Round, Scheduler } from "./schedule.ts";
 
 const ID = "aaaaaaaaaaaa";
 const PAGE = { key: "w1", disk: "d1", boot: "b1" };
@@ -26,14 +26,16 @@ function round(action: Action, victims: number[] = []): Round {
 
 const rules = (model: Model, observation: Observation) => model.check(observation).map(({ rule }) => rule);
 
-Deno.test("a seed determines the schedule of faults, which affects only a minority", () => {
+Deno.test("a seed determines the schedule of faults, which has every kind of action", () => {
   const rounds = (seed: number) => {
-    const scheduler = new Scheduler(seededRandom(seed));
-    return [scheduler.first(), ...Array.from({ length: 100 }, () => scheduler.next())];
+    const scheduler = new Scheduler(seededRandom(seed), { nodes: 5, workloads: 10, databases: 2 });
+    return [scheduler.first(), ...Array.from({ length: 100 }, () => scheduler.next([0, 3]))];
   };
   assert.deepEqual(rounds(7), rounds(7));
   assert.notDeepEqual(rounds(7), rounds(8));
-  for (const { victims } of rounds(7)) assert.ok(victims.length < NODES / 2);
+  for (const { victims } of rounds(7)) assert.ok(victims.length < 5 / 2 || victims.length === 5);
+  const kinds = new Set(rounds(7).flatMap(({ steps }) => steps.map(({ action }) => action.kind)));
+  assert.equal(kinds.size, 22);
 });
 
 Deno.test("the fault test's model reports each violated rule", () => {

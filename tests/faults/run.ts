@@ -1,63 +1,89 @@
 import { seededRandom } from "../../gossip/random.ts";
+import { time } from "./history.ts";
 import { Lab } from "./lab.ts";
-import { Model, type Violation } from "./model.ts";
-import { type Action, describe, NODES, type Round, Scheduler } from "./schedule.ts";
+import { allEnded } from "./machines.ts";
+import { Model, nodeName, type Violation } from "./model.ts";
+import { type Action, describe, isFault, type Round, Scheduler, type Size } from "./schedule.ts";
 
-/** Deadline for the cluster to converge after a round, milliseconds: generous, for busy machines. */
-const SETTLE_MS = 180_000;
+/** Deadline for the cluster to converge after a round, milliseconds. A failover can wait 144 s for a lease, and machines can be busy. */
+const SETTLE_MS = 240_000;
 const POLL_MS = 500;
 /** Lines of the timeline in the message of a failure. */
 const TIMELINE = 150;
+/** Characters of each agent's log in the message of a failure. */
+const LOG_CHARACTERS = 3_000;
 
 /** Options of {@linkcode runFaults}. */
 export interface FaultOptions {
   seed: number;
-  /** No round begins after this time, milliseconds. */
-  forMs: number;
-  /** Receives each line of the timeline. */
+  size: Size;
+  /** Rounds to run first, each given the node of each database. */
+  rounds?: readonly ((holders: readonly number[]) => Round)[];
+  /** Time in which random rounds begin, milliseconds; none by default. */
+  forMs?: number;
+  /** Empty directory for the timeline, the histories and the logs. By default a temporary one, which is kept only after a failure. */
+  dir?: string;
+  /** Receives each line of the timeline. If absent, the message of a failure has its end, and that of the agents' logs. */
   print?: (line: string) => void;
 }
 
+/** What a run has done. `writes` are those that the databases have confirmed, `restores` those that were announced. */
+export type Totals = Record<"rounds" | "operations" | "faults" | "writes" | "restores", number>;
+
 /**
- * Runs random client calls and faults against five real agents, in rounds. During a round, unaffected
- * workloads must respond; after it, the cluster must converge to a state that satisfies
- * docs/development/rules.md. Throws an Error with the violated rule, the seed, the timeline and the agents'
- * logs.
+ * Runs random operations and faults against real agents, in rounds, while clients write to databases. During a round, unaffected
+ * workloads must respond; after it, the cluster must converge to a state that satisfies docs/development/rules.md, and the history
+ * of each database must be valid. Throws an Error with the violated rule, the seed, and the directory with the timeline, the
+ * histories and the agents' logs.
  */
-export async function runFaults(options: FaultOptions): Promise<{ rounds: number }> {
-  await using run = await FaultRun.start(options);
-  return await run.all();
+export async function runFaults(options: FaultOptions): Promise<Totals> {
+  const dir = options.dir ?? await Deno.makeTempDir({ prefix: "hc-faults-" });
+  const totals = await new FaultRun(options, dir).all();
+  if (options.dir === undefined) await Deno.remove(dir, { recursive: true });
+  return totals;
 }
 
-class FaultRun implements AsyncDisposable {
+class FaultRun {
   readonly #options: FaultOptions;
-  readonly #beganMs = performance.now();
+  readonly #dir: string;
   readonly #timeline: string[] = [];
   readonly #model = new Model();
+  readonly #counts = { rounds: 0, operations: 0, faults: 0 };
   #lab!: Lab;
 
-  private constructor(options: FaultOptions) {
+  constructor(options: FaultOptions, dir: string) {
     this.#options = options;
+    this.#dir = dir;
   }
 
-  static async start(options: FaultOptions): Promise<FaultRun> {
-    const run = new FaultRun(options);
-    run.#lab = await Lab.start(run.#model, (text) => run.#log(text));
-    return run;
-  }
-
-  async all(): Promise<{ rounds: number }> {
-    const { seed, forMs } = this.#options;
-    const scheduler = new Scheduler(seededRandom(seed));
-    const clean = await this.#lab.residue();
-    const endMs = performance.now() + forMs;
-    let rounds = 0;
-    for (let round = scheduler.first(); rounds === 0 || performance.now() < endMs; round = scheduler.next()) {
-      this.#log(`--- round ${rounds++}`);
-      await this.#round(round);
+  async all(): Promise<Totals> {
+    const { size } = this.#options;
+    this.#log(`the logs are in ${this.#dir}`);
+    await using lab = this.#lab = await Lab.start(this.#model, {
+      size,
+      dir: this.#dir,
+      log: (text) => this.#log(text),
+    });
+    try {
+      await this.#rounds();
+      return { ...this.#counts, ...lab.databases.totals };
+    } catch (error) {
+      throw await this.#failure(error);
     }
+  }
+
+  async #rounds(): Promise<void> {
+    const { seed, size, rounds = [], forMs = 0 } = this.#options;
+    const { databases } = this.#lab;
+    const scheduler = new Scheduler(seededRandom(seed), size);
+    const clean = await this.#lab.residue();
+    await this.#round(scheduler.first());
+    for (const round of rounds) await this.#round(round(databases.nodes));
+    const endMs = performance.now() + forMs;
+    while (performance.now() < endMs) await this.#round(scheduler.next(databases.nodes));
     this.#log("--- stopping every workload");
     await this.#lab.stopAll();
+    await databases.removeAll();
     await this.#until(async () => {
       const left = await this.#lab.residue();
       return Object.keys(clean).filter((node) => left[node] !== clean[node])
@@ -66,42 +92,43 @@ class FaultRun implements AsyncDisposable {
           text: `${node} keeps ${left[node]}; before the first spawn ${clean[node]}`,
         }));
     });
-    return { rounds };
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.#lab[Symbol.asyncDispose]();
   }
 
   async #round(round: Round): Promise<void> {
+    const { databases } = this.#lab;
+    this.#log(`--- round ${this.#counts.rounds++}`);
     this.#model.begin(round);
     const over = new AbortController();
     const requests = this.#request(round, over.signal);
-    await Promise.all(round.steps.map(async ({ atMs, action }) => {
+    await allEnded(round.steps.map(async ({ atMs, action }) => {
       await new Promise((resolve) => setTimeout(resolve, atMs));
       await this.#act(action);
-    }));
-    over.abort();
-    await this.#fail(await requests);
+    })).finally(() => over.abort());
+    fail(await requests);
     this.#log("every fault has ended");
+    const endedMs = Date.now();
     await this.#lab.uncordon();
     await this.#lab.retry();
     await this.#until(async () => {
+      const open = await databases.check(endedMs);
+      if (open.length > 0) return open;
       const observation = await this.#lab.observe();
       const found = this.#model.check(observation);
       if (found.length === 0) this.#model.settle(observation);
       return found;
     });
+    fail(await databases.settle());
   }
 
   async #act(action: Action): Promise<void> {
     const text = describe(action);
-    if (!this.#model.canDo(action)) return this.#log(`${text}: skipped, no such workload`);
+    if (!this.#lab.canDo(action)) return this.#log(`${text}: skipped, no such workload`);
     this.#log(text);
+    this.#counts[isFault(action) ? "faults" : "operations"]++;
     try {
       this.#log(`${text} → ${await this.#lab.perform(action)}`);
     } catch (error) {
-      throw await this.#failure(`Cannot ${text}: ${error}`, error);
+      throw new Error(`Cannot ${text}: ${error}`, { cause: error });
     }
   }
 
@@ -111,7 +138,7 @@ class FaultRun implements AsyncDisposable {
    */
   async #request(round: Round, signal: AbortSignal): Promise<Violation[]> {
     const random = seededRandom(this.#options.seed);
-    const nodes = Array.from({ length: NODES }, (_, i) => i).filter((node) => !round.victims.includes(node));
+    const nodes = [...Array(this.#options.size.nodes).keys()].filter((node) => !round.victims.includes(node));
     const workloads = this.#model.unaffected();
     const found: Violation[] = [];
     let count = 0;
@@ -142,31 +169,50 @@ class FaultRun implements AsyncDisposable {
       if (text !== last) this.#log(`not yet: ${text}`);
       last = text;
       if (found.some(({ isFinal }) => isFinal) || performance.now() - beganMs > SETTLE_MS) {
-        await this.#fail(found);
+        fail(found);
       }
-      await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+      await new Promise((resolve) =>
+        setTimeout(resolve, performance.now() - beganMs > 10_000 ? 4 * POLL_MS : POLL_MS)
+      );
     }
     this.#log(`converged after ${((performance.now() - beganMs) / 1_000).toFixed(1)} s`);
   }
 
-  async #fail(found: readonly Violation[]): Promise<void> {
-    if (found.length === 0) return;
-    throw await this.#failure(
-      found.map(({ rule, text }) => `rule ${rule} does not hold: ${text}`).join("\n"),
-    );
-  }
-
-  async #failure(what: string, cause?: unknown): Promise<Error> {
-    const { seed } = this.#options;
-    const timeline = this.#timeline.slice(-TIMELINE).join("\n");
-    const logs = await this.#lab.cluster.logs();
-    const repeat = `Seed ${seed}. Repeat its schedule: deno task faults --seed ${seed}`;
-    return new Error(`${what}\n${repeat}\n${timeline}\n${logs}\n${what}\n${repeat}`, { cause });
+  async #failure(cause: unknown): Promise<Error> {
+    const { seed, size, rounds, print } = this.#options;
+    const { databases } = this.#lab;
+    // A violation of a history may be why the cluster has not converged.
+    const what = new Set([
+      ...`${cause instanceof Error ? cause.message : cause}`.split("\n"),
+      ...databases.checkHistories().map(describeViolation),
+    ]);
+    await databases.save();
+    const flags = Object.entries({ seed, ...size }).map(([name, value]) => `--${name} ${value}`).join(" ");
+    const summary = [
+      ...what,
+      rounds ? `Seed ${seed}.` : `Seed ${seed}. Repeat its schedule: deno task faults ${flags}`,
+      `The timeline, the histories and the agents' logs are in ${this.#dir}`,
+    ];
+    const logs = Array.from({ length: size.nodes }, (_, node) => {
+      const log = Deno.readTextFileSync(`${this.#dir}/${nodeName(node)}.log`);
+      return `--- ${nodeName(node)}\n${log.slice(-LOG_CHARACTERS)}`;
+    });
+    const details = print === undefined ? [...this.#timeline.slice(-TIMELINE), ...logs, ...summary] : [];
+    return new Error([...summary, ...details].join("\n"), { cause });
   }
 
   #log(text: string): void {
-    const line = `${((performance.now() - this.#beganMs) / 1_000).toFixed(1).padStart(7)} s  ${text}`;
+    const line = `${time(Date.now())}  ${text}`;
     this.#timeline.push(line);
+    Deno.writeTextFileSync(`${this.#dir}/timeline.log`, `${line}\n`, { append: true });
     this.#options.print?.(line);
   }
+}
+
+function fail(found: readonly Violation[]): void {
+  if (found.length > 0) throw new Error(found.map(describeViolation).join("\n"));
+}
+
+function describeViolation({ rule, text }: Violation): string {
+  return `rule ${rule} does not hold: ${text}`;
 }

@@ -217,6 +217,8 @@ async function removeCgroups(namespace: string): Promise<void> {
           if (pid !== "") kill(Number(pid));
         }
         try {
+          // With cgroups v1, a paused process does not end.
+          if (readText(`${group}/freezer.state`)) Deno.writeTextFileSync(`${group}/freezer.state`, "THAWED");
           Deno.removeSync(group);
         } catch (error) {
           // The directory is busy (EBUSY) until the killed processes have left the cgroup.

@@ -1,6 +1,7 @@
 import { LiveAgent, type LiveAgentOptions } from "../e2e/live_agent.ts";
 import { killAndWait } from "../e2e/processes.ts";
 import { TestDisk } from "./disk.ts";
+import type { TestHost } from "./host.ts";
 import { makeStateDir } from "./state_dir.ts";
 
 /** Options of {@linkcode DiskNode.create}. */
@@ -55,11 +56,11 @@ export class DiskNode implements AsyncDisposable {
     return agent;
   }
 
-  /** Boots the machine without starting the agent, which {@linkcode LiveAgent.run} does. */
-  async boot(): Promise<LiveAgent> {
+  /** Boots the machine without starting the agent, which {@linkcode LiveAgent.run} does. The caller disposes `host`. */
+  async boot(host?: TestHost): Promise<LiveAgent> {
     await Deno.mkdir(this.#options.dir, { recursive: true });
     await Deno.chmod(this.#options.dir, 0o711);
-    return this.#agent = await LiveAgent.prepare(this.#options);
+    return this.#agent = await LiveAgent.prepare({ ...this.#options, host });
   }
 
   /**

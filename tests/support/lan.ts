@@ -1,3 +1,4 @@
+import { KeyedLock } from "../../runtime/keyed_lock.ts";
 import { TestHost } from "./host.ts";
 import type { WireOptions } from "./slow_wire.ts";
 
@@ -19,29 +20,26 @@ const TABLE = "lab";
  */
 export class TestLan implements AsyncDisposable {
   readonly #cables = new Map<number, Deno.ChildProcess>();
+  readonly #hosts: TestHost[] = [];
+  /** Hosts whose packets a host drops, all by index. */
+  readonly #dropped = new Map<number, number[]>();
+  /** Orders changes of the hosts and of their filters. */
+  readonly #lock = new KeyedLock();
 
-  private constructor(
-    readonly hosts: readonly TestHost[],
-    private readonly wire: TestHost,
-    private readonly owned: AsyncDisposable,
-  ) {}
+  private constructor(private readonly wire: TestHost) {}
 
   static async create(size: number): Promise<TestLan> {
     await using undo = new AsyncDisposableStack();
-    const wire = undo.use(await TestHost.create());
-    await wire.run("ip", "link", "add", "br0", "type", "bridge");
-    await wire.run("ip", "link", "set", "br0", "up");
-    const hosts: TestHost[] = [];
-    for (let i = 0; i < size; i++) {
-      const host = undo.use(await TestHost.create({ ownMounts: true }));
-      const port = `port${i}`;
-      await wire.run("ip", "link", "add", port, "type", "veth", "peer", "name", "lan0", "netns", host.name);
-      await wire.run("ip", "link", "set", port, "master", "br0", "up");
-      await host.run("ip", "address", "add", `${TestLan.address(i)}/24`, "dev", "lan0");
-      await host.run("ip", "link", "set", "lan0", "up");
-      hosts.push(host);
-    }
-    return new TestLan(hosts, wire, undo.move());
+    const lan = undo.use(new TestLan(await TestHost.create()));
+    await lan.wire.run("ip", "link", "add", "br0", "type", "bridge");
+    await lan.wire.run("ip", "link", "set", "br0", "up");
+    for (let i = 0; i < size; i++) await lan.#add(i);
+    undo.move();
+    return lan;
+  }
+
+  get hosts(): readonly TestHost[] {
+    return this.#hosts;
   }
 
   /** Returns the address of a host by its index. */
@@ -85,16 +83,38 @@ export class TestLan implements AsyncDisposable {
     others: readonly number[],
     options: { oneWay?: boolean } = {},
   ): Promise<void> {
-    await Promise.all(others.map((other) => this.#drop(other, ones)));
-    if (!options.oneWay) await Promise.all(ones.map((one) => this.#drop(one, others)));
+    await this.#lock.run("", async () => {
+      await Promise.all(others.map((other) => this.#drop(other, ones)));
+      if (!options.oneWay) await Promise.all(ones.map((one) => this.#drop(one, others)));
+    });
   }
 
-  /** Restores all traffic. */
+  /** Ends all cuts. */
   async heal(): Promise<void> {
-    await Promise.all(this.hosts.map(async (host) => {
-      await host.run("nft", "add", "table", "inet", TABLE);
-      await host.run("nft", "delete", "table", "inet", TABLE);
-    }));
+    await this.#lock.run("", async () => {
+      this.#dropped.clear();
+      await Promise.all(this.hosts.map(async (host) => {
+        await host.run("nft", "add", "table", "inet", TABLE);
+        await host.run("nft", "delete", "table", "inet", TABLE);
+      }));
+    });
+  }
+
+  /** Disconnects hosts at the same moment, until {@linkcode replace}. Their own interfaces stay up. */
+  async unplug(hosts: readonly number[]): Promise<void> {
+    await this.#lock.run("", async () => {
+      const stdin = hosts.map((i) => `link set port${i} nomaster\n`).join("");
+      await this.wire.run("sh", "-c", 'printf %s "$0" | ip -batch -', stdin);
+    });
+  }
+
+  /** Replaces a host by a new one with its addresses, as a reboot does. Cuts persist. Not for a host with a slow link. */
+  replace(i: number): Promise<TestHost> {
+    return this.#lock.run("", async () => {
+      await this.wire.run("ip", "link", "delete", `port${i}`);
+      await this.#hosts[i][Symbol.asyncDispose]();
+      return await this.#add(i);
+    });
   }
 
   /** Writes all packets between the hosts to a file (pcap) until the result is disposed. */
@@ -117,7 +137,20 @@ export class TestLan implements AsyncDisposable {
     };
   }
 
+  async #add(i: number): Promise<TestHost> {
+    const host = this.#hosts[i] = await TestHost.create({ ownMounts: true });
+    const port = `port${i}`;
+    const peer = ["name", "lan0", "address", `02:00:00:00:00:${i.toString(16)}`, "netns", host.name];
+    await this.wire.run("ip", "link", "add", port, "type", "veth", "peer", ...peer);
+    await this.wire.run("ip", "link", "set", port, "master", "br0", "up");
+    if (this.#dropped.has(i)) await this.#drop(i, this.#dropped.get(i)!);
+    await host.run("ip", "address", "add", `${TestLan.address(i)}/24`, "dev", "lan0");
+    await host.run("ip", "link", "set", "lan0", "up");
+    return host;
+  }
+
   async #drop(at: number, from: readonly number[]): Promise<void> {
+    this.#dropped.set(at, [...new Set([...this.#dropped.get(at) ?? [], ...from])]);
     const host = this.hosts[at];
     await host.run("nft", "add", "table", "inet", TABLE);
     await host.run(
@@ -129,6 +162,7 @@ export class TestLan implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.owned[Symbol.asyncDispose]();
+    await using owned = new AsyncDisposableStack();
+    for (const host of [this.wire, ...this.#hosts]) owned.use(host);
   }
 }

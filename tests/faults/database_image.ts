@@ -1,0 +1,83 @@
+import { debianLayer } from "../support/debian_layer.ts";
+
+/** Command of the database in an image with {@linkcode databaseLayers}. Its arguments are the directories of its volumes. */
+export const DATABASE_COMMAND = ["/usr/bin/perl", "/database.pl"];
+
+const MODULES = ["IO::Select", "IO::Socket::INET"];
+
+/**
+ * A database that costs almost no CPU time: one process that appends numbers to a log in each of its volumes, and syncs them before
+ * it answers. `POST /VALUE/KNOWN` on port 8080 is answered with a line `PROCESS UPTIME LENGTH`; unless KNOWN is the name of this
+ * process, a line with the values of each volume follows.
+ */
+const DATABASE = String.raw`
+use strict;
+${MODULES.map((name) => `use ${name};`).join("\n")}
+
+my $RECORD_BYTES = 16;
+sub slurp { open(my $file, "<", $_[0]) or die "$_[0]: $!"; local $/; return scalar <$file> }
+my $process = "$ENV{HOSTNAME}-" . substr(slurp("/proc/sys/kernel/random/uuid"), 0, 6);
+my @logs = map {
+  open(my $log, ">>", "$_/log") or die "$_/log: $!";
+  open(my $dir, "<", $_) or die "$_: $!";
+  $dir->sync or die "sync: $!";
+  $log;
+} @ARGV;
+
+# Only the last write can have been interrupted. A greater difference between the logs remains, for the clients to see.
+my ($length) = sort { $a <=> $b } map { int((-s $_) / $RECORD_BYTES) } @logs;
+sub roll_back {
+  for (@logs) {
+    my $excess = (-s $_) - $length * $RECORD_BYTES;
+    truncate($_, $length * $RECORD_BYTES) or die "truncate: $!" if $excess > 0 && $excess <= $RECORD_BYTES;
+    $_->sync or die "sync: $!";
+  }
+}
+roll_back();
+
+sub append {
+  my ($value, $known) = @_;
+  for (@logs) {
+    next if syswrite($_, sprintf("%15d ", $value)) == $RECORD_BYTES;
+    my $reason = "$!";
+    roll_back();
+    return (507, $reason);
+  }
+  $_->sync or die "sync: $!" for @logs;
+  my ($uptime) = split(" ", slurp("/proc/uptime"));
+  my @values = $known eq $process ? () : map { slurp("$_/log") } @ARGV;
+  return (200, join("\n", "$process $uptime " . ++$length, @values));
+}
+
+$SIG{TERM} = sub { exit 0 };
+$SIG{PIPE} = "IGNORE";
+my $server = IO::Socket::INET->new(LocalPort => 8080, Listen => 64, ReuseAddr => 1) or die "listen: $!";
+my $sockets = IO::Select->new($server);
+my %input;
+while (1) {
+  for my $socket ($sockets->can_read) {
+    if ($socket == $server) {
+      $sockets->add(scalar $server->accept // ());
+    } elsif (!sysread($socket, $input{$socket}, 4096, length $input{$socket})) {
+      delete $input{$socket};
+      $sockets->remove($socket);
+      close $socket;
+    } elsif ($input{$socket} =~ /\r\n\r\n/) {
+      my ($status, $body) = delete($input{$socket}) =~ m{^POST /(\d+)/(\S*)} ? append($1, $2) : (200, "");
+      print $socket "HTTP/1.1 $status \r\ncontent-length: " . length($body) . "\r\n\r\n$body";
+    }
+  }
+}
+`;
+
+/** Returns the layers that add the database to an image: its program, and the files of Debian's `perl-base` that it loads. */
+export async function databaseLayers() {
+  const list = 'print join("\n", values %INC, @DynaLoader::dl_shared_objects)';
+  const args = [...["strict", ...MODULES].map((name) => `-M${name}`), "-e", list];
+  const { stdout } = await new Deno.Command(DATABASE_COMMAND[0], { args, stderr: "inherit" }).output();
+  const files = new TextDecoder().decode(stdout).split("\n");
+  return [
+    await debianLayer({ programs: [DATABASE_COMMAND[0]], files }),
+    { "database.pl": { content: DATABASE } },
+  ];
+}
