@@ -31,6 +31,7 @@ import { parseMoment } from "./parse/duration.ts";
 import { addRunOptions, addSpawnOptions } from "./spawn_options.ts";
 import { applySettings, onlyFlag } from "./settings.ts";
 import { exitCode, type Finish } from "./exit.ts";
+import { addOffsiteCommands } from "./offsite_commands.ts";
 import { addSecretCommands } from "./secret_commands.ts";
 import { addTrustCommands } from "./trust_commands.ts";
 import { versionText } from "./version.ts";
@@ -76,6 +77,7 @@ export function buildProgram(io: Io, finish: Finish): Command {
   addTrustCommands(program, io, finish);
   addAccessCommands(program, io, finish);
   addVolumeCommands(program, io, finish);
+  addOffsiteCommands(program, io, finish);
   addSecretCommands(program, io, finish);
   addClusterCommands(program, io, finish);
   addContextCommands(program, io, finish);

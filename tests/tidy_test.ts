@@ -47,6 +47,7 @@ const AGENT_ORDER: readonly string[] = [
   "node",
   "dashboard",
   "api",
+  "offsite",
   "apps",
   "certificates",
   "placement",

@@ -9,6 +9,7 @@ const OF_NODES = [
   "CertificateOrderService",
   "FigureService",
   "JointService",
+  "OffsiteNodeService",
   "PeerService",
   "RecordService",
   "RegisterService",

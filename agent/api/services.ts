@@ -11,6 +11,7 @@ import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts"
 import { DashboardService } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
+import { OffsiteService } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { PolicyService } from "../../proto/gen/hypercore/v1/policy_pb.ts";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
@@ -60,6 +61,7 @@ export interface ClusterServices {
   readonly files?: ServiceImpl<typeof FileService>;
   readonly stats?: ServiceImpl<typeof StatsService>;
   readonly backupService?: ServiceImpl<typeof BackupService>;
+  readonly offsiteService?: ServiceImpl<typeof OffsiteService>;
   readonly scheduleService?: ServiceImpl<typeof ScheduleService>;
   readonly secretService?: ServiceImpl<typeof SecretService>;
   readonly appService?: ServiceImpl<typeof AppService>;
@@ -126,6 +128,7 @@ export function routes(options: ServiceOptions): (router: ConnectRouter) => void
     if (cluster.files !== undefined) router.service(FileService, cluster.files);
     if (cluster.stats !== undefined) router.service(StatsService, cluster.stats);
     if (cluster.backupService !== undefined) router.service(BackupService, cluster.backupService);
+    if (cluster.offsiteService !== undefined) router.service(OffsiteService, cluster.offsiteService);
     if (cluster.scheduleService !== undefined) router.service(ScheduleService, cluster.scheduleService);
     if (cluster.secretService !== undefined) router.service(SecretService, cluster.secretService);
     if (cluster.appService !== undefined) router.service(AppService, cluster.appService);

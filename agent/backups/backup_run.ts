@@ -204,7 +204,7 @@ export class BackupRuns {
 }
 
 /** Waits for the other parties to pause their workloads. Throws `timeout` after {@linkcode MAX_PAUSED_WAIT_MS}. */
-async function inTime<T>(allPaused: Promise<T>, pause: AbortSignal): Promise<T> {
+export async function inTime<T>(allPaused: Promise<T>, pause: AbortSignal): Promise<T> {
   using scope = new AbortScope([pause], { timeoutMs: MAX_PAUSED_WAIT_MS, ignoresStalls: true });
   return await untilAborted(allPaused, scope.signal).catch((cause) => {
     if (!scope.signal.aborted || pause.aborted) throw cause;

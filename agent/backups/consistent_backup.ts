@@ -23,6 +23,8 @@ export interface VolumeSource {
   password: string;
   /** Id of the parent snapshot: restic reads only the files that have changed since then. If absent, restic reads all files. */
   parent?: string;
+  /** Tags of the snapshot. */
+  tags?: readonly string[];
 }
 
 /** Options of {@linkcode backUpConsistently}. */
@@ -144,7 +146,7 @@ function watchRepositories(sources: readonly VolumeSource[]): Disposable & { los
 
 /** Backs up one volume with `restic backup`. Returns the id of the snapshot. */
 async function pass(
-  { volume, dir, parent, ...source }: VolumeSource,
+  { volume, dir, parent, tags = [], ...source }: VolumeSource,
   { restic, signal, isDraft = false, onParentRead }: Pick<ConsistentBackupOptions, "restic" | "signal"> & {
     /** Whether to accept an incomplete snapshot. Files can disappear while restic reads them. */
     isDraft?: boolean;
@@ -156,6 +158,7 @@ async function pass(
     "--host",
     "hypercore",
     ...parent === undefined ? ["--force"] : ["--parent", parent],
+    ...tags.flatMap((tag) => ["--tag", tag]),
     "data",
   ];
   const onSnapshotRead = async (name: string) => {

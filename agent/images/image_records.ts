@@ -28,11 +28,14 @@ export class ImageRecords {
     return value === undefined ? undefined : fromBinary(ImageRecordSchema, value);
   }
 
-  /** Returns the digests of all images that were last loaded under their names. */
+  /** Returns all images that were last loaded under their names. */
+  list(): LoadedImage[] {
+    return this.#records.list(PREFIX).map(({ value }) => fromBinary(ImageRecordSchema, value!));
+  }
+
+  /** Returns the digests of the images of {@linkcode list}. */
   digests(): Set<string> {
-    return new Set(
-      this.#records.list(PREFIX).map(({ value }) => fromBinary(ImageRecordSchema, value!).digest),
-    );
+    return new Set(this.list().map(({ digest }) => digest));
   }
 
   async put(image: LoadedImage): Promise<void> {

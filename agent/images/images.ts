@@ -22,6 +22,8 @@ export interface Images {
     archive: AsyncIterable<Uint8Array>,
     options: { name?: string; signal: AbortSignal },
   ): Promise<Image[]>;
+  /** Yields the image with this digest as an archive, in which it has `name`. Throws `not-found` if no node has it. */
+  save?(digest: string, options: { name: string; signal: AbortSignal }): AsyncIterable<Uint8Array>;
   /** Pulls an image unless this node already has it. `digest` selects a version of the image. */
   ensure(
     ref: string,

@@ -64,6 +64,22 @@ Deno.test("members share images", async (t) => {
     const [{ digest }] = await store.load(ReadableStream.from(parts));
     assert.equal(digest, IMAGE.manifest.digest);
   });
+  await t.step("an image is saved from other members, and loads with the same digest", async () => {
+    const { bench: { store } } = nodes[1];
+    const { digest } = IMAGE.manifest;
+    const options = { name: `test/saved@${digest}`, signal: new AbortController().signal };
+    await remove(nodes[1]);
+    const archive = await Array.fromAsync(store.save(digest, options));
+    const [earlier] = await store.load(ReadableStream.from(archive));
+    assert.equal(earlier.name, `docker.io/${options.name}`);
+    const [loaded] = await store.load(ReadableStream.from(archive), { name: "test/saved:1" });
+    assert.deepEqual([loaded.name, loaded.digest], ["docker.io/test/saved:1", digest]);
+    assert.deepEqual(concat(await Array.fromAsync(store.save(digest, options))), concat(archive));
+    await assert.rejects(
+      Array.fromAsync(store.save(`sha256:${"0".repeat(64)}`, options)),
+      /no reachable node has/,
+    );
+  });
   await t.step("what members have lost or damaged comes from the registry", async () => {
     await remove(nodes[2]);
     for (const { bench } of nodes.slice(0, 2)) {
@@ -73,6 +89,9 @@ Deno.test("members share images", async (t) => {
       using file = await Deno.open(path(LAYER.digest), { write: true });
       await file.write(new Uint8Array(512).fill(7));
     }
+    const options = { name, signal: new AbortController().signal };
+    const saved = nodes[0].bench.store.save(IMAGE.manifest.digest, options);
+    await assert.rejects(Array.fromAsync(saved), /no reachable node has sha256:/);
     const image = await nodes[2].bench.store.ensure(name);
     assert.equal(image.digest, IMAGE.manifest.digest);
     assert.deepEqual(front.requests.toSorted(), IMAGE.layers.map(({ digest }) => digest).sort());

@@ -8,6 +8,7 @@ import type { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_p
 import type { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import type { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import type { BackupService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
+import type { OffsiteService } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import type { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
 import type { SecretService } from "../../proto/gen/hypercore/v1/secret_pb.ts";
 import type { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -53,6 +54,7 @@ import { ClusterBeacon } from "./cluster_beacon.ts";
 import { forwardWorkloadEvents, receiveGossip } from "./cluster_gossip.ts";
 import type { ClusterParts, SharedParts } from "./cluster_parts.ts";
 import { requiredImages } from "./cluster_images.ts";
+import { type NodeOffsite, nodeOffsite } from "./cluster_offsite.ts";
 import { clusterPlacement } from "./cluster_placement.ts";
 import type { JoinedProofs } from "./cluster_proofs.ts";
 import { clusterServices } from "./cluster_services.ts";
@@ -84,6 +86,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
   readonly files: ServiceImpl<typeof FileService>;
   readonly stats: ServiceImpl<typeof StatsService>;
   readonly backupService: ServiceImpl<typeof BackupService>;
+  readonly offsiteService: ServiceImpl<typeof OffsiteService>;
   readonly scheduleService: ServiceImpl<typeof ScheduleService>;
   readonly secretService: ServiceImpl<typeof SecretService>;
   readonly beacons: ServiceImpl<typeof BeaconService>;
@@ -92,6 +95,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
   readonly backups: Backups;
   readonly backupCustody: BackupCustody;
   readonly inPlaceRestores: InPlaceRestores;
+  readonly offsite: NodeOffsite;
   readonly imageGarbage: ImageGarbage;
   readonly proofs: JoinedProofs["service"];
   /** Answers queries of nodes that run the original Go implementation, and counts them for the metrics. */
@@ -177,7 +181,15 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     driver.performWith(new ClusterEffects({ ...shared, ...placement, beacon, recordSync, signals }).perform);
     const certificates = this.certificates = new ClusterCertificates(shared, { ...placement, recordSync });
     this.certificateService = certificateService(certificates);
-    const services = clusterServices(shared, { placement, beacon, backups, recordSync, certificates });
+    const offsite = this.offsite = nodeOffsite(shared, { placer: placement.placer, recordSync });
+    const services = clusterServices(shared, {
+      placement,
+      beacon,
+      backups,
+      offsite,
+      recordSync,
+      certificates,
+    });
     const { placer } = placement;
     const { calls } = services;
     this.scheduler = startScheduler(shared, { placer, calls, recordSync });
@@ -197,6 +209,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     this.files = services.files;
     this.stats = services.stats;
     this.backupService = services.backupService;
+    this.offsiteService = services.offsiteService;
     this.backups = backups.backups;
     this.backupCustody = backups.custody;
     this.inPlaceRestores = backups.inPlace;
@@ -285,6 +298,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     const { membership, driver, network, durable, records, requestRecords, log } = this.#parts;
     await this.inPlaceRestores[Symbol.asyncDispose]();
+    await this.offsite[Symbol.asyncDispose]();
     await this.backups[Symbol.asyncDispose]();
     await this.backupCustody[Symbol.asyncDispose]();
     await this.#parts.volumes[Symbol.asyncDispose]();

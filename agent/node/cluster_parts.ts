@@ -50,9 +50,12 @@ export interface ClusterParts {
   nodeId: string;
   nodeName: string;
   version: string;
+  dataDir: string;
   manager: WorkloadManager;
   engine: ContainerEngine;
   images: Images;
+  /** Fraction of the disk that must stay free. */
+  diskReserve: number;
   /** Fraction of the disk above which unused images are deleted. */
   imageDiskLimit: number;
   network: PeerNetwork;
@@ -89,7 +92,7 @@ export interface ClusterParts {
   requestRecords: RequestRecords;
   /** This node's votes on which node starts each scheduled run. */
   runVotes: RunVotes;
-  /** Clock for schedules and certificates, milliseconds since the epoch. */
+  /** Clock for schedules, certificates and offsite backups, milliseconds since the epoch. */
   scheduleClock: () => number;
   gossip: Pick<SerfMemberOptions, "keys" | "keyringFile" | "snapshotFile" | "knownAddresses">;
   signer: StateSigner;

@@ -5,6 +5,7 @@ import { AuditService } from "../../proto/gen/hypercore/v1/audit_pb.ts";
 import { BackupService, RepositoryService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { CertificateOrderService } from "../../proto/gen/hypercore/v1/certificate_pb.ts";
 import { JointService } from "../../proto/gen/hypercore/v1/joint_pb.ts";
+import { OffsiteNodeService, type OffsiteService } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
 import { RegisterService } from "../../proto/gen/hypercore/v1/register_pb.ts";
@@ -24,6 +25,7 @@ import { clusterBackups, localBackups } from "../api/backup_service.ts";
 import { ClusterCalls } from "../api/cluster_calls.ts";
 import { LocalCalls } from "../api/local_calls.ts";
 import { LogSearch } from "../api/log_search.ts";
+import { offsiteNodeService, offsiteService } from "../api/offsite_service.ts";
 import { peerService } from "../api/peer_service.ts";
 import { Revocation } from "../api/revocation.ts";
 import { QueryAnswers } from "../api/query_answers.ts";
@@ -41,6 +43,7 @@ import { recordService, type RecordSync } from "../records/record_sync.ts";
 import type { ClusterCertificates } from "./cluster_certificates.ts";
 import type { NodeBackups } from "./cluster_backups.ts";
 import type { ClusterBeacon } from "./cluster_beacon.ts";
+import type { NodeOffsite } from "./cluster_offsite.ts";
 import type { SharedParts } from "./cluster_parts.ts";
 import { shareImages } from "./cluster_images.ts";
 import type { ClusterPlacement } from "./cluster_placement.ts";
@@ -55,6 +58,7 @@ export interface ClusterServiceParts {
   files: ServiceImpl<typeof FileService>;
   stats: ServiceImpl<typeof StatsService>;
   backupService: ServiceImpl<typeof BackupService>;
+  offsiteService: ServiceImpl<typeof OffsiteService>;
   schedules: ServiceImpl<typeof ScheduleService>;
   secretService: ServiceImpl<typeof SecretService>;
   logs: LogSearch;
@@ -64,10 +68,11 @@ export interface ClusterServiceParts {
 /** Creates the API services for clients, and registers the services for calls between nodes. */
 export function clusterServices(
   parts: SharedParts,
-  { placement, beacon, backups, recordSync, certificates }: {
+  { placement, beacon, backups, offsite, recordSync, certificates }: {
     placement: ClusterPlacement;
     beacon: ClusterBeacon;
     backups: NodeBackups;
+    offsite: NodeOffsite;
     recordSync: RecordSync;
     certificates: ClusterCertificates;
   },
@@ -97,6 +102,7 @@ export function clusterServices(
     router.service(BackupService, localBackups({ ...parts, ...backups }));
     router.service(JointService, backups.jointService);
     router.service(RepositoryService, repositoryService(parts.repositoryStore, network));
+    router.service(OffsiteNodeService, offsiteNodeService(offsite));
     router.service(FileService, files);
     shareImages(parts, router);
     router.service(CertificateOrderService, certificates.proxy.service);
@@ -115,6 +121,7 @@ export function clusterServices(
     files: clusterFiles({ ...parts, local: files }),
     stats: clusterStats(parts),
     backupService: clusterBackups({ ...parts, ...backups }),
+    offsiteService: offsiteService(offsite),
     schedules: scheduleService({ ...parts, ...placement }),
     secretService: secretService(parts),
     answers: new QueryAnswers({ ...parts, ...placement, attestations, proofs, localCalls }),

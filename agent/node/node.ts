@@ -87,6 +87,7 @@ export async function startNode(
   link.isServing = true;
   cluster.backups.start();
   cluster.backupCustody.start();
+  await cluster.offsite.start();
   await cluster.certificates.proxy.start();
   await manager.syncRoutes();
 
@@ -167,6 +168,7 @@ function joinCluster(
     policyContext: () => policyContext(policies.store.current?.policy, config.cluster.tags),
     engine,
     images,
+    diskReserve: config.diskReserve,
     imageDiskLimit: config.imageDiskLimit,
     nodeProofs: proofs,
     audit,

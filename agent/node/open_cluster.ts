@@ -67,7 +67,6 @@ export interface MemberOptions extends
     | "verifier"
   >,
   NodeKeys {
-  dataDir: string;
   addresses: Pick<NodeAddresses, "automatic" | "follow">;
   ballast?: Pick<Ballast, "makeRoom">;
   proxy: HopEnd & ClusterParts["proxy"];

@@ -33,6 +33,7 @@ const READ = words(`
   IdentityService/Show
   ImageService/ListImages
   NodeService/Info
+  OffsiteService/Status
   PolicyService/Explain PolicyService/Get
   ProofService/Export ProofService/Show ProofService/Verify
   SecretService/List
@@ -50,6 +51,7 @@ const OPERATE = words(`
   ClusterService/Logs ClusterService/Spawn ClusterService/Stop
   FileService/Read FileService/Stat FileService/Write
   ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
+  OffsiteService/BackUp OffsiteService/Restore
   ScheduleService/Create
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set
   VolumeService/Acknowledge VolumeService/Export VolumeService/Import VolumeService/Remove

@@ -10,6 +10,7 @@ import type { StoredVolume } from "../../runtime/volumes/volume_store.ts";
 import { remove } from "./core/epochs.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesParts } from "./leases.ts";
+import { type RecoveredVolume, recoverVolumes } from "./recovered_volumes.ts";
 import { noMajority } from "./registers.ts";
 import { Replacements } from "./replacements.ts";
 import { Restores, type VolumeContent, wentBack } from "./restores.ts";
@@ -200,6 +201,12 @@ export class NodeVolumes implements AsyncDisposable {
             await this.#requireUnused(name);
           })),
     );
+  }
+
+  /** Continues the volumes of a lost cluster on this node; see {@linkcode recoverVolumes}. */
+  recover(volumes: readonly RecoveredVolume[], whenCopied: () => Promise<void>): Promise<void> {
+    const requireFree = (name: string, bytes: number) => this.#requireFree(bytes, `recover volume "${name}"`);
+    return recoverVolumes(volumes, { ...this.#parts, copies: this.#copies, requireFree, whenCopied });
   }
 
   /** Returns the volumes of this node, including those whose data is missing. Omits copies that are about to be set aside. */

@@ -31,6 +31,7 @@ import { checkConfig, layersToUnpack } from "./register_image.ts";
 import { RecentImages } from "./recent_images.ts";
 import { RegistryClient } from "./registry.ts";
 import { type Wait, waitMs } from "./retry.ts";
+import { saveImage } from "./save.ts";
 import { selectImage } from "./select.ts";
 import { findLayer, unpackLayer } from "./unpack.ts";
 import { removeUnusedImages, type RemoveUnusedOptions } from "./unused_images.ts";
@@ -213,6 +214,11 @@ export class ImageStore implements AsyncDisposable {
   ): Promise<Image[]> {
     const names = await loadArchive(this.#context, archive, options);
     return await Promise.all(names.map((name) => this.get(name, options.signal)));
+  }
+
+  /** Yields an image as an archive for {@linkcode load}, from this node and others; see `saveImage`. */
+  save(digest: string, options: { name: string; signal: AbortSignal }): AsyncIterable<Uint8Array> {
+    return saveImage({ blobs: this.blobs, members: this.#context.members }, { digest, ...options });
   }
 
   /** Returns the subset of the digests whose blobs are complete on this node or another one. */

@@ -19,6 +19,8 @@ export interface CommandRequest {
   timeoutMs: number;
   /** Maximum size of each output stream, bytes; {@linkcode MAX_COMMAND_OUTPUT_BYTES} by default. */
   maxOutputBytes?: number;
+  /** Receives the error output while the program runs. */
+  onStderr?: (text: string) => void;
   signal?: AbortSignal;
 }
 
@@ -70,8 +72,8 @@ export const runCommand: RunCommand = async (request) => {
   try {
     const [status, stdout, stderr] = await Promise.all([
       child.status,
-      readBounded(child.stdout, maxOutputBytes, kill),
-      readBounded(child.stderr, maxOutputBytes, kill),
+      readBounded(child.stdout, { maxBytes: maxOutputBytes, kill }),
+      readBounded(child.stderr, { maxBytes: maxOutputBytes, kill, onText: request.onStderr }),
       request.stdin === undefined ? undefined : writeAll(child.stdin, request.stdin),
     ]);
     if (request.signal?.aborted) throw canceled(program, request.signal);
@@ -100,8 +102,7 @@ function canceled(program: string, signal: AbortSignal): RuntimeError {
 
 async function readBounded(
   stream: ReadableStream<Uint8Array>,
-  maxBytes: number,
-  kill: () => void,
+  { maxBytes, kill, onText }: { maxBytes: number; kill: () => void; onText?: (text: string) => void },
 ): Promise<string> {
   const chunks: Uint8Array[] = [];
   let size = 0;
@@ -109,6 +110,7 @@ async function readBounded(
     size += chunk.length;
     if (size > maxBytes) kill();
     else chunks.push(chunk);
+    onText?.(new TextDecoder().decode(chunk));
   }
   return await new Blob(chunks as BlobPart[]).text();
 }

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/joint.proto.
  */
 export const file_hypercore_v1_joint: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvam9pbnQucHJvdG8SDGh5cGVyY29yZS52MSKaAQoKSm9pbnRPcmRlchIqCgZiYWNrdXAYASABKAsyGC5oeXBlcmNvcmUudjEuQmFja3VwVGFza0gAEiwKB3Jlc3RvcmUYAiABKAsyGS5oeXBlcmNvcmUudjEuUmVzdG9yZVRhc2tIABIpCgVyb3VuZBgDIAEoCzIYLmh5cGVyY29yZS52MS5Kb2ludFJvdW5kSABCBwoFb3JkZXIivAEKCkJhY2t1cFRhc2sSNAoGY29waWVzGAEgAygLMiQuaHlwZXJjb3JlLnYxLkJhY2t1cFRhc2suQ29waWVzRW50cnkSDAoEa2VlcBgCIAEoDRIQCghpc193aG9sZRgDIAEoCBISCgpoYXNfb3RoZXJzGAQgASgIEhUKDXJldHJ5X3NlY29uZHMYBSABKA0aLQoLQ29waWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4ASKRAQoLUmVzdG9yZVRhc2sSCgoCaWQYASABKAkSDQoFYXRfbXMYAiABKAMSNwoHaG9sZGVycxgDIAMoCzImLmh5cGVyY29yZS52MS5SZXN0b3JlVGFzay5Ib2xkZXJzRW50cnkaLgoMSG9sZGVyc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiOAoKSm9pbnRSb3VuZBIqCgdyZXBvcnRzGAEgAygLMhkuaHlwZXJjb3JlLnYxLkpvaW50UmVwb3J0IucBCgtKb2ludFJlcG9ydBIPCgdpc19sYXN0GAEgASgIEg8KB3ZvbHVtZXMYAiADKAkSEAoIY2xvY2tfbXMYAyABKAMSDQoFYXRfbXMYBCABKAMSDQoFdGltZXMYBSADKAMSDQoFbm9kZXMYBiADKAkSNgoHa2VwdF9hcxgHIAMoCzIlLmh5cGVyY29yZS52MS5Kb2ludFJlcG9ydC5LZXB0QXNFbnRyeRIQCghwcm9ibGVtcxgIIAMoCRotCgtLZXB0QXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIiAKElJlYWRSZXN0b3JlUmVxdWVzdBIKCgJpZBgBIAEoCSIkChNSZWFkUmVzdG9yZVJlc3BvbnNlEg0KBXN0YXRlGAEgASgJMqcBCgxKb2ludFNlcnZpY2USQwoIVGFrZVBhcnQSGC5oeXBlcmNvcmUudjEuSm9pbnRPcmRlchoZLmh5cGVyY29yZS52MS5Kb2ludFJlcG9ydCgBMAESUgoLUmVhZFJlc3RvcmUSIC5oeXBlcmNvcmUudjEuUmVhZFJlc3RvcmVSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlJlYWRSZXN0b3JlUmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvam9pbnQucHJvdG8SDGh5cGVyY29yZS52MSLIAQoKSm9pbnRPcmRlchIqCgZiYWNrdXAYASABKAsyGC5oeXBlcmNvcmUudjEuQmFja3VwVGFza0gAEiwKB3Jlc3RvcmUYAiABKAsyGS5oeXBlcmNvcmUudjEuUmVzdG9yZVRhc2tIABIpCgVyb3VuZBgDIAEoCzIYLmh5cGVyY29yZS52MS5Kb2ludFJvdW5kSAASLAoHb2Zmc2l0ZRgEIAEoCzIZLmh5cGVyY29yZS52MS5PZmZzaXRlVGFza0gAQgcKBW9yZGVyIrwBCgpCYWNrdXBUYXNrEjQKBmNvcGllcxgBIAMoCzIkLmh5cGVyY29yZS52MS5CYWNrdXBUYXNrLkNvcGllc0VudHJ5EgwKBGtlZXAYAiABKA0SEAoIaXNfd2hvbGUYAyABKAgSEgoKaGFzX290aGVycxgEIAEoCBIVCg1yZXRyeV9zZWNvbmRzGAUgASgNGi0KC0NvcGllc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEikQEKC1Jlc3RvcmVUYXNrEgoKAmlkGAEgASgJEg0KBWF0X21zGAIgASgDEjcKB2hvbGRlcnMYAyADKAsyJi5oeXBlcmNvcmUudjEuUmVzdG9yZVRhc2suSG9sZGVyc0VudHJ5Gi4KDEhvbGRlcnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIi0KC09mZnNpdGVUYXNrEg0KBWxhYmVsGAEgASgJEg8KB3ZvbHVtZXMYAiADKAkiOAoKSm9pbnRSb3VuZBIqCgdyZXBvcnRzGAEgAygLMhkuaHlwZXJjb3JlLnYxLkpvaW50UmVwb3J0IucBCgtKb2ludFJlcG9ydBIPCgdpc19sYXN0GAEgASgIEg8KB3ZvbHVtZXMYAiADKAkSEAoIY2xvY2tfbXMYAyABKAMSDQoFYXRfbXMYBCABKAMSDQoFdGltZXMYBSADKAMSDQoFbm9kZXMYBiADKAkSNgoHa2VwdF9hcxgHIAMoCzIlLmh5cGVyY29yZS52MS5Kb2ludFJlcG9ydC5LZXB0QXNFbnRyeRIQCghwcm9ibGVtcxgIIAMoCRotCgtLZXB0QXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIiAKElJlYWRSZXN0b3JlUmVxdWVzdBIKCgJpZBgBIAEoCSIkChNSZWFkUmVzdG9yZVJlc3BvbnNlEg0KBXN0YXRlGAEgASgJMqcBCgxKb2ludFNlcnZpY2USQwoIVGFrZVBhcnQSGC5oeXBlcmNvcmUudjEuSm9pbnRPcmRlchoZLmh5cGVyY29yZS52MS5Kb2ludFJlcG9ydCgBMAESUgoLUmVhZFJlc3RvcmUSIC5oeXBlcmNvcmUudjEuUmVhZFJlc3RvcmVSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlJlYWRSZXN0b3JlUmVzcG9uc2ViBnByb3RvMw");
 
 /**
  * The first order is a task, all later ones are rounds.
@@ -39,6 +39,12 @@ export type JointOrder = Message<"hypercore.v1.JointOrder"> & {
      */
     value: JointRound;
     case: "round";
+  } | {
+    /**
+     * @generated from field: hypercore.v1.OffsiteTask offsite = 4;
+     */
+    value: OffsiteTask;
+    case: "offsite";
   } | { case: undefined; value?: undefined };
 };
 
@@ -128,6 +134,34 @@ export const RestoreTaskSchema: GenMessage<RestoreTask> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_joint, 2);
 
 /**
+ * Only for OffsiteNodeService.
+ *
+ * @generated from message hypercore.v1.OffsiteTask
+ */
+export type OffsiteTask = Message<"hypercore.v1.OffsiteTask"> & {
+  /**
+   * Label of the offsite backup.
+   *
+   * @generated from field: string label = 1;
+   */
+  label: string;
+
+  /**
+   * Names of the callee's volumes.
+   *
+   * @generated from field: repeated string volumes = 2;
+   */
+  volumes: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.OffsiteTask.
+ * Use `create(OffsiteTaskSchema)` to create a new message.
+ */
+export const OffsiteTaskSchema: GenMessage<OffsiteTask> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_joint, 3);
+
+/**
  * The reports of all parties.
  *
  * @generated from message hypercore.v1.JointRound
@@ -144,7 +178,7 @@ export type JointRound = Message<"hypercore.v1.JointRound"> & {
  * Use `create(JointRoundSchema)` to create a new message.
  */
 export const JointRoundSchema: GenMessage<JointRound> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 3);
+  messageDesc(file_hypercore_v1_joint, 4);
 
 /**
  * @generated from message hypercore.v1.JointReport
@@ -210,7 +244,7 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
  * Use `create(JointReportSchema)` to create a new message.
  */
 export const JointReportSchema: GenMessage<JointReport> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 4);
+  messageDesc(file_hypercore_v1_joint, 5);
 
 /**
  * @generated from message hypercore.v1.ReadRestoreRequest
@@ -227,7 +261,7 @@ export type ReadRestoreRequest = Message<"hypercore.v1.ReadRestoreRequest"> & {
  * Use `create(ReadRestoreRequestSchema)` to create a new message.
  */
 export const ReadRestoreRequestSchema: GenMessage<ReadRestoreRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 5);
+  messageDesc(file_hypercore_v1_joint, 6);
 
 /**
  * @generated from message hypercore.v1.ReadRestoreResponse
@@ -246,7 +280,7 @@ export type ReadRestoreResponse = Message<"hypercore.v1.ReadRestoreResponse"> & 
  * Use `create(ReadRestoreResponseSchema)` to create a new message.
  */
 export const ReadRestoreResponseSchema: GenMessage<ReadRestoreResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 6);
+  messageDesc(file_hypercore_v1_joint, 7);
 
 /**
  * Backups and restores of volumes on several nodes as of one moment, for nodes only. Implemented in agent/node/cluster_backups.ts.

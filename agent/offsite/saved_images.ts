@@ -1,0 +1,113 @@
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { SavedImage } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { RuntimeError } from "../../runtime/errors.ts";
+import { parseReference } from "../../runtime/image/mod.ts";
+import { reasonOf } from "../../runtime/reason.ts";
+import type { AppStore } from "../apps/app_store.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { hasEnded } from "../cluster/core/copies.ts";
+import type { ImageRecords } from "../images/image_records.ts";
+import type { Images } from "../images/images.ts";
+import type { ScheduleRecords } from "../schedules/schedule_records.ts";
+import { type Snapshot, tagOf } from "./snapshots.ts";
+import { removeAll, type TargetRepository } from "./target_repository.ts";
+
+const IMAGE_FILE = "image.tar";
+
+/** Dependencies of the functions of this file. */
+export interface SavedImagesParts {
+  nodeId: string;
+  nodeName: string;
+  core: Pick<ClusterCore, "list">;
+  apps: Pick<AppStore, "names" | "revisions" | "record" | "rollout">;
+  schedules: Pick<ScheduleRecords, "list">;
+  imageRecords: Pick<ImageRecords, "get" | "list" | "put">;
+  images: Pick<Images, "save" | "load">;
+}
+
+/** A version of an image that no registry has. */
+export interface LoadedVersion extends Pick<SavedImage, "digest" | "names"> {
+  /** A name that it has, or had. */
+  reference: string;
+  /** Whether something runs it now. Others may have been deleted from all nodes. */
+  isNeeded: boolean;
+}
+
+/** Returns the images that were loaded from archives, with the earlier versions to which anything refers. */
+export function loadedVersions({ core, apps, schedules, imageRecords }: SavedImagesParts): LoadedVersion[] {
+  const versions = new Map<string, LoadedVersion>();
+  const versionOf = (digest: string, reference: string) => {
+    if (!versions.has(digest)) versions.set(digest, { digest, reference, names: [], isNeeded: false });
+    return versions.get(digest)!;
+  };
+  for (const { name, digest } of imageRecords.list()) versionOf(digest, name).names.push(name);
+  const use = ({ imageRef, imageDigest }: VmSpawnRequest, isNeeded: boolean) => {
+    const loaded = imageRecords.get(imageRef);
+    if (loaded !== undefined) versionOf(imageDigest || loaded.digest, imageRef).isNeeded ||= isNeeded;
+  };
+  for (const { workload, workload: { sourceRequest } } of core.list()) {
+    if (sourceRequest?.imageDigest && !hasEnded(workload)) use(sourceRequest, true);
+  }
+  for (const { request } of schedules.list()) use(request, true);
+  for (const name of apps.names) {
+    const serving = apps.rollout(name)?.value.serving;
+    for (const { key, value } of apps.revisions(name)) {
+      for (const { service } of value.services) use(service!.template!, key === serving);
+    }
+  }
+  return [...versions.values()];
+}
+
+/** Returns the snapshot of an image; undefined if there is none. */
+export function imageSnapshot(snapshots: readonly Snapshot[], digest: string): Snapshot | undefined {
+  return snapshots.find((snapshot) => tagOf(snapshot, "image") === digest);
+}
+
+/** Stores an image in a target. Returns the reason if this node cannot get it, and throws the errors of the target. */
+export async function uploadImage(
+  { digest, reference }: LoadedVersion,
+  { images, repository, label }: Pick<SavedImagesParts, "images"> & {
+    repository: TargetRepository;
+    label: string;
+  },
+): Promise<string | undefined> {
+  const { workDir, signal } = repository;
+  const path = `${workDir}/${IMAGE_FILE}`;
+  const { registry, repository: name } = parseReference(reference);
+  await using cleanup = new AsyncDisposableStack();
+  cleanup.defer(() => removeAll(path));
+  try {
+    const archive = images.save!(digest, { name: `${registry}/${name}@${digest}`, signal });
+    await Deno.writeFile(path, ReadableStream.from(archive));
+  } catch (error) {
+    signal.throwIfAborted();
+    return reasonOf(error);
+  }
+  await repository.writeFile(IMAGE_FILE, [`image=${digest}`, `backup=${label}`]);
+}
+
+/** Downloads an image into the working directory of a repository. */
+export async function downloadImage({ snapshot }: SavedImage, repository: TargetRepository): Promise<void> {
+  await repository.restore(snapshot, `${repository.workDir}/${snapshot}`);
+}
+
+/** Loads an image after {@linkcode downloadImage}. Returns the reason if it is for another platform. */
+export async function loadImage(
+  { snapshot, digest, names }: SavedImage,
+  { repository, signal, ...parts }: SavedImagesParts & { repository: TargetRepository; signal: AbortSignal },
+): Promise<string | undefined> {
+  const { images, imageRecords, nodeId, nodeName } = parts;
+  const dir = `${repository.workDir}/${snapshot}`;
+  try {
+    for (const name of names.length === 0 ? [undefined] : names) {
+      const file = await Deno.open(`${dir}/${IMAGE_FILE}`);
+      await images.load(file.readable, { name, signal });
+      if (name !== undefined) await imageRecords.put({ name, digest, nodeId, nodeName });
+    }
+  } catch (error) {
+    if (error instanceof RuntimeError && error.code === "not-found") return reasonOf(error);
+    throw error;
+  } finally {
+    await removeAll(dir);
+  }
+}

@@ -1,0 +1,256 @@
+import { fromJsonString, toJsonString } from "@bufbuild/protobuf";
+import { type SavedCluster, SavedClusterSchema } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { AbortScope } from "../../runtime/abort_scope.ts";
+import { RuntimeError } from "../../runtime/errors.ts";
+import { type CommandRequest, runCommand } from "../../runtime/network/command.ts";
+import { digHoles } from "../../runtime/volumes/dig_holes.ts";
+import { RESTIC_TIMEOUT_MS } from "../backups/limits.ts";
+import { isSnapshot } from "../backups/repository.ts";
+import { MAX_QUERY_BYTES, QUERY_TIMEOUT_MS } from "./limits.ts";
+import { isHopeless, resticFailure } from "./restic_failure.ts";
+import { type Mark, markTags, parseSnapshots, type Snapshot, SNAPSHOT_HOST } from "./snapshots.ts";
+import { checkTarget, parseTargetAddress, type Target, targetError } from "./target.ts";
+
+const CLUSTER_FILE = "cluster.json";
+/** Maximum number of snapshot ids in the arguments of one process. */
+const IDS_AT_ONCE = 1_000;
+/** Number of characters at the end of restic's error output that are examined. */
+const STDERR_LENGTH = 65_536;
+
+/** Options of {@linkcode TargetRepository.open}. */
+export interface TargetRepositoryOptions {
+  /** This node's directory for offsite backups. */
+  dir: string;
+  /** Ends all operations. */
+  signal: AbortSignal;
+}
+
+type Run = Partial<Pick<CommandRequest, "env" | "stdin" | "timeoutMs">>;
+
+/**
+ * The restic repository in a target. Credentials reach restic by its environment, and ssh by files that only root can read. Methods
+ * throw the errors of {@linkcode resticFailure}.
+ */
+export class TargetRepository implements AsyncDisposable {
+  /** Working directory of restic, also for temporary files. Disposal removes it. */
+  readonly workDir: string;
+  readonly target: Target;
+  readonly signal: AbortSignal;
+  readonly #cacheDir: string;
+
+  private constructor(target: Target, { dir, signal }: TargetRepositoryOptions) {
+    this.target = target;
+    this.signal = signal;
+    this.workDir = `${dir}/tmp/${crypto.randomUUID()}`;
+    this.#cacheDir = `${dir}/cache/target`;
+  }
+
+  /** Prepares the use of a target, without contacting it. Throws `invalid`. */
+  static async open(target: Target, options: TargetRepositoryOptions): Promise<TargetRepository> {
+    checkTarget(target);
+    const repository = new TargetRepository(target, options);
+    await Deno.mkdir(repository.workDir, { recursive: true, mode: 0o700 });
+    await repository.#configureSsh();
+    return repository;
+  }
+
+  /** Removes the working directories that an earlier run of the agent has left. */
+  static async clean(dir: string): Promise<void> {
+    await removeAll(`${dir}/tmp`);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await removeAll(this.workDir);
+  }
+
+  /** Returns the key of the SFTP server after the first operation; an empty text for other targets. */
+  async hostKey(): Promise<string> {
+    const isSftp = parseTargetAddress(this.target.url).kind === "sftp";
+    return isSftp ? await Deno.readTextFile(`${this.workDir}/known_hosts`) : "";
+  }
+
+  /** Creates the repository. Fails if there is one. */
+  async create(): Promise<void> {
+    await this.#run(["init"], { timeoutMs: QUERY_TIMEOUT_MS });
+  }
+
+  /** Creates a repository at a local path that splits files as this one does, so that copies from it are deduplicated here. */
+  async createSource(path: string): Promise<void> {
+    const env = { RESTIC_REPOSITORY: path, ...this.#source(this.#address()) };
+    await this.#run(["init", "--copy-chunker-params"], { env, timeoutMs: QUERY_TIMEOUT_MS });
+  }
+
+  async list(): Promise<Snapshot[]> {
+    return parseSnapshots(
+      await this.#run(["snapshots", "--no-lock", "--json"], { timeoutMs: QUERY_TIMEOUT_MS }),
+    );
+  }
+
+  async mark(mark: Mark): Promise<void> {
+    const args = ["--stdin", "--stdin-filename", "mark"];
+    await this.#backUp(args, markTags(mark), { stdin: `${mark.owner}\n`, timeoutMs: QUERY_TIMEOUT_MS });
+  }
+
+  async writeCluster(cluster: SavedCluster, tags: readonly string[]): Promise<void> {
+    const stdin = toJsonString(SavedClusterSchema, cluster, { prettySpaces: 1 });
+    await this.#backUp(["--stdin", "--stdin-filename", CLUSTER_FILE], tags, { stdin });
+  }
+
+  async readCluster(snapshot: string): Promise<SavedCluster> {
+    const json = await this.#run(["dump", "--no-lock", checked(snapshot), CLUSTER_FILE]);
+    return fromJsonString(SavedClusterSchema, json, { ignoreUnknownFields: true });
+  }
+
+  /** Stores a file of the working directory as a snapshot. */
+  async writeFile(name: string, tags: readonly string[]): Promise<void> {
+    await this.#backUp([name], tags);
+  }
+
+  /** Copies snapshots from a repository of {@linkcode createSource}. */
+  async copyFrom(path: string, snapshots: readonly string[]): Promise<void> {
+    for (const ids of batches(snapshots)) await this.#run(["copy", ...ids], { env: this.#source(path) });
+  }
+
+  /** Returns the size of a snapshot's files, bytes. */
+  async sizeOf(snapshot: string): Promise<number> {
+    return JSON.parse(await this.#run(["stats", "--no-lock", "--json", checked(snapshot)])).total_size;
+  }
+
+  /** Restores a snapshot into an empty directory. */
+  async restore(snapshot: string, dir: string): Promise<void> {
+    await this.#run(["restore", "--no-lock", "--target", dir, checked(snapshot)]).catch((error) => {
+      if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
+      throw new RuntimeError("exhausted", "Cannot restore a backup: the disk of this node is full", {
+        cause: error,
+      });
+    });
+    await digHoles(dir, this.signal);
+  }
+
+  async forget(snapshots: readonly string[]): Promise<void> {
+    for (const ids of batches(snapshots)) await this.#run(["forget", ...ids]);
+  }
+
+  /** Deletes the data that no snapshot has. */
+  async prune(): Promise<void> {
+    await this.#run(["prune", "--cleanup-cache"]);
+  }
+
+  async #backUp(args: readonly string[], tags: readonly string[], run?: Run): Promise<void> {
+    const options = ["--force", "--host", SNAPSHOT_HOST, ...tags.flatMap((tag) => ["--tag", tag])];
+    await this.#run(["backup", ...options, ...args], run);
+  }
+
+  async #run(args: readonly string[], run: Run = {}): Promise<string> {
+    let result = await this.#spawn(args, run);
+    if (!result.isOk && resticFailure(result.stderr, this.target).code === "conflict") {
+      // Removes only the locks of processes that have ended, or have been silent for half an hour.
+      await this.#spawn(["unlock"], { timeoutMs: QUERY_TIMEOUT_MS });
+      result = await this.#spawn(args, run);
+    }
+    if (result.isOk) return result.stdout;
+    throw resticFailure(result.stderr, this.target);
+  }
+
+  async #spawn(args: readonly string[], { env, ...run }: Run) {
+    const { url, credentials, recoveryKey } = this.target;
+    const hopeless = new AbortController();
+    using scope = new AbortScope([this.signal, hopeless.signal]);
+    const isSftp = parseTargetAddress(url).kind === "sftp";
+    let stderr = "";
+    try {
+      const { code, stdout } = await runCommand({
+        program: "restic",
+        args: ["--quiet", ...isSftp ? ["-o", "sftp.command=ssh -F ssh_config target -s sftp"] : [], ...args],
+        env: {
+          ...credentials,
+          RESTIC_REPOSITORY: this.#address(),
+          RESTIC_PASSWORD: recoveryKey,
+          RESTIC_CACHE_DIR: this.#cacheDir,
+          // Leaves CPU time to the workloads.
+          GOMAXPROCS: "2",
+          ...env,
+        },
+        cwd: this.workDir,
+        timeoutMs: RESTIC_TIMEOUT_MS,
+        maxOutputBytes: MAX_QUERY_BYTES,
+        signal: scope.signal,
+        onStderr(text) {
+          stderr = (stderr + text).slice(-STDERR_LENGTH);
+          if (isHopeless(stderr)) hopeless.abort();
+        },
+        ...run,
+      });
+      return { isOk: code === 0, stdout, stderr };
+    } catch (cause) {
+      this.signal.throwIfAborted();
+      if (hopeless.signal.aborted) return { isOk: false, stdout: "", stderr };
+      if (!(cause instanceof RuntimeError)) throw cause;
+      const reason = cause.code === "timeout"
+        ? "it does not answer in time"
+        : "restic is not installed on this node";
+      throw targetError(cause.code, { url, reason, cause });
+    }
+  }
+
+  #source(repository: string): Record<string, string> {
+    return { RESTIC_FROM_REPOSITORY: repository, RESTIC_FROM_PASSWORD: this.target.recoveryKey };
+  }
+
+  /** Returns the address for restic. Before 0.16.1 it takes the credentials for REST only from there. */
+  #address(): string {
+    const { url, credentials: { RESTIC_REST_USERNAME: user, RESTIC_REST_PASSWORD: password = "" } } =
+      this.target;
+    if (user === undefined) return url;
+    return url.replace("://", () => `://${encodeURIComponent(user)}:${encodeURIComponent(password)}@`);
+  }
+
+  /** Writes the files for ssh. Their paths are relative, because restic splits its option `sftp.command` at spaces and commas. */
+  async #configureSsh(): Promise<void> {
+    const { url, sshKey, hostKey } = this.target;
+    const address = parseTargetAddress(url);
+    if (address.kind !== "sftp") return;
+    const settings = {
+      HostName: address.host,
+      Port: address.port,
+      User: address.user,
+      IdentityFile: "ssh_key",
+      IdentitiesOnly: "yes",
+      BatchMode: "yes",
+      UserKnownHostsFile: "known_hosts",
+      GlobalKnownHostsFile: "/dev/null",
+      StrictHostKeyChecking: hostKey === "" ? "accept-new" : "yes",
+      UpdateHostKeys: "no",
+      ConnectTimeout: 30,
+      ServerAliveInterval: 20,
+      LogLevel: "ERROR",
+    };
+    const files = {
+      ssh_config: Object.entries(settings).map(([name, value]) => `${name} ${value}\n`).join(""),
+      ssh_key: `${sshKey.trim()}\n`,
+      known_hosts: hostKey,
+    };
+    for (const [name, text] of Object.entries(files)) {
+      await Deno.writeTextFile(`${this.workDir}/${name}`, text, { mode: 0o600 });
+    }
+  }
+}
+
+/** Removes a file or directory, if it exists. */
+export async function removeAll(path: string): Promise<void> {
+  await Deno.remove(path, { recursive: true }).catch((error) => {
+    if (!(error instanceof Deno.errors.NotFound)) throw error;
+  });
+}
+
+/** Returns the id of a snapshot. Throws `invalid` for other text, which restic could take for an option. */
+function checked(snapshot: string): string {
+  if (isSnapshot(snapshot)) return snapshot;
+  throw new RuntimeError("invalid", `Cannot use snapshot "${snapshot.slice(0, 64)}": it is no id`);
+}
+
+function* batches(snapshots: readonly string[]): Generator<string[]> {
+  for (let at = 0; at < snapshots.length; at += IDS_AT_ONCE) {
+    yield snapshots.slice(at, at + IDS_AT_ONCE).map(checked);
+  }
+}

@@ -1,0 +1,152 @@
+import { Buffer } from "node:buffer";
+import { createHash } from "node:crypto";
+import { Readable } from "node:stream";
+import { pipeline } from "node:stream/promises";
+// @ts-types="@types/tar-stream"
+import { type Pack, pack } from "tar-stream";
+import { RuntimeError } from "../errors.ts";
+import type { LocalBlobs } from "./local_blobs.ts";
+import {
+  type Descriptor,
+  type Document,
+  INDEX_TYPES,
+  manifestType,
+  MAX_MANIFEST_BYTES,
+  parseIndex,
+  parseManifest,
+} from "./manifest.ts";
+import type { ImageMembers } from "./members.ts";
+import { MAX_INDEX_DEPTH } from "./select.ts";
+
+/** Dependencies of {@linkcode saveImage}. */
+export interface SaveContext {
+  blobs: Pick<LocalBlobs, "present" | "open">;
+  /** Other nodes of the cluster, which provide the blobs that this node lacks. */
+  members?: ImageMembers;
+}
+
+/** An image by the digest of its index or manifest, and the name that it gets in the archive. */
+export interface SavedName {
+  digest: string;
+  name: string;
+  signal: AbortSignal;
+}
+
+/**
+ * Yields an image as a tar archive of an OCI layout, with its digest unchanged. Of an index, includes the platforms that any node has.
+ * Never uses a registry. Throws `not-found` if no node has the image, or a part of it.
+ */
+export async function* saveImage(context: SaveContext, image: SavedName): AsyncGenerator<Uint8Array> {
+  const archive = pack();
+  const written = new Save(context, image, archive).run().then(
+    () => archive.finalize(),
+    (error) => archive.destroy(error),
+  );
+  try {
+    yield* archive as unknown as AsyncIterable<Uint8Array>;
+  } finally {
+    archive.destroy();
+    await written;
+  }
+}
+
+class Save {
+  readonly #written = new Set<string>();
+
+  constructor(readonly context: SaveContext, readonly image: SavedName, readonly archive: Pack) {}
+
+  async run(): Promise<void> {
+    const { digest, name } = this.image;
+    const top = await this.#document(digest);
+    if (top === undefined || !await this.#addTree(top, 0)) throw this.#missing(digest);
+    const annotations = { "io.containerd.image.name": name };
+    const manifests = [{ mediaType: top.mediaType, digest, size: top.bytes.length, annotations }];
+    const files = {
+      "index.json": { schemaVersion: 2, manifests },
+      "oci-layout": { imageLayoutVersion: "1.0.0" },
+    };
+    for (const [path, value] of Object.entries(files)) {
+      const bytes = Buffer.from(JSON.stringify(value));
+      await this.#add(path, bytes.length, [bytes]);
+    }
+  }
+
+  /** Adds an index or manifest, and all to which it refers. Returns whether that includes any manifest. */
+  async #addTree({ bytes, digest, mediaType }: Document, depth: number): Promise<boolean> {
+    const { name } = this.image;
+    await this.#addBlob({ digest, size: bytes.length }, () => [bytes]);
+    if (!INDEX_TYPES.includes(mediaType)) {
+      const { config, layers } = parseManifest(bytes, name);
+      for (const blob of [config, ...layers]) await this.#addBlob(blob, () => this.#verified(blob));
+      return true;
+    }
+    let hasManifest = false;
+    for (const entry of depth < MAX_INDEX_DEPTH ? parseIndex(bytes, name) : []) {
+      const inner = await this.#document(entry.digest);
+      if (inner !== undefined && await this.#addTree(inner, depth + 1)) hasManifest = true;
+    }
+    return hasManifest;
+  }
+
+  async #addBlob(
+    { digest, size }: Pick<Descriptor, "digest" | "size">,
+    content: () => Iterable<Uint8Array> | AsyncIterable<Uint8Array>,
+  ): Promise<void> {
+    if (this.#written.has(digest)) return;
+    this.#written.add(digest);
+    await this.#add(`blobs/${digest.replace(":", "/")}`, size, content());
+  }
+
+  async #add(
+    name: string,
+    size: number,
+    content: Iterable<Uint8Array> | AsyncIterable<Uint8Array>,
+  ): Promise<void> {
+    const entry = this.archive.entry({ name, size, mtime: new Date(0) });
+    const chunks = Readable.from(content, { objectMode: false });
+    // Before the pipeline destroys the entry, which would end the archive with an error that gives no reason.
+    chunks.once("error", (error) => this.archive.destroy(error));
+    await pipeline(chunks, entry as unknown as NodeJS.WritableStream);
+  }
+
+  /** Returns an index or manifest; undefined if no node has it. */
+  async #document(digest: string): Promise<Document | undefined> {
+    const chunks: Uint8Array[] = [];
+    const hash = createHash("sha256");
+    // The size is unknown, so the document is complete once its hash matches the digest.
+    for await (const chunk of this.#read({ digest, size: MAX_MANIFEST_BYTES })) {
+      chunks.push(chunk);
+      if (`sha256:${hash.update(chunk).copy().digest("hex")}` !== digest) continue;
+      const bytes = Buffer.concat(chunks);
+      return { bytes, digest, mediaType: manifestType(bytes, "", this.image.name) };
+    }
+  }
+
+  async *#verified(blob: Descriptor): AsyncGenerator<Uint8Array> {
+    const hash = createHash("sha256");
+    for await (const chunk of this.#read(blob)) {
+      hash.update(chunk);
+      yield chunk;
+    }
+    if (`sha256:${hash.digest("hex")}` !== blob.digest) throw this.#missing(blob.digest);
+  }
+
+  /** Yields a blob from this node or others. Ends early if none has it. */
+  async *#read({ digest, size }: Pick<Descriptor, "digest" | "size">): AsyncGenerator<Uint8Array> {
+    const { blobs, members } = this.context;
+    const { signal } = this.image;
+    if ((await blobs.present([digest], signal)).length > 0) {
+      using blob = await blobs.open(digest, { offset: 0, signal });
+      return yield* blob.data();
+    }
+    const found = await members?.find(this.image.digest, [digest], { isStarting: false, signal });
+    if (found?.has(digest)) yield* found.read(digest, { offset: 0, endBytes: size, signal });
+  }
+
+  #missing(digest: string): RuntimeError {
+    return new RuntimeError(
+      "not-found",
+      `Cannot save image "${this.image.name}": no reachable node has ${digest}`,
+    );
+  }
+}
