@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { postgresImage } from "../support/postgres.ts";
 import { redisImage, shopImage } from "../support/shop.ts";
 import { findOn, LiveCluster } from "./live_cluster.ts";
+import { restoreTill } from "./till.ts";
 
 const SHOP = "test/shop:1", REDIS = "test/redis:7", POSTGRES = "test/postgres:15";
 
@@ -16,7 +17,7 @@ s.settimeout(20)
 s.sendto(b"over UDP", ("echo", 7000))
 print(s.recvfrom(99)[0].decode())`;
 
-Deno.test("an application on three nodes finds its services by name, and loses no order while each moves", async () => {
+Deno.test("an application on three nodes finds its services by name, and loses no order while each moves", async (t) => {
   await using cluster = await LiveCluster.start(3, { flags: ["--profile", "lan"] });
   const [n1, n2, n3] = cluster.agents;
   await Promise.all([
@@ -69,4 +70,8 @@ Deno.test("an application on three nodes finds its services by name, and loses n
     await cluster.until("it runs there", async () => (await findOn(n1, id))?.node === node);
     await isComplete();
   }
+
+  await t.step("an application is restored to one moment, also if an agent dies half-way", async () => {
+    await restoreTill(cluster, POSTGRES);
+  });
 });
