@@ -20,6 +20,7 @@ async function scene() {
   const nodes = new Map<string, VolumeNode & { inPlace: InPlaceRestores; killed: AbortController }>();
   const hooks: { on?: (nodeId: string, step: Step) => Promise<void> | void } = {};
   const revoked = new Set<string>(), suspended = new Set<string>();
+  const unanswered: string[] = [];
   const unreachable = (nodeId: string) => new RuntimeError("unavailable", `Cannot reach node "${nodeId}"`);
   const connect: Connect = async function* (nodeId, { orders, signal }) {
     const { inPlace, killed } = nodes.get(nodeId)!;
@@ -53,8 +54,10 @@ async function scene() {
       },
       backups: { whileLocked: (_names, { work }) => work(), restored() {} },
       connect,
-      askState: (other, { id, signal }) =>
-        nodes.get(other)?.inPlace.stateOf(id, signal) ?? Promise.reject(unreachable(other)),
+      askState: (other, { id, signal }) => {
+        if (!nodes.has(other)) unanswered.push(other);
+        return nodes.get(other)?.inPlace.stateOf(id, signal) ?? Promise.reject(unreachable(other));
+      },
       isRevoked: (other) => revoked.has(other),
       log: silentLog,
     });
@@ -86,6 +89,7 @@ async function scene() {
     nodes,
     hooks,
     revoked,
+    unanswered,
     suspended,
     start,
     textsOn,
@@ -217,7 +221,7 @@ Deno.test("a prepared holder waits for a silent one until that is revoked", asyn
   const killed = at.killAt("n2", "suspend");
   await assert.rejects(at.restore());
   await killed;
-  await until("n1 has stopped its workloads", () => at.suspended.has("n1"));
+  await until("n1 has asked again", () => at.unanswered.length > 1);
   assert.equal(await at.textsOn("n1"), "-");
   at.revoked.add("n2");
   await at.hasEnded("new", ["n1"]);
