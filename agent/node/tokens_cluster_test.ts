@@ -24,7 +24,7 @@ const PUBLIC = words("/ /dashboard.css /dashboard.js /dashboard.svg /healthz /lo
 /** Calls that the role `read` permits. */
 const READ = words(`
   /list /login /metrics /openapi.json
-  AppService/List
+  AppService/List AppService/ListBackups
   BeaconService/Attest BeaconService/List
   CertificateService/List
   ClusterAdminService/Members ClusterAdminService/Reachability ClusterAdminService/Rtt ClusterAdminService/WatchCluster
@@ -44,6 +44,7 @@ const READ = words(`
 /** Calls that the role `operate` permits in addition. All others need the role `admin`. */
 const OPERATE = words(`
   /logs /spawn /stop
+  AppService/Acknowledge AppService/Backup AppService/Restore
   AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
   BackupService/Create BackupService/RemoveAll BackupService/Restore
   CertificateService/Renew
