@@ -12,6 +12,7 @@ import {
 import { createConnectTransport } from "@connectrpc/connect-web";
 import { API_CERT_FILE, pinOf } from "../agent/api/tls/key_pin.ts";
 import { parseToken } from "../agent/api/tokens/token_text.ts";
+import { WARNING_HEADER } from "../agent/rpc/warning_header.ts";
 import { CommandError, exitCode, UsageError } from "./exit.ts";
 import type { Http2Api } from "./http2_api.ts";
 import type { Io } from "./io.ts";
@@ -57,7 +58,7 @@ export function connectApi(options: ClientOptions, io: Io): Api {
   const hasTls = ownPin !== undefined || (token !== undefined && !isLocal);
   if (hasTls && !namesScheme(options)) url.protocol = "https:";
   const usesPin = pin !== undefined && options.apiCa === undefined && url.protocol === "https:";
-  const interceptors = token === undefined ? [] : [bearer(token)];
+  const interceptors = [printWarnings(io), ...token === undefined ? [] : [bearer(token)]];
   const http2Options = {
     interceptors,
     pin: usesPin ? pin : undefined,
@@ -178,6 +179,20 @@ function callReason(error: ConnectError, api: Api): string {
     default:
       return text === "" ? `${api.address} answered "${Code[error.code]}"` : text;
   }
+}
+
+/** Prints the warnings that responses carry, each once. */
+function printWarnings(io: Io): Interceptor {
+  const printed = new Set<string>();
+  return (next) => async (request) => {
+    const response = await next(request);
+    const warning = response.header.get(WARNING_HEADER);
+    if (warning !== null && !printed.has(warning)) {
+      printed.add(warning);
+      await io.err(`warning: ${printable(warning, MAX_MESSAGE)}\n`);
+    }
+    return response;
+  };
 }
 
 function bearer(token: string): Interceptor {

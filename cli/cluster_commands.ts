@@ -1,9 +1,10 @@
-import { Argument, type Command } from "@commander-js/extra-typings";
+import { Argument, type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "./exit.ts";
 import type { Io } from "./io.ts";
 import { clientCommand, collected, jsonOption, parsed } from "./options.ts";
 import { parseDuration } from "./parse/duration.ts";
 import { parseInteger, parsePair } from "./parse/values.ts";
+import { onlyFlag } from "./settings.ts";
 
 /** Maximum value of `--timeout` in `hypercore query`, in milliseconds. */
 const MAX_QUERY_MS = 600_000;
@@ -204,6 +205,27 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
     .action(async (node, options) => {
       const { drain } = await import("./commands/drain.ts");
       finish(await drain(node, options, io));
+    });
+  clientCommand(program, "check").description(
+    "show what happens if a node dies now, and what needs attention",
+  )
+    .argument("[app]", "only this application, or the workload with this name")
+    .option("--all", "all lines, also of many similar ones")
+    .addOption(jsonOption())
+    .action(async (app, options) => {
+      const { check } = await import("./commands/check.ts");
+      finish(await check(app, options, io));
+    });
+  clientCommand(program.command("node").description("decide about nodes"), "lost")
+    .description("give up nodes that will not return, and continue their workloads from backups")
+    .argument("<node...>", "names or ids")
+    // Not set by a variable or a file, which would confirm every later loss too.
+    .addOption(onlyFlag(new Option("-y, --yes", "do not ask")))
+    .option("--dry-run", "print what would be restored and what is gone, and change nothing")
+    .addOption(jsonOption())
+    .action(async (nodes, options) => {
+      const { nodeLost } = await import("./commands/node_lost.ts");
+      finish(await nodeLost(nodes, options, io));
     });
   clientCommand(program, "move").description("move a workload to another node; its id and URL stay")
     .argument("<id>", "id or name")

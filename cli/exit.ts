@@ -4,6 +4,9 @@
  */
 export const exitCode = { ok: 0, failed: 1, usage: 2, clientError: 125, interrupted: 130 } as const;
 
+/** Exit codes of `hypercore check`, as monitoring plugins have them. `unknown` is for all failures of the command itself. */
+export const checkCode = { ok: 0, warning: 1, critical: 2, unknown: 3 } as const;
+
 /** Error that ends a command with one line on stderr and an exit code. */
 export class CommandError extends Error {
   override readonly name: string = "CommandError";

@@ -1,5 +1,5 @@
 import { type Command, CommanderError, type CommandUnknownOpts } from "@commander-js/extra-typings";
-import { CommandError, exitCode } from "./exit.ts";
+import { checkCode, CommandError, exitCode } from "./exit.ts";
 import type { Io } from "./io.ts";
 import { buildProgram } from "./program.ts";
 import { usageError } from "./usage_error.ts";
@@ -20,7 +20,7 @@ export async function run(args: readonly string[], io: Io): Promise<number> {
     }
     if (error instanceof CommandError) {
       await io.err(`hypercore: ${error.message}\n`);
-      return error.code === exitCode.usage ? usageCode(args) : error.code;
+      return error.code === exitCode.usage || args[0] === "check" ? usageCode(args) : error.code;
     }
     throw error;
   }
@@ -28,9 +28,10 @@ export async function run(args: readonly string[], io: Io): Promise<number> {
 
 /**
  * Returns the exit code of a usage error. For `exec` and `run` it is 125, to distinguish it from the exit code of the executed
- * command.
+ * command. For `check`, 1 and 2 would be taken for the state of the cluster.
  */
 function usageCode(args: readonly string[]): number {
+  if (args[0] === "check") return checkCode.unknown;
   return args[0] === "exec" || args[0] === "run" ? exitCode.clientError : exitCode.usage;
 }
 

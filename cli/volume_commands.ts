@@ -51,7 +51,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
   clientCommand(volume, "remove").alias("rm").description("delete a volume and its data")
     .argument("<name>", "of the volume")
     .option("--node <node>", "its node, if several have a volume with this name")
-    .option("--lost", "give up data that cannot be reached any more, so that the name is free")
+    .option("--lost", "give it up although its data is missing on its node, so that the name is free")
     .option("--backups", "delete its backups, and not the volume")
     .addOption(jsonOption())
     .action(async (name, options) => {

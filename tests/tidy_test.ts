@@ -47,6 +47,7 @@ const AGENT_ORDER: readonly string[] = [
   "node",
   "dashboard",
   "api",
+  "loss",
   "offsite",
   "apps",
   "certificates",
@@ -191,7 +192,7 @@ Deno.test("the policy engine has no side effects", () => {
 });
 
 Deno.test("the cores of the agent are synchronous and have no side effects", () => {
-  const cores = code.filter(({ path }) => /^agent\/(apps|cluster|records|volumes)\/core\//.test(path));
+  const cores = code.filter(({ path }) => /^agent\/(apps|cluster|loss|records|volumes)\/core\//.test(path));
   assert.ok(cores.length > 0);
   const wrong = cores.filter(({ text }) =>
     IMPURE.test(withoutComments(text)) || /\bawait\b/.test(withoutComments(text))

@@ -130,6 +130,9 @@ export const ACCESS: Readonly<Record<string, AccessRule>> = {
   },
   "IdentityService/Show": read,
   "IdentityService/Rotate": changes("admin"),
+  "LossService/Check": { role: "read", scope: "application" },
+  "LossService/PlanLoss": { role: "admin" },
+  "LossService/DeclareLost": { role: "admin", recorded: { fields: ["nodes"], isSession: true } },
   "NodeService/Info": { role: "read", scope: "any" },
   // A target receives all secrets. Its address is not recorded, because a malformed one may contain a password.
   "OffsiteService/Set": changes("admin"),
@@ -181,6 +184,22 @@ export const ACCESS: Readonly<Record<string, AccessRule>> = {
   "/openapi.json": { role: "read", scope: "any" },
 };
 
+/** Methods that succeed without a majority, although the other side of a partition can change the same thing, and only one change wins. */
+export const OVERRIDABLE: ReadonlySet<string> = new Set([
+  ...["Deploy", "Rollback", "Scale", "Restart", "Update", "Remove"].map((name) => `AppService/${name}`),
+  ...["Set", "Remove", "Login", "Logout"].map((name) => `SecretService/${name}`),
+  "ClusterService/Spawn",
+  "ClusterService/Stop",
+  "WorkloadService/Spawn",
+  "ScheduleService/Create",
+  "ImageService/Load",
+  "OffsiteService/Set",
+  "OffsiteService/Remove",
+  "TokenService/Create",
+  "TokenService/Remove",
+  "ClusterAdminService/Revoke",
+]);
+
 /** Settings for recording calls from other nodes in the audit log, by method. Other methods are not recorded. */
 export const RECORDED_PEER_CALLS: Readonly<Record<string, Recorded>> = {
   "PeerService/Place": { fields: ["id"] },
@@ -198,6 +217,7 @@ export const RECORDED_PEER_CALLS: Readonly<Record<string, Recorded>> = {
   "BackupService/Create": { fields: ["volume"] },
   "BackupService/Restore": { fields: ["volume", "newName"] },
   "BackupService/RemoveAll": { fields: ["volume"] },
+  "LossPeerService/RestoreAbandoned": { fields: [] },
   "RepositoryService/RemoveRepository": { fields: ["repository"] },
   "VolumeService/Export": { fields: ["name"], isSession: true },
   "VolumeService/Import": { fields: ["name"], isSession: true },

@@ -16,6 +16,7 @@ const OF_NODES = [
   "RepositoryService",
   "RunVoteService",
   "TransferService",
+  "LossPeerService",
 ]
   .map((name) => `hypercore.v1.${name}`);
 const GENERATED = new URL("../../proto/gen/", import.meta.url);

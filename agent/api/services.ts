@@ -10,6 +10,7 @@ import { CertificateService } from "../../proto/gen/hypercore/v1/certificate_pb.
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { DashboardService } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
+import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
 import { OffsiteService } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { PolicyService } from "../../proto/gen/hypercore/v1/policy_pb.ts";
@@ -65,6 +66,7 @@ export interface ClusterServices {
   readonly scheduleService?: ServiceImpl<typeof ScheduleService>;
   readonly secretService?: ServiceImpl<typeof SecretService>;
   readonly appService?: ServiceImpl<typeof AppService>;
+  readonly lossService?: ServiceImpl<typeof LossService>;
   readonly certificateService?: ServiceImpl<typeof CertificateService>;
   readonly beacons?: ServiceImpl<typeof BeaconService>;
   readonly dashboard?: Omit<ServiceImpl<typeof DashboardService>, "createLogin">;
@@ -132,6 +134,7 @@ export function routes(options: ServiceOptions): (router: ConnectRouter) => void
     if (cluster.scheduleService !== undefined) router.service(ScheduleService, cluster.scheduleService);
     if (cluster.secretService !== undefined) router.service(SecretService, cluster.secretService);
     if (cluster.appService !== undefined) router.service(AppService, cluster.appService);
+    if (cluster.lossService !== undefined) router.service(LossService, cluster.lossService);
     if (cluster.certificateService !== undefined) {
       router.service(CertificateService, cluster.certificateService);
     }

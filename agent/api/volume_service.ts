@@ -70,7 +70,7 @@ export function localVolumes(parts: LocalVolumesParts): Volumes {
         throw refusal("remove", name, "its data is missing on its node; --lost gives it up");
       }
       if (volume.path === undefined && volume.usedBy === undefined) {
-        await parts.volumes.giveUp({ id: volume.id, name, nodeId });
+        await parts.volumes.giveUp(volume);
       } else await manager.removeVolume(name);
       return {};
     },
@@ -164,8 +164,7 @@ export function clusterVolumes(parts: ClusterVolumesParts): Volumes {
     list,
     acknowledge: local.acknowledge,
     async remove(request, context) {
-      const { name, lost } = request;
-      const { id, node, nodeId, live } = await find("remove", request, context);
+      const { node, live } = await find("remove", request, context);
       if (live?.isSelf) return await local.remove(request, context);
       if (live !== undefined) {
         const headers = onBehalfOf(clientName(context));
@@ -175,12 +174,9 @@ export function clusterVolumes(parts: ClusterVolumesParts): Volumes {
           headers,
         });
       }
-      if (!lost) {
-        const reason = `node "${node}" is unreachable; if it does not return, --lost gives its data up`;
-        throw refusal("remove", name, reason);
-      }
-      await parts.volumes.giveUp({ id, name, nodeId });
-      return {};
+      const reason =
+        `node "${node}" is unreachable; if it does not return, run "hypercore node lost ${node}"`;
+      throw refusal("remove", request.name, reason);
     },
   };
 }

@@ -56,10 +56,9 @@ export class LostVolumes {
     if (lost.length === 0) return { keep() {}, [Symbol.asyncDispose]: () => Promise.resolve() };
     const requireLost = () => lost.forEach((register) => this.#requireLost(register));
     requireLost();
-    const unleased = lost.find(({ leaseMs }) => leaseMs === 0);
+    const unleased = lost.find(({ leaseMs, copyId }) => leaseMs === 0 && copyId !== "");
     if (unleased !== undefined) {
-      const reason =
-        "its node holds it without a lease, which takes three members; `volume remove --lost` gives it up";
+      const reason = "its node holds it without a lease, which takes three members; see `node lost`";
       throw new RuntimeError("precondition", `Cannot restore volume "${unleased.name}": ${reason}`);
     }
     const atMs = await restorer.newestMoment(lost, signal);

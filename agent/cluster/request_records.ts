@@ -124,6 +124,22 @@ export class RequestRecords implements StoredRequests {
     });
   }
 
+  /** Stores the requests of a lost node's workloads that it has not stored itself. Throws the errors of the record store. */
+  async storeFor(
+    node: { id: string; name: string },
+    workloads: readonly { state: WorkloadState; request: VmSpawnRequest }[],
+  ): Promise<void> {
+    const { records } = this.#parts;
+    let number = 0;
+    for (const { state: { id, generation, createdAtMs, url }, request } of workloads) {
+      if (this.ofNode(node.id)?.copies.has(id)) continue;
+      while (records.get(keyOf(node.id, number)) !== undefined) number++;
+      const fields = { id, request, generation, createdAtMs, url, nodeName: node.name };
+      const value = toBinary(RequestRecordSchema, create(RequestRecordSchema, fields));
+      await records.put(keyOf(node.id, number), value, { isSecret: true });
+    }
+  }
+
   /** Removes the records of these workloads of another node. Throws the errors of the record store. */
   async remove(nodeId: string, ids: readonly string[]): Promise<void> {
     const { records } = this.#parts;

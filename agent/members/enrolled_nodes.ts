@@ -99,6 +99,11 @@ export class EnrolledNodes {
     return this.#parts.records.get(`${DENIED_PREFIX}${nodeId}`) !== undefined;
   }
 
+  /** All members and revoked nodes. */
+  get everyone(): Joiner[] {
+    return [MEMBER_PREFIX, DENIED_PREFIX].flatMap((prefix) => this.#named(prefix));
+  }
+
   /** Ids of all revoked nodes. */
   get denied(): string[] {
     return this.#parts.records.list(DENIED_PREFIX).map(({ key }) => key.slice(DENIED_PREFIX.length));

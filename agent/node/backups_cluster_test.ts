@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../../tests/support/until.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
@@ -168,9 +169,13 @@ Deno.test("a node that returns with a volume that was given up stops its workloa
       const live = n1.running.cluster.core.nodes().filter(({ life }) => life === "live");
       return live.length === 3 && live.every(({ id }) => id !== n3.identity.nodeId);
     });
-    await n1.call(`${VOLUMES}/Remove`, { name: "pg", lost: true });
+    await assert.rejects(n1.call(`${VOLUMES}/Remove`, { name: "pg", lost: true }), /hypercore node lost n3/);
+    await until(
+      "no node reaches the old n3",
+      () => n2.running.cluster.core.unreachable([n3.identity.nodeId]).length,
+    );
+    await Array.fromAsync(clientOf(n1, LossService).declareLost({ nodes: ["n3"] }));
   }
-  assert.equal((await n1.call(`${BACKUPS}/Restore`, { volume: "pg" })).volume, "pg");
 
   stack.use(await startNodes(["n3"], () => ({ ...machine, cluster })));
   const [, kept] = await until("it is set aside", async () => /^pg n1,(pg-[0-9-]+) n3$/.exec(await listed()));

@@ -6,6 +6,7 @@ import type { BeaconService } from "../../proto/gen/hypercore/v1/beacon_pb.ts";
 import type { CertificateService } from "../../proto/gen/hypercore/v1/certificate_pb.ts";
 import type { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import type { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
+import type { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import type { BackupService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import type { OffsiteService } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
@@ -89,6 +90,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
   readonly offsiteService: ServiceImpl<typeof OffsiteService>;
   readonly scheduleService: ServiceImpl<typeof ScheduleService>;
   readonly secretService: ServiceImpl<typeof SecretService>;
+  readonly lossService: ServiceImpl<typeof LossService>;
   readonly beacons: ServiceImpl<typeof BeaconService>;
   readonly dashboard: ReturnType<typeof dashboardService>;
   /** Backups of this node's volumes. */
@@ -152,6 +154,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
         agentVersion: version,
         incarnation: await durable.incarnation(Date.now()),
         isJoining: (config.joins.length > 0 || durable.hadPeers) && !parts.enrolled.isOnlyMember(nodeId),
+        isOnlyMember: () => parts.enrolled.isOnlyMember(nodeId),
         random: systemRandom(),
         nowMs: Date.now(),
         respawn: config.respawn,
@@ -218,6 +221,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     shared.images.whenFull?.((bytes) => this.imageGarbage.collect(bytes));
     this.scheduleService = services.schedules;
     this.secretService = services.secretService;
+    this.lossService = services.lossService;
     this.beacons = beacon.service;
     this.dashboard = dashboardService(shared);
     this.proofs = beacon.proofs.service;

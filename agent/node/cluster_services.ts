@@ -5,6 +5,7 @@ import { AuditService } from "../../proto/gen/hypercore/v1/audit_pb.ts";
 import { BackupService, RepositoryService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { CertificateOrderService } from "../../proto/gen/hypercore/v1/certificate_pb.ts";
 import { JointService } from "../../proto/gen/hypercore/v1/joint_pb.ts";
+import { LossPeerService, type LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { OffsiteNodeService, type OffsiteService } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
@@ -25,6 +26,7 @@ import { clusterBackups, localBackups } from "../api/backup_service.ts";
 import { ClusterCalls } from "../api/cluster_calls.ts";
 import { LocalCalls } from "../api/local_calls.ts";
 import { LogSearch } from "../api/log_search.ts";
+import { lossPeerService, lossService } from "../api/loss_service.ts";
 import { offsiteNodeService, offsiteService } from "../api/offsite_service.ts";
 import { peerService } from "../api/peer_service.ts";
 import { Revocation } from "../api/revocation.ts";
@@ -38,6 +40,9 @@ import { clusterVolumes, localVolumes } from "../api/volume_service.ts";
 import { clusterWorkloads } from "../api/workload_forwarding.ts";
 import { WorkloadApi } from "../api/workload_service.ts";
 import { repositoryService } from "../backups/repository_service.ts";
+import { ClusterCheck } from "../loss/cluster_check.ts";
+import { NodeLoss } from "../loss/node_loss.ts";
+import { Snapshots } from "../loss/snapshots.ts";
 import { ScheduleStates } from "../schedules/schedule_states.ts";
 import { recordService, type RecordSync } from "../records/record_sync.ts";
 import type { ClusterCertificates } from "./cluster_certificates.ts";
@@ -61,6 +66,7 @@ export interface ClusterServiceParts {
   offsiteService: ServiceImpl<typeof OffsiteService>;
   schedules: ServiceImpl<typeof ScheduleService>;
   secretService: ServiceImpl<typeof SecretService>;
+  lossService: ServiceImpl<typeof LossService>;
   logs: LogSearch;
   answers: QueryAnswers;
 }
@@ -102,6 +108,10 @@ export function clusterServices(
     router.service(BackupService, localBackups({ ...parts, ...backups }));
     router.service(JointService, backups.jointService);
     router.service(RepositoryService, repositoryService(parts.repositoryStore, network));
+    router.service(
+      LossPeerService,
+      lossPeerService({ ...parts, ...backups, offsite: offsite.offsite, recordSync }),
+    );
     router.service(OffsiteNodeService, offsiteNodeService(offsite));
     router.service(FileService, files);
     shareImages(parts, router);
@@ -111,11 +121,22 @@ export function clusterServices(
   const logs = new LogSearch(parts);
   const scheduleStates = new ScheduleStates(parts);
   const calls = new ClusterCalls({ ...parts, ...placement, localCalls, logs, scheduleStates });
+  const revocation = new Revocation({ ...parts, ...placement });
+  const snapshots = new Snapshots({ ...parts, ...placement, ...backups, offsite: offsite.offsite });
+  const loss = {
+    ...parts,
+    ...placement,
+    ...backups,
+    offsite: offsite.offsite,
+    snapshots,
+    revocation,
+    recordSync,
+  };
   return {
     calls,
     logs,
     workloads: clusterWorkloads(localWorkloads, { ...parts, ...placement, logs, scheduleStates }),
-    admin: adminService({ ...parts, ...placement, revocation: new Revocation({ ...parts, ...placement }) }),
+    admin: adminService({ ...parts, ...placement, revocation }),
     audits: clusterAudit(parts),
     volumes: clusterVolumes({ ...parts, ...placement, ...backups }),
     files: clusterFiles({ ...parts, local: files }),
@@ -124,6 +145,7 @@ export function clusterServices(
     offsiteService: offsiteService(offsite),
     schedules: scheduleService({ ...parts, ...placement }),
     secretService: secretService(parts),
+    lossService: lossService({ check: new ClusterCheck(loss), loss: new NodeLoss(loss) }),
     answers: new QueryAnswers({ ...parts, ...placement, attestations, proofs, localCalls }),
   };
 }

@@ -58,6 +58,8 @@ export interface NodeEnrolmentOptions extends NodeKeys {
   joins: readonly string[];
   /** Returns the ids of all nodes whose public key is pinned. */
   pinned: () => readonly string[];
+  /** Ends the processes of all workloads, and starts no more. Their containers and volumes stay. */
+  endWorkloads: () => Promise<void>;
   log: Log;
 }
 
@@ -149,8 +151,11 @@ export class NodeEnrolment {
     if (disputed.length > 0) throw new Error(`Cannot start: ${describeDispute(disputed)}`);
     for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId, isMemberKey);
     if (isRevoked || own.enrolled.isDenied(node.id)) {
+      // They would run beside their successors.
+      await options.endWorkloads();
       throw new Error(
-        "Cannot start: the cluster has revoked this node; a new data directory makes it a new one",
+        "Cannot start: the cluster has revoked this node; to join as a new one, delete all in its data directory " +
+          "except volumes/, whose data is then kept under other names",
       );
     }
     await own.enrolled.enrol(node);
@@ -243,6 +248,7 @@ export class NodeEnrolment {
     if (isRevoked && !this.#isRevoked) {
       this.#isRevoked = true;
       this.#options.log.error("the cluster has revoked this node: its members refuse it from now on");
+      await this.#options.endWorkloads();
     }
   }
 

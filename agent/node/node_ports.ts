@@ -2,6 +2,7 @@ import type { Audit } from "../api/audit/audit_log.ts";
 import { guardDisk } from "../api/full_disk.ts";
 import { acceptedHosts, bearerOf, type GuardPolicy, localToken } from "../api/guard.ts";
 import { apiHandler } from "../api/handler.ts";
+import { warnOfMinority } from "../api/minority_warning.ts";
 import { limitToScopes } from "../api/scope.ts";
 import { ApiKey } from "../api/tls/api_key.ts";
 import { type ApiCertificate, apiCertificate } from "../api/tls/own_certificate.ts";
@@ -66,7 +67,11 @@ export async function openPorts(
     routes: apiRoutes(config, { ...options, tokens, key, hasOwnCertificate, createLogin }),
     guard,
     audit,
-    interceptors: [limitToScopes(cluster.view), ...ballast === undefined ? [] : [guardDisk(ballast)]],
+    interceptors: [
+      limitToScopes(cluster.view),
+      warnOfMinority(cluster.core),
+      ...ballast === undefined ? [] : [guardDisk(ballast)],
+    ],
     log,
     count: apiMetrics.call,
     shutdown: options.shutdown,

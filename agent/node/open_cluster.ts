@@ -103,6 +103,7 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
     allowsOriginals: config.allowsOriginals,
     joins: config.joins,
     pinned: () => pins.nodeIds,
+    endWorkloads: () => options.manager.shutDown(),
   });
   const network = stack.use(
     await openNetwork(options.registry, {

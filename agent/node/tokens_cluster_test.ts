@@ -32,6 +32,7 @@ const READ = words(`
   DashboardService/CreateLogin DashboardService/ReadHistory DashboardService/Watch
   IdentityService/Show
   ImageService/ListImages
+  LossService/Check
   NodeService/Info
   OffsiteService/Status
   PolicyService/Explain PolicyService/Get

@@ -5,10 +5,12 @@ import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { reasonOf } from "../../runtime/reason.ts";
 import { evaluate } from "../policy/evaluate.ts";
 import type { Candidate, PlacementRequest } from "../policy/facts.ts";
 import type { PolicyGate } from "../policy/gate.ts";
 import { answerPolicyQuery } from "../policy/query.ts";
+import { judgements } from "../policy/verdicts.ts";
 import { packMessage, unwrap } from "../rpc/cluster_messages.ts";
 import { parseSpawn } from "../workloads/parse_spawn.ts";
 import type { PlacementPolicy } from "./offer_ranking.ts";
@@ -37,6 +39,9 @@ export interface JudgedRequest {
   chosen?(nodeId: string): void;
 }
 
+/** Returns why a policy refuses a node; undefined if it does not. */
+export type Refusals = (nodeId: string) => string | undefined;
+
 /** Applies this node's policies to the whole cluster: evaluates placements and answers policy queries. */
 export class ClusterPolicies {
   readonly #parts: ClusterPoliciesParts;
@@ -61,6 +66,31 @@ export class ClusterPolicies {
       request: kept,
       policy: { judge: (_request, { id }) => ranking.judge(id) },
       chosen: ranking.chosen,
+    };
+  }
+
+  /**
+   * Returns a function that prepares a forecast of a request's placement on the nodes as they are now, without metrics or logs. It
+   * resolves to undefined if no policy is in force. Otherwise, its result evaluates the policy, and tells why a node is refused.
+   */
+  judges(): (request: VmSpawnRequest, id: string) => Promise<(() => Refusals) | undefined> {
+    const { gate } = this.#parts;
+    let nodes: Candidate[] | undefined;
+    return async (request, id) => {
+      // A workload that runs has a valid policy.
+      const policy = gate.effective((await gate.choose(request).catch(() => undefined))?.own);
+      return policy && (() => {
+        nodes ??= this.candidates().map((node) => ({ ...node, capacity: undefined, cordoned: false }));
+        try {
+          const judge = judgements(evaluate(policy, { ...parse(request), id }, nodes));
+          return (nodeId) => {
+            const judgement = judge(nodeId);
+            return "refused" in judgement ? judgement.refused : undefined;
+          };
+        } catch (error) {
+          return () => reasonOf(error);
+        }
+      });
     };
   }
 

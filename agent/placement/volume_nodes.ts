@@ -7,7 +7,7 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 
 /** Dependencies of {@linkcode VolumeNodes}. */
 export interface VolumeNodesParts {
-  volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot" | "registers">;
   view: Pick<ClusterView, "nodeName" | "withVolume">;
 }
 
@@ -34,7 +34,11 @@ export class VolumeNodes {
     for (const volume of new Set([...requestedVolumes(request), ...ofSlot.map(({ name }) => name)])) {
       const recorded = volumeRecords.holders(volume);
       // The record of a new volume may arrive later than the state of the workload that uses it.
-      const user = recorded.length === 0 ? view.withVolume(volume) : undefined;
+      const listed = recorded.length === 0 ? view.withVolume(volume) : undefined;
+      // The workload of a lost node is still listed after its volume was given up.
+      const user = listed?.isLive === false && volumeRecords.registers(volume).length > 0
+        ? undefined
+        : listed;
       const holders = (user === undefined ? recorded : [user]).map((holder) => ({
         ...holder,
         nodeName: nameOf(view, holder),

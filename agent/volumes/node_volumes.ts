@@ -253,14 +253,15 @@ export class NodeVolumes implements AsyncDisposable {
   }
 
   /**
-   * Gives up a volume whose node or data is lost, so that its name is free. If that node returns, it sets its copy aside. Without a
-   * majority of the voters, begins a new generation. Throws `precondition` if the volume has another holder by now.
+   * Gives up a volume of this node whose data is missing, so that its name is free. If the data reappears, it is set aside. Throws
+   * `unavailable` without a majority of the voters, and `precondition` if the volume has another holder by now.
    */
-  async giveUp({ id, name, nodeId: holder }: Pick<VolumeHolder, "id" | "name" | "nodeId">): Promise<void> {
+  async giveUp({ id, name }: Pick<VolumeHolder, "id" | "name">): Promise<void> {
     const { cluster, cluster: { registers } } = this.#copies;
-    const after = await registers.force(
+    const { nodeId } = this.#parts;
+    const after = await registers.change(
       registers.records.get(id)!,
-      (current) => current.holder === holder ? remove(current, this.#parts.nodeId)(current) : undefined,
+      (current) => current.holder === nodeId ? remove(current, nodeId)(current) : undefined,
     );
     if (after.holder !== "") {
       const reason = `it is on node "${after.holderName}" now`;

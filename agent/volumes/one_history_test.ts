@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { until } from "../../tests/support/until.ts";
-import { nextCopy } from "./core/epochs.ts";
+import { abandon, nextCopy, remove } from "./core/epochs.ts";
 import type { Restore } from "./restores.ts";
 import { type VolumeNode, volumeScene } from "./testing.ts";
 import { randomId } from "./vote_store.ts";
@@ -162,7 +162,7 @@ Deno.test("the copy of an undecided move counts once its sender is given up", as
   await at.stop("n1");
   const { handover } = at.n2.volumes;
   assert.equal(await handover.areGivenUp(["pg"], "n1"), false);
-  await at.n3.volumes.giveUp(at.n3.registers.records.holders("pg")[0]);
+  await at.n3.registers.change(registerOn(at.n3), remove(registerOn(at.n3), "n3"));
   assert.equal(await handover.areGivenUp(["pg"], "n1"), true);
   assert.deepEqual(await handover.accept(["pg"], "n1"), ["pg"]);
 });
@@ -171,8 +171,10 @@ Deno.test("a volume that is given up without a majority stays given up when all 
   await using at = await scene();
   await at.stop("n1");
   await at.stop("n3");
-  await at.n2.volumes.giveUp(at.n2.registers.records.holders("pg")[0]);
-  await at.n2.volumes.restores.revive(backupFor(at.n2));
+  await assert.rejects(at.n2.volumes.giveUp(registerOn(at.n2)), /no majority/);
+  await at.n2.registers.force(registerOn(at.n2), abandon);
+  await assert.rejects(at.n2.volumes.acquire(PG), /its data is on "n1"/);
+  await at.n2.volumes.restores.failOver([backupFor(at.n2)], () => {});
   await at.start("n3");
   await has(await at.start("n1"), "pg-*=first");
   await at.n2.volumes.requireCurrent(PG);
@@ -200,6 +202,18 @@ Deno.test("a single node that has lost its votes can still remove its volumes", 
   const { volumes } = await at.start("n1");
   await until("it is removed", () => volumes.remove("pg").then(() => true, () => false));
   assert.deepEqual(await volumes.list(), []);
+});
+
+Deno.test("a machine that joins with an old copy makes no new volume of it before the records", async () => {
+  await using at = await scene({ mayFailOver: false });
+  await at.stop("n1");
+  await at.n2.registers.records.withdraw(registerOn(at.n2).id);
+  at.disks.delete("n1");
+  const again = await at.open("again", { disk: "n1" });
+  again.cluster.objection = () => Promise.resolve('its data is on "n2"');
+  await again.volumes.join(again.cluster);
+  await assert.rejects(again.volumes.requireCurrent(PG), /its data is on "n2"/);
+  assert.deepEqual(again.registers.records.holders(), []);
 });
 
 Deno.test("a node finds its volumes again with a new identity, or with a damaged description", async () => {

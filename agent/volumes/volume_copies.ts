@@ -302,7 +302,7 @@ export class VolumeCopies implements AsyncDisposable {
    * missing. Throws `unavailable` if that cannot be decided yet. The caller has the lock of the name.
    */
   async #judge(name: string): Promise<{ volume: StoredVolume; reason: string } | undefined> {
-    const { registers, isLive } = this.cluster;
+    const { cluster, cluster: { registers } } = this;
     const volume = await this.#parts.store.get(name);
     if (volume === undefined || volume.takenFrom !== undefined) return undefined;
     const { copy } = volume;
@@ -313,11 +313,11 @@ export class VolumeCopies implements AsyncDisposable {
       register = await registers.change(register, (current) => current);
     }
     if (this.stateOf(volume) === "foreign") {
-      if (isLive(register.holder)) return { volume, reason: `is on node "${register.holderName}"` };
+      if (cluster.isLive(register.holder)) return { volume, reason: `is on node "${register.holderName}"` };
       register = await registers.change(register, takeOver(register, this.holding(copy)));
     }
     if (this.stateOf(volume) === "current") return undefined;
-    const reason = register.holder === "" ? "was given up" : `is on node "${register.holderName}" now`;
+    const reason = register.copyId === "" ? "was given up" : `is on node "${register.holderName}" now`;
     return { volume, reason };
   }
 
@@ -344,6 +344,11 @@ export class VolumeCopies implements AsyncDisposable {
       );
     }
     if (holders.length > 0) return { volume, reason: `is on node "${holders[0].nodeName}"` };
+    if (volume.copy !== undefined && records.get(volume.copy.volumeId) === undefined) {
+      // A machine that joins with its old volumes may not have heard of any record yet.
+      const doubt = this.cluster.uncertainty() ?? await this.cluster.objection(name);
+      if (doubt !== undefined) throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${doubt}`);
+    }
     await this.#renew(volume);
   }
 

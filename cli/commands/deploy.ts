@@ -1,11 +1,13 @@
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../api_client.ts";
 import { readApplication } from "../compose/mod.ts";
+import { exitCode } from "../exit.ts";
 import { untilInterrupted } from "../interrupt.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options.ts";
 import type { BackupFields } from "../parse/backup.ts";
 import { followRollout } from "../rollout.ts";
+import { printFate } from "./check.ts";
 
 /** Options of `hypercore deploy`. */
 export interface DeployOptions extends ClientOptions {
@@ -46,7 +48,7 @@ export async function deploy(options: DeployOptions, io: Io): Promise<number> {
     const { prepare } = await import("../prepare_deployment.ts");
     await prepare({ seeds, builds }, { api, action, application, interrupt, io });
   }
-  return await followRollout({
+  const code = await followRollout({
     api,
     application: application.name,
     action,
@@ -55,4 +57,6 @@ export async function deploy(options: DeployOptions, io: Io): Promise<number> {
     json: options.json,
     isDryRun,
   }, io);
+  if (code === exitCode.ok && !isDryRun) await printFate(application.name, api, io);
+  return code;
 }

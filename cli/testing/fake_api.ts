@@ -12,6 +12,7 @@ import { BeaconService } from "../../proto/gen/hypercore/v1/beacon_pb.ts";
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { IdentityService } from "../../proto/gen/hypercore/v1/identity_pb.ts";
 import { ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
+import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
 import { PolicyService } from "../../proto/gen/hypercore/v1/policy_pb.ts";
@@ -43,6 +44,7 @@ export interface FakeApi {
   files?: Partial<ServiceImpl<typeof FileService>>;
   schedules?: Partial<ServiceImpl<typeof ScheduleService>>;
   apps?: Partial<ServiceImpl<typeof AppService>>;
+  loss?: Partial<ServiceImpl<typeof LossService>>;
   secrets?: Partial<ServiceImpl<typeof SecretService>>;
 }
 
@@ -74,6 +76,7 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
       router.service(FileService, fake.files ?? {});
       router.service(ScheduleService, fake.schedules ?? {});
       router.service(AppService, fake.apps ?? {});
+      router.service(LossService, fake.loss ?? {});
       router.service(SecretService, fake.secrets ?? {});
     },
   }));

@@ -35,6 +35,11 @@ Deno.test("a database continues with its backup when its node is lost, which kee
     });
   }
 
+  await cluster.until("check expects the failover", async () => {
+    const [{ outcome, maxLossSeconds }] = JSON.parse((await n2.cli(["check", id, "--json"])).out).findings;
+    return outcome === "returns" && maxLossSeconds === 3600;
+  });
+
   await cluster.lan.cut([0], [1, 2]);
   // Only the fence can end the database now.
   n1.signal("SIGSTOP");
@@ -79,8 +84,28 @@ Deno.test("a database continues with its backup when its node is lost, which kee
   });
   const kept = (await volumes())[1].split(" ")[0];
   await n1.ok("stop", id);
-  table.id = JSON.parse(await n1.ok(...SPAWN, "--volume", `${kept}:${DATA}`)).id;
+  table.id = JSON.parse(await n1.ok(...SPAWN, "--volume", `${kept}:${DATA}`, "--backup", "every=1h")).id;
   table.agent = n1;
   await table.isComplete();
   await n1.ok("exec", table.id, "psql", "-qc", "select from newer");
+
+  // Without restore-after, the database waits for an operator.
+  await n1.ok("volume", "backup", kept);
+  await cluster.until("check expects that, and finds all ports open", async () => {
+    const { out } = await n2.cli(["check"]);
+    return /^warning +workload .* if n1 dies, .* stays down .*node lost/m.test(out) &&
+      !/^\w+ +port /m.test(out);
+  });
+  assert.match((await n2.cli(["node", "lost", "n1", "--yes"])).err, /"n1" lost: it is alive/);
+  await cluster.lan.cut([0], [1, 2]);
+  await cluster.until(
+    "n1 has failed",
+    async () => (await n2.cli(["node", "lost", "n1", "--dry-run"])).code === 0,
+  );
+  assert.equal((await n2.cli(["check"])).code, 2);
+  assert.match(await n2.ok("node", "lost", "n1", "--yes"), /is restored as of 20.*^started \S+ on n[23]$/ms);
+  table.agent = n2;
+  await table.isComplete();
+  await cluster.lan.heal();
+  await cluster.until("n1 has ended its database", () => n1.workloadPids(table.id).length === 0);
 });

@@ -289,7 +289,7 @@ export class StartPlan {
 }
 
 /** Reports whether two workloads have a volume in common, or can write to the same files of pinned folders. */
-function shareData(a: VmSpawnRequest, b: VmSpawnRequest): boolean {
+export function shareData(a: VmSpawnRequest, b: VmSpawnRequest): boolean {
   return requestedVolumes(a).some((volume) => requestedVolumes(b).includes(volume)) ||
     commonFolder(writtenFolders(a), writtenFolders(b)) !== undefined;
 }

@@ -75,6 +75,7 @@ export class ClusterCore {
       awaited: new Set(options.awaited),
       startedMs: Number(incarnation),
       isJoining,
+      isOnlyMember: options.isOnlyMember,
     });
     context.wallMs = options.nowMs;
     context.clock.advance(options.nowMs);

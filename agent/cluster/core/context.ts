@@ -48,6 +48,7 @@ export class CoreContext {
       startedMs: number;
       /** Whether other members may have rescheduled this node's workloads while its agent was down. */
       isJoining: boolean;
+      isOnlyMember?: () => boolean;
     },
   ) {
     const { selfId, table, own } = parts;

@@ -19,6 +19,8 @@ export interface ClusterCoreOptions {
   isJoining?: boolean;
   /** Value of `ClusterCore.leftBehind` when the previous agent was stopped gracefully; empty if it was not. */
   awaited?: readonly string[];
+  /** Reports whether all other members were revoked, so that this node need not wait for any. */
+  isOnlyMember?: () => boolean;
   takeoverMs?: number;
   /** Tombstones from an earlier run, serialized by `ClusterCore.tombstones`. */
   tombstones?: string;

@@ -286,9 +286,14 @@ export class Failover implements RescheduleView {
     const wanted: WorkloadState[] = [];
     const kept: string[] = [];
     for (const [id, { state }] of own.workloads) {
-      if (state.status === "stopping" || !canFailOver(state) || isInRevision(state)) continue;
+      const isRestorable = isRestorableByOperator(state);
+      if (state.status === "stopping" || !(isRestorable || canFailOver(state)) || isInRevision(state)) {
+        continue;
+      }
       const isRanked = respawn || state.sourceRequest?.replica !== undefined;
-      const hasSuccessor = this.#context.ranking(state).size > Number(isRanked);
+      const hasSuccessor = isRestorable
+        ? this.#context.size > 1
+        : this.#context.ranking(state).size > Number(isRanked);
       if (hasSuccessor && state.status !== "starting") wanted.push(state);
       else kept.push(id);
     }
@@ -322,6 +327,14 @@ function canFailOver(state: WorkloadState): boolean {
   return !hasEnded(state) && restart !== "no" && !node && restoreDelay(state) !== undefined;
 }
 
+/** Reports whether `node lost` could start a workload of `spawn` with the backups of its volumes. A replica's request is in its revision. */
+function isRestorableByOperator(state: WorkloadState): boolean {
+  const { restart, node, replica, backup, mounts = [] } = state.sourceRequest ?? {};
+  const hasBackups = backup !== undefined || state.backupAtMs > 0n;
+  return hasBackups && replica === undefined && !hasEnded(state) && restart !== "no" && !node &&
+    !mounts.some(isPinned);
+}
+
 function hasVolumes({ sourceRequest }: WorkloadState): boolean {
   return sourceRequest?.mounts.some(({ type }) => type === "volume") === true;
 }
@@ -343,7 +356,7 @@ function isInRevision(state: WorkloadState): boolean {
  * - the time that the user has set for the restore of its volumes
  * - undefined otherwise: the workload waits for its node
  */
-function restoreDelay(state: WorkloadState): number | undefined {
+export function restoreDelay(state: WorkloadState): number | undefined {
   if (state.sourceRequest?.mounts.some(isPinned)) return undefined;
   if (!hasVolumes(state)) return 0;
   const seconds = state.sourceRequest!.backup?.restoreAfterSeconds ?? 0;

@@ -96,10 +96,13 @@ Deno.test("only requests of workloads that can fail over are stored, until these
     workload("starting0000", { status: "starting" }),
     workload("once00000000", { sourceRequest: spawnRequest({ restart: "no" }) }),
     workload("bound0000000", { sourceRequest: spawnRequest({ node: "name-a" }) }),
-    workload("volume000000", { sourceRequest: spawnRequest({ mounts }), backupAtMs: 1n }),
+    workload("volume000000", { sourceRequest: spawnRequest({ mounts }) }),
+    workload("replica00000", { sourceRequest: spawnRequest({ replica, mounts }), backupAtMs: 1n }),
   ];
-  const bench = cluster([...never, database(), workload("service00000")]);
-  assert.deepEqual(stored(bench, "a"), [ID, "service00000"]);
+  // Only `node lost` starts this one elsewhere.
+  const saved = workload("saved0000000", { sourceRequest: spawnRequest({ mounts }), backupAtMs: 1n });
+  const bench = cluster([...never, database(), workload("service00000"), saved]);
+  assert.deepEqual(stored(bench, "a"), [ID, "service00000", "saved0000000"]);
   run(bench, "a", [database(), workload("service00000", { status: "completed" })]);
   bench.advance(1_000);
   assert.deepEqual(stored(bench, "a"), [ID]);

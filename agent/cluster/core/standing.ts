@@ -40,6 +40,7 @@ interface Mark {
 export class OwnStanding {
   readonly #startedMs: number;
   readonly #selfId: string;
+  readonly #isOnlyMember: () => boolean;
   readonly #copies: Pick<CopyIndex, "other" | "live">;
   /** Standings of individual copies on this node, by workload id. They override the standing of the node. */
   readonly #marks = new Map<string, Mark>();
@@ -68,10 +69,13 @@ export class OwnStanding {
     selfId: string;
     startedMs: number;
     isJoining: boolean;
+    /** Reports whether all other members were revoked. */
+    isOnlyMember?: () => boolean;
     copies: Pick<CopyIndex, "other" | "live">;
   }) {
     this.#startedMs = options.startedMs;
     this.#selfId = options.selfId;
+    this.#isOnlyMember = options.isOnlyMember ?? (() => false);
     this.#copies = options.copies;
     this.#isAlone = this.#isMinority = options.isJoining;
   }
@@ -95,7 +99,7 @@ export class OwnStanding {
   /** Handles a change of the members. Returns whether this node has `lost` or `regained` its majority; undefined if neither. */
   counted(count: Headcount, nowMs: number): "lost" | "regained" | undefined {
     const wasMinority = this.#isMinority;
-    if (count.known > 1) this.#isAlone = false;
+    this.#isAlone &&= count.known === 1 && !this.#isOnlyMember();
     this.#isMinority = this.#isAlone || !isMajority(count);
     if (this.#isMinority === wasMinority) return undefined;
     if (!this.#isMinority) {

@@ -71,9 +71,9 @@ export function replaceCopy(oldCopyId: string, to: Holding & Pick<Register, "res
       : undefined;
 }
 
-/** Step of a failover. It is refused for a volume without a lease, whose holder would not stop. */
+/** Step of a failover. It is refused for a volume without a lease, whose holder would not stop, unless it was abandoned. */
 export function failOver(...[after, to]: Parameters<typeof takeOver>): Update {
-  return (current) => current.leaseMs > 0 ? takeOver(after, to)(current) : undefined;
+  return (current) => current.leaseMs > 0 || current.copyId === "" ? takeOver(after, to)(current) : undefined;
 }
 
 /** Step that needs no consent of the holder of the epoch `after`. The next holder waits for the end of its lease. */
@@ -84,6 +84,14 @@ export function takeOver(after: Epoch, to: Holding & Partial<Pick<Register, "res
     const priorLeaseMs = Math.max(current.priorLeaseMs, current.leaseMs);
     return { ...current, ...to, epoch: current.epoch + 1, hasOldCopies, priorLeaseMs };
   };
+}
+
+/**
+ * Step of an operator's decision that the holder is lost: no copy counts until a backup is restored. The holder stays, so that no empty
+ * volume can take the name meanwhile.
+ */
+export function abandon(current: Register): Register | undefined {
+  return takeOver(current, { holder: current.holder, holderName: current.holderName, copyId: "" })(current);
 }
 
 /** Notes that the holder of an epoch has waited for the lease of its predecessor. */

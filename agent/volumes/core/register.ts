@@ -37,7 +37,7 @@ export interface Register {
   holder: string;
   /** Name that the holder had when it got the volume, for messages. */
   holderName: string;
-  /** Id of the holder's copy. All other copies are outdated. */
+  /** Id of the holder's copy. All other copies are outdated. Empty if the volume was removed or abandoned. */
   copyId: string;
   /** Time to which the data went back, milliseconds since 1970. Zero if it did not, or an operator has acknowledged it. */
   restoredAtMs: number;

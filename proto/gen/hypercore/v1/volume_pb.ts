@@ -207,7 +207,7 @@ export type RemoveVolumeRequest = Message<"hypercore.v1.RemoveVolumeRequest"> & 
   node: string;
 
   /**
-   * Gives up the data of a node that does not return, so that the name can be used again.
+   * Gives up a volume whose data is missing on its node, so that the name can be used again.
    *
    * @generated from field: bool lost = 3;
    */

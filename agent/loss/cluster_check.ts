@@ -1,0 +1,171 @@
+import { setImmediate } from "node:timers/promises";
+import { LossPeerService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
+import { RuntimeError } from "../../runtime/errors.ts";
+import { reasonOf } from "../../runtime/reason.ts";
+import { Semaphore } from "../../runtime/semaphore.ts";
+import type { AppStore } from "../apps/app_store.ts";
+import { Rendezvous } from "../cluster/core/rendezvous.ts";
+import { TAG } from "../cluster/core/tags.ts";
+import type { SerfMember } from "../cluster/serf_member.ts";
+import { IMAGE_KEEPERS } from "../images/spare_images.ts";
+import type { PeerNetwork } from "../peer/mod.ts";
+import type { ClusterPolicies } from "../placement/cluster_policies.ts";
+import { compareFindings, type Finding, nodeFinding, ownerFindings, ownerOf } from "./core/findings.ts";
+import { type Fate, Forecast } from "./core/forecast.ts";
+import { problemsOf } from "./core/problems.ts";
+import type { NodeFacts, Snapshot, WorkloadFacts } from "./core/snapshot.ts";
+import { MAX_TRIED_PEERS, probeNode, type ProbeParts } from "./probe.ts";
+import type { Snapshots } from "./snapshots.ts";
+
+/** Maximum number of nodes that are probed at once. In a cluster of this size, the check of one application probes all too. */
+const MAX_PROBED = 32;
+/** Timeout of a probe, milliseconds. Longer than the node's own attempts to reach others. */
+const PROBE_MS = 10_000;
+
+/** Dependencies of {@linkcode ClusterCheck}. */
+export interface ClusterCheckParts extends ProbeParts {
+  nodeId: string;
+  snapshots: Snapshots;
+  apps: Pick<AppStore, "names">;
+  policies: Pick<ClusterPolicies, "judges">;
+  membership: Pick<SerfMember, "members" | "serf">;
+  network: Pick<PeerNetwork, "peer" | "client">;
+}
+
+/** Collects what `hypercore check` needs from the nodes. The code in `core/` draws the conclusions. */
+export class ClusterCheck {
+  readonly #parts: ClusterCheckParts;
+
+  constructor(parts: ClusterCheckParts) {
+    this.#parts = parts;
+  }
+
+  /** Returns all findings, the most severe first. */
+  async all(signal: AbortSignal): Promise<Finding[]> {
+    const { snapshots } = this.#parts;
+    const snapshot = snapshots.take();
+    const live = liveNodes(snapshot);
+    await Promise.all([
+      snapshots.addBackups(snapshot, snapshot.volumes, signal),
+      this.#probe(live, { workloads: snapshot.workloads, triesPorts: true, signal }),
+      this.#ping(live, signal),
+    ]);
+    const fates = await this.#forecast(snapshot, live, signal);
+    return [
+      ...live.map(({ name }, at) => nodeFinding(name, fates[at])),
+      ...ownerFindings(snapshot, fates.flat()),
+      ...problemsOf(snapshot),
+    ].sort(compareFindings);
+  }
+
+  /** Returns the finding of an application, or of the workload with this name. Asks few nodes. Throws `not-found`. */
+  async of(name: string, signal: AbortSignal): Promise<Finding[]> {
+    const { snapshots, apps } = this.#parts;
+    const snapshot = snapshots.take();
+    const workloads = snapshot.workloads.filter((each) =>
+      ownerOf(each).subject === name || each.state.id === name
+    );
+    if (workloads.length === 0 && !apps.names.has(name)) {
+      throw new RuntimeError(
+        "not-found",
+        `Cannot check "${name.slice(0, 64)}": no application or workload has this name`,
+      );
+    }
+    const live = liveNodes(snapshot);
+    const volumes = new Set(workloads.flatMap(({ volumes }) => volumes));
+    const needed = new Set([
+      ...workloads.map(({ nodeId }) => nodeId),
+      ...[...volumes].flatMap(({ register }) => register.voters.map(({ nodeId }) => nodeId)),
+    ]);
+    const dying = live.filter(({ id }) => needed.has(id));
+    await Promise.all([
+      snapshots.addBackups(snapshot, volumes, signal),
+      this.#probe(live.length <= MAX_PROBED ? live : keepersOf(workloads, snapshot), {
+        // The other workloads of these nodes compete for room.
+        workloads: snapshot.workloads.filter(({ nodeId }) => needed.has(nodeId)),
+        triesPorts: false,
+        signal,
+      }),
+    ]);
+    return ownerFindings({ ...snapshot, workloads }, (await this.#forecast(snapshot, dying, signal)).flat());
+  }
+
+  /** Returns the fates that the death of each of these nodes causes. */
+  async #forecast(snapshot: Snapshot, nodes: readonly NodeFacts[], signal: AbortSignal): Promise<Fate[][]> {
+    const judgeOf = this.#parts.policies.judges();
+    const ids = new Set<string | undefined>(nodes.map(({ id }) => id));
+    for (const workload of snapshot.workloads) {
+      if (ids.has(workload.nodeId)) workload.judge = await judgeOf(workload.request, workload.state.id);
+    }
+    const forecast = new Forecast(snapshot);
+    const fates: Fate[][] = [];
+    for (const { id } of nodes) {
+      // In a large cluster, the agent must do its other work in between.
+      await setImmediate(undefined, { signal });
+      fates.push(forecast.ofNode(id));
+    }
+    return fates;
+  }
+
+  /** Adds the answers of nodes to their facts. With `triesPorts`, each tries the ports of the few that follow it in the list. */
+  async #probe(
+    nodes: readonly NodeFacts[],
+    { workloads, triesPorts, signal }: {
+      workloads: readonly WorkloadFacts[];
+      triesPorts: boolean;
+      signal: AbortSignal;
+    },
+  ): Promise<void> {
+    const { nodeId, network } = this.#parts;
+    const loaded = workloads.filter(({ hasLoadedImage }) => hasLoadedImage);
+    const imageDigests = [...new Set(loaded.map(({ request }) => request.imageDigest))];
+    const tried = triesPorts ? Math.min(MAX_TRIED_PEERS, nodes.length - 1) : 0;
+    const calls = new Semaphore(MAX_PROBED);
+    await Promise.all(nodes.map((node, at) =>
+      calls.run(async () => {
+        const peerIds = Array.from({ length: tried }, (_, next) => nodes[(at + next + 1) % nodes.length].id);
+        const request = { imageDigests, peerIds };
+        const askedMs = Date.now();
+        try {
+          const { nowMs, ...probe } = node.id === nodeId
+            ? await probeNode(this.#parts, request)
+            : await network.client(LossPeerService, node.id).probe(request, { signal, timeoutMs: PROBE_MS });
+          // The node has read its clock at some time during the call.
+          const clockOffsetMs = Math.min(0, Number(nowMs) - askedMs) +
+            Math.max(0, Number(nowMs) - Date.now());
+          node.probe = { ...probe, clockOffsetMs };
+        } catch (error) {
+          signal.throwIfAborted();
+          node.probeFailure = reasonOf(error);
+        }
+      }, signal)
+    ));
+  }
+
+  async #ping(nodes: readonly NodeFacts[], signal: AbortSignal): Promise<void> {
+    const { membership } = this.#parts;
+    const silent = new Set((await membership.serf.reachability({ signal })).missing);
+    for (const node of nodes) {
+      if (silent.has(node.name)) node.silentUdpPort = membership.members().get(node.id)?.address.port;
+    }
+  }
+}
+
+function liveNodes({ nodes }: Snapshot): NodeFacts[] {
+  return [...nodes.values()].filter(({ life }) => life === "live");
+}
+
+/** Returns the nodes that should have spare copies of the loaded images of these workloads. */
+function keepersOf(workloads: readonly WorkloadFacts[], snapshot: Snapshot): NodeFacts[] {
+  const byArchitecture = Map.groupBy(liveNodes(snapshot), ({ tags }) => tags[TAG.arch]);
+  const images = new Map(
+    workloads.filter(({ hasLoadedImage }) => hasLoadedImage).map((
+      { request, nodeId },
+    ) => [request.imageDigest, nodeId]),
+  );
+  const ids = [...images].flatMap(([digest, nodeId = ""]) => {
+    const able = byArchitecture.get(snapshot.nodes.get(nodeId)?.tags[TAG.arch] ?? "") ?? [];
+    return new Rendezvous(able.map(({ id }) => id)).first(`image/${digest}`, IMAGE_KEEPERS);
+  });
+  return Array.from(new Set(ids), (id) => snapshot.nodes.get(id)!);
+}

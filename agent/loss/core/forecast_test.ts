@@ -1,0 +1,158 @@
+import assert from "node:assert/strict";
+import { nodeFinding, ownerFindings } from "./findings.ts";
+import { Forecast } from "./forecast.ts";
+import { problemsOf } from "./problems.ts";
+import { NOW_MS, Scene } from "./testing.ts";
+
+const OTHERS = ["n2", "n3"];
+const AUTOMATIC = { backup: { everySeconds: 900, restoreAfterSeconds: 600 } };
+
+/** Returns the lines of all applications and workloads. */
+function linesOf(scene: Scene): string[] {
+  const forecast = new Forecast(scene);
+  const fates = [...scene.nodes.keys()].flatMap((id) => forecast.ofNode(id));
+  return ownerFindings(scene, fates).map(({ status, outcome, text, remedy }) => {
+    assert.equal(remedy === "", status === "ok", text);
+    return `${outcome}: ${text}`;
+  });
+}
+
+function database(scene: Scene, backups: Record<string, number[] | undefined> = { n2: [20, 5] }) {
+  return scene.run("shop/db.1", AUTOMATIC, { volumes: [scene.volume("pg", backups)] });
+}
+
+Deno.test("check predicts for each kind of workload what the death of its node does", () => {
+  const web = (scene: Scene, fields = {}, facts = {}) => scene.run("shop/web.1", fields, facts);
+  const rows: [RegExp, (scene: Scene) => unknown, number?][] = [
+    [/^serves/, (s) => [web(s), s.run("shop/web.2", {}, { nodeId: "n2" })]],
+    [/^returns/, (s) => [web(s), s.run("shop/web.2")]],
+    [
+      /^returns: if n1/,
+      (s) => [web(s), s.run("shop/web.2", {}, { nodeId: "n2" }).state.health = "unhealthy"],
+    ],
+    [/^returns: if n1 dies, db returns automatically after 10m \(a restore loses at most 15m\)$/, database],
+    [/^returns: .* at most 40m/, (s) => database(s, { n2: [40], n1: [1] })],
+    [/^lost: if n1 dies, db loses data: volume pg has no backup on another node$/, (s) => database(s, {})],
+    [/^lost/, (s) => database(s, { n1: [1], n2: undefined })],
+    [/^lost: .* folder \/srv/, (s) => web(s, { mounts: [{ type: "bind", source: "/srv" }] })],
+    [
+      /^waits: .* folder \/srv/,
+      (s) => web(s, { mounts: [{ type: "bind", source: "/srv", readOnly: true, pinned: true }] }),
+    ],
+    [
+      /^waits: .* at most 15m.* not restored automatically/,
+      (s) => database(s).request.backup!.restoreAfterSeconds = 0,
+    ],
+    [/^waits: .* only on n1/, (s) => web(s, { constraints: ["node.name=n1"] })],
+    [/^waits: .* restart policy/, (s) => web(s, { restart: "no" })],
+    [/^waits: .* no other node$/, web, 1],
+    [/^waits: .* 1 of 2 members are no majority/, web, 2],
+    [/^returns/, (s) => [web(s), s.set(["n2"], { probe: { needsNoMajority: true } })], 2],
+    [/^waits: .* 1 of 3 members/, (s) => [web(s), s.set(["n3"], { life: "unreachable" })]],
+    [/^waits: .* too few voters/, (s) => database(s).volumes[0].register.leaseMs = 0],
+    [
+      /^waits: if n1 dies, .* too few voters on other/,
+      (s) => [database(s), s.set(["n3"], { life: "unreachable" })],
+      5,
+    ],
+    [/^returns/, (s) => s.run("solo")],
+    [/^waits: .* workloads of spawn/, (s) => [s.run("solo"), s.set(OTHERS, { tags: {} })]],
+    [/^waits: .* its request/, (s) => s.run("solo", {}, { isComplete: false })],
+    [/^waits: .* its image web:1/, (s) => web(s, { imageDigest: "d" }, { hasLoadedImage: true })],
+    [
+      /^returns/,
+      (
+        s,
+      ) => [
+        web(s, { imageDigest: "d" }, { hasLoadedImage: true }),
+        s.set(["n3"], { probe: { imageDigests: ["d"] } }),
+      ],
+    ],
+    [/^waits: .* cordoned/, (s) => [web(s), s.set(OTHERS, { isCordoned: true })]],
+    [/^waits: .* constraint "disk=ssd"/, (s) => web(s, { constraints: ["disk=ssd"] })],
+    [/^waits: .* not in Europe/, (s) => web(s, {}, { judge: () => () => "not in Europe" })],
+    [/^waits: .* lacks restic/, (s) => [database(s), s.set(OTHERS, { probe: { hasRestic: false } })]],
+    [/^waits: .* 2048 MiB/, (s) => web(s, { memory: 2048 })],
+    [/^waits: .* 8 vCPUs/, (s) => web(s, { cores: 8 })],
+    [/^down: down now: web, without n1$/, (s) => [web(s), s.set(["n1"], { life: "unreachable" })]],
+  ];
+  for (const [expected, prepare, size = 3] of rows) {
+    const scene = new Scene(size);
+    prepare(scene);
+    assert.match(linesOf(scene).join("\n"), expected);
+  }
+});
+
+Deno.test("the workloads of a dead node compete for room, and a group needs it on one node", () => {
+  const scene = new Scene(3);
+  for (const name of ["a", "b", "c"]) scene.run(name, { memory: 600 });
+  assert.equal(
+    nodeFinding("n1", new Forecast(scene).ofNode("n1")).text,
+    "if it dies, these stay down: c; these return: a, b",
+  );
+  const shared = new Scene(3);
+  const volumes = [shared.volume("files", { n2: [1] })];
+  for (const name of ["shop/a.1", "shop/b.1"]) shared.run(name, { ...AUTOMATIC, memory: 600 }, { volumes });
+  assert.match(linesOf(shared)[0], /a, b stay down .* 1200 MiB/);
+});
+
+Deno.test("the death of a voter stops a database elsewhere whose lease needs its vote", () => {
+  const scene = new Scene(5);
+  database(scene);
+  assert.deepEqual(new Forecast(scene).ofNode("n2"), []);
+  scene.set(["n3"], { life: "unreachable" });
+  assert.match(new Forecast(scene).ofNode("n2")[0].reason!, /renew the lease of volume pg/);
+});
+
+Deno.test("check reports disks, clocks, versions, ports, late backups and restores", () => {
+  const scene = new Scene(5);
+  const { state, volumes: [{ register }] } = database(scene);
+  assert.deepEqual(problemsOf(scene), []);
+  scene.set(["n1"], { probe: { diskFreeBytes: 4n << 30n }, version: "0.9" });
+  scene.set(["n2"], { probe: { diskFreeBytes: 9n << 30n }, silentUdpPort: 7946 });
+  // The clock of n1, which asks, is the wrong one.
+  scene.set(["n2", "n3", "n4"], { probe: { clockOffsetMs: 30_000 } });
+  scene.set(["n3"], {
+    probe: { closedPorts: [{ $typeName: "hypercore.v1.ClosedPort", nodeId: "n4", port: 7947 }] },
+  });
+  scene.set(["n5"], { life: "unreachable" });
+  state.backupAtMs = BigInt(NOW_MS - 31 * 60_000);
+  register.restoredAtMs = NOW_MS - 3_600_000;
+  scene.volume("old");
+  const problems = problemsOf(scene);
+  assert(problems.every(({ remedy }) => remedy !== ""));
+  assert.deepEqual(
+    problems.map(({ status, topic, subject, text }) => `${status} ${topic} ${subject}: ${text}`),
+    [
+      "warning unreachable n5: it is unreachable",
+      "critical disk n1: 4 % of its disk are free (4096 MiB)",
+      "warning disk n2: 9 % of its disk are free (9216 MiB)",
+      "warning clock n1: its clock is 30s behind the others",
+      "warning version cluster: the agents have different versions: 0.9 on n1; 1.0 on n2, n3, n4",
+      "warning port n2: its UDP port 7946 cannot be reached from this node",
+      "warning port n4: its TCP port 7947 cannot be reached from n3",
+      "warning backup shop/db.1: its newest backup is 31m old, and one is due every 15m",
+      "warning restore pg: it went back to a backup that is 1h old now",
+      "warning volume old: no workload uses it, and it is lost if n1 dies",
+    ],
+  );
+});
+
+Deno.test("an offsite backup saves the data, but needs an operator, and is reported if late", () => {
+  const scene = new Scene(3);
+  database(scene, {}).volumes[0].offsiteAtMs = NOW_MS - 5 * 3_600_000;
+  scene.offsite = { everyMs: 3_600_000, completeAtMs: NOW_MS - 5 * 3_600_000, problem: "full", isLate: true };
+  assert.match(linesOf(scene)[0], /^waits: .* at most 5h.* only an offsite backup/);
+  assert.match(problemsOf(scene)[0].text, /offsite backup is 5h old, and one is due every 1h: full/);
+});
+
+Deno.test("the forecast for a thousand nodes looks at a few nodes for each workload", () => {
+  const scene = new Scene(1_000);
+  let looks = 0;
+  const judge = () => () => void looks++;
+  for (let i = 0; i < 10_000; i++) {
+    scene.run(`app${i % 999}/web.${i}`, {}, { nodeId: `n${i % 1_000 + 1}`, judge });
+  }
+  assert.deepEqual(new Set(linesOf(scene)), new Set(["serves: keeps serving if any one node dies"]));
+  assert(looks < 100_000, `${looks}`);
+});

@@ -1,0 +1,227 @@
+import { RuntimeError } from "../../../runtime/errors.ts";
+import { isAnonymous } from "../../../runtime/volumes/names.ts";
+import { commonTimes } from "../../backups/moments.ts";
+import { isMajority } from "../../cluster/core/standing.ts";
+import { majorityOf, type Register } from "../../volumes/core/register.ts";
+import { howToLeave, namedNode, pinnedFolders } from "../../workloads/folders.ts";
+import { requestedVolumes } from "../../workloads/mounts.ts";
+import {
+  backupTimes,
+  groupsAmong,
+  isLiveVoter,
+  type NodeFacts,
+  nodeName,
+  type Snapshot,
+  someOf,
+  type VolumeFacts,
+  type WorkloadFacts,
+} from "./snapshot.ts";
+
+/** What becomes of a volume of a lost node. Without `atMs` and `movedTo`, its data is gone. */
+export interface VolumePlan {
+  register: Register;
+  /** Time of the backup with which it continues, milliseconds since the epoch. */
+  atMs?: number;
+  /** Whether that is its offsite backup. */
+  isOffsite?: boolean;
+  /** Name of the node that has received it in a move that the lost node did not complete. */
+  movedTo?: string;
+  /** Whether a majority of its voters can never form again. */
+  needsGeneration: boolean;
+}
+
+/** Volumes that continue on one node, and the workloads that use them. */
+export interface GroupPlan {
+  volumes: VolumePlan[];
+  /** `obstacle` says why a workload is not started again. */
+  workloads: { workload: WorkloadFacts; obstacle?: string }[];
+  /** Id of the live node that has some of the volumes already, after an interruption. */
+  nodeId?: string;
+}
+
+/** The consequences of declaring nodes lost. */
+export interface LossPlan {
+  nodes: NodeFacts[];
+  /** Whether the live members are no majority as long as the lost ones count. */
+  overridesMajority: boolean;
+  groups: GroupPlan[];
+  /** Volumes of live nodes whose voters can never form a majority again. */
+  outvoted: Register[];
+  /** Names of the volumes of other nodes that have backups only on the lost ones. */
+  lostBackups: string[];
+}
+
+/** The lost nodes of a plan, in their cluster. */
+interface Loss {
+  snapshot: Snapshot;
+  ids: ReadonlySet<string>;
+  /** Returns the error for a plan that needs these unreachable nodes. */
+  needs(why: string, nodeIds: readonly string[]): RuntimeError;
+}
+
+/**
+ * Plans the loss of the nodes with these names or ids. Throws `not-found` for an unknown one, and `precondition` if one is live, or if
+ * the plan depends on other unreachable nodes: only nodes that the operator has named are overridden.
+ */
+export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan {
+  const nodes = [...new Set(names.flatMap((name) => findLost(snapshot, name)))];
+  const ids = new Set(nodes.map(({ id }) => id));
+  const needs = (why: string, nodeIds: readonly string[]) => {
+    const others = someOf(nodeIds.map((id) => nodeName(snapshot, id)));
+    const reason = `${why} ${others}, which cannot be reached; bring that back, or name it as lost too`;
+    return refusal("precondition", someOf(nodes.map(({ name }) => name)), reason);
+  };
+  const loss = { snapshot, ids, needs };
+  const members = [...snapshot.nodes.values()].filter(({ life }) =>
+    life === "live" || life === "unreachable"
+  );
+  const away = members.filter(({ id, life }) => life !== "live" && !ids.has(id)).map(({ id }) => id);
+  const alive = members.filter(({ life }) => life === "live").length;
+  if (!isMajority({ alive, known: alive + away.length })) throw needs("a majority of the others needs", away);
+  const groups = groupPlans(loss);
+  const others = snapshot.volumes.filter(({ register }) =>
+    snapshot.nodes.get(register.holder)?.life === "live"
+  );
+  const outvoted = others.map(({ register }) => register).filter((register) =>
+    isOutvoted(register, loss) && needsGeneration(register, loss)
+  );
+  return {
+    nodes,
+    overridesMajority: !isMajority({ alive, known: members.length }) || outvoted.length > 0 ||
+      groups.some(({ volumes }) => volumes.some(({ needsGeneration }) => needsGeneration)),
+    groups,
+    outvoted,
+    lostBackups: others.filter(({ places }) =>
+      places.length > 0 && places.every(({ nodeId }) => ids.has(nodeId))
+    )
+      .map(({ register }) => register.name),
+  };
+}
+
+/** Reports whether the data of a volume is given up without a replacement. */
+export function isGone({ atMs, movedTo }: VolumePlan): boolean {
+  return atMs === undefined && movedTo === undefined;
+}
+
+/** Returns the error for nodes that cannot be declared lost. */
+export function refusal(code: RuntimeError["code"], name: string, reason: string): RuntimeError {
+  return new RuntimeError(code, `Cannot declare "${name.slice(0, 128)}" lost: ${reason}`);
+}
+
+/** Returns the nodes that a name means. After a machine was installed again, these are its former identities. */
+function findLost({ nodes, volumes, workloads }: Snapshot, name: string): NodeFacts[] {
+  const named = [...nodes.values()].filter((node) => node.id === name || node.name === name);
+  if (named.length === 0) throw refusal("not-found", name, "no node has this name or id");
+  const unfinished = named.filter(({ id, life }) =>
+    life !== "live" &&
+    (life !== "revoked" || workloads.some(({ nodeId }) => nodeId === id) ||
+      volumes.some(({ register, places }) =>
+        register.holder === id || places.some(({ nodeId }) => nodeId === id)
+      ))
+  );
+  if (unfinished.length > 0) return unfinished;
+  if (named.every(({ life }) => life !== "live")) return named;
+  throw refusal("precondition", name, "it is alive; drain it instead, or wait until its failure is detected");
+}
+
+function groupPlans(loss: Loss): GroupPlan[] {
+  const { snapshot, ids } = loss;
+  const isLost = ({ register }: VolumeFacts) => ids.has(register.holder);
+  const isLive = (id = "") => snapshot.nodes.get(id)?.life === "live";
+  const affected = snapshot.workloads.filter(({ nodeId, folderNodeId = "", volumes }) =>
+    nodeId !== undefined ? ids.has(nodeId) : ids.has(folderNodeId) ||
+      volumes.some((each) => isLost(each) || (isLive(each.register.holder) && each.register.restoredAtMs > 0))
+  );
+  const receivers = new Map(
+    snapshot.workloads.filter(({ nodeId }) => isLive(nodeId))
+      .flatMap(({ nodeId, volumes }) =>
+        volumes.map((volume) => [volume, nodeName(snapshot, nodeId!)] as const)
+      ),
+  );
+  const plan = (volumes: readonly VolumeFacts[], workloads: readonly WorkloadFacts[]): GroupPlan => {
+    const lost = volumes.filter(isLost);
+    const backups = chooseBackups(lost.filter((volume) => !receivers.has(volume)), loss);
+    return {
+      volumes: lost.map((volume) => ({
+        register: volume.register,
+        ...backups.get(volume),
+        movedTo: receivers.get(volume),
+        needsGeneration: needsGeneration(volume.register, loss),
+      })),
+      workloads: workloads.map((workload) => ({ workload, obstacle: obstacleOf(workload) })),
+      nodeId: volumes.map(({ register }) => register.holder).find(isLive),
+    };
+  };
+  const used = new Set(affected.flatMap(({ volumes }) => volumes));
+  return [
+    ...groupsAmong(affected).map((group) =>
+      plan([...new Set(group.flatMap(({ volumes }) => volumes))], group)
+    ),
+    ...snapshot.volumes.filter((volume) => isLost(volume) && !used.has(volume)).map((each) =>
+      plan([each], [])
+    ),
+  ];
+}
+
+/**
+ * Chooses the backups of volumes that belong together: the newest moment that the nodes have of all, or else the newest of each. The
+ * offsite backup serves where nodes have none, and then for all if it has all, because it is one moment too.
+ */
+function chooseBackups(
+  volumes: readonly VolumeFacts[],
+  { snapshot, ids, needs }: Loss,
+): Map<VolumeFacts, Pick<VolumePlan, "atMs" | "isOffsite">> {
+  const all = volumes.map((volume) => ({ volume, times: backupTimes(volume, ids) }));
+  const unsaved = all.filter(({ times }) => times.length === 0);
+  for (const { volume: { register, places } } of unsaved) {
+    const silent = places.filter(({ nodeId, timesMs }) =>
+      timesMs === undefined && !ids.has(nodeId) && snapshot.nodes.get(nodeId)?.life !== "revoked"
+    );
+    if (silent.length > 0) {
+      throw needs(`the backups of volume "${register.name}" are on`, silent.map(({ nodeId }) => nodeId));
+    }
+  }
+  const areOffsite = unsaved.length > 0 && volumes.every(({ offsiteAtMs }) => offsiteAtMs !== undefined);
+  const common = commonTimes(all.map(({ times }) => times).filter((times) => times.length > 0));
+  return new Map(all.map(({ volume, times }) => [
+    volume,
+    areOffsite || times.length === 0
+      ? { atMs: volume.offsiteAtMs, isOffsite: volume.offsiteAtMs !== undefined }
+      : { atMs: Math.max(...common.length > 0 ? common : times) },
+  ]));
+}
+
+/** Like {@linkcode isOutvoted}, but throws if voters that are not lost must answer, and cannot. */
+function needsGeneration(register: Register, loss: Loss): boolean {
+  const left = votersLeft(register, loss);
+  const away = left.filter((voter) => !isLiveVoter(loss.snapshot, voter));
+  // Without a majority, any voter may be the only one that knows the newest epoch.
+  if (left.length - away.length < Math.min(left.length, majorityOf(register))) {
+    throw loss.needs(`volume "${register.name}" needs the vote of`, away.map(({ nodeId }) => nodeId));
+  }
+  return isOutvoted(register, loss);
+}
+
+function isOutvoted(register: Register, loss: Loss): boolean {
+  return votersLeft(register, loss).length < majorityOf(register);
+}
+
+/** Returns the voters that can still answer at some time. */
+function votersLeft({ voters }: Register, { snapshot, ids }: Loss): Register["voters"] {
+  return voters.filter((voter) => {
+    const life = snapshot.nodes.get(voter.nodeId)?.life;
+    return !ids.has(voter.nodeId) && life !== "revoked" && (life !== "live" || isLiveVoter(snapshot, voter));
+  });
+}
+
+function obstacleOf({ request, isComplete }: WorkloadFacts): string | undefined {
+  const again = request.replica === undefined ? "spawn it again" : "deploy it again";
+  const [folder] = pinnedFolders(request);
+  const node = namedNode(request);
+  const anonymous = requestedVolumes(request).find(isAnonymous);
+  if (folder !== undefined) return `its folder ${folder} is gone; ${howToLeave(request)}`;
+  if (node !== undefined) return `it may run only on ${node}; ${again} for another node`;
+  if (anonymous !== undefined) return `its anonymous volume ${anonymous} is gone; ${again}`;
+  if (request.restart === "no" && request.replica === undefined) return `its restart policy is "no"`;
+  if (!isComplete) return `no other node has its request; ${again}`;
+}

@@ -1,0 +1,90 @@
+import assert from "node:assert/strict";
+import { isGone, planLoss } from "./loss_plan.ts";
+import { NOW_MS, Scene } from "./testing.ts";
+
+function sceneWithout(size: number, ...dead: string[]): Scene {
+  const scene = new Scene(size);
+  scene.set(dead, { life: "unreachable" });
+  return scene;
+}
+
+/** Returns the ages of the backups that are restored, in minutes, by volume. */
+function agesOf(scene: Scene, ...names: string[]) {
+  const volumes = planLoss(scene, names).groups.flatMap(({ volumes }) => volumes);
+  return Object.fromEntries(
+    volumes.map((
+      each,
+    ) => [each.register.name, isGone(each) ? "gone" : each.movedTo ?? (NOW_MS - each.atMs!) / 60_000]),
+  );
+}
+
+Deno.test("only nodes that are named and not alive are declared lost", () => {
+  const scene = sceneWithout(3, "n1", "n2");
+  assert.throws(() => planLoss(scene, ["n9"]), /no node has this name/);
+  assert.throws(() => planLoss(scene, ["n1", "n3"]), /"n3" lost: it is alive/);
+  assert.throws(() => planLoss(scene, ["n1"]), /a majority of the others needs n2, .* name it as lost too/);
+  assert(planLoss(scene, ["n1", "n2"]).overridesMajority);
+  assert(!planLoss(sceneWithout(3, "n1"), ["n1"]).overridesMajority);
+});
+
+Deno.test("a new generation begins only if the lost nodes were the majority of the voters", () => {
+  const scene = sceneWithout(7, "n1", "n2");
+  scene.volume("pg");
+  scene.volume("kept", {}, { holder: "n3" });
+  assert.throws(() => planLoss(scene, ["n1"]), /volume "pg" needs the vote of n2/);
+  const plan = planLoss(scene, ["n1", "n2"]);
+  assert(plan.groups[0].volumes[0].needsGeneration && plan.overridesMajority);
+  assert.deepEqual(plan.outvoted.map(({ name }) => name), ["kept"]);
+  scene.set(["n2"], { life: "live" });
+  assert(!planLoss(scene, ["n1"]).groups[0].volumes[0].needsGeneration);
+});
+
+Deno.test("volumes that belong together are restored as of one moment", () => {
+  const scene = sceneWithout(5, "n1", "n5");
+  const [a, b, c] = [
+    scene.volume("a", { n2: [30, 15, 1] }),
+    scene.volume("b", { n3: [30, 15] }),
+    scene.volume("c"),
+  ];
+  scene.run("shop/one.1", {}, { volumes: [a, b] });
+  scene.run("shop/two.1", {}, { volumes: [b, c] });
+  scene.volume("idle", { n2: [7], n5: undefined });
+  scene.run("moving", {}, { nodeId: "n4", volumes: [scene.volume("moved", { n2: [9] })] });
+  assert.deepEqual(agesOf(scene, "n1"), { a: 15, b: 15, c: "gone", idle: 7, moved: "n4" });
+  scene.volume("far", { n5: undefined });
+  assert.throws(() => agesOf(scene, "n1"), /the backups of volume "far" are on n5/);
+  assert.equal(agesOf(scene, "n1", "n5").far, "gone");
+});
+
+Deno.test("the offsite backup serves only for groups of which the nodes lack a volume", () => {
+  const scene = sceneWithout(3, "n1");
+  const [a, b] = [scene.volume("a", { n2: [5] }), scene.volume("b"), scene.volume("c", { n2: [90] })];
+  for (const volume of scene.volumes) volume.offsiteAtMs = NOW_MS - 60 * 60_000;
+  scene.run("db", {}, { volumes: [a, b] });
+  assert.deepEqual(agesOf(scene, "n1"), { a: 60, b: 60, c: 90 });
+});
+
+Deno.test("the name of a machine that was installed again means its former identity", () => {
+  const scene = new Scene(4);
+  scene.set(["n1"], { life: "revoked", name: "n4" });
+  assert.throws(() => planLoss(scene, ["n4"]), /it is alive/);
+  scene.volume("pg", { n2: [1] });
+  assert.deepEqual(planLoss(scene, ["n4"]).nodes.map(({ id }) => id), ["n1"]);
+});
+
+Deno.test("the plan says which workloads do not start again", () => {
+  const scene = sceneWithout(3, "n1");
+  scene.run("plain");
+  scene.run("folder", { mounts: [{ type: "bind", source: "/srv" }] });
+  scene.run("bound", { node: "n1" });
+  scene.run("secret", {}, { isComplete: false });
+  const obstacles = planLoss(scene, ["n1"]).groups.map(({ workloads: [{ obstacle }] }) =>
+    obstacle?.split(";")[0]
+  );
+  assert.deepEqual(obstacles, [
+    undefined,
+    "its folder /srv is gone",
+    "it may run only on n1",
+    "no other node has its request",
+  ]);
+});

@@ -1,0 +1,138 @@
+/**
+ * The state of a cluster as one node sees it, from which the consequences of a node's loss are derived.
+ *
+ * @module
+ */
+import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { NodeProbe } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import type { Headcount } from "../../cluster/core/standing.ts";
+import { TAG } from "../../cluster/core/tags.ts";
+import type { Register, Voter } from "../../volumes/core/register.ts";
+import { groupsOf } from "../../workloads/groups.ts";
+import { DEFAULT_CORES } from "../../workloads/limits.ts";
+import { reservedMemoryMib } from "../../workloads/memory_limit.ts";
+
+/** Maximum number of names in a message; the others are only counted. */
+const MAX_NAMES = 3;
+
+/** A cluster at one moment. */
+export interface Snapshot {
+  /** Milliseconds since the epoch. */
+  nowMs: number;
+  headcount: Headcount;
+  /** Members, and former members that something still refers to, by id. */
+  nodes: ReadonlyMap<string, NodeFacts>;
+  /** Workloads that have not ended, and replicas that no node reports. */
+  workloads: readonly WorkloadFacts[];
+  /** Named volumes that exist. */
+  volumes: readonly VolumeFacts[];
+  /** The backups outside the cluster; absent if no target is set. */
+  offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
+}
+
+/** A node of a {@linkcode Snapshot}. */
+export interface NodeFacts {
+  id: string;
+  name: string;
+  /** `left` if its agent was stopped gracefully. */
+  life: "live" | "unreachable" | "left" | "revoked";
+  tags: Readonly<Record<string, string>>;
+  version: string;
+  isCordoned: boolean;
+  /** What is not allocated to workloads. */
+  free: Resources;
+  /** Its answer; absent if it was not asked, or has not answered. */
+  probe?: Omit<NodeProbe, "$typeName" | "nowMs"> & {
+    /** The least by which its clock is ahead of the asking node's, or behind it if negative, milliseconds. */
+    clockOffsetMs: number;
+  };
+  /** Why it has not answered. */
+  probeFailure?: string;
+  /** Port at which it has not acknowledged a gossip query. */
+  silentUdpPort?: number;
+}
+
+/** CPU and memory. */
+export interface Resources {
+  milliCpus: number;
+  memoryMib: number;
+}
+
+/** A workload of a {@linkcode Snapshot}. */
+export interface WorkloadFacts {
+  /** Its name in lists, or else its id. */
+  name: string;
+  /** Absent for a replica that no node reports. */
+  nodeId?: string;
+  state: WorkloadState;
+  /** The request with which another node can start it; only the published one unless `isComplete`. */
+  request: VmSpawnRequest;
+  isComplete: boolean;
+  /** Whether its image was loaded from an archive, so that no registry has it. */
+  hasLoadedImage: boolean;
+  volumes: readonly VolumeFacts[];
+  /** Id of the node with its pinned folders; absent if it has none. */
+  folderNodeId?: string;
+  /** Returns a function that tells why the placement policy refuses a node, or undefined if it does not. Expensive. */
+  judge?: () => (nodeId: string) => string | undefined;
+}
+
+/** A volume of a {@linkcode Snapshot}. */
+export interface VolumeFacts {
+  register: Register;
+  /** The nodes that store its backups, with their times in milliseconds since the epoch; absent for a node that has not answered. */
+  places: readonly { nodeId: string; timesMs?: readonly number[] }[];
+  /** Time of its data in the newest offsite backup, milliseconds since the epoch; absent if there is none. */
+  offsiteAtMs?: number;
+}
+
+/** Returns the times of the backups of a volume that can be reached without these nodes. */
+export function backupTimes({ places }: VolumeFacts, without: ReadonlySet<string>): number[] {
+  return places.flatMap(({ nodeId, timesMs = [] }) => without.has(nodeId) ? [] : timesMs);
+}
+
+/** Reports whether a voter answers. */
+export function isLiveVoter({ nodes }: Pick<Snapshot, "nodes">, { id, nodeId }: Voter): boolean {
+  const node = nodes.get(nodeId);
+  return node?.life === "live" && node.tags[TAG.voter] === id;
+}
+
+/** Returns what a node allocates to these workloads. */
+export function resourcesOf(workloads: readonly Pick<WorkloadFacts, "request">[]): Resources {
+  const sum = { milliCpus: 0, memoryMib: 0 };
+  for (const { request } of workloads) {
+    sum.milliCpus += request.milliCpus || (request.cores || DEFAULT_CORES) * 1000;
+    sum.memoryMib += reservedMemoryMib(request);
+  }
+  return sum;
+}
+
+/** Partitions workloads into the groups that must run on one node, because they share volumes. */
+export function groupsAmong(workloads: readonly WorkloadFacts[]): WorkloadFacts[][] {
+  return [
+    ...workloads.filter(({ volumes }) => volumes.length === 0).map((workload) => [workload]),
+    ...groupsOf(workloads, ({ volumes }) => volumes.map(({ register }) => register.id)).map(({ members }) =>
+      members
+    ),
+  ];
+}
+
+/** Returns the name of a node, or its id if the snapshot lacks it. */
+export function nodeName({ nodes }: Pick<Snapshot, "nodes">, id: string): string {
+  return nodes.get(id)?.name ?? id;
+}
+
+/** Formats the first few of some names: `a, b, c and 7 more`. */
+export function someOf(names: Iterable<string>): string {
+  const all = [...new Set(names)].sort();
+  const more = all.length - MAX_NAMES;
+  return all.slice(0, MAX_NAMES).join(", ") + (more > 0 ? ` and ${more} more` : "");
+}
+
+/** Formats a duration, rounded up: `45s`, `15m`, `26h`, `9d`. */
+export function durationText(ms: number): string {
+  const seconds = Math.ceil(ms / 1000);
+  if (seconds < 120) return `${seconds}s`;
+  if (seconds < 3 * 3600 && seconds % 3600 !== 0) return `${Math.ceil(seconds / 60)}m`;
+  return seconds < 3 * 86_400 ? `${Math.ceil(seconds / 3600)}h` : `${Math.ceil(seconds / 86_400)}d`;
+}

@@ -1,0 +1,348 @@
+import { setTimeout } from "node:timers/promises";
+import { create } from "@bufbuild/protobuf";
+import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { LossPeerService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
+import { RuntimeError } from "../../runtime/errors.ts";
+import { reasonOf } from "../../runtime/reason.ts";
+import { Semaphore } from "../../runtime/semaphore.ts";
+import type { BackupRecords } from "../backups/backup_records.ts";
+import type { ClusterEvents } from "../cluster/cluster_events.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { MAX_WITNESSES } from "../cluster/core/limits.ts";
+import type { CoreDriver } from "../cluster/core_driver.ts";
+import type { RequestRecords } from "../cluster/request_records.ts";
+import type { SerfMember } from "../cluster/serf_member.ts";
+import type { StateFetcher } from "../cluster/state_fetcher.ts";
+import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
+import type { Offsite } from "../offsite/offsite.ts";
+import type { PeerNetwork } from "../peer/mod.ts";
+import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
+import type { Claims } from "../placement/claims.ts";
+import type { Placer } from "../placement/placer.ts";
+import { withoutVolumes } from "../placement/volume_taker.ts";
+import type { RecordSync } from "../records/record_sync.ts";
+import { abandon, remove } from "../volumes/core/epochs.ts";
+import type { Register } from "../volumes/core/register.ts";
+import type { Registers } from "../volumes/registers.ts";
+import { wentBack } from "../volumes/restores.ts";
+import { type AbandonedVolumesParts, restoreAbandoned } from "./abandoned_volumes.ts";
+import {
+  type GroupPlan,
+  isGone,
+  type LossPlan,
+  planLoss,
+  refusal,
+  type VolumePlan,
+} from "./core/loss_plan.ts";
+import { resourcesOf, someOf, type WorkloadFacts } from "./core/snapshot.ts";
+import type { Snapshots } from "./snapshots.ts";
+
+/** Timeout of a call that finds out whether a node is alive, milliseconds. */
+const ANSWER_MS = 4_000;
+/** Maximum number of groups that are restored and started at once. */
+const MAX_GROUPS = 8;
+/** Number of attempts to start a workload. The first can come before its node has learned of the revocation or the restore. */
+const MAX_STARTS = 3;
+/** Delay before the next attempt, and interval of polls, milliseconds. */
+const RETRY_MS = 1_000;
+/** Maximum number of registers that begin a new generation at once. */
+const MAX_GENERATIONS = 64;
+
+/** Dependencies of {@linkcode NodeLoss}. */
+export interface NodeLossParts extends AbandonedVolumesParts {
+  nodeName: string;
+  snapshots: Snapshots;
+  core: Pick<ClusterCore, "arbiters" | "find" | "nodeName">;
+  driver: Pick<CoreDriver, "tombstone">;
+  membership: Pick<SerfMember, "participants" | "serf">;
+  enrolled: Pick<EnrolledNodes, "isEnforced" | "isMember" | "isDenied">;
+  revocation: { revoke(id: string): Promise<{ missing: string[] }> };
+  network: Pick<PeerNetwork, "peer" | "client">;
+  registers: Pick<Registers, "records" | "read" | "change" | "force">;
+  backupRecords: Pick<BackupRecords, "places" | "removePlace">;
+  requestRecords: Pick<RequestRecords, "storeFor" | "remove">;
+  recordSync: Pick<RecordSync, "catchUpAll">;
+  states: Pick<StateFetcher, "catchUp">;
+  claims: Pick<Claims, "take">;
+  placer: Pick<Placer, "choose" | "place">;
+  offsite: Pick<Offsite, "openBackup" | "markTarget">;
+  events: Pick<ClusterEvents, "emit">;
+}
+
+/** Options of {@linkcode NodeLoss.declare}. */
+export interface DeclareOptions extends OnBehalf {
+  /** Ids of the volumes that the operator has agreed to give up without a backup. */
+  goneIds: readonly string[];
+  /** Receives each step when it has ended. A failed one does not stop the others. */
+  report: (step: { text: string; failed?: true }) => void;
+  signal: AbortSignal;
+}
+
+/**
+ * Carries out an operator's decision that nodes will not return. Each step leaves in records and registers what the next one needs, so
+ * a second run completes an interrupted one, also on another node.
+ */
+export class NodeLoss {
+  readonly #parts: NodeLossParts;
+
+  constructor(parts: NodeLossParts) {
+    this.#parts = parts;
+  }
+
+  /** Returns what {@linkcode declare} would do. Throws like {@linkcode planLoss}, also if any node still reaches one of them. */
+  async plan(names: readonly string[], signal: AbortSignal): Promise<LossPlan> {
+    const { snapshots, recordSync, core, nodeId } = this.#parts;
+    if (names.length === 0) throw new RuntimeError("invalid", "Cannot declare nodes lost: none is named");
+    const witnesses = core.arbiters("lost", MAX_WITNESSES).filter((id) => id !== nodeId);
+    // The lost nodes may have told their last changes to others only.
+    await Promise.all(witnesses.map((id) => recordSync.catchUpAll(id)));
+    const snapshot = snapshots.take();
+    const isLive = (id: string) => snapshot.nodes.get(id)?.life === "live";
+    await snapshots.addBackups(
+      snapshot,
+      snapshot.volumes.filter(({ register }) => !isLive(register.holder)),
+      signal,
+    );
+    const plan = planLoss(snapshot, names);
+    await this.#requireDead(plan, witnesses, signal);
+    return plan;
+  }
+
+  /** Declares nodes lost. Throws before the first change like {@linkcode plan}, and `precondition` if more data would be gone. */
+  async declare(names: readonly string[], options: DeclareOptions): Promise<void> {
+    const { claims, nodeName, events } = this.#parts;
+    const { goneIds, signal, by = "an operator" } = options;
+    const claim = await claims.take("lost-nodes", nodeName);
+    if (claim.kind === "held") {
+      throw refusal(
+        "precondition",
+        someOf(names),
+        `node "${claim.holder}" is declaring nodes lost; try again`,
+      );
+    }
+    try {
+      const plan = await this.plan(names, signal);
+      const lost = someOf(plan.nodes.map(({ name }) => name));
+      const volumes = plan.groups.flatMap(({ volumes }) => volumes);
+      const unexpected = volumes.find((volume) => isGone(volume) && !goneIds.includes(volume.register.id));
+      if (unexpected !== undefined) {
+        throw refusal(
+          "precondition",
+          lost,
+          `volume "${unexpected.register.name}" would be gone too; try again`,
+        );
+      }
+      const note = (value: string) => events.emit(nodeName, { case: "note", value });
+      note(`${by} has declared ${lost} lost`);
+      await this.#replaceVoters(plan, options);
+      await this.#exclude(plan, options);
+      const groups = new Semaphore(MAX_GROUPS);
+      // Groups without volumes first: they are quick.
+      await Promise.all(
+        plan.groups.toSorted((a, b) => a.volumes.length - b.volumes.length).map((group) =>
+          groups.run(() => this.#continue(group, { ...options, note }), signal)
+        ),
+      );
+    } finally {
+      await claim.release();
+    }
+  }
+
+  async #requireDead({ nodes }: LossPlan, witnesses: readonly string[], signal: AbortSignal): Promise<void> {
+    const { network, core } = this.#parts;
+    const nodeIds = nodes.map(({ id }) => id);
+    const ask = (id: string) =>
+      network.peer(id).checkNodes({ nodeIds }, { signal, timeoutMs: ANSWER_MS }).catch(() => undefined);
+    await Promise.all([...nodeIds, ...witnesses].map(async (id) => {
+      const answer = await ask(id);
+      const alive = answer && nodes.find((node) => !answer.unreachableNodeIds.includes(node.id));
+      if (alive === undefined) return;
+      const reason = id === alive.id ? "it answers" : `node "${core.nodeName(id)}" still reaches it`;
+      throw refusal("precondition", alive.name, reason);
+    }));
+    signal.throwIfAborted();
+  }
+
+  /** Begins a new generation for the volumes of live nodes that have lost most of their voters. Their holders add the next ones. */
+  async #replaceVoters({ outvoted }: LossPlan, { report, signal }: DeclareOptions): Promise<void> {
+    const changes = new Semaphore(MAX_GENERATIONS);
+    await Promise.all(outvoted.map((register) =>
+      changes.run(async () => {
+        await this.#parts.registers.force(register, (current) => current);
+        report({ text: `volume "${register.name}" keeps its data, and has new voters` });
+      }, signal)
+    ));
+  }
+
+  /** Ends the membership of the lost nodes. */
+  async #exclude({ nodes, groups }: LossPlan, { report, signal }: DeclareOptions): Promise<void> {
+    const { enrolled, revocation, membership, requestRecords, backupRecords } = this.#parts;
+    const spawned = groups.flatMap(({ workloads }) => workloads)
+      .filter(({ workload, obstacle }) => obstacle === undefined && workload.request.replica === undefined)
+      .map(({ workload }) => workload);
+    // Members forget the published workloads of a node when it is removed.
+    for (const node of nodes) {
+      await requestRecords.storeFor(
+        node,
+        spawned.filter(({ nodeId }) => nodeId === node.id),
+      );
+    }
+    for (const { id, name } of nodes) {
+      if (enrolled.isEnforced && (enrolled.isMember(id) || enrolled.isDenied(id))) {
+        const { missing } = await revocation.revoke(id);
+        report({ text: `revoked ${name}` });
+        if (missing.length > 0) report({ text: `${someOf(missing)} will fetch the new keys later` });
+      } else {
+        const member = membership.participants().get(id);
+        if (member !== undefined) await membership.serf.forceLeave(member.name, { prune: true });
+        report({ text: `removed ${name}` });
+      }
+    }
+    const unmarked = await this.#parts.offsite.markTarget(signal);
+    if (unmarked !== undefined) {
+      report({ text: `the offsite target is marked at the next contact: ${unmarked}` });
+    }
+    // Otherwise, the next backups would wait for these nodes.
+    for (const place of backupRecords.places()) {
+      if (nodes.some(({ id }) => id === place.nodeId)) await backupRecords.removePlace(place);
+    }
+  }
+
+  /** Restores the volumes of a group, and starts its workloads. */
+  async #continue(
+    group: GroupPlan,
+    options: DeclareOptions & { note: (text: string) => void },
+  ): Promise<void> {
+    const { driver } = this.#parts;
+    const { report, note, signal } = options;
+    const fail = (error: unknown) => {
+      signal.throwIfAborted();
+      report({ text: reasonOf(error), failed: true });
+    };
+    const starting = group.workloads.flatMap(({ workload, obstacle }) =>
+      obstacle === undefined ? workload : []
+    );
+    await using claims = new AsyncDisposableStack();
+    try {
+      // The failover may be restoring the same volumes.
+      for (const { state, volumes } of starting) {
+        if (volumes.length > 0) claims.defer(await this.#claim(`restore/${state.id}`, signal));
+      }
+      for (const volume of group.volumes) {
+        if (!await this.#takeAway(volume) || !isGone(volume)) continue;
+        const text = `volume "${volume.register.name}" was given up without a backup`;
+        note(text);
+        report({ text });
+      }
+      await this.#restore(group, starting, options).catch(async (error) => {
+        // The controller of an application restores volumes too, and may have been faster.
+        const reads = group.volumes.map(({ register }) => this.#parts.registers.read(register));
+        if ((await Promise.all(reads)).some(({ value }) => value.holder !== "" && value.copyId === "")) {
+          throw error;
+        }
+      });
+    } catch (error) {
+      return fail(error);
+    }
+    for (const { workload: { state, request }, obstacle } of group.workloads) {
+      // A replica stays a part of its application, which reports why it cannot start.
+      if (obstacle !== undefined && request.replica === undefined) {
+        driver.tombstone({ id: state.id, generation: state.generation });
+      }
+    }
+    for (const workload of starting) await this.#start(workload, options).catch(fail);
+  }
+
+  /** Waits for a claim. Returns a function that releases it. */
+  async #claim(key: string, signal: AbortSignal): Promise<() => Promise<void>> {
+    for (;;) {
+      const claim = await this.#parts.claims.take(key, "its node is being declared lost");
+      if (claim.kind === "granted") return () => claim.release();
+      await setTimeout(RETRY_MS, undefined, { signal });
+    }
+  }
+
+  /** Begins the epoch in which the copy of the lost node no longer counts. Returns false if another node holds the volume by now. */
+  async #takeAway({ register, atMs, needsGeneration }: VolumePlan): Promise<boolean> {
+    const { registers, nodeId } = this.#parts;
+    const update = (current: Register) => {
+      if (current.holder !== register.holder) return undefined;
+      if (atMs === undefined) return remove(current, nodeId)(current);
+      return current.copyId === "" && !needsGeneration ? undefined : abandon(current);
+    };
+    const after =
+      await (needsGeneration ? registers.force(register, update) : registers.change(register, update));
+    return after.holder === "" || after.holder === register.holder;
+  }
+
+  async #restore(
+    group: GroupPlan,
+    starting: readonly WorkloadFacts[],
+    { report, signal, by }: DeclareOptions,
+  ): Promise<void> {
+    const { nodeId: selfId, registers: { records }, core, network, recordSync } = this.#parts;
+    const saved = group.volumes.flatMap(({ register, atMs }) =>
+      atMs === undefined ? [] : { current: records.get(register.id)!, atMs }
+    );
+    const abandoned = saved.filter(({ current }) => current.copyId === "");
+    if (abandoned.length === 0) return;
+    const taken = saved.find(({ current }) => current.copyId !== "")?.current.holder;
+    const nodeId = group.nodeId ?? taken ?? await this.#choose(starting, signal);
+    const atMs = Object.fromEntries(abandoned.map(({ current, atMs }) => [current.id, BigInt(atMs)]));
+    const offsiteIds = group.volumes.flatMap(({ register, isOffsite }) => isOffsite ? register.id : []);
+    if (nodeId === selfId) await restoreAbandoned(this.#parts, { atMs, offsiteIds }, signal);
+    else {
+      const options = { signal, timeoutMs: 0, headers: onBehalfOf(by) };
+      await network.client(LossPeerService, nodeId).restoreAbandoned({ atMs, offsiteIds }, options);
+      await recordSync.catchUpAll(nodeId);
+    }
+    for (const { current: { name }, atMs } of abandoned) {
+      report({ text: `on ${core.nodeName(nodeId)}, ${wentBack({ name, restoredAtMs: atMs })}` });
+    }
+  }
+
+  /** Returns the id of a node that takes the first of these workloads, and has room for all; this node if there are none. */
+  async #choose(workloads: readonly WorkloadFacts[], signal: AbortSignal): Promise<string> {
+    const { placer, nodeId } = this.#parts;
+    if (workloads.length === 0) return nodeId;
+    const { milliCpus, memoryMib: memory } = resourcesOf(workloads);
+    const request = create(VmSpawnRequestSchema, {
+      ...withoutVolumes(workloads[0].request),
+      ...(workloads.length > 1 && { cores: 0, milliCpus, memory }),
+      constraints: [...new Set(workloads.flatMap(({ request }) => request.constraints))],
+    });
+    return (await placer.choose(request, { signal })).nodeId;
+  }
+
+  async #start(workload: WorkloadFacts, { report, signal, by }: DeclareOptions): Promise<void> {
+    const { core, placer, states, requestRecords, nodeId: selfId } = this.#parts;
+    const { name, nodeId, request, state: { id, generation, createdAtMs, restarts } } = workload;
+    const options = {
+      id,
+      generation: Number(generation) + 1,
+      createdAtMs: Number(createdAtMs) || undefined,
+      restarts,
+    };
+    const runningOn = () => {
+      const found = core.find(id);
+      return found.kind === "found" && found.copies[0].isLive ? found.copies[0].nodeName : undefined;
+    };
+    // The failover, or the controller of its application, can be faster.
+    let node = runningOn();
+    for (let attempt = 1; node === undefined; attempt++) {
+      try {
+        const placed = await placer.place(request, { ...options, signal, by });
+        if (placed.nodeId !== selfId) await states.catchUp(placed.nodeId);
+        node = placed.response.node;
+      } catch (cause) {
+        await setTimeout(RETRY_MS, undefined, { signal });
+        node = runningOn();
+        if (node === undefined && attempt === MAX_STARTS) {
+          throw new Error(`Cannot start ${name}: ${reasonOf(cause)}`, { cause });
+        }
+      }
+    }
+    if (nodeId !== undefined) await requestRecords.remove(nodeId, [id]);
+    report({ text: `started ${name} on ${node}` });
+  }
+}

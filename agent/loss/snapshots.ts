@@ -1,0 +1,210 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  ReplicaSchema,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { Semaphore } from "../../runtime/semaphore.ts";
+import { isOfSlot, slotPrefix } from "../../runtime/volumes/names.ts";
+import type { AppStore } from "../apps/app_store.ts";
+import { replicasIn } from "../apps/core/situation.ts";
+import { slotId } from "../apps/core/slot_id.ts";
+import { shareData } from "../apps/core/start_plan.ts";
+import type { BackupRecords } from "../backups/backup_records.ts";
+import type { RepositoryNodes } from "../backups/repository_nodes.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { hasEnded } from "../cluster/core/copies.ts";
+import { completeRequest } from "../cluster/core/published_workload.ts";
+import type { StoredRequests } from "../cluster/core/stored_requests.ts";
+import type { ImageRecords } from "../images/image_records.ts";
+import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
+import type { Offsite } from "../offsite/offsite.ts";
+import { folderUser, isSameUser } from "../placement/folder_choice.ts";
+import type { FolderRecords } from "../placement/folder_records.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
+import { pinnedFolders } from "../workloads/folders.ts";
+import { requestedVolumes } from "../workloads/mounts.ts";
+import { replicaName } from "../workloads/replica_name.ts";
+import type { NodeFacts, Snapshot, VolumeFacts, WorkloadFacts } from "./core/snapshot.ts";
+
+/** Maximum number of nodes that are asked for their backups at once. */
+const MAX_ASKED = 32;
+
+/** Dependencies of {@linkcode Snapshots}. */
+export interface SnapshotsParts {
+  core: Pick<ClusterCore, "nodes" | "list" | "headcount" | "isStopped">;
+  enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
+  apps: Pick<AppStore, "names" | "rollout" | "record" | "revision">;
+  requestRecords: Pick<StoredRequests, "ofNode">;
+  volumeRecords: Pick<VolumeRecords, "registers">;
+  backupRecords: Pick<BackupRecords, "places" | "key">;
+  repositoryNodes: Pick<RepositoryNodes, "catalogs">;
+  imageRecords: Pick<ImageRecords, "get">;
+  folders: Pick<FolderRecords, "uses">;
+  offsite: Pick<Offsite, "state">;
+}
+
+/** Describes the cluster from this node's records and its view of the members. */
+export class Snapshots {
+  readonly #parts: SnapshotsParts;
+
+  constructor(parts: SnapshotsParts) {
+    this.#parts = parts;
+  }
+
+  /** Returns the current state, without calls to other nodes. The times of backups are missing until {@linkcode addBackups}. */
+  take(): Snapshot {
+    const { core, volumeRecords, backupRecords } = this.#parts;
+    const offsite = this.#parts.offsite.state();
+    const places = Map.groupBy(backupRecords.places(), ({ volume }) => volume);
+    const volumes = volumeRecords.registers().filter(({ holder }) => holder !== "").map((register) => ({
+      register,
+      offsiteAtMs: offsite?.volumes.get(register.id),
+      places: (places.get(register.id) ?? []).map(({ nodeId }) => ({ nodeId })),
+    }));
+    const listed = core.list();
+    const nodes = this.#nodes([
+      ...volumes.map(({ register }) => ({ id: register.holder, name: register.holderName })),
+      ...[...places.values()].flat().map(({ nodeId: id, nodeName: name }) => ({ id, name })),
+      ...listed.map(({ nodeId: id, nodeName: name }) => ({ id, name })),
+    ]);
+    const describe = this.#describer(volumes);
+    const replicas = this.#replicas();
+    const workloads = listed.flatMap(({ nodeId, workload: state }) => {
+      const { id, sourceRequest, status } = state;
+      const template = replicas.get(id);
+      replicas.delete(id);
+      if (sourceRequest === undefined || sourceRequest.job !== undefined || !nodes.has(nodeId)) return [];
+      if (hasEnded(state) || status === "stopping") return [];
+      const whole = template ?? completeRequest(state) ??
+        this.#parts.requestRecords.ofNode(nodeId)?.copies.get(id)?.request;
+      return describe(state, { whole, nodeId });
+    });
+    for (const [id, whole] of replicas) {
+      if (core.isStopped(id)) continue;
+      workloads.push(describe(create(WorkloadStateSchema, { id, sourceRequest: whole }), { whole }));
+    }
+    return { nowMs: Date.now(), headcount: core.headcount, nodes, workloads, volumes, offsite };
+  }
+
+  /** Asks the live nodes that store backups of these volumes for their times. Rejects only if `signal` aborts. */
+  async addBackups({ nodes }: Snapshot, volumes: Iterable<VolumeFacts>, signal: AbortSignal): Promise<void> {
+    const { backupRecords, repositoryNodes } = this.#parts;
+    const all = [...volumes].flatMap(({ register, places }) =>
+      places.map((place) => ({ id: register.id, place }))
+    );
+    const calls = new Semaphore(MAX_ASKED);
+    await Promise.all(Array.from(Map.groupBy(all, ({ place }) => place.nodeId), async ([nodeId, stored]) => {
+      if (nodes.get(nodeId)?.life !== "live") return;
+      try {
+        const catalogs = await calls.run(() => repositoryNodes.catalogs(nodeId, { signal }), signal);
+        const byRepository = new Map(catalogs.map(({ repository, backups }) => [repository, backups]));
+        for (const { id, place } of stored) {
+          const backups = byRepository.get(backupRecords.key(id)?.repository ?? "") ?? [];
+          place.timesMs = backups.map(({ atMs }) => Number(atMs));
+        }
+      } catch {
+        signal.throwIfAborted(); // otherwise its backups count as unreachable
+      }
+    }));
+  }
+
+  /** Returns the nodes that gossip or the records of members know, and those of `mentioned` that neither does. */
+  #nodes(mentioned: readonly { id: string; name: string }[]): Map<string, NodeFacts> {
+    const { core, enrolled } = this.#parts;
+    const nodes = new Map<string, NodeFacts>();
+    for (const { id, name } of [...mentioned, ...enrolled.everyone]) {
+      const life = enrolled.isDenied(id) ? "revoked" : "unreachable";
+      const free = { milliCpus: 0, memoryMib: 0 };
+      nodes.set(id, { id, name, life, tags: {}, version: "", isCordoned: false, free });
+    }
+    for (const { id, name, kind, life, member, header } of core.nodes()) {
+      if (kind !== "hypercore") nodes.delete(id);
+      if (kind !== "hypercore" || enrolled.isDenied(id)) continue;
+      const { milliCpus = 0, usedMilliCpus = 0, memoryBytes = 0n, usedMemoryBytes = 0n } = header?.capacity ??
+        {};
+      nodes.set(id, {
+        id,
+        name,
+        life: life === "live" ? life : life === "left" || member?.status === "left" ? "left" : "unreachable",
+        tags: { ...member?.tags, ...header?.tags },
+        version: header?.agentVersion ?? "",
+        isCordoned: header?.cordoned ?? false,
+        free: {
+          milliCpus: milliCpus - usedMilliCpus,
+          memoryMib: Number((memoryBytes - usedMemoryBytes) >> 20n),
+        },
+      });
+    }
+    return nodes;
+  }
+
+  /** Returns the requests of the replicas that should run, by id. Omits those about which a rollout decides. */
+  #replicas(): Map<string, VmSpawnRequest> {
+    const { apps } = this.#parts;
+    const requests = new Map<string, VmSpawnRequest>();
+    for (const application of apps.names) {
+      const rollout = apps.rollout(application)?.value;
+      if (rollout === undefined || apps.record(application)?.isRemoving) continue;
+      const revision = apps.revision(application, rollout.serving);
+      const isRolling = rollout.phase === "rolling";
+      for (const { id, slot, release } of replicasIn(revision)) {
+        const { name: service, template, sticky } = release.service!;
+        if (rollout.completedIds.includes(id)) continue;
+        if (isRolling && rollout.halted.some((each) => each.id === id)) continue;
+        const sharers = revision!.services.map((each) => each.service!)
+          .filter((other) => other.name !== service && shareData(template!, other.template!)).map((
+            { name },
+          ) => name);
+        const place = { application, service, slot };
+        const replica = { ...place, slotId: slotId(place), sticky, revision: rollout.serving, sharers };
+        requests.set(
+          id,
+          create(VmSpawnRequestSchema, { ...template!, replica: create(ReplicaSchema, replica) }),
+        );
+      }
+    }
+    return requests;
+  }
+
+  /** Returns a function that describes a workload. `whole` is its complete request, if this node has it. */
+  #describer(
+    volumes: readonly VolumeFacts[],
+  ): (state: WorkloadState, known: { whole?: VmSpawnRequest; nodeId?: string }) => WorkloadFacts {
+    const { imageRecords, folders } = this.#parts;
+    const byName = Map.groupBy(volumes, ({ register }) => register.name);
+    const ofSlots = [...byName.keys()].filter(isOfSlot);
+    const uses = folders.uses();
+    const isLoaded = new Map<string, boolean>();
+    return (state, { whole, nodeId }) => {
+      const published = state.sourceRequest!;
+      const { replica, imageRef } = published;
+      const imageDigest = published.imageDigest || (whole?.imageDigest ?? "");
+      const request = { ...whole ?? published, replica, imageDigest };
+      const names = new Set([...requestedVolumes(published), ...requestedVolumes(request)]);
+      // Only the complete request of a running replica has the volumes that its image declares.
+      if (replica !== undefined && (nodeId === undefined || (names.size > 0 && state.requestIsCut))) {
+        const prefix = slotPrefix(replica.slotId);
+        for (const name of ofSlots) if (name.startsWith(prefix)) names.add(name);
+      }
+      if (!isLoaded.has(imageRef)) isLoaded.set(imageRef, imageRecords.get(imageRef) !== undefined);
+      return {
+        name: replica ? replicaName(replica) : published.name || state.id,
+        nodeId,
+        state,
+        request,
+        isComplete: whole !== undefined,
+        hasLoadedImage: imageDigest !== "" && isLoaded.get(imageRef)!,
+        volumes: [...names].flatMap((name) => {
+          const named = byName.get(name) ?? [];
+          return named.find(({ register }) => register.holder === nodeId) ?? named.slice(0, 1);
+        }),
+        folderNodeId: pinnedFolders(request).length === 0
+          ? undefined
+          : nodeId ?? uses.find((use) => isSameUser(use, folderUser(request)))?.nodeId,
+      };
+    };
+  }
+}
