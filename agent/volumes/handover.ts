@@ -56,16 +56,23 @@ export class Handover {
   }
 
   /**
-   * Takes the volumes that node `from` has sent and released. Returns the names of those that this node now holds. Throws `unavailable`
-   * while that is undecided. Idempotent.
+   * Takes the volumes that node `from` has sent and released, all or none. Returns the names of those that this node now holds. Throws
+   * `unavailable` while that is undecided. Idempotent.
    */
-  async accept(names: readonly string[], from: string): Promise<string[]> {
-    const { copies } = this.#parts;
-    const accepted: string[] = [];
-    for (const name of names) {
-      if (await copies.lock.run(name, () => this.#accept(name, from))) accepted.push(name);
-    }
-    return accepted;
+  accept(names: readonly string[], from: string): Promise<string[]> {
+    const { store, taken, copies } = this.#parts;
+    return copies.lockAll(names, async () => {
+      const received = (await Promise.all(names.map((name) => taken.received(name, from)))).filter((volume) =>
+        volume !== undefined
+      );
+      // Otherwise an earlier call has got the decision.
+      if (received.length === names.length) await this.#beginEpoch(received, from);
+      // If another step came first, the copies are outdated and will be set aside: they may have the newest data.
+      for (const { name } of received) await taken.accept(name, from);
+      for (const name of names) copies.settleSoon(name);
+      const volumes = await Promise.all(names.map((name) => store.get(name)));
+      return names.filter((_, i) => this.#isOwn(volumes[i]));
+    });
   }
 
   /** Reports whether this node has accepted all of these volumes. */
@@ -83,26 +90,22 @@ export class Handover {
     return volumes.every((volume) => volume !== undefined && this.#isGivenUp(volume));
   }
 
-  async #accept(name: string, from: string): Promise<boolean> {
-    const { store, taken, copies } = this.#parts;
-    const volume = await taken.received(name, from);
-    if (volume?.copy !== undefined) {
-      const { copy } = volume;
-      const { registers } = copies.cluster;
-      const known = registers.records.get(copy.volumeId);
+  async #beginEpoch(volumes: readonly StoredVolume[], from: string): Promise<void> {
+    const { copies } = this.#parts;
+    const changes = volumes.flatMap((volume) => {
+      const { name, copy } = volume;
+      if (copy === undefined) return [];
+      const known = copies.cluster.registers.records.get(copy.volumeId);
       if (known === undefined) {
         throw new RuntimeError("unavailable", `Cannot take volume "${name}": this node lacks its record`);
       }
       const to = copies.holding(copy);
-      const step = this.#isGivenUp(volume)
+      const update = this.#isGivenUp(volume)
         ? takeOver(known, { ...to, restoredAtMs: volume.createdAtMs })
         : handOver(copy, { from, to });
-      await registers.change(known, step);
-    }
-    // If another step came first, the copy is outdated and will be set aside: it may have the newest data.
-    if (volume !== undefined) await taken.accept(name, from);
-    copies.settleSoon(name);
-    return this.#isOwn(await store.get(name));
+      return { known, update };
+    });
+    if (changes.length > 0) await copies.cluster.registers.changeAll(changes);
   }
 
   #isOwn(volume: StoredVolume | undefined): boolean {

@@ -6,7 +6,7 @@ import type { VolumeCluster } from "./volume_cluster.ts";
 
 /** Time for which a voter's node can be unreachable before another one takes its place, milliseconds. */
 const REPLACE_VOTER_MS = 600_000;
-/** Time that the record of a new value gets to arrive, before a node that knows the value writes it too, milliseconds. */
+/** Time that the record of a new value gets to arrive, and a joint step to end, before any node that knows it helps, milliseconds. */
 const REPAIR_MS = 10_000;
 /**
  * Time after which a voter forgets a removed volume, milliseconds. Until then it corrects a member that returns with the volume's
@@ -64,7 +64,10 @@ export class RegisterUpkeep {
       if (isLate ? Math.abs(nowMs() - atMs) > REPAIR_MS : published === undefined && isOwn) {
         await registers.publish(id);
       }
-      if (isOwn) {
+      if (value.joint !== undefined) {
+        // The node that has begun the step may be gone.
+        if (Math.abs(nowMs() - atMs) > REPAIR_MS) await registers.read(value);
+      } else if (isOwn) {
         await this.#replaceVoters(value, electorate ??= this.electorate()).catch((error) =>
           log.debug("cannot replace a voter yet", { volume: value.name, reason: reasonOf(error) })
         );

@@ -6,6 +6,7 @@ import { RuntimeError } from "../../runtime/errors.ts";
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { callerOf, type PeerNetwork } from "../peer/mod.ts";
+import { changeAlone, changeJointly, type Changes } from "./core/joint_steps.ts";
 import { confirmedStamps } from "./core/lease.ts";
 import {
   changeRegister,
@@ -30,6 +31,8 @@ import { randomId, type VoteStore } from "./vote_store.ts";
 const ANSWER_MS = 4_000;
 /** Maximum delay of the next round for each one that was lost to another proposer, milliseconds. */
 const CONFLICT_MS = 50;
+/** Maximum number of attempts of a joint step that other nodes undo. */
+const MAX_JOINT_ATTEMPTS = 8;
 const DIGEST_BYTES = 16;
 
 /** Dependencies of {@linkcode Registers}. */
@@ -108,8 +111,18 @@ export class Registers {
     await Promise.all([this.votes.learn(value), this.records.publish(value)]);
   }
 
-  /** Asks the voters for the current value. Without a majority, returns the latest one that those who answer know. */
+  /**
+   * Asks the voters for the current value, and ends a joint step on it. Without a majority, returns the latest one that those who
+   * answer know.
+   */
   async read(known: Register): Promise<Outcome> {
+    const outcome = await this.peek(known);
+    if (!outcome.isCurrent || outcome.value.joint === undefined) return outcome;
+    return await this.#changeIfPossible(outcome.value, () => undefined);
+  }
+
+  /** Like {@linkcode read}, but does not disturb a joint step, which the result may have. */
+  async peek(known: Register): Promise<Outcome> {
     const outcome = await this.#run(readRegister(known, randomId()));
     if (compareValues(outcome.value, known) > 0) await this.votes.learn(outcome.value);
     return outcome;
@@ -119,16 +132,34 @@ export class Registers {
    * Applies `update` to the current value, and returns the value afterwards. Throws `unavailable` without a majority of the voters;
    * the update may then still take effect later.
    */
-  async change(known: Register, update: Update): Promise<Register> {
-    const { value, isCurrent } = await this.#propose(known, update);
-    if (!isCurrent) throw noMajority(value);
-    return value;
+  change(known: Register, update: Update): Promise<Register> {
+    return this.#drive(changeAlone({ id: known.id, update }), [known]);
+  }
+
+  /**
+   * Applies updates to several registers: all of them, or none if one refuses. Each must refuse its own result. Afterwards
+   * {@linkcode records} has the outcome. Throws like {@linkcode change}; all updates or none may then still take effect.
+   */
+  async changeAll(changes: readonly { known: Register; update: Update }[]): Promise<void> {
+    if (changes.length === 0) return;
+    if (changes.length === 1) return void await this.change(changes[0].known, changes[0].update);
+    const ordered = changes.map(({ known: { id }, update }) => ({ id, update })).sort((a, b) =>
+      a.id < b.id ? -1 : 1
+    );
+    const known = changes.map((each) => each.known);
+    for (let attempt = 1; attempt <= MAX_JOINT_ATTEMPTS; attempt++) {
+      if (await this.#drive(changeJointly(ordered, randomId()), known) !== "undone") return;
+      await setTimeout(Math.random() * 2 ** attempt * CONFLICT_MS);
+    }
+    const reason = "other nodes keep changing the volumes of its group";
+    throw new RuntimeError("unavailable", `Cannot decide about volume "${known[0].name}": ${reason}`);
   }
 
   /** Like {@linkcode change}, but begins a new generation if no majority answers. Only for decisions of an operator. */
   async force(known: Register, update: Update): Promise<Register> {
-    const { value, isCurrent } = await this.#propose(known, update);
-    const next = isCurrent ? undefined : update(value);
+    const { value, isCurrent } = await this.#changeIfPossible(known, update);
+    const { joint: _undecidable, ...unlocked } = value;
+    const next = isCurrent ? undefined : update(unlocked);
     if (next === undefined) return value;
     const first = nextGeneration(next, { voter: this.voter, founder: randomId() });
     this.#parts.log.warn("most voters of a volume are lost; beginning a new generation", {
@@ -148,6 +179,34 @@ export class Registers {
     await (isNeeded ? records.publish(value) : records.withdraw(id)).catch((error) =>
       log.error("cannot announce a volume", { volume: value.name, reason: reasonOf(error) })
     );
+  }
+
+  async #changeIfPossible(known: Register, update: Update): Promise<Outcome> {
+    try {
+      return { value: await this.change(known, update), isCurrent: true };
+    } catch (error) {
+      if (!(error instanceof RuntimeError && error.code === "unavailable")) throw error;
+      const latest = this.records.get(known.id) ?? known;
+      return { value: compareValues(latest, known) > 0 ? latest : known, isCurrent: false };
+    }
+  }
+
+  async #drive<T>(changes: Changes<T>, known: readonly Register[]): Promise<T> {
+    const latest = new Map(known.map((value) => [value.id, value]));
+    let step = changes.next();
+    while (!step.done) {
+      const { id, update } = step.value;
+      const base = latest.get(id) ?? this.records.get(id);
+      if (base === undefined) {
+        const reason = "this node lacks the record of another volume of its group";
+        throw new RuntimeError("unavailable", `Cannot decide about volume "${known[0].name}": ${reason}`);
+      }
+      const { value, isCurrent } = await this.#propose(base, update);
+      if (!isCurrent) throw noMajority(value);
+      latest.set(id, value);
+      step = changes.next(value);
+    }
+    return step.value;
   }
 
   async #propose(known: Register, update: Update): Promise<Outcome> {

@@ -148,9 +148,17 @@ export class VolumeCopies implements AsyncDisposable {
         continue;
       }
       const register = registers.records.get(volume.copy!.volumeId)!;
-      if (register.priorLeaseMs === 0) return { volume, register };
-      await this.#outwait(register, signal);
+      if (register.joint !== undefined) {
+        await this.lock.run(name, () => registers.change(register, () => undefined), { signal });
+      } else if (register.priorLeaseMs === 0) return { volume, register };
+      else await this.#outwait(register, signal);
     }
+  }
+
+  /** Runs `work` with the locks of several names. */
+  lockAll<T>(names: readonly string[], work: () => Promise<T>): Promise<T> {
+    // Always in the same order, which prevents deadlocks.
+    return [...new Set(names)].sort().reduceRight((inner, name) => () => this.lock.run(name, inner), work)();
   }
 
   /** Makes a new volume of a directory: `write` stores it with its description. The caller has the lock of the name. */
@@ -256,7 +264,7 @@ export class VolumeCopies implements AsyncDisposable {
     const known = copy && registers.records.get(copy.volumeId);
     if (known === undefined) return;
     if (!this.#asked.has(known.id)) {
-      this.#asked.set(known.id, this.#reads.run(() => registers.read(known), this.#closing.signal));
+      this.#asked.set(known.id, this.#reads.run(() => registers.peek(known), this.#closing.signal));
     }
     await this.#asked.get(known.id);
   }

@@ -3,7 +3,7 @@ import { RegisterValueSchema } from "../../proto/gen/hypercore/v1/register_pb.ts
 import { isVolumeName, slotPrefix } from "../../runtime/volumes/names.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
-import { compareValues, type Register } from "./core/register.ts";
+import { compareValues, type JointStep, type Register } from "./core/register.ts";
 import type { VoteStore } from "./vote_store.ts";
 
 const PREFIX = "volume/";
@@ -99,7 +99,12 @@ export class VolumeRecords {
 /** Reports whether a value that another node has sent is well-formed. Its id and name become parts of paths. */
 export function isRegister(value: Register | undefined): value is Register {
   return value !== undefined && /^[0-9a-f]{16}$/.test(value.id) && isVolumeName(value.name) &&
-    value.voters.length > 0 && new Set(value.voters.map(({ id }) => id)).size === value.voters.length;
+    value.voters.length > 0 && new Set(value.voters.map(({ id }) => id)).size === value.voters.length &&
+    (value.joint === undefined || isJointStep(value.joint, value.id));
+}
+
+function isJointStep({ volumes, next }: JointStep, id: string): boolean {
+  return volumes.includes(id) && next?.id === id && next.joint === undefined && isRegister(next);
 }
 
 /**

@@ -1,8 +1,9 @@
 import { parseArgs } from "node:util";
+import { GROUP_CANARIES, runGroupScenario } from "./register_group.ts";
 import { runRegisterScenario } from "./register_scenario.ts";
 import { REGISTER_CANARIES } from "./register_world.ts";
 
-/** Simulates a volume with successive seeds. Exits with 1 if a property is violated, and prints the seed. */
+/** Simulates a volume and a group with successive seeds. Exits with 1 if a property is violated, and prints the seed. */
 function main(args: readonly string[]): number {
   const { values } = parseArgs({
     args: [...args],
@@ -14,9 +15,11 @@ function main(args: readonly string[]): number {
   });
   const [first, runs] = [values.seed, values.runs].map(Number);
   const canary = REGISTER_CANARIES.find((each) => each === values.canary);
+  const groupCanary = GROUP_CANARIES.find((each) => each === values.canary);
   for (let seed = first; seed < first + runs; seed++) {
     try {
-      console.log(JSON.stringify({ seed, ...runRegisterScenario({ seed, canary }) }));
+      const group = runGroupScenario({ seed, canary: groupCanary });
+      console.log(JSON.stringify({ seed, ...runRegisterScenario({ seed, canary }), group }));
     } catch (error) {
       console.error(error);
       console.error(`Seed ${seed} fails. See it again with --seed ${seed}`);

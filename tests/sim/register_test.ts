@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { GROUP_CANARIES, runGroupScenario } from "./register_group.ts";
 import { runRegisterScenario } from "./register_scenario.ts";
 import type { RegisterCanary } from "./register_world.ts";
 
@@ -27,5 +28,16 @@ Deno.test("a simulated volume never has two users, and never goes back to an old
 Deno.test("the simulation of a volume detects deliberate bugs", () => {
   for (const [canary, [seed, violation]] of Object.entries(DETECTED)) {
     assert.throws(() => runRegisterScenario({ seed, canary: canary as RegisterCanary }), violation, canary);
+  }
+});
+
+Deno.test("a simulated group never has volumes of two moments or nodes, and never stays locked", () => {
+  const reports = Array.from({ length: 40 }, (_, i) => runGroupScenario({ seed: i + 1 }));
+  assert(reports.every(({ handovers, crashes }) => handovers > 0 && crashes > 0));
+});
+
+Deno.test("the simulation of a group detects deliberate bugs", () => {
+  for (const canary of GROUP_CANARIES) {
+    assert.throws(() => runGroupScenario({ seed: 1, canary }), /the group has the copies|is leased/, canary);
   }
 });

@@ -30,10 +30,10 @@ export function leaseEndMs(
   return askedMs + Math.min(leaseMs, value.leaseMs || leaseMs);
 }
 
-/** Returns a voter's answer to a renewal: the stamps of all leased values of a holder for which it has accepted no successor. */
+/** Returns a voter's answer to a renewal: the stamps of all leased values of a holder for which no successor is under way. */
 export function confirmedStamps(votes: readonly Vote[], holder: string): string[] {
   return votes.filter(({ chosen, accepted }) =>
-    chosen.holder === holder && chosen.leaseMs > 0 && accepted === undefined
+    chosen.holder === holder && chosen.leaseMs > 0 && accepted === undefined && chosen.joint === undefined
   )
     .map(({ chosen }) => stampOf(chosen));
 }

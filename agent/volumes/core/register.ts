@@ -47,6 +47,20 @@ export interface Register {
   leaseMs: number;
   /** Duration of a former holder's lease that may still run, milliseconds. The holder clears it after it has waited that long. */
   priorLeaseMs: number;
+  /** Step in progress that also changes other volumes; see `joint_steps.ts`. */
+  joint?: JointStep;
+}
+
+/** A register's part in a step that changes several volumes. */
+export interface JointStep {
+  /** Random id of the step. */
+  id: string;
+  /** Ids of all volumes. The register of the first one decides. */
+  volumes: string[];
+  /** Whether the step takes effect. Only set in the register that decides. */
+  isDecided: boolean;
+  /** Value of this register afterwards. */
+  next?: Register;
 }
 
 /** Number of a proposal. No two proposals have the same. */

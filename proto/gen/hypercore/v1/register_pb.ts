@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/register.proto.
  */
 export const file_hypercore_v1_register: GenFile = /*@__PURE__*/
-  fileDesc("ChtoeXBlcmNvcmUvdjEvcmVnaXN0ZXIucHJvdG8SDGh5cGVyY29yZS52MSLCAgoNUmVnaXN0ZXJWYWx1ZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhUKDWNyZWF0ZWRfYXRfbXMYAyABKAESEgoKZ2VuZXJhdGlvbhgEIAEoDRIPCgdmb3VuZGVyGAUgASgJEg8KB3ZlcnNpb24YBiABKA0SKwoGdm90ZXJzGAcgAygLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVm90ZXISDQoFZXBvY2gYCCABKA0SDgoGaG9sZGVyGAkgASgJEhMKC2hvbGRlcl9uYW1lGAogASgJEg8KB2NvcHlfaWQYCyABKAkSFgoOcmVzdG9yZWRfYXRfbXMYDCABKAESFgoOaGFzX29sZF9jb3BpZXMYDSABKAgSEAoIbGVhc2VfbXMYDiABKA0SFgoOcHJpb3JfbGVhc2VfbXMYDyABKA0iLAoNUmVnaXN0ZXJWb3RlchIKCgJpZBgBIAEoCRIPCgdub2RlX2lkGAIgASgJIjEKDlJlZ2lzdGVyQmFsbG90Eg0KBXJvdW5kGAEgASgNEhAKCHByb3Bvc2VyGAIgASgJIqQBCgtWb3RlUmVxdWVzdBIQCgh2b3Rlcl9pZBgBIAEoCRIpCgRiYXNlGAIgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUSLAoGYmFsbG90GAMgASgLMhwuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyQmFsbG90EioKBXZhbHVlGAQgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUiiAIKDFZvdGVSZXNwb25zZRIrCgZjaG9zZW4YASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIuCghwcm9taXNlZBgCIAEoCzIcLmh5cGVyY29yZS52MS5SZWdpc3RlckJhbGxvdBI1CghhY2NlcHRlZBgDIAEoCzIjLmh5cGVyY29yZS52MS5Wb3RlUmVzcG9uc2UuQWNjZXB0ZWQaZAoIQWNjZXB0ZWQSLAoGYmFsbG90GAEgASgLMhwuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyQmFsbG90EioKBXZhbHVlGAIgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUiNgoSUmVuZXdMZWFzZXNSZXF1ZXN0EhAKCHZvdGVyX2lkGAEgASgJEg4KBmRpZ2VzdBgCIAEoDCI1ChNSZW5ld0xlYXNlc1Jlc3BvbnNlEg4KBmRpZ2VzdBgBIAEoDBIOCgZzdGFtcHMYAiADKAkyngEKD1JlZ2lzdGVyU2VydmljZRI9CgRWb3RlEhkuaHlwZXJjb3JlLnYxLlZvdGVSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlZvdGVSZXNwb25zZRJMCgVSZW5ldxIgLmh5cGVyY29yZS52MS5SZW5ld0xlYXNlc1JlcXVlc3QaIS5oeXBlcmNvcmUudjEuUmVuZXdMZWFzZXNSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("ChtoeXBlcmNvcmUvdjEvcmVnaXN0ZXIucHJvdG8SDGh5cGVyY29yZS52MSLyAgoNUmVnaXN0ZXJWYWx1ZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhUKDWNyZWF0ZWRfYXRfbXMYAyABKAESEgoKZ2VuZXJhdGlvbhgEIAEoDRIPCgdmb3VuZGVyGAUgASgJEg8KB3ZlcnNpb24YBiABKA0SKwoGdm90ZXJzGAcgAygLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVm90ZXISDQoFZXBvY2gYCCABKA0SDgoGaG9sZGVyGAkgASgJEhMKC2hvbGRlcl9uYW1lGAogASgJEg8KB2NvcHlfaWQYCyABKAkSFgoOcmVzdG9yZWRfYXRfbXMYDCABKAESFgoOaGFzX29sZF9jb3BpZXMYDSABKAgSEAoIbGVhc2VfbXMYDiABKA0SFgoOcHJpb3JfbGVhc2VfbXMYDyABKA0SLgoFam9pbnQYFCABKAsyHy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJKb2ludFN0ZXAibwoRUmVnaXN0ZXJKb2ludFN0ZXASCgoCaWQYASABKAkSDwoHdm9sdW1lcxgCIAMoCRISCgppc19kZWNpZGVkGAMgASgIEikKBG5leHQYBCABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSIsCg1SZWdpc3RlclZvdGVyEgoKAmlkGAEgASgJEg8KB25vZGVfaWQYAiABKAkiMQoOUmVnaXN0ZXJCYWxsb3QSDQoFcm91bmQYASABKA0SEAoIcHJvcG9zZXIYAiABKAkipAEKC1ZvdGVSZXF1ZXN0EhAKCHZvdGVyX2lkGAEgASgJEikKBGJhc2UYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIsCgZiYWxsb3QYAyABKAsyHC5oeXBlcmNvcmUudjEuUmVnaXN0ZXJCYWxsb3QSKgoFdmFsdWUYBCABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSKIAgoMVm90ZVJlc3BvbnNlEisKBmNob3NlbhgBIAEoCzIbLmh5cGVyY29yZS52MS5SZWdpc3RlclZhbHVlEi4KCHByb21pc2VkGAIgASgLMhwuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyQmFsbG90EjUKCGFjY2VwdGVkGAMgASgLMiMuaHlwZXJjb3JlLnYxLlZvdGVSZXNwb25zZS5BY2NlcHRlZBpkCghBY2NlcHRlZBIsCgZiYWxsb3QYASABKAsyHC5oeXBlcmNvcmUudjEuUmVnaXN0ZXJCYWxsb3QSKgoFdmFsdWUYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSI2ChJSZW5ld0xlYXNlc1JlcXVlc3QSEAoIdm90ZXJfaWQYASABKAkSDgoGZGlnZXN0GAIgASgMIjUKE1JlbmV3TGVhc2VzUmVzcG9uc2USDgoGZGlnZXN0GAEgASgMEg4KBnN0YW1wcxgCIAMoCTKeAQoPUmVnaXN0ZXJTZXJ2aWNlEj0KBFZvdGUSGS5oeXBlcmNvcmUudjEuVm90ZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuVm90ZVJlc3BvbnNlEkwKBVJlbmV3EiAuaHlwZXJjb3JlLnYxLlJlbmV3TGVhc2VzUmVxdWVzdBohLmh5cGVyY29yZS52MS5SZW5ld0xlYXNlc1Jlc3BvbnNlYgZwcm90bzM");
 
 /**
  * A value of a volume's register; also the value of the record volume/ID.
@@ -92,6 +92,11 @@ export type RegisterValue = Message<"hypercore.v1.RegisterValue"> & {
    * @generated from field: uint32 prior_lease_ms = 15;
    */
   priorLeaseMs: number;
+
+  /**
+   * @generated from field: hypercore.v1.RegisterJointStep joint = 20;
+   */
+  joint?: RegisterJointStep | undefined;
 };
 
 /**
@@ -100,6 +105,38 @@ export type RegisterValue = Message<"hypercore.v1.RegisterValue"> & {
  */
 export const RegisterValueSchema: GenMessage<RegisterValue> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_register, 0);
+
+/**
+ * @generated from message hypercore.v1.RegisterJointStep
+ */
+export type RegisterJointStep = Message<"hypercore.v1.RegisterJointStep"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * @generated from field: repeated string volumes = 2;
+   */
+  volumes: string[];
+
+  /**
+   * @generated from field: bool is_decided = 3;
+   */
+  isDecided: boolean;
+
+  /**
+   * @generated from field: hypercore.v1.RegisterValue next = 4;
+   */
+  next?: RegisterValue | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.RegisterJointStep.
+ * Use `create(RegisterJointStepSchema)` to create a new message.
+ */
+export const RegisterJointStepSchema: GenMessage<RegisterJointStep> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_register, 1);
 
 /**
  * @generated from message hypercore.v1.RegisterVoter
@@ -121,7 +158,7 @@ export type RegisterVoter = Message<"hypercore.v1.RegisterVoter"> & {
  * Use `create(RegisterVoterSchema)` to create a new message.
  */
 export const RegisterVoterSchema: GenMessage<RegisterVoter> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 1);
+  messageDesc(file_hypercore_v1_register, 2);
 
 /**
  * @generated from message hypercore.v1.RegisterBallot
@@ -143,7 +180,7 @@ export type RegisterBallot = Message<"hypercore.v1.RegisterBallot"> & {
  * Use `create(RegisterBallotSchema)` to create a new message.
  */
 export const RegisterBallotSchema: GenMessage<RegisterBallot> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 2);
+  messageDesc(file_hypercore_v1_register, 3);
 
 /**
  * @generated from message hypercore.v1.VoteRequest
@@ -177,7 +214,7 @@ export type VoteRequest = Message<"hypercore.v1.VoteRequest"> & {
  * Use `create(VoteRequestSchema)` to create a new message.
  */
 export const VoteRequestSchema: GenMessage<VoteRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 3);
+  messageDesc(file_hypercore_v1_register, 4);
 
 /**
  * @generated from message hypercore.v1.VoteResponse
@@ -204,7 +241,7 @@ export type VoteResponse = Message<"hypercore.v1.VoteResponse"> & {
  * Use `create(VoteResponseSchema)` to create a new message.
  */
 export const VoteResponseSchema: GenMessage<VoteResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 4);
+  messageDesc(file_hypercore_v1_register, 5);
 
 /**
  * @generated from message hypercore.v1.VoteResponse.Accepted
@@ -226,7 +263,7 @@ export type VoteResponse_Accepted = Message<"hypercore.v1.VoteResponse.Accepted"
  * Use `create(VoteResponse_AcceptedSchema)` to create a new message.
  */
 export const VoteResponse_AcceptedSchema: GenMessage<VoteResponse_Accepted> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 4, 0);
+  messageDesc(file_hypercore_v1_register, 5, 0);
 
 /**
  * @generated from message hypercore.v1.RenewLeasesRequest
@@ -250,7 +287,7 @@ export type RenewLeasesRequest = Message<"hypercore.v1.RenewLeasesRequest"> & {
  * Use `create(RenewLeasesRequestSchema)` to create a new message.
  */
 export const RenewLeasesRequestSchema: GenMessage<RenewLeasesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 5);
+  messageDesc(file_hypercore_v1_register, 6);
 
 /**
  * Empty if the stamps have the digest of the request, so that an idle node sends the same for any number of volumes.
@@ -274,7 +311,7 @@ export type RenewLeasesResponse = Message<"hypercore.v1.RenewLeasesResponse"> & 
  * Use `create(RenewLeasesResponseSchema)` to create a new message.
  */
 export const RenewLeasesResponseSchema: GenMessage<RenewLeasesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 6);
+  messageDesc(file_hypercore_v1_register, 7);
 
 /**
  * Votes on the registers of volumes, for nodes only. agent/volumes/core/register.ts describes the protocol and the fields.

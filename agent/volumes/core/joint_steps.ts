@@ -1,0 +1,82 @@
+/**
+ * Steps that change the registers of several volumes atomically, by two-phase commit. As in Percolator (Peng and Dabek, 2010), the
+ * coordinator keeps no state: one compare-and-set on the first register decides, and any node that meets an interrupted step ends it.
+ *
+ * A value with a `joint` step is locked. It confirms no lease, and nothing else changes it before the step has ended.
+ *
+ * @module
+ */
+import type { Update } from "./proposer.ts";
+import type { JointStep, Register } from "./register.ts";
+
+/** A compare-and-set on the register of the volume `id`. */
+export interface Change {
+  id: string;
+  update: Update;
+}
+
+/** Asks the driver for changes, one at a time, and continues with the value after each. The driver abandons it without a majority. */
+export type Changes<T> = Generator<Change, T, Register>;
+
+/** Result of a joint step: it has taken effect, an update has refused it, or another node has undone it, and it can be tried again. */
+export type JointOutcome = "done" | "refused" | "undone";
+
+/** Changes one register, after any joint step on it has ended. Returns the value afterwards. */
+export function* changeAlone({ id, update }: Change): Changes<Register> {
+  for (;;) {
+    const value = yield {
+      id,
+      update: (current) => current.joint === undefined ? update(current) : undefined,
+    };
+    if (value.joint === undefined) return value;
+    yield* endStep(value.joint);
+  }
+}
+
+/** Applies all updates or none. `stepId` must be unique. The first change should be the same for all nodes that compete. */
+export function* changeJointly(changes: readonly Change[], stepId: string): Changes<JointOutcome> {
+  const step = { id: stepId, volumes: changes.map(({ id }) => id) };
+  let priorLeaseMs = 0;
+  for (const { id, update } of changes) {
+    const lock: Update = (current) => {
+      const next = current.joint === undefined ? update(current) : undefined;
+      return next && { ...current, joint: { ...step, isDecided: false, next } };
+    };
+    let value = yield { id, update: lock };
+    while (value.joint !== undefined && value.joint.id !== stepId) {
+      yield* endStep(value.joint);
+      value = yield { id, update: lock };
+    }
+    if (value.joint === undefined) {
+      yield* endStep(step);
+      return "refused";
+    }
+    priorLeaseMs = Math.max(priorLeaseMs, value.joint.next!.priorLeaseMs);
+  }
+  const { joint } = yield {
+    id: step.volumes[0],
+    update: ({ joint, ...current }) =>
+      joint?.id === stepId && !joint.isDecided
+        ? { ...current, joint: { ...joint, isDecided: true, next: { ...joint.next!, priorLeaseMs } } }
+        : undefined,
+  };
+  yield* endStep(step);
+  return joint?.id === stepId ? "done" : "undone";
+}
+
+/** Completes a step if it is decided, and undoes it otherwise. The first register is completed last, because it has the decision. */
+function* endStep(
+  { id: stepId, volumes: [first, ...others] }: Pick<JointStep, "id" | "volumes">,
+): Changes<void> {
+  const undo: Update = ({ joint, ...current }) =>
+    joint?.id === stepId && !joint.isDecided ? current : undefined;
+  const { joint: decision } = yield { id: first, update: undo };
+  if (decision?.id !== stepId) {
+    for (const id of others) yield { id, update: undo };
+    return;
+  }
+  // The new holder waits for the longest lease on each volume, because until then a part of the group can run on the old one.
+  const { priorLeaseMs } = decision.next!;
+  const complete: Update = ({ joint }) => joint?.id === stepId ? { ...joint.next!, priorLeaseMs } : undefined;
+  for (const id of [...others, first]) yield { id, update: complete };
+}
