@@ -1,4 +1,6 @@
 import { join } from "node:path";
+import { groupWith } from "../agent/workloads/groups.ts";
+import { requestedVolumes } from "../agent/workloads/mounts.ts";
 import { VolumeService } from "../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../proto/gen/hypercore/v1/workload_pb.ts";
 import type { VmSpawnRequest } from "../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -40,7 +42,7 @@ export interface FillOptions {
 
 /**
  * Creates the volumes that are initialized from local folders, unless they exist. Each volume is created on the node with another
- * volume of the services that mount it. If there is none, it is created on a node that can run the first of these services.
+ * volume of its group. If there is none, it is created on a node that suits the group or, failing that, the first service that mounts it.
  */
 export async function fillVolumes(
   seeds: readonly VolumeSeed[],
@@ -69,12 +71,17 @@ export async function fillVolumes(
       continue;
     }
     await io.err(`creating volume ${volume} from ${printable(folder)}\n`);
-    const templates = application.services.filter(({ name }) => services.includes(name)).map(({ template }) =>
-      template!
+    const first = application.services.find(({ name }) => services.includes(name))!.template!;
+    const group = groupWith(
+      [volume],
+      application.services.map(({ template }) => template!),
+      requestedVolumes,
     );
-    const related = templates.flatMap(({ mounts }) => mounts).map(({ source }) => nodes.get(source));
-    const wanted = related.find((node) => node !== undefined) ??
-      await nodeFor(templates[0], { api, signal });
+    const wanted = group.volumes.map((name) => nodes.get(name)).find((node) => node !== undefined) ??
+      (group.members.length > 1
+        ? await nodeFor(withNeedsOf(first, group.members), { api, signal })
+        : undefined) ??
+      await nodeFor(first, { api, signal });
     const archive = pack(folder, { name: ".", isDirectory: true, keepsOwners: true, signal });
     nodes.set(volume, await importVolume({ name: volume, node: wanted, archive }, { api, interrupt }));
   }
@@ -94,6 +101,15 @@ function hasNewerFile(folder: string, sinceMs: number): boolean {
   } catch {
     return false; // another user's folder, or one in which a program deletes files
   }
+}
+
+/** Returns a request that has the constraints and the folders of all services of a group. */
+function withNeedsOf(template: VmSpawnRequest, members: readonly VmSpawnRequest[]): VmSpawnRequest {
+  return {
+    ...template,
+    constraints: [...new Set(members.flatMap(({ constraints }) => constraints))],
+    mounts: members.flatMap(({ mounts }) => mounts).map((mount, i) => ({ ...mount, target: `/mnt/${i}` })),
+  };
 }
 
 /** Returns the name of a node that meets a service's constraints. Returns undefined if none has offered to run the service. */

@@ -114,10 +114,10 @@ export function peerService(parts: PeerServiceParts): ServiceImpl<typeof PeerSer
 /** Starts a workload on this node, and yields its progress. */
 async function* place(
   local: Pick<LocalNode, "start">,
-  { request, id, generation, createdAtMs, restarts, dataFrom, lostNodeId, minUptimeMs, returning, siblings }:
-    PlaceRequest,
+  { request, id, generation, createdAtMs, restarts, ...options }: PlaceRequest,
   signal: AbortSignal,
 ): AsyncGenerator<MessageInitShape<typeof SpawnEventSchema>> {
+  const { dataFrom, lostNodeId, minUptimeMs, returning, siblings, companions } = options;
   if (request === undefined || !ID.test(id)) {
     throw new RuntimeError("invalid", `Cannot place workload "${id.slice(0, 40)}": no request, or no id`);
   }
@@ -132,6 +132,7 @@ async function* place(
       minUptimeMs,
       isReturning: returning,
       siblings,
+      companions,
       signal,
       ...report,
     })

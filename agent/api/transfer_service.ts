@@ -8,7 +8,9 @@ import type { Command } from "../beacon/signed_command.ts";
 import { Slots } from "../lib/slots.ts";
 import { callerOf, type PeerNetwork } from "../peer/mod.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import { isOfGroup, type ServiceGroups } from "../workloads/groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
+import { listedName } from "../workloads/replica_name.ts";
 import type { Successor } from "../workloads/transfer/successor.ts";
 import { requireSigned, type SignedCallParts } from "./signed_calls.ts";
 
@@ -24,9 +26,10 @@ const MAX_LEASE_MS = 60_000;
 export interface TransferServiceParts extends SignedCallParts {
   manager: Pick<
     WorkloadManager,
-    "get" | "volumes" | "volumesOf" | "sharingWith" | "hold" | "renewHold" | "give"
+    "get" | "find" | "volumes" | "volumesOf" | "usersOf" | "hold" | "renewHold" | "give"
   >;
   volumes: Pick<NodeVolumes, "handover">;
+  apps: ServiceGroups;
   network: Pick<PeerNetwork, "streams">;
 }
 
@@ -35,13 +38,14 @@ export function transferService(parts: TransferServiceParts): ServiceImpl<typeof
   const { manager, volumes, network } = parts;
   const slots = new Slots("volume transfers", MAX_SENT_VOLUMES);
   return {
-    async describe({ id }, { signal }) {
-      const workload = manager.get(id);
-      const names = await manager.volumesOf(workload);
+    async describe({ id, companionIds }, { signal }) {
+      const names = await movedVolumes(parts, { id, companionIds });
       if (names.length === 0) return {};
-      const [other] = manager.sharingWith(workload);
+      const other = names.flatMap((name) => manager.usersOf(name)).find((each) =>
+        each.id !== id && !companionIds.includes(each.id)
+      );
       if (other !== undefined) {
-        throw new RuntimeError("precondition", `Cannot move workload "${id}": ${other} shares its volumes`);
+        throw groupChanged(id, `${listedName(other.spec) ?? other.id} is ${other.phase} with its volumes`);
       }
       await requireRsync();
       const found = await pathsOf(manager, names);
@@ -53,9 +57,9 @@ export function transferService(parts: TransferServiceParts): ServiceImpl<typeof
         }))),
       };
     },
-    async *read({ id, volume, sinceMs }, { signal }) {
+    async *read({ id, companionIds, volume, sinceMs }, { signal }) {
       using _slot = slots.take();
-      const names = await manager.volumesOf(manager.get(id));
+      const names = await movedVolumes(parts, { id, companionIds });
       if (!names.includes(volume)) throw refusal(volume, `workload "${id}" does not have it`);
       const [{ path }] = await pathsOf(manager, [volume]);
       const startedAtMs = BigInt(Date.now());
@@ -66,10 +70,14 @@ export function transferService(parts: TransferServiceParts): ServiceImpl<typeof
       await sendFiles(path, stream, { sinceMs: Number(sinceMs), signal });
       await stream.end();
     },
-    async hold({ id, generation, leaseMs }, context) {
+    async hold({ id, generation, leaseMs, companionIds, volumes: copied }, context) {
       const successor = successorOf({ call: "TransferService/Hold", id, generation }, { parts, context });
       const lease = { ...successor, leaseMs: Math.min(leaseMs, MAX_LEASE_MS) };
-      return { generation: BigInt(await manager.hold(id, lease)) };
+      const names = await movedVolumes(parts, { id, companionIds });
+      if (new Set(names).symmetricDifference(new Set(copied)).size > 0) {
+        throw groupChanged(id, "its group has other volumes now");
+      }
+      return { generation: BigInt(await manager.hold(id, { ...lease, companionIds, volumes: names })) };
     },
     renew({ id, generation, leaseMs }, context) {
       const successor = { nodeId: callerOf(context).nodeId, generation: Number(generation) };
@@ -96,6 +104,26 @@ function successorOf(
 ): Successor {
   requireSigned({ ...command, generation: Number(generation) }, options);
   return { nodeId: callerOf(options.context).nodeId, generation: Number(generation) };
+}
+
+/** Returns the names of the volumes that leave this node with a workload: also those of services of its group that do not run. */
+async function movedVolumes(
+  { manager, apps }: TransferServiceParts,
+  { id, companionIds }: { id: string; companionIds: readonly string[] },
+): Promise<string[]> {
+  // The caller may not know yet that a companion has ended.
+  const members = [manager.get(id), ...companionIds.flatMap((each) => manager.find(each) ?? [])];
+  const mounted = await Promise.all(members.map((each) => manager.volumesOf(each)));
+  const { replica } = members[0].spec;
+  const group = replica && apps.groupOf(replica);
+  const others = group === undefined
+    ? []
+    : (await manager.volumes()).filter(({ name }) => isOfGroup(name, group));
+  return [...new Set([...mounted.flat(), ...others.map(({ name }) => name)])];
+}
+
+function groupChanged(id: string, reason: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot move workload "${id}": ${reason}; try again`);
 }
 
 async function pathsOf(manager: Pick<WorkloadManager, "volumes">, names: readonly string[]) {

@@ -5,10 +5,10 @@ import { MAX_SENT_VOLUMES, transferService, type TransferServiceParts } from "./
 
 Deno.test("a node sends a limited number of volumes at the same time", async () => {
   const names = Promise.withResolvers<string[]>();
-  const manager = { get: () => ({}), volumesOf: () => names.promise };
+  const manager = { get: () => ({ spec: {} }), volumesOf: () => names.promise };
   const { read } = transferService({ manager } as unknown as TransferServiceParts);
   const context = { signal: new AbortController().signal } as HandlerContext;
-  const request = { id: "web", volume: "data" } as ReadVolumeRequest;
+  const request = { id: "web", volume: "data", companionIds: [] as string[] } as ReadVolumeRequest;
   const open = () => (read(request, context) as AsyncGenerator).next();
   const waiting = Array.from({ length: MAX_SENT_VOLUMES }, open);
   await assert.rejects(open(), { code: "exhausted" });

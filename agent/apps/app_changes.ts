@@ -20,17 +20,19 @@ import type { Claim } from "../placement/claims.ts";
 import type { FolderRecords } from "../placement/folder_records.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { parseBackup } from "../workloads/backup_plan.ts";
 import { applicationAddresses } from "./app_addresses.ts";
 import type { AppClaims } from "./app_claims.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
-import { checkApplication, specOf } from "./check_application.ts";
+import { checkApplication, checkSecrets } from "./check_application.ts";
 import { isSameBackups, withBackups } from "./core/backup_policies.ts";
 import { earlierRevision } from "./core/earlier_revision.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { changesBetween, isNoChange } from "./core/plan.ts";
 import { releasesOf, survivorsOf } from "./core/releases.ts";
+import { joinProblem } from "./core/service_groups.ts";
 import { dataNotes } from "./data_notes.ts";
 import { numberOf, revisionKey } from "../cluster/core/revision_key.ts";
 
@@ -41,6 +43,7 @@ export interface AppChangesParts {
   core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority" | "unreachable">;
   appVolumes: Pick<AppVolumes, "of">;
   folders: Pick<FolderRecords, "uses">;
+  volumeRecords: Pick<VolumeRecords, "holders">;
   uniqueness: Pick<Uniqueness, "claimAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageRecords: Pick<ImageRecords, "get">;
@@ -115,7 +118,7 @@ export class AppChanges {
       this.#withLoadedImage({ ...service, declaredBackup: service.template!.backup })
     );
     parseBackup(backup);
-    await this.#checkSecrets(application, { action, ...options });
+    await checkSecrets(application, { ...this.#parts, action, ...options });
     return await this.#change(
       name,
       { action, ...options },
@@ -266,6 +269,12 @@ export class AppChanges {
       });
       const plan = create(PlanSchema, { revision: revision.number, changes, ...notes });
       if (!isNew) return { plan, revision: key };
+      const problem = joinProblem(revision.services.map(({ service }) => service!), {
+        application: name,
+        before: current === undefined ? [] : servicesOf(current),
+        nodesOf: (volume) => this.#parts.volumeRecords.holders(volume).map(({ nodeName }) => nodeName),
+      });
+      if (problem !== undefined) throw refusal(options.action, "precondition", problem);
       const addresses = await this.#claimAddresses(name, revision, { claims, ...options });
       if (options.isDryRun) return { plan, revision: key };
       isChanged = true;
@@ -384,25 +393,6 @@ export class AppChanges {
     const before = earlierRevision(revisions, { desired, rollout });
     if (before !== undefined) return before;
     throw refusal(action, "precondition", "no earlier revision with other settings has received requests");
-  }
-
-  /** Throws `invalid` if a service refers to a secret or file content that does not exist. */
-  async #checkSecrets(
-    { name, services, contents }: Application,
-    { action, signal }: ChangeOptions & { action: string },
-  ): Promise<void> {
-    const given = new Set(contents.map(({ digest }) => `content/${name}/${digest}`));
-    for (const service of services) {
-      const { files, secretEnv } = specOf(service).secrets;
-      try {
-        const stored = files.filter(({ record }) => !given.has(record));
-        await this.#parts.workloadSecrets.check({ files: stored, secretEnv }, signal);
-      } catch (error) {
-        if (!(error instanceof RuntimeError) || error.code !== "invalid") throw error;
-        const reason = reasonOf(error).replace(/^Cannot [^:]*: /, "");
-        throw refusal(action, "invalid", `service "${service.name}": ${reason}`);
-      }
-    }
   }
 
   /**

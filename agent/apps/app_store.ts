@@ -18,11 +18,11 @@ import {
 import { type Address, type AddressOwners, applicationId } from "../placement/uniqueness.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records } from "../records/records.ts";
-import { groupsOf, isOfGroup, type ServiceGroup, type ServiceGroups } from "../workloads/groups.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
+import type { ServiceGroup, ServiceGroups } from "../workloads/groups.ts";
 import type { Origin } from "./core/apps_core.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
-import { allDependencies, inOrder } from "./core/releases.ts";
+import { allDependencies } from "./core/releases.ts";
+import { serviceGroups } from "./core/service_groups.ts";
 import { slotId } from "./core/slot_id.ts";
 
 const APP = "app/";
@@ -46,6 +46,8 @@ export class AppStore implements AddressOwners, ServiceGroups {
   readonly #decoded = new WeakMap<StoredRecord, AppRecord | AppRollout>();
   /** Decoded revisions, least recently used first. */
   readonly #revisions = new Map<StoredRecord, AppRevision | undefined>();
+  /** Groups by application, until one of its records changes. */
+  readonly #groups = new Map<string, ServiceGroup[]>();
 
   constructor(records: Records) {
     this.#records = records;
@@ -54,6 +56,9 @@ export class AppStore implements AddressOwners, ServiceGroups {
       if (value === undefined) this.#names.delete(key.slice(APP.length));
       else this.#names.add(key.slice(APP.length));
     });
+    for (const prefix of [APP, REVISION, ROLLOUT]) {
+      records.listen(prefix, ({ key }) => this.#groups.delete(key.split("/")[1]));
+    }
   }
 
   /** Names of all applications, unordered. */
@@ -119,32 +124,21 @@ export class AppStore implements AddressOwners, ServiceGroups {
   }
 
   /** Returns the group of a replica. During a rollout it has the services of both revisions, those of the desired one first. */
-  groupOf({ application, service, slotId: own }: Parameters<ServiceGroups["groupOf"]>[0]): ServiceGroup {
-    const [desired, rollout] = [this.record(application)?.revision, this.rollout(application)?.value];
-    const hasFailed = rollout?.phase === "failed" && rollout.revision === desired && rollout.serving !== "";
-    const all = [...new Set([hasFailed ? "" : desired, rollout?.serving])].flatMap((key) =>
-      inOrder(this.revision(application, key ?? "")?.services.map((release) => release.service!) ?? [])
+  groupOf({ application, service, slotId }: Parameters<ServiceGroups["groupOf"]>[0]): ServiceGroup {
+    if (!this.#groups.has(application)) {
+      const [desired, rollout] = [this.record(application)?.revision, this.rollout(application)?.value];
+      const hasFailed = rollout?.phase === "failed" && rollout.revision === desired && rollout.serving !== "";
+      const current = [...new Set([hasFailed ? "" : desired, rollout?.serving])]
+        .flatMap((key) => this.revision(application, key ?? "") ?? []);
+      // A sealed revision may become readable without a change of its record.
+      if (current.length === 0) return { services: [], volumes: [], slotIds: [slotId] };
+      const all = this.revisions(application).map(({ value }) => value);
+      this.#groups.set(application, serviceGroups(application, { current, all }));
+    }
+    const group = this.#groups.get(application)!.find(({ services }) =>
+      services.some(({ name }) => name === service)
     );
-    const volumesOf = (name: string) =>
-      all.filter((each) => each.name === name).flatMap(({ template }) => requestedVolumes(template!));
-    const group = groupsOf(new Set(all.map(({ name }) => name)), volumesOf)
-      .find(({ members }) => members.includes(service));
-    if (group === undefined) return { services: [], volumes: [], slotIds: [own] };
-    const slotIds = this.revisions(application).flatMap(({ value }) => value.services)
-      .filter((release) => group.members.includes(release.service!.name))
-      .flatMap(({ service, replicaIds }) =>
-        replicaIds.map((_, at) => slotId({ application, service: service!.name, slot: at + 1 }))
-      );
-    return {
-      services: group.members.map((name) => all.find((each) => each.name === name)!),
-      volumes: group.volumes,
-      slotIds: [...new Set([own, ...slotIds])],
-    };
-  }
-
-  /** Reports whether a volume belongs to the group of a replica. */
-  isInGroup(volume: string, replica: Parameters<ServiceGroups["groupOf"]>[0]): boolean {
-    return isOfGroup(volume, this.groupOf(replica));
+    return group ?? { services: [], volumes: [], slotIds: [slotId] };
   }
 
   /** Returns the services that count now: those of the desired revision, unless another serves after its failure, then the serving ones. */

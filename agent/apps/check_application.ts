@@ -3,6 +3,7 @@ import type { Application, Content, Service } from "../../proto/gen/hypercore/v1
 import { RuntimeError } from "../../runtime/errors.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { MAX_VALUE_BYTES } from "../records/core/limits.ts";
+import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { isWorkloadName, parseSpawn } from "../workloads/parse_spawn.ts";
 import type { WorkloadSpec } from "../workloads/spec.ts";
 import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_SERVICES } from "./core/limits.ts";
@@ -57,6 +58,29 @@ export function checkApplication(
     throw refuse(reasonOf(error));
   }
   return [...services];
+}
+
+/** Throws `invalid` if a service refers to a secret or file content that does not exist. */
+export async function checkSecrets(
+  { name, services, contents }: Application,
+  { workloadSecrets, action, signal }: {
+    workloadSecrets: Pick<WorkloadSecrets, "check">;
+    action: string;
+    signal?: AbortSignal;
+  },
+): Promise<void> {
+  const given = new Set(contents.map(({ digest }) => `content/${name}/${digest}`));
+  for (const service of services) {
+    const { files, secretEnv } = specOf(service).secrets;
+    try {
+      const stored = files.filter(({ record }) => !given.has(record));
+      await workloadSecrets.check({ files: stored, secretEnv }, signal);
+    } catch (error) {
+      if (!(error instanceof RuntimeError) || error.code !== "invalid") throw error;
+      const reason = reasonOf(error).replace(/^Cannot [^:]*: /, "");
+      throw new RuntimeError("invalid", `Cannot ${action}: service "${service.name}": ${reason}`);
+    }
+  }
 }
 
 /** Parses the template of a service. Throws `invalid` if it is malformed. */

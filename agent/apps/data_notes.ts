@@ -2,6 +2,7 @@ import type { Plan, Service, ServiceChange } from "../../proto/gen/hypercore/v1/
 import type { FolderUse } from "../placement/folder_choice.ts";
 import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../workloads/folders.ts";
 import { replicasOf } from "./core/releases.ts";
+import { tiedGroups } from "./core/service_groups.ts";
 
 /** Options of {@linkcode dataNotes}. */
 export interface DataNotesOptions {
@@ -21,9 +22,12 @@ export function dataNotes(
     replicasOf(service) > 0 && !["keep", "configure"].includes(actions.get(service.name)!)
   );
   return {
-    notes: changed.flatMap((service) =>
-      folderNote(service, { ...options, action: actions.get(service.name)! })
-    ),
+    notes: [
+      ...changed.flatMap((service) =>
+        folderNote(service, { ...options, action: actions.get(service.name)! })
+      ),
+      ...changed.length > 0 ? tiedGroups(services) : [],
+    ],
     warnings: changed.flatMap((service) => [
       ...sharingWarning(service),
       ...partingWarnings(service, { services, uses: options.uses }),

@@ -5,6 +5,7 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { noMajority, type Registers } from "../volumes/registers.ts";
 import type { Restore, Restores } from "../volumes/restores.ts";
+import { isOfGroup, type ServiceGroups } from "../workloads/groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import type { Restorer } from "./restorer.ts";
@@ -16,6 +17,7 @@ export interface LostVolumesParts {
   restores: Pick<Restores, "failOver" | "giveBack">;
   registers: Pick<Registers, "records" | "read">;
   manager: Pick<WorkloadManager, "usersOf">;
+  apps: ServiceGroups;
   core: Pick<ClusterCore, "nodes">;
   view: Pick<ClusterView, "nodeName">;
 }
@@ -37,11 +39,11 @@ export class LostVolumes {
   }
 
   /**
-   * Restores the volumes of a failed node's workload on this node, all as of the same time. Throws `not-found` if a volume
-   * has no reachable backup, `precondition` if its holder is reachable, and `unavailable` without a majority of its voters.
+   * Restores the volumes of a failed node's workload and of its group on this node, all as of the same time. Throws `not-found` if a
+   * volume has no reachable backup, `precondition` if its holder is reachable, and `unavailable` without a majority of its voters.
    */
   async restore(
-    request: Pick<VmSpawnRequest, "mounts">,
+    request: Pick<VmSpawnRequest, "mounts" | "replica">,
     { lostNodeId, signal = new AbortController().signal }: {
       lostNodeId: string;
       signal?: AbortSignal;
@@ -54,6 +56,7 @@ export class LostVolumes {
     // This node has a volume already if another workload shares it, or if an earlier attempt was interrupted.
     const lost = all.filter(({ holder }) => holder !== nodeId);
     if (lost.length === 0) return { keep() {}, [Symbol.asyncDispose]: () => Promise.resolve() };
+    lost.push(...await this.#ofGroup(request, lost));
     const requireLost = () => lost.forEach((register) => this.#requireLost(register));
     requireLost();
     const unleased = lost.find(({ leaseMs, copyId }) => leaseMs === 0 && copyId !== "");
@@ -72,14 +75,29 @@ export class LostVolumes {
     return {
       keep: () => void (isKept = true),
       async [Symbol.asyncDispose]() {
-        if (isKept) return;
-        for (const register of lost) {
-          const isUsed = () => manager.usersOf(register.name).some(({ phase }) => phase !== "stopping");
-          // A holder that has returned has set its copy aside.
-          if (!isUsed() && !isLive(register.holder)) await restores.giveBack(register, isUsed);
+        const isUsed = () =>
+          lost.some(({ name }) => manager.usersOf(name).some(({ phase }) => phase !== "stopping"));
+        // A holder that has returned has set its copies aside.
+        if (!isKept && !isUsed() && !lost.some(({ holder }) => isLive(holder))) {
+          await restores.giveBack(lost, isUsed);
         }
       },
     };
+  }
+
+  /** Returns the current registers of the other volumes of a replica's group that are on the nodes of `lost`. */
+  async #ofGroup(
+    { replica }: Pick<VmSpawnRequest, "replica">,
+    lost: readonly Register[],
+  ): Promise<Register[]> {
+    const { apps, registers } = this.#parts;
+    if (replica === undefined) return [];
+    const group = apps.groupOf(replica);
+    const others = registers.records.holders().filter(({ id, name, nodeId }) =>
+      isOfGroup(name, group) && lost.some(({ holder }) => holder === nodeId) &&
+      !lost.some((each) => each.id === id)
+    );
+    return await Promise.all(others.map(({ name, nodeId }) => this.#read(name, nodeId)));
   }
 
   /** Returns the current value of the register of a failed node's volume. */

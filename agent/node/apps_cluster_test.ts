@@ -8,7 +8,6 @@ import {
   type RolloutEvent,
   type RolloutOutcome,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_session.ts";
 import { until } from "../../tests/support/until.ts";
@@ -203,11 +202,6 @@ Deno.test("an application is deployed, updated and removed through any node", as
         n1.call(SPAWN, { imageRef: "web:1", ...template }),
         /the volume "shop_files" belongs to application "shop"/,
       );
-      const { engine } = nodes.find(({ name }) => name === before["web:1"])!;
-      const { id } = (await engine.list()).find(({ image }) => image === "web:1")!;
-      await assert.rejects(Array.fromAsync(clientOf(n1, ClusterAdminService).move({ id })), {
-        message: /shop\/worker.1 shares its volumes; stop that with "hypercore scale shop\/worker=0"/,
-      });
 
       assert.equal((await follow(second.deploy({ application: shop("pg:2") }))).problem, "");
       await settled(["pg:2", "web:1", "web:2"]);
@@ -215,18 +209,6 @@ Deno.test("an application is deployed, updated and removed through any node", as
       assert.deepEqual(await places(), { ...same, "pg:2": before[data] });
       const host = nodes.find(({ name }) => name === before[data])!.engine;
       assert.equal((await host.get(host.fromStandby.at(-1)!)).image, "pg:2");
-
-      const { name: to } = nodes.find(({ name }) => name !== before["web:1"])!;
-      assert.equal((await follow(first.scale({ application: "shop", replicas: { worker: 0 } }))).problem, "");
-      await settled(["pg:2", "web:1"]);
-      // The test engine mounts nothing, which would create the directory.
-      const { dataDir } = nodes.find(({ name }) => name === before.shop_files)!;
-      await Deno.mkdir(`${dataDir}/volumes/shop_files/data`);
-      await Array.fromAsync(clientOf(n1, ClusterAdminService).move({ id, to }));
-      assert.equal((await follow(first.scale({ application: "shop", replicas: { worker: 1 } }))).problem, "");
-      await settled(["pg:2", "web:1", "web:2"]);
-      const after = await places();
-      assert.deepEqual([after["web:1"], after["web:2"], after.shop_files], [to, to, to]);
 
       const db = nodes.find(({ name }) => name === before[data])!.engine;
       const pid = async () => (await db.list()).find(({ image }) => image === "pg:2")?.pid;

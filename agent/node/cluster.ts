@@ -272,6 +272,11 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     return this.#parts.apps.dependenciesOf(replica);
   }
 
+  /** Returns the services that share volumes with a replica. */
+  groupOf(replica: { application: string; service: string; slotId: string }) {
+    return this.#parts.apps.groupOf(replica);
+  }
+
   get appService(): ClusterApps["service"] {
     return this.#apps.service;
   }

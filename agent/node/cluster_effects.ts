@@ -13,9 +13,10 @@ import type { ClusterView } from "../cluster/cluster_view.ts";
 import { isMachineSilent } from "../cluster/machine_probe.ts";
 import type { RequestRecords } from "../cluster/request_records.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
-import type { Claims } from "../placement/claims.ts";
+import { type Claim, type Claims, patiently } from "../placement/claims.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { RecordSync } from "../records/record_sync.ts";
+import { groupKey, type ServiceGroups } from "../workloads/groups.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import type { StopOptions } from "../workloads/stopper.ts";
 import { reasonOf } from "../../runtime/reason.ts";
@@ -32,6 +33,7 @@ export interface ClusterEffectsParts {
   manager: WorkloadManager;
   placer: Pick<Placer, "place">;
   claims: Pick<Claims, "take">;
+  apps: ServiceGroups;
   requestRecords: Pick<RequestRecords, "store" | "remove">;
   durable: DurableFacts;
   events: ClusterEvents;
@@ -151,7 +153,7 @@ export class ClusterEffects {
   }
 
   async #reschedule(effect: ClusterEffect & { kind: "reschedule" }): Promise<void> {
-    const { core, placer, claims, signal, log, events, view } = this.#parts;
+    const { core, placer, claims, apps, signal, log, events, view } = this.#parts;
     const { id, generation, from, request, createdAtMs, restarts } = effect;
     const hasVolumes = requestedVolumes(request).length > 0;
     let error: Error | undefined;
@@ -160,8 +162,14 @@ export class ClusterEffects {
     const claim = hasVolumes
       ? await claims.take(`restore/${id}`, "its volumes are being restored")
       : undefined;
+    const key = groupKey(id, request.replica, apps);
+    let turn: Claim | undefined;
     try {
       if (claim?.kind === "held") throw new Error(claim.holder);
+      // The first workload of a group restores all its volumes, and the others follow it.
+      if (key !== id) {
+        turn = await patiently(() => claims.take(`restore/${key}`, "its group is being restored"), signal);
+      }
       // Fails if the request is bound to the failed node.
       const { response } = await placer.place(request, {
         id,
@@ -181,6 +189,7 @@ export class ClusterEffects {
         { cause },
       );
     } finally {
+      await turn?.release();
       if (claim?.kind === "granted") await claim.release();
     }
     this.#report((nowMs) => core.rescheduled(nowMs, { id, generation, error }));

@@ -197,6 +197,7 @@ async function openManager(
     secrets: options.workloadSecrets,
     transfers: () => link.cluster?.transfers,
     dependenciesOf: (replica) => link.cluster?.dependenciesOf(replica),
+    groupOf: (replica) => link.cluster?.groupOf(replica),
     backupProgram: restic,
     runtimeCheck: options.parts.runtimeCheck,
     ballast: options.parts.ballast,

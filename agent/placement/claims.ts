@@ -1,3 +1,4 @@
+import { setTimeout } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
 import { ClaimRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { AbortScope } from "../../runtime/abort_scope.ts";
@@ -13,6 +14,8 @@ const RENEW_MS = 5_000;
 const ARBITER_MS = 2_000;
 /** Maximum number of arbiters to try. If none of them responds, the claim is granted without one. */
 const MAX_ARBITERS = 2;
+/** Interval at which {@linkcode patiently} asks again, milliseconds. */
+const POLL_MS = 250;
 
 /** Dependencies of {@linkcode Claims}. */
 export interface ClaimParts {
@@ -104,5 +107,18 @@ export class Claims {
       }
     }
     return { granted: true, holder: "", nodeId: "" };
+  }
+}
+
+/** Repeats `take` until its claim is granted. */
+export async function patiently(
+  take: () => Promise<Claim | ClaimConflict>,
+  signal: AbortSignal,
+): Promise<Claim> {
+  for (;;) {
+    const claim = await take();
+    if (claim.kind === "granted") return claim;
+    await setTimeout(POLL_MS);
+    signal.throwIfAborted();
   }
 }

@@ -1,9 +1,5 @@
 import { setTimeout } from "node:timers/promises";
-import type {
-  Replica,
-  VmSpawnRequest,
-  WorkloadState,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { VmSpawnRequest, WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { signCommand } from "../beacon/signed_command.ts";
@@ -11,9 +7,9 @@ import { hasEnded, isServing } from "../cluster/core/copies.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import { howToLeave, pinnedFolders } from "../workloads/folders.ts";
+import { groupKey, type ServiceGroups } from "../workloads/groups.ts";
 import { MAX_GRACE_MS } from "../workloads/limits.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
 import { replicaName } from "../workloads/replica_name.ts";
 import type { Claims } from "./claims.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
@@ -21,8 +17,18 @@ import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import type { LocalNode } from "./local_node.ts";
-import type { Movable, MoveOptions, MoverParts, PlaceMoved, WatchOptions } from "./mover.ts";
+import type {
+  Member,
+  Movable,
+  Moved,
+  MoveOptions,
+  MoverParts,
+  PlaceMoved,
+  WatchOptions,
+} from "./move_parts.ts";
+import { refusal } from "./move_steps.ts";
 import type { Placer } from "./placer.ts";
+import type { Companion } from "./volume_taker.ts";
 
 /** Maximum wait for the first successful health check of a moved workload, milliseconds. */
 const MAX_HEALTH_WAIT_MS = 600_000;
@@ -33,6 +39,8 @@ const HEALTH_POLL_MS = 100;
  * being restarted.
  */
 const [RETURNS, RETURN_AGAIN_MS] = [3, 500];
+/** Number of restarts after which a workload of a moved group counts as unhealthy. */
+const MAX_GROUP_RESTARTS = 3;
 /** Timeout of a call that stops a workload's copy on another node, milliseconds; longer than any grace period. */
 const EVICT_MS = MAX_GRACE_MS + 60_000;
 
@@ -45,6 +53,7 @@ export interface ClusterMovesParts {
   placer: Placer;
   network: Pick<PeerNetwork, "peer">;
   claims: Claims;
+  apps: ServiceGroups;
   local: Pick<LocalNode, "setCordoned">;
   states: Pick<StateFetcher, "catchUp">;
   identity: NodeIdentity;
@@ -58,8 +67,8 @@ export class ClusterMoves implements MoverParts {
     this.#parts = parts;
   }
 
-  claim(id: string, holder: string): ReturnType<MoverParts["claim"]> {
-    return this.#parts.claims.take(`workload/${id}`, holder);
+  claim(groupKey: string, holder: string): ReturnType<MoverParts["claim"]> {
+    return this.#parts.claims.take(`workload/${groupKey}`, holder);
   }
 
   isStopped(id: string): boolean {
@@ -68,36 +77,47 @@ export class ClusterMoves implements MoverParts {
 
   find(idOrName: string): Movable {
     const copy = this.#parts.view.find(idOrName);
-    const { id, sourceRequest } = copy.workload;
-    const refuse = (reason: string) =>
-      new RuntimeError("precondition", `Cannot move workload "${id}": ${reason}`);
-    if (sourceRequest?.job !== undefined) throw refuse("it is a job, which would run twice");
-    const [folder] = sourceRequest ? pinnedFolders(sourceRequest) : [];
-    if (folder !== undefined) {
-      throw refuse(
-        `its data is in the folder "${folder}" of node "${copy.nodeName}"; ${howToLeave(sourceRequest!)}`,
-      );
-    }
-    const sharer = this.#sharer(copy);
-    if (sharer !== undefined) {
-      const { application, service } = sharer;
-      const command = `hypercore scale ${application}/${service}=0`;
-      const remedy = `stop that with "${command}", and start it again after the move`;
-      throw refuse(`${replicaName(sharer)} shares its volumes; ${remedy}`);
-    }
-    return movable(copy);
+    const reason = obstacleOf(copy);
+    if (reason !== undefined) throw refusal(copy.workload.id, "precondition", reason);
+    return this.#movable(copy);
   }
 
-  /**
-   * Returns another replica that shares a volume with this workload, if any. Only services of the same application share volumes.
-   */
-  #sharer({ workload }: ListedCopy): Replica | undefined {
-    const volumes = workload.sourceRequest ? requestedVolumes(workload.sourceRequest) : [];
-    if (volumes.length === 0) return undefined;
-    return this.#parts.core.list().find(({ workload: { id, sourceRequest, status } }) =>
-      id !== workload.id && status !== "stopping" && sourceRequest?.replica !== undefined &&
-      requestedVolumes(sourceRequest).some((volume) => volumes.includes(volume))
-    )?.workload.sourceRequest?.replica;
+  members({ id, nodeId }: Movable, { replica }: VmSpawnRequest): Member[] {
+    if (replica === undefined) return [];
+    const { apps, core } = this.#parts;
+    const here = core.list().filter(({ workload, ...copy }) =>
+      copy.nodeId === nodeId && !hasEnded(workload) && workload.status !== "stopping" &&
+      workload.sourceRequest?.replica?.application === replica.application
+    );
+    const replicasOf = (service: string) =>
+      here.filter(({ workload }) => workload.sourceRequest!.replica!.service === service);
+    return apps.groupOf(replica).services.flatMap(({ name: service, dependsOn }) => {
+      const awaitedIds = dependsOn.filter(({ condition }) => condition === "healthy")
+        .flatMap(({ service }) => replicasOf(service)).map(({ workload }) => workload.id);
+      return replicasOf(service).map((copy) => {
+        const name = replicaName(copy.workload.sourceRequest!.replica!);
+        const reason = obstacleOf(copy);
+        if (reason !== undefined) {
+          throw refusal(id, "precondition", `${name} shares its volumes, and ${reason}`);
+        }
+        return { ...this.#movable(copy), name, awaitedIds };
+      });
+    });
+  }
+
+  #movable({ nodeId, nodeName, isLive, workload }: ListedCopy): Movable {
+    const { id, generation, createdAtMs, restarts, sourceRequest } = workload;
+    if (!isLive) throw refusal(id, "unavailable", `its node "${nodeName}" is unreachable`);
+    if (hasEnded(workload)) throw refusal(id, "precondition", `it has ${workload.status}`);
+    return {
+      id,
+      nodeId,
+      nodeName,
+      generation: Number(generation),
+      createdAtMs: Number(createdAtMs),
+      restarts,
+      groupKey: groupKey(id, sourceRequest?.replica, this.#parts.apps),
+    };
   }
 
   node(node: string): ReturnType<MoverParts["node"]> {
@@ -113,7 +133,7 @@ export class ClusterMoves implements MoverParts {
 
   on(nodeId: string): Movable[] {
     const copies = this.#parts.core.list().filter((copy) => copy.nodeId === nodeId && copy.isLive);
-    return copies.filter(({ workload }) => !hasEnded(workload)).map(movable);
+    return copies.filter(({ workload }) => !hasEnded(workload)).map((copy) => this.#movable(copy));
   }
 
   async request({ id, nodeId }: Movable, { signal, by }: MoveOptions): Promise<VmSpawnRequest> {
@@ -131,7 +151,7 @@ export class ClusterMoves implements MoverParts {
 
   async place(
     request: VmSpawnRequest,
-    { workload, to, onTry, onPull, minUptimeMs, signal, by }: PlaceMoved,
+    { workload, companions, to, onTry, onPull, minUptimeMs, signal, by }: PlaceMoved,
   ): ReturnType<MoverParts["place"]> {
     const { placer, view } = this.#parts;
     const { id, generation, createdAtMs, restarts, nodeId } = workload;
@@ -144,6 +164,8 @@ export class ClusterMoves implements MoverParts {
       exclude: new Set([nodeId]),
       to,
       dataFrom: nodeId,
+      companions: companionsOf(companions),
+      companionRequests: companions?.map(({ request }) => request),
       minUptimeMs,
       onPull,
       onTry: (tried) => onTry(view.nodeName(tried)),
@@ -156,19 +178,76 @@ export class ClusterMoves implements MoverParts {
 
   async putBack(
     request: VmSpawnRequest,
-    { workload: { id, nodeId: to }, signal, by }: MoveOptions & { workload: Movable },
+    { workload: { id, nodeId: to }, companions, signal, by }: Parameters<MoverParts["putBack"]>[1],
   ): Promise<void> {
     for (let attempt = 1;; attempt++) {
       const { nodeId: dataFrom, generation, createdAtMs, restarts } = this.find(id);
       const start = { id, to, dataFrom, generation: generation + 1, createdAtMs, restarts, signal, by };
       try {
-        await this.#parts.placer.putBack(request, start);
+        await this.#parts.placer.putBack(request, { ...start, companions: companionsOf(companions) });
         return await this.#catchUp(to);
       } catch (error) {
         const isRefused = error instanceof RuntimeError && error.code === "precondition";
         if (!isRefused || attempt === RETURNS) throw error;
         await setTimeout(RETURN_AGAIN_MS, undefined, { signal });
       }
+    }
+  }
+
+  async follow(
+    { id, request, generation, createdAtMs, restarts }: Moved,
+    { nodeId: to, signal, by }: MoveOptions & { nodeId: string },
+  ): Promise<void> {
+    // After a long wait, its application has started it.
+    if (this.isStopped(id) || this.generation({ id, nodeId: to }) !== undefined) return;
+    const found = this.#parts.core.find(id);
+    const known = found.kind === "found"
+      ? found.copies.map(({ workload }) => Number(workload.generation))
+      : [];
+    const start = {
+      id,
+      to,
+      generation: Math.max(generation, ...known) + 1,
+      createdAtMs,
+      restarts,
+      signal,
+      by,
+    };
+    await this.#parts.placer.putBack(request, start);
+    await this.#catchUp(to);
+  }
+
+  async groupIllness(
+    members: readonly Member[],
+    { nodeId, minUptimeMs, signal }: WatchOptions,
+  ): Promise<string | undefined> {
+    const endMs = performance.now() + minUptimeMs + MAX_HEALTH_WAIT_MS;
+    /** Times at which the runs were first seen, by id and generation. */
+    const seenMs = new Map<string, number>();
+    const firstRestarts = new Map<string, number>();
+    for (;;) {
+      if (this.#parts.core.unreachable([nodeId]).length > 0) return "the node is unreachable";
+      let pending: string | undefined;
+      for (const { id, name } of members.filter(({ id }) => !this.isStopped(id))) {
+        const workload = this.#copy(id, nodeId)?.workload;
+        if (workload === undefined && firstRestarts.has(id)) return `${name}: it was stopped`;
+        if (workload === undefined) {
+          pending = name;
+          continue;
+        }
+        if (workload.health === "unhealthy") return `${name}: ${workload.healthReason}`;
+        if (!firstRestarts.has(id)) firstRestarts.set(id, workload.restarts);
+        const isCrashing = workload.restarts - firstRestarts.get(id)! >= MAX_GROUP_RESTARTS;
+        if (workload.status === "failed" || isCrashing) return `${name}: ${endOf(workload)}`;
+        const run = `${id}/${workload.generation}`;
+        if (isServing(workload) && !seenMs.has(run)) seenMs.set(run, performance.now());
+        const isUp = isServing(workload) &&
+          (workload.health !== "" || performance.now() - seenMs.get(run)! >= minUptimeMs);
+        if (!isUp && workload.status !== "completed") pending = name;
+      }
+      if (pending === undefined) return undefined;
+      if (performance.now() > endMs) return `${pending}: no health check has passed in time`;
+      await setTimeout(HEALTH_POLL_MS, undefined, { signal });
     }
   }
 
@@ -252,18 +331,16 @@ export class ClusterMoves implements MoverParts {
   }
 }
 
-function movable({ nodeId, nodeName, isLive, workload }: ListedCopy): Movable {
-  const { id, generation, createdAtMs, restarts } = workload;
-  if (!isLive) {
-    throw new RuntimeError(
-      "unavailable",
-      `Cannot move workload "${id}": its node "${nodeName}" is unreachable`,
-    );
-  }
-  if (hasEnded(workload)) {
-    throw new RuntimeError("precondition", `Cannot move workload "${id}": it has ${workload.status}`);
-  }
-  return { id, nodeId, nodeName, generation: Number(generation), createdAtMs: Number(createdAtMs), restarts };
+/** Returns why a workload cannot leave its node; undefined if it can. */
+function obstacleOf({ nodeName, workload: { sourceRequest } }: ListedCopy): string | undefined {
+  if (sourceRequest?.job !== undefined) return "it is a job, which would run twice";
+  const [folder] = sourceRequest ? pinnedFolders(sourceRequest) : [];
+  return folder &&
+    `its data is in the folder "${folder}" of node "${nodeName}"; ${howToLeave(sourceRequest!)}`;
+}
+
+function companionsOf(companions: readonly Moved[] = []): Companion[] {
+  return companions.map(({ id, request: { imageRef, imageDigest } }) => ({ id, imageRef, imageDigest }));
 }
 
 /** Returns why the process of a copy has ended. */

@@ -2,11 +2,18 @@ import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ClusterMoves, type ClusterMovesParts } from "./cluster_moves.ts";
+import type { Member } from "./move_parts.ts";
 
-/** Returns the illness of a moved workload whose node publishes these states, one per poll. */
-function illness(
-  ...states: (MessageInitShape<typeof WorkloadStateSchema> | "gone" | "unreachable")[]
-): Promise<string | undefined> {
+type State = MessageInitShape<typeof WorkloadStateSchema> | "gone" | "unreachable";
+
+const WATCH = { nodeId: "b", minUptimeMs: 0, signal: new AbortController().signal };
+
+function illness(...states: State[]): Promise<string | undefined> {
+  return movesWith(states).illness("web", WATCH);
+}
+
+/** Returns the moves of a cluster in which the node of a moved workload publishes these states, one per poll. */
+function movesWith(states: State[]): ClusterMoves {
   const find = () => {
     const state = states.length > 1 ? states.shift() : states[0];
     if (state === "gone") return { kind: "none" };
@@ -14,8 +21,9 @@ function illness(
     const workload = create(WorkloadStateSchema, isLive ? state : {});
     return { kind: "found", copies: [{ nodeId: "b", isLive, workload }] };
   };
-  const moves = new ClusterMoves({ core: { find, isStopped: () => false } } as unknown as ClusterMovesParts);
-  return moves.illness("web", { nodeId: "b", minUptimeMs: 0, signal: new AbortController().signal });
+  return new ClusterMoves(
+    { core: { find, isStopped: () => false, unreachable: () => [] } } as unknown as ClusterMovesParts,
+  );
 }
 
 Deno.test("a moved workload is healthy only after its health check has passed", async () => {
@@ -35,4 +43,17 @@ Deno.test("the wait for a moved workload ends if its copy or its node is lost", 
   const checked = { status: "running", health: "starting" };
   assert.equal(await illness("gone", checked, "gone"), "it was stopped");
   assert.equal(await illness(checked, "unreachable"), "the node is unreachable");
+});
+
+Deno.test("a workload of a moved group may be restarted twice before it is healthy", async () => {
+  const web = { id: "web", name: "shop/web.1" } as Member;
+  const after = (restarts: number) =>
+    movesWith([{ status: "backing-off", restarts: 5 }, {
+      status: "running",
+      restarts: 5 + restarts,
+      exitCode: 1,
+    }])
+      .groupIllness([web], WATCH);
+  assert.equal(await after(2), undefined);
+  assert.equal(await after(3), "shop/web.1: it ended with exit code 1");
 });

@@ -77,13 +77,14 @@ async function moveAll(
   }
 }
 
-/** Returns the ids of this node's workloads that would start elsewhere after its failure, and need no data of this node. */
+/** Returns the ids of this node's workloads that would start elsewhere after its failure. Those of a group have the same settings. */
 function leavingIds({ manager, apps, membership }: HandOverParts): string[] {
   const isRespawning = membership.self.tags[TAG.respawn] !== undefined;
   return manager.list().filter(({ id, spec, record: { request } }) => {
     if (!isPortable(request) || request.restart === "no" || request.job !== undefined) return false;
     const isReplica = (request.replica ?? apps.adopted({ id, name: spec.name })) !== undefined;
-    return requestedVolumes(request).length === 0 && (isReplica || isRespawning);
+    const isRestored = (request.backup?.restoreAfterSeconds ?? 0) > 0;
+    return (requestedVolumes(request).length === 0 || isRestored) && (isReplica || isRespawning);
   }).map(({ id }) => id);
 }
 

@@ -19,6 +19,7 @@ const REQUESTS = {
   constrained: { replica: {}, constraints: ["node.name=n1"] },
   once: { replica: {}, restart: "no" },
   job: { job: {} },
+  restored: { replica: {}, mounts: [{ type: "volume" }], backup: { restoreAfterSeconds: 60 } },
 };
 
 /** Hands over the workloads of n1. `move` receives the options of each attempt, and the states of the other nodes. */
@@ -55,11 +56,11 @@ async function scene(
   return attempts;
 }
 
-Deno.test("a hand-over moves only workloads that would fail over and have no data", async () => {
+Deno.test("a hand-over moves only workloads that would fail over", async () => {
   const moved = async (tags: Record<string, string>) =>
     (await scene(() => {}, { tags })).map(({ only }) => [...only!]);
-  assert.deepEqual(await moved({}), [["replica", "adopted"]]);
-  assert.deepEqual(await moved({ [TAG.respawn]: "1" }), [["replica", "adopted", "spawned"]]);
+  assert.deepEqual(await moved({}), [["replica", "adopted", "restored"]]);
+  assert.deepEqual(await moved({ [TAG.respawn]: "1" }), [["replica", "adopted", "spawned", "restored"]]);
   assert.deepEqual(await scene(() => {}, { others: 0 }), []);
 });
 

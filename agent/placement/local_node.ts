@@ -29,7 +29,7 @@ import type { WorkloadRecord } from "../workloads/labels.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { SiblingLimit } from "./spreading.ts";
-import type { TakenWorkload, VolumeTaker } from "./volume_taker.ts";
+import type { Companion, TakenWorkload, VolumeTaker } from "./volume_taker.ts";
 
 /** Dependencies of {@linkcode LocalNode}. */
 export interface LocalNodeParts {
@@ -68,6 +68,8 @@ export interface LocalStart extends CreateOptions, WorkloadStart {
   /** Whether the workload returns to its node after a failed move. The node takes it even if it is cordoned. */
   isReturning?: boolean;
   siblings?: SiblingLimit;
+  /** In a move: the other workloads of its group. */
+  companions?: readonly Companion[];
 }
 
 /** This node's role in the placement of workloads: makes offers, starts workloads and publishes the node's state. */
@@ -190,7 +192,7 @@ export class LocalNode {
       : await this.#parts.lostVolumes.restore(request, { lostNodeId, signal: options.signal });
     // A drain that ended during the transfer did not find the workload here.
     if (taken !== undefined || restored !== undefined) this.#checkOpen(options);
-    await manager.spawn(wanted, taken === undefined ? options : { ...options, ...startOf(taken, dataFrom) });
+    await manager.spawn(wanted, taken === undefined ? options : { ...options, ...startOf(taken, options) });
     restored?.keep();
     return { ...this.#answer(id), tookVolumes: taken !== undefined };
   }
@@ -291,8 +293,14 @@ export class LocalNode {
   }
 }
 
-function startOf({ generation, signal }: TakenWorkload, takenFrom: string | undefined) {
-  return { generation, signal, takenFrom };
+function startOf({ generation, signal, volumes }: TakenWorkload, { dataFrom, companions = [] }: LocalStart) {
+  return {
+    generation,
+    signal,
+    takenFrom: dataFrom,
+    groupVolumes: volumes,
+    hasCompanions: companions.length > 0,
+  };
 }
 
 /**

@@ -1,109 +1,11 @@
-import type { MessageInitShape } from "@bufbuild/protobuf";
-import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { MoveEventSchema } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import type { CreateOptions } from "../../runtime/engine.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../../runtime/errors.ts";
-import type { PullProgress } from "../../runtime/image/mod.ts";
-import { streamProgress } from "../lib/progress.ts";
+import { RuntimeError } from "../../runtime/errors.ts";
+import { reasonOf } from "../../runtime/reason.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import { MIN_UPTIME_MS } from "../workloads/limits.ts";
-import type { Claim, ClaimConflict } from "./claims.ts";
-import { reasonOf } from "../../runtime/reason.ts";
-
-/** Event that reports a step of a move. */
-export type MoveStep = MessageInitShape<typeof MoveEventSchema>;
-
-/** A workload that is being moved, with the properties that its new copy needs. */
-export interface Movable {
-  id: string;
-  nodeId: string;
-  nodeName: string;
-  generation: number;
-  createdAtMs: number;
-  restarts: number;
-}
-
-/** Dependencies of {@linkcode Mover}. */
-export interface MoverParts {
-  /**
-   * Claims a workload, to prevent concurrent moves. `holder` describes this move; other claimants receive it with their refusal.
-   */
-  claim(id: string, holder: string): Promise<Claim | ClaimConflict>;
-  /** Returns a workload by id or name. Throws if it does not exist or cannot be moved. */
-  find(idOrName: string): Movable;
-  /**
-   * Returns a node by name or id. `refusal` is the reason why the node accepts no workloads, if any. Throws `not-found` if the node
-   * is unknown.
-   */
-  node(node: string): { id: string; name: string; refusal?: string };
-  /** Reports whether a workload was stopped permanently. */
-  isStopped(id: string): boolean;
-  /** Returns the generation of a workload's copy on its node; undefined if that copy has ended or is being stopped. */
-  generation(workload: Pick<Movable, "id" | "nodeId">): number | undefined;
-  /** Returns the workloads of a node. */
-  on(nodeId: string): Movable[];
-  /** Returns the complete spawn request of a workload, including secrets. */
-  request(workload: Movable, options: MoveOptions): Promise<VmSpawnRequest>;
-  /**
-   * Transfers the volumes of a workload to another node, and starts a new copy there. `onTry` receives the name of each node that
-   * is tried.
-   */
-  place(request: VmSpawnRequest, options: PlaceMoved): Promise<Target>;
-  /** Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. */
-  putBack(request: VmSpawnRequest, options: MoveOptions & { workload: Movable }): Promise<void>;
-  /** Waits until a new copy receives requests. Returns the reason if it is unhealthy or ends before, otherwise undefined. */
-  illness(id: string, options: WatchOptions): Promise<string | undefined>;
-  /**
-   * Watches a new copy for `minUptimeMs`, unless it has a health check. Returns the reason if its process ends in this time,
-   * otherwise undefined.
-   */
-  crash(workload: Movable, options: WatchOptions): Promise<string | undefined>;
-  /**
-   * Stops a node's copy of a workload if the copy's generation is lower than `generation`. Returns whether the workload itself was
-   * stopped permanently in the meantime.
-   */
-  evict(
-    workload: Pick<Movable, "id" | "nodeId">,
-    options: MoveOptions & { generation: number },
-  ): Promise<boolean>;
-  cordon(node: string, cordoned: boolean, options: OnBehalf): Promise<void>;
-}
-
-/** The node on which a move has started a new copy. */
-export interface Target {
-  id: string;
-  name: string;
-  /** Whether the node has taken over the workload's volumes. The old copy has then stopped for good. */
-  tookVolumes: boolean;
-}
-
-/** Options of a move. */
-export interface MoveOptions extends OnBehalf {
-  signal: AbortSignal;
-  /** Time that a workload without a health check must run on the new node, milliseconds; {@linkcode MIN_UPTIME_MS} by default. */
-  minUptimeMs?: number;
-  /** Called if the move is canceled while its new copy is not healthy yet. Reports whether that copy stays; by default it does not. */
-  keepsNewCopy?: () => boolean;
-}
-
-/** Options for watching the new copy on the node `nodeId`. */
-export interface WatchOptions {
-  nodeId: string;
-  minUptimeMs: number;
-  signal: AbortSignal;
-}
-
-/** Options of {@linkcode MoverParts.place}. */
-export interface PlaceMoved extends MoveOptions {
-  workload: Movable;
-  /** Id of the target node; undefined if any node is allowed. */
-  to: string | undefined;
-  onTry: (nodeName: string) => void;
-  onPull?: CreateOptions["onPull"];
-}
-
-/** Interval at which a drain retries to claim a workload that is already being moved, milliseconds. */
-const MOVED_POLL_MS = 250;
+import { type Claim, patiently } from "./claims.ts";
+import { GroupMove } from "./group_move.ts";
+import type { Movable, MoveOptions, MoverParts, Target } from "./move_parts.ts";
+import { type MoveStep, refusal, withCopySteps } from "./move_steps.ts";
 
 /** Maximum number of moves of a drain that copy data or start a container at the same time. */
 export const MOVES_AT_ONCE = 4;
@@ -112,7 +14,7 @@ export const LONGEST_UPTIME_MS = 3_600_000;
 
 /**
  * Moves workloads between live nodes: starts a new copy, waits until it is healthy, switches the routes, and stops the old copy.
- * The workload keeps its id and URL.
+ * The workload keeps its id and URL. Workloads that share volumes move together, see {@linkcode GroupMove}.
  */
 export class Mover {
   readonly #parts: MoverParts;
@@ -124,9 +26,9 @@ export class Mover {
   /** Moves a workload and yields each step. Throws if it cannot be moved; the old copy then keeps running. */
   async *move(idOrName: string, options: MoveOptions & { to: string }): AsyncGenerator<MoveStep> {
     checkUptime(options);
-    const { id } = this.#parts.find(idOrName);
+    const { id, groupKey } = this.#parts.find(idOrName);
     const to = options.to === "" ? undefined : this.#parts.node(options.to);
-    const claim = await this.#parts.claim(id, movingTo(to?.name));
+    const claim = await this.#parts.claim(groupKey, movingTo(to?.name));
     if (claim.kind === "held") {
       throw refusal(id, "precondition", `${claim.holder} already`);
     }
@@ -157,13 +59,19 @@ export class Mover {
       const request = await this.#parts.request(workload, { signal, by });
       const onTry = (name: string) => to?.name === name || claim.describe(movingTo(name));
       const placing = { workload, to: to?.id, onTry, minUptimeMs, signal, by };
-      let node!: Target;
-      for await (
-        const event of streamProgress((report) => this.#parts.place(request, { ...placing, ...report }))
-      ) {
-        if (event.case === "result") node = event.value;
-        if (event.case === "pull" && event.value.status === "copying") yield copying(id, event.value);
+      const members = this.#parts.members(workload, request);
+      if (members.length > 1) {
+        const move = new GroupMove(this.#parts, { ...placing, members });
+        try {
+          return yield* move.run();
+        } finally {
+          changed = move.nodeId;
+        }
       }
+      const node = yield* withCopySteps(
+        id,
+        (report) => this.#parts.place(request, { ...placing, ...report }),
+      );
       changed = node.id;
       if (node.tookVolumes) yield { id, step: "started", node: node.name };
       else yield* this.#awaitHealth(workload, node, options);
@@ -244,13 +152,14 @@ export class Mover {
     options: MoveOptions & { only?: ReadonlySet<string> },
   ): AsyncGenerator<MoveStep> {
     const found = new Set<string>();
-    const waiting: Movable[] = [];
+    // The workloads of a group move as one.
+    const waiting: Movable[][] = [];
     const look = () => {
       const others = this.#parts.on(nodeId).filter(({ id }) =>
         !found.has(id) && (options.only?.has(id) ?? true)
       );
       for (const { id } of others) found.add(id);
-      waiting.push(...others);
+      waiting.push(...Map.groupBy(others, ({ groupKey }) => groupKey).values());
     };
     look();
     const running = new Map<AsyncGenerator<MoveStep>, Promise<NextStep>>();
@@ -263,7 +172,7 @@ export class Mover {
       while (waiting.length > 0 || running.size > 0) {
         options.signal.throwIfAborted();
         while (placing.size < MOVES_AT_ONCE && waiting.length > 0) {
-          const move = this.#moveOff(nodeId, waiting.shift()!.id, options);
+          const move = this.#moveOff(nodeId, waiting.shift()!, options);
           placing.add(move);
           advance(move);
         }
@@ -285,25 +194,20 @@ export class Mover {
   }
 
   /**
-   * Moves one workload away from a drained node. First waits for the end of any concurrent move of the workload. Never throws: a
-   * failure is yielded as a "failed" step.
+   * Moves one workload, or those of one group, away from a drained node. First waits for the end of any concurrent move of them.
+   * Never throws: a failure is yielded as "failed" steps.
    */
-  async *#moveOff(nodeId: string, id: string, options: MoveOptions): AsyncGenerator<MoveStep> {
+  async *#moveOff(nodeId: string, group: readonly Movable[], options: MoveOptions): AsyncGenerator<MoveStep> {
+    // A workload that was stopped in the meantime needs no move.
+    const left = () => group.filter(({ id }) => !this.#parts.isStopped(id));
     try {
-      const claim = await this.#claimPatiently(id, options.signal);
-      yield* this.#claimed(claim, id, { ...options, from: nodeId });
+      const claim = await patiently(
+        () => this.#parts.claim(group[0].groupKey, movingTo(undefined)),
+        options.signal,
+      );
+      yield* this.#claimed(claim, (left().at(0) ?? group[0]).id, { ...options, from: nodeId });
     } catch (error) {
-      // A workload that was stopped in the meantime needs no move.
-      if (!this.#parts.isStopped(id)) yield { id, step: "failed", detail: reasonOf(error) };
-    }
-  }
-
-  async #claimPatiently(id: string, signal: AbortSignal): Promise<Claim> {
-    for (;;) {
-      const claim = await this.#parts.claim(id, movingTo(undefined));
-      if (claim.kind === "granted") return claim;
-      await new Promise((resolve) => setTimeout(resolve, MOVED_POLL_MS));
-      signal.throwIfAborted();
+      for (const { id } of left()) yield { id, step: "failed", detail: reasonOf(error) };
     }
   }
 }
@@ -320,21 +224,6 @@ function checkUptime({ minUptimeMs = 0 }: MoveOptions): void {
   if (minUptimeMs <= LONGEST_UPTIME_MS) return;
   const reason = `a minimum uptime of ${minUptimeMs} ms is more than ${LONGEST_UPTIME_MS} ms`;
   throw new RuntimeError("invalid", `Cannot move workloads: ${reason}`);
-}
-
-function refusal(id: string, code: RuntimeErrorCode, reason: string, options?: ErrorOptions): RuntimeError {
-  return new RuntimeError(code, `Cannot move workload "${id}": ${reason}`, options);
-}
-
-function copying(id: string, { digest, bytes, totalBytes, bytesPerSecond }: PullProgress): MoveStep {
-  return {
-    id,
-    step: "copying",
-    detail: digest,
-    bytes: BigInt(bytes),
-    totalBytes: BigInt(totalBytes),
-    bytesPerSecond: BigInt(Math.round(bytesPerSecond)),
-  };
 }
 
 function movingTo(nodeName: string | undefined): string {

@@ -2,14 +2,8 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
-import {
-  LONGEST_UPTIME_MS,
-  type Movable,
-  type MoveOptions,
-  Mover,
-  type MoverParts,
-  MOVES_AT_ONCE,
-} from "./mover.ts";
+import type { Movable, MoveOptions, MoverParts } from "./move_parts.ts";
+import { LONGEST_UPTIME_MS, Mover, MOVES_AT_ONCE } from "./mover.ts";
 
 const { signal } = new AbortController();
 
@@ -20,6 +14,7 @@ const WEB: Movable = {
   generation: 3,
   createdAtMs: 0,
   restarts: 0,
+  groupKey: "web",
 };
 
 /** Creates a mover for a workload on node `a`, and records its steps. */
@@ -29,6 +24,9 @@ function scene(node: MoverParts["node"], parts: Partial<MoverParts> = {}) {
     claim: () => Promise.resolve({ kind: "granted", describe() {}, release: () => Promise.resolve() }),
     isStopped: () => false,
     find: () => WEB,
+    members: () => [],
+    follow: () => Promise.resolve(),
+    groupIllness: () => Promise.resolve(undefined),
     node,
     generation: () => WEB.generation,
     on: () => [WEB],
@@ -145,8 +143,8 @@ Deno.test("a drain reports a workload whose image no other node gets, but not a 
 Deno.test("a drain also moves workloads that started on the node at the same time", async () => {
   const present = ["web"];
   const { drain } = scene(() => ({ id: "a", name: "name-a" }), {
-    on: () => present.map((id) => ({ ...WEB, id })),
-    find: (id) => ({ ...WEB, id }),
+    on: () => present.map((id) => ({ ...WEB, id, groupKey: id })),
+    find: (id) => ({ ...WEB, id, groupKey: id }),
     place: () => Promise.resolve({ id: "b", name: "name-b", tookVolumes: false }),
     evict({ id }) {
       present.splice(present.indexOf(id), 1, ...id === "web" ? ["late"] : []);
@@ -160,8 +158,8 @@ Deno.test("a drain also moves workloads that started on the node at the same tim
 Deno.test("a drain reports each step of concurrent moves when it happens", async () => {
   const placed = Promise.withResolvers<void>();
   const { drainLive } = scene(() => ({ id: "a", name: "name-a" }), {
-    on: () => ["web", "db"].map((id) => ({ ...WEB, id })),
-    find: (id) => ({ ...WEB, id }),
+    on: () => ["web", "db"].map((id) => ({ ...WEB, id, groupKey: id })),
+    find: (id) => ({ ...WEB, id, groupKey: id }),
     async place(_request, { onPull }) {
       onPull?.({ digest: "data", status: "copying", bytes: 1, totalBytes: 2, bytesPerSecond: 1 });
       await placed.promise;
@@ -182,8 +180,8 @@ Deno.test("a drain starts further workloads while it waits for the health of oth
   const ids = Array.from({ length: 2 * MOVES_AT_ONCE }, (_, i) => `web${i}`);
   const healthy = Promise.withResolvers<undefined>();
   const { drainLive } = scene(() => ({ id: "a", name: "name-a" }), {
-    on: () => ids.map((id) => ({ ...WEB, id })),
-    find: (id) => ({ ...WEB, id }),
+    on: () => ids.map((id) => ({ ...WEB, id, groupKey: id })),
+    find: (id) => ({ ...WEB, id, groupKey: id }),
     illness: () => healthy.promise,
   });
   const counts = { placing: 0, started: 0, stopping: 0, moved: 0 };

@@ -26,6 +26,7 @@ import type { Records } from "../records/records.ts";
 import { requiredRecords } from "../secrets/requested_secrets.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { pinnedFolders } from "../workloads/folders.ts";
+import type { ServiceGroups } from "../workloads/groups.ts";
 import { invalid } from "../workloads/invalid.ts";
 import { parseSpawn } from "../workloads/parse_spawn.ts";
 import { placementCandidates } from "./candidates.ts";
@@ -33,6 +34,7 @@ import type { Claim } from "./claims.ts";
 import type { ClusterPolicies } from "./cluster_policies.ts";
 import { chooseByFolders } from "./folder_choice.ts";
 import type { FolderRecords } from "./folder_records.ts";
+import { GroupRoom, plannedCompanions } from "./group_room.ts";
 import type { LocalNode, LocalStart } from "./local_node.ts";
 import type { PlacementCandidate } from "./offer_ranking.ts";
 import { OriginalNodes } from "./original_nodes.ts";
@@ -65,7 +67,8 @@ export interface PlacerParts {
   records: Pick<Records, "get">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   spreading: Pick<Spreading, "begin">;
-  volumes: Pick<VolumeNodes, "withData">;
+  volumes: Pick<VolumeNodes, "withData" | "afterFailure">;
+  apps: ServiceGroups;
   folders: Pick<FolderRecords, "uses" | "claim" | "add">;
   /** Records in a node's reputation whether the node started the workload that it had offered to run. */
   beacon: Pick<NodeBeacon, "note">;
@@ -85,6 +88,8 @@ export interface PlaceOptions extends LocalStart, OnBehalf {
   standbyOn?: string;
   /** Called with the id of each node before the node receives the request to start the workload. */
   onTry?: (nodeId: string) => void;
+  /** In a move: requests of the `companions`. The node must have room for them too. */
+  companionRequests?: readonly VmSpawnRequest[];
 }
 
 /** Result of a placement: the selected node, and the response for the client. */
@@ -150,7 +155,7 @@ export class Placer {
   /** Selects a node for the workload, but does not start the workload. */
   async choose(
     request: VmSpawnRequest,
-    options: { signal?: AbortSignal; exclude?: ReadonlySet<string> } = {},
+    options: Pick<RoundOptions, "signal" | "exclude" | "to" | "isFollowing"> = {},
   ): Promise<Placed> {
     const { nodes, reason } = await this.#candidates(request, options);
     const round = await this.#round(request, { ...options, nodes });
@@ -175,8 +180,16 @@ export class Placer {
     using spread = folderClaim === undefined ? this.#parts.spreading.begin(request, options.id) : undefined;
     const { nodes, reason } = await this.#candidates(request, options);
     const round = await this.#round(request, { ...options, nodes, spread, isSure: true });
+    const { companionRequests, to, signal } = options;
+    const hasChoice = nodes.length > 1 && to === undefined;
+    const room = new GroupRoom(round, {
+      companions: companionRequests ?? (hasChoice ? plannedCompanions(request, this.#parts.apps) : []),
+      isRequired: companionRequests !== undefined,
+      offer: async (each, to) => (await this.choose(each, { to, isFollowing: true, signal })).response.offer,
+      signal,
+    });
     try {
-      return await this.#tryNodes(round, { ...options, folderClaim });
+      return await this.#tryNodes(round, { ...options, room, folderClaim });
     } catch (error) {
       options.signal?.throwIfAborted();
       throw withReason(error, reason);
@@ -185,11 +198,11 @@ export class Placer {
 
   async #tryNodes(
     round: Round,
-    { folderClaim, ...options }: PlaceOptions & { folderClaim?: AsyncDisposable },
+    { room, folderClaim, ...options }: PlaceOptions & { room: GroupRoom; folderClaim?: AsyncDisposable },
   ): Promise<Placed> {
     const { request } = round;
     for (;;) {
-      const nodeId = await round.next();
+      const nodeId = await room.next();
       options.onTry?.(nodeId);
       const use = folderClaim === undefined
         ? undefined
@@ -228,8 +241,11 @@ export class Placer {
   ): Promise<{ nodes: readonly PlacementCandidate[]; reason?: string }> {
     const { core, volumes, folders } = this.#parts;
     const others = placementCandidates(core, request).filter(({ id }) => !options.exclude?.has(id));
-    const isElsewhere = (options.dataFrom ?? options.lostNodeId) !== undefined;
-    const all = isElsewhere ? others : volumes.withData(request, others);
+    const all = options.isFollowing || options.dataFrom !== undefined
+      ? others
+      : options.lostNodeId !== undefined
+      ? volumes.afterFailure(request, others)
+      : volumes.withData(request, others);
     if (pinnedFolders(request).length === 0) return { nodes: all };
     const choice = chooseByFolders(request, { uses: folders.uses(), candidates: all, to: options.to });
     const { allowed, preferred, reason } = choice;
@@ -253,7 +269,10 @@ export class Placer {
     return new Round(this.#parts, judged, { ...options, candidates, isAlone });
   }
 
-  /** Starts a workload on the node from which a failed move has taken it, even if that node is cordoned. */
+  /**
+   * Starts a workload on a node even if that is cordoned: the one from which a failed move has taken it, or the one to which its
+   * volumes have moved with its group.
+   */
   async putBack(request: VmSpawnRequest, options: PlaceOptions & { to: string }): Promise<void> {
     await this.#start(options.to, request, { ...options, isReturning: true });
   }
@@ -331,6 +350,7 @@ function placeRequest(
     minUptimeMs: options.minUptimeMs,
     returning: options.isReturning,
     siblings: options.siblings,
+    companions: [...options.companions ?? []],
   });
 }
 

@@ -39,6 +39,8 @@ export interface RoundOptions {
   standbyOn?: string;
   dataFrom?: string;
   lostNodeId?: string;
+  /** Whether the offers are for a workload that will follow another one of its group, which brings the volumes. */
+  isFollowing?: boolean;
   isSure?: boolean;
   spread?: Spread;
   /** Id of the workload; absent if it will not be started. */
@@ -85,7 +87,7 @@ export class Round {
     this.#parts = parts;
     this.#spread = options.spread;
     this.#judged = judged;
-    const isElsewhere = (options.dataFrom ?? options.lostNodeId) !== undefined;
+    const isElsewhere = options.isFollowing || (options.dataFrom ?? options.lostNodeId) !== undefined;
     const checked = isElsewhere ? withoutVolumes(request) : request;
     const question = options.id === undefined ? checked : { ...checked, workloadId: options.id };
     this.#question = to === undefined ? question : { ...question, node: to };

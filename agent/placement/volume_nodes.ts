@@ -1,6 +1,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
+import { isOfGroup, type ServiceGroups } from "../workloads/groups.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import { dataIsOn } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
@@ -9,6 +10,7 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 export interface VolumeNodesParts {
   volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot" | "registers">;
   view: Pick<ClusterView, "nodeName" | "withVolume">;
+  apps: ServiceGroups;
 }
 
 /** Restricts placement to the nodes that have the data of a workload's volumes. */
@@ -20,38 +22,73 @@ export class VolumeNodes {
   }
 
   /**
-   * Returns the candidate that has the data of a workload's volumes, or all candidates if the volumes are new. If no candidate has
-   * the data, or several have it, throws `precondition` with the location of the data.
+   * Returns the candidate that has the data of a workload's volumes or, if these are new, the data of its group; all candidates if
+   * there is none. If no candidate has the data, or several have it, throws `precondition` with the location of the data.
    */
   withData<N extends { id: string; name: string }>(
     request: VmSpawnRequest,
     candidates: readonly N[],
   ): readonly N[] {
-    const { volumeRecords, view } = this.#parts;
     const wanted = candidates.filter(({ id, name }) => ["", id, name].includes(request.node));
     let left = wanted;
-    const ofSlot = request.replica === undefined ? [] : volumeRecords.ofSlot(request.replica.slotId);
-    for (const volume of new Set([...requestedVolumes(request), ...ofSlot.map(({ name }) => name)])) {
-      const recorded = volumeRecords.holders(volume);
-      // The record of a new volume may arrive later than the state of the workload that uses it.
-      const listed = recorded.length === 0 ? view.withVolume(volume) : undefined;
-      // The workload of a lost node is still listed after its volume was given up.
-      const user = listed?.isLive === false && volumeRecords.registers(volume).length > 0
-        ? undefined
-        : listed;
-      const holders = (user === undefined ? recorded : [user]).map((holder) => ({
-        ...holder,
-        nodeName: nameOf(view, holder),
-      }));
+    for (const volume of this.#own(request)) {
+      const holders = this.#holders(volume);
       if (holders.length === 0) continue;
-      left = left.filter(({ id }) => holders.some(({ nodeId }) => nodeId === id));
+      left = having(left, holders);
       if (left.length === 0) throw refusal(`Cannot use volume "${volume}" on another node`, holders);
       if (left.length > 1) {
         throw refusal(`Cannot choose a node for volume "${volume}" without --node`, holders);
       }
     }
-    return left === wanted ? candidates : left;
+    if (left !== wanted) return left;
+    const others = this.#ofGroup(request);
+    if (others.length === 0) return candidates;
+    left = having(wanted, others.flatMap((volume) => this.#holders(volume)));
+    if (left.length > 0) return left;
+    throw refusal(`Cannot start apart from volume "${others[0]}" of its group`, this.#holders(others[0]));
   }
+
+  /** Returns the candidate to which the volumes of a failed node's workload have gone with its group; all if there is none. */
+  afterFailure<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): readonly N[] {
+    const left = having(
+      candidates,
+      this.#own(request).flatMap((name) => this.#parts.volumeRecords.holders(name)),
+    );
+    return left.length > 0 ? left : candidates;
+  }
+
+  #own(request: VmSpawnRequest): string[] {
+    const ofSlot = request.replica === undefined
+      ? []
+      : this.#parts.volumeRecords.ofSlot(request.replica.slotId);
+    return [...new Set([...requestedVolumes(request), ...ofSlot.map(({ name }) => name)])];
+  }
+
+  /** Returns the existing volumes of a replica's group. */
+  #ofGroup({ replica }: VmSpawnRequest): string[] {
+    const { apps, volumeRecords } = this.#parts;
+    const group = replica && apps.groupOf(replica);
+    if (group === undefined || group.volumes.length === 0) return [];
+    const recorded = volumeRecords.holders().map(({ name }) => name).filter((name) => isOfGroup(name, group));
+    return [...new Set([...group.volumes.filter((name) => this.#holders(name).length > 0), ...recorded])];
+  }
+
+  #holders(volume: string): { nodeId: string; nodeName: string }[] {
+    const { volumeRecords, view } = this.#parts;
+    const recorded = volumeRecords.holders(volume);
+    // The record of a new volume may arrive later than the state of the workload that uses it.
+    const listed = recorded.length === 0 ? view.withVolume(volume) : undefined;
+    // The workload of a lost node is still listed after its volume was given up.
+    const user = listed?.isLive === false && volumeRecords.registers(volume).length > 0 ? undefined : listed;
+    return (user === undefined ? recorded : [user]).map((holder) => ({
+      ...holder,
+      nodeName: nameOf(view, holder),
+    }));
+  }
+}
+
+function having<N extends { id: string }>(nodes: readonly N[], holders: readonly { nodeId: string }[]): N[] {
+  return nodes.filter(({ id }) => holders.some(({ nodeId }) => nodeId === id));
 }
 
 /** Returns the current name of a volume's node or, if it is unknown, the name recorded at the volume's creation. */

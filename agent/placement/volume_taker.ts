@@ -69,6 +69,15 @@ export interface TakeOptions extends CreateOptions {
   generation: number;
   /** Id of the node that has the volumes. */
   from: string;
+  /** The other workloads of its group. They stop with it, and their volumes and images are fetched too. */
+  companions?: readonly Companion[];
+}
+
+/** A workload that moves with another one. */
+export interface Companion {
+  id: string;
+  imageRef: string;
+  imageDigest: string;
 }
 
 /**
@@ -80,6 +89,8 @@ export interface TakenWorkload extends AsyncDisposable {
   generation: number;
   /** Aborts when the lease is lost. The source node may then restart the workload. */
   signal: AbortSignal;
+  /** Names of all volumes that were transferred. */
+  volumes: readonly string[];
 }
 
 /**
@@ -88,7 +99,7 @@ export interface TakenWorkload extends AsyncDisposable {
  */
 export class VolumeTaker {
   readonly #parts: VolumeTakerParts;
-  /** Ids of workloads whose volumes are being copied. */
+  /** Names of the volumes that are being copied. */
   readonly #taking = new Set<string>();
 
   constructor(parts: VolumeTakerParts) {
@@ -101,22 +112,24 @@ export class VolumeTaker {
     const source = this.#parts.network.client(TransferService, from);
     const { volumes } = await this.#describe(source, request, options);
     if (volumes.length === 0) return undefined;
-    if (this.#taking.has(id)) throw refusal(id, "its volumes are being copied to this node already");
-    this.#taking.add(id);
+    if (volumes.some(({ name }) => this.#taking.has(name))) {
+      throw refusal(id, "its volumes are being copied to this node already");
+    }
+    for (const { name } of volumes) this.#taking.add(name);
     try {
       return await this.#take(request, { ...options, source, volumes });
     } finally {
-      this.#taking.delete(id);
+      for (const { name } of volumes) this.#taking.delete(name);
     }
   }
 
   async #describe(
     source: Client<typeof TransferService>,
     request: VmSpawnRequest,
-    { id, signal }: TakeOptions,
+    { id, companions, signal }: TakeOptions,
   ): Promise<{ volumes: TransferredVolume[] }> {
     try {
-      return await source.describe({ id }, { signal, timeoutMs: 0 });
+      return await source.describe({ id, companionIds: idsOf(companions) }, { signal, timeoutMs: 0 });
     } catch (error) {
       // Agents of earlier versions do not support this call. They move only workloads without named volumes, and do not transfer
       // anonymous volumes.
@@ -137,8 +150,9 @@ export class VolumeTaker {
     if (request.backup !== undefined) await restic.require();
     await check();
     await own.requireRoom(volumes.map(({ name, sizeBytes }) => ({ name, sizeBytes: Number(sizeBytes) })));
-    const digest = request.imageDigest || undefined;
-    await images.ensure(request.imageRef, { digest, signal, onProgress });
+    for (const { imageRef, imageDigest } of [request, ...options.companions ?? []]) {
+      await images.ensure(imageRef, { digest: imageDigest || undefined, signal, onProgress });
+    }
     // The move continues if no node has room for the backups, because it may be what frees a full disk.
     for (const volume of volumes) await this.#parts.custody.share(volume.id, signal);
     const copiers = await Promise.all(volumes.map((volume) => this.#copier(volume, options)));
@@ -170,12 +184,12 @@ export class VolumeTaker {
   /** Returns a function that runs one copy pass for a volume: it transfers the files that changed since the previous pass. */
   async #copier(
     { name, sizeBytes }: TransferredVolume,
-    { id, from, source, onPull }: TakeOptions & { source: Client<typeof TransferService> },
+    { id, companions, from, source, onPull }: TakeOptions & { source: Client<typeof TransferService> },
   ): Promise<(pass: { isFinal: boolean; signal?: AbortSignal }) => Promise<void>> {
     const { network, volumes: { taken } } = this.#parts;
     const receiver = new FileReceiver(await taken.begin(name), async function* (sinceMs, signal) {
       const progress = new CopyProgress({ name, totalBytes: Number(sizeBytes), report: onPull });
-      const request = { id, volume: name, sinceMs: BigInt(sinceMs) };
+      const request = { id, companionIds: idsOf(companions), volume: name, sinceMs: BigInt(sinceMs) };
       for await (const { startedAtMs, ...ticket } of source.read(request, { signal, timeoutMs: 0 })) {
         using stream = await network.streams.open(from, ticket, signal);
         const data = async function* () {
@@ -200,6 +214,7 @@ export class VolumeTaker {
 }
 
 interface HoldOptions extends TakeOptions {
+  volumes: readonly TransferredVolume[];
   identity: VolumeTakerParts["identity"];
   /** Called at disposal, after the lease has ended. */
   onEnd(): Promise<void>;
@@ -223,16 +238,21 @@ class SourceHold implements TakenWorkload {
     this.#scope = new AbortScope([options.signal, this.#lost.signal]);
   }
 
+  get volumes(): string[] {
+    return this.#options.volumes.map(({ name }) => name);
+  }
+
   get signal(): AbortSignal {
     return this.#scope.signal;
   }
 
   async begin(): Promise<void> {
-    const { id, generation, from, identity } = this.#options;
+    const { id, companions, generation, from, identity } = this.#options;
     const { signal } = this;
     const command = { call: "TransferService/Hold", id, generation, to: from } as const;
     const headers = signCommand(identity, command, Date.now());
-    const held = await this.#source.hold(this.#lease(LEASE_MS), {
+    const group = { companionIds: idsOf(companions), volumes: this.volumes };
+    const held = await this.#source.hold({ ...this.#lease(LEASE_MS), ...group }, {
       signal,
       timeoutMs: HOLD_TIMEOUT_MS,
       headers,
@@ -274,6 +294,10 @@ class SourceHold implements TakenWorkload {
 /** Returns a request without volumes and backups, for the dry run on a node that does not have the volumes yet. */
 export function withoutVolumes(request: VmSpawnRequest): VmSpawnRequest {
   return { ...request, mounts: request.mounts.filter(({ type }) => type !== "volume"), backup: undefined };
+}
+
+function idsOf(companions: readonly Companion[] = []): string[] {
+  return companions.map(({ id }) => id);
 }
 
 function refusal(id: string, reason: string): RuntimeError {

@@ -23,6 +23,8 @@ const TICK_MS = 500;
 export interface VolumeUser {
   id: string;
   volumes: readonly string[];
+  /** Reports whether a volume belongs to its group, even if no workload mounts it; absent if the group has only `volumes`. */
+  isOfGroup?: (name: string) => boolean;
   /** Whether another node restores its volumes if this one fails. */
   mayFailOver: boolean;
   /** Whether it has a process. */
@@ -152,16 +154,14 @@ export class Leases implements AsyncDisposable {
     while (!signal.aborted) {
       let isRenewed = false;
       try {
-        const used = new Set(users().flatMap(({ volumes }) => volumes));
-        for (const name of this.#tenancies.keys()) if (!used.has(name)) this.#tenancies.delete(name);
+        const isUsed = usedBy(users());
+        for (const name of this.#tenancies.keys()) if (!isUsed(name)) this.#tenancies.delete(name);
         const all = [...this.#tenancies.values()];
         isRenewed = await this.#renewAll(all.filter(({ isLeased }) => isLeased));
         await this.#setFence();
-        const failing = new Set(
-          users().filter(({ mayFailOver }) => mayFailOver).flatMap(({ volumes }) => volumes),
-        );
+        const mayFailOver = usedBy(users().filter(({ mayFailOver }) => mayFailOver));
         const changed = all.filter((tenancy) =>
-          this.#wantedMs(tenancy, failing.has(tenancy.name)) !== undefined
+          this.#wantedMs(tenancy, mayFailOver(tenancy.name)) !== undefined
         );
         for (const tenancy of changed) if (!this.#lock.isBusy(tenancy.name)) void this.#adjust(tenancy);
       } catch (error) {
@@ -308,7 +308,9 @@ export class Leases implements AsyncDisposable {
   }
 
   #mayFailOver(name: string): boolean {
-    return this.#parts.users().some(({ volumes, mayFailOver }) => mayFailOver && volumes.includes(name));
+    return this.#parts.users().some(({ volumes, isOfGroup, mayFailOver }) =>
+      mayFailOver && (volumes.includes(name) || isOfGroup?.(name))
+    );
   }
 
   #valueOf({ copy }: Pick<Tenancy, "copy">): Register | undefined {
@@ -318,4 +320,11 @@ export class Leases implements AsyncDisposable {
   #holds({ copy }: Tenancy, value: Register | undefined): boolean {
     return value?.holder === this.#parts.nodeId && value.copyId === copy.id && value.priorLeaseMs === 0;
   }
+}
+
+/** Returns a function that reports whether a volume belongs to one of these workloads, or to its group. */
+function usedBy(users: readonly VolumeUser[]): (name: string) => boolean {
+  const mounted = new Set(users.flatMap(({ volumes }) => volumes));
+  const groups = users.flatMap(({ isOfGroup }) => isOfGroup ?? []);
+  return (name) => mounted.has(name) || groups.some((isOfGroup) => isOfGroup(name));
 }

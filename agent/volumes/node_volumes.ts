@@ -143,6 +143,7 @@ export class NodeVolumes implements AsyncDisposable {
         if (found?.takenFrom === undefined) starts.push(await this.#require(name, signal));
         else await this.#leases.forget(name);
       }
+      for (const name of await this.#restOfGroup(mounts)) starts.push(await this.#require(name, signal));
       return { mounts: await this.resolve(mounts), undo };
     } catch (error) {
       await undo();
@@ -151,11 +152,13 @@ export class NodeVolumes implements AsyncDisposable {
   }
 
   /**
-   * Resolves once a process may start with these mounts: this node holds the newest epoch of each volume, and its lease if it needs one. Waits until the node has
-   * joined its cluster. Throws `unavailable` with the reason if it may not start.
+   * Resolves once a process may start with these mounts: this node holds the newest epoch of each volume of their group, and its
+   * lease if it needs one. Waits until the node has joined its cluster.
+   * Throws `unavailable` with the reason if it may not start.
    */
   async requireCurrent(mounts: readonly ContainerMount[], signal?: AbortSignal): Promise<void> {
     for (const name of namesIn(mounts)) await this.#require(name, signal);
+    for (const name of await this.#restOfGroup(mounts)) await this.#require(name, signal);
   }
 
   /** Returns a message for each of these volumes that went back to a backup, until an operator acknowledges that. */
@@ -311,6 +314,23 @@ export class NodeVolumes implements AsyncDisposable {
     throw new RuntimeError(
       "exhausted",
       `Cannot ${action}: ${needed} MiB are needed, ${free} MiB are free`,
+    );
+  }
+
+  /** Returns the other volumes that this node holds of the group with these mounts. They need leases too, and may be left released. */
+  async #restOfGroup(mounts: readonly ContainerMount[]): Promise<string[]> {
+    const { store, users, nodeId } = this.#parts;
+    const own = namesIn(mounts);
+    const member = own.size > 0
+      ? users().find(({ volumes, isOfGroup }) => isOfGroup && volumes.some((name) => own.has(name)))
+      : undefined;
+    if (member === undefined) return [];
+    const others = this.#copies.cluster.registers.records.holders().filter(({ name, ...holder }) =>
+      holder.nodeId === nodeId && !own.has(name) && member.isOfGroup!(name)
+    );
+    const stored = await Promise.all(others.map(({ name }) => store.get(name)));
+    return stored.flatMap((volume) =>
+      volume !== undefined && volume.takenFrom === undefined ? volume.name : []
     );
   }
 

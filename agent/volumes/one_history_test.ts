@@ -89,7 +89,7 @@ Deno.test("a failover whose workload does not start gives the volume back", asyn
   const backup = backupFor(at.n2);
   await at.n2.volumes.restores.failOver([backup], () => {});
   await (await at.n2.volumes.acquire(PG)).undo();
-  await at.n2.volumes.restores.giveBack(backup.register, () => false);
+  await at.n2.volumes.restores.giveBack([backup.register], () => false);
   assert.deepEqual(await at.n2.store.list(), []);
   const n1 = await at.start("n1");
   await n1.volumes.requireCurrent(PG);
@@ -103,7 +103,7 @@ Deno.test("a restored copy that any workload has used is not given back", async 
   await at.n2.volumes.restores.failOver([backup], () => {});
   await at.n2.volumes.acquire(PG);
   await (await at.n2.volumes.acquire(PG)).undo();
-  await at.n2.volumes.restores.giveBack(backup.register, () => false);
+  await at.n2.volumes.restores.giveBack([backup.register], () => false);
   assert.deepEqual([await textsOn(at.n2), registerOn(at.n2).holder], ["pg=backup", "n2"]);
 });
 

@@ -1,6 +1,7 @@
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { StoredVolume, VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import { failOver, nextCopy, takeOver } from "./core/epochs.ts";
+import type { Update } from "./core/proposer.ts";
 import type { Register } from "./core/register.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
@@ -44,7 +45,7 @@ export class Restores {
   }
 
   /**
-   * Takes volumes from their failed holder. All are copied first; then `requireLost` can still refuse, and nothing has changed. Throws
+   * Takes volumes from their failed holder, all or none. All are copied first; then `requireLost` can still refuse, and nothing has changed. Throws
    * `unavailable` without a majority of the voters, and `precondition` if another node was faster.
    */
   async failOver(restores: readonly Restore[], requireLost: () => void): Promise<void> {
@@ -52,7 +53,7 @@ export class Restores {
     await this.#restore(restores, {
       check: requireLost,
       step: failOver,
-      change: registers.change.bind(registers),
+      change: (changes) => registers.changeAll(changes),
     });
   }
 
@@ -62,7 +63,11 @@ export class Restores {
     const check = () => requireUnused(restore.register.name);
     await check();
     // Nobody replaces the voters of a removed volume, so they may be gone.
-    await this.#restore([restore], { check, step: takeOver, change: registers.force.bind(registers) });
+    await this.#restore([restore], {
+      check,
+      step: takeOver,
+      change: ([{ known, update }]) => registers.force(known, update),
+    });
   }
 
   /**
@@ -79,25 +84,32 @@ export class Restores {
   }
 
   /**
-   * Undoes a failover whose workload has not started: the volume goes back to the holder of `before`, whose data is newer if it
-   * returns. The restored copy is deleted, or set aside if `isUsed` reports that a workload waits for it. Does nothing if any process
-   * has started with the copy, because that may have confirmed writes.
+   * Undoes a failover whose workload has not started: all its volumes go back to their holders in `befores`, whose data is newer if they
+   * return. The restored copies are deleted, or set aside if `isUsed` reports that a workload waits for them. Does nothing if any
+   * process has started with one of the copies, because that may have confirmed writes.
    */
-  async giveBack(before: Register, isUsed: () => boolean): Promise<void> {
-    const { copies } = this.#parts;
+  async giveBack(befores: readonly Register[], isUsed: () => boolean): Promise<void> {
+    const { store, copies } = this.#parts;
     const { registers } = copies.cluster;
-    const { name, holder, holderName, copyId, restoredAtMs } = before;
-    const taken = { generation: before.generation, epoch: before.epoch + 1 };
-    const starts = this.#starts.get(name);
-    if (starts?.count !== 0) return;
-    starts.isReturning = true;
-    await copies.lock.run(name, async () => {
-      // If the step stays undecided, it must not take effect after the copy was used.
-      await this.#parts.store.mark(name, "released", true);
-      const step = takeOver(taken, { holder, holderName, copyId, restoredAtMs });
-      const after = await registers.change(registers.records.get(before.id)!, step);
-      if (after.copyId === copyId && !isUsed()) await copies.discard(name);
-    }).finally(() => this.#starts.get(name) === starts && this.#starts.delete(name));
+    const names = befores.map(({ name }) => name);
+    const starts = names.map((name) => this.#starts.get(name));
+    if (starts.some((each) => each?.count !== 0)) return;
+    for (const each of starts) each!.isReturning = true;
+    await copies.lockAll(names, async () => {
+      // If the step stays undecided, it must not take effect after a copy was used.
+      for (const name of names) await store.mark(name, "released", true);
+      await registers.changeAll(
+        befores.map(({ id, generation, epoch, holder, holderName, copyId, restoredAtMs }) => ({
+          known: registers.records.get(id)!,
+          update: takeOver({ generation, epoch: epoch + 1 }, { holder, holderName, copyId, restoredAtMs }),
+        })),
+      );
+      for (const { id, name, copyId } of befores) {
+        if (registers.records.get(id)?.copyId === copyId && !isUsed()) await copies.discard(name);
+      }
+    }).finally(() =>
+      names.forEach((name, i) => this.#starts.get(name) === starts[i] && this.#starts.delete(name))
+    );
   }
 
   /** Records that an operator knows that a volume went back in time. */
@@ -117,17 +129,15 @@ export class Restores {
     { check, step, change }: {
       step: typeof takeOver;
       check: () => Promise<void> | void;
-      change: VolumeCopies["cluster"]["registers"]["change"];
+      change: (changes: { known: Register; update: Update }[]) => Promise<unknown>;
     },
   ): Promise<void> {
     const { store, copies, requireFree, nowMs } = this.#parts;
-    // In the same order on all nodes, so that the first volume decides between concurrent failovers.
-    const ordered = restores.toSorted((a, b) => a.register.name < b.register.name ? -1 : 1);
-    const names = ordered.map(({ register }) => register.name);
+    const names = restores.map(({ register }) => register.name);
     for (const name of names) await copies.settle(name);
-    let work = async () => {
+    const work = async () => {
       const volumes: StoredVolume[] = [];
-      for (const { register, content: { sizeBytes = 0, fill, ...description } } of ordered) {
+      for (const { register, content: { sizeBytes = 0, fill, ...description } } of restores) {
         const { name } = register;
         await requireFree(name, sizeBytes);
         const volume = { ...description, name, copy: nextCopy(register, randomId()), createdAtMs: nowMs() };
@@ -136,9 +146,12 @@ export class Restores {
         volumes.push(volume);
       }
       await check();
-      for (const [i, { register, atMs }] of ordered.entries()) {
+      await change(restores.map(({ register, atMs }, i) => ({
+        known: register,
+        update: step(register, { ...copies.holding(volumes[i].copy!), restoredAtMs: atMs }),
+      })));
+      for (const [i, { atMs }] of restores.entries()) {
         const volume = volumes[i];
-        await change(register, step(register, { ...copies.holding(volume.copy!), restoredAtMs: atMs }));
         if (copies.stateOf(volume) !== "current") {
           throw new RuntimeError(
             "precondition",
@@ -149,12 +162,8 @@ export class Restores {
         copies.cluster.note(wentBack({ name: volume.name, restoredAtMs: atMs }));
       }
     };
-    for (const name of names.toReversed()) {
-      const inner = work;
-      work = () => copies.lock.run(name, inner);
-    }
     try {
-      await work();
+      await copies.lockAll(names, work);
     } finally {
       // Deletes the copies that have not become current, as soon as that is certain.
       for (const name of names) copies.settleSoon(name);

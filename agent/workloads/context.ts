@@ -11,6 +11,7 @@ import { AdmissionLedger, type Capacity } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
 import { EventFanout } from "../lib/event_fanout.ts";
 import { KeyedLock } from "../../runtime/keyed_lock.ts";
+import type { ServiceGroup } from "./groups.ts";
 import { HealthChecks } from "./health/health_checks.ts";
 import { encodeState } from "./labels.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "./limits.ts";
@@ -20,6 +21,7 @@ import type { AdmissionPolicies } from "./admission_policies.ts";
 import { planGuests, planRoutes } from "./routes.ts";
 import { type RouteSet, RouteSync } from "./route_sync.ts";
 import { Semaphore } from "../../runtime/semaphore.ts";
+import type { ReplicaSpec } from "./spec.ts";
 import type { TransferPeers } from "./transfer/peers.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
 import type { UrlOptions } from "./routes.ts";
@@ -78,6 +80,8 @@ export interface WorkloadManagerOptions {
   devices?: Pick<NodeDevices, "check">;
   /** Dependencies between the services of applications; absent for none. */
   dependenciesOf?: DependencyLookup;
+  /** Returns the group of a replica; undefined until this node has joined its cluster. */
+  groupOf?: (replica: ReplicaSpec) => ServiceGroup | undefined;
   /** Receives events for the metrics. */
   observe?: (observation: Observation) => void;
   /** Called after changes of this node's workloads. */

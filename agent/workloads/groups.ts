@@ -25,6 +25,12 @@ export interface ServiceGroups {
   groupOf(replica: Pick<Replica, "application" | "service" | "slotId">): ServiceGroup;
 }
 
+/** Returns a text that is the same for all workloads of a group, and for no others. */
+export function groupKey(id: string, replica: Replica | undefined, groups: ServiceGroups): string {
+  const volume = replica && groups.groupOf(replica).volumes.at(0);
+  return volume === undefined ? id : `group/${volume}`;
+}
+
 /** Reports whether a volume belongs to a group. */
 export function isOfGroup(name: string, { volumes, slotIds }: ServiceGroup): boolean {
   return volumes.includes(name) || slotIds.some((id) => name.startsWith(slotPrefix(id)));

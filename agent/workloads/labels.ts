@@ -53,6 +53,8 @@ export interface WorkloadRecord {
   givenTo?: string;
   /** Id of the source node during a move with volumes to this node. The source node owns the workload until the handover. */
   takenFrom?: string;
+  /** With `givenTo` or `takenFrom`: names of the volumes that move with it, which include those of its group. */
+  groupVolumes?: readonly string[];
 }
 
 /** Pins a request to the digest of the container's image, so that all later starts use the same version even if the tag changes. */
@@ -110,7 +112,10 @@ export function encodeState(record: Omit<WorkloadRecord, "request">): Record<str
     asleep: record.isAsleep ? "1" : "",
     "taken-from": record.takenFrom ?? "",
   };
-  return Object.fromEntries(Object.entries(state).map(([key, value]) => [LABEL_PREFIX + key, String(value)]));
+  return {
+    ...Object.fromEntries(Object.entries(state).map(([key, value]) => [LABEL_PREFIX + key, String(value)])),
+    ...(record.groupVolumes !== undefined && groupLabels(record.groupVolumes)),
+  };
 }
 
 /**
@@ -128,8 +133,16 @@ export function stoppingLabels(notice?: string): Record<string, string> {
 export const HELD_LABELS: Readonly<Record<string, string>> = { [`${LABEL_PREFIX}held`]: "1" };
 
 /** Returns the labels for a workload that node `nodeId` has taken over. They also mark the container for removal. */
-export function givenLabels(nodeId: string): Record<string, string> {
-  return { ...stoppingLabels(), [`${LABEL_PREFIX}given-to`]: nodeId };
+export function givenLabels(nodeId: string, groupVolumes: readonly string[]): Record<string, string> {
+  return { ...stoppingLabels(), [`${LABEL_PREFIX}given-to`]: nodeId, ...groupLabels(groupVolumes) };
+}
+
+/** One label for each name, because the size of a label is limited. */
+function groupLabels(names: readonly string[]): Record<string, string> {
+  return {
+    [`${LABEL_PREFIX}group-volumes`]: String(names.length),
+    ...Object.fromEntries(names.map((name, i) => [`${LABEL_PREFIX}group-volume.${i}`, name])),
+  };
 }
 
 /** Labels that mark a workload whose name was removed after a name conflict. They override the name in the stored request. */
@@ -164,6 +177,10 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
     const health = labels[`${LABEL_PREFIX}health`];
     const givenTo = labels[`${LABEL_PREFIX}given-to`] ?? "";
     const takenFrom = labels[`${LABEL_PREFIX}taken-from`] ?? "";
+    const groupVolumes = Array.from(
+      { length: Math.min(count(labels, "group-volumes"), Object.keys(labels).length) },
+      (_, i) => labels[`${LABEL_PREFIX}group-volume.${i}`],
+    );
     return {
       request,
       isComplete: labels[`${LABEL_PREFIX}complete`] === "1",
@@ -183,6 +200,7 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
       ...(labels[`${LABEL_PREFIX}asleep`] === "1" && { isAsleep: true }),
       ...(givenTo !== "" && { givenTo }),
       ...(takenFrom !== "" && { takenFrom }),
+      ...((givenTo || takenFrom) !== "" && groupVolumes.length > 0 && { groupVolumes }),
     };
   } catch (error) {
     return new Error("Cannot read the labels of a workload: the spawn request in them is damaged", {

@@ -9,13 +9,13 @@ import { changeBackups } from "./backup_settings.ts";
 import { Caretaker } from "./caretaker.ts";
 import { DiskWatch } from "./disk_watch.ts";
 import { WorkloadContext, type WorkloadManagerOptions } from "./context.ts";
+import { isOfGroup } from "./groups.ts";
 import { UNNAMED_LABELS } from "./labels.ts";
 import { MAX_GRACE_MS } from "./limits.ts";
 import { volumeNames } from "./mounts.ts";
 import { applyNetworkPolicies } from "./network_policy.ts";
 import { type PauseWork, whilePaused } from "./pause.ts";
 import { parseIdOrName } from "./parse_spawn.ts";
-import { listedName } from "./replica_name.ts";
 import { domainUrl, workloadUrl } from "./routes.ts";
 import { checkNode, dryRun, spawnWorkload, type WorkloadStart } from "./spawner.ts";
 import { interruptWorkload, restartWorkload } from "./manual_restart.ts";
@@ -26,9 +26,9 @@ import type { WorkloadSpec } from "./spec.ts";
 import { Standbys, type StandbyStart } from "./standbys.ts";
 import { type StopOptions, stopWorkload } from "./stopper.ts";
 import { awaitUsers, resumeUsers, suspendUsers } from "./suspension.ts";
-import { giveWorkload, holdWorkload, releaseWorkload, renewHold } from "./transfer/hold.ts";
+import { giveWorkload, type HoldOptions, holdWorkload, releaseHold, renewHold } from "./transfer/hold.ts";
 import type { Successor } from "./transfer/successor.ts";
-import { volumesOf } from "./transfer/moved_volumes.ts";
+import { usersOfAny, volumesOf } from "./transfer/moved_volumes.ts";
 import type { Workload, WorkloadBackup, WorkloadEvent } from "./workload.ts";
 
 /** A volume of this node. */
@@ -126,11 +126,6 @@ export class WorkloadManager implements AsyncDisposable {
     return stopWorkload(this.#context, this.get(idOrName), options);
   }
 
-  /** Returns the names of the other workloads that share a volume with this one. */
-  sharingWith({ id }: Pick<Workload, "id">): string[] {
-    return this.#context.ledger.sharing(id).map((other) => listedName(this.get(other).spec) ?? other);
-  }
-
   /**
    * Runs `work` while one or more workloads and all that share their volumes are paused. `work` receives a signal that aborts after
    * {@linkcode MAX_PAUSE_MS}. `onIdle` is awaited just before the pause. Throws `not-found`.
@@ -197,11 +192,9 @@ export class WorkloadManager implements AsyncDisposable {
     return volumes.map((volume) => ({ ...volume, usedBy: this.#volumeOwner(volume.name) }));
   }
 
-  /** Returns the workloads that have a volume among their mounts and have not ended permanently. */
+  /** Returns the workloads that mount a volume and have not ended permanently, or that move with it. */
   usersOf(name: string): Workload[] {
-    return [...this.#context.workloads.values()].filter(({ spec, record }) =>
-      record.outcome === undefined && volumeNames(spec.mounts).includes(name)
-    );
+    return usersOfAny(this.#context, [name]);
   }
 
   /** Returns the workloads that have volumes and have not ended permanently. */
@@ -210,7 +203,10 @@ export class WorkloadManager implements AsyncDisposable {
       const volumes = volumeNames(spec.mounts);
       if (volumes.length === 0 || record.outcome !== undefined) return [];
       const mayFailOver = (spec.backup?.restoreAfterSeconds ?? 0) > 0 && record.request.restart !== "no";
-      return { id, volumes, mayFailOver, isRunning: phase === "running" };
+      const user = { id, volumes, mayFailOver, isRunning: phase === "running" };
+      const group = spec.replica && this.#context.options.groupOf?.(spec.replica);
+      const isAlone = group === undefined || (group.services.length <= 1 && group.slotIds.length <= 1);
+      return isAlone ? user : { ...user, isOfGroup: (name: string) => isOfGroup(name, group) };
     });
   }
 
@@ -252,20 +248,15 @@ export class WorkloadManager implements AsyncDisposable {
     return volumesOf(this.#context, workload);
   }
 
-  /**
-   * Stops a workload's process, so that its successor on another node can copy the latest changes of the volumes. The process
-   * starts again if the lease is not renewed within `leaseMs`. Returns the successor's generation. Throws `precondition` if the
-   * workload cannot be held.
-   */
-  hold(id: string, successor: Successor & { leaseMs: number }): Promise<number> {
-    return holdWorkload(this.#context, this.get(id), successor);
+  /** Stops the processes of a workload and its companions for the end of a move; see {@linkcode holdWorkload}. */
+  hold(id: string, options: HoldOptions): Promise<number> {
+    return holdWorkload(this.#context, this.get(id), options);
   }
 
   /** Renews the lease of a hold, or releases the hold if `leaseMs` is 0. Throws `precondition` if there is no hold to renew. */
   renewHold(id: string, successor: Successor & { leaseMs: number }): void {
-    const workload = this.get(id);
-    if (successor.leaseMs === 0) releaseWorkload(this.#context, workload, successor);
-    else renewHold(this.#context, workload, successor);
+    if (successor.leaseMs === 0) releaseHold(this.#context, id, successor);
+    else renewHold(this.#context, this.get(id), successor);
   }
 
   /** Hands a held workload over to its successor. Returns false if this node keeps the workload or does not have it. */

@@ -3,6 +3,7 @@ import { MountSchema, VmSpawnRequestSchema } from "../../proto/gen/cluster/servi
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { slotVolumeName } from "../../runtime/volumes/names.ts";
 import type { WorkloadContext } from "./context.ts";
+import { requireStaying } from "./transfer/moved_volumes.ts";
 import type { Workload } from "./workload.ts";
 
 /** Returns the mounts of a slot's volumes for the paths that an image declares as volumes. */
@@ -41,6 +42,7 @@ export class SlotVolumes {
     const { id, spec, record } = this.#workload;
     const mounts = slotMounts(spec.replica!.slotId, targets);
     const whole = { ...spec, mounts: [...spec.mounts, ...mounts] };
+    requireStaying(this.#context, mounts.map(({ name }) => name));
     ledger.change(id, whole);
     this.#workload.spec = whole;
     const acquired = await volumes?.acquire(mounts, { takenFrom: record.takenFrom });

@@ -39,7 +39,6 @@ Deno.test("a volume has one user, or several services of an application, but not
   const alone = request({ mounts: [{ type: "volume", source: "files", target: "/files" }] });
   await assert.rejects(manager.spawn(alone), /the volume "files" belongs to/);
   const worker = await manager.spawn(replica("shop", "worker", "bbbbbbbbbbbb", ["files"]));
-  assert.deepEqual(manager.sharingWith(worker), ["shop/db.1"]);
 
   const paused: string[] = [];
   await manager.whilePaused(id, () => Promise.resolve(void paused.push(...engine.paused)));

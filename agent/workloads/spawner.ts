@@ -23,7 +23,7 @@ import { memoryLimit } from "./memory_limit.ts";
 import type { WorkloadSpec } from "./spec.ts";
 import { SlotVolumes } from "./slot_volumes.ts";
 import { stopWorkload } from "./stopper.ts";
-import { withdrawVolumes } from "./transfer/moved_volumes.ts";
+import { requireStaying, withdrawVolumes } from "./transfer/moved_volumes.ts";
 import { takeOver, UndecidedMove } from "./transfer/takeover.ts";
 import { isExposed } from "./routes.ts";
 import { Workload } from "./workload.ts";
@@ -88,6 +88,10 @@ export interface WorkloadStart {
   createdAtMs?: number;
   /** Id of the source node during a move with volumes to this node. The source node owns the workload until the handover. */
   takenFrom?: string;
+  /** With `takenFrom`: see {@linkcode WorkloadRecord.groupVolumes}. */
+  groupVolumes?: readonly string[];
+  /** With `takenFrom`: whether other workloads of its group start here after it. */
+  hasCompanions?: boolean;
   /** In a move: see {@linkcode Workload.probationMs}. Ignored with `takenFrom`, because the old copy has stopped then. */
   minUptimeMs?: number;
 }
@@ -133,6 +137,7 @@ async function admit(
     throw new RuntimeError("already-exists", `Cannot spawn workload "${id}": it is on this node already`);
   }
   // No await until the workload is recorded, so that concurrent spawns cannot both get the last resources.
+  requireStaying(context, volumeNames(spec.mounts));
   const admission = policies?.admit(chosen?.own, { ...spec, id });
   // Replaces the allocation of the workload's standby, if there is one.
   context.ledger.change(id, spec);
@@ -154,7 +159,7 @@ function checkRunning({ closing, isShuttingDown }: WorkloadContext): void {
 async function start(
   context: WorkloadContext,
   workload: Workload,
-  options: CreateOptions & Admission,
+  options: CreateOptions & Admission & WorkloadStart,
 ): Promise<void> {
   const { id, spec } = workload;
   try {
@@ -176,7 +181,7 @@ async function start(
 async function createAndRoute(
   context: WorkloadContext,
   workload: Workload,
-  options: CreateOptions & Admission,
+  options: CreateOptions & Admission & WorkloadStart,
 ): Promise<void> {
   const { id, spec, record } = workload;
   using scope = new AbortScope([workload.abort.signal, context.closing.signal, options.signal]);
@@ -191,7 +196,7 @@ async function createAndRoute(
     else {
       // The container runs. Until it is healthy, which can take minutes, other workloads can start.
       place[Symbol.dispose]();
-      await takeOver(context, workload, { container, signal });
+      await takeOver(context, workload, { container, hasCompanions: options.hasCompanions, signal });
     }
   } catch (error) {
     if (!(error instanceof UndecidedMove)) await undo(context, workload, record);
@@ -342,6 +347,7 @@ function newRecord(request: VmSpawnRequest, placement: WorkloadStart, nowMs: num
     createdAtMs: placement.createdAtMs ?? nowMs,
     startedAtMs: 0,
     takenFrom: placement.takenFrom,
+    groupVolumes: placement.groupVolumes,
   };
 }
 

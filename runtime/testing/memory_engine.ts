@@ -113,8 +113,9 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
         const result = key !== undefined && key in rule.keys ? { key } : missing;
         rule.judge({ image: spec.image, digest: imageDigest, ...result });
       }
-      const declared = this.declared.get(spec.image);
-      if (declared !== undefined) await options.mountDeclared?.(declared);
+      const declared = (this.declared.get(spec.image) ?? [])
+        .filter((path) => !spec.mounts?.some(({ target }) => target === path));
+      if (declared.length > 0) await options.mountDeclared?.(declared);
       await this.#steps("create", spec.id, options);
       const info: ContainerInfo = {
         id: spec.id,

@@ -27,6 +27,19 @@ services:
   worker: { <<: *service, image: test/worker:1 }
 `;
 
+/** Two services whose folders a third one reads. The writer's health depends on the reader, which starts after it. */
+const BLOG = `
+x-service: &service { image: test/web:1, cpus: 0.1, stop_signal: SIGKILL, healthcheck: { test: [CMD, "true"] } }
+services:
+  writer:
+    <<: *service
+    volumes: ["./posts:/posts"]
+    command: [sh, -c, "echo started >>/posts/log; exec sleep 1d"]
+    healthcheck: { test: [CMD, wget, -qO-, "http://reader:8080/"] }
+  reader: { <<: *service, volumes: ["./uploads:/uploads"] }
+  archive: { <<: *service, volumes: ["./posts:/posts:ro", "./uploads:/uploads:ro"], depends_on: [writer, reader] }
+`;
+
 Deno.test("workloads are placed, controlled, moved and drained on three agents", async (test) => {
   await using stack = new AsyncDisposableStack();
   await using cluster = await LiveCluster.start(3, {
@@ -511,6 +524,28 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
       });
     },
   );
+
+  await step(test, "services that share volumes start on one node, and move together", async () => {
+    for (const folder of ["posts", "uploads"]) await Deno.mkdir(`${n1.dir}/${folder}`);
+    await Deno.writeTextFile(`${n1.dir}/blog.yaml`, BLOG);
+    await n1.ok("deploy", "--file", `${n1.dir}/blog.yaml`, "--project-name", "blog");
+    const [from, ...others] = await nodesOf("blog/");
+    assert.deepEqual(others, [from, from]);
+    await n1.ok("exec", "blog/reader", "sh", "-c", "echo picture >/uploads/file");
+    const to = from === "n1" ? "n2" : "n1";
+    await n1.ok("move", "blog/reader", "--to", to);
+    assert.deepEqual(await nodesOf("blog/"), [to, to, to]);
+    assert.equal(
+      await n1.ok("exec", "blog/archive", "cat", "/posts/log", "/uploads/file"),
+      "started\nstarted\npicture\n",
+    );
+    const volumes: { name: string; node: string }[] = JSON.parse(await n1.ok("volume", "list", "--json"));
+    assert.deepEqual(volumes.map(({ name, node }) => `${name} ${node}`), [
+      `blog.posts ${to}`,
+      `blog.uploads ${to}`,
+    ]);
+    await n1.ok("remove", "blog");
+  });
 
   await step(test, "a machine that shuts down hands its replicas over, and no request fails", async () => {
     await n1.spawn("--image", "test/web:1", "--node", "n3");

@@ -4,17 +4,20 @@ import type { AppRevision, Service } from "../../../proto/gen/hypercore/v1/app_p
 import { isSamePolicy, parseBackup } from "../../workloads/backup_plan.ts";
 import { groupsOf } from "../../workloads/groups.ts";
 import { requestedVolumes } from "../../workloads/mounts.ts";
+import { isTied } from "./service_groups.ts";
 
 /**
  * Returns the services with the backup settings that apply in their templates. Services that share volumes get the same: the strictest
- * that any of them declares. Without any, they get `fallback`.
+ * that any of them declares. Without any, they get `fallback`. If a pinned folder keeps one of them on its node, none fails over.
  */
 export function withBackups(services: readonly Service[], fallback: BackupPolicy | undefined): Service[] {
   const groups = groupsOf(services, ({ template }) => requestedVolumes(template!));
   return services.map((service) => {
     const group = groups.find(({ members }) => members.includes(service))?.members ?? [service];
     const declared = group.flatMap(({ declaredBackup }) => declaredBackup ?? []);
-    const backup = declared.length > 1 ? strictest(declared) : declared.at(0) ?? fallback;
+    const wanted = declared.length > 1 ? strictest(declared) : declared.at(0) ?? fallback;
+    const stays = group.length > 1 && group.some(isTied);
+    const backup = wanted && stays ? { ...wanted, restoreAfterSeconds: 0 } : wanted;
     return { ...service, template: { ...service.template!, backup } };
   });
 }

@@ -19,6 +19,7 @@ import {
   pinnedFolders,
   writtenFolders,
 } from "../../workloads/folders.ts";
+import { groupWith } from "../../workloads/groups.ts";
 import { requestedVolumes } from "../../workloads/mounts.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
 import { slotId } from "./slot_id.ts";
@@ -234,7 +235,7 @@ export class StartPlan {
    * Reports whether `replica` must wait until `other` has started, for one of these reasons:
    *
    * - The first replica of a service resolves the image tag to the digest that all replicas use.
-   * - The first replica that uses a new volume determines the volume's node.
+   * - The first replica of a group determines the node of its volumes.
    * - The first replica with pinned folders determines the node for the others of its application.
    */
   #mustWaitFor(replica: Replica, other: Replica): boolean {
@@ -243,7 +244,13 @@ export class StartPlan {
       !own.imageRef.includes("@");
     const needsNode = [own, theirs].every((each) => pinnedFolders(each).length > 0) &&
       this.#nodeWithData(replica) === undefined;
-    return needsVersion || needsNode || shareData(own, theirs);
+    return needsVersion || needsNode || shareData(own, theirs) || this.#isSameGroup(own, theirs);
+  }
+
+  #isSameGroup(own: VmSpawnRequest, theirs: VmSpawnRequest): boolean {
+    const volumes = requestedVolumes(own);
+    return volumes.length > 0 &&
+      groupWith(volumes, new Set(this.#templates.values()), requestedVolumes).members.includes(theirs);
   }
 
   /** Returns the id of the replica that this one replaces: that of the serving revision in the same slot. */

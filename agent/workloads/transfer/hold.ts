@@ -1,10 +1,11 @@
+import { allDone } from "../../../runtime/all_done.ts";
 import { RuntimeError } from "../../../runtime/errors.ts";
 import type { WorkloadContext } from "../context.ts";
 import { givenLabels } from "../labels.ts";
 import { endRun } from "../manual_restart.ts";
 import { stopWorkload } from "../stopper.ts";
 import type { Workload } from "../workload.ts";
-import { volumesOf } from "./moved_volumes.ts";
+import { usersOfAny, volumesOf } from "./moved_volumes.ts";
 import type { Hold, Successor } from "./successor.ts";
 
 /** Retry delay for the write that stores a workload's handover, in milliseconds. */
@@ -12,35 +13,56 @@ const STORE_AGAIN_MS = 1_000;
 /** Codes of errors after which it is unknown whether a write was applied. */
 const UNANSWERED: readonly RuntimeError["code"][] = ["unavailable", "timeout", "canceled"];
 
+/** Options of {@linkcode holdWorkload}. */
+export interface HoldOptions extends Successor, Partial<Pick<Hold, "volumes">> {
+  /** Ids of the other workloads of its group. */
+  companionIds?: readonly string[];
+  leaseMs: number;
+}
+
 /**
- * Stops a workload's process, so that its successor on another node can copy the latest changes of the volumes. The process starts
- * again, regardless of the restart policy, if the lease is not renewed within `leaseMs`. Returns the successor's generation, which
- * is unique to this hold. Throws `precondition` if the workload cannot be held.
+ * Stops the processes of a workload and its companions, so that its successor on another node can copy the latest changes of the
+ * volumes. They start again, regardless of the restart policy, if the lease is not renewed within `leaseMs`. Returns the successor's
+ * generation, which is unique to this hold. Throws `precondition` if one of them cannot be held, or another workload uses the volumes.
  */
 export async function holdWorkload(
   context: WorkloadContext,
   workload: Workload,
-  { leaseMs, nodeId, generation }: Successor & { leaseMs: number },
+  { leaseMs, nodeId, generation, companionIds = [], volumes = [] }: HoldOptions,
 ): Promise<number> {
-  const { id, record } = workload;
-  if (workload.hold !== undefined) throw refusal(id, "another node is taking it over");
-  // The restart after an earlier hold is still pending. It would get the same generation as the successor.
-  if (record.isHeld) throw refusal(id, "it is starting again after another move");
-  const hold: Hold = { nodeId, generation: Math.max(generation, record.generation + 1), cancel() {} };
-  workload.hold = hold;
-  try {
-    await context.queue.run(id, async () => {
-      const isServing = ["running", "sleeping", "backing-off"].includes(workload.phase);
-      if (workload.hold !== hold || !isServing) throw refusal(id, `it is ${workload.phase}`);
+  const { id: leaderId, record } = workload;
+  const companions = companionIds.flatMap((id) => context.workloads.get(id) ?? []).filter(({ record }) =>
+    record.outcome === undefined
+  );
+  const members = [...companions, workload];
+  for (const { id, hold, record } of members) {
+    if (hold !== undefined) throw refusal(id, "another node is taking it over");
+    // The restart after an earlier hold is still pending. It would get the same generation as the successor.
+    if (record.isHeld) throw refusal(id, "it is starting again after another move");
+  }
+  const other = usersOfAny(context, volumes).find((each) => !members.includes(each));
+  if (other !== undefined) throw refusal(leaderId, `workload "${other.id}" uses its volumes too`);
+  const successor = { nodeId, generation: Math.max(generation, record.generation + 1) };
+  for (const each of members) each.hold = { ...successor, leaderId, volumes, cancel() {} };
+  const end = (member: Workload, { hold } = member) =>
+    context.queue.run(member.id, async () => {
+      const isServing = ["running", "sleeping", "backing-off"].includes(member.phase);
+      if (hold === undefined || member.hold !== hold || !isServing) {
+        throw refusal(member.id, `it is ${member.phase}`);
+      }
       await context.options.ballast?.makeRoom("removal");
-      await endRun(context, workload, { reason: "the rest of its data is being moved" });
+      await endRun(context, member, { reason: "the rest of its data is being moved" });
     });
+  try {
+    // The companions may depend on the workload.
+    await allDone(companions.map((each) => end(each)));
+    await end(workload);
+    renewHold(context, workload, { ...successor, leaseMs });
   } catch (error) {
-    releaseWorkload(context, workload, hold);
+    releaseHold(context, leaderId, successor);
     throw error;
   }
-  renewHold(context, workload, { ...hold, leaseMs });
-  return hold.generation;
+  return successor.generation;
 }
 
 /** Renews the lease of a hold. Throws `precondition` if the hold has ended. */
@@ -49,24 +71,29 @@ export function renewHold(
   workload: Workload,
   { leaseMs, ...successor }: Successor & { leaseMs: number },
 ): void {
-  if (!isHeldFor(workload, successor)) throw refusal(workload.id, "its node has taken it back");
-  const hold = workload.hold!;
-  hold.cancel();
-  hold.cancel = context.options.setTimer(() => releaseWorkload(context, workload, hold), leaseMs);
+  const members = heldFor(context, workload.id, successor);
+  if (!members.includes(workload)) throw refusal(workload.id, "its node has taken it back");
+  // Each has a timer, because the stop of a workload cancels its own.
+  for (const { hold } of members) {
+    hold!.cancel();
+    hold!.cancel = context.options.setTimer(() => releaseHold(context, workload.id, successor), leaseMs);
+  }
 }
 
-/** Releases a hold, so that the workload starts again. Does nothing if the workload is not held for this successor. */
-export function releaseWorkload(context: WorkloadContext, workload: Workload, successor: Successor): void {
-  if (!isHeldFor(workload, successor)) return;
-  dropHold(workload);
-  context.background("cannot start a workload that was not moved", workload.id, () => {
-    return context.queue.run(workload.id, () => context.resume(workload));
-  });
+/** Releases the hold of a workload's move, so that it and its companions start again. Does nothing if there is none for this successor. */
+export function releaseHold(context: WorkloadContext, leaderId: string, successor: Successor): void {
+  for (const workload of heldFor(context, leaderId, successor)) {
+    if (workload.hold!.isEnding) continue;
+    dropHold(workload);
+    context.background("cannot start a workload that was not moved", workload.id, () => {
+      return context.queue.run(workload.id, () => context.resume(workload));
+    });
+  }
 }
 
 /**
- * Releases a held workload and its volumes for its successor, which can then begin their next epoch. After one durable write, this node
- * never starts the workload again. Returns false if the workload stays on this node.
+ * Releases a held workload and the volumes of its group for its successor, which can then begin their next epoch. After one durable
+ * write, this node never starts the workload again. Its companions are removed. Returns false if the workload stays on this node.
  */
 export function giveWorkload(
   context: WorkloadContext,
@@ -76,19 +103,35 @@ export function giveWorkload(
   const { id } = workload;
   return context.queue.run(id, async () => {
     if (workload.record.givenTo !== undefined) return workload.record.givenTo === successor.nodeId;
-    const isHeld = isHeldFor(workload, successor) && workload.record.isHeld === true;
-    if (!isHeld || workload.phase !== "backing-off") return false;
-    await context.options.ballast?.makeRoom("removal");
-    await context.options.volumes?.handover.release(await volumesOf(context, workload));
-    await storeSurely(context, () => context.options.engine.setLabels(id, givenLabels(successor.nodeId)));
-    dropHold(workload);
-    workload.record = { ...workload.record, givenTo: successor.nodeId, isStopping: true };
-    // The stop is queued behind this operation, so it must not be awaited here.
-    context.background(
-      "cannot remove a workload that has moved yet",
-      id,
-      () => stopWorkload(context, workload),
-    );
+    const members = heldFor(context, id, successor);
+    const isHeld = members.includes(workload) &&
+      members.every(({ record, phase }) => record.isHeld === true && phase === "backing-off");
+    if (!isHeld) return false;
+    const holds = members.map(({ hold }) => hold!);
+    const { volumes } = workload.hold!;
+    // A companion that started again would write to volumes that are about to be released.
+    for (const hold of holds) hold.isEnding = true;
+    try {
+      const groupVolumes = [...new Set([...await volumesOf(context, workload), ...volumes])];
+      await context.options.ballast?.makeRoom("removal");
+      await context.options.volumes?.handover.release(groupVolumes);
+      const labels = givenLabels(successor.nodeId, groupVolumes);
+      await storeSurely(context, () => context.options.engine.setLabels(id, labels));
+      workload.record = { ...workload.record, givenTo: successor.nodeId, groupVolumes, isStopping: true };
+    } catch (error) {
+      for (const hold of holds) hold.isEnding = false;
+      releaseHold(context, id, successor);
+      throw error;
+    }
+    // The stop of the workload is queued behind this operation, so it must not be awaited here.
+    for (const each of members) {
+      dropHold(each);
+      context.background(
+        "cannot remove a workload that has moved yet",
+        each.id,
+        () => stopWorkload(context, each),
+      );
+    }
     return true;
   });
 }
@@ -109,8 +152,11 @@ async function storeSurely(context: WorkloadContext, write: () => Promise<void>)
   }
 }
 
-function isHeldFor({ hold }: Workload, { nodeId, generation }: Successor): boolean {
-  return hold?.nodeId === nodeId && hold.generation === generation;
+/** Returns the workloads that are held for the move of the workload `leaderId`, including that one. */
+function heldFor(context: WorkloadContext, leaderId: string, { nodeId, generation }: Successor): Workload[] {
+  return [...context.workloads.values()].filter(({ hold }) =>
+    hold?.leaderId === leaderId && hold.nodeId === nodeId && hold.generation === generation
+  );
 }
 
 function dropHold(workload: Workload): void {

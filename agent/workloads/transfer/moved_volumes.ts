@@ -1,9 +1,32 @@
+import { RuntimeError } from "../../../runtime/errors.ts";
 import type { WorkloadContext } from "../context.ts";
+import { volumeNames } from "../mounts.ts";
 import type { Workload } from "../workload.ts";
 
-/** Returns the names of a workload's volumes, including those that its image declares. */
-export async function volumesOf({ options }: WorkloadContext, { id, spec }: Workload): Promise<string[]> {
-  return await options.volumes?.of({ id, mounts: spec.mounts }) ?? [];
+/** Returns the names of a workload's volumes, including those that its image declares, and those of its group that move with it. */
+export async function volumesOf(
+  { options }: WorkloadContext,
+  { id, spec, record }: Workload,
+): Promise<string[]> {
+  const own = await options.volumes?.of({ id, mounts: spec.mounts }) ?? [];
+  return [...new Set([...own, ...record.groupVolumes ?? []])];
+}
+
+/** Returns the workloads that mount one of these volumes and have not ended permanently, or that move with one. */
+export function usersOfAny({ workloads }: WorkloadContext, names: readonly string[]): Workload[] {
+  return [...workloads.values()].filter(({ spec, record }) =>
+    record.outcome === undefined &&
+    [...volumeNames(spec.mounts), ...record.groupVolumes ?? []].some((name) => names.includes(name))
+  );
+}
+
+/** Throws `unavailable` if one of these volumes is about to leave this node. What a new workload wrote to it would stay behind. */
+export function requireStaying({ workloads }: WorkloadContext, names: readonly string[]): void {
+  for (const { hold } of names.length > 0 ? workloads.values() : []) {
+    const name = hold?.volumes.find((each) => names.includes(each));
+    if (name === undefined) continue;
+    throw new RuntimeError("unavailable", `Cannot use volume "${name}": it is being moved to another node`);
+  }
 }
 
 /**

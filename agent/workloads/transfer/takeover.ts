@@ -25,7 +25,8 @@ export class UndecidedMove extends RuntimeError {}
 
 /**
  * Completes a move with volumes on the new node. Waits until the workload is healthy, then takes ownership of it from the former
- * node. The workload receives no requests before that.
+ * node. The workload receives no requests before that. With companions it does not wait, because its health may depend on them, and
+ * they start only afterwards.
  *
  * Throws if the former node keeps the workload. Throws {@linkcode UndecidedMove} if the former node does not respond;
  * {@linkcode decideLater} then completes or reverts the move in the background.
@@ -33,11 +34,15 @@ export class UndecidedMove extends RuntimeError {}
 export async function takeOver(
   context: WorkloadContext,
   workload: Workload,
-  { container, signal }: { container: ContainerInfo; signal: AbortSignal },
+  { container, hasCompanions, signal }: {
+    container: ContainerInfo;
+    hasCompanions?: boolean;
+    signal: AbortSignal;
+  },
 ): Promise<void> {
   const request = pinImage(workload.record.request, container);
   workload.run(container, { ...workload.record, request, startedAtMs: context.options.nowMs() });
-  await requireUp(context, workload, signal);
+  if (!hasCompanions) await requireUp(context, workload, signal);
   signal.throwIfAborted();
   // From here on, `signal` is ignored: only the former node and the volumes' voters decide the outcome of the move.
   let isGiven: boolean;
@@ -112,7 +117,7 @@ async function complete(context: WorkloadContext, workload: Workload): Promise<v
   const { id, record } = workload;
   if (record.takenFrom === undefined) return;
   await volumes?.requireCurrent(workload.spec.mounts, context.closing.signal);
-  const own = { ...record, takenFrom: undefined, isComplete: true };
+  const own = { ...record, takenFrom: undefined, groupVolumes: undefined, isComplete: true };
   await engine.setLabels(id, encodeState(own));
   workload.record = own;
   workload.enter(workload.phase, workload.reason);

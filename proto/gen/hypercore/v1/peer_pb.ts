@@ -18,7 +18,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/peer.proto.
  */
 export const file_hypercore_v1_peer: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxImQKEkluc3RhbGxLZXlzUmVxdWVzdBInCgRrZXlzGAEgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYAiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkIhUKE0luc3RhbGxLZXlzUmVzcG9uc2UiJQoRQ2hlY2tOb2Rlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiMgoSQ2hlY2tOb2Rlc1Jlc3BvbnNlEhwKFHVucmVhY2hhYmxlX25vZGVfaWRzGAEgAygJIjkKEUZldGNoU3RhdGVSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEg8KB3ZlcnNpb24YAiABKAQiFAoSRmV0Y2hTdGF0ZXNSZXF1ZXN0ItsBCgtTdGF0ZVVwZGF0ZRI2CgVzdGF0ZRgBIAEoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlEhQKDGJhc2VfdmVyc2lvbhgCIAEoBBIPCgdyZW1vdmVkGAMgAygJEgwKBGhhc2gYBCABKAYSEwoLc2FtZV9oZWFkZXIYBSABKAgSOQoQa25vd25fdG9tYnN0b25lcxgGIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIPCgdyZWNvcmRzGAcgASgGImEKCUhlYXJ0YmVhdBIPCgdub2RlX2lkGAEgASgJEhMKC2luY2FybmF0aW9uGAIgASgEEg8KB3ZlcnNpb24YAyABKAQSDAoEaGFzaBgEIAEoBhIPCgdyZWNvcmRzGAUgASgGIr0CCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbhIVCg1taW5fdXB0aW1lX21zGBQgASgNEhEKCXJldHVybmluZxgVIAEoCBIsCghzaWJsaW5ncxgWIAEoCzIaLmh5cGVyY29yZS52MS5TaWJsaW5nTGltaXQiKAoMU2libGluZ0xpbWl0EgsKA2lkcxgBIAMoCRILCgNtYXgYAiABKA0igQEKDlN0YW5kQnlSZXF1ZXN0EjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIKCgJpZBgCIAEoCRIsCgdyZWNvcmRzGAMgAygLMhsuaHlwZXJjb3JlLnYxLlJlY29yZFZlcnNpb24iIgoPU3RhbmRCeVJlc3BvbnNlEg8KB2NyZWF0ZWQYASABKAgiYgoMRXZpY3RSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSFQoIZ3JhY2VfbXMYAyABKA1IAIgBARIOCgZyZWFzb24YBCABKAlCCwoJX2dyYWNlX21zIiAKDUV2aWN0UmVzcG9uc2USDwoHc3RvcHBlZBgBIAEoCCIhChNGZXRjaFJlcXVlc3RSZXF1ZXN0EgoKAmlkGAEgASgJIk0KFEZldGNoUmVxdWVzdFJlc3BvbnNlEjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdCKdAQoNUmVxdWVzdFJlY29yZBIKCgJpZBgBIAEoCRI1CgdyZXF1ZXN0GAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSEgoKZ2VuZXJhdGlvbhgDIAEoBBIVCg1jcmVhdGVkX2F0X21zGAQgASgDEgsKA3VybBgFIAEoCRIRCglub2RlX25hbWUYBiABKAkiPAoRRmV0Y2hJbWFnZVJlcXVlc3QSEQoJaW1hZ2VfcmVmGAEgASgJEhQKDGltYWdlX2RpZ2VzdBgCIAEoCSIUChJGZXRjaEltYWdlUmVzcG9uc2UiIQoNQ29yZG9uUmVxdWVzdBIQCghjb3Jkb25lZBgBIAEoCCIQCg5Db3Jkb25SZXNwb25zZSJgCgxDbGFpbVJlcXVlc3QSCwoDa2V5GAEgASgJEhAKCGNsYWltYW50GAIgASgJEg4KBmhvbGRlchgDIAEoCRIQCghsZWFzZV9tcxgEIAEoDRIPCgdub2RlX2lkGAUgASgJIkEKDUNsYWltUmVzcG9uc2USDwoHZ3JhbnRlZBgBIAEoCBIOCgZob2xkZXIYAiABKAkSDwoHbm9kZV9pZBgDIAEoCTKaBwoLUGVlclNlcnZpY2USSAoKRmV0Y2hTdGF0ZRIfLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZRJMCgtGZXRjaFN0YXRlcxIgLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlc1JlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUwARJUCgVPZmZlchIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GiUuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlc3BvbnNlEj8KBVBsYWNlEhouaHlwZXJjb3JlLnYxLlBsYWNlUmVxdWVzdBoYLmh5cGVyY29yZS52MS5TcGF3bkV2ZW50MAESRgoHU3RhbmRCeRIcLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVxdWVzdBodLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVzcG9uc2USTwoKRmV0Y2hJbWFnZRIfLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVxdWVzdBogLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVzcG9uc2USQAoFRXZpY3QSGi5oeXBlcmNvcmUudjEuRXZpY3RSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkV2aWN0UmVzcG9uc2USVQoMRmV0Y2hSZXF1ZXN0EiEuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlcXVlc3QaIi5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVzcG9uc2USQwoGQ29yZG9uEhsuaHlwZXJjb3JlLnYxLkNvcmRvblJlcXVlc3QaHC5oeXBlcmNvcmUudjEuQ29yZG9uUmVzcG9uc2USQAoFQ2xhaW0SGi5oeXBlcmNvcmUudjEuQ2xhaW1SZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkNsYWltUmVzcG9uc2USTwoKQ2hlY2tOb2RlcxIfLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVxdWVzdBogLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVzcG9uc2USUgoLSW5zdGFsbEtleXMSIC5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxImQKEkluc3RhbGxLZXlzUmVxdWVzdBInCgRrZXlzGAEgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYAiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkIhUKE0luc3RhbGxLZXlzUmVzcG9uc2UiJQoRQ2hlY2tOb2Rlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiMgoSQ2hlY2tOb2Rlc1Jlc3BvbnNlEhwKFHVucmVhY2hhYmxlX25vZGVfaWRzGAEgAygJIjkKEUZldGNoU3RhdGVSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEg8KB3ZlcnNpb24YAiABKAQiFAoSRmV0Y2hTdGF0ZXNSZXF1ZXN0ItsBCgtTdGF0ZVVwZGF0ZRI2CgVzdGF0ZRgBIAEoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlEhQKDGJhc2VfdmVyc2lvbhgCIAEoBBIPCgdyZW1vdmVkGAMgAygJEgwKBGhhc2gYBCABKAYSEwoLc2FtZV9oZWFkZXIYBSABKAgSOQoQa25vd25fdG9tYnN0b25lcxgGIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIPCgdyZWNvcmRzGAcgASgGImEKCUhlYXJ0YmVhdBIPCgdub2RlX2lkGAEgASgJEhMKC2luY2FybmF0aW9uGAIgASgEEg8KB3ZlcnNpb24YAyABKAQSDAoEaGFzaBgEIAEoBhIPCgdyZWNvcmRzGAUgASgGIuoCCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbhIVCg1taW5fdXB0aW1lX21zGBQgASgNEhEKCXJldHVybmluZxgVIAEoCBIsCghzaWJsaW5ncxgWIAEoCzIaLmh5cGVyY29yZS52MS5TaWJsaW5nTGltaXQSKwoKY29tcGFuaW9ucxgeIAMoCzIXLmh5cGVyY29yZS52MS5Db21wYW5pb24iQAoJQ29tcGFuaW9uEgoKAmlkGAEgASgJEhEKCWltYWdlX3JlZhgCIAEoCRIUCgxpbWFnZV9kaWdlc3QYAyABKAkiKAoMU2libGluZ0xpbWl0EgsKA2lkcxgBIAMoCRILCgNtYXgYAiABKA0igQEKDlN0YW5kQnlSZXF1ZXN0EjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIKCgJpZBgCIAEoCRIsCgdyZWNvcmRzGAMgAygLMhsuaHlwZXJjb3JlLnYxLlJlY29yZFZlcnNpb24iIgoPU3RhbmRCeVJlc3BvbnNlEg8KB2NyZWF0ZWQYASABKAgiYgoMRXZpY3RSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSFQoIZ3JhY2VfbXMYAyABKA1IAIgBARIOCgZyZWFzb24YBCABKAlCCwoJX2dyYWNlX21zIiAKDUV2aWN0UmVzcG9uc2USDwoHc3RvcHBlZBgBIAEoCCIhChNGZXRjaFJlcXVlc3RSZXF1ZXN0EgoKAmlkGAEgASgJIk0KFEZldGNoUmVxdWVzdFJlc3BvbnNlEjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdCKdAQoNUmVxdWVzdFJlY29yZBIKCgJpZBgBIAEoCRI1CgdyZXF1ZXN0GAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSEgoKZ2VuZXJhdGlvbhgDIAEoBBIVCg1jcmVhdGVkX2F0X21zGAQgASgDEgsKA3VybBgFIAEoCRIRCglub2RlX25hbWUYBiABKAkiPAoRRmV0Y2hJbWFnZVJlcXVlc3QSEQoJaW1hZ2VfcmVmGAEgASgJEhQKDGltYWdlX2RpZ2VzdBgCIAEoCSIUChJGZXRjaEltYWdlUmVzcG9uc2UiIQoNQ29yZG9uUmVxdWVzdBIQCghjb3Jkb25lZBgBIAEoCCIQCg5Db3Jkb25SZXNwb25zZSJgCgxDbGFpbVJlcXVlc3QSCwoDa2V5GAEgASgJEhAKCGNsYWltYW50GAIgASgJEg4KBmhvbGRlchgDIAEoCRIQCghsZWFzZV9tcxgEIAEoDRIPCgdub2RlX2lkGAUgASgJIkEKDUNsYWltUmVzcG9uc2USDwoHZ3JhbnRlZBgBIAEoCBIOCgZob2xkZXIYAiABKAkSDwoHbm9kZV9pZBgDIAEoCTKaBwoLUGVlclNlcnZpY2USSAoKRmV0Y2hTdGF0ZRIfLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZRJMCgtGZXRjaFN0YXRlcxIgLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlc1JlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUwARJUCgVPZmZlchIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GiUuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlc3BvbnNlEj8KBVBsYWNlEhouaHlwZXJjb3JlLnYxLlBsYWNlUmVxdWVzdBoYLmh5cGVyY29yZS52MS5TcGF3bkV2ZW50MAESRgoHU3RhbmRCeRIcLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVxdWVzdBodLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVzcG9uc2USTwoKRmV0Y2hJbWFnZRIfLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVxdWVzdBogLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVzcG9uc2USQAoFRXZpY3QSGi5oeXBlcmNvcmUudjEuRXZpY3RSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkV2aWN0UmVzcG9uc2USVQoMRmV0Y2hSZXF1ZXN0EiEuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlcXVlc3QaIi5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVzcG9uc2USQwoGQ29yZG9uEhsuaHlwZXJjb3JlLnYxLkNvcmRvblJlcXVlc3QaHC5oeXBlcmNvcmUudjEuQ29yZG9uUmVzcG9uc2USQAoFQ2xhaW0SGi5oeXBlcmNvcmUudjEuQ2xhaW1SZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkNsYWltUmVzcG9uc2USTwoKQ2hlY2tOb2RlcxIfLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVxdWVzdBogLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVzcG9uc2USUgoLSW5zdGFsbEtleXMSIC5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.InstallKeysRequest
@@ -313,6 +313,13 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
    * @generated from field: hypercore.v1.SiblingLimit siblings = 22;
    */
   siblings?: SiblingLimit | undefined;
+
+  /**
+   * In a move: the other workloads of its group. The callee takes their volumes too; the caller starts them afterwards.
+   *
+   * @generated from field: repeated hypercore.v1.Companion companions = 30;
+   */
+  companions: Companion[];
 };
 
 /**
@@ -321,6 +328,33 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
  */
 export const PlaceRequestSchema: GenMessage<PlaceRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 8);
+
+/**
+ * @generated from message hypercore.v1.Companion
+ */
+export type Companion = Message<"hypercore.v1.Companion"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * @generated from field: string image_ref = 2;
+   */
+  imageRef: string;
+
+  /**
+   * @generated from field: string image_digest = 3;
+   */
+  imageDigest: string;
+};
+
+/**
+ * Describes the message hypercore.v1.Companion.
+ * Use `create(CompanionSchema)` to create a new message.
+ */
+export const CompanionSchema: GenMessage<Companion> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 9);
 
 /**
  * @generated from message hypercore.v1.SiblingLimit
@@ -344,7 +378,7 @@ export type SiblingLimit = Message<"hypercore.v1.SiblingLimit"> & {
  * Use `create(SiblingLimitSchema)` to create a new message.
  */
 export const SiblingLimitSchema: GenMessage<SiblingLimit> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 9);
+  messageDesc(file_hypercore_v1_peer, 10);
 
 /**
  * @generated from message hypercore.v1.StandByRequest
@@ -373,7 +407,7 @@ export type StandByRequest = Message<"hypercore.v1.StandByRequest"> & {
  * Use `create(StandByRequestSchema)` to create a new message.
  */
 export const StandByRequestSchema: GenMessage<StandByRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 10);
+  messageDesc(file_hypercore_v1_peer, 11);
 
 /**
  * @generated from message hypercore.v1.StandByResponse
@@ -392,7 +426,7 @@ export type StandByResponse = Message<"hypercore.v1.StandByResponse"> & {
  * Use `create(StandByResponseSchema)` to create a new message.
  */
 export const StandByResponseSchema: GenMessage<StandByResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 11);
+  messageDesc(file_hypercore_v1_peer, 12);
 
 /**
  * @generated from message hypercore.v1.EvictRequest
@@ -428,7 +462,7 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
  * Use `create(EvictRequestSchema)` to create a new message.
  */
 export const EvictRequestSchema: GenMessage<EvictRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 12);
+  messageDesc(file_hypercore_v1_peer, 13);
 
 /**
  * @generated from message hypercore.v1.EvictResponse
@@ -447,7 +481,7 @@ export type EvictResponse = Message<"hypercore.v1.EvictResponse"> & {
  * Use `create(EvictResponseSchema)` to create a new message.
  */
 export const EvictResponseSchema: GenMessage<EvictResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 13);
+  messageDesc(file_hypercore_v1_peer, 14);
 
 /**
  * @generated from message hypercore.v1.FetchRequestRequest
@@ -464,7 +498,7 @@ export type FetchRequestRequest = Message<"hypercore.v1.FetchRequestRequest"> & 
  * Use `create(FetchRequestRequestSchema)` to create a new message.
  */
 export const FetchRequestRequestSchema: GenMessage<FetchRequestRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 14);
+  messageDesc(file_hypercore_v1_peer, 15);
 
 /**
  * @generated from message hypercore.v1.FetchRequestResponse
@@ -481,7 +515,7 @@ export type FetchRequestResponse = Message<"hypercore.v1.FetchRequestResponse"> 
  * Use `create(FetchRequestResponseSchema)` to create a new message.
  */
 export const FetchRequestResponseSchema: GenMessage<FetchRequestResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 15);
+  messageDesc(file_hypercore_v1_peer, 16);
 
 /**
  * Record "request/NODE/N": a workload of that node that can fail over. Sealed, because the request contains secrets.
@@ -527,7 +561,7 @@ export type RequestRecord = Message<"hypercore.v1.RequestRecord"> & {
  * Use `create(RequestRecordSchema)` to create a new message.
  */
 export const RequestRecordSchema: GenMessage<RequestRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 16);
+  messageDesc(file_hypercore_v1_peer, 17);
 
 /**
  * @generated from message hypercore.v1.FetchImageRequest
@@ -551,7 +585,7 @@ export type FetchImageRequest = Message<"hypercore.v1.FetchImageRequest"> & {
  * Use `create(FetchImageRequestSchema)` to create a new message.
  */
 export const FetchImageRequestSchema: GenMessage<FetchImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 17);
+  messageDesc(file_hypercore_v1_peer, 18);
 
 /**
  * @generated from message hypercore.v1.FetchImageResponse
@@ -564,7 +598,7 @@ export type FetchImageResponse = Message<"hypercore.v1.FetchImageResponse"> & {
  * Use `create(FetchImageResponseSchema)` to create a new message.
  */
 export const FetchImageResponseSchema: GenMessage<FetchImageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 18);
+  messageDesc(file_hypercore_v1_peer, 19);
 
 /**
  * @generated from message hypercore.v1.CordonRequest
@@ -581,7 +615,7 @@ export type CordonRequest = Message<"hypercore.v1.CordonRequest"> & {
  * Use `create(CordonRequestSchema)` to create a new message.
  */
 export const CordonRequestSchema: GenMessage<CordonRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 19);
+  messageDesc(file_hypercore_v1_peer, 20);
 
 /**
  * @generated from message hypercore.v1.CordonResponse
@@ -594,7 +628,7 @@ export type CordonResponse = Message<"hypercore.v1.CordonResponse"> & {
  * Use `create(CordonResponseSchema)` to create a new message.
  */
 export const CordonResponseSchema: GenMessage<CordonResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 20);
+  messageDesc(file_hypercore_v1_peer, 21);
 
 /**
  * Serializes operations on one name or one workload across the cluster.
@@ -643,7 +677,7 @@ export type ClaimRequest = Message<"hypercore.v1.ClaimRequest"> & {
  * Use `create(ClaimRequestSchema)` to create a new message.
  */
 export const ClaimRequestSchema: GenMessage<ClaimRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 21);
+  messageDesc(file_hypercore_v1_peer, 22);
 
 /**
  * @generated from message hypercore.v1.ClaimResponse
@@ -674,7 +708,7 @@ export type ClaimResponse = Message<"hypercore.v1.ClaimResponse"> & {
  * Use `create(ClaimResponseSchema)` to create a new message.
  */
 export const ClaimResponseSchema: GenMessage<ClaimResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 22);
+  messageDesc(file_hypercore_v1_peer, 23);
 
 /**
  * Calls between nodes, on mutually authenticated connections. Calls are never forwarded to a third node. Nodes also

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/transfer.proto.
  */
 export const file_hypercore_v1_transfer: GenFile = /*@__PURE__*/
-  fileDesc("ChtoeXBlcmNvcmUvdjEvdHJhbnNmZXIucHJvdG8SDGh5cGVyY29yZS52MSIkChZEZXNjcmliZVZvbHVtZXNSZXF1ZXN0EgoKAmlkGAEgASgJIksKF0Rlc2NyaWJlVm9sdW1lc1Jlc3BvbnNlEjAKB3ZvbHVtZXMYASADKAsyHy5oeXBlcmNvcmUudjEuVHJhbnNmZXJyZWRWb2x1bWUihgEKEVRyYW5zZmVycmVkVm9sdW1lEgwKBG5hbWUYASABKAkSEAoId29ya2xvYWQYAiABKAkSDgoGdGFyZ2V0GAMgASgJEhIKCnNpemVfYnl0ZXMYBCABKAQSCgoCaWQYBSABKAkSEgoKZ2VuZXJhdGlvbhgGIAEoDRINCgVlcG9jaBgHIAEoDSJBChFSZWFkVm9sdW1lUmVxdWVzdBIKCgJpZBgBIAEoCRIOCgZ2b2x1bWUYAiABKAkSEAoIc2luY2VfbXMYAyABKAMiUAoSUmVhZFZvbHVtZVJlc3BvbnNlEhUKDXN0YXJ0ZWRfYXRfbXMYASABKAMSDgoGdGlja2V0GAIgASgMEhMKC2NlcnRpZmljYXRlGAMgASgJIj8KC0hvbGRSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSEAoIbGVhc2VfbXMYAyABKA0iIgoMSG9sZFJlc3BvbnNlEhIKCmdlbmVyYXRpb24YASABKAQiRAoQUmVuZXdIb2xkUmVxdWVzdBIKCgJpZBgBIAEoCRISCgpnZW5lcmF0aW9uGAIgASgEEhAKCGxlYXNlX21zGAMgASgNIhMKEVJlbmV3SG9sZFJlc3BvbnNlIi0KC0dpdmVSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQiHQoMR2l2ZVJlc3BvbnNlEg0KBWdpdmVuGAEgASgIIiUKFEFjY2VwdFZvbHVtZXNSZXF1ZXN0Eg0KBW5hbWVzGAEgAygJIiYKFUFjY2VwdFZvbHVtZXNSZXNwb25zZRINCgVuYW1lcxgBIAMoCTLSAwoPVHJhbnNmZXJTZXJ2aWNlElcKCERlc2NyaWJlEiQuaHlwZXJjb3JlLnYxLkRlc2NyaWJlVm9sdW1lc1JlcXVlc3QaJS5oeXBlcmNvcmUudjEuRGVzY3JpYmVWb2x1bWVzUmVzcG9uc2USSwoEUmVhZBIfLmh5cGVyY29yZS52MS5SZWFkVm9sdW1lUmVxdWVzdBogLmh5cGVyY29yZS52MS5SZWFkVm9sdW1lUmVzcG9uc2UwARI9CgRIb2xkEhkuaHlwZXJjb3JlLnYxLkhvbGRSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkhvbGRSZXNwb25zZRJICgVSZW5ldxIeLmh5cGVyY29yZS52MS5SZW5ld0hvbGRSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLlJlbmV3SG9sZFJlc3BvbnNlEj0KBEdpdmUSGS5oeXBlcmNvcmUudjEuR2l2ZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuR2l2ZVJlc3BvbnNlElEKBkFjY2VwdBIiLmh5cGVyY29yZS52MS5BY2NlcHRWb2x1bWVzUmVxdWVzdBojLmh5cGVyY29yZS52MS5BY2NlcHRWb2x1bWVzUmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChtoeXBlcmNvcmUvdjEvdHJhbnNmZXIucHJvdG8SDGh5cGVyY29yZS52MSI7ChZEZXNjcmliZVZvbHVtZXNSZXF1ZXN0EgoKAmlkGAEgASgJEhUKDWNvbXBhbmlvbl9pZHMYAiADKAkiSwoXRGVzY3JpYmVWb2x1bWVzUmVzcG9uc2USMAoHdm9sdW1lcxgBIAMoCzIfLmh5cGVyY29yZS52MS5UcmFuc2ZlcnJlZFZvbHVtZSKGAQoRVHJhbnNmZXJyZWRWb2x1bWUSDAoEbmFtZRgBIAEoCRIQCgh3b3JrbG9hZBgCIAEoCRIOCgZ0YXJnZXQYAyABKAkSEgoKc2l6ZV9ieXRlcxgEIAEoBBIKCgJpZBgFIAEoCRISCgpnZW5lcmF0aW9uGAYgASgNEg0KBWVwb2NoGAcgASgNIlgKEVJlYWRWb2x1bWVSZXF1ZXN0EgoKAmlkGAEgASgJEg4KBnZvbHVtZRgCIAEoCRIQCghzaW5jZV9tcxgDIAEoAxIVCg1jb21wYW5pb25faWRzGAQgAygJIlAKElJlYWRWb2x1bWVSZXNwb25zZRIVCg1zdGFydGVkX2F0X21zGAEgASgDEg4KBnRpY2tldBgCIAEoDBITCgtjZXJ0aWZpY2F0ZRgDIAEoCSJnCgtIb2xkUmVxdWVzdBIKCgJpZBgBIAEoCRISCgpnZW5lcmF0aW9uGAIgASgEEhAKCGxlYXNlX21zGAMgASgNEhUKDWNvbXBhbmlvbl9pZHMYBCADKAkSDwoHdm9sdW1lcxgFIAMoCSIiCgxIb2xkUmVzcG9uc2USEgoKZ2VuZXJhdGlvbhgBIAEoBCJEChBSZW5ld0hvbGRSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSEAoIbGVhc2VfbXMYAyABKA0iEwoRUmVuZXdIb2xkUmVzcG9uc2UiLQoLR2l2ZVJlcXVlc3QSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBCIdCgxHaXZlUmVzcG9uc2USDQoFZ2l2ZW4YASABKAgiJQoUQWNjZXB0Vm9sdW1lc1JlcXVlc3QSDQoFbmFtZXMYASADKAkiJgoVQWNjZXB0Vm9sdW1lc1Jlc3BvbnNlEg0KBW5hbWVzGAEgAygJMtIDCg9UcmFuc2ZlclNlcnZpY2USVwoIRGVzY3JpYmUSJC5oeXBlcmNvcmUudjEuRGVzY3JpYmVWb2x1bWVzUmVxdWVzdBolLmh5cGVyY29yZS52MS5EZXNjcmliZVZvbHVtZXNSZXNwb25zZRJLCgRSZWFkEh8uaHlwZXJjb3JlLnYxLlJlYWRWb2x1bWVSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLlJlYWRWb2x1bWVSZXNwb25zZTABEj0KBEhvbGQSGS5oeXBlcmNvcmUudjEuSG9sZFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuSG9sZFJlc3BvbnNlEkgKBVJlbmV3Eh4uaHlwZXJjb3JlLnYxLlJlbmV3SG9sZFJlcXVlc3QaHy5oeXBlcmNvcmUudjEuUmVuZXdIb2xkUmVzcG9uc2USPQoER2l2ZRIZLmh5cGVyY29yZS52MS5HaXZlUmVxdWVzdBoaLmh5cGVyY29yZS52MS5HaXZlUmVzcG9uc2USUQoGQWNjZXB0EiIuaHlwZXJjb3JlLnYxLkFjY2VwdFZvbHVtZXNSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkFjY2VwdFZvbHVtZXNSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.DescribeVolumesRequest
@@ -22,6 +22,13 @@ export type DescribeVolumesRequest = Message<"hypercore.v1.DescribeVolumesReques
    * @generated from field: string id = 1;
    */
   id: string;
+
+  /**
+   * Ids of the other workloads of its group. The callee refuses if the group has any more.
+   *
+   * @generated from field: repeated string companion_ids = 2;
+   */
+  companionIds: string[];
 };
 
 /**
@@ -122,6 +129,11 @@ export type ReadVolumeRequest = Message<"hypercore.v1.ReadVolumeRequest"> & {
    * @generated from field: int64 since_ms = 3;
    */
   sinceMs: bigint;
+
+  /**
+   * @generated from field: repeated string companion_ids = 4;
+   */
+  companionIds: string[];
 };
 
 /**
@@ -186,6 +198,18 @@ export type HoldRequest = Message<"hypercore.v1.HoldRequest"> & {
    * @generated from field: uint32 lease_ms = 3;
    */
   leaseMs: number;
+
+  /**
+   * @generated from field: repeated string companion_ids = 4;
+   */
+  companionIds: string[];
+
+  /**
+   * Names of the volumes that the caller has copied. The callee refuses if the group has others by now.
+   *
+   * @generated from field: repeated string volumes = 5;
+   */
+  volumes: string[];
 };
 
 /**
@@ -341,7 +365,7 @@ export const AcceptVolumesResponseSchema: GenMessage<AcceptVolumesResponse> = /*
  */
 export const TransferService: GenService<{
   /**
-   * Returns the volumes of a workload that the callee runs.
+   * Returns the volumes of a workload that the callee runs, with those of its group.
    *
    * @generated from rpc hypercore.v1.TransferService.Describe
    */
@@ -362,8 +386,8 @@ export const TransferService: GenService<{
     output: typeof ReadVolumeResponseSchema;
   },
   /**
-   * Ends the workload's process, so that the rest of its data can be copied. The callee starts it again when the lease
-   * expires, unless it has given the workload away.
+   * Ends the processes of the workload and its companions, so that the rest of their data can be copied. The callee starts
+   * them again when the lease expires, unless it has given the workload away.
    *
    * @generated from rpc hypercore.v1.TransferService.Hold
    */
@@ -383,7 +407,8 @@ export const TransferService: GenService<{
     output: typeof RenewHoldResponseSchema;
   },
   /**
-   * Releases the held workload and its volumes for the caller, which repeats the call until it is answered.
+   * Releases the held workload and its volumes for the caller, and removes its companions. The caller repeats the call
+   * until it is answered.
    *
    * @generated from rpc hypercore.v1.TransferService.Give
    */

@@ -1,0 +1,80 @@
+import type { AppRevision, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { pinnedFolders } from "../../workloads/folders.ts";
+import { groupsOf, type ServiceGroup } from "../../workloads/groups.ts";
+import { requestedVolumes } from "../../workloads/mounts.ts";
+import { inOrder } from "./releases.ts";
+import { slotId } from "./slot_id.ts";
+
+type Revision = Pick<AppRevision, "services">;
+
+/** Returns the groups that the `current` revisions of an application form together. `all` are its revisions, for their slots. */
+export function serviceGroups(
+  application: string,
+  { current, all }: { current: readonly Revision[]; all: readonly Revision[] },
+): ServiceGroup[] {
+  const versions = Map.groupBy(
+    current.flatMap(({ services }) => inOrder(services.map(({ service }) => service!))),
+    ({ name }) => name,
+  );
+  return groupsOf(versions.keys(), (name) => versions.get(name)!.flatMap(volumesOf)).map(
+    ({ members, volumes }) => {
+      const releases = all.flatMap(({ services }) => services);
+      const slotIds = members.flatMap((service) => {
+        const own = releases.filter((release) => release.service!.name === service);
+        const length = Math.max(0, ...own.map(({ replicaIds }) => replicaIds.length));
+        return Array.from({ length }, (_, at) => slotId({ application, service, slot: at + 1 }));
+      });
+      return { services: members.map((name) => versions.get(name)![0]), volumes, slotIds };
+    },
+  );
+}
+
+/** Returns a sentence for each group of several services that cannot leave its node. */
+export function tiedGroups(services: readonly Service[]): string[] {
+  return groupsOf(services, volumesOf).flatMap(({ members }) => {
+    const tied = members.find(isTied);
+    const others = members.filter((service) => !isTied(service)).map(({ name }) => name);
+    if (tied === undefined || others.length === 0) return [];
+    return `the folder of ${tied.name} also keeps ${
+      others.join(" and ")
+    } from moving and failing over, because they share volumes`;
+  });
+}
+
+/**
+ * Returns why `services` cannot run after `before`: they join groups whose volumes are on different nodes. `nodesOf` returns the
+ * names of the nodes that have a volume.
+ */
+export function joinProblem(
+  services: readonly Service[],
+  { application, before, nodesOf }: {
+    application: string;
+    before: readonly Service[];
+    nodesOf: (volume: string) => readonly string[];
+  },
+): string | undefined {
+  const known = groupsOf(before, volumesOf);
+  for (const { volumes } of groupsOf(services, volumesOf)) {
+    const [first, ...others] = volumes.filter((name) => nodesOf(name).length > 0);
+    const apart = others.find((name) =>
+      !nodesOf(name).some((node) => nodesOf(first).includes(node)) &&
+      !known.some((group) => group.volumes.includes(first) && group.volumes.includes(name))
+    );
+    if (apart === undefined) continue;
+    const [[to], [from]] = [first, apart].map(nodesOf);
+    const user = before.find((service) => volumesOf(service).includes(apart));
+    const remedy = user === undefined
+      ? `deploy them in separate services first, and bring them together with "hypercore move"`
+      : `first run "hypercore move ${application}/${user.name} --to ${to}"`;
+    return `volumes "${first}" on node "${to}" and "${apart}" on node "${from}" must be on one node for the services that share them; ${remedy}`;
+  }
+}
+
+/** Reports whether a pinned folder keeps a service, and thus its group, on its node. */
+export function isTied({ template }: Service): boolean {
+  return pinnedFolders(template!).length > 0;
+}
+
+function volumesOf({ template }: Service): string[] {
+  return requestedVolumes(template!);
+}
