@@ -236,7 +236,10 @@ export class NodeLoss {
       }
       await this.#restore(group, starting, options).catch(async (error) => {
         // The controller of an application restores volumes too, and may have been faster.
-        const reads = group.volumes.map(({ register }) => this.#parts.registers.read(register));
+        const { registers } = this.#parts;
+        const reads = group.volumes.map(({ register }) =>
+          registers.read(registers.records.get(register.id) ?? register)
+        );
         if ((await Promise.all(reads)).some(({ value }) => value.holder !== "" && value.copyId === "")) {
           throw error;
         }
@@ -311,7 +314,7 @@ export class NodeLoss {
       ...(workloads.length > 1 && { cores: 0, milliCpus, memory }),
       constraints: [...new Set(workloads.flatMap(({ request }) => request.constraints))],
     });
-    return (await placer.choose(request, { signal })).nodeId;
+    return (await placer.choose(request, { isFollowing: true, signal })).nodeId;
   }
 
   async #start(workload: WorkloadFacts, { report, signal, by }: DeclareOptions): Promise<void> {

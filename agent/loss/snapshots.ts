@@ -25,6 +25,7 @@ import { folderUser, isSameUser } from "../placement/folder_choice.ts";
 import type { FolderRecords } from "../placement/folder_records.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { pinnedFolders } from "../workloads/folders.ts";
+import { isOfGroup } from "../workloads/groups.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import { replicaName } from "../workloads/replica_name.ts";
 import type { NodeFacts, Snapshot, VolumeFacts, WorkloadFacts } from "./core/snapshot.ts";
@@ -36,7 +37,7 @@ const MAX_ASKED = 32;
 export interface SnapshotsParts {
   core: Pick<ClusterCore, "nodes" | "list" | "headcount" | "isStopped">;
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
-  apps: Pick<AppStore, "names" | "rollout" | "record" | "revision">;
+  apps: Pick<AppStore, "names" | "rollout" | "record" | "revision" | "groupOf">;
   requestRecords: Pick<StoredRequests, "ofNode">;
   volumeRecords: Pick<VolumeRecords, "registers">;
   backupRecords: Pick<BackupRecords, "places" | "key">;
@@ -173,7 +174,7 @@ export class Snapshots {
   #describer(
     volumes: readonly VolumeFacts[],
   ): (state: WorkloadState, known: { whole?: VmSpawnRequest; nodeId?: string }) => WorkloadFacts {
-    const { imageRecords, folders } = this.#parts;
+    const { apps, imageRecords, folders } = this.#parts;
     const byName = Map.groupBy(volumes, ({ register }) => register.name);
     const ofSlots = [...byName.keys()].filter(isOfSlot);
     const uses = folders.uses();
@@ -190,6 +191,17 @@ export class Snapshots {
         for (const name of ofSlots) if (name.startsWith(prefix)) names.add(name);
       }
       if (!isLoaded.has(imageRef)) isLoaded.set(imageRef, imageRecords.get(imageRef) !== undefined);
+      const own = [...names].flatMap((name) => {
+        const named = byName.get(name) ?? [];
+        return named.find(({ register }) => register.holder === nodeId) ?? named.slice(0, 1);
+      });
+      const group = replica && own.length > 0 ? apps.groupOf(replica) : undefined;
+      // Also those of services that do not run, which would otherwise continue on another node, or from another moment.
+      const others = group === undefined
+        ? []
+        : volumes.filter(({ register: { name, holder } }) =>
+          holder === own[0].register.holder && !names.has(name) && isOfGroup(name, group)
+        );
       return {
         name: replica ? replicaName(replica) : published.name || state.id,
         nodeId,
@@ -197,10 +209,7 @@ export class Snapshots {
         request,
         isComplete: whole !== undefined,
         hasLoadedImage: imageDigest !== "" && isLoaded.get(imageRef)!,
-        volumes: [...names].flatMap((name) => {
-          const named = byName.get(name) ?? [];
-          return named.find(({ register }) => register.holder === nodeId) ?? named.slice(0, 1);
-        }),
+        volumes: [...own, ...others],
         folderNodeId: pinnedFolders(request).length === 0
           ? undefined
           : nodeId ?? uses.find((use) => isSameUser(use, folderUser(request)))?.nodeId,

@@ -39,7 +39,7 @@ export interface RoundOptions {
   standbyOn?: string;
   dataFrom?: string;
   lostNodeId?: string;
-  /** Whether the offers are for a workload that will follow another one of its group, which brings the volumes. */
+  /** Whether the workload will follow its volumes, which are yet to be brought to the node. */
   isFollowing?: boolean;
   isSure?: boolean;
   spread?: Spread;

@@ -70,6 +70,7 @@ export interface WorkloadFacts {
   isComplete: boolean;
   /** Whether its image was loaded from an archive, so that no registry has it. */
   hasLoadedImage: boolean;
+  /** Its own, and the others of its group on the same node. */
   volumes: readonly VolumeFacts[];
   /** Id of the node with its pinned folders; absent if it has none. */
   folderNodeId?: string;

@@ -1,0 +1,22 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { Snapshots, type SnapshotsParts } from "./snapshots.ts";
+
+Deno.test("the volumes of a group share its fate also if no workload mounts them", () => {
+  const holders = { html: "n1", logs: "n1", joining: "n2", other: "n1" };
+  const registers = Object.entries(holders).map(([name, holder]) => ({ id: name, name, holder }));
+  const sourceRequest = { replica: { service: "php" }, mounts: [{ type: "volume", source: "html" }] };
+  const workload = create(WorkloadStateSchema, { status: "running", sourceRequest });
+  const { workloads } = new Snapshots({
+    core: { nodes: () => [], list: () => [{ nodeId: "n1", workload }] },
+    enrolled: { everyone: [], isDenied: () => false },
+    apps: { names: [], groupOf: () => ({ volumes: ["html", "joining", "logs"], slotIds: [] }) },
+    volumeRecords: { registers: () => registers },
+    backupRecords: { places: () => [] },
+    imageRecords: { get: () => undefined },
+    folders: { uses: () => [] },
+    offsite: { state: () => undefined },
+  } as unknown as SnapshotsParts).take();
+  assert.deepEqual(workloads[0].volumes.map(({ register }) => register.name), ["html", "logs"]);
+});
