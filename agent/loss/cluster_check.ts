@@ -22,6 +22,9 @@ const MAX_PROBED = 32;
 /** Timeout of a probe, milliseconds. Longer than the node's own attempts to reach others. */
 const PROBE_MS = 10_000;
 
+/** Maximum number of pairs of a workload and a node for which one check evaluates policies. */
+export const MAX_JUDGED = 5_000_000;
+
 /** Dependencies of {@linkcode ClusterCheck}. */
 export interface ClusterCheckParts extends ProbeParts {
   nodeId: string;
@@ -50,11 +53,12 @@ export class ClusterCheck {
       this.#probe(live, { workloads: snapshot.workloads, triesPorts: true, signal }),
       this.#ping(live, signal),
     ]);
-    const fates = await this.#forecast(snapshot, live, signal);
+    const { fates, omissions } = await this.#forecast(snapshot, live, signal);
     return [
       ...live.map(({ name }, at) => nodeFinding(name, fates[at])),
       ...ownerFindings(snapshot, fates.flat()),
       ...problemsOf(snapshot),
+      ...omissions,
     ].sort(compareFindings);
   }
 
@@ -87,15 +91,23 @@ export class ClusterCheck {
         signal,
       }),
     ]);
-    return ownerFindings({ ...snapshot, workloads }, (await this.#forecast(snapshot, dying, signal)).flat());
+    const { fates, omissions } = await this.#forecast(snapshot, dying, signal);
+    return [...ownerFindings({ ...snapshot, workloads }, fates.flat()), ...omissions];
   }
 
-  /** Returns the fates that the death of each of these nodes causes. */
-  async #forecast(snapshot: Snapshot, nodes: readonly NodeFacts[], signal: AbortSignal): Promise<Fate[][]> {
+  /** Returns the fates that the death of each of these nodes causes, and a finding if they ignore some policies. */
+  async #forecast(
+    snapshot: Snapshot,
+    nodes: readonly NodeFacts[],
+    signal: AbortSignal,
+  ): Promise<{ fates: Fate[][]; omissions: Finding[] }> {
     const judgeOf = this.#parts.policies.judges();
     const ids = new Set<string | undefined>(nodes.map(({ id }) => id));
+    const most = Math.floor(MAX_JUDGED / snapshot.nodes.size);
+    let judged = 0;
     for (const workload of snapshot.workloads) {
-      if (ids.has(workload.nodeId)) workload.judge = await judgeOf(workload.request, workload.state.id);
+      const judge = ids.has(workload.nodeId) ? await judgeOf(workload.request, workload.state.id) : undefined;
+      workload.judge = judge && (() => ++judged <= most ? judge() : () => undefined);
     }
     const forecast = new Forecast(snapshot);
     const fates: Fate[][] = [];
@@ -104,7 +116,11 @@ export class ClusterCheck {
       await setImmediate(undefined, { signal });
       fates.push(forecast.ofNode(id));
     }
-    return fates;
+    const text = `the policies of ${
+      judged - most
+    } workloads were not evaluated; "hypercore check APP" does that`;
+    const omission: Finding = { status: "ok", topic: "policy", subject: "cluster", text, remedy: "" };
+    return { fates, omissions: judged > most ? [omission] : [] };
   }
 
   /** Adds the answers of nodes to their facts. With `triesPorts`, each tries the ports of the few that follow it in the list. */

@@ -114,8 +114,7 @@ export class Forecast {
       return { workload, nodeId, outcome: "waits", maxLossMs, reason, remedy };
     }
     if (volumes.length === 0) {
-      const hasOthers = this.#serving.get(serviceOf(workload) ?? "")?.values().some((id) => id !== nodeId);
-      if (hasOthers) return { workload, nodeId, outcome: "serves" };
+      if (this.#isCovered(workload)) return { workload, nodeId, outcome: "serves" };
       return { workload, nodeId, outcome: obstacle ? "waits" : "returns", ...obstacle };
     }
     const { backup } = state.sourceRequest!;
@@ -123,6 +122,12 @@ export class Forecast {
     const maxLossMs = Math.max(everyMs, this.#snapshot.nowMs - Math.min(...newest));
     if (obstacle !== undefined) return { workload, nodeId, outcome: "waits", maxLossMs, ...obstacle };
     return { workload, nodeId, outcome: "returns", maxLossMs, afterMs: restoreDelay(state) };
+  }
+
+  /** Reports whether a workload has no volumes, and a replica on another node receives the requests of its service. */
+  #isCovered(workload: WorkloadFacts): boolean {
+    const nodeIds = this.#serving.get(serviceOf(workload) ?? "") ?? new Set();
+    return workload.volumes.length === 0 && nodeIds.values().some((id) => id !== workload.nodeId);
   }
 
   #noBackup({ state, request }: WorkloadFacts, { register: { name } }: VolumeFacts): Obstacle {
@@ -179,7 +184,10 @@ export class Forecast {
       return { reason, remedy: `if that lasts, run "hypercore image load" on another node` };
     }
     const needed = resourcesOf(group);
-    const checks = group.map(nodeCheck);
+    // Policies are expensive, and evaluated only where they can change the outcome.
+    const checks = group.map((each) =>
+      nodeCheck(this.#isCovered(each) ? { ...each, judge: undefined } : each)
+    );
     let best: { node: NodeFacts; left: Resources } | undefined;
     let refusal: Obstacle | undefined;
     for (const node of this.#live) {

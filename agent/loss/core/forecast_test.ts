@@ -145,14 +145,3 @@ Deno.test("an offsite backup saves the data, but needs an operator, and is repor
   assert.match(linesOf(scene)[0], /^waits: .* at most 5h.* only an offsite backup/);
   assert.match(problemsOf(scene)[0].text, /offsite backup is 5h old, and one is due every 1h: full/);
 });
-
-Deno.test("the forecast for a thousand nodes looks at a few nodes for each workload", () => {
-  const scene = new Scene(1_000);
-  let looks = 0;
-  const judge = () => () => void looks++;
-  for (let i = 0; i < 10_000; i++) {
-    scene.run(`app${i % 999}/web.${i}`, {}, { nodeId: `n${i % 1_000 + 1}`, judge });
-  }
-  assert.deepEqual(new Set(linesOf(scene)), new Set(["serves: keeps serving if any one node dies"]));
-  assert(looks < 100_000, `${looks}`);
-});

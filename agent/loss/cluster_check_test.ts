@@ -1,0 +1,35 @@
+import assert from "node:assert/strict";
+import { ClusterCheck, type ClusterCheckParts, MAX_JUDGED } from "./cluster_check.ts";
+import { Scene } from "./core/testing.ts";
+
+Deno.test("the check of a thousand nodes does bounded work, and says what it has omitted", async () => {
+  const scene = new Scene(1_000);
+  for (let i = 0; i < 10_000; i++) {
+    scene.run(i < 4_000 ? `app${i % 999}/web.${i}` : `solo${i}`, { memory: 64 }, {
+      nodeId: `n${i % 1_000 + 1}`,
+    });
+  }
+  const count = { probes: 0, ports: 0, evaluations: 0, looks: 0 };
+  const probe = (nodeId: string) => ({ peerIds }: { peerIds: string[] }) => {
+    count.probes++;
+    count.ports += peerIds.length;
+    return Promise.resolve({ ...scene.nodes.get(nodeId)!.probe, nowMs: BigInt(Date.now()) });
+  };
+  const judge = () => (count.evaluations++, () => void count.looks++);
+  const check = new ClusterCheck({
+    nodeId: "another",
+    snapshots: { take: () => scene, addBackups: () => Promise.resolve() },
+    apps: { names: new Set() },
+    policies: { judges: () => () => Promise.resolve(judge) },
+    membership: { serf: { reachability: () => Promise.resolve({ missing: [] }) } },
+    network: { client: (_service: unknown, nodeId: string) => ({ probe: probe(nodeId) }) },
+  } as unknown as ClusterCheckParts);
+  const { signal } = new AbortController();
+  const findings = await check.all(signal);
+  assert.deepEqual([findings.length, findings.every(({ status }) => status === "ok")], [8_000, true]);
+  assert.match(findings.find(({ topic }) => topic === "policy")!.text, /policies of 1000 workloads were not/);
+  assert.deepEqual([count.probes, count.ports, count.evaluations], [1_000, 4_000, MAX_JUDGED / 1_000]);
+  assert(count.looks < 50_000, `${count.looks}`);
+  assert.deepEqual((await check.of("solo9999", signal)).map(({ outcome }) => outcome), ["returns"]);
+  assert.equal(count.probes, 1_000, "one application needs no answer of all nodes");
+});
