@@ -1,6 +1,14 @@
 import type { Finding as FindingMessage } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { majorityOf } from "../../volumes/core/register.ts";
 import { type Fate, OUTCOMES } from "./forecast.ts";
-import { durationText, nodeName, type Snapshot, someOf, type WorkloadFacts } from "./snapshot.ts";
+import {
+  durationText,
+  isLiveVoter,
+  nodeName,
+  type Snapshot,
+  someOf,
+  type WorkloadFacts,
+} from "./snapshot.ts";
 
 /** Statuses of findings, the least severe first. */
 export const STATUSES = ["ok", "warning", "critical"] as const;
@@ -72,18 +80,21 @@ export function ownerOf({ name, request: { replica } }: WorkloadFacts): Pick<Fin
     : { topic: "workload", subject: name };
 }
 
-/** Reports the services of which no live node has a replica. */
+/** Reports the services of which no live node can run a replica. */
 function downOf(
   snapshot: Snapshot,
   workloads: readonly WorkloadFacts[],
 ): Omit<Finding, "topic" | "subject"> | undefined {
-  const isUp = ({ nodeId = "" }: WorkloadFacts) => snapshot.nodes.get(nodeId)?.life === "live";
+  const isUp = (workload: WorkloadFacts) =>
+    snapshot.nodes.get(workload.nodeId ?? "")?.life === "live" &&
+    missingVoters(snapshot, workload).length === 0;
   const up = new Set(workloads.filter(isUp).map(shortName));
   const down = workloads.filter((workload) => !up.has(shortName(workload)));
   if (down.length === 0) return undefined;
   const homes = down.flatMap(({ nodeId, folderNodeId, volumes }) =>
     nodeId ?? folderNodeId ?? volumes.map(({ register }) => register.holder)
-  ).filter((id) => snapshot.nodes.get(id)?.life !== "live").map((id) => nodeName(snapshot, id));
+  ).concat(down.flatMap((workload) => missingVoters(snapshot, workload)))
+    .filter((id) => snapshot.nodes.get(id)?.life !== "live").map((id) => nodeName(snapshot, id));
   const [home] = homes;
   return {
     status: "critical",
@@ -93,6 +104,15 @@ function downOf(
       ? `see "hypercore events"`
       : `bring ${home} back; if it does not return, run "hypercore node lost ${home}"`,
   };
+}
+
+/** Returns the ids of the nodes for lack of whose votes the lease of a workload's volume ends. */
+function missingVoters(snapshot: Snapshot, { volumes }: WorkloadFacts): string[] {
+  return volumes.flatMap(({ register }) => {
+    const away = register.voters.filter((voter) => !isLiveVoter(snapshot, voter));
+    const hasLease = register.leaseMs === 0 || register.voters.length - away.length >= majorityOf(register);
+    return hasLease ? [] : away.map(({ nodeId }) => nodeId);
+  });
 }
 
 function fateText(snapshot: Snapshot, worst: readonly Fate[]): string {

@@ -74,6 +74,7 @@ Deno.test("check predicts for each kind of workload what the death of its node d
     [/^waits: .* lacks restic/, (s) => [database(s), s.set(OTHERS, { probe: { hasRestic: false } })]],
     [/^waits: .* 2048 MiB/, (s) => web(s, { memory: 2048 })],
     [/^waits: .* 8 vCPUs/, (s) => web(s, { cores: 8 })],
+    [/^down: down now: db, without n2, n3$/, (s) => [database(s), s.set(OTHERS, { life: "unreachable" })]],
     [/^down: down now: web, without n1$/, (s) => [web(s), s.set(["n1"], { life: "unreachable" })]],
   ];
   for (const [expected, prepare, size = 3] of rows) {
