@@ -123,7 +123,6 @@ Deno.test("node lost continues without two of three nodes, as check has predicte
   for (const volume of ["shop_db", "wiki"]) {
     await write(n3, volume, "saved");
     await n3.call("hypercore.v1.BackupService/Create", { volume });
-    await write(n3, volume, "newer");
   }
   await untilRecordsAgree(nodes, 1);
 
@@ -133,6 +132,8 @@ Deno.test("node lost continues without two of three nodes, as check has predicte
     assert.equal(await outcomes(n1), expected);
     await assert.rejects(declare(n1, ["n3"]), /it is alive/);
     isolate(n3, [n1, n2]);
+    // Only now, when no periodic backup can get it.
+    for (const volume of ["shop_db", "wiki"]) await write(n3, volume, "newer");
     await until("only the replica without a volume has returned", () => running(n1) === "kept,web");
     assert.equal(await outcomes(n1), "cache down,kept lost,plain down,shop down,site waits,wiki down");
   });
