@@ -30,6 +30,7 @@ export const GROUP_CANARIES = [
   "lock-ignored",
   "lease-despite-lock",
   "own-lease-awaited",
+  "locked-twice",
 ] as const;
 
 export type GroupCanary = typeof GROUP_CANARIES[number];
@@ -159,10 +160,9 @@ class GroupScenario {
   #set(value: Register): void {
     const before = this.#registers.get(value.id)!;
     const waitsAlone = this.#canary === "own-lease-awaited" && before.copyId !== value.copyId;
-    this.#registers.set(
-      value.id,
-      waitsAlone ? { ...value, priorLeaseMs: before.joint!.next!.priorLeaseMs } : value,
-    );
+    const { priorLeaseMs } = waitsAlone ? before.joint!.next! : value;
+    const version = this.#canary === "locked-twice" ? 1 : before.version + 1;
+    this.#registers.set(value.id, { ...value, priorLeaseMs, version });
     this.#late.delete(value.id);
     this.#check(this.#registers.get(value.id)!, before);
   }

@@ -32,12 +32,12 @@ Deno.test("the simulation of a volume detects deliberate bugs", () => {
 });
 
 Deno.test("a simulated group never has volumes of two moments or nodes, and never stays locked", () => {
-  const reports = Array.from({ length: 40 }, (_, i) => runGroupScenario({ seed: i + 1 }));
+  const reports = Array.from({ length: 120 }, (_, i) => runGroupScenario({ seed: i + 1 }));
   assert(reports.every(({ handovers, crashes }) => handovers > 0 && crashes > 0));
 });
 
 Deno.test("the simulation of a group detects deliberate bugs", () => {
   for (const canary of GROUP_CANARIES) {
-    assert.throws(() => runGroupScenario({ seed: 1, canary }), /the group has the copies|is leased/, canary);
+    assert.throws(() => runGroupScenario({ seed: 77, canary }), /the group has the copies|is leased/, canary);
   }
 });

@@ -38,8 +38,12 @@ export function* changeJointly(changes: readonly Change[], stepId: string): Chan
   const step = { id: stepId, volumes: changes.map(({ id }) => id) };
   let priorLeaseMs = 0;
   for (const { id, update } of changes) {
+    // Only one version is ever locked. If a lock returned after a lost answer, a node that had undone it would go on to undo the others.
+    let version: number | undefined;
     const lock: Update = (current) => {
-      const next = current.joint === undefined ? update(current) : undefined;
+      const isFree = current.joint === undefined && (version ?? current.version) === current.version;
+      const next = isFree ? update(current) : undefined;
+      if (next !== undefined) version = current.version;
       return next && { ...current, joint: { ...step, isDecided: false, next } };
     };
     let value = yield { id, update: lock };
@@ -49,7 +53,7 @@ export function* changeJointly(changes: readonly Change[], stepId: string): Chan
     }
     if (value.joint === undefined) {
       yield* endStep(step);
-      return "refused";
+      return version === undefined ? "refused" : "undone";
     }
     priorLeaseMs = Math.max(priorLeaseMs, value.joint.next!.priorLeaseMs);
   }
