@@ -11,7 +11,6 @@ import { pem } from "../peer/certificate.ts";
 import { makeCertificate, makeKey } from "../peer/make_certificate.ts";
 import { clientOf, startNodes, type TestNode } from "./testing.ts";
 
-const SPAWN = "cluster.services.api.ClusterService/Spawn";
 /** Kind of the target; see `startTarget`. */
 const KIND = Deno.env.get("HYPERCORE_TARGET") ?? "sftp";
 
@@ -105,17 +104,18 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
   const [fresh] = await lab.start("fresh");
   await Array.fromAsync(clientOf(n1, AppService).deploy({ application: SHOP }));
   await lab.json(n1, "secret set password", "s3cret");
-  const { id } = await n2.call(SPAWN, { imageRef: "single:1", name: "single", node: "n2", env: ["A=b"] });
+  const { id } = await lab.json(n2, "spawn single:1 --name single --node n2 --volume texts:/data");
   await lab.json(n1, "token create ann --role read");
   await lab.json(n1, "spawn job:1 --name yearly --schedule @yearly");
   await addCertificate(n1);
   await write(n1, "shop_db", "row 1");
   await write(n2, "shop_web", "upload");
+  await write(n2, "texts", "text");
   for (const { running: { cluster } } of [n1, n2]) {
-    const knowsAll = () => cluster.core.list().length === 3 && cluster.records.list("volume/").length === 2;
+    const knowsAll = () => cluster.core.list().length === 3 && cluster.records.list("volume/").length === 3;
     await until("it knows all workloads and volumes", knowsAll);
   }
-  let key = "", first = "";
+  let key = "", first = "", moment = "";
 
   await step("the volumes of an application are paused together, and only for a local copy", async () => {
     ({ recoveryKey: key } = await lab.json(n2, "offsite set TARGET --keep 1 --keep-daily 0"));
@@ -132,10 +132,12 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     assert.deepEqual([mostPaused, n1.engine.paused.size, n2.engine.paused.size], [2, 0, 0]);
     const { completeAt, backups } = await lab.json(n2, "offsite status");
     assert.deepEqual([completeAt, backups], [first, [first]]);
-    assert.deepEqual(
-      [...n2.running.cluster.offsite.offsite.state()!.volumes.values()],
-      [first, first].map(Date.parse),
-    );
+    const { offsite } = n2.running.cluster.offsite;
+    const [[id, atMs], [, sameMs], [, laterMs]] = [...offsite.state()!.volumes].sort((a, b) => a[1] - b[1]);
+    assert.deepEqual([sameMs, laterMs, atMs < laterMs], [atMs, Date.parse(first), true]);
+    const { signal } = new AbortController();
+    assert.equal((await offsite.openBackup({ id, name: "shop" }, { atMs, signal })).atMs, atMs);
+    moment = new Date(atMs).toISOString();
   });
 
   await step("a backup without a node keeps the earlier data of that node, and says so", async () => {
@@ -143,7 +145,11 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     await n2[Symbol.asyncDispose]();
     await until("n2 is gone", () => n1.running.cluster.core.unreachable([n2.identity.nodeId]).length > 0);
     await write(n1, "shop_db", "row 2");
-    await lab.refuses(n1, "offsite backup", /lacks the current data of "shop_web"; node "n2" is unreachable/);
+    await lab.refuses(
+      n1,
+      "offsite backup",
+      /lacks the current data of "\w+", "\w+"; node "n2" is unreachable/,
+    );
     const { code, out } = await lab.cli(n1, "offsite status");
     assert.match(out, new RegExp(`^backups +2, .*\ncomplete +${first}\nproblem +Cannot complete`, "m"));
     assert.equal(code, 1);
@@ -170,10 +176,14 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     assert.match((await lab.cli(fresh, "recover TARGET", key)).err, /disk error. Run the command again/);
     records.put = put;
     const { at, volumes, running, warnings } = await lab.json(fresh, "recover TARGET", `${key}\n`);
-    assert.deepEqual(volumes, [{ name: "shop_db", at }, { name: "shop_web", at: first }]);
+    assert.deepEqual(volumes, [{ name: "shop_db", at }, { name: "shop_web", at: moment }, {
+      name: "texts",
+      at: first,
+    }]);
     assert.deepEqual(running, ["single", "shop"]);
     assert.match(warnings[0], /^the backup was incomplete/);
-    assert.deepEqual([await read(fresh, "shop_db"), await read(fresh, "shop_web")], ["row 2", "upload"]);
+    const texts = await Promise.all(["shop_db", "shop_web", "texts"].map((name) => read(fresh, name)));
+    assert.deepEqual(texts, ["row 2", "upload", "text"]);
     const listed: { id: string }[] = await lab.json(fresh, "list");
     assert.deepEqual([listed.length, listed.some((each) => each.id === id)], [4, true]);
     assert.match((await lab.cli(fresh, "token list")).out, /^ann /m);
@@ -181,8 +191,8 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     assert.equal(new TextDecoder().decode(records.open(records.get("secret/password")!)), "s3cret");
     assert(records.get("secret/password")!.isSealed);
     const announced: { restoredAt: string }[] = await lab.json(fresh, "volume list");
-    assert.deepEqual(announced.map(({ restoredAt }) => restoredAt), [at, first]);
-    assert.match((await lab.cli(fresh, "apps shop")).out, new RegExp(`as of ${first}`));
+    assert.deepEqual(announced.map(({ restoredAt }) => restoredAt), [at, moment, first]);
+    assert.match((await lab.cli(fresh, "apps shop")).out, new RegExp(`as of ${moment}`));
   });
 
   await step("the old cluster stops writing, also after it has declared nodes lost", async () => {

@@ -12,7 +12,7 @@ import { inRange } from "../workloads/invalid.ts";
 import { DEFAULT_OFFSITE, MIN_KEY_LENGTH } from "./limits.ts";
 import type { OffsiteRecords, Settings } from "./offsite_records.ts";
 import { claimTarget, mayWrite, newOwnership } from "./ownership.ts";
-import { backupsIn, isPartOf, newestMark, type Snapshot, tagOf } from "./snapshots.ts";
+import { backupsIn, type ClusterSnapshot, isPartOf, newestMark, type Snapshot, tagOf } from "./snapshots.ts";
 import { newRecoveryKey, parseTargetAddress, type Target, targetError } from "./target.ts";
 import { TargetRepository } from "./target_repository.ts";
 
@@ -168,13 +168,16 @@ export class Offsite {
   ): Promise<Omit<Restore, "register">> {
     const own = snapshots.filter((snapshot) => tagOf(snapshot, "id") === id);
     const backups = backupsIn(snapshots).filter((backup) => own.some((each) => isPartOf(each, backup)));
-    const backup = backups.findLast((each) => each.atMs <= atMs);
-    const saved = backup && (await repository.readCluster(backup.id)).volumes.find((each) => each.id === id);
-    if (!saved?.snapshot) {
-      throw notRestored(
-        name,
-        backups.length > 0 && !backup ? "all its offsite backups are younger" : NO_BACKUP,
+    const read = async (backup: ClusterSnapshot | undefined) =>
+      backup &&
+      (await repository.readCluster(backup.id)).volumes.find((each) =>
+        each.id === id && each.snapshot !== "" && each.atMs <= atMs
       );
+    // A backup has the time of its youngest data, so this volume can be old enough in the next one too.
+    const last = backups.findLastIndex((each) => each.atMs <= atMs);
+    const saved = await read(backups[last + 1]) ?? await read(backups[last]);
+    if (saved === undefined) {
+      throw notRestored(name, backups.length > 0 ? "all its offsite backups are younger" : NO_BACKUP);
     }
     const { snapshot, workload, target } = saved;
     const fill = async (dir: string) => {
