@@ -261,6 +261,10 @@ Deno.test("node lost restores the volume of one of two nodes after the other has
   assert.equal(await outcomes(alone), "shop down");
   const owner = () => new OffsiteRecords(alone.running.cluster.records).settings()!.owner;
   const before = owner();
+  await Deno.rename(`${target}/config`, `${target}/hidden`);
+  const steps = await Array.fromAsync(clientOf(alone, LossService).declareLost({ nodes: ["n2"] }));
+  assert.match(steps.find(({ failed }) => failed)!.text, /^Cannot use target .*: it has no repository/);
+  await Deno.rename(`${target}/hidden`, `${target}/config`);
   await declare(alone, ["n2"]);
   assert.notDeepEqual(owner(), before, "the target is marked");
   assert(alone.running.cluster.core.hasMajority);
