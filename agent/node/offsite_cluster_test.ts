@@ -101,7 +101,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
   await using lab = new Lab(await startTarget(KIND));
   const step = async (name: string, run: () => Promise<void>) => assert(await t.step(name, run), name);
   const [n1, n2] = await lab.start("n1", "n2");
-  const [fresh] = await lab.start("fresh");
+  const [[fresh], [drill]] = [await lab.start("fresh"), await lab.start("drill")];
   await Array.fromAsync(clientOf(n1, AppService).deploy({ application: SHOP }));
   await lab.json(n1, "secret set password", "s3cret");
   const { id } = await lab.json(n2, "spawn single:1 --name single --node n2 --volume texts:/data");
@@ -140,6 +140,13 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     moment = new Date(atMs).toISOString();
   });
 
+  // The next step shows that the cluster may still write.
+  await step("a drill recovers without a claim to the target", async () => {
+    await lab.json(drill, "recover TARGET --read-only", key);
+    assert.equal(await read(drill, "shop_db"), "row 1");
+    await lab.refuses(drill, "offsite status", /no offsite target is set/);
+  });
+
   await step("a backup without a node keeps the earlier data of that node, and says so", async () => {
     await until("n1 has the target", () => n1.running.cluster.offsite.offsite.state()?.completeAtMs);
     await n2[Symbol.asyncDispose]();
@@ -157,6 +164,12 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
 
   await step("bad input changes nothing", async () => {
     await lab.refuses(fresh, "recover TARGET", /: the recovery key is wrong/, "WRONG");
+    await lab.refuses(
+      fresh,
+      "recover TARGET --at 2020-01-01",
+      /all backups are younger; the oldest is of/,
+      key,
+    );
     await lab.refuses(fresh, "offsite set TARGET", /it has the backups of another cluster/);
     await lab.refuses(
       n1,
@@ -213,6 +226,21 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     const { name } = await lab.json(fresh, "offsite restore shop_db");
     assert.match(name, /^shop_db-[0-9]{8}-[0-9]{6}$/);
     assert.equal(await read(fresh, name), "row 3");
+  });
+
+  await step("another cluster takes the target over only if it is told to", async () => {
+    const set = "offsite set TARGET --key-file -";
+    await lab.refuses(drill, set, /it has the backups of another cluster/, key);
+    assert.equal((await lab.json(drill, `${set} --take-over`, key)).recoveryKey, undefined);
+    await lab.refuses(fresh, "offsite backup", /it was taken over/);
+    assert.equal((await lab.json(drill, "offsite set --every 5m")).everySeconds, 300);
+    if (KIND !== "sftp") return;
+    const { offsiteRecords } = drill.running.cluster.offsite;
+    const settings = offsiteRecords.settings()!;
+    const [host] = settings.target.hostKey.split(" ");
+    const hostKey = `${host} ${await Deno.readTextFile(`${lab.target.dir}/key.pub`)}`;
+    await offsiteRecords.putSettings({ ...settings, target: { ...settings.target, hostKey } });
+    await lab.refuses(drill, "offsite backup", /the key of its server has changed/);
   });
 
   await step("an unreachable target pauses nothing, and no output has its credentials", async () => {

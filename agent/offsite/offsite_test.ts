@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { runCli } from "../../cli/testing/run_cli.ts";
+import { backUpCluster, type ClusterBackupOptions, type ClusterBackupParts } from "./cluster_backup.ts";
 import { isDue } from "./coordinator.ts";
 import { MAX_CREDENTIAL_BYTES, MAX_FORMER_OWNERS, MAX_TARGET_RETRIES } from "./limits.ts";
 import { mayWrite, newOwnership } from "./ownership.ts";
@@ -100,6 +101,20 @@ Deno.test("a cluster writes only under its own mark, or one that it has succeede
     false,
   ]);
   assert(!mayWrite(newOwnership([...Array(MAX_FORMER_OWNERS).fill("a"), "b"]), newest));
+});
+
+Deno.test("a node without a majority does not write after a backup that it does not know", async () => {
+  const snapshots = [{ id: "mark", tags: markTags({ generation: 1, owner: "a" }) }, ...backup("1.2")];
+  const options = {
+    repository: { target: S3, list: () => Promise.resolve(snapshots) },
+    settings: { target: S3, owner: "a", formerOwners: [] },
+    knownLabel: "1.1",
+  } as unknown as ClusterBackupOptions;
+  const parts = { core: { hasMajority: false } } as ClusterBackupParts;
+  await assert.rejects(
+    backUpCluster(parts, options),
+    /members that this node cannot reach have written there/,
+  );
 });
 
 Deno.test("backups are ordered by their labels, whatever the clocks say", () => {

@@ -12,6 +12,8 @@ import { type Mark, markTags, parseSnapshots, type Snapshot, SNAPSHOT_HOST } fro
 import { checkTarget, parseTargetAddress, type Target, targetError } from "./target.ts";
 
 const CLUSTER_FILE = "cluster.json";
+/** File for the errors of ssh. restic can exit before it has passed them on. */
+const SSH_LOG = "ssh_log";
 /** Maximum number of snapshot ids in the arguments of one process. */
 const IDS_AT_ONCE = 1_000;
 /** Number of characters at the end of restic's error output that are examined. */
@@ -161,7 +163,11 @@ export class TargetRepository implements AsyncDisposable {
     try {
       const { code, stdout } = await runCommand({
         program: "restic",
-        args: ["--quiet", ...isSftp ? ["-o", "sftp.command=ssh -F ssh_config target -s sftp"] : [], ...args],
+        args: [
+          "--quiet",
+          ...isSftp ? ["-o", `sftp.command=ssh -F ssh_config -E ${SSH_LOG} target -s sftp`] : [],
+          ...args,
+        ],
         env: {
           ...credentials,
           RESTIC_REPOSITORY: this.#address(),
@@ -181,7 +187,7 @@ export class TargetRepository implements AsyncDisposable {
         },
         ...run,
       });
-      return { isOk: code === 0, stdout, stderr };
+      return { isOk: code === 0, stdout, stderr: isSftp ? stderr + await this.#takeSshLog() : stderr };
     } catch (cause) {
       this.signal.throwIfAborted();
       if (hopeless.signal.aborted) return { isOk: false, stdout: "", stderr };
@@ -191,6 +197,14 @@ export class TargetRepository implements AsyncDisposable {
         : "restic is not installed on this node";
       throw targetError(cause.code, { url, reason, cause });
     }
+  }
+
+  /** Returns the errors of ssh since the last call, in the form in which restic would print them. */
+  async #takeSshLog(): Promise<string> {
+    const path = `${this.workDir}/${SSH_LOG}`;
+    const text = await Deno.readTextFile(path).catch(() => ""); // ssh has not started
+    await removeAll(path);
+    return text.split(/[\r\n]+/).filter(Boolean).map((line) => `\nsubprocess ssh: ${line}`).join("");
   }
 
   #source(repository: string): Record<string, string> {
