@@ -33,6 +33,7 @@ interface Listed {
 
 /** A volume in the output of `volume list --json`. */
 interface ListedVolume {
+  id: string;
   name: string;
   node: string;
   problem?: string;
@@ -168,7 +169,9 @@ export class Databases implements AsyncDisposable {
           ...action.to === undefined ? [] : ["--to", nodeName(action.to)],
         );
       case "backup":
-        return await run("volume", "backup", database.volumes[0]);
+        return await run("backup", name);
+      case "restore":
+        return await this.#restore(database, action);
       case "remove": {
         database.mayBeOff = true;
         const removal: Command = { beganMs: Date.now() };
@@ -185,13 +188,13 @@ export class Databases implements AsyncDisposable {
     const listed = await this.#volumes(via);
     for (const database of this.#all) {
       const { name, volumes, failsOver, history } = database;
-      if (failsOver || !listed.some((each) => volumes.includes(each.name) && each.problem)) continue;
+      if (failsOver || !listed.some((each) => volumes.includes(each.name) && each.node && each.problem)) continue;
       database.mayBeOff = true;
       history.restores.push({ beganMs: Date.now() });
       this.#log(`restore ${name} → ${await this.#run(via, ["remove", name])}`);
-      for (const volume of volumes) {
-        await this.#machines.insist(via, ["volume", "remove", "--lost", volume]);
-        await this.#machines.insist(via, ["volume", "restore", volume, "--as", volume]);
+      for (const { id, name } of listed.filter((each) => each.node && volumes.includes(each.name))) {
+        await this.#machines.insist(via, ["volume", "remove", "--lost", name]);
+        await this.#machines.insist(via, ["volume", "restore", id, "--as", name]);
       }
     }
   }
@@ -238,11 +241,11 @@ export class Databases implements AsyncDisposable {
       for (const command of [...history.restores, ...history.removals]) command.settledMs ??= Date.now();
       database.mayBeOff = false;
       if (history.restoredAsOfMs !== undefined) {
-        for (const volume of volumes) await this.#machines.insist(node, ["volume", "acknowledge", volume]);
+        await this.#machines.insist(node, ["acknowledge", database.name]);
         history.restoredAsOfMs = undefined;
       }
       if (listed.some(({ name, node, backups }) => volumes.includes(name) && node && backups.length === 0)) {
-        await this.#machines.insist(node, ["volume", "backup", volumes[0]]);
+        await this.#machines.insist(node, ["backup", database.name]);
       }
     }
     for (const { name, node } of listed.filter(({ name, node }) => node && /-\d{8}-\d{6}$/.test(name))) {
@@ -279,6 +282,19 @@ export class Databases implements AsyncDisposable {
     this.#closing.abort();
     this.#writers.kill("SIGKILL");
     await this.#running;
+  }
+
+  async #restore(
+    { name, history }: Database,
+    { via, isOlder }: { via: number; isOlder: boolean },
+  ): Promise<string> {
+    const { code, out } = await this.#machines.cli(via, ["backups", name, "--json"]);
+    const at: string | undefined = code === 0 && isOlder ? JSON.parse(out).at(-2)?.at : undefined;
+    history.restores.push({ beganMs: Date.now() });
+    const outcome = await this.#run(via, ["restore", name, ...at === undefined ? [] : ["--at", at]]);
+    // Another restore may replace the announcement at once.
+    await this.#list(via);
+    return outcome;
   }
 
   /** Runs a command. Returns its exit code and the end of its output. */

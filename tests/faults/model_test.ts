@@ -35,7 +35,7 @@ Deno.test("a seed determines the schedule of faults, which has every kind of act
   assert.notDeepEqual(rounds(7), rounds(8));
   for (const { victims } of rounds(7)) assert.ok(victims.length < 5 / 2 || victims.length === 5);
   const kinds = new Set(rounds(7).flatMap(({ steps }) => steps.map(({ action }) => action.kind)));
-  assert.equal(kinds.size, 22);
+  assert.equal(kinds.size, 23);
 });
 
 Deno.test("the fault test's model reports each violated rule", () => {

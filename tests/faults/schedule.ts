@@ -19,13 +19,14 @@ const INTERRUPT_MS = 3_000;
 /** Few names, so that workloads compete for them. */
 const NAMES = ["db", "cache", "shop"];
 
-/** An operator's command for a database, through the node `via`. `scale` goes to 0 and back to 1, and `remove` deploys it again. */
+/** An operator's command for a database, through the node `via`. `scale` goes to 0 and back to 1, `remove` deploys it again, and `restore` takes the newest backup or an older one. */
 export type DatabaseAction =
   & { database: number; via: number }
   & (
     | { kind: "deploy"; isBroken: boolean }
     | { kind: "rollback" | "restart" | "scale" | "backup" }
     | { kind: "move-database"; to?: number }
+    | { kind: "restore"; isOlder: boolean }
     | { kind: "remove"; withVolumes: boolean }
   );
 
@@ -176,11 +177,12 @@ export class Scheduler {
     const kind = this.#one(
       [
         ...["deploy", "deploy", "move-database", "move-database", "move-database"] as const,
-        ...["rollback", "restart", "scale", "backup", "remove"] as const,
+        ...["rollback", "restart", "scale", "backup", "restore", "restore", "remove"] as const,
       ],
     );
     const isRare = this.#random.float() < 0.3;
     if (kind === "deploy") return { kind, ...target, isBroken: isRare };
+    if (kind === "restore") return { kind, ...target, isOlder: isRare };
     if (kind === "remove") return { kind, ...target, withVolumes: isRare && !isDestructive };
     if (kind === "move-database") return { kind, ...target, ...isRare && { to: this.#node() } };
     return { kind, ...target };
