@@ -33,8 +33,8 @@ interface Listed {
 
 /** A volume in the output of `volume list --json`. */
 interface ListedVolume {
-  id: string;
   name: string;
+  /** Empty if only its backups exist. */
   node: string;
   problem?: string;
   backups: { at: string }[];
@@ -183,20 +183,14 @@ export class Databases implements AsyncDisposable {
     }
   }
 
-  /** Restores the databases that do not fail over and whose node was lost, as an operator does. */
-  async restoreLost(via: number): Promise<void> {
-    const listed = await this.#volumes(via);
-    for (const database of this.#all) {
-      const { name, volumes, failsOver, history } = database;
-      if (failsOver || !listed.some((each) => volumes.includes(each.name) && each.node && each.problem)) continue;
-      database.mayBeOff = true;
-      history.restores.push({ beganMs: Date.now() });
-      this.#log(`restore ${name} → ${await this.#run(via, ["remove", name])}`);
-      for (const { id, name } of listed.filter((each) => each.node && volumes.includes(each.name))) {
-        await this.#machines.insist(via, ["volume", "remove", "--lost", name]);
-        await this.#machines.insist(via, ["volume", "restore", id, "--as", name]);
-      }
-    }
+  /** Reports whether a volume is out of reach and will not fail over: it is not meant to, or its database may be stopped. */
+  async needOperator(): Promise<boolean> {
+    const waiting = this.#all.filter(({ failsOver, mayBeOff }) => !failsOver || mayBeOff).flatMap((
+      { volumes },
+    ) => volumes);
+    return (await this.#volumes(0)).some(({ name, node, problem }) =>
+      node && problem && waiting.includes(name)
+    );
   }
 
   /**

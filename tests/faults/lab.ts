@@ -49,6 +49,8 @@ export class Lab implements AsyncDisposable {
   readonly #open = new Map<string, Action & { kind: "spawn" | "stop" }>();
   /** Indexes of the nodes whose agent is down or starting. */
   readonly #down = new Set<number>();
+  /** Name of the node that was reinstalled in this round. */
+  #destroyed?: string;
 
   private constructor(machines: Machines, readonly model: Model, { size, dir, log }: LabOptions) {
     this.#machines = machines;
@@ -124,8 +126,11 @@ export class Lab implements AsyncDisposable {
     }));
   }
 
-  /** Retries failed spawns and stops, as a client does. */
+  /** Retries failed spawns and stops, as a client does, and declares a destroyed node lost if a database waits for that. */
   async retry(): Promise<void> {
+    const lost = this.#destroyed;
+    this.#destroyed = undefined;
+    if (lost !== undefined && await this.databases.needOperator()) await this.#declareLost(0, lost);
     for (const [key, action] of this.#open) {
       const outcome = action.kind === "spawn" ? await this.#spawn(action) : await this.#stopAgain(key);
       this.#log(`retry ${action.kind} ${key} → ${outcome}`);
@@ -293,21 +298,30 @@ export class Lab implements AsyncDisposable {
     return "is back";
   }
 
-  async #reinstall({ node, via, isRevokedFirst, forMs }: Action & { kind: "reinstall" }): Promise<string> {
+  async #reinstall(
+    { node, via, isRevokedFirst, isDeclaredLost, forMs }: Action & { kind: "reinstall" },
+  ): Promise<string> {
     const machines = this.#machines;
     const revoke = async () => {
       await machines.insist(via, ["members", "revoke", nodeName(node)]);
       this.#log(`${nodeName(node)} is revoked`);
     };
+    this.#destroyed = nodeName(node);
     this.#down.add(node);
     await (isRevokedFirst ? revoke() : machines.powerOff([node]));
     await pause(forMs);
-    await (isRevokedFirst ? machines.powerOff([node]) : revoke());
+    if (isRevokedFirst) await machines.powerOff([node]);
+    if (isDeclaredLost) await this.#declareLost(via, nodeName(node));
+    else if (!isRevokedFirst) await revoke();
     const { join } = JSON.parse(await machines.insist(via, ["join-token", "create", "--json"]));
     await machines.install(node, join);
     this.#down.delete(node);
-    await this.databases.restoreLost(via);
     return "has joined";
+  }
+
+  async #declareLost(via: number, node: string): Promise<void> {
+    const text = await this.#machines.insist(via, ["node", "lost", node, "--yes"]);
+    this.#log(text.trim().replaceAll("\n", "; "));
   }
 
   async #cut({ nodes, way, forMs }: Action & { kind: "cut" }): Promise<string> {

@@ -47,9 +47,16 @@ export type Action =
   | { kind: "power-off"; nodes: readonly number[]; forMs: readonly number[] }
   /**
    * Replaces a machine by an empty one with its name and address. It loses its power and is revoked after this time, or with
-   * `isRevokedFirst` the other way round.
+   * `isRevokedFirst` the other way round. With `isDeclaredLost`, `node lost` runs before its successor joins.
    */
-  | { kind: "reinstall"; node: number; via: number; isRevokedFirst: boolean; forMs: number }
+  | {
+    kind: "reinstall";
+    node: number;
+    via: number;
+    isRevokedFirst: boolean;
+    isDeclaredLost: boolean;
+    forMs: number;
+  }
   /**
    * A partition between these nodes and the others; `out` drops only what these nodes send, `in` what they
    * receive.
@@ -151,8 +158,8 @@ export class Scheduler {
       return { steps: this.#one([[atOnce], inTurns]), victims: order };
     }
     const [node, via] = order;
-    const isRevokedFirst = this.#random.float() < 0.5;
-    const action: Action = { kind: "reinstall", node, via, isRevokedFirst, forMs };
+    const [isRevokedFirst, isDeclaredLost] = [this.#random.float() < 0.5, this.#random.float() < 0.3];
+    const action: Action = { kind: "reinstall", node, via, isRevokedFirst, isDeclaredLost, forMs };
     return { steps: [{ atMs, action }], victims: order };
   }
 
