@@ -55,11 +55,14 @@ class Database {
   node = 0;
   /** Ids of its workloads when it was last seen. */
   ids: readonly string[] = [];
+  /** Names of its volumes in the Compose file. It shares the second one with another service. */
+  readonly #folders: readonly string[];
   #version = 0;
 
   constructor(readonly index: number) {
     this.name = databaseName(index);
-    this.volumes = [`${this.name}_data`];
+    this.#folders = index % 4 >= 2 ? ["data", "copy"] : ["data"];
+    this.volumes = this.#folders.map((folder) => `${this.name}_${folder}`);
     this.failsOver = index % 2 === 0;
   }
 
@@ -67,10 +70,10 @@ class Database {
   deploy(dir: string, { isBroken = false } = {}): string[] {
     const db = {
       image: IMAGE,
-      command: isBroken ? ["false"] : [...DATABASE_COMMAND, "/data"],
+      command: isBroken ? ["false"] : [...DATABASE_COMMAND, ...this.#folders.map((folder) => `/${folder}`)],
       environment: { VERSION: `${++this.#version}` },
       ports: [`${FIRST_PORT + this.index}:8080`],
-      volumes: ["data:/data"],
+      volumes: this.#folders.map((folder) => `${folder}:/${folder}`),
       mem_limit: "64m",
       // Checks are rare once it is healthy, because each costs more CPU time than a hundred writes.
       healthcheck: {
@@ -79,11 +82,17 @@ class Database {
       },
       "x-hypercore": { backup: { every: "4m", copies: 2, ...this.failsOver && { restore_after: "1s" } } },
     };
+    const reader = {
+      image: IMAGE,
+      volumes: ["copy:/www:ro"],
+      mem_limit: "64m",
+      command: ["/bin/start"],
+      healthcheck: { ...db.healthcheck, test: "true" },
+    };
+    const services = { db, ...this.#folders.length > 1 && { reader } };
+    const volumes = Object.fromEntries(this.#folders.map((folder) => [folder, {}]));
     const file = `${dir}/${this.name}-${this.#version}.yaml`;
-    Deno.writeTextFileSync(
-      file,
-      JSON.stringify({ name: this.name, services: { db }, volumes: { data: {} } }),
-    );
+    Deno.writeTextFileSync(file, JSON.stringify({ name: this.name, services, volumes }));
     return ["deploy", "--file", file];
   }
 }

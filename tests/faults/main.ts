@@ -10,7 +10,7 @@ async function main(): Promise<number> {
       seed: { type: "string", default: `${crypto.getRandomValues(new Uint32Array(1))[0]}` },
       nodes: { type: "string", default: "5" },
       workloads: { type: "string", default: "10" },
-      databases: { type: "string", default: "2" },
+      databases: { type: "string", default: "4" },
       logs: { type: "string" },
     },
   });
