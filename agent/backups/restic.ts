@@ -101,12 +101,14 @@ export class Restic {
   /** Removes the cached snapshots of a repository, so that restic reads them from the repository again. */
   async forgetSnapshots(repository: string): Promise<void> {
     const cache = `${this.#cacheDir}/${repository}`;
-    try {
-      for await (const { name, isDirectory } of Deno.readDir(cache)) {
-        if (isDirectory) await Deno.remove(`${cache}/${name}/snapshots`, { recursive: true });
-      }
-    } catch (error) {
+    const ignoreMissing = (error: unknown) => {
       if (!(error instanceof Deno.errors.NotFound)) throw error;
+      return [];
+    };
+    // There are several directories if the repository was created again, after the loss of its node.
+    for (const { name, isDirectory } of await Array.fromAsync(Deno.readDir(cache)).catch(ignoreMissing)) {
+      if (!isDirectory) continue;
+      await Deno.remove(`${cache}/${name}/snapshots`, { recursive: true }).catch(ignoreMissing);
     }
   }
 
