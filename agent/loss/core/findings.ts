@@ -123,8 +123,10 @@ function fateText(snapshot: Snapshot, worst: readonly Fate[]): string {
   const services = new Set(named.map(({ workload }) => shortName(workload)));
   const [who, s] = [someOf(services), services.size === 1 ? "s" : ""];
   const cause = `if ${nodes.size === 1 ? "" : "one of "}${someOf(nodes)} dies`;
-  if (outcome === "lost") return `${cause}, ${who} lose${s} data: ${reason}`;
-  if (outcome === "waits") return `${cause}, ${who} stay${s} down${lossText(named)}: ${reason}`;
+  const others = worst.map(({ workload }) => shortName(workload)).filter((name) => !services.has(name));
+  const why = `${reason}${others.length === 0 ? "" : `; also at risk: ${someOf(others)}`}`;
+  if (outcome === "lost") return `${cause}, ${who} lose${s} data: ${why}`;
+  if (outcome === "waits") return `${cause}, ${who} stay${s} down${lossText(named)}: ${why}`;
   const afterMs = named.reduce((most, { afterMs = 0 }) => Math.max(most, afterMs), 0);
   const after = afterMs === 0 ? "" : ` after ${durationText(afterMs)}`;
   return `${cause}, ${who} return${s} automatically${after}${lossText(named)}`;

@@ -7,6 +7,7 @@ import { majorityOf } from "../../volumes/core/register.ts";
 import { DEFAULT_BACKUPS } from "../../workloads/backup_plan.ts";
 import { namedNode, pinnedFolders, writtenFolders } from "../../workloads/folders.ts";
 import {
+  backupCommand,
   backupTimes,
   groupsAmong,
   isLiveVoter,
@@ -134,7 +135,7 @@ export class Forecast {
     const remedy = this.#live.length === 1
       ? `add a node, which can store backups, or run "hypercore offsite set TARGET"`
       : state.sourceRequest!.backup !== undefined
-      ? `wait for its next backup, or run "hypercore volume backup ${name}"`
+      ? `wait for its next backup, or run "${backupCommand(request, name)}"`
       : request.replica === undefined
       ? "spawn it with --backup every=15m"
       : "deploy it with --backup every=15m";
@@ -237,7 +238,7 @@ function ownObstacle({ state, request }: WorkloadFacts): Obstacle | undefined {
   if (restoreDelay(state) === undefined) {
     const setting = request.replica === undefined
       ? "restore-after in --backup"
-      : "restore_after in its backup";
+      : "restore-after in deploy --backup, or restore_after in its x-hypercore backup";
     const remedy = `set ${setting}; if the node does not return, run "hypercore node lost"`;
     return { reason: "its volumes are not restored automatically", remedy };
   }

@@ -97,6 +97,15 @@ Deno.test("the workloads of a dead node compete for room, and a group needs it o
   assert.match(linesOf(shared)[0], /a, b stay down .* 1200 MiB/);
 });
 
+Deno.test("the line of an application names all services that lose data, and a backup of all of them", () => {
+  const scene = new Scene(3);
+  database(scene, {});
+  scene.run("shop/web.1", AUTOMATIC, { volumes: [scene.volume("uploads", {})] });
+  const [{ text, remedy }] = ownerFindings(scene, new Forecast(scene).ofNode("n1"));
+  assert.match(text, /db loses data: volume pg has no backup on another node; also at risk: web$/);
+  assert.match(remedy, /run "hypercore backup shop"$/);
+});
+
 Deno.test("the death of a voter stops a database elsewhere whose lease needs its vote", () => {
   const scene = new Scene(5);
   database(scene);

@@ -1,7 +1,15 @@
 import { isMajority } from "../../cluster/core/standing.ts";
 import { DEFAULT_BACKUPS } from "../../workloads/backup_plan.ts";
 import type { Finding } from "./findings.ts";
-import { backupTimes, durationText, type NodeFacts, nodeName, type Snapshot, someOf } from "./snapshot.ts";
+import {
+  backupCommand,
+  backupTimes,
+  durationText,
+  type NodeFacts,
+  nodeName,
+  type Snapshot,
+  someOf,
+} from "./snapshot.ts";
 
 /** Difference from the other nodes' clocks that is reported, milliseconds. Schedules, tokens and the times of backups use the clock. */
 const MAX_CLOCK_OFFSET_MS = 2_000;
@@ -142,7 +150,7 @@ function closedPorts(snapshot: Snapshot): Finding[] {
 }
 
 function lateBackups({ nowMs, nodes, workloads }: Snapshot): Finding[] {
-  return workloads.flatMap(({ name, nodeId = "", state, volumes }): Finding[] => {
+  return workloads.flatMap(({ name, nodeId = "", state, request, volumes }): Finding[] => {
     const { backup } = state.sourceRequest!;
     if (backup === undefined || volumes.length === 0 || nodes.get(nodeId)?.life !== "live") return [];
     const everyMs = (backup.everySeconds || DEFAULT_BACKUPS.everySeconds) * 1000;
@@ -158,7 +166,7 @@ function lateBackups({ nowMs, nodes, workloads }: Snapshot): Finding[] {
       text: `${age}, and one is due every ${durationText(everyMs)}${
         state.backupProblem && `: ${state.backupProblem}`
       }`,
-      remedy: `remove the cause, and run "hypercore volume backup ${volumes[0].register.name}"`,
+      remedy: `remove the cause, and run "${backupCommand(request, volumes[0].register.name)}"`,
     }];
   });
 }

@@ -130,6 +130,11 @@ export function someOf(names: Iterable<string>): string {
   return all.slice(0, MAX_NAMES).join(", ") + (more > 0 ? ` and ${more} more` : "");
 }
 
+/** Returns the command that backs up a workload's volume. `restore` of an application needs a backup of all its volumes. */
+export function backupCommand({ replica }: WorkloadFacts["request"], volume: string): string {
+  return replica ? `hypercore backup ${replica.application}` : `hypercore volume backup ${volume}`;
+}
+
 /** Formats a duration, rounded up: `45s`, `15m`, `26h`, `9d`. */
 export function durationText(ms: number): string {
   const seconds = Math.ceil(ms / 1000);
