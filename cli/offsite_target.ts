@@ -33,7 +33,7 @@ export async function readTarget(url: string | undefined, flags: TargetFlags, io
   const recoveryKey = (flags.keyFile === "-" ? await askForKey(io) : read("--key-file", flags.keyFile))
     .trim();
   if (flags.keyFile !== undefined && !/^\P{Cc}+$/u.test(recoveryKey)) {
-    throw new UsageError("the recovery key must be one line that is not empty");
+    throw new UsageError("the recovery key must be one line that is not empty; pass it with --key-file FILE");
   }
   return { url: url ?? "", credentials, sshKey, hostKey: "", recoveryKey };
 }

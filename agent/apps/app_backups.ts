@@ -14,6 +14,8 @@ import type { AppClaims } from "./app_claims.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, UsedVolume } from "./app_volumes.ts";
 
+const WAY_OUT = `bring it back, or run "hypercore node lost" if it does not return`;
+
 /** Dependencies of {@linkcode AppBackups}. */
 export interface AppBackupsParts {
   nodeId: string;
@@ -135,7 +137,8 @@ export class AppBackups {
       const catalogs = await repositories.catalogs(id, signal);
       const places = backupRecords.places(id).map(({ nodeName }) => `"${nodeName}"`).join(" and ");
       if (catalogs.length === 0 && places !== "") {
-        const reason = `the backups of volume "${name}" are on ${places}, which cannot be reached`;
+        const reason =
+          `the backups of volume "${name}" are on ${places}, which cannot be reached; ${WAY_OUT}`;
         throw refusal(action, "unavailable", reason);
       }
       const backups = catalogs.flatMap(({ place, catalog }) =>
@@ -168,7 +171,8 @@ export class AppBackups {
         );
       }
       if (this.#parts.core.unreachable([nodeId]).length > 0) {
-        throw refusal(action, "unavailable", `node "${nodeName}" with volume "${name}" is unreachable`);
+        const reason = `node "${nodeName}" with volume "${name}" is unreachable; ${WAY_OUT}`;
+        throw refusal(action, "unavailable", reason);
       }
     }
     return volumes;

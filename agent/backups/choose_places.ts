@@ -1,5 +1,9 @@
 import { REPLACE_PLACE_MS } from "./limits.ts";
 
+/** Why a node that is alone cannot back up its volumes, and the way out. */
+export const NO_OTHER_NODE =
+  `no other node can be reached; a single machine needs "hypercore offsite set TARGET"`;
+
 /** A node that stores backups of a volume, as seen by the volume's node. */
 export interface KnownPlace {
   nodeId: string;
@@ -54,8 +58,6 @@ export function choosePlaces(
   if (used.length > 0) return { used, surplus: reachable.filter((id) => !used.includes(id)) };
   const names = awaited.map(({ nodeName }) => `"${nodeName}"`).join(" and ");
   return {
-    reason: names === ""
-      ? "no other node can be reached"
-      : `its backups are on ${names}, which cannot be reached`,
+    reason: names === "" ? NO_OTHER_NODE : `its backups are on ${names}, which cannot be reached`,
   };
 }

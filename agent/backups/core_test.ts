@@ -30,7 +30,7 @@ Deno.test("backups stay on their nodes, and move only after a long absence of on
   assert.deepEqual(choose([away], 1), { reason: 'its backups are on "n2", which cannot be reached' });
   assert.deepEqual(choose([away], 1, 100 + REPLACE_PLACE_MS), { used: ["4"], surplus: [] });
   assert.deepEqual(choosePlaces({ places: [], others: [], copies: 1, nowMs: 0 }), {
-    reason: "no other node can be reached",
+    reason: 'no other node can be reached; a single machine needs "hypercore offsite set TARGET"',
   });
 });
 

@@ -13,7 +13,7 @@ import type { BackupPlan } from "../workloads/backup_plan.ts";
 import type { BackedUpVolume } from "./backed_up_volume.ts";
 import type { BackupPlace, BackupRecords, RepositoryKey } from "./backup_records.ts";
 import { hasMoreBackups, newestBackup, wouldLoseBackups } from "./catalog.ts";
-import { choosePlaces } from "./choose_places.ts";
+import { choosePlaces, NO_OTHER_NODE } from "./choose_places.ts";
 import { PRUNE_MS } from "./limits.ts";
 import type { RepositoryFiles } from "./repository.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
@@ -93,10 +93,7 @@ export class VolumeRepositories {
     const { id: volumeId, name } = volume;
     if (backupRecords.key(volumeId) === undefined) {
       if (this.#liveNodes().size < 2) {
-        throw new RuntimeError(
-          "unavailable",
-          `Cannot back up volume "${name}": no other node can be reached`,
-        );
+        throw new RuntimeError("unavailable", `Cannot back up volume "${name}": ${NO_OTHER_NODE}`);
       }
       await backupRecords.createKey(volumeId);
     }

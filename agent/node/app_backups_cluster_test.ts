@@ -161,7 +161,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
     const { web } = await containersOn([n2]);
     await assert.rejects(
       apps.backup({ application }),
-      /Cannot back up "shop": node "n1" with volume .* is unreachable/,
+      /Cannot back up "shop": node "n1" with volume .* is unreachable; .*node lost/,
     );
     await assert.rejects(
       apps.restore({ application }),
@@ -181,6 +181,6 @@ Deno.test("an application without volumes, or without a second node, is not back
   await assert.rejects(apps.backup({ application: "shop" }), /Cannot back up "shop": it has no volumes/);
   n1.engine.declared.set("db:1", ["/data"]);
   await Array.fromAsync(apps.restart({ application: "shop" }));
-  await assert.rejects(apps.backup({ application: "shop" }), /no other node can be reached/);
+  await assert.rejects(apps.backup({ application: "shop" }), /no other node can be reached; .*offsite/);
   assert.deepEqual(n1.running.cluster.records.list("backup"), []);
 });

@@ -177,7 +177,8 @@ export class Offsite {
     const last = backups.findLastIndex((each) => each.atMs <= atMs);
     const saved = await read(backups[last + 1]) ?? await read(backups[last]);
     if (saved === undefined) {
-      throw notRestored(name, backups.length > 0 ? "all its offsite backups are younger" : NO_BACKUP);
+      const tooYoung = `all its offsite backups are younger; "offsite status --json" lists the times`;
+      throw notRestored(name, backups.length > 0 ? tooYoung : NO_BACKUP);
     }
     const { snapshot, workload, target } = saved;
     const fill = async (dir: string) => {

@@ -70,7 +70,7 @@ function planText({ nodes, overridesMajority, volumes, workloads, lostBackups }:
   const lines = [
     ...nodes.map(({ id, name }) => `node ${name} (${id}) is excluded for good`),
     ...volumes.map((volume) => `volume ${volume.name} ${fateOf(volume)}`),
-    ...lostBackups.map((name) => `volume ${name} keeps its data, but its backups are GONE`),
+    ...lostBackups.map((name) => `volume ${name} keeps its data, but its backups in the cluster are GONE`),
     ...workloads.map(({ name, obstacle, emptyVolumes }) => {
       if (obstacle !== "") return `${name} does NOT start again: ${obstacle}`;
       return `${name} starts again${
