@@ -133,7 +133,7 @@ export class LiveAgent implements AsyncDisposable {
   }
 
   /** Starts or restarts the agent; resolves once it is ready. */
-  async run(): Promise<void> {
+  async run({ deadlineMs = DEADLINE_MS } = {}): Promise<void> {
     // The shell writes the log, because with a pipe the test would have to read it.
     this.#process = this.host.spawn("/bin/sh", [
       "-c",
@@ -157,7 +157,7 @@ export class LiveAgent implements AsyncDisposable {
     await until("the agent is ready", async () => {
       if (ended) throw new Error(`the agent ended: ${(await Deno.readTextFile(this.logFile)).slice(-2000)}`);
       return await this.isReady();
-    });
+    }, deadlineMs);
   }
 
   async isReady(): Promise<boolean> {

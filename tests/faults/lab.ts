@@ -6,7 +6,7 @@ import { until } from "../support/until.ts";
 import { type Answer, ask, call, page, streamCall } from "./client.ts";
 import { databaseLayers } from "./database_image.ts";
 import { Databases } from "./databases.ts";
-import { allEnded, IMAGE, Machines } from "./machines.ts";
+import { allEnded, BOOT_MS, IMAGE, Machines } from "./machines.ts";
 import { type Listed, type Model, nodeName, type NodeView, type Observation, type Page } from "./model.ts";
 import type { Action, Size } from "./schedule.ts";
 
@@ -271,7 +271,7 @@ export class Lab implements AsyncDisposable {
     this.#down.add(node);
     await agent.end(kind === "kill-agent" ? "SIGKILL" : "SIGTERM");
     await pause(forMs);
-    await agent.run();
+    await agent.run({ deadlineMs: BOOT_MS });
     this.#down.delete(node);
     return "is back";
   }

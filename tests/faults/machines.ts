@@ -13,6 +13,8 @@ export const IMAGE = "test/faults:1";
 const FLAGS = ["--profile", "lan", "--respawn-on-node-failure"];
 /** Time after which a command is killed, milliseconds. It may wait for the end of a fault, and then for a failover. */
 const COMMAND_MS = 180_000;
+/** Time in which an agent must be ready, milliseconds. After an outage all start at once, also on a busy machine. */
+export const BOOT_MS = 180_000;
 
 /** Options of {@linkcode Machines.start}. */
 export interface MachinesOptions {
@@ -93,7 +95,7 @@ export class Machines implements AsyncDisposable {
   async powerOn(node: number): Promise<void> {
     const agent = await this.#nodes[node].boot(await this.lan.replace(node));
     this.#agents.set(node, agent);
-    await agent.run();
+    await agent.run({ deadlineMs: BOOT_MS });
   }
 
   /** Gives a machine without power an empty disk, and boots it. `join` is the value of `--join`. */
