@@ -27,6 +27,7 @@ Deno.test("a node does not start while it cannot tell which member was revoked",
     allowsOriginals: false,
     joins: [],
     pinned: () => [],
+    endWorkloads: () => Promise.resolve(),
     log: silentLog,
   });
   await assert.rejects(opening, {

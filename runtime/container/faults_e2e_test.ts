@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { BinaryWriter, WireType } from "@bufbuild/protobuf/wire";
 import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
+import { until } from "../../tests/support/until.ts";
 import { RuntimeError } from "../errors.ts";
 import type { Operation } from "./context.ts";
 import { shimSocket } from "./lost_processes.ts";
@@ -390,12 +391,21 @@ Deno.test("an agent killed while it prepares a container's next start leaves not
   await assertClean(bench, "agents were killed while they prepared a start");
 });
 
+/** Stops the shims of a container. Waits for each thread, because some can still answer after the signal was sent. */
+async function stopShims(bench: EngineBench, id: string): Promise<void> {
+  for (const shim of bench.containerd.shims(id)) {
+    Deno.kill(shim, "SIGSTOP");
+    const isStopped = ({ name }: Deno.DirEntry) =>
+      Deno.readTextFileSync(`/proc/${shim}/task/${name}/status`).includes("State:\tT");
+    await until("the shim has stopped", () => [...Deno.readDirSync(`/proc/${shim}/task`)].every(isStopped));
+  }
+}
+
 Deno.test("a container is running although its shim does not respond", async () => {
   await using bench = await EngineBench.start();
   const id = bench.id();
   const { pid } = await bench.engine.create(bench.spec(id));
-  const signal = (name: Deno.Signal) => bench.containerd.shims(id).forEach((shim) => Deno.kill(shim, name));
-  signal("SIGSTOP");
+  await stopShims(bench, id);
   assert.deepEqual((await bench.engine.list()).map((each) => [each.status, each.pid]), [["running", pid]]);
   const { tasks } = bench.client;
   const { get } = tasks;
@@ -406,7 +416,7 @@ Deno.test("a container is running although its shim does not respond", async () 
       ReturnType<typeof get>
     >;
   };
-  signal("SIGCONT");
+  for (const shim of bench.containerd.shims(id)) Deno.kill(shim, "SIGCONT");
   assert.equal(
     (await bench.engine.get(id)).status,
     "running",
@@ -419,13 +429,12 @@ Deno.test("a container whose shim hangs can be restarted and removed", async () 
   await using bench = await EngineBench.start();
   const id = bench.id();
   const { pid } = await bench.engine.create(bench.spec(id));
-  const hang = () => bench.containerd.shims(id).forEach((shim) => Deno.kill(shim, "SIGSTOP"));
-  hang();
+  await stopShims(bench, id);
   const restarted = await bench.engine.restart(id);
   assert.equal(restarted.status, "running");
   // The command line of a zombie is empty.
   assert.equal(await Deno.readTextFile(`/proc/${pid}/cmdline`).catch(() => ""), "");
-  hang();
+  await stopShims(bench, id);
   await bench.engine.remove(id, { graceMs: 0 });
   await assertClean(bench, "a shim hung");
 });
