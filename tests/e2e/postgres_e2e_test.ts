@@ -70,7 +70,7 @@ Deno.test("PostgreSQL keeps its committed rows after every kind of crash", async
     assert.match(cut.err, /Cannot import volume "copy": Unexpected EOF in archive$/m);
     await agent.cli(["volume", "import", "copy"], { stdin: archive });
     const again = await agent.cli(["volume", "import", "copy"], { stdin: archive });
-    assert.match(again.err, /its data is on "n1"/);
+    assert.match(again.err, /it exists already, on "n1"/);
     table.id = JSON.parse(await agent.ok(...SPAWN, "--volume", `copy:${DATA}`)).id;
     await table.isComplete();
     assert.match((await agent.cli(["volume", "export", "copy"])).err, /workload .* has it/);
