@@ -170,6 +170,12 @@ export class Uploader implements AsyncDisposable {
     { label, staging, repository: { signal }, meet }: Session & Pick<Party, "meet">,
   ): Promise<void> {
     const { manager, volumeRecords, nowMs } = this.#parts;
+    const confirmedCopy = async ({ id, name }: NodeVolume) => {
+      await this.#parts.volumes.confirm(name, signal);
+      return volumeRecords.get(id)?.copyId;
+    };
+    const copyIds = [];
+    for (const volume of volumes) copyIds.push(await confirmedCopy(volume));
     const usersOf = () => new Set(volumes.flatMap(({ name }) => manager.usersOf(name).map(({ id }) => id)));
     const sources = volumes.map(({ id, name, path }) => ({
       ...staging.access,
@@ -198,8 +204,14 @@ export class Uploader implements AsyncDisposable {
     const options = { restic: staging.restic, whilePaused, onDrafted: () => meet(), nowMs, signal };
     const { snapshots } = await backUpConsistently(sources, options);
     await staging.keep(new Map(volumes.map(({ id }, i) => [id, snapshots[i]])));
-    // A backup of an outdated copy would count as the newest one.
-    for (const { name } of volumes) await this.#parts.volumes.confirm(name, signal);
+    // A backup of an outdated copy would count as the newest one. After a restore in place, only some volumes may have its data.
+    for (const [i, volume] of volumes.entries()) {
+      if (await confirmedCopy(volume) === copyIds[i]) continue;
+      throw new RuntimeError(
+        "precondition",
+        `Cannot back up volume "${volume.name}": its data was replaced meanwhile`,
+      );
+    }
     for (const [i, { id, name, workload, target, usedBy }] of volumes.entries()) {
       const { generation, epoch } = volumeRecords.get(id) ?? {};
       const saved = { id, name, snapshot: snapshots[i], atMs, workload, target, generation, epoch };
