@@ -165,7 +165,8 @@ function groupPlans(loss: Loss): GroupPlan[] {
 
 /**
  * Chooses the backups of volumes that belong together: the newest moment that the nodes have of all, or else the newest of each. The
- * offsite backup serves where nodes have none, and then for all if it has all, because it is one moment too.
+ * offsite backup serves where nodes have none. If it has all, it is one moment too, and serves for all unless the nodes have a moment
+ * that is at most one of its intervals older: they do not depend on the target.
  */
 function chooseBackups(
   volumes: readonly VolumeFacts[],
@@ -181,8 +182,11 @@ function chooseBackups(
       throw needs(`the backups of volume "${register.name}" are on`, silent.map(({ nodeId }) => nodeId));
     }
   }
-  const areOffsite = unsaved.length > 0 && volumes.every(({ offsiteAtMs }) => offsiteAtMs !== undefined);
   const common = commonTimes(all.map(({ times }) => times).filter((times) => times.length > 0));
+  const nodesMs = unsaved.length > 0 ? -Infinity : Math.max(...common);
+  const areOffsite = volumes.every(({ offsiteAtMs }) =>
+    offsiteAtMs !== undefined && offsiteAtMs > nodesMs + (snapshot.offsite?.everyMs ?? 0)
+  );
   return new Map(all.map(({ volume, times }) => [
     volume,
     areOffsite || times.length === 0

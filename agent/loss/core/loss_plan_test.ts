@@ -56,12 +56,24 @@ Deno.test("volumes that belong together are restored as of one moment", () => {
   assert.equal(agesOf(scene, "n1", "n5").far, "gone");
 });
 
-Deno.test("the offsite backup serves only for groups of which the nodes lack a volume", () => {
+Deno.test("the offsite backup serves for groups of which the nodes lack a volume", () => {
   const scene = sceneWithout(3, "n1");
+  scene.offsite = { everyMs: 3_600_000, problem: "", isLate: false };
   const [a, b] = [scene.volume("a", { n2: [5] }), scene.volume("b"), scene.volume("c", { n2: [90] })];
   for (const volume of scene.volumes) volume.offsiteAtMs = NOW_MS - 60 * 60_000;
   scene.run("db", {}, { volumes: [a, b] });
   assert.deepEqual(agesOf(scene, "n1"), { a: 60, b: 60, c: 90 });
+});
+
+Deno.test("the offsite backup also serves if those on the nodes are outdated, or of no one moment", () => {
+  const scene = sceneWithout(3, "n1");
+  scene.offsite = { everyMs: 3_600_000, problem: "", isLate: false };
+  const [a, b] = [scene.volume("a", { n2: [5] }), scene.volume("b", { n2: [6] })];
+  scene.volume("recent", { n2: [90] });
+  scene.volume("old", { n2: [40_000] });
+  for (const volume of scene.volumes) volume.offsiteAtMs = NOW_MS - 60 * 60_000;
+  scene.run("db", {}, { volumes: [a, b] });
+  assert.deepEqual(agesOf(scene, "n1"), { a: 60, b: 60, recent: 90, old: 60 });
 });
 
 Deno.test("the name of a machine that was installed again means its former identity", () => {
