@@ -2,6 +2,7 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { canFailOver } from "../cluster/core/failover.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { noMajority, type Registers } from "../volumes/registers.ts";
 import type { Restore, Restores } from "../volumes/restores.ts";
@@ -18,7 +19,7 @@ export interface LostVolumesParts {
   registers: Pick<Registers, "records" | "read">;
   manager: Pick<WorkloadManager, "usersOf">;
   apps: ServiceGroups;
-  core: Pick<ClusterCore, "nodes">;
+  core: Pick<ClusterCore, "nodes" | "list">;
   view: Pick<ClusterView, "nodeName">;
 }
 
@@ -40,7 +41,8 @@ export class LostVolumes {
 
   /**
    * Restores the volumes of a failed node's workload and of its group on this node, all as of the same time. Throws `not-found` if a
-   * volume has no reachable backup, `precondition` if its holder is reachable, and `unavailable` without a majority of its voters.
+   * volume has no reachable backup, `precondition` if its holder is reachable or has continued the group, and `unavailable` without a
+   * majority of its voters.
    */
   async restore(
     request: Pick<VmSpawnRequest, "mounts" | "replica">,
@@ -57,7 +59,10 @@ export class LostVolumes {
     const lost = all.filter(({ holder }) => holder !== nodeId);
     if (lost.length === 0) return { keep() {}, [Symbol.asyncDispose]: () => Promise.resolve() };
     lost.push(...await this.#ofGroup(request, lost));
-    const requireLost = () => lost.forEach((register) => this.#requireLost(register));
+    const requireLost = () => {
+      lost.forEach((register) => this.#requireLost(register));
+      this.#requireUnused(lost.filter(({ holder, copyId }) => holder !== lostNodeId && copyId !== ""));
+    };
     requireLost();
     const unleased = lost.find(({ leaseMs, copyId }) => leaseMs === 0 && copyId !== "");
     if (unleased !== undefined) {
@@ -118,6 +123,23 @@ export class LostVolumes {
     if (!this.#isLive(holder)) return;
     const reason = `node "${this.#parts.view.nodeName(holder)}" has it, and is reachable`;
     throw new RuntimeError("precondition", `Cannot restore volume "${name}": ${reason}`);
+  }
+
+  /**
+   * Throws `precondition` if the holder of one of these volumes has a workload that fails over with it. Only the rescheduling of that one
+   * waits for `restore-after`, and for a node that was stopped on purpose.
+   */
+  #requireUnused(registers: readonly Register[]): void {
+    const { core, view } = this.#parts;
+    for (const { name, holder } of registers) {
+      const isUsed = core.list().some(({ nodeId, workload }) =>
+        nodeId === holder && workload.status !== "stopping" && canFailOver(workload) &&
+        workload.sourceRequest !== undefined && requestedVolumes(workload.sourceRequest).includes(name)
+      );
+      if (!isUsed) continue;
+      const reason = `its group has continued on node "${view.nodeName(holder)}"`;
+      throw new RuntimeError("precondition", `Cannot restore volume "${name}": ${reason}`);
+    }
   }
 
   #isLive(nodeId: string): boolean {

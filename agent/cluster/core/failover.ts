@@ -322,7 +322,7 @@ export class Failover implements RescheduleView {
 }
 
 /** Reports whether a workload is of a kind that another node starts if its node fails. */
-function canFailOver(state: WorkloadState): boolean {
+export function canFailOver(state: WorkloadState): boolean {
   const { restart, node } = state.sourceRequest ?? {};
   return !hasEnded(state) && restart !== "no" && !node && restoreDelay(state) !== undefined;
 }
