@@ -1,5 +1,6 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
+import { isOfSlot } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { isOfGroup, type ServiceGroups } from "../workloads/groups.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
@@ -61,7 +62,7 @@ export class VolumeNodes {
     const ofSlot = request.replica === undefined
       ? []
       : this.#parts.volumeRecords.ofSlot(request.replica.slotId);
-    return [...new Set([...requestedVolumes(request), ...ofSlot.map(({ name }) => name)])];
+    return [...new Set([...requestedVolumes(request), ...ofSlot.map(({ name }) => name).filter(isOfSlot)])];
   }
 
   /** Returns the existing volumes of a replica's group. */

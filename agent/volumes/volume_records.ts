@@ -63,7 +63,7 @@ export class VolumeRecords {
     });
   }
 
-  /** Returns the volumes of a slot (the position of a replica in an application). */
+  /** Returns the volumes of a slot (the position of a replica in an application), and their copies that were set aside. */
   ofSlot(slotId: string): VolumeHolder[] {
     return this.holders().filter(({ name }) => name.startsWith(slotPrefix(slotId)));
   }

@@ -1,0 +1,28 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { slotVolumeName } from "../../runtime/volumes/names.ts";
+import { nameWithTime } from "../volumes/volume_copies.ts";
+import { isOfGroup } from "../workloads/groups.ts";
+import { VolumeNodes, type VolumeNodesParts } from "./volume_nodes.ts";
+
+const SLOT = "0123456789ab";
+const DATA = slotVolumeName(SLOT, "/data");
+const ASIDE = nameWithTime(DATA, 0);
+
+Deno.test("a copy of an image's volume that was set aside does not tie its replica to a node", () => {
+  const all = [{ name: DATA, nodeId: "n2" }, { name: ASIDE, nodeId: "n1" }];
+  const volumes = new VolumeNodes({
+    volumeRecords: { ofSlot: () => all, holders: (name: string) => all.filter((each) => each.name === name) },
+    view: { nodeName: (id: string) => id },
+  } as unknown as VolumeNodesParts);
+  const request = create(VmSpawnRequestSchema, { replica: { slotId: SLOT } });
+  const [n1, n2] = ["n1", "n2"].map((id) => ({ id, name: id }));
+  assert.deepEqual(volumes.withData(request, [n1, n2]), [n2]);
+});
+
+Deno.test("a copy that was set aside is not of its group, whose failover would need a backup of it", () => {
+  const group = { services: [], volumes: ["pg"], slotIds: [SLOT] };
+  const names = [DATA, ASIDE, "pg", nameWithTime("pg", 0)];
+  assert.deepEqual(names.filter((name) => isOfGroup(name, group)), [DATA, "pg"]);
+});
