@@ -40,7 +40,7 @@ export interface AppRestore {
   volumes: { name: string; node: string; keptAs: string }[];
   /** Volumes and folders of nodes that the moment does not have. */
   unchanged: string[];
-  /** Why replicas do not serve afterwards. */
+  /** Why replicas do not serve afterwards, or why the restored data has no backup for a failover. */
   problems: string[];
 }
 

@@ -3,6 +3,7 @@ import { silentLog } from "../../runtime/log.ts";
 import { until } from "../../tests/support/until.ts";
 import { DEFAULT_BACKUPS } from "../workloads/backup_plan.ts";
 import type { PauseWork } from "../workloads/pause.ts";
+import type { WorkloadBackup } from "../workloads/workload.ts";
 import { Backups, type BackupsParts } from "./backups.ts";
 import { type Connect, takePart } from "./joint_run.ts";
 import { MAX_MOMENT_VOLUMES } from "./limits.ts";
@@ -23,7 +24,7 @@ async function scene() {
         order.case === "backup" ? nodes.get(nodeId)!.takePart(order.value, party) : assert.fail(),
       signal,
     });
-  const plan = { ...DEFAULT_BACKUPS };
+  const plan = { ...DEFAULT_BACKUPS, restoreAfterSeconds: 600 };
   const scopeOf = (...names: string[]) => ({
     volumes: names.map((name) => ({ name, nodeId: name, plan })),
     isWhole: names.length > 1,
@@ -33,7 +34,7 @@ async function scene() {
     const volume = { id: name, name, path: `${dir}/${name}/data` };
     await Deno.mkdir(volume.path, { recursive: true });
     const spec = { mounts: [{ type: "volume", name }], backup: plan };
-    const workload = { id: name, spec, record: {}, phase: "running" };
+    const workload = { id: name, spec, record: {}, phase: "running", backup: {} as Partial<WorkloadBackup> };
     const step = async (kind: string) => {
       await hooks.before?.(`${kind} ${name}`);
       steps.push(`${kind} ${name}`);
@@ -50,7 +51,7 @@ async function scene() {
           await work(signal).finally(() => step("resume"));
         },
         backedUp(_id: string, { atMs, problem }: { atMs?: number; problem: string }) {
-          Object.assign(workload, atMs && { backup: { atMs } });
+          workload.backup = { atMs: atMs ?? workload.backup?.atMs, problem };
           problems[name] = problem;
         },
       },
@@ -156,6 +157,23 @@ Deno.test("a group is backed up alone if the rest of its application cannot be",
   await until("the failure is reported", () => at.problems.n1);
   assert.match(at.problems.n1, /without the others of its application: no node/);
   assert.deepEqual([at.times.n1.length, at.times.n2.length], [1, 0]);
+});
+
+Deno.test("a restore waits for the first backup of its data, and reports its failure", async () => {
+  await using at = await scene();
+  at.hooks.before = (step) => {
+    if (step === "open n2") throw new Error("no node");
+  };
+  const outcomes = ([["n1", at.n1], ["n2", at.n2]] as const).map(async ([name, node]) => {
+    node.restored([name]);
+    const problems = node.awaitRestored([name], signal);
+    node.start();
+    return [await problems, at.times[name].length];
+  });
+  assert.deepEqual(await Promise.all(outcomes), [
+    [[], 1],
+    [['a failover would bring back the replaced data of "n2" until its next backup: no node'], 0],
+  ]);
 });
 
 Deno.test("rule 8: a node backs up a limited number of volumes at one moment", async () => {

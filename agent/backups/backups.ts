@@ -19,6 +19,8 @@ import type { VolumeRepositories } from "./volume_repositories.ts";
 
 /** Interval for checking which backups are due, milliseconds. */
 const POLL_MS = 5_000;
+/** Interval at which a restore checks whether its data has a backup, milliseconds. */
+const RESTORED_POLL_MS = 100;
 
 /** Dependencies of {@linkcode Backups}. */
 export interface BackupsParts extends BackupRunsParts {
@@ -148,6 +150,23 @@ export class Backups implements AsyncDisposable {
     }
   }
 
+  /** Waits for the first backup of those restored volumes that may fail over. Returns the reasons if it fails. */
+  async awaitRestored(names: readonly string[], signal: AbortSignal): Promise<string[]> {
+    for (;; await setTimeout(RESTORED_POLL_MS, undefined, { signal })) {
+      const waiting = this.#scheduled().flatMap(({ id, workload }) => {
+        const name = this.#restoredOf(workload).find((each) => names.includes(each));
+        if (name === undefined || workload.spec.backup!.restoreAfterSeconds === 0) return [];
+        // Until the workload is scheduled again, it has the problem of an earlier backup.
+        return { name, problem: this.#schedule.has(id) && workload.backup?.problem };
+      });
+      if (waiting.length === 0) return [];
+      const failed = waiting.find(({ problem }) => problem);
+      if (failed === undefined) continue;
+      const { name, problem } = failed;
+      return [`a failover would bring back the replaced data of "${name}" until its next backup: ${problem}`];
+    }
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort(new RuntimeError("canceled", "Cannot go on with the backup: the agent is stopping"));
     await this.#polling;
@@ -187,6 +206,10 @@ export class Backups implements AsyncDisposable {
     }
   }
 
+  #restoredOf({ spec }: Workload): string[] {
+    return volumeNames(spec.mounts).filter((name) => this.#restored.has(name));
+  }
+
   #scheduled(): ScheduledWorkload[] {
     return this.#parts.manager.list().flatMap((workload) => {
       const { id, spec: { backup: plan, mounts }, record, phase } = workload;
@@ -224,6 +247,7 @@ export class Backups implements AsyncDisposable {
     }
     // A backup has ended meanwhile.
     if (this.#schedule.has(id)) return;
+    isUrgent ||= this.#restoredOf(workload).length > 0;
     this.#schedule.start(scheduled, { newestMs, isUrgent, nowMs: nowMs() });
     manager.backedUp(id, { atMs: newestMs, problem: "" });
   }
@@ -243,6 +267,8 @@ export class Backups implements AsyncDisposable {
       }
     }
     this.#schedule.done(scheduled, { ok, beganMs, nowMs: nowMs() });
+    // A restore has come after the backup that counted.
+    if (ok && this.#restoredOf(workload).length > 0) this.#schedule.forget(id);
   }
 
   /** Backs up a workload with the rest of its application. If that fails, backs up its group alone, and throws all the same. */

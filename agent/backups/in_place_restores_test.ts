@@ -52,7 +52,11 @@ async function scene() {
       restorer: {
         open: () => Promise.resolve({ atMs: AT_MS, content: contentWith("old", () => reach("fill")) }),
       },
-      backups: { whileLocked: (_names, { work }) => work(), restored() {} },
+      backups: {
+        whileLocked: (_names, { work }) => work(),
+        restored() {},
+        awaitRestored: (names) => Promise.resolve(names.map((name) => `${name} has no new backup`)),
+      },
       connect,
       askState: (other, { id, signal }) => {
         if (!nodes.has(other)) unanswered.push(other);
@@ -155,7 +159,8 @@ Deno.test("a restore in place begins the next epoch, and keeps the replaced data
   at.hooks.on = (_nodeId, step) => {
     if (step === "fill") assert.equal(at.suspended.size, 0, "the workloads run while the data is copied");
   };
-  const { keptAs } = await at.restore();
+  const { keptAs, problems } = await at.restore();
+  assert.deepEqual(problems.sort(), ["db", "files", "logs"].map((name) => `${name} has no new backup`));
   assert.match(Object.values(keptAs).sort().join(), /^db-[0-9-]{15},files-[0-9-]{15},logs-[0-9-]{15}$/);
   await at.hasEnded("old");
   assert(at.nodes.get("n1")!.notes.some((text) => text.startsWith('volume "db" is restored as of 1970')));

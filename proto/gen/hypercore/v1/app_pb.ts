@@ -485,7 +485,7 @@ export type RestoreAppResponse = Message<"hypercore.v1.RestoreAppResponse"> & {
   unchanged: string[];
 
   /**
-   * Why replicas do not serve with the restored data.
+   * Why replicas do not serve with the restored data, or why it has no backup for a failover.
    *
    * @generated from field: repeated string problems = 4;
    */

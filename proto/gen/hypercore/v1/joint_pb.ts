@@ -232,7 +232,7 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   keptAs: { [key: string]: string };
 
   /**
-   * Restore: why workloads do not serve afterwards.
+   * Restore: why workloads do not serve afterwards, or have no backup for a failover.
    *
    * @generated from field: repeated string problems = 8;
    */
