@@ -49,6 +49,8 @@ const HORIZON_MS = 600_000;
  * {@linkcode HORIZON_MS}.
  */
 const NEARLY_NONE = 0.1;
+/** Fraction of the disk reserve by which a workload must have grown to be stopped for filling the disk. */
+const MIN_GROWTH = 0.01;
 
 /**
  * Decides when to measure the disk usage of workloads, and which workloads exceed their limit or fill the disk. Performs no I/O.
@@ -64,6 +66,8 @@ export class DiskGuard {
    * space is free.
    */
   #thresholdBytes = Infinity;
+  /** Free space when there last was enough, or at the first measurement, and the sizes of the workloads then or when they were first measured. */
+  #origin?: { freeBytes: number; usedBytes: ReadonlyMap<string, number> };
 
   constructor(options: { reserve: number }) {
     this.#reserve = options.reserve;
@@ -97,6 +101,11 @@ export class DiskGuard {
     const findings = uses.flatMap(ownLimit);
     const reserveBytes = this.#reserve * totalBytes;
     if (freeBytes >= reserveBytes) this.#thresholdBytes = reserveBytes;
+    const earlier = freeBytes >= reserveBytes ? undefined : this.#origin;
+    const origin = this.#origin = {
+      freeBytes: earlier?.freeBytes ?? freeBytes,
+      usedBytes: new Map(uses.map(({ id, usedBytes }) => [id, earlier?.usedBytes.get(id) ?? usedBytes])),
+    };
     if (before === undefined || freeBytes >= Math.min(reserveBytes, this.#thresholdBytes)) return findings;
     const lostBytes = before.freeBytes - freeBytes;
     const growth = growthIn(uses, { before: before.uses, lostBytes });
@@ -104,6 +113,11 @@ export class DiskGuard {
     const isOver = findings.some(({ kind }) => kind === "over-limit");
     if (isOver || top === undefined || growth(top) <= 0) return findings;
     if (growth(top) < MIN_BLAME * lostBytes) return findings;
+    // On a disk that another program has filled, any block is a large share of the loss since the last measurement.
+    const minBytes = MIN_GROWTH * reserveBytes;
+    const totalGrowth = top.usedBytes - origin.usedBytes.get(top.id)!;
+    const isCause = totalGrowth >= Math.max(minBytes, MIN_BLAME * (origin.freeBytes - freeBytes));
+    if (growth(top) < minBytes && !isCause) return findings;
     const fullInMs = freeBytes / growth(top) * (nowMs - before.atMs);
     if (fullInMs > HORIZON_MS && freeBytes > NEARLY_NONE * reserveBytes) return findings;
     this.#thresholdBytes = freeBytes / 2;

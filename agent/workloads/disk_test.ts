@@ -41,6 +41,29 @@ Deno.test("no workload is stopped for files of other programs, or at the agent's
   assert.deepEqual(judge(disabled, 0, { nowMs: 1_000, uses: { web: 10 } }), []);
 });
 
+Deno.test("a workload is not stopped for a few blocks on a disk that another program has filled", () => {
+  for (const firstFreeGb of [20, 0.001]) {
+    const guard = new DiskGuard({ reserve: 0.05 });
+    judge(guard, firstFreeGb, { nowMs: 0, uses: { db: 40 } });
+    assert.deepEqual(judge(guard, 0.000_01, { nowMs: 1_000, uses: { db: 40 } }), []);
+    assert.deepEqual(judge(guard, 0, { nowMs: 2_000, uses: { db: 40.000_01, small: 0.000_1 } }), []);
+    assert.deepEqual(judge(guard, 0, { nowMs: 3_000, uses: { db: 40.000_02, small: 0.000_1 } }), []);
+  }
+});
+
+Deno.test("a workload that fills a disk in small steps, or the rest of it quickly, is stopped", () => {
+  const slow = new DiskGuard({ reserve: 0.05 });
+  const found = Array.from(
+    { length: 500 },
+    (_, i) => judge(slow, 5 - i / 100, { nowMs: i * 60_000, uses: { db: i / 100 } }),
+  );
+  assert.equal(found.flat()[0], "db filling-disk");
+  const fast = new DiskGuard({ reserve: 0.05 });
+  judge(fast, 90, { nowMs: 0, uses: { hog: 0 } });
+  assert.deepEqual(judge(fast, 2, { nowMs: 1_000, uses: { hog: 0 } }), []);
+  assert.deepEqual(judge(fast, 1, { nowMs: 2_000, uses: { hog: 1 } }), ["hog filling-disk"]);
+});
+
 Deno.test("a workload is not stopped for files that it had before its first measurement", () => {
   const guard = new DiskGuard({ reserve: 0.05 });
   judge(guard, 4, { nowMs: 0, uses: { web: 1 } });
