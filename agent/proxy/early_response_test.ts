@@ -3,7 +3,8 @@ import { APP, SHORT, withSession } from "./http2_test_support.ts";
 import { proxyTo, RawConnection, TestUpstream } from "./test_support.ts";
 import { until } from "../../tests/support/until.ts";
 
-const LINGER_MS = 300;
+/** Longer than the stalls of a busy machine, each of which is a pause in the upload. */
+const LINGER_MS = 2_000;
 
 /**
  * Runs `upload` with the port of a proxy, whose workload responds before it reads the request body. `upload` receives a function
