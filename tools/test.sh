@@ -113,7 +113,9 @@ DENO_JOBS=2 begin units sh -c 'tail --pid="$0" -f /dev/null; exec "$@"' "${besid
   "${NICE[@]}" -5 "${TEST[@]}" --parallel "$logs"/units-*_test.ts
 # Each file of end-to-end tests has its own process. The longest start first.
 slow=(tests/e2e/demo_e2e_test.ts "tests/*/*cluster*_e2e_test.ts" tests/e2e/faults_e2e_test.ts)
-mapfile -t e2e < <(for files in "${slow[@]}"; do git ls-files -co --exclude-standard "$files"; done
+# `deno task clusters` runs these. Here, tests/faults and the test of an application have the same kinds of faults and moves.
+omitted=(":!tests/e2e/cluster_faults_e2e_test.ts" ":!tests/e2e/postgres_cluster_e2e_test.ts")
+mapfile -t e2e < <(for files in "${slow[@]}"; do git ls-files -co --exclude-standard "$files" "${omitted[@]}"; done
   git ls-files -co --exclude-standard "*_e2e_test.ts" ":!tests/interop" "${slow[@]/#/:!}")
 mkdir "$logs/e2e"
 export -f e2e_file
