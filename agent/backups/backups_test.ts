@@ -166,3 +166,25 @@ Deno.test("a node that returns keeps its earlier backups, which its replacement 
   assert.deepEqual((await backups.backUp("pg", signal)).nodes, ["n3", "n4"]);
   assert.deepEqual(stored(), { n2: ["1"], n3: ["3", "5"], n4: ["3", "5"] });
 });
+
+Deno.test("a workload that is still moving to this node is not scheduled yet", async () => {
+  const spec = { backup: { everySeconds: 60 }, mounts: [{ type: "volume", source: "pg", target: "/data" }] };
+  const scheduled = Promise.withResolvers<string>();
+  const manager = {
+    list: () => [
+      { id: "moving", spec, phase: "running", record: { takenFrom: "n2" } },
+      { id: "settled", spec, phase: "running", record: {} },
+    ],
+    volumes: () => Promise.resolve([]),
+    backedUp: scheduled.resolve,
+  };
+  await using backups = new Backups({
+    manager,
+    restic: { cleanCache: () => Promise.resolve() },
+    scopesOf: () => ({ group: { volumes: [] } }),
+    nowMs: () => 0,
+    log: silentLog,
+  } as unknown as BackupsParts);
+  backups.start();
+  assert.equal(await scheduled.promise, "settled");
+});
