@@ -44,8 +44,9 @@ async function build(
     for (const each of builds) {
       await buildImage(each, { builder, io, signal });
       const [image] = await pushImage(each.image, { api, interrupt, io });
-      const service = application.services.find(({ name }) => name === each.service)!;
-      service.template!.imageDigest = image.digest;
+      for (const { template } of application.services) {
+        if (template!.imageRef === each.image) template!.imageDigest = image.digest;
+      }
     }
   } catch (error) {
     if (error instanceof CommandError || !signal.aborted) throw error;

@@ -26,7 +26,7 @@ import { applicationAddresses } from "./app_addresses.ts";
 import type { AppClaims } from "./app_claims.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
-import { checkApplication, checkSecrets } from "./check_application.ts";
+import { checkApplication, checkImageOwners, checkSecrets } from "./check_application.ts";
 import { isSameBackups, withBackups } from "./core/backup_policies.ts";
 import { earlierRevision } from "./core/earlier_revision.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
@@ -117,6 +117,7 @@ export class AppChanges {
     const services = checkApplication(application, action).map((service) =>
       this.#withLoadedImage({ ...service, declaredBackup: service.template!.backup })
     );
+    checkImageOwners(application, action);
     parseBackup(backup);
     await checkSecrets(application, { ...this.#parts, action, ...options });
     return await this.#change(

@@ -1,7 +1,9 @@
 import { createHash } from "node:crypto";
 import type { Application, Content, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
+import { parseReference } from "../../runtime/image/reference.ts";
 import { reasonOf } from "../../runtime/reason.ts";
+import { ownerOfImage } from "../images/built_images.ts";
 import { MAX_VALUE_BYTES } from "../records/core/limits.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { isWorkloadName, parseSpawn } from "../workloads/parse_spawn.ts";
@@ -24,7 +26,7 @@ export function checkApplication(
   const refuse = (reason: string) => new RuntimeError("invalid", `Cannot ${action}: ${reason}`);
   if (!isWorkloadName(name)) {
     throw refuse(
-      "a name is 1 to 63 of a-z, 0-9 and -, with no - at either end, and not 12 hexadecimal digits",
+      "a name is 1 to 63 of a-z, 0-9 and -, with no - at either end and no --, and not 12 hexadecimal digits",
     );
   }
   if (services.length === 0) throw refuse("it has no services");
@@ -58,6 +60,19 @@ export function checkApplication(
     throw refuse(reasonOf(error));
   }
   return [...services];
+}
+
+/** Throws `denied` if a service has an image that another application has built. */
+export function checkImageOwners({ name, services }: Application, action: string): void {
+  for (const { name: service, template } of services) {
+    const owner = ownerOfImage(parseReference(template!.imageRef)) ?? name;
+    if (owner === name) continue;
+    throw new RuntimeError(
+      "denied",
+      `Cannot ${action}: the image of service "${service}" belongs to application "${owner}"; ` +
+        `build it here too, or send it with "hypercore image push"`,
+    );
+  }
 }
 
 /** Throws `invalid` if a service refers to a secret or file content that does not exist. */

@@ -241,8 +241,10 @@ Deno.test("a load balancer in front of the cluster may redirect to HTTPS", async
   assert.match(notes[0], /a\.test leads to 192\.0\.2\.1, which is not this cluster/);
   assert.match(lab.lastRequest, /\r\nUser-Agent: \w/, "some firewalls refuse requests without it");
   lab.secureResponse = records.thumbprints().values().next().value!;
-  lab.response = redirect("other.test");
-  await lab.after(RETRIES.dns.maxMs);
+  for (const host of ["other.test", "a.test:8001"]) {
+    lab.response = redirect(host);
+    await lab.after(RETRIES.dns.maxMs);
+  }
   assert.deepEqual(lab.authority.issued, {});
   lab.response = redirect("a.test");
   await lab.after(RETRIES.dns.maxMs);

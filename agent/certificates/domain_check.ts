@@ -102,11 +102,11 @@ async function answers(
   }
 }
 
-/** Returns the target of an HTTP response that redirects to HTTPS on the same host; undefined for other responses. */
+/** Returns the target of an HTTP response that redirects to port 443 of the same host; undefined for other responses. */
 function secureRedirectOf(response: string, name: string): string | undefined {
   const location = /^HTTP\/1\.\d 30\d[^]*?\r\nlocation:[ \t]*(\S+)/i.exec(response)?.[1];
   const url = location === undefined ? null : URL.parse(location);
-  return url?.protocol === "https:" && url.hostname === name ? url.href : undefined;
+  return url?.protocol === "https:" && url.host === name ? url.href : undefined;
 }
 
 /** Returns the first part of a response body, at least {@linkcode MAX_RESPONSE_BYTES} if the body is that long. */

@@ -35,10 +35,14 @@ export function blobService({ blobs, fetchers, network }: BlobServiceParts): Ser
         nodes: starting ? fetchers.start(image, nodeId) : fetchers.sources(image, nodeId),
       };
     },
-    async *read({ digest, offset }, { signal }) {
+    async *read({ digest, offset, repository }, { signal }) {
       requireDigest(digest);
       using _slot = slots.take();
-      using blob = await blobs.open(digest, { offset: Number(offset), signal });
+      using blob = await blobs.open(digest, {
+        offset: Number(offset),
+        repository: repository || undefined,
+        signal,
+      });
       if ((blob.sizeBytes ?? Infinity) - Number(offset) <= MAX_INLINE_BYTES) {
         yield { data: await allOf(blob) };
         return;

@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { type ImageRecord, ImageRecordSchema } from "../../proto/gen/hypercore/v1/image_pb.ts";
-import { parseReference } from "../../runtime/image/mod.ts";
+import { parseReference, repositoryOf } from "../../runtime/image/mod.ts";
 import type { Records } from "../records/records.ts";
 
 const PREFIX = "image/";
@@ -51,6 +51,11 @@ export class ImageRecords {
   async remove(reference: string): Promise<void> {
     await this.#records.remove(keyOf(reference));
   }
+}
+
+/** Returns the name of a version of an image, `REPOSITORY@DIGEST`. A digest alone names nothing: it counts only for its repository. */
+export function versionName(reference: string, digest: string): string {
+  return `${repositoryOf(parseReference(reference))}@${digest}`;
 }
 
 /**

@@ -50,6 +50,9 @@ Deno.test("members share images", async (t) => {
     await nodes[1].bench.withFiles(image, async (dir) => {
       assert.equal((await Deno.stat(`${dir}/big`)).size, LAYER_BYTES);
     });
+    await remove(nodes[1]);
+    const other = nodes[1].bench.store.ensure(`${front.host}/test/other@${IMAGE.manifest.digest}`);
+    await assert.rejects(other, { code: "not-found" }, "members have it in another repository");
     front.isAway = false;
   });
   await t.step("an archive may omit layers that another member has", async () => {
@@ -74,6 +77,8 @@ Deno.test("members share images", async (t) => {
     assert.equal(earlier.name, `docker.io/${options.name}`);
     const [loaded] = await store.load(ReadableStream.from(archive), { name: "test/saved:1" });
     assert.deepEqual([loaded.name, loaded.digest], ["docker.io/test/saved:1", digest]);
+    const [copy] = await store.load(ReadableStream.from(archive), { name: `test/copy@${digest}` });
+    assert.equal(copy.name, `docker.io/test/copy@${digest}`);
     assert.deepEqual(concat(await Array.fromAsync(store.save(digest, options))), concat(archive));
     await assert.rejects(
       Array.fromAsync(store.save(`sha256:${"0".repeat(64)}`, options)),

@@ -3,6 +3,7 @@ import {
   type FindOptions,
   type ImageMembers,
   type MemberBlobs,
+  type ReadOptions,
   StallGuard,
 } from "../../runtime/image/mod.ts";
 import type { Log } from "../../runtime/log.ts";
@@ -88,12 +89,12 @@ export class MemberImages implements ImageMembers {
   async *#read(
     nodes: readonly string[],
     digest: string,
-    { offset, endBytes, signal }: { offset: number; endBytes: number; signal?: AbortSignal },
+    { offset, endBytes, repository, signal }: ReadOptions,
   ): AsyncIterable<Uint8Array> {
     let position = offset;
     for (const node of nodes) {
       try {
-        for await (const chunk of this.#readFrom(node, { digest, offset: position, signal })) {
+        for await (const chunk of this.#readFrom(node, { digest, offset: position, repository, signal })) {
           const wanted = chunk.subarray(0, endBytes - position);
           position += wanted.length;
           yield wanted;
@@ -108,11 +109,11 @@ export class MemberImages implements ImageMembers {
 
   async *#readFrom(
     node: string,
-    { digest, offset, signal }: { digest: string; offset: number; signal?: AbortSignal },
+    { digest, offset, repository, signal }: Omit<ReadOptions, "endBytes"> & { digest: string },
   ): AsyncIterable<Uint8Array> {
     const { network, maxSilenceMs = MAX_SILENCE_MS } = this.#parts;
     using stall = new StallGuard(maxSilenceMs, signal);
-    const request = { digest, offset: BigInt(offset) };
+    const request = { digest, offset: BigInt(offset), repository };
     const call = network.client(BlobService, node).read(request, { signal: stall.signal, timeoutMs: 0 });
     const answers = call[Symbol.asyncIterator]();
     const { value, done } = await stall.guard(answers.next());

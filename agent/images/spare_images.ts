@@ -8,7 +8,7 @@ import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import { isPortable } from "../workloads/portable.ts";
-import type { ImageRecords } from "./image_records.ts";
+import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
 
 /** Number of nodes that keep an image which no registry has. */
@@ -24,7 +24,7 @@ export interface SpareImagesParts {
   core: Pick<ClusterCore, "list" | "nodes">;
   schedules: { list(): readonly { request: VmSpawnRequest }[] };
   images: Pick<Images, "ensure">;
-  imageRecords: Pick<ImageRecords, "get" | "digests">;
+  imageRecords: Pick<ImageRecords, "get" | "list">;
   /** Returns the time of a monotonic clock, milliseconds. */
   steadyMs: () => number;
   signal: AbortSignal;
@@ -34,6 +34,7 @@ export interface SpareImagesParts {
 /** An image that must survive the loss of a node. */
 interface Needed {
   imageRef: string;
+  digest: string;
   /** Id of a node that can run it. */
   nodeId: string;
 }
@@ -45,7 +46,7 @@ interface Needed {
  */
 export class SpareImages {
   readonly #parts: SpareImagesParts;
-  /** Time of the next check of each image that this node keeps, and the number of failed downloads in a row, by digest. */
+  /** Time of the next check of each image that this node keeps, and the number of failed downloads in a row, by `versionName`. */
   readonly #kept = new Map<string, { dueMs: number; failures: number }>();
   #isFetching = false;
 
@@ -59,8 +60,8 @@ export class SpareImages {
     this.#isFetching = true;
     try {
       const own = this.#own();
-      for (const digest of this.#kept.keys()) if (!own.has(digest)) this.#kept.delete(digest);
-      for (const [digest, { imageRef }] of own) await this.#keep(imageRef, digest);
+      for (const version of this.#kept.keys()) if (!own.has(version)) this.#kept.delete(version);
+      for (const [version, image] of own) await this.#keep(version, image);
     } catch (error) {
       const { signal, log } = this.#parts;
       if (!signal.aborted) log.warn("cannot keep spare images", { reason: reasonOf(error) });
@@ -69,22 +70,22 @@ export class SpareImages {
     }
   }
 
-  async #keep(imageRef: string, digest: string): Promise<void> {
+  async #keep(version: string, { imageRef, digest }: Needed): Promise<void> {
     const { images, steadyMs, signal, log } = this.#parts;
-    const { dueMs = -Infinity, failures = 0 } = this.#kept.get(digest) ?? {};
+    const { dueMs = -Infinity, failures = 0 } = this.#kept.get(version) ?? {};
     if (steadyMs() < dueMs) return;
     try {
       await images.ensure(imageRef, { digest, signal });
-      this.#kept.set(digest, { dueMs: steadyMs() + SPARE_AGAIN_MS, failures: 0 });
+      this.#kept.set(version, { dueMs: steadyMs() + SPARE_AGAIN_MS, failures: 0 });
     } catch (error) {
       signal.throwIfAborted();
       const delayMs = Math.min(SPARE_INTERVAL_MS * 2 ** failures, SPARE_AGAIN_MS);
-      this.#kept.set(digest, { dueMs: steadyMs() + delayMs, failures: failures + 1 });
+      this.#kept.set(version, { dueMs: steadyMs() + delayMs, failures: failures + 1 });
       log.warn("cannot keep a spare copy of an image", { image: imageRef, digest, reason: reasonOf(error) });
     }
   }
 
-  /** Returns the images that this node must keep, by digest. Only nodes with the architecture of an image can store it. */
+  /** Returns the images that this node must keep, by `versionName`. Only nodes with the architecture of an image can store it. */
   #own(): Map<string, Needed> {
     const { nodeId: selfId, core } = this.#parts;
     const needed = this.#needed();
@@ -95,34 +96,40 @@ export class SpareImages {
     const keepers = new Rendezvous(
       nodes.filter((node) => node.life === "live" && architectureOf(node) === own).map(({ id }) => id),
     );
-    return new Map([...needed].filter(([digest, { nodeId }]) =>
-      (architectures.get(nodeId) ?? own) === own &&
-      keepers.first(`image/${digest}`, IMAGE_KEEPERS).includes(selfId)
-    ));
+    return new Map(
+      [...needed].filter(([, { digest, nodeId }]) =>
+        (architectures.get(nodeId) ?? own) === own &&
+        keepers.first(`image/${digest}`, IMAGE_KEEPERS).includes(selfId)
+      ),
+    );
   }
 
-  /** Returns the loaded images of all workloads and schedules that can start without their node, by digest. */
+  /** Returns the loaded images of all workloads and schedules that can start without their node, by `versionName`. */
   #needed(): Map<string, Needed> {
     const { core, schedules, imageRecords } = this.#parts;
     const needed = new Map<string, Needed>();
-    const latest = imageRecords.digests();
+    const latest = new Set(imageRecords.list().map(({ name, digest }) => versionName(name, digest)));
     if (latest.size === 0) return needed;
     const isRespawning = core.nodes().some(({ member }) => member?.tags[TAG.respawn] !== undefined);
-    const others = new Set<string>();
+    const seen = new Set<string>();
     for (const { nodeId, workload } of core.list()) {
       const request = workload.sourceRequest;
       if (request === undefined || hasEnded(workload) || !canFailOver(request, isRespawning)) continue;
       const { imageRef, imageDigest } = request;
-      if (imageDigest === "" || needed.has(imageDigest) || others.has(imageRef)) continue;
+      if (imageDigest === "" || seen.has(`${imageRef} ${imageDigest}`)) continue;
+      seen.add(`${imageRef} ${imageDigest}`);
+      const version = versionName(imageRef, imageDigest);
       // A workload keeps its version of an image, also after a later one was loaded under the same name.
-      if (latest.has(imageDigest) || imageRecords.get(imageRef)) {
-        needed.set(imageDigest, { imageRef, nodeId });
-      } else others.add(imageRef);
+      if (latest.has(version) || imageRecords.get(imageRef)) {
+        needed.set(version, { imageRef, digest: imageDigest, nodeId });
+      }
     }
     for (const { request } of schedules.list()) {
       const { imageRef, imageDigest } = request;
       const loaded = isPortable(request) ? imageRecords.get(imageRef) : undefined;
-      if (loaded !== undefined) needed.set(imageDigest || loaded.digest, { imageRef, nodeId: loaded.nodeId });
+      if (loaded === undefined) continue;
+      const digest = imageDigest || loaded.digest;
+      needed.set(versionName(imageRef, digest), { imageRef, digest, nodeId: loaded.nodeId });
     }
     return needed;
   }

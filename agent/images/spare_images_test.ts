@@ -27,7 +27,7 @@ async function scene(size: number, workloads: Request[], schedules: Request[] = 
     life: "live",
     member: { tags: { [TAG.arch]: "amd64" } as Record<string, string> },
   }));
-  const state = { nowMs: 0, isFailing: false };
+  const state = { nowMs: 0, isFailing: false, names: [] as string[] };
   const fetched: string[] = [];
   const whole = (request: Request) => create(VmSpawnRequestSchema, request);
   const spares = nodes.map(({ id }) =>
@@ -39,7 +39,8 @@ async function scene(size: number, workloads: Request[], schedules: Request[] = 
       },
       schedules: { list: () => schedules.map((each) => ({ request: whole(each) })) },
       images: {
-        ensure(_ref: string, { digest }: { digest: string }) {
+        ensure(ref: string, { digest }: { digest: string }) {
+          state.names.push(ref);
           fetched.push(`${id} ${digest}`);
           return state.isFailing ? Promise.reject(new Error("the disk is full")) : Promise.resolve();
         },
@@ -56,7 +57,7 @@ async function scene(size: number, workloads: Request[], schedules: Request[] = 
     for (const [i, each] of spares.entries()) if (nodes[i].life === "live") await each.fetch();
     return fetched.splice(0);
   };
-  return { nodes, state, after };
+  return { nodes, imageRecords, state, after };
 }
 
 Deno.test("a few nodes keep a loaded image, and another one replaces a failed keeper", async () => {
@@ -105,4 +106,12 @@ Deno.test("a failed download of a spare image is retried with exponential backof
   const attempts = [];
   for (let i = 0; i < 8; i++) attempts.push((await after(SPARE_INTERVAL_MS)).length);
   assert.deepEqual(attempts, [1, 1, 0, 1, 0, 0, 0, 1]);
+});
+
+Deno.test("spare copies of a digest are kept for each repository into which it was loaded", async () => {
+  const requests = ["other:1", "web:1", "worker:1"].map((imageRef) => ({ ...REPLICA, imageRef }));
+  const { imageRecords, state, after } = await scene(1, requests);
+  await imageRecords.put({ name: "worker:1", digest: "loaded", nodeId: "n0", nodeName: "n0" });
+  await after(0);
+  assert.deepEqual(state.names, ["web:1", "worker:1"]);
 });

@@ -1,12 +1,11 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SavedImage } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
-import { parseReference } from "../../runtime/image/mod.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { hasEnded } from "../cluster/core/copies.ts";
-import type { ImageRecords } from "../images/image_records.ts";
+import { type ImageRecords, versionName } from "../images/image_records.ts";
 import type { Images } from "../images/images.ts";
 import type { ScheduleRecords } from "../schedules/schedule_records.ts";
 import { type Snapshot, tagOf } from "./snapshots.ts";
@@ -43,7 +42,12 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
   for (const { name, digest } of imageRecords.list()) versionOf(digest, name).names.push(name);
   const use = ({ imageRef, imageDigest }: VmSpawnRequest, isNeeded: boolean) => {
     const loaded = imageRecords.get(imageRef);
-    if (loaded !== undefined) versionOf(imageDigest || loaded.digest, imageRef).isNeeded ||= isNeeded;
+    if (loaded === undefined) return;
+    const version = versionOf(imageDigest || loaded.digest, imageRef);
+    version.isNeeded ||= isNeeded;
+    // Several repositories can have the same version, such as those of two services with one Dockerfile.
+    const name = versionName(imageRef, version.digest);
+    if (version.digest !== loaded.digest && !version.names.includes(name)) version.names.push(name);
   };
   for (const { workload, workload: { sourceRequest } } of core.list()) {
     if (sourceRequest?.imageDigest && !hasEnded(workload)) use(sourceRequest, true);
@@ -73,11 +77,10 @@ export async function uploadImage(
 ): Promise<string | undefined> {
   const { workDir, signal } = repository;
   const path = `${workDir}/${IMAGE_FILE}`;
-  const { registry, repository: name } = parseReference(reference);
   await using cleanup = new AsyncDisposableStack();
   cleanup.defer(() => removeAll(path));
   try {
-    const archive = images.save!(digest, { name: `${registry}/${name}@${digest}`, signal });
+    const archive = images.save!(digest, { name: versionName(reference, digest), signal });
     await Deno.writeFile(path, ReadableStream.from(archive));
   } catch (error) {
     signal.throwIfAborted();
@@ -99,10 +102,10 @@ export async function loadImage(
   const { images, imageRecords, nodeId, nodeName } = parts;
   const dir = `${repository.workDir}/${snapshot}`;
   try {
-    for (const name of names.length === 0 ? [undefined] : names) {
+    for (const name of names) {
       const file = await Deno.open(`${dir}/${IMAGE_FILE}`);
       await images.load(file.readable, { name, signal });
-      if (name !== undefined) await imageRecords.put({ name, digest, nodeId, nodeName });
+      if (!name.includes("@")) await imageRecords.put({ name, digest, nodeId, nodeName });
     }
   } catch (error) {
     if (error instanceof RuntimeError && error.code === "not-found") return reasonOf(error);

@@ -10,6 +10,7 @@ import {
   type WorkloadState,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
+import { isInRepository, parseReference, repositoryOf } from "../../runtime/image/mod.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import type { Images } from "../images/images.ts";
@@ -284,7 +285,8 @@ export class LocalNode {
       freeMemoryBytes: BigInt(Math.max(0, capacity.memoryBytes - usage.memoryBytes)),
       workloads: usage.workloads,
       imagePresent: present.some(({ name, digest }) => {
-        return imageDigest === "" ? isSameImage(name, imageRef) : digest === imageDigest;
+        if (imageDigest === "") return isSameImage(name, imageRef);
+        return digest === imageDigest && isInRepository(name, repositoryOf(parseReference(imageRef)));
       }),
       sameImage: manager.list().filter(({ spec, record }) =>
         spec.image === imageRef && record.outcome === undefined

@@ -37,7 +37,7 @@ const FLAGS: Readonly<Record<string, ReadArguments>> = {
   cache_from: (value) => textsOf(value).flatMap((text) => ["--cache-from", text]),
   cache_to: (value) => textsOf(value).flatMap((text) => ["--cache-to", text]),
   ssh: (value) => textsOf(value).flatMap((text) => ["--ssh", text]),
-  tags: (value) => textsOf(value).flatMap((text) => ["--tag", text]),
+  tags: withoutEffect,
   secrets: (value, { model }) => itemsOf(value).flatMap((item) => ["--secret", secretOf(item, model)]),
   ulimits: (value) =>
     [...entriesOf(value)].flatMap(([name, limit]) => ["--ulimit", `${name}=${limitOf(limit)}`]),
@@ -57,7 +57,7 @@ const FLAGS: Readonly<Record<string, ReadArguments>> = {
 /** Converts the `build` section of a service to the arguments of the image builder. */
 export function buildOf(
   value: Value,
-  { service, image, project }: { service: string; image: string; project: Pick<Project, "model" | "notes"> },
+  { image, project }: { image: string; project: Pick<Project, "model" | "notes"> },
 ): ImageBuild {
   const given: string[] = [];
   for (const [key, entry] of entriesOf(value)) {
@@ -77,7 +77,6 @@ export function buildOf(
   if (file !== undefined) given.push("--file", isUrl(folder) ? textOf(file) : resolve(folder, textOf(file)));
   if (inline !== undefined) given.push("--file", "-");
   return {
-    service,
     image,
     arguments: [...given, "--tag", image, folder],
     ...(inline !== undefined && { dockerfile: textOf(inline) }),

@@ -214,25 +214,26 @@ Deno.test("a service with build has the arguments for docker, podman and buildah
     "compose.yaml": `
 services:
   web: {build: {context: ./src, dockerfile: prod.Dockerfile, args: {V: 1, HOST: }, target: run}}
-  job: {image: "job:2", build: {dockerfile_inline: FROM scratch}}
+  job: {image: "job:2", build: {dockerfile_inline: FROM scratch, tags: [nginx]}}
+  same: {image: "docker.io/library/job:2"}
+  other: {image: "job:1"}
 `,
   });
   const file = `${folder}/src/prod.Dockerfile`;
+  const [web, job] = ["hypercore.internal/shop/web", "hypercore.internal/shop/job"];
   assert.deepEqual(builds, [
     {
-      service: "web",
-      image: "shop-web",
+      image: web,
       arguments: [
         ...["--build-arg", "V=1", "--build-arg", "HOST", "--target", "run", "--file", file],
-        ...["--tag", "shop-web", `${folder}/src`],
+        ...["--tag", web, `${folder}/src`],
       ],
     },
     {
-      service: "job",
-      image: "job:2",
-      arguments: ["--file", "-", "--tag", "job:2", folder],
+      image: job,
+      arguments: ["--file", "-", "--tag", job, folder],
       dockerfile: "FROM scratch",
     },
   ]);
-  assert.equal(application.services[0].template!.imageRef, "shop-web");
+  assert.deepEqual(application.services.map(({ template }) => template!.imageRef), [web, job, job, "job:1"]);
 });

@@ -1,10 +1,12 @@
 import { create } from "@bufbuild/protobuf";
 import { MAX_SERVICES } from "../../agent/apps/core/limits.ts";
+import { builtImage } from "../../agent/images/built_images.ts";
 import { DEFAULT_MEMORY_MIB } from "../../agent/workloads/limits.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { UsageError } from "../exit.ts";
 import { buildOf } from "./build.ts";
+import { useBuiltImages } from "./built_names.ts";
 import { Contents } from "./contents.ts";
 import { linkServices, type ReadService } from "./dependencies.ts";
 import { ModelReader } from "./model.ts";
@@ -44,9 +46,10 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     services.push({ key, section, service });
     const build = entryOf(section, "build");
     if (build !== undefined) {
-      builds.push(buildOf(build, { service: service.name, image: service.template!.imageRef, project }));
+      builds.push(buildOf(build, { image: builtImage(name, service.name), project }));
     }
   }
+  useBuiltImages(services, name);
   linkServices(services);
   pinReaders(services.map(({ service }) => service));
   settlePorts(services, notes);

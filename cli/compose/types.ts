@@ -41,8 +41,7 @@ export interface VolumeSeed {
 
 /** An image to build from local files. */
 export interface ImageBuild {
-  /** Name of the service that uses the image. After the build, the caller sets `image_digest` in the service's template. */
-  service: string;
+  /** Name in the builder and in the cluster. After the build, the caller sets `image_digest` in the templates that have it. */
   image: string;
   /** Arguments of `docker build`, `podman build` or `buildah build`. */
   arguments: readonly string[];

@@ -22,8 +22,8 @@ export function archivedName({ annotations = {} }: Descriptor): ArchivedName | u
 
 /**
  * Returns the canonical names of each image in an archive. By default, these are the names in the archive. `given` is a name from
- * the user that replaces them. If it has no tag, it replaces only the repository, and the images keep their tags. If it has a tag,
- * the archive must contain only one image. Throws `invalid` if an image has no name, or if two images would get the same name.
+ * the user that replaces them. If it has no tag, it replaces only the repository, and the images keep their tags. If it has a tag or
+ * digest, the archive must contain only one image. Throws `invalid` if an image has no name, or if two images would get the same name.
  */
 export function imageNames(images: readonly ArchivedName[], given: string | undefined): string[][] {
   if (given === undefined) {
@@ -33,7 +33,6 @@ export function imageNames(images: readonly ArchivedName[], given: string | unde
     });
   }
   const wanted = parseReference(given);
-  if (wanted.digest !== undefined) throw refusal(`the name "${given}" has a digest`);
   const hasTag = given.lastIndexOf(":") > given.lastIndexOf("/");
   if (hasTag && images.length > 1) {
     throw refusal(`it holds ${images.length} images; give a name without a tag, and they keep theirs`);

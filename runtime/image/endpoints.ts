@@ -1,5 +1,7 @@
+import { lookup } from "node:dns/promises";
 import { RuntimeError } from "../errors.ts";
-import type { Reference } from "./reference.ts";
+import { isPrivateAddress } from "../network/private_address.ts";
+import { BUILT_REGISTRY, type Reference } from "./reference.ts";
 
 /** A registry or one of its mirrors, as an endpoint of the `/v2/` API. */
 export interface Endpoint {
@@ -24,9 +26,15 @@ const DOCKER_HUB_API = "registry-1.docker.io";
 
 /**
  * Returns the endpoints for a reference in the order in which to try them: mirrors, the registry with HTTPS, and, if allowed, the
- * registry with plain HTTP.
+ * registry with plain HTTP. Throws `not-found` for an image that an application has built.
  */
 export function endpointsOf(reference: Reference, options: EndpointOptions): Endpoint[] {
+  if (reference.registry === BUILT_REGISTRY) {
+    throw new RuntimeError(
+      "not-found",
+      `Cannot pull image "${reference.name}": no reachable node has this build; deploy its application again`,
+    );
+  }
   const mirrors = (options.mirrors[reference.registry] ?? []).map((mirror): Endpoint => {
     const url = parseMirror(mirror);
     requireAllowedScheme(url, options.insecureRegistries);
@@ -93,6 +101,35 @@ export function requireAllowedTarget(
   if (isOfMachine(to.hostname) && !isOfMachine(from.hostname) && !insecureRegistries.includes(to.host)) {
     refuse("which is this machine");
   }
+}
+
+/**
+ * Throws `precondition` if a server with public addresses refers to one with a private address, which `insecureRegistries` does not
+ * list. Whoever runs a registry could otherwise send requests into the networks of the nodes. Options as for
+ * {@linkcode requireAllowedTarget}; `addressesOf` is replaced in tests.
+ */
+export async function requirePublicTarget(
+  from: URL,
+  to: URL,
+  { insecureRegistries, what, addressesOf = resolve }: Pick<EndpointOptions, "insecureRegistries"> & {
+    what: string;
+    addressesOf?: (hostname: string) => Promise<string[]>;
+  },
+): Promise<void> {
+  if (to.hostname === from.hostname || insecureRegistries.includes(to.host)) return;
+  const isPrivate = async ({ hostname }: URL) =>
+    (await addressesOf(hostname.replace(/^\[|\]$/g, ""))).some(isPrivateAddress);
+  if (!await isPrivate(to) || await isPrivate(from)) return;
+  throw new RuntimeError(
+    "precondition",
+    `Cannot reach registry "${from.host}": it ${what} ${to.protocol}//${to.host}, which has a private address; ` +
+      `--insecure-registry ${to.host} allows that`,
+  );
+}
+
+/** Returns the addresses of a host. A name has none if only an HTTP proxy can resolve it, or if the request will fail too. */
+async function resolve(hostname: string): Promise<string[]> {
+  return (await lookup(hostname, { all: true }).catch(() => [])).map(({ address }) => address);
 }
 
 /** Reports whether a host is a loopback, unspecified or link-local name or address. */

@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import type { Endpoint } from "./endpoints.ts";
 import { type Descriptor, type Document, manifestType, MAX_MANIFEST_BYTES } from "./manifest.ts";
 import type { ImageMembers, MemberBlobs } from "./members.ts";
-import type { Reference } from "./reference.ts";
+import { type Reference, repositoryOf } from "./reference.ts";
 import type { RegistryClient } from "./registry.ts";
 
 /** Dependencies of {@linkcode ImageSource}. */
@@ -26,12 +26,16 @@ export class ImageSource {
     this.#image = image;
   }
 
-  /** Returns the manifest or index to which the reference refers. Tags are always resolved by the registry. */
+  /**
+   * Returns the manifest or index to which the reference refers. Tags are always resolved by the registry, and digests unless another
+   * node has the image in the same repository.
+   */
   async top(): Promise<Document> {
     const { reference: { digest, tag }, signal } = this.#image;
     if (digest === undefined) return await this.#fromRegistry(tag!);
     this.#members = await this.#parts.members?.find(digest, [digest], { isStarting: false, signal });
-    return await this.document(digest);
+    const repository = repositoryOf(this.#image.reference);
+    return await this.#documentOfMembers(digest, repository) ?? await this.#fromRegistry(digest);
   }
 
   /** Returns a manifest or index by its digest. */
@@ -89,12 +93,12 @@ export class ImageSource {
     return this.#fromMembers.has(digest);
   }
 
-  async #documentOfMembers(digest: string): Promise<Document | undefined> {
+  async #documentOfMembers(digest: string, repository?: string): Promise<Document | undefined> {
     const { reference: { name }, signal } = this.#image;
     const chunks: BlobPart[] = [];
     const hash = createHash("sha256");
     // The size is unknown, so the document is complete once its hash matches the digest.
-    const range = { offset: 0, endBytes: MAX_MANIFEST_BYTES, signal };
+    const range = { offset: 0, endBytes: MAX_MANIFEST_BYTES, repository, signal };
     for await (const chunk of this.#members?.read(digest, range) ?? []) {
       chunks.push(chunk as Uint8Array<ArrayBuffer>);
       if (`sha256:${hash.update(chunk).copy().digest("hex")}` !== digest) continue;

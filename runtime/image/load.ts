@@ -19,6 +19,7 @@ import {
 } from "./manifest.ts";
 import type { ImageMembers } from "./members.ts";
 import type { Platform } from "./platform.ts";
+import { parseReference } from "./reference.ts";
 import { checkConfig, layersToUnpack, registerImage } from "./register_image.ts";
 import type { Wait } from "./retry.ts";
 import { selectImage } from "./select.ts";
@@ -123,6 +124,12 @@ class Load {
 
   async #register(top: Document, image: string): Promise<void> {
     const { host } = this.context;
+    if ((parseReference(image).digest ?? top.digest) !== top.digest) {
+      throw new RuntimeError(
+        "invalid",
+        `Cannot load the image archive: the name "${image}" has a digest, but that of the image is ${top.digest}`,
+      );
+    }
     const source = {
       document: (descriptor: Descriptor) => this.#document(descriptor, image),
       config: ({ config }: Manifest) => this.#read(config.digest, MAX_CONFIG_BYTES),

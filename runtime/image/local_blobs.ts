@@ -6,6 +6,7 @@ import { ingestKey } from "./content.ts";
 import { contentRoot } from "./content_root.ts";
 import type { Download, Downloads } from "./downloads.ts";
 import { ingestFile } from "./ingest_file.ts";
+import { recordsOfVersion } from "./versions.ts";
 
 /** Maximum number of bytes per read from a blob's file. */
 const READ_BYTES = 1 << 20;
@@ -50,10 +51,18 @@ export class LocalBlobs {
 
   /**
    * Opens a blob, even if its download is still in progress. If the download is planned, waits for it to start. Throws `not-found`
-   * if the blob is not on this node and no download is planned.
+   * if the blob is not on this node and no download is planned. With `repository`, the blob must be the index or manifest of an image
+   * that this node has in that repository.
    */
-  async open(digest: string, options: { offset: number; signal?: AbortSignal }): Promise<OpenBlob> {
-    const { offset, signal } = options;
+  async open(
+    digest: string,
+    options: { offset: number; repository?: string; signal?: AbortSignal },
+  ): Promise<OpenBlob> {
+    const { offset, repository, signal } = options;
+    if (repository !== undefined) {
+      const records = await recordsOfVersion(this.#client, { repository, digest, signal });
+      if (records.length === 0) throw notHere(digest);
+    }
     for (;;) {
       const download = this.#downloads.get(digest);
       const change = download?.change;

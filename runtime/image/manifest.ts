@@ -11,8 +11,6 @@ export const MAX_CONFIG_BYTES = 8 << 20;
 export const MAX_LAYERS = 127;
 const MAX_INDEX_ENTRIES = 1_000;
 const NANOSECONDS_PER_MS = 1_000_000;
-/** Maximum number of alternative download URLs that are tried per layer. */
-const MAX_URLS = 4;
 
 /** Media types of image indexes in OCI and Docker formats. */
 export const INDEX_TYPES: readonly string[] = [
@@ -53,8 +51,6 @@ export interface Descriptor {
    * configuration.
    */
   artifactType?: string;
-  /** Alternative URLs for downloading the content, in addition to the registry. */
-  urls?: readonly string[];
 }
 
 /** A manifest or index as received. `digest` is the digest of `bytes`. */
@@ -232,7 +228,7 @@ function healthcheck(config: Record<string, unknown>, what: string): ImageHealth
 
 function descriptor(value: unknown, what: string): Descriptor {
   if (typeof value !== "object" || value === null) return bad(what, "a descriptor is not an object");
-  const { mediaType = "", digest, size, platform, annotations, artifactType, urls } = value as Record<
+  const { mediaType = "", digest, size, platform, annotations, artifactType } = value as Record<
     string,
     unknown
   >;
@@ -256,7 +252,6 @@ function descriptor(value: unknown, what: string): Descriptor {
       ? { annotations: annotations as Record<string, string> }
       : {}),
     ...(text(artifactType) !== undefined && { artifactType: text(artifactType) }),
-    ...(Array.isArray(urls) && { urls: urls.filter((url) => typeof url === "string").slice(0, MAX_URLS) }),
   };
 }
 

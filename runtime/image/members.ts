@@ -22,8 +22,14 @@ export interface MemberBlobs {
    * Streams a blob from `offset` on, at most up to `endBytes`. Ends early if no node can send the rest. The data is not verified.
    * Throws only if the signal aborts.
    */
-  read(
-    digest: string,
-    options: { offset: number; endBytes: number; signal?: AbortSignal },
-  ): AsyncIterable<Uint8Array>;
+  read(digest: string, options: ReadOptions): AsyncIterable<Uint8Array>;
+}
+
+/** Options of {@linkcode MemberBlobs.read}. */
+export interface ReadOptions {
+  offset: number;
+  endBytes: number;
+  /** Reads an index or manifest only from nodes on which it is an image of this repository, such as `docker.io/library/nginx`. */
+  repository?: string;
+  signal?: AbortSignal;
 }

@@ -9,7 +9,7 @@ export type { MakeRoom } from "./disk_space.ts";
 export type { LocalBlobs, OpenBlob } from "./local_blobs.ts";
 export { type ImageConfig, isDigest } from "./manifest.ts";
 export type * from "./members.ts";
-export { parseReference, parseRegistry, type Reference } from "./reference.ts";
+export { isInRepository, parseReference, parseRegistry, type Reference, repositoryOf } from "./reference.ts";
 export {
   type EnsureOptions,
   ImageStore,

@@ -7,6 +7,9 @@ import { RuntimeError } from "../errors.ts";
 export const MAX_REFERENCE_LENGTH = 512;
 const MAX_NAME_LENGTH = 255;
 
+/** Registry in the names of the images that applications build. It is never contacted: only nodes have these images. */
+export const BUILT_REGISTRY = "hypercore.internal";
+
 /** A parsed image reference. */
 export interface Reference {
   /** Registry `host[:port]` as written; `docker.io` if the reference has none. */
@@ -100,6 +103,16 @@ export function parseReference(text: string): Reference {
     digest === undefined ? "" : `@${digest}`
   }`;
   return { registry, repository, tag, digest, name };
+}
+
+/** Returns the name of an image without tag and digest, such as `docker.io/library/nginx`. */
+export function repositoryOf({ registry, repository }: Reference): string {
+  return `${registry}/${repository}`;
+}
+
+/** Reports whether the canonical name of an image has this {@linkcode repositoryOf}. Accepts names of any form. */
+export function isInRepository(name: string, repository: string): boolean {
+  return name.startsWith(`${repository}:`) || name.startsWith(`${repository}@`);
 }
 
 /**

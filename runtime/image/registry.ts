@@ -1,4 +1,5 @@
 import { RuntimeError } from "../errors.ts";
+import { untilAborted } from "../until_aborted.ts";
 import { type CredentialStore, parseChallenges } from "./auth.ts";
 import {
   type Endpoint,
@@ -6,6 +7,7 @@ import {
   endpointsOf,
   repositoriesUrl,
   requireAllowedTarget,
+  requirePublicTarget,
 } from "./endpoints.ts";
 import {
   type Descriptor,
@@ -196,36 +198,22 @@ export class RegistryClient implements Disposable {
         failure = preferred(failure, error, endpoint);
       }
     }
-    // For non-distributable layers, the manifest lists other URLs.
-    const isMissing = failure instanceof RuntimeError && failure.code === "not-found";
-    for (const url of isMissing ? descriptor.urls ?? [] : []) {
-      try {
-        return yield* this.#blobFrom(reference, descriptor, { ...options, url, offset: position });
-      } catch (error) {
-        if (options.signal?.aborted || !(error instanceof RuntimeError && error.code === "not-found")) {
-          throw error;
-        }
-      }
-    }
     throw failure;
   }
 
-  /** Streams a blob from a registry endpoint or, if `url` is set, from this alternative URL in the image's manifest. */
   async *#blobFrom(
     reference: Reference,
     descriptor: Descriptor,
-    options: { endpoint: Endpoint; url?: string; offset: number; signal?: AbortSignal },
+    options: { endpoint: Endpoint; offset: number; signal?: AbortSignal },
   ): AsyncIterable<Uint8Array> {
     const what = `pull image "${reference.name}": blob ${descriptor.digest}`;
-    const { endpoint, url, signal } = options;
+    const { endpoint, signal } = options;
     let position = options.offset;
     for (let failures = 0; position < descriptor.size;) {
       try {
         const headers: Record<string, string> = position > 0 ? { range: `bytes=${position}-` } : {};
         const path = `blobs/${descriptor.digest}`;
-        using exchange = url === undefined
-          ? await this.#get(reference, endpoint, path, { headers, signal })
-          : await this.#getElsewhere(reference, { endpoint, url, path }, { headers, signal });
+        using exchange = await this.#get(reference, endpoint, path, { headers, signal });
         let skip = position - startOf(exchange.response, position, what);
         for await (const chunk of exchange.chunks()) {
           const rest = skip >= chunk.length ? undefined : skip > 0 ? chunk.subarray(skip) : chunk;
@@ -299,27 +287,15 @@ export class RegistryClient implements Disposable {
     }
   }
 
-  /** Sends a GET request to a URL from a manifest, without credentials. */
-  async #getElsewhere(
-    reference: Reference,
-    { endpoint, url, path }: { endpoint: Endpoint; url: string; path: string },
-    options: { headers: Record<string, string>; signal?: AbortSignal },
-  ): Promise<Exchange> {
-    const target = URL.parse(url);
-    if (target === null) {
-      throw new RuntimeError(
-        "invalid",
-        `Cannot pull image "${reference.name}": a layer's address is not a URL`,
-      );
-    }
-    requireAllowedTarget(new URL(endpoint.baseUrl), target, {
-      ...this.#options,
-      what: "has a layer at",
-    });
-    const exchange = await this.#follow(target, options);
-    if (exchange.response.ok) return exchange;
-    using _ = exchange;
-    throw refusal(exchange.response, reference, path);
+  /** Throws `precondition` unless the server `from` may refer to the URL `to`. */
+  async #requireAllowed(
+    from: URL,
+    to: URL,
+    { what, signal }: { what: string; signal?: AbortSignal },
+  ): Promise<void> {
+    const options = { insecureRegistries: this.#options.insecureRegistries, what };
+    requireAllowedTarget(from, to, options);
+    await untilAborted(requirePublicTarget(from, to, options), signal);
   }
 
   async #authenticate(
@@ -342,9 +318,9 @@ export class RegistryClient implements Disposable {
       nowMs: Date.now(),
       signal,
       fetch: async (url, init) => {
-        requireAllowedTarget(new URL(endpoint.baseUrl), url, {
-          ...this.#options,
+        await this.#requireAllowed(new URL(endpoint.baseUrl), url, {
           what: "names a token service at",
+          signal,
         });
         const headers = init.headers as Record<string, string>;
         const exchange = init.method === "POST"
@@ -391,7 +367,7 @@ export class RegistryClient implements Disposable {
           `Cannot reach registry "${start.host}": more than ${MAX_REDIRECTS} redirects`,
         );
       }
-      requireAllowedTarget(url, next, { ...this.#options, what: "redirects to" });
+      await this.#requireAllowed(url, next, { what: "redirects to", signal: init.signal });
       if (next.origin !== url.origin) {
         const { authorization: _secret, ...others } = headers;
         headers = others;

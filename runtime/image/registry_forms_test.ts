@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { brotliCompressSync, gzipSync, zstdCompressSync } from "node:zlib";
 import { startFaultRegistry } from "../../tests/support/fault_registry.ts";
-import { requireAllowedTarget } from "./endpoints.ts";
+import { requireAllowedTarget, requirePublicTarget } from "./endpoints.ts";
 import { MAX_MANIFEST_BYTES } from "./manifest.ts";
 import { refusal, REGISTRY_IMAGE, TestRegistryClient } from "./testing.ts";
 
@@ -130,17 +130,40 @@ Deno.test("a remote registry cannot refer to loopback addresses or plain HTTP", 
   check("http://127.0.0.1:5000/", "http://localhost:8000/")();
 });
 
-Deno.test("non-distributable layers are downloaded from the manifest's URLs", async () => {
+Deno.test("a public registry cannot refer to private addresses", async () => {
+  const names: Record<string, string[]> = {
+    "r.example": ["203.0.113.1"],
+    "lan.example": ["203.0.113.1", "10.0.0.2"],
+  };
+  const addressesOf = (hostname: string) => Promise.resolve(names[hostname] ?? [hostname]);
+  const check = (from: string, to: string, more = {}) =>
+    requirePublicTarget(new URL(`https://${from}`), new URL(`https://${to}`), {
+      insecureRegistries: [],
+      what: "redirects to",
+      addressesOf,
+      ...more,
+    });
+  for (const to of ["203.0.113.2", "[2001:db8::1]"]) await check("r.example", to);
+  for (const to of ["lan.example", "192.168.0.1:8443", "[fd00::1]", "[::ffff:10.0.0.1]"]) {
+    await check("10.0.0.1", to);
+    await check("r.example", to, { insecureRegistries: [new URL(`https://${to}`).host] });
+    await assert.rejects(check("r.example", to), refusal("precondition", /which has a private address/), to);
+  }
+  await assert.rejects(
+    check("203.0.113.1", "localhost", { addressesOf: undefined }),
+    /has a private address/,
+  );
+});
+
+Deno.test("layers are never downloaded from the URLs in a manifest", async () => {
   await using elsewhere = startFaultRegistry();
   elsewhere.add(REGISTRY_IMAGE, "a:1");
   await using registry = startFaultRegistry();
   const name = registry.add(REGISTRY_IMAGE, "a:1");
-  registry.fault = ({ kind }) => kind === "blob" ? { kind: "status", status: 404 } : undefined;
   using client = new TestRegistryClient();
-  const address = `/v2/a/blobs/${LAYER.digest}`;
-  const urls = [`${elsewhere.baseUrl}/none`, `${elsewhere.baseUrl}${address}`];
-  assert.deepEqual(await client.blob(name, { ...LAYER, urls } as typeof LAYER), LAYER.bytes);
-  const far = { ...LAYER, urls: [`http://192.0.2.1${address}`] };
-  await assert.rejects(client.blob(name, far), refusal("precondition", /plain HTTP is for loopback/));
-  await assert.rejects(client.blob(name, LAYER), refusal("not-found", /has no blob/));
+  const layer = { ...LAYER, urls: [`${elsewhere.baseUrl}/v2/a/blobs/${LAYER.digest}`] };
+  assert.deepEqual(await client.blob(name, layer), LAYER.bytes);
+  registry.fault = ({ kind }) => kind === "blob" ? { kind: "status", status: 404 } : undefined;
+  await assert.rejects(client.blob(name, layer), refusal("not-found", /has no blob/));
+  assert.equal(elsewhere.requests.length, 0);
 });

@@ -3,13 +3,14 @@ import { createHash, type KeyObject } from "node:crypto";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { reasonOf } from "../reason.ts";
+import { repositoryOf } from "./reference.ts";
 import { approvedDigests, type ImageSignature, isSignedBy, parsePublicKey } from "./signature.ts";
 import { findSignatures, type SignatureSource, type SignedImage } from "./signature_search.ts";
 import type { SignatureRule } from "./types.ts";
 
 /** Timeout of a search for signatures, milliseconds. */
 const SIGNATURE_TIMEOUT_MS = 60_000;
-/** Prefix of the containerd labels that cache an image's valid signatures, one per key. */
+/** Prefix of the containerd labels that cache an image's valid signatures, one per repository and key. */
 const LABEL = "hypercore.engine/signature.";
 /** Maximum size of a cached signature, bytes; containerd limits labels to 4,096 including their names. */
 const MAX_KEPT_BYTES = 4_000;
@@ -32,7 +33,7 @@ export async function checkSignatures(
   options: SignatureCheckOptions,
 ): Promise<Record<string, string>> {
   const searches = rules.map((rule) => new SignerSearch(rule, image.digest));
-  for (const signature of await keptSignatures(image.digest, options)) {
+  for (const signature of await keptSignatures(image, options)) {
     for (const search of searches) search.add(signature);
   }
   const labels: Record<string, string> = {};
@@ -63,7 +64,9 @@ async function ask(
     for await (const signature of findSignatures(registry, image, ending)) {
       const text = encode(signature);
       for (const search of searches) {
-        if (search.add(signature) && text.length <= MAX_KEPT_BYTES) labels[LABEL + search.signer!.id] = text;
+        if (search.add(signature) && text.length <= MAX_KEPT_BYTES) {
+          labels[labelPrefix(image) + search.signer!.id] = text;
+        }
       }
       if (isDone()) return undefined;
     }
@@ -104,14 +107,19 @@ class SignerSearch {
   }
 }
 
+/** Returns the prefix of the labels with the signatures from an image's repository. Others may have the same digest, unsigned. */
+function labelPrefix({ reference }: SignedImage): string {
+  return `${LABEL}${createHash("sha256").update(repositoryOf(reference)).digest("hex").slice(0, 32)}.`;
+}
+
 async function keptSignatures(
-  digest: string,
+  image: SignedImage,
   { client, signal }: SignatureCheckOptions,
 ): Promise<ImageSignature[]> {
   try {
-    const { info } = await client.content.info({ digest }, { signal });
+    const { info } = await client.content.info({ digest: image.digest }, { signal });
     const labels = Object.entries(info?.labels ?? {});
-    return labels.filter(([key]) => key.startsWith(LABEL)).map(([, text]) => decode(text));
+    return labels.filter(([key]) => key.startsWith(labelPrefix(image))).map(([, text]) => decode(text));
   } catch (error) {
     if (isNotFound(error)) return [];
     throw error;

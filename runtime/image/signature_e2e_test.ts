@@ -67,4 +67,14 @@ Deno.test("only the signed version of an image is used, with its signature kept 
       refusal("denied", /by other keys/),
     );
   });
+
+  await t.step("the kept signature counts only for its repository", async () => {
+    registry.fault = () => undefined;
+    const copy = registry.add(signed, "copy:1");
+    assert.equal((await bench.store.ensure(copy)).digest, digest);
+    await assert.rejects(
+      bench.store.ensure(copy, { signatures }),
+      refusal("denied", /the registry has none/),
+    );
+  });
 });

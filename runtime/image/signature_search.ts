@@ -114,9 +114,8 @@ class Search {
     }
   }
 
-  async #blob({ mediaType, digest, size }: Descriptor, endpoint: Endpoint): Promise<Uint8Array> {
-    // Omits the descriptor's URLs, so that the blob is requested only from the registry.
-    const chunks = this.#source.blob(this.#reference, { mediaType, digest, size }, {
+  async #blob(descriptor: Descriptor, endpoint: Endpoint): Promise<Uint8Array> {
+    const chunks = this.#source.blob(this.#reference, descriptor, {
       endpoint,
       offset: 0,
       signal: this.#signal,

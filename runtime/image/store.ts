@@ -26,7 +26,7 @@ import type { ImageMembers } from "./members.ts";
 import type { Image, PullProgress, SignatureRule, StoredImage } from "./types.ts";
 import { hostPlatform, type Platform, platformName } from "./platform.ts";
 import { type PullContext, pullImage } from "./pull.ts";
-import { parseReference, type Reference } from "./reference.ts";
+import { parseReference, type Reference, repositoryOf } from "./reference.ts";
 import { checkConfig, layersToUnpack } from "./register_image.ts";
 import { RecentImages } from "./recent_images.ts";
 import { RegistryClient } from "./registry.ts";
@@ -35,6 +35,7 @@ import { saveImage } from "./save.ts";
 import { selectImage } from "./select.ts";
 import { findLayer, unpackLayer } from "./unpack.ts";
 import { removeUnusedImages, type RemoveUnusedOptions } from "./unused_images.ts";
+import { recordsOfVersion } from "./versions.ts";
 import { removeNamelessIngests } from "./content_files.ts";
 
 export interface ImageStoreOptions {
@@ -149,9 +150,9 @@ export class ImageStore implements AsyncDisposable {
   }
 
   /**
-   * Returns the image, pulling and unpacking it if necessary. With `digest`, returns the image with this digest, even if the name
-   * refers to a different image on this node or in the registry. Throws RuntimeError, also if the image does not satisfy the rules
-   * in `signatures`.
+   * Returns the image, pulling and unpacking it if necessary. With `digest`, returns that version of the name's repository, even if
+   * the tag refers to a different image on this node or in the registry. Throws RuntimeError, also if the image does not satisfy the
+   * rules in `signatures`.
    */
   async ensure(text: string, options: EnsureOptions = {}): Promise<UnpackedImage> {
     const reference = parseReference(text);
@@ -178,7 +179,8 @@ export class ImageStore implements AsyncDisposable {
       return await this.#unpacked(await this.#record(name, signal), signal) ??
         await this.#pull(reference, options);
     }
-    for (const record of await this.#recordsOf(digest, signal)) {
+    const version = { repository: repositoryOf(reference), digest, signal };
+    for (const record of await recordsOfVersion(this.#options.client, version)) {
       const image = await this.#unpacked(record, signal);
       if (image !== undefined) return { ...image, name };
     }
@@ -363,12 +365,6 @@ export class ImageStore implements AsyncDisposable {
       }
       return true;
     }, signal);
-  }
-
-  /** Returns the images with this digest, regardless of the name. */
-  async #recordsOf(digest: string, signal?: AbortSignal): Promise<ImageRecord[]> {
-    const filters = [`target.digest==${JSON.stringify(digest)}`];
-    return (await this.#options.client.images.list({ filters }, { signal })).images;
   }
 
   async #record(name: string, signal?: AbortSignal): Promise<ImageRecord | undefined> {

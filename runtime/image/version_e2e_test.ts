@@ -32,17 +32,23 @@ Deno.test("a pinned version stays available after its tag has moved", async (t) 
     assert.equal((await store.ensure(name, { digest })).digest, digest);
     assert.equal((await store.ensure(name)).digest, next.manifest.digest);
   });
-  await t.step("the version exists under another name from an archive", async () => {
+  await t.step("a version on this node counts only for its repository", async () => {
     await using other = await ImageBench.create();
     const nowhere = "docker.io/test/archived:1";
     registry.fault = () => ({ kind: "status", status: 404 });
     const store = other.newStore({ mirrors: { "docker.io": [registry.baseUrl] } });
-    await other.store.load(whole(ociLayoutTar([{ image: old, name: "test/renamed:2" }])));
+    await other.store.load(whole(ociLayoutTar([{ image: old, name: "test/archived:2" }])));
     const image = await store.ensure(nowhere, { digest });
     assert.deepEqual([image.name, image.digest], [nowhere, digest]);
     const asked = registry.requests.length;
     assert.equal((await store.ensure(`${nowhere}@${digest}`)).digest, digest);
     assert.equal(registry.requests.length, asked, "a digest in the reference is looked for here first too");
+    await assert.rejects(store.ensure("test/other:1", { digest }), { code: "not-found" });
+    await assert.rejects(store.ensure(`test/archive@${digest}`), { code: "not-found" });
+    await assert.rejects(
+      store.ensure("hypercore.internal/shop/web", { digest }),
+      /no reachable node has this build/,
+    );
   });
   await t.step("a missing version is reported", async () => {
     await using other = await ImageBench.create();

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/blob.proto.
  */
 export const file_hypercore_v1_blob: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvYmxvYi5wcm90bxIMaHlwZXJjb3JlLnYxIkQKEEZpbmRCbG9ic1JlcXVlc3QSDQoFaW1hZ2UYASABKAkSDwoHZGlnZXN0cxgCIAMoCRIQCghzdGFydGluZxgDIAEoCCIzChFGaW5kQmxvYnNSZXNwb25zZRIPCgdkaWdlc3RzGAEgAygJEg0KBW5vZGVzGAIgAygJIjEKD1JlYWRCbG9iUmVxdWVzdBIOCgZkaWdlc3QYASABKAkSDgoGb2Zmc2V0GAIgASgEIkUKEFJlYWRCbG9iUmVzcG9uc2USDAoEZGF0YRgBIAEoDBIOCgZ0aWNrZXQYAiABKAwSEwoLY2VydGlmaWNhdGUYAyABKAkynwEKC0Jsb2JTZXJ2aWNlEkcKBEZpbmQSHi5oeXBlcmNvcmUudjEuRmluZEJsb2JzUmVxdWVzdBofLmh5cGVyY29yZS52MS5GaW5kQmxvYnNSZXNwb25zZRJHCgRSZWFkEh0uaHlwZXJjb3JlLnYxLlJlYWRCbG9iUmVxdWVzdBoeLmh5cGVyY29yZS52MS5SZWFkQmxvYlJlc3BvbnNlMAFiBnByb3RvMw");
+  fileDesc("ChdoeXBlcmNvcmUvdjEvYmxvYi5wcm90bxIMaHlwZXJjb3JlLnYxIkQKEEZpbmRCbG9ic1JlcXVlc3QSDQoFaW1hZ2UYASABKAkSDwoHZGlnZXN0cxgCIAMoCRIQCghzdGFydGluZxgDIAEoCCIzChFGaW5kQmxvYnNSZXNwb25zZRIPCgdkaWdlc3RzGAEgAygJEg0KBW5vZGVzGAIgAygJIkUKD1JlYWRCbG9iUmVxdWVzdBIOCgZkaWdlc3QYASABKAkSDgoGb2Zmc2V0GAIgASgEEhIKCnJlcG9zaXRvcnkYAyABKAkiRQoQUmVhZEJsb2JSZXNwb25zZRIMCgRkYXRhGAEgASgMEg4KBnRpY2tldBgCIAEoDBITCgtjZXJ0aWZpY2F0ZRgDIAEoCTKfAQoLQmxvYlNlcnZpY2USRwoERmluZBIeLmh5cGVyY29yZS52MS5GaW5kQmxvYnNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkZpbmRCbG9ic1Jlc3BvbnNlEkcKBFJlYWQSHS5oeXBlcmNvcmUudjEuUmVhZEJsb2JSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlJlYWRCbG9iUmVzcG9uc2UwAWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.FindBlobsRequest
@@ -82,6 +82,14 @@ export type ReadBlobRequest = Message<"hypercore.v1.ReadBlobRequest"> & {
    * @generated from field: uint64 offset = 2;
    */
   offset: bigint;
+
+  /**
+   * If set, the blob must be the index or manifest of an image that the callee has in this repository, such as
+   * "docker.io/library/nginx".
+   *
+   * @generated from field: string repository = 3;
+   */
+  repository: string;
 };
 
 /**

@@ -822,7 +822,7 @@ export type SavedImage = Message<"hypercore.v1.SavedImage"> & {
   digest: string;
 
   /**
-   * Names that refer to it; none for an earlier version that something still uses.
+   * Names that refer to it; "REPOSITORY@DIGEST" for an earlier version that something still uses.
    *
    * @generated from field: repeated string names = 2;
    */
