@@ -15,7 +15,7 @@ import {
   ReplicaSchema,
   type VmSpawnRequest,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type Address, type AddressOwners, applicationId } from "../placement/uniqueness.ts";
+import { type Address, type AddressOwners, applicationId, conflicts } from "../placement/uniqueness.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records } from "../records/records.ts";
 import type { ServiceGroup, ServiceGroups } from "../workloads/groups.ts";
@@ -74,12 +74,10 @@ export class AppStore implements AddressOwners, ServiceGroups {
    * Returns the application that owns an address, such as a domain or port; undefined if it is free or owned by `claimant`.
    * `isEnding` is set while the application is being removed.
    */
-  owner({ kind, value }: Address, claimant: string): { name: string; isEnding: boolean } | undefined {
-    const kinds = kind === "HTTP port" ? ["host port"] : kind === "host port" ? [kind, "HTTP port"] : [kind];
-    const wanted = kinds.map((each) => `${each}/${value}`);
+  owner(wanted: Address, claimant: string): { name: string; isEnding: boolean } | undefined {
     for (const name of this.#names) {
       const record = applicationId(name) === claimant ? undefined : this.record(name);
-      if (record?.addresses.some((address) => wanted.includes(address))) {
+      if (record?.addresses.some((address) => conflicts(wanted, address))) {
         return { name, isEnding: record.isRemoving };
       }
     }

@@ -15,11 +15,12 @@ import { RuntimeError } from "../../runtime/errors.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import { hasEnded } from "./core/copies.ts";
 import type { ListedCopy, NodeSummary } from "./core/reads.ts";
-import { publishedDomains } from "../workloads/domain.ts";
+import { domainsOverlap, publishedDomains } from "../workloads/domain.ts";
 import { isPinned } from "../workloads/folders.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import { parseIdOrName } from "../workloads/parse_spawn.ts";
 import { parseServiceName, replicaName } from "../workloads/replica_name.ts";
+import { claimedPort } from "../workloads/web_ports.ts";
 import { findReplica, suggestedNames } from "./replica_search.ts";
 
 /** Status of a workload on an unreachable node. */
@@ -137,10 +138,14 @@ export class ClusterView {
     return create(VmSpawnResponseSchema, { id, url, node: nodeName });
   }
 
-  /** Returns the workload with this domain, even if its node is unreachable. If several have the domain, returns the oldest. */
+  /**
+   * Returns a workload with a domain that overlaps this one, even if its node is unreachable. Ignores replicas, because their domains
+   * belong to the application.
+   */
   atDomain(domain: string): ListedCopy | undefined {
     return this.#core.list().find(({ workload: { sourceRequest } }) => {
-      return sourceRequest !== undefined && publishedDomains(sourceRequest).includes(domain);
+      return sourceRequest !== undefined && sourceRequest.replica === undefined &&
+        publishedDomains(sourceRequest).some((each) => domainsOverlap(each, domain));
     });
   }
 
@@ -175,9 +180,10 @@ export class ClusterView {
       if (sourceRequest === undefined || sourceRequest.replica !== undefined || hasEnded(workload)) {
         return false;
       }
-      return sourceRequest.publish.some((port) => port.hostPort === hostPort) ||
-        sourceRequest.ownPorts.includes(hostPort) ||
-        (!isPublished && hostPort in sourceRequest.ports);
+      const { publish, ownPorts, ports } = sourceRequest;
+      const shared = isPublished ? [] : Object.keys(ports).map(Number);
+      return [...publish.map((port) => port.hostPort), ...ownPorts, ...shared]
+        .some((port) => claimedPort(port) === claimedPort(hostPort));
     });
   }
 

@@ -156,13 +156,38 @@ Deno.test("an application is deployed, updated and removed through any node", as
       deploy({ publish: [{ hostPort: 80, port: 80 }] }),
       /the host port "80" belongs to application "shop"/,
     );
+    await deploy({
+      ports: { 443: 80 },
+      domains: ["blog.example.org", "www.blog.example.org", "*.blog.example.org"],
+    });
+    for (
+      const [fields, reason] of [
+        [{ domains: ["*.example.org"] }, /the domain "\*.example.org" belongs to application "shop"/],
+        [{ domains: ["www.shop.example.org"] }, /belongs to application "shop" \(a domain includes its www/],
+        [{ domains: ["example.com"] }, /belongs to the cluster/],
+        [{ domains: ["*.example.com"] }, /belongs to the cluster/],
+        [{ domains: ["bank.example.com"] }, /belongs to the cluster/],
+        [{ ports: { 443: 80 }, ownPorts: [443] }, /belongs to application "shop" \(80 and 443 count as one/],
+      ] as const
+    ) {
+      await assert.rejects(deploy(fields), reason);
+      await assert.rejects(n1.call(SPAWN, { imageRef: "web:1", dryRun: true, ...fields }), reason);
+    }
+    for (const name of ["web-shop", "shop-web"]) {
+      await n1.call(SPAWN, { imageRef: "web:1", name, dryRun: true });
+    }
+    await deploy({ imageRef: "hypercore.internal/blog/web" });
+    await assert.rejects(
+      deploy({ imageRef: "hypercore.internal/shop/web" }),
+      /the image of service "web" belongs to application "shop"/,
+    );
     await assert.rejects(
       n1.call(SPAWN, { imageRef: "web:1", name: "shop" }),
       /the name "shop" belongs to application "shop"/,
     );
     await assert.rejects(
-      n1.call(SPAWN, { imageRef: "web:1", name: "web-shop" }),
-      /the name "web-shop" belongs to application "shop"/,
+      n1.call(SPAWN, { imageRef: "web:1", name: "shop--web" }),
+      /only host names of services contain --/,
     );
   });
 

@@ -173,8 +173,10 @@ function openVolumes(
 }
 
 /** Returns the properties of this node against which spawn requests are validated. */
-export function parseContext({ nodeName, grpcBindAddr, httpBindAddr }: AgentConfig) {
-  return { nodeName, reservedPorts: new Set([grpcBindAddr.port, httpBindAddr.port]) };
+export function parseContext({ nodeName, grpcBindAddr, httpBindAddr, cluster: { bind } }: AgentConfig) {
+  // The port after that of gossip is the proxy's, for requests from other nodes.
+  const ofCluster = bind.port === 0 ? [] : [bind.port, bind.port + 1];
+  return { nodeName, reservedPorts: new Set([grpcBindAddr.port, httpBindAddr.port, ...ofCluster]) };
 }
 
 async function openManager(

@@ -5,8 +5,10 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { ScheduleRecords } from "../schedules/schedule_records.ts";
+import { coversDomain, domainsOverlap, withoutWww } from "../workloads/domain.ts";
 import { volumeNames } from "../workloads/mounts.ts";
 import type { WorkloadSpec } from "../workloads/spec.ts";
+import { claimedPort, isWebPort } from "../workloads/web_ports.ts";
 import type { Claim, Claims } from "./claims.ts";
 
 /** Maximum wait for another spawn with the same request id, milliseconds. It is long, because that spawn may pull a large image. */
@@ -28,6 +30,8 @@ export interface UniquenessParts {
   states: Pick<StateFetcher, "catchUp">;
   schedules: Pick<ScheduleRecords, "find">;
   apps: AddressOwners;
+  /** Base domain of the URLs of workloads. */
+  baseUrl: string;
 }
 
 /**
@@ -86,15 +90,20 @@ export class Uniqueness {
    * {@linkcode Uniqueness.claim}.
    */
   async *claimAll(addresses: readonly Address[], id: string, signal?: AbortSignal): AsyncGenerator<Claim> {
+    this.#checkDomains(addresses);
     await this.#check(addresses.filter(({ kind }) => kind === "HTTP port"), id);
-    for (const address of addresses) {
-      if (address.kind !== "HTTP port") yield await this.claim(address, id, signal);
+    const exclusive = addresses.filter(({ kind }) => kind !== "HTTP port");
+    // Addresses with the same key have the same conflicts.
+    for (const [address] of Map.groupBy(exclusive, claimKey).values()) {
+      yield await this.claim(address, id, signal);
     }
   }
 
   /** Throws `already-exists` if the name, a domain, a volume or a port belongs to another workload, schedule or application. */
   async check(spec: Addressed): Promise<void> {
-    await this.#check(addressesOf(spec), "");
+    const addresses = addressesOf(spec);
+    this.#checkDomains(addresses);
+    await this.#check(addresses, "");
   }
 
   /**
@@ -113,7 +122,7 @@ export class Uniqueness {
         rival = undefined;
         continue;
       }
-      const claim = await claims.take(`${address.kind}/${address.value}`, id);
+      const claim = await claims.take(claimKey(address), id);
       if (claim.kind === "held") {
         // The wait starts again for each holder, because a spawn that will be refused also holds the claim for a moment.
         if (rival?.id !== claim.holder) rival = { id: claim.holder, waitedMs: 0 };
@@ -126,6 +135,19 @@ export class Uniqueness {
       // Checks again, because the claim may have fetched newer state from a node that uses the name.
       if (await this.#holder(address, id) === undefined) return claim;
       await claim.release();
+    }
+  }
+
+  /** Throws `already-exists` for the base domain and the names directly below it, which lead to workloads by their names. */
+  #checkDomains(addresses: readonly Address[]): void {
+    const { baseUrl } = this.#parts;
+    for (const { kind, value } of addresses) {
+      if (kind !== "domain" || !(value === baseUrl || coversDomain(`*.${baseUrl}`, value))) continue;
+      throw new RuntimeError(
+        "already-exists",
+        `Cannot admit the workload: the domain "${value}" belongs to the cluster, whose workloads answer at ` +
+          `<name>.${baseUrl}; use a name instead, or another --cluster-base-url`,
+      );
     }
   }
 
@@ -193,6 +215,22 @@ export interface Address {
 
 type Addressed = Pick<WorkloadSpec, "name" | "domains" | "mounts" | "ports" | "ownPorts" | "published">;
 
+/** Reports whether an address cannot be given to anyone while another owner has `held`, which has the form `KIND/VALUE`. */
+export function conflicts({ kind, value }: Address, held: string): boolean {
+  const [heldKind, heldValue] = held.split("/");
+  if (kind === "host port" || kind === "HTTP port") {
+    return (heldKind === "host port" || heldKind === "HTTP port" && kind === "host port") &&
+      claimedPort(Number(value)) === claimedPort(Number(heldValue));
+  }
+  return kind === heldKind && (kind === "domain" ? domainsOverlap(value, heldValue) : value === heldValue);
+}
+
+/** Returns the key of the lease that serializes concurrent claims of an address. */
+function claimKey({ kind, value }: Address): string {
+  if (kind === "domain") return `${kind}/${withoutWww(value)}`;
+  return `${kind}/${kind === "host port" ? claimedPort(Number(value)) : value}`;
+}
+
 /** Returns the id with which an application claims its names, domains, volumes and ports. */
 export function applicationId(name: string): string {
   return `application "${name}"`;
@@ -214,9 +252,14 @@ export function addressesOf(
 }
 
 function taken({ kind, value }: Address, holder: string): RuntimeError {
+  const rule = kind === "domain"
+    ? " (a domain includes its www name, and a wildcard the names below it)"
+    : kind.endsWith("port") && isWebPort(Number(value))
+    ? " (80 and 443 count as one port)"
+    : "";
   return new RuntimeError(
     "already-exists",
-    `Cannot admit the workload: the ${kind} "${value}" belongs to ${holder}`,
+    `Cannot admit the workload: the ${kind} "${value}" belongs to ${holder}${rule}`,
   );
 }
 

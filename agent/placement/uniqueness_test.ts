@@ -1,7 +1,14 @@
 import assert from "node:assert/strict";
 import { FakeTime } from "../../tests/support/fake_time.ts";
 import type { Claim } from "./claims.ts";
-import { SAME_NAME_MS, STOP_WAIT_MS, Uniqueness, type UniquenessParts } from "./uniqueness.ts";
+import {
+  type Address,
+  conflicts,
+  SAME_NAME_MS,
+  STOP_WAIT_MS,
+  Uniqueness,
+  type UniquenessParts,
+} from "./uniqueness.ts";
 
 const GRANTED: Claim = { kind: "granted", describe() {}, release: () => Promise.resolve() };
 const STEP_MS = 50;
@@ -45,4 +52,30 @@ Deno.test("the wait for a name is limited even if the holder of its claim keeps 
   const { result, elapsedMs } = await claim((ms) => `spawn-${ms}`);
   assert.match(String(result), /belongs to spawn-\d+, which is being started$/);
   assert.ok(elapsedMs < STOP_WAIT_MS + SAME_NAME_MS, `after ${elapsedMs} ms`);
+});
+
+Deno.test("wildcards, www names and the ports 80 and 443 conflict in both directions", () => {
+  const conflict = (a: string, b: string) => {
+    const [kind, value] = a.split("/");
+    return conflicts({ kind, value } as Address, b);
+  };
+  const pairs: [string, string, boolean][] = [
+    ["domain/a.org", "domain/www.a.org", true],
+    ["domain/*.a.org", "domain/shop.a.org", true],
+    ["domain/*.a.org", "domain/www.shop.a.org", true],
+    ["domain/*.a.org", "domain/a.org", true],
+    ["domain/*.a.org", "domain/*.a.org", true],
+    ["domain/*.a.org", "domain/*.shop.a.org", false],
+    ["domain/*.a.org", "domain/eu.shop.a.org", false],
+    ["domain/a.org", "domain/shop.a.org", false],
+    ["domain/shop", "name/shop", false],
+    ["host port/443", "HTTP port/80", true],
+    ["host port/80", "host port/443", true],
+    ["host port/8080", "HTTP port/8080", true],
+    ["host port/8080", "HTTP port/80", false],
+    ["HTTP port/443", "HTTP port/443", false],
+  ];
+  for (const [a, b, expected] of pairs) {
+    assert.deepEqual([conflict(a, b), conflict(b, a)], [expected, expected], `${a} ${b}`);
+  }
 });

@@ -145,7 +145,8 @@ export class RouteTable {
     if (!port) return undefined;
     const found = this.#isName(authority) ? port.labels.get(authority.label) : undefined;
     const { hostname, label } = authority;
-    return found ?? port.domains.get(hostname) ?? port.domains.get(`*${hostname.slice(label.length)}`) ??
+    return found ?? port.domains.get(hostname) ??
+      (hostname === this.#baseDomain ? undefined : port.domains.get(`*${hostname.slice(label.length)}`)) ??
       port.owner;
   }
 

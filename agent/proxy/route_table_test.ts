@@ -154,3 +154,9 @@ Deno.test("rule 7a: requests from other nodes are served from local containers b
   assert.equal(table.lookupLocal(1, "there"), undefined);
   assert.equal(table.lookupLocal(1, "moving")?.upstream, local);
 });
+
+Deno.test("a wildcard does not cover the base domain", () => {
+  const table = new RouteTable([{ ...route("a", 1), domains: ["*.x.org"] }], { baseDomain: "apps.x.org" });
+  const at = (label: string) => table.lookup(1, { hostname: `${label}.x.org`, label })?.id;
+  assert.deepEqual([at("shop"), at("apps")], ["a", undefined]);
+});

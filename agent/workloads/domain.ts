@@ -35,3 +35,20 @@ export function publishedDomains({ domains }: { domains: readonly string[] }): s
     }
   });
 }
+
+/** Reports whether `claimed` is the domain, or a wildcard that covers it. Both are results of {@linkcode parseDomain}. */
+export function coversDomain(claimed: string, domain: string): boolean {
+  return claimed === domain || claimed === domain.replace(/^[^.]+\./, "*.");
+}
+
+/** Returns a domain without its `www.`. Both forms belong to the same owner, because one redirects to the other. */
+export function withoutWww(domain: string): string {
+  return domain.replace(/^www\./, "");
+}
+
+/** Reports whether two domains have a host name in common, if each counts with and without `www.`. */
+export function domainsOverlap(a: string, b: string): boolean {
+  const formsOf = (domain: string) =>
+    domain.startsWith("*.") ? [domain] : [withoutWww(domain), `www.${withoutWww(domain)}`];
+  return formsOf(a).some((x) => formsOf(b).some((y) => coversDomain(x, y) || coversDomain(y, x)));
+}

@@ -175,7 +175,7 @@ export function isWorkloadId(text: string): boolean {
 
 /** Reports whether a text can be the name of a workload. */
 export function isWorkloadName(text: string): boolean {
-  return NAME.test(text) && !ID.test(text);
+  return NAME.test(text) && !ID.test(text) && !text.includes("--");
 }
 
 /** Validates the id or name of a workload. Throws `invalid`. */
@@ -399,6 +399,7 @@ function parseName(text: string): string | undefined {
     throw invalid("name", text, "a name is 1 to 63 of a-z, 0-9 and -, with no - at either end");
   }
   if (ID.test(text)) throw invalid("name", text, "12 hex digits would be taken for an id");
+  if (text.includes("--")) throw invalid("name", text, "only host names of services contain --");
   return text;
 }
 

@@ -87,9 +87,12 @@ function existing(folder: string, names: readonly string[]): string | undefined 
 /** Maximum length of an application's name. Leaves room for the service's name, because host names contain both. */
 const MAX_NAME_LENGTH = 40;
 
-/** Validates the name of an application. Converts underscores to hyphens, because host names cannot contain underscores. */
+/**
+ * Validates the name of an application. Converts each run of underscores and hyphens to one hyphen, because host names cannot contain
+ * underscores, and those of services have `--` after the application's name.
+ */
 export function parseApplicationName(text: string): string {
-  const name = text.replaceAll("_", "-");
+  const name = text.replace(/[_-]+/g, "-");
   if (/^[a-z0-9]([a-z0-9-]*[a-z0-9])?$/.test(name) && name.length <= MAX_NAME_LENGTH) return name;
   throw new Error(
     `"${
@@ -100,7 +103,7 @@ export function parseApplicationName(text: string): string {
 
 /** Derives an application's name from the name of a folder; empty if no valid characters remain. */
 export function nameOfFolder(folder: string): string {
-  return basename(folder).toLowerCase().replaceAll("_", "-").replace(/[^a-z0-9-]/g, "").slice(
+  return basename(folder).toLowerCase().replace(/[^a-z0-9_-]/g, "").replace(/[_-]+/g, "-").slice(
     0,
     MAX_NAME_LENGTH,
   )

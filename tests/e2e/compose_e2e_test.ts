@@ -42,7 +42,7 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
     assert.equal(code, 0, err);
     return out;
   };
-  const page = () => agent.curl("-H", "Host: web-shop.example.com", "http://127.0.0.1:8080/");
+  const page = () => agent.curl("-H", "Host: shop--web.example.com", "http://127.0.0.1:8080/");
 
   await deploy();
   assert.equal(await page(), "first");

@@ -90,9 +90,12 @@ function hasSharedPort({ hostPorts, ownPorts }: PlannedReplica): boolean {
   return hostPorts.some((port) => !ownPorts.includes(port));
 }
 
-/** Returns the first label of a service's host name below the base domain. */
+/**
+ * Returns the first label of a service's host name below the base domain. Names of applications and workloads contain no `--`, so it
+ * is none of them, and no label of another application.
+ */
 export function serviceLabel(application: string, service: string): string {
-  return `${service.toLowerCase().replaceAll(/[^a-z0-9-]/g, "-")}-${application}`;
+  return `${application}--${service.toLowerCase().replaceAll(/[^a-z0-9-]/g, "-")}`;
 }
 
 /** Returns an entry for each host port of a service. */

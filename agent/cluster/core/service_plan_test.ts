@@ -23,7 +23,7 @@ Deno.test("the replicas of a service have common host names on each of their por
     replica("b", { slot: 2, domains: ["shop.example.org"], hostPorts: [80, 443], createdAtMs: 5 }),
     replica("a", { createdAtMs: 3 }),
   ];
-  const common = { id: "shop/web", aliases: ["web-shop", "shop"], domains: ["shop.example.org"] };
+  const common = { id: "shop/web", aliases: ["shop--web", "shop"], domains: ["shop.example.org"] };
   assert.deepEqual(planServices(replicas, new Serving()).services, [
     {
       ...{ ...common, createdAtMs: 3, hostPort: 80, isSticky: false, isStandby: false, ownsPort: false },
@@ -41,13 +41,13 @@ Deno.test("the name of an application leads to its only public service, also whi
   const aliases = (...replicas: PlannedReplica[]) =>
     Object.fromEntries(planServices(replicas, serving).services.map(({ id, aliases }) => [id, aliases]));
   const [web, api] = [replica("a"), replica("b", { service: "My_API" })];
-  assert.deepEqual(aliases(web, api), { "shop/web": ["web-shop"], "shop/My_API": ["my-api-shop"] });
-  assert.deepEqual(aliases(web, { ...api, ownPorts: [80] })["shop/web"], ["web-shop", "shop"]);
+  assert.deepEqual(aliases(web, api), { "shop/web": ["shop--web"], "shop/My_API": ["shop--my-api"] });
+  assert.deepEqual(aliases(web, { ...api, ownPorts: [80] })["shop/web"], ["shop--web", "shop"]);
   serving.set("shop", servingRevision("a"));
-  assert.deepEqual(aliases(web, api)["shop/web"], ["web-shop", "shop"]);
+  assert.deepEqual(aliases(web, api)["shop/web"], ["shop--web", "shop"]);
   assert.deepEqual(aliases(web, replica("c", { application: "blog" })), {
-    "shop/web": ["web-shop", "shop"],
-    "blog/web": ["web-blog", "blog"],
+    "shop/web": ["shop--web", "shop"],
+    "blog/web": ["blog--web", "blog"],
   });
 });
 

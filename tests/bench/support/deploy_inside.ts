@@ -39,7 +39,7 @@ try {
   const measured: DeployRound[] = [];
   for (let round = -WARM_UP_ROUNDS; round < Number(rounds); round++) {
     const revision = `revision ${round}`;
-    const deploy = await firstResponse(deployArgs(), { revision, label: "web-shop" });
+    const deploy = await firstResponse(deployArgs(), { revision, label: "shop" });
     const noChange = await duration(deployArgs(), revision);
     const version = await duration(["version"]);
     await until("the old replica has ended", async () => await countWorkloads() === 1);
