@@ -1,7 +1,7 @@
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "./exit.ts";
 import type { Io } from "./io.ts";
-import { clientCommand, jsonOption, parsed } from "./options.ts";
+import { clientCommand, collected, jsonOption, parsed } from "./options.ts";
 import { parseDuration } from "./parse/duration.ts";
 import { parseInteger } from "./parse/values.ts";
 
@@ -59,6 +59,13 @@ function addTokenCommands(program: Command, io: Io, finish: Finish): void {
         .choices(["read", "operate", "admin"] as const).makeOptionMandatory(),
     )
     .option("--scope <name>", "only for workloads with this name, or whose name begins with it and -")
+    .addOption(collected("--domain <name>", "with --scope: a domain or wildcard that they may have", String))
+    .addOption(
+      collected("--port <ports>", "with --scope: host ports besides 80 and 443, e.g. 9000-9099", String),
+    )
+    .addOption(
+      collected("--image <pattern>", "with --scope: images that they may run, e.g. 'ghcr.io/shop/*'", String),
+    )
     .addOption(
       parsed(
         "--ttl <duration>",

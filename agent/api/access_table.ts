@@ -8,11 +8,12 @@ export interface AccessRule {
   recorded?: Recorded;
   /**
    * Authorization check for clients whose token is limited to a scope (see `Scope`). If absent, these clients cannot make the call.
+   * The fields of a method's request are checked in every case, see `scope_fields.ts`.
    *
    * - `workload`, `spawn`, `application`: the requested object must be in the scope.
    * - `stats`: all requested `ids` must be in the scope, and the response is filtered.
    * - `list`, `applications`: the response is filtered.
-   * - `any`: the call is allowed without a check.
+   * - `any`: the call concerns no workload, or its service filters the response.
    */
   scope?: "workload" | "spawn" | "list" | "stats" | "application" | "applications" | "any";
 }
@@ -156,7 +157,7 @@ export const ACCESS: Readonly<Record<string, AccessRule>> = {
   "SecretService/Remove": changes("operate", "name"),
   "SecretService/Login": changes("operate", "registry", "username"),
   "SecretService/Logout": changes("operate", "registry"),
-  "TokenService/Create": changes("admin", "name", "role", "scope"),
+  "TokenService/Create": changes("admin", "name", "role", "scope", "domains", "ports", "images"),
   "TokenService/List": { role: "admin" },
   "TokenService/Remove": changes("admin", "name"),
   "TokenService/ReplaceKey": changes("admin"),

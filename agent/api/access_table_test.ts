@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { ACCESS, callName, RECORDED_PEER_CALLS } from "./access_table.ts";
 import { openApiDocument } from "./http/openapi.ts";
 import { PAGE_PATHS } from "./http/pages.ts";
+import { allMethods } from "./testing/methods.ts";
 
 /** Services that nodes offer only to each other. */
 const OF_NODES = [
@@ -19,24 +20,14 @@ const OF_NODES = [
   "LossPeerService",
 ]
   .map((name) => `hypercore.v1.${name}`);
-const GENERATED = new URL("../../proto/gen/", import.meta.url);
 
 /** Returns all methods of all services of the agent, with their services. */
 async function methods(): Promise<{ service: string; name: string; fields: Set<string> }[]> {
-  const found = [];
-  for (const folder of ["cluster/services/api", "hypercore/v1"]) {
-    for (const file of Deno.readDirSync(new URL(`${folder}/`, GENERATED))) {
-      const module = await import(new URL(`${folder}/${file.name}`, GENERATED).href);
-      for (const value of Object.values<{ kind?: string; typeName: string; methods: never[] }>(module)) {
-        if (value?.kind !== "service") continue;
-        for (const { name, input } of value.methods as { name: string; input: { fields: never[] } }[]) {
-          const fields = new Set(input.fields.map(({ localName }) => localName));
-          found.push({ service: value.typeName, name, fields });
-        }
-      }
-    }
-  }
-  return found;
+  return (await allMethods()).map(({ parent, name, input }) => ({
+    service: parent.typeName,
+    name,
+    fields: new Set(input.fields.map(({ localName }) => localName)),
+  }));
 }
 
 Deno.test("every API method and HTTP path has a required role", async () => {
@@ -49,14 +40,6 @@ Deno.test("every API method and HTTP path has a required role", async () => {
     ...[...PAGE_PATHS, "/login", "/logout"],
   ];
   assert.deepEqual(Object.keys(ACCESS).sort(), [...new Set(expected)].sort());
-});
-
-Deno.test("calls limited to a scope name the workload by its id", async () => {
-  for (const { service, name, fields } of await methods()) {
-    const rule = ACCESS[callName(`${service}/${name}`)];
-    if (rule?.scope === "workload") assert(fields.has("id") || rule.recorded?.isSession, name);
-    if (rule?.scope === "spawn") assert(fields.has("name") && fields.has("requestId"), name);
-  }
 });
 
 Deno.test("what is recorded of a client is also recorded of another node", () => {

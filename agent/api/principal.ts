@@ -1,4 +1,5 @@
 import { createContextKey, type HandlerContext } from "@connectrpc/connect";
+import type { Grants } from "./grants.ts";
 
 /** Permissions of a client, in ascending order: each role includes the permissions of the previous one. */
 export type Role = "read" | "operate" | "admin";
@@ -11,6 +12,8 @@ export interface Principal {
   role: Role;
   /** Name or name prefix of the workloads that the client may use, see `Scope`. If absent, the client may use all workloads. */
   scope?: string;
+  /** Domains, ports and images that the workloads of the scope may have; none if absent. */
+  grants?: Grants;
 }
 
 /** Principal of clients that use the token in the data directory. */

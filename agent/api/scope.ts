@@ -1,30 +1,32 @@
-import type { Interceptor } from "@connectrpc/connect";
-import {
-  type NodesStateResponse,
-  type VmSpawnRequest,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Application, ListAppsResponse } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { NodesStateResponse, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ListAppsResponse } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ReadStatsResponse } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
+import { parseReference } from "../../runtime/image/reference.ts";
+import { isOfSlot } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
-import { fieldsOf, seeFirst } from "../lib/first_message.ts";
-import { ACCESS, callName } from "./access_table.ts";
-import { CLIENT, type Principal } from "./principal.ts";
-import { type Privileges, weakerContainment } from "./weaker_containment.ts";
+import { ownerOfImage } from "../images/built_images.ts";
+import { publishedDomains } from "../workloads/domain.ts";
+import { isWebPort } from "../workloads/web_ports.ts";
+import { type Grants, grantsDomain, grantsImage, grantsPort } from "./grants.ts";
+import type { Principal } from "./principal.ts";
 
 /** Matches names that could be mistaken for the prefix of a workload id. */
 const LIKE_ID = /^[0-9a-f]+$/;
 
 /**
  * Restricts a client to the workloads in its token's scope. The scope "web" includes the names "web" and "web-…". Without a scope,
- * the client may use all workloads.
+ * the client may use all workloads. The methods `require…` are for clients with a scope, and throw `denied`.
  */
 export class Scope {
-  readonly #scope: string | undefined;
+  /** Absent if the client has no scope. */
+  readonly name: string | undefined;
+  readonly #grants: Grants;
   readonly #view: Pick<ClusterView, "find">;
 
   constructor(client: Principal | undefined, view: Pick<ClusterView, "find">) {
-    this.#scope = client?.scope;
+    this.name = client?.scope;
+    this.#grants = client?.grants ?? { domains: [], ports: [], images: [] };
     this.#view = view;
   }
 
@@ -33,7 +35,7 @@ export class Scope {
    * read by name. Throws `not-found` for a workload outside the scope, as if it did not exist.
    */
   workload(idOrName: string): string {
-    if (this.#scope === undefined) return idOrName;
+    if (this.name === undefined) return idOrName;
     try {
       const { workload } = this.#view.find(idOrName);
       if (this.#covers(nameOf(workload.sourceRequest))) return workload.id;
@@ -58,67 +60,50 @@ export class Scope {
     }
   }
 
-  /**
-   * Checks a spawn request, and prefixes its request id with the scope, so that it cannot collide with request ids of other scopes.
-   * Throws `denied` for a name, volume, network or secret outside the scope, for devices, and for weaker containment.
-   */
-  spawn<R extends Pick<VmSpawnRequest, "name" | "requestId"> & Partial<Resources & Privileges>>(
-    request: R,
-  ): R {
-    if (this.#scope === undefined) return request;
-    if (!this.#covers(request.name)) {
-      throw denied(`spawn workload "${request.name.slice(0, 64)}"`, `the name ${this.#rule}`);
-    }
-    this.#checkResources(request);
-    checkContainment(request);
-    if (request.requestId !== "") request.requestId = `${this.#scope}/${request.requestId}`;
-    return request;
+  /** Checks the name of a workload or application. `action` is a verb phrase for the error, such as "spawn workload". */
+  requireName(action: string, name: string): void {
+    if (!this.#covers(name)) throw denied(action, name, `the name ${this.#rule}`);
   }
 
-  /**
-   * Throws `denied` if the name of an application is outside the scope. If `given` is a complete application, also checks the
-   * volumes, networks, secrets, devices and containment of its services.
-   */
-  application(given: string | Application | undefined): void {
-    const { name, services } = typeof given === "object" ? given : { name: given, services: [] };
-    if (this.#scope === undefined) return;
-    if (!this.#covers(name)) {
-      throw denied(`use application "${name?.slice(0, 64)}"`, `the name ${this.#rule}`);
-    }
-    for (const { template = {} } of services) {
-      this.#checkResources(template);
-      checkContainment(template);
+  /** Checks the name of a volume, network or secret. Those of an application begin with its name and `_` or `.`. */
+  requireResource(kind: keyof typeof RESOURCE_ACTIONS, name: string): void {
+    // The volumes of all slots have a name that the scope "slot" would include.
+    if (this.#covers(name.split(/[_.]/)[0]) && !isOfSlot(name)) return;
+    throw denied(RESOURCE_ACTIONS[kind], name, `a ${kind} ${this.#rule}`);
+  }
+
+  /** Checks that an image is granted, or was built by an application in the scope. Throws `invalid` if it is malformed. */
+  requireImage(text: string): void {
+    const image = parseReference(text);
+    if (this.#covers(ownerOfImage(image)) || grantsImage(this.#grants, image)) return;
+    throw denied("use image", text, only("images", this.#grants.images, "--image"));
+  }
+
+  /** Checks the domains of a request. Ignores malformed ones, with which no workload starts. */
+  requireDomains(request: Pick<VmSpawnRequest, "domains">): void {
+    const other = publishedDomains(request).find((domain) => !grantsDomain(this.#grants, domain));
+    if (other !== undefined) {
+      throw denied("use domain", other, only("domains", this.#grants.domains, "--domain"));
     }
   }
 
-  /** Throws `denied` if a request uses a volume, network, secret or file content outside the scope, or any device. */
-  #checkResources(
-    { mounts = [], networks = [], devices = [], files = [], secretEnv = {} }: Partial<Resources>,
-  ): void {
-    const mount = mounts.find(({ type, source }) => type !== "tmpfs" && !this.#owns(source));
-    if (mount !== undefined) {
-      throw denied(`mount "${mount.source.slice(0, 128)}"`, `a volume ${this.#rule}`);
-    }
-    const network = networks.find((name) => !this.#owns(name));
-    if (network !== undefined) {
-      throw denied(`join network "${network.slice(0, 64)}"`, `a network ${this.#rule}`);
-    }
-    if (devices.length > 0) {
-      throw denied(`use device "${devices[0].slice(0, 128)}"`, "no devices can be used");
-    }
-    const names = [...files.map(({ record }) => record.split("/")[1]), ...Object.values(secretEnv)];
-    const secret = names.find((name) => !this.#owns(name));
-    if (secret !== undefined) throw denied(`use secret "${secret.slice(0, 128)}"`, `a secret ${this.#rule}`);
+  /** Checks a host port. `isShared` is true for an HTTP port that other workloads can have too. */
+  requirePort(port: number, { isShared }: { isShared: boolean }): void {
+    if (isShared && isWebPort(port) || grantsPort(this.#grants, port)) return;
+    const rule = isWebPort(port)
+      ? "it can only be shared with other sites; use --ports, or in a Compose file the container's port alone"
+      : only("further ports than 80 and 443", this.#grants.ports, "--port");
+    throw denied("use host port", String(port), rule);
   }
 
   /** Reports whether the scope includes the name of an application, or of a workload that belongs to no application. */
   covers(name: string): boolean {
-    return this.#scope === undefined || this.#covers(name);
+    return this.name === undefined || this.#covers(name);
   }
 
   /** Filters a list of workloads by the scope. */
   list(all: NodesStateResponse): NodesStateResponse {
-    if (this.#scope === undefined) return all;
+    if (this.name === undefined) return all;
     const states = all.states.map((state) => ({
       ...state,
       workloads: state.workloads.filter(({ sourceRequest }) => this.#covers(nameOf(sourceRequest))),
@@ -128,7 +113,7 @@ export class Scope {
 
   /** Filters resource measurements of workloads by the scope. */
   stats(all: ReadStatsResponse): ReadStatsResponse {
-    return { ...all, workloads: all.workloads.filter(({ name }) => this.#covers(name)) };
+    return { ...all, workloads: all.workloads.filter(({ name }) => this.#covers(name.split("/")[0])) };
   }
 
   /** Filters a list of applications by the scope. */
@@ -137,34 +122,26 @@ export class Scope {
   }
 
   get #rule(): string {
-    return `must be "${this.#scope}", or begin with "${this.#scope}-"`;
+    return `must be "${this.name}", or begin with "${this.name}-"`;
   }
 
   #covers(name = ""): boolean {
-    return name === this.#scope || name.startsWith(`${this.#scope}-`);
-  }
-
-  /**
-   * Reports whether a volume, network or secret is in the scope. The name of an application's resource consists of the
-   * application's name, `_` and the name within the application.
-   */
-  #owns(name = ""): boolean {
-    return this.#covers(name.split("_")[0]);
+    return name === this.name || name.startsWith(`${this.name}-`);
   }
 }
 
-/** Fields of a spawn request that give a workload access to volumes, networks, devices and secrets. */
-type Resources = Pick<VmSpawnRequest, "mounts" | "networks" | "devices" | "files" | "secretEnv">;
+const RESOURCE_ACTIONS = { volume: "mount", network: "join network", secret: "use secret" };
 
-/** Throws `denied` if a request weakens the containment of its workload, from which it could then reach others. */
-function checkContainment(request: Partial<Privileges>): void {
-  const option = weakerContainment(request);
-  if (option === undefined) return;
-  throw denied(`use ${option}`, "workloads must keep their containment; use a token without a scope");
+/** Returns the error for a request that exceeds a scope: `Cannot ACTION "OBJECT": with this token RULE`. */
+export function denied(action: string, object: string, rule: string): RuntimeError {
+  return new RuntimeError("denied", `Cannot ${action} "${object.slice(0, 128)}": with this token ${rule}`);
 }
 
-function denied(action: string, rule: string): RuntimeError {
-  return new RuntimeError("denied", `Cannot ${action}: with this token ${rule}`);
+function only(what: string, granted: readonly string[], flag: string): string {
+  const rule = granted.length === 0
+    ? `no ${what} can be used`
+    : `${what} are limited to ${granted.join(", ")}`;
+  return `${rule}; see "hypercore token create ${flag}"`;
 }
 
 /**
@@ -173,33 +150,4 @@ function denied(action: string, rule: string): RuntimeError {
  */
 function nameOf(request: VmSpawnRequest | undefined): string | undefined {
   return request?.replica?.application ?? request?.name;
-}
-
-/** Returns an interceptor that limits clients to the workloads in their scopes, as defined in the access table. */
-export function limitToScopes(view: Pick<ClusterView, "find">): Interceptor {
-  return (next) => async (request) => {
-    const client = request.contextValues.get(CLIENT)?.principal;
-    if (client?.scope === undefined) return await next(request);
-    const scope = new Scope(client, view);
-    const rule = ACCESS[callName(`${request.service.typeName}/${request.method.name}`)].scope;
-    const limit = (message: unknown) => {
-      const fields = fieldsOf(message);
-      if (rule === "workload") fields.id = scope.workload(String(fields.id));
-      if (rule === "stats") fields.ids = (fields.ids as string[]).map((id) => scope.workload(id));
-      if (rule === "application") scope.application(fields.application as string | Application);
-      if (rule === "spawn") scope.spawn(fields as unknown as VmSpawnRequest);
-    };
-    if (!request.stream) limit(request.message);
-    const response = await next(
-      request.stream ? { ...request, message: seeFirst(request.message, limit) } : request,
-    );
-    if (response.stream) return response;
-    const message: unknown = response.message;
-    if (rule === "list") return { ...response, message: scope.list(message as NodesStateResponse) as never };
-    if (rule === "stats") return { ...response, message: scope.stats(message as ReadStatsResponse) as never };
-    if (rule === "applications") {
-      return { ...response, message: scope.applications(message as ListAppsResponse) as never };
-    }
-    return response;
-  };
 }

@@ -1,14 +1,21 @@
 /** Wraps a stream to inspect its first message: calls `see` before that message is delivered. */
 export function seeFirst<T>(messages: AsyncIterable<T>, see: (message: T) => void): AsyncIterable<T> {
+  let isFirst = true;
+  return seeEach(messages, (message) => {
+    if (isFirst) see(message);
+    isFirst = false;
+  });
+}
+
+/** Wraps a stream to inspect its messages: calls `see` before each is delivered. */
+export function seeEach<T>(messages: AsyncIterable<T>, see: (message: T) => void): AsyncIterable<T> {
   return {
     [Symbol.asyncIterator]() {
       const inner = messages[Symbol.asyncIterator]();
-      let isFirst = true;
       return {
         async next() {
           const result = await inner.next();
-          if (isFirst && !result.done) see(result.value);
-          isFirst = false;
+          if (!result.done) see(result.value);
           return result;
         },
         return: (value) => inner.return?.(value) ?? Promise.resolve({ done: true, value }),

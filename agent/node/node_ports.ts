@@ -3,7 +3,7 @@ import { guardDisk } from "../api/full_disk.ts";
 import { acceptedHosts, bearerOf, type GuardPolicy, localToken } from "../api/guard.ts";
 import { apiHandler } from "../api/handler.ts";
 import { warnOfMinority } from "../api/minority_warning.ts";
-import { limitToScopes } from "../api/scope.ts";
+import { limitToScopes } from "../api/limit_to_scopes.ts";
 import { ApiKey } from "../api/tls/api_key.ts";
 import { type ApiCertificate, apiCertificate } from "../api/tls/own_certificate.ts";
 import { ApiTokens } from "../api/tokens/api_tokens.ts";

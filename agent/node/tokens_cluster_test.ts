@@ -134,7 +134,7 @@ Deno.test("each token can do what its role and scope say, on every node", async 
   const { nodes: [n1, n2] } = stack.use(await startNodes(["n1", "n2"], () => ({ parts: { token: LOCAL } })));
   const local = stack.use(clientsOf(n1, LOCAL));
   const create = async (name: string, role: string, scope = "") =>
-    (await local.tokens.create({ name, role, scope })).token;
+    (await local.tokens.create({ name, role, scope, images: scope === "" ? [] : ["web"] })).token;
   const tokens = { read: await create("ann", "read"), operate: await create("bob", "operate") };
   const admin = await create("eve", "admin");
   const shop = await create("ci", "operate", "shop");
@@ -216,7 +216,11 @@ Deno.test("each token can do what its role and scope say, on every node", async 
       assert.match(await response.text(), /Cannot find workload/);
     }
     assert.equal(await statusOf(n2, "ClusterAdminService/Members", shop), 403);
-    for (const call of Object.keys(ACCESS).filter((call) => /^(Backup|Secret|Volume)Service/.test(call))) {
+    for (
+      const call of Object.keys(ACCESS).filter((call) =>
+        /^(Backup|Image|Schedule|Secret|Token|Volume)Service/.test(call)
+      )
+    ) {
       assert.equal(await statusOf(n2, call, shop), 403, call);
     }
     const answers = await messages(ci.workloads.exec(execOf("shop-web")));

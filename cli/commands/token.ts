@@ -8,17 +8,30 @@ import { formatTable } from "../table.ts";
 /** Runs `hypercore token create NAME`. Creates an API token and prints it. */
 export async function tokenCreate(
   name: string,
-  options: ClientOptions & { role: string; scope?: string; ttl?: number; json?: true },
+  options: ClientOptions & {
+    role: string;
+    scope?: string;
+    domain?: string[];
+    port?: string[];
+    image?: string[];
+    ttl?: number;
+    json?: true;
+  },
   io: Io,
 ): Promise<number> {
   const api = connectApi(options, io);
-  const { role, scope, ttl } = options;
-  const request = { name, role, scope, ttlMs: BigInt(ttl ?? 0) };
+  const { role, scope, ttl, domain: domains, port: ports, image: images } = options;
+  const request = { name, role, scope, domains, ports, images, ttlMs: BigInt(ttl ?? 0) };
   const { token } = await api.client(TokenService).create(request, { timeoutMs: CALL_TIMEOUT_MS }).catch(
     (error) => {
       throw apiError(`Cannot create token "${name}"`, api, error);
     },
   );
+  if (scope && role === "operate" && images === undefined) {
+    await io.err(
+      "note: without --image, this token can start only images that its applications have built\n",
+    );
+  }
   await io.out(options.json ? `${JSON.stringify({ name, token })}\n` : `${token}\n`);
   return exitCode.ok;
 }
@@ -29,10 +42,15 @@ export async function tokenList(options: ClientOptions & { json?: true }, io: Io
   const answer = await api.client(TokenService).list({}, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
     throw apiError("Cannot list tokens", api, error);
   });
-  const tokens = answer.tokens.map(({ name, role, scope, createdAtMs, createdBy, expiresAtMs }) => ({
+  const tokens = answer.tokens.map((
+    { name, role, scope, domains, ports, images, createdAtMs, createdBy, expiresAtMs },
+  ) => ({
     name,
     role,
     scope: scope || undefined,
+    domains,
+    ports,
+    images,
     createdAt: timeOf(createdAtMs),
     createdBy,
     expiresAt: expiresAtMs === 0n ? undefined : timeOf(expiresAtMs),
@@ -41,11 +59,14 @@ export async function tokenList(options: ClientOptions & { json?: true }, io: Io
   if (options.json) await io.out(`${JSON.stringify(tokens, null, 2)}\n`);
   else {
     await io.out(formatTable(
-      ["NAME", "ROLE", "SCOPE", "CREATED", "BY", "EXPIRES"],
-      tokens.map(({ name, role, scope = "", createdAt, createdBy, expiresAt = "", isExpired }) => [
+      ["NAME", "ROLE", "SCOPE", "DOMAINS", "PORTS", "IMAGES", "CREATED", "BY", "EXPIRES"],
+      tokens.map((
+        { name, role, scope = "", domains, ports, images, createdAt, createdBy, expiresAt = "", isExpired },
+      ) => [
         name,
         role,
         scope,
+        ...[domains, ports, images].map((texts) => texts.join(",")),
         createdAt,
         createdBy,
         isExpired ? `${expiresAt}, expired` : expiresAt,

@@ -17,6 +17,7 @@ import { recordRefusal } from "../audit/record_refusal.ts";
 import { authorize, type GuardPolicy, isLoopbackName } from "../guard.ts";
 import type { Principal } from "../principal.ts";
 import { Scope } from "../scope.ts";
+import { limitRequest } from "../scope_fields.ts";
 import { dashboardFacts, dashboardRoutes, type Logins, loginToken } from "./dashboard_routes.ts";
 import { listView } from "./json_view.ts";
 import { openApiDocument } from "./openapi.ts";
@@ -124,7 +125,8 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     audit.record({ who: principal.name, from: host, call: path, object: c.get("object"), result });
   });
   app.post("/spawn", async (c) => {
-    const request = scopeOf(c).spawn(await readSpawn(c));
+    const request = await readSpawn(c);
+    limitRequest(request, { schema: VmSpawnRequestSchema, scope: scopeOf(c) });
     const response = await api.spawn(request, { signal: c.env.signal, by: c.get("client")?.name });
     c.set("object", `${request.name} ${response.id}`.trim());
     return answer(c, toJson(VmSpawnResponseSchema, response, { useProtoFieldName: true }));

@@ -7,8 +7,10 @@ import {
   TokenRecordSchema,
 } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { RuntimeError } from "../../../runtime/errors.ts";
+import { reasonOf } from "../../../runtime/reason.ts";
 import { NO_VERSION, type Records } from "../../records/records.ts";
 import { isWorkloadName } from "../../workloads/parse_spawn.ts";
+import { type Grants, parseGrants } from "../grants.ts";
 import { isRole, type Principal } from "../principal.ts";
 import { formatToken, parseToken } from "./token_text.ts";
 
@@ -20,7 +22,7 @@ const RESERVED = ["local", "anyone"];
 /** Maximum lifetime of a token, in milliseconds. */
 export const MAX_TOKEN_TTL_MS = 10 * 365 * 86_400_000;
 
-export interface NewToken {
+export interface NewToken extends Partial<Grants> {
   name: string;
   role: string;
   /** Name or name prefix of the workloads that the token gives access to, see `Scope`; empty for all workloads. */
@@ -59,10 +61,10 @@ export class ApiTokens {
     const given = parseToken(text);
     const known = given && this.#read(given.name);
     if (known?.token === undefined || known.secretHash.length !== HASH_BYTES) return undefined;
-    const { name, role, scope } = known.token;
+    const { name, role, scope, domains, ports, images } = known.token;
     const isSame = timingSafeEqual(hashOf(given!.secret), known.secretHash);
     if (!isSame || this.#isExpired(known.token) || !isRole(role)) return undefined;
-    return scope === "" ? { name, role } : { name, role, scope };
+    return scope === "" ? { name, role } : { name, role, scope, grants: { domains, ports, images } };
   };
 
   /**
@@ -84,6 +86,7 @@ export class ApiTokens {
    */
   async create(options: NewToken): Promise<string> {
     checkNewToken(options);
+    const grants = grantsOf(options);
     const { name, role, scope, ttlMs, createdBy, pin } = options;
     const before = this.#read(name)?.token;
     const isTaken = before !== undefined && !this.#isExpired(before);
@@ -95,6 +98,7 @@ export class ApiTokens {
         name,
         role,
         scope,
+        ...grants,
         createdBy,
         createdAtMs: BigInt(nowMs),
         expiresAtMs: BigInt(ttlMs === 0 ? 0 : nowMs + ttlMs),
@@ -147,4 +151,15 @@ function checkNewToken({ name, role, scope, ttlMs }: NewToken): void {
   if (scope !== "" && !isWorkloadName(scope)) refuse(`"${scope.slice(0, 64)}" is no name of a workload`);
   if (scope !== "" && role === "admin") refuse("an admin cannot be limited to workloads");
   if (ttlMs > MAX_TOKEN_TTL_MS) refuse(`it must expire within ${MAX_TOKEN_TTL_MS / 86_400_000} days`);
+}
+
+/** Returns the domains, ports and images of a new token. Throws `invalid`. */
+function grantsOf(token: NewToken): Grants {
+  try {
+    const grants = parseGrants(token);
+    if (token.scope !== "" || Object.values(grants).flat().length === 0) return grants;
+    throw new Error("only a token with a scope is limited to domains, ports and images");
+  } catch (cause) {
+    throw new RuntimeError("invalid", `Cannot create token "${token.name}": ${reasonOf(cause)}`, { cause });
+  }
 }

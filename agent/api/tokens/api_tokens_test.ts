@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { memoryStore } from "../../records/testing.ts";
-import { ApiTokens, MAX_TOKEN_TTL_MS } from "./api_tokens.ts";
+import { MAX_GRANTS } from "../grants.ts";
+import { ApiTokens, MAX_TOKEN_TTL_MS, type NewToken } from "./api_tokens.ts";
 import { parseToken } from "./token_text.ts";
 
 const PIN = `sha256//${"A".repeat(42)}E=`;
@@ -10,9 +11,14 @@ Deno.test("a token is valid until it expires, and then its name is free", async 
   await using records = await memoryStore();
   let nowMs = 5;
   const tokens = new ApiTokens(records, () => nowMs);
-  const text = await tokens.create(ANN);
+  const grants = {
+    domains: ["*.example.org"],
+    ports: ["1-9000"],
+    images: ["*", "127.0.0.1:5000/**", "a/*.b"],
+  };
+  const text = await tokens.create({ ...ANN, ...grants, domains: ["*.Example.org."] });
   assert.equal(parseToken(text)!.pin, PIN);
-  assert.deepEqual(tokens.principalOf(text), { name: "ann", role: "operate", scope: "shop" });
+  assert.deepEqual(tokens.principalOf(text), { name: "ann", role: "operate", scope: "shop", grants });
   await assert.rejects(tokens.create(ANN), { code: "already-exists" });
   nowMs += 1_000;
   assert.equal(tokens.principalOf(text), undefined);
@@ -59,7 +65,17 @@ Deno.test("invalid tokens are refused with the reason", async () => {
       [{ scope: "Shop" }, /"Shop" is no name of a workload/],
       [{ role: "admin" }, /cannot be limited/],
       [{ ttlMs: MAX_TOKEN_TTL_MS + 1 }, /within 3650 days/],
-    ] as const
+      [{ scope: "", images: ["nginx"] }, /only a token with a scope is limited/],
+      [{ domains: ["https://a.example"] }, /domain "https:..a.example": it must be a host name/],
+      [{ ports: ["9-1"] }, /port "9-1": it must be PORT or FIRST-LAST/],
+      [{ ports: ["443"] }, /none with a scope can own it/],
+      [{ images: ["nginx:1"] }, /without tag or digest/],
+      [{ images: ["a b"] }, /it must be .REGISTRY..REPOSITORY/],
+      [{ images: ["**"] }, /its registry must be named without/],
+      [{ images: ["*.example/a"] }, /its registry must be named without/],
+      [{ images: ["localhost:*/a"] }, /its registry must be named without/],
+      [{ ports: Array(MAX_GRANTS + 1).fill("1") }, /more than 64 ports/],
+    ] satisfies [Partial<NewToken>, RegExp][]
   ) {
     await assert.rejects(tokens.create({ ...ANN, ...change }), reason);
   }

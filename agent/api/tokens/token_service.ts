@@ -10,10 +10,10 @@ export function tokenService(
   key: Pick<ApiKey, "pin" | "replace">,
 ): ServiceImpl<typeof TokenService> {
   return {
-    async create({ name, role, scope, ttlMs }, context) {
+    async create(request, context) {
       const createdBy = clientName(context) ?? "";
       const pin = await key.pin();
-      return { token: await tokens.create({ name, role, scope, ttlMs: Number(ttlMs), createdBy, pin }) };
+      return { token: await tokens.create({ ...request, ttlMs: Number(request.ttlMs), createdBy, pin }) };
     },
     list: () => ({ tokens: tokens.list() }),
     async remove({ name }) {

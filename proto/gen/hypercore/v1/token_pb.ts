@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/token.proto.
  */
 export const file_hypercore_v1_token: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvdG9rZW4ucHJvdG8SDGh5cGVyY29yZS52MSJ3CghBcGlUb2tlbhIMCgRuYW1lGAEgASgJEgwKBHJvbGUYAiABKAkSDQoFc2NvcGUYAyABKAkSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxISCgpjcmVhdGVkX2J5GAUgASgJEhUKDWV4cGlyZXNfYXRfbXMYBiABKAMiSQoLVG9rZW5SZWNvcmQSJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SEwoLc2VjcmV0X2hhc2gYAiABKAwiTwoSQ3JlYXRlVG9rZW5SZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEcm9sZRgCIAEoCRINCgVzY29wZRgDIAEoCRIOCgZ0dGxfbXMYBCABKAQiJAoTQ3JlYXRlVG9rZW5SZXNwb25zZRINCgV0b2tlbhgBIAEoCSITChFMaXN0VG9rZW5zUmVxdWVzdCI8ChJMaXN0VG9rZW5zUmVzcG9uc2USJgoGdG9rZW5zGAEgAygLMhYuaHlwZXJjb3JlLnYxLkFwaVRva2VuIiIKElJlbW92ZVRva2VuUmVxdWVzdBIMCgRuYW1lGAEgASgJIhUKE1JlbW92ZVRva2VuUmVzcG9uc2UiFgoUUmVwbGFjZUFwaUtleVJlcXVlc3QiJAoVUmVwbGFjZUFwaUtleVJlc3BvbnNlEgsKA3BpbhgBIAEoCTLOAgoMVG9rZW5TZXJ2aWNlEk0KBkNyZWF0ZRIgLmh5cGVyY29yZS52MS5DcmVhdGVUb2tlblJlcXVlc3QaIS5oeXBlcmNvcmUudjEuQ3JlYXRlVG9rZW5SZXNwb25zZRJJCgRMaXN0Eh8uaHlwZXJjb3JlLnYxLkxpc3RUb2tlbnNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RUb2tlbnNSZXNwb25zZRJNCgZSZW1vdmUSIC5oeXBlcmNvcmUudjEuUmVtb3ZlVG9rZW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlJlbW92ZVRva2VuUmVzcG9uc2USVQoKUmVwbGFjZUtleRIiLmh5cGVyY29yZS52MS5SZXBsYWNlQXBpS2V5UmVxdWVzdBojLmh5cGVyY29yZS52MS5SZXBsYWNlQXBpS2V5UmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvdG9rZW4ucHJvdG8SDGh5cGVyY29yZS52MSKnAQoIQXBpVG9rZW4SDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEg0KBXNjb3BlGAMgASgJEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSEgoKY3JlYXRlZF9ieRgFIAEoCRIVCg1leHBpcmVzX2F0X21zGAYgASgDEg8KB2RvbWFpbnMYCiADKAkSDQoFcG9ydHMYCyADKAkSDgoGaW1hZ2VzGAwgAygJIkkKC1Rva2VuUmVjb3JkEiUKBXRva2VuGAEgASgLMhYuaHlwZXJjb3JlLnYxLkFwaVRva2VuEhMKC3NlY3JldF9oYXNoGAIgASgMIn8KEkNyZWF0ZVRva2VuUmVxdWVzdBIMCgRuYW1lGAEgASgJEgwKBHJvbGUYAiABKAkSDQoFc2NvcGUYAyABKAkSDgoGdHRsX21zGAQgASgEEg8KB2RvbWFpbnMYCiADKAkSDQoFcG9ydHMYCyADKAkSDgoGaW1hZ2VzGAwgAygJIiQKE0NyZWF0ZVRva2VuUmVzcG9uc2USDQoFdG9rZW4YASABKAkiEwoRTGlzdFRva2Vuc1JlcXVlc3QiPAoSTGlzdFRva2Vuc1Jlc3BvbnNlEiYKBnRva2VucxgBIAMoCzIWLmh5cGVyY29yZS52MS5BcGlUb2tlbiIiChJSZW1vdmVUb2tlblJlcXVlc3QSDAoEbmFtZRgBIAEoCSIVChNSZW1vdmVUb2tlblJlc3BvbnNlIhYKFFJlcGxhY2VBcGlLZXlSZXF1ZXN0IiQKFVJlcGxhY2VBcGlLZXlSZXNwb25zZRILCgNwaW4YASABKAkyzgIKDFRva2VuU2VydmljZRJNCgZDcmVhdGUSIC5oeXBlcmNvcmUudjEuQ3JlYXRlVG9rZW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkNyZWF0ZVRva2VuUmVzcG9uc2USSQoETGlzdBIfLmh5cGVyY29yZS52MS5MaXN0VG9rZW5zUmVxdWVzdBogLmh5cGVyY29yZS52MS5MaXN0VG9rZW5zUmVzcG9uc2USTQoGUmVtb3ZlEiAuaHlwZXJjb3JlLnYxLlJlbW92ZVRva2VuUmVxdWVzdBohLmh5cGVyY29yZS52MS5SZW1vdmVUb2tlblJlc3BvbnNlElUKClJlcGxhY2VLZXkSIi5oeXBlcmNvcmUudjEuUmVwbGFjZUFwaUtleVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuUmVwbGFjZUFwaUtleVJlc3BvbnNlYgZwcm90bzM");
 
 /**
  * @generated from message hypercore.v1.ApiToken
@@ -53,6 +53,27 @@ export type ApiToken = Message<"hypercore.v1.ApiToken"> & {
    * @generated from field: int64 expires_at_ms = 6;
    */
   expiresAtMs: bigint;
+
+  /**
+   * Domains that the workloads of the scope may have. "*.example.org" includes the names directly below it.
+   *
+   * @generated from field: repeated string domains = 10;
+   */
+  domains: string[];
+
+  /**
+   * Host ports that they may have besides a share of 80 and 443: "8080" or "9000-9099".
+   *
+   * @generated from field: repeated string ports = 11;
+   */
+  ports: string[];
+
+  /**
+   * Repositories whose images they may run besides their own builds, such as "nginx" or "ghcr.io/shop/**".
+   *
+   * @generated from field: repeated string images = 12;
+   */
+  images: string[];
 };
 
 /**
@@ -113,6 +134,23 @@ export type CreateTokenRequest = Message<"hypercore.v1.CreateTokenRequest"> & {
    * @generated from field: uint64 ttl_ms = 4;
    */
   ttlMs: bigint;
+
+  /**
+   * As in ApiToken; only with a scope.
+   *
+   * @generated from field: repeated string domains = 10;
+   */
+  domains: string[];
+
+  /**
+   * @generated from field: repeated string ports = 11;
+   */
+  ports: string[];
+
+  /**
+   * @generated from field: repeated string images = 12;
+   */
+  images: string[];
 };
 
 /**
