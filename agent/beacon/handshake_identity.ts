@@ -14,8 +14,6 @@ import { fromBase64, parseRotations } from "./identity_rotation.ts";
 export interface HandshakeIdentityOptions {
   identity: NodeIdentity;
   pins: PinnedPeers;
-  /** Reports whether this node is enrolled. If so, every peer must authenticate with its identity key. */
-  isEnrolled?: () => boolean;
   nowMs: () => number;
   /** Called after each change of the pinned keys, to save them. */
   onPinned: () => void;
@@ -45,7 +43,7 @@ export class HandshakeIdentity implements IdentityProver {
   verify(nodeId: string, signed: { bytes: Uint8Array; proof: Uint8Array }): boolean {
     const { pins, nowMs, onPinned } = this.#options;
     const claim = claimOf(nodeId, signed);
-    const verdict = claim && pins.accept(claim, nowMs(), { provesCalls: true });
+    const verdict = claim && pins.accept(claim, nowMs());
     if (verdict?.accepted && verdict.change !== "none") onPinned();
     return verdict?.accepted === true;
   }
@@ -53,11 +51,6 @@ export class HandshakeIdentity implements IdentityProver {
   check(nodeId: string, signed: { bytes: Uint8Array; proof: Uint8Array }): boolean {
     const claim = claimOf(nodeId, signed);
     return claim !== undefined && this.#options.pins.check(claim).accepted;
-  }
-
-  mayOmit(nodeId: string): boolean {
-    const { pins, isEnrolled = () => false } = this.#options;
-    return !isEnrolled() && pins.get(nodeId)?.provesCalls !== true;
   }
 }
 

@@ -12,16 +12,11 @@ export interface Pin {
   /** Number of key rotations that led to this key. */
   rotations: number;
   seenAtMs: number;
-  /**
-   * Whether the node supports version 2 of the handshake, which authenticates each node by its key. If true, version 1 is refused
-   * for this node, to prevent downgrade attacks.
-   */
-  provesCalls: boolean;
 }
 
 /** Result of {@linkcode PinnedPeers.accept}. */
 export type PinVerdict =
-  | { accepted: true; change: "none" | "new" | "rotated" | "calls" }
+  | { accepted: true; change: "none" | "new" | "rotated" }
   | { accepted: false; reason: string };
 
 /**
@@ -48,21 +43,16 @@ export class PinnedPeers {
     return this.#pins.get(nodeId);
   }
 
-  /** Verifies a claimed identity, and pins its key if it is new. `provesCalls` is sticky: once set for a node, it remains set. */
-  accept(claim: IdentityClaim, nowMs: number, options: { provesCalls?: boolean } = {}): PinVerdict {
+  /** Verifies a claimed identity, and pins its key if it is new. */
+  accept(claim: IdentityClaim, nowMs: number): PinVerdict {
     const verdict = this.check(claim);
     if (!verdict.accepted) return verdict;
-    const pin = this.#pins.get(claim.nodeId);
-    const provesCalls = options.provesCalls === true || pin?.provesCalls === true;
-    if (pin !== undefined && verdict.change === "none") {
-      this.#put({ ...pin, provesCalls, seenAtMs: nowMs });
-      return { accepted: true, change: provesCalls === pin.provesCalls ? "none" : "calls" };
-    }
+    // Only a new key has had its rotations verified.
+    const known = verdict.change === "none" ? this.#pins.get(claim.nodeId) : undefined;
     this.#put({
       nodeId: claim.nodeId,
       publicKey: claim.publicKey,
-      rotations: claim.rotations.length,
-      provesCalls,
+      rotations: known?.rotations ?? claim.rotations.length,
       seenAtMs: nowMs,
     });
     return verdict;
@@ -93,12 +83,11 @@ export class PinnedPeers {
   }
 
   /** Returns all pinned keys in the JSON format of {@linkcode PinnedPeers.load}, least recently seen first. */
-  dump(): Record<string, string | number | boolean>[] {
+  dump(): Record<string, string | number>[] {
     return [...this.#pins.values()].map((pin) => ({
       node_id: pin.nodeId,
       public_key: pin.publicKey.toBase64(),
       rotations: pin.rotations,
-      proves_calls: pin.provesCalls,
       seen_at_ms: pin.seenAtMs,
     }));
   }
@@ -127,10 +116,10 @@ const NODE_ID = /^[0-9a-f]{8}-[0-9a-f]{4}-8[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f
 
 function parsePin(entry: unknown): Pin | undefined {
   if (typeof entry !== "object" || entry === null) return undefined;
-  const { node_id, public_key, rotations, seen_at_ms, proves_calls } = entry as Record<string, unknown>;
+  const { node_id, public_key, rotations, seen_at_ms } = entry as Record<string, unknown>;
   const isCount = (value: unknown): value is number => Number.isSafeInteger(value) && (value as number) >= 0;
   const publicKey = typeof public_key === "string" ? fromBase64(public_key, PUBLIC_KEY_BYTES) : undefined;
   if (typeof node_id !== "string" || !NODE_ID.test(node_id) || publicKey === undefined) return undefined;
   if (!isCount(rotations) || !isCount(seen_at_ms)) return undefined;
-  return { nodeId: node_id, publicKey, rotations, seenAtMs: seen_at_ms, provesCalls: proves_calls === true };
+  return { nodeId: node_id, publicKey, rotations, seenAtMs: seen_at_ms };
 }

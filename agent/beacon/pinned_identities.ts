@@ -38,9 +38,8 @@ export class PinnedIdentities implements AsyncDisposable {
   }
 
   /** Creates the {@linkcode HandshakeIdentity}, which authenticates this node and its peers in handshakes. */
-  handshakeIdentity(identity: NodeIdentity, options: { isEnrolled: () => boolean }): HandshakeIdentity {
+  handshakeIdentity(identity: NodeIdentity): HandshakeIdentity {
     return new HandshakeIdentity({
-      ...options,
       identity,
       pins: this.#pins,
       nowMs: Date.now,

@@ -63,7 +63,7 @@ export class PinningVerifier implements StateVerifier {
     const parsed = parseRecords(header.rotations);
     if ("reason" in parsed) return { refused: parsed.reason };
     const claim = { nodeId, publicKey, rotations: parsed.rotations };
-    const verdict = pins.accept(claim, nowMs(), { provesCalls: header.handshakeVersion > 1 });
+    const verdict = pins.accept(claim, nowMs());
     if (!verdict.accepted) return { refused: verdict.reason };
     if (verdict.change !== "none") onPinned();
     return "verified";

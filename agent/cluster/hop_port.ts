@@ -1,7 +1,10 @@
+import { createHash } from "node:crypto";
 import type { Log } from "../../runtime/log.ts";
 import type { HostPort } from "../config.ts";
-import type { PeerCertificate } from "../peer/mod.ts";
-import { type HopEnd, hopSecret } from "../proxy/mod.ts";
+import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
+import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
+import { hopProver, type PeerCertificate, PeerKeys } from "../peer/mod.ts";
+import type { HopEnd, HopProver, HopSettings } from "../proxy/mod.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 
 /** Number of random ports to try if the default port is in use. */
@@ -15,8 +18,8 @@ export interface HopPortOptions {
   gossip: HostPort;
   certificate: PeerCertificate;
   clusterKeys: () => readonly Uint8Array[];
-  /** Returns the ids of the revoked nodes. */
-  revoked: () => readonly string[];
+  identity: IdentityProver;
+  enrolled: Pick<EnrolledNodes, "isEnforced" | "isMember" | "becomesMember" | "denied">;
   log: Log;
 }
 
@@ -26,11 +29,23 @@ export interface HopPortOptions {
  */
 export class HopPort {
   readonly #options: HopPortOptions;
+  readonly #prover: HopProver;
+  /** Ids of the enrolled nodes that have connected. One that a revoked node enrolled can lose its membership without a revocation. */
+  readonly #admitted = new Set<string>();
+  /** What the proxy was last told about the members, as JSON. */
+  #sent = "";
   /** Port number; undefined until the port is open. */
   port: number | undefined;
 
   constructor(options: HopPortOptions) {
     this.#options = options;
+    const { nodeId, clusterKeys, identity, enrolled } = options;
+    const admit = async (id: string) => {
+      const isMember = await enrolled.becomesMember(id);
+      if (isMember && enrolled.isEnforced) this.#admitted.add(id);
+      return isMember;
+    };
+    this.#prover = hopProver({ nodeId, keys: new PeerKeys(clusterKeys), identity, admit });
   }
 
   /** Opens the port. If that fails, logs an error; other nodes then cannot forward requests to this node's workloads. */
@@ -53,32 +68,45 @@ export class HopPort {
   }
 
   /**
-   * Renews the secrets with which the proxies of the nodes authenticate each other. Call it after a change of the cluster keys,
-   * from which the secrets are derived, and after a revocation. With `lostAddress`, also closes the connections from this address.
+   * Ends the connections with nodes that are no longer members. Call it after a change of the members or the cluster keys.
+   * With `lostAddress`, also closes the connections from this address.
    */
   renew({ lostAddress }: { lostAddress?: string } = {}): void {
     const { port } = this;
     if (port === undefined) return;
+    if (lostAddress === undefined && this.#sent === JSON.stringify(this.#membership())) return;
     this.#set(port, lostAddress).catch((error) => {
-      this.#options.log.error("cannot renew what proves membership to other proxies", {
+      this.#sent = "";
+      this.#options.log.error("cannot tell the proxy which nodes are members", {
         error: String(error),
       });
     });
   }
 
   #set(port: number, lostAddress?: string): Promise<void> {
-    const { nodeId, proxy, gossip, certificate, clusterKeys, revoked } = this.#options;
-    const keys = clusterKeys();
+    const { proxy, gossip, certificate } = this.#options;
+    const membership = this.#membership();
+    this.#sent = JSON.stringify(membership);
     return proxy.setHop({
-      node: nodeId,
+      ...membership,
+      prover: this.#prover,
       certificate: { cert: certificate.certPem, key: certificate.keyPem },
-      secrets: keys.length === 0 ? [hopSecret()] : keys.map(hopSecret),
-      revoked: revoked(),
       lostAddress,
       bindHosts: [gossip.host],
       port,
     });
   }
+
+  #membership(): Pick<HopSettings, "keysId" | "revoked"> {
+    const { clusterKeys, enrolled } = this.#options;
+    const former = [...this.#admitted].filter((id) => !enrolled.isMember(id));
+    const keysId = enrolled.isEnforced ? undefined : digestOf(clusterKeys());
+    return { keysId, revoked: [...new Set([...enrolled.denied, ...former])] };
+  }
+}
+
+function digestOf(keys: readonly Uint8Array[]): string {
+  return keys.reduce((hash, key) => hash.update(key), createHash("sha256")).digest("hex");
 }
 
 function freePort(hostname: string): number {

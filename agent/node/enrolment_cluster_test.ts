@@ -238,7 +238,8 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
       assert.equal(await callWith(oldSecrets, node, n3.identity), "accepted");
       assert.equal((await askForKeys(node)).keys.secrets[0].toHex(), oldSecrets[0].toHex());
     }
-    assert(await hopsWith(oldSecrets[0], n1, idOf(n3)));
+    assert(await hopsWith(oldSecrets[0], n1, n3));
+    assert(!await hopsWith(oldSecrets[0], n1, { ...n3, claimed: idOf(n2) }), "it cannot use another id");
     assert((await listRecords()).entries.some(({ key }) => key === "secret/x"));
     const { id } = await n2.call("cluster.services.api.ClusterService/Spawn", {
       imageRef: "web:1",
@@ -312,14 +313,11 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
     assert.deepEqual(ofN1.map((key) => its.includes(key)), [false, false]);
   });
 
-  await t.step("the hop port refuses its secret, and its id even without a rotation", async () => {
-    await until("the old secret is refused", async () => !await hopsWith(oldSecrets[0], n1, idOf(n2)));
+  await t.step("the hop port refuses it with any secret and under any id", async () => {
     const [secret] = await secretsOf(n1);
-    assert(await hopsWith(secret, n1, idOf(n2)));
-    assert(!await hopsWith(secret, n1, idOf(n3)));
-    assert(await hopsWith(secret, n1, "interrupted"));
-    await n1.running.cluster.records.put("denied/interrupted", new Uint8Array());
-    await until("the denial alone has an effect", async () => !await hopsWith(secret, n1, "interrupted"));
+    assert(await hopsWith(secret, n1, n2));
+    assert(!await hopsWith(oldSecrets[0], n1, n3));
+    for (const claimed of [n3, n2].map(idOf)) assert(!await hopsWith(secret, n1, { ...n3, claimed }));
   });
 
   await t.step("the revocation of a former node does not affect the one that has its name now", async () => {

@@ -145,7 +145,7 @@ async function intrude(node: TestNode): Promise<string[]> {
     stop: await ask(encodeClusterMessage(ClusterEvent.STOP, VmStopRequestSchema, stopping)),
     publish: cluster.core.list().some((copy) => copy.workload.id === "00000000000a"),
     "read the environment": await readsEnvironment(node, overheard),
-    "use the hop port": await hopsWith(KEY, node, node.identity.nodeId),
+    "use the hop port": await hopsWith(KEY, node),
     "send a tombstone": await buries(node, overheard, stack),
   };
   const images = (await node.engine.list()).length;

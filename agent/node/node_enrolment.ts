@@ -81,8 +81,8 @@ export class NodeEnrolment {
   #checks = 0;
   /** Whether a member has reported that this node was revoked. */
   #isRevoked = false;
-  /** Called after each change of the secrets that enrolled nodes share. */
-  onKeys: () => void = () => {};
+  /** Called after each change of the secrets that enrolled nodes share, and after the records of a revoked node were dropped. */
+  onChange: () => void = () => {};
 
   private constructor(
     options: NodeEnrolmentOptions,
@@ -105,7 +105,7 @@ export class NodeEnrolment {
       secrets,
       gossip: { keys: () => this.gossipKeys, replace: (keys) => this.#replaceGossipKeys(keys) },
       changed: async () => {
-        this.onKeys();
+        this.onChange();
         await options.records.reseal();
       },
     });
@@ -284,7 +284,7 @@ export class NodeEnrolment {
   #drop(nodeId: string): ReturnType<typeof setTimeout> {
     const { records, log } = this.#options;
     const drop = (isAffected?: (key: string) => boolean) =>
-      records.dropOf(nodeId, isAffected).catch((error) => {
+      records.dropOf(nodeId, isAffected).then(() => this.onChange(), (error) => {
         log.error("cannot drop the records of a revoked node", { node: nodeId, reason: reasonOf(error) });
       });
     void drop(isMemberKey);

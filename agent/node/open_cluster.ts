@@ -13,7 +13,6 @@ import { loadPeerCertificate, PeerMetrics, PeerNetwork } from "../peer/mod.ts";
 import { RequestRecords } from "../cluster/request_records.ts";
 import { HopPort } from "../cluster/hop_port.ts";
 import type { HopEnd } from "../proxy/mod.ts";
-import { DENIED_PREFIX } from "../records/core/record.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import type { AddressedCluster, NodeAddresses } from "./node_addresses.ts";
 import { NodeEnrolment } from "./node_enrolment.ts";
@@ -93,7 +92,7 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
   const clusterKeys = () => own.enrolment?.clusterKeys ?? (secrets?.exist ? secrets.all : ring.keys);
   const records = await openRecords({ ...options, dir, secrets: clusterKeys });
   options.workloadSecrets.join(records);
-  const identity = pins.handshakeIdentity(options.identity, { isEnrolled: () => secrets?.exist === true });
+  const identity = pins.handshakeIdentity(options.identity);
   const enrolment = own.enrolment = await NodeEnrolment.open({
     ...options,
     node: { id: nodeId, name: options.nodeName },
@@ -117,11 +116,15 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
     }),
   );
   const { proxy } = options;
-  const revoked = () => enrolment.enrolled.denied;
-  const hop = new HopPort({ nodeId, proxy, gossip: network.address, certificate, clusterKeys, revoked, log });
+  const { enrolled } = enrolment;
+  const gossip = network.address;
+  const hop = new HopPort({ nodeId, proxy, gossip, certificate, clusterKeys, identity, enrolled, log });
   await hop.open();
-  enrolment.onKeys = () => hop.renew();
-  stack.defer(records.listen(DENIED_PREFIX, () => hop.renew()));
+  enrolment.onChange = () => {
+    hop.renew();
+    network.changed();
+  };
+  stack.defer(enrolled.listen(() => hop.renew()));
   const { automatic } = options.addresses;
   const advertise = automatic === undefined ? config.advertise : { ...network.address, host: automatic };
   const apps = new AppStore(records);

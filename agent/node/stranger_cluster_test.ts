@@ -152,7 +152,7 @@ Deno.test("clients without the key cannot read, change or crash anything", async
       identity: memoryHandshakeIdentity(identity),
       nonce: new Uint8Array(NONCE_BYTES),
       binding: exportedBinding(first, { role: "client", serverCertificate: peerCertificate(first)! }),
-    }, { expectedId: n1.running.cluster.membership.self.id });
+    }, n1.running.cluster.membership.self.id);
     const hello = member.start().send!;
     first.write(hello);
     const proof = member.receive(await readMessage(first)).send!;
@@ -170,29 +170,18 @@ Deno.test("clients without the key cannot read, change or crash anything", async
   await t.step("a member with the key cannot call in the name of another one", async () => {
     const { id: nodeId } = n1.running.cluster.membership.self;
     const own = memoryIdentity();
-    const call = (claimed: string, version?: number) =>
+    const call = (claimed: string) =>
       openTls(port).then((socket) =>
         proveAsClient(socket, {
           nodeId: claimed,
           keys: new PeerKeys(() => [KEY]).current(),
           identity: memoryHandshakeIdentity(own),
           peer: { nodeId, fingerprint },
-          version,
         }).finally(() => socket.destroy())
       );
     await call(own.nodeId);
     const victim = n2.running.cluster.membership.self.id;
-    for (
-      const [claimed, version, refusal] of [
-        [victim, 2, "identity"],
-        [victim, 1, "version"],
-        [own.nodeId, 1, "version"],
-      ] as const
-    ) {
-      await assert.rejects(call(claimed, version), (error) => {
-        return error instanceof HandshakeError && error.refusal === refusal && error.by === "peer";
-      });
-    }
+    await assert.rejects(call(victim), new HandshakeError("identity", "peer"));
   });
 
   await t.step("the API needs its token and listens on loopback only", async () => {

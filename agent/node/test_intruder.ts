@@ -8,8 +8,9 @@ import { PeerClients } from "../peer/client.ts";
 import { dialPeer, PROTOCOL } from "../peer/handshake/dial.ts";
 import { PeerKeys } from "../peer/handshake/peer_keys.ts";
 import { HandshakeError } from "../peer/handshake/refusal.ts";
-import { ClaimRefused, HopDialer } from "../proxy/hop/dialer.ts";
-import { hopSecret, openProxy, type Proxy } from "../proxy/mod.ts";
+import { hopProver } from "../peer/hop_prover.ts";
+import { HopDialer, MembershipRefused } from "../proxy/hop/dialer.ts";
+import { openProxy, type Proxy } from "../proxy/mod.ts";
 import { closeQuietly } from "../proxy/sink.ts";
 import type { TestNode } from "./testing.ts";
 
@@ -59,19 +60,38 @@ export function realProxy(): Promise<Proxy> {
   return openProxy({ bindHosts: ["127.0.0.1"], workers: 1, log: silentLog, limits });
 }
 
-/** Connects to the hop port of a node with a cluster secret, and claims the id `claimed`. Returns whether the node accepts that. */
-export async function hopsWith(secret: Uint8Array, node: TestNode, claimed: string): Promise<boolean> {
+/** The identity with which a client signs, and the id that it claims. By default an outsider with its own id. */
+interface Claimant {
+  identity?: NodeIdentity;
+  claimed?: string;
+}
+
+/** Connects to the hop port of a node with a cluster secret. Returns undefined if the node refuses that. */
+export async function dialHop(
+  secret: Uint8Array,
+  node: TestNode,
+  { identity = memoryIdentity(), claimed = identity.nodeId }: Claimant = {},
+): Promise<Deno.Conn | undefined> {
   const { nodeId, host: hostname, fingerprint } = locate(node);
   const port = Number(node.running.cluster.membership.self.tags[TAG.hopPort]);
+  const prover = hopProver({
+    nodeId: claimed,
+    keys: new PeerKeys(() => [secret]),
+    identity: memoryHandshakeIdentity(identity),
+    admit: () => Promise.resolve(true),
+  });
   const dialer = new HopDialer({ end: closeQuietly });
-  const unused = { certificate: { cert: "", key: "" }, bindHosts: [], port: 0 };
-  dialer.setIdentity({ ...unused, node: claimed, secrets: [hopSecret(secret)] });
+  dialer.beginHandshake = (side) => Object.assign(prover(side), { [Symbol.dispose]() {} });
   try {
     const peer = { kind: "peer", node: nodeId, hostname, port, fingerprint } as const;
-    (await dialer.dial(peer, AbortSignal.timeout(DEADLINE_MS))).close();
-    return true;
+    return await dialer.dial(peer, AbortSignal.timeout(DEADLINE_MS));
   } catch (error) {
-    assert(error instanceof ClaimRefused, String(error));
-    return false;
+    assert(error instanceof MembershipRefused, String(error));
   }
+}
+
+/** Reports whether a node accepts a connection of {@linkcode dialHop}. */
+export async function hopsWith(secret: Uint8Array, node: TestNode, claimant?: Claimant): Promise<boolean> {
+  using conn = await dialHop(secret, node, claimant);
+  return conn !== undefined;
 }

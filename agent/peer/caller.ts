@@ -2,7 +2,7 @@ import { Code, ConnectError, createContextKey, type HandlerContext } from "@conn
 
 /** Node that makes a call, authenticated as a member of the cluster. */
 export interface Caller {
-  /** Id of the node, authenticated by a signature except in version 1 of the handshake. */
+  /** Id of the node, authenticated by a signature. */
   nodeId: string;
   /** IP address of the node. */
   host: string;

@@ -21,6 +21,7 @@ export { loadPeerCertificate, type PeerCertificate } from "./certificate.ts";
 export { NO_TIMEOUT, PeerClients, type PeerClientsOptions } from "./client.ts";
 export type { PeerAddress } from "./handshake/dial.ts";
 export { PeerKeys } from "./handshake/peer_keys.ts";
+export { hopProver, type HopProverOptions } from "./hop_prover.ts";
 export { PEER_LIMITS, type PeerLimits } from "./limits.ts";
 export { type Observe, PeerMetrics, type PeerObservation } from "./metrics.ts";
 export { type PeerLocation, PeerNetwork } from "./network.ts";

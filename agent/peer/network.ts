@@ -68,7 +68,7 @@ export class PeerNetwork implements AsyncDisposable {
     observe?: Observe;
   }): Promise<PeerNetwork> {
     const { certificate } = options;
-    const keys = new PeerKeys(options.clusterKeys);
+    const keys = new PeerKeys(options.clusterKeys, () => options.admission?.isEnforced === true);
     const port = await PeerPort.open({ ...options, keys });
     return new PeerNetwork(certificate.fingerprint, { ...options, port, keys });
   }

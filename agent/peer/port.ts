@@ -41,6 +41,8 @@ export interface PeerPortOptions {
 
 /** Decides which nodes may make calls to this node. */
 export interface Admission {
+  /** Whether only enrolled nodes are members. */
+  readonly isEnforced: boolean;
   isMember(nodeId: string): boolean;
   /**
    * Like {@linkcode isMember}, but waits for the record of an unknown node, up to a timeout: another member may have just enrolled

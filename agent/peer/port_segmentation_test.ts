@@ -3,7 +3,8 @@ import { once } from "node:events";
 import net from "node:net";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { dialPeer, PROTOCOL } from "./handshake/dial.ts";
-import { counting, keysOf, refused, startPeer, testIdentity, type TestPeer, turn } from "./testing.ts";
+import { testIdentity } from "./handshake/test_identity.ts";
+import { counting, keysOf, refused, startPeer, type TestPeer, turn } from "./testing.ts";
 
 /** Number of connections in the stress tests. */
 const ROUNDS = 36;

@@ -11,7 +11,8 @@ import { freePort } from "../../tests/support/free_port.ts";
 import { dialPeer, PROTOCOL } from "./handshake/dial.ts";
 import { encodeMessage } from "./handshake/messages.ts";
 import { PeerPort } from "./port.ts";
-import { counting, keysOf, makePeerCertificate, refused, startPeer, testIdentity, turn } from "./testing.ts";
+import { testIdentity } from "./handshake/test_identity.ts";
+import { counting, keysOf, makePeerCertificate, refused, startPeer, turn } from "./testing.ts";
 
 Deno.test("UDP and TCP have the same port, on IPv4, IPv6 and both", async () => {
   const hosts = {

@@ -29,7 +29,7 @@ export interface PeerSessionOptions {
 
 /**
  * Connection to a peer, shared by all calls. The first call dials the peer. Later calls dial it again if the connection was lost or
- * closed, or if the cluster's primary key has changed. Implements connect-node's session manager.
+ * closed, or if the primary key of a cluster without enrolment has changed. Implements connect-node's session manager.
  */
 export class PeerSession {
   readonly authority = AUTHORITY;
@@ -96,7 +96,7 @@ export class PeerSession {
     this.#closing.signal.throwIfAborted();
     const current = this.#current;
     if (current !== undefined && current.isOpen) {
-      if (this.#key === this.#options.keys.current()[0]) return current;
+      if (this.#options.keys.isLasting(this.#key)) return current;
       // The peer closes this connection when the old key is removed, so new calls need another one.
       this.#retire(current);
     }

@@ -10,8 +10,8 @@ import { loadPeerCertificate } from "./certificate.ts";
 import { PeerClients } from "./client.ts";
 import { peerCertificate } from "./handshake/channel_binding.ts";
 import { type PeerAddress, PROTOCOL } from "./handshake/dial.ts";
-import type { IdentityProver } from "./handshake/identity_proof.ts";
 import { PeerKeys } from "./handshake/peer_keys.ts";
+import { testIdentity } from "./handshake/test_identity.ts";
 import type { PeerLimits } from "./limits.ts";
 import type { PeerObservation } from "./metrics.ts";
 import { PeerPort } from "./port.ts";
@@ -19,19 +19,6 @@ import { PeerServer } from "./server.ts";
 
 /** A cluster key for tests. */
 export const TEST_KEY: Uint8Array = new Uint8Array(32).fill(1);
-
-/** Returns a fake identity for tests of the protocol. Its proofs are plain text instead of signatures. */
-export function testIdentity(nodeId: string, { isOld = false } = {}): IdentityProver {
-  const proof = (id: string, bytes: Uint8Array) => new TextEncoder().encode(`${id} signed ${bytes.toHex()}`);
-  const verify: IdentityProver["verify"] = (id, given) =>
-    given.proof.toHex() === proof(id, given.bytes).toHex();
-  return {
-    prove: (bytes) => proof(nodeId, bytes),
-    verify,
-    check: verify,
-    mayOmit: () => isOld,
-  };
-}
 
 /** Creates the certificate of a new node. */
 export async function makePeerCertificate(): Promise<PeerCertificate> {

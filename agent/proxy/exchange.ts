@@ -2,7 +2,7 @@ import { type Load, readmit } from "./balancer.ts";
 import type { Framing } from "./content.ts";
 import { isEventStream } from "./event_stream.ts";
 import type { ExchangeOptions } from "./exchange_options.ts";
-import { ClaimRefused } from "./hop/dialer.ts";
+import { MembershipRefused } from "./hop/dialer.ts";
 import { latin1, latin1Bytes } from "./http1/bytes.ts";
 import { HttpError } from "./http_error.ts";
 import type { ChosenRoute } from "./replica_set.ts";
@@ -263,7 +263,7 @@ export class Exchange {
 
   #reportStale(route: ChosenRoute, { node }: PeerUpstream, error: HttpError): void {
     const { id, hostPort } = route;
-    const isRefused = error.cause instanceof ClaimRefused;
+    const isRefused = error.cause instanceof MembershipRefused;
     const reason = error.hop === "not-here" ? "not-here" : isRefused ? "refused" : "unreachable";
     const cause = error.cause instanceof Error ? `: ${error.cause.message}` : "";
     this.options.context.stale.report({ id, hostPort, node, reason, detail: error.message + cause });

@@ -1,4 +1,4 @@
-export { fingerprintOf, hopSecret } from "./hop/protocol.ts";
+export { fingerprintOf, HOP_ALPN } from "./hop/protocol.ts";
 export { openProxy } from "./supervisor.ts";
 export { AccessLogFile } from "./access_log_file.ts";
 export { parseNetwork } from "./forwarded.ts";

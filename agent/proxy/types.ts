@@ -5,7 +5,15 @@ import type { ProxyLimits } from "./limits.ts";
 import type { RelayPort } from "./relay/port_key.ts";
 import type { WorkloadRequests } from "./workload_requests.ts";
 
-export type { HopEnd, HopIdentity, PeerUpstream, StaleRoute } from "./hop/contract.ts";
+export type {
+  HandshakeStep,
+  HopEnd,
+  HopIdentity,
+  HopProver,
+  HopSettings,
+  PeerUpstream,
+  StaleRoute,
+} from "./hop/contract.ts";
 
 /** Options of {@linkcode openProxy}. */
 export interface ProxyOptions {

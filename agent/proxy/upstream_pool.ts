@@ -2,7 +2,7 @@ import type { BufferPool } from "./buffers.ts";
 import type { Conn, WriteHalf } from "./conn.ts";
 import type { Deadlines, Watched } from "./deadlines.ts";
 import { HttpError } from "./http_error.ts";
-import { ClaimRefused } from "./hop/dialer.ts";
+import { MembershipRefused } from "./hop/dialer.ts";
 import { type HopSessions, keyOfPeer } from "./hop/sessions.ts";
 import { MuxStream, SessionLost } from "./hop/mux/stream.ts";
 import { Http2WorkloadConn } from "./http2/workload_conn.ts";
@@ -183,7 +183,7 @@ export class UpstreamPool {
         const who = isPeer ? "the workload's node" : "the workload";
         throw new HttpError(504, `${who} did not accept the connection in time`, options);
       }
-      if (error instanceof ClaimRefused) {
+      if (error instanceof MembershipRefused) {
         throw new HttpError(502, "the workload's node refuses this one", options);
       }
       if (isPeer) throw new HttpError(503, "the workload's node cannot be reached", options);

@@ -44,11 +44,12 @@ Deno.test("workers retry host ports and hop ports that are briefly in use", asyn
   await listeners.stop(0);
   const hops = new HopListener({
     ...UNUSED,
+    beginHandshake: () => assert.fail("nobody connects"),
     maxOpenings: 1,
     budget: new WindowBudget(),
   });
   const certificate = await makeNodeCertificate();
-  const identity = { node: "node", certificate, secrets: [], bindHosts: [HOST], port: freePort() };
+  const identity = { certificate, bindHosts: [HOST], port: freePort() };
   await whileInUse(identity.port, () => hops.setIdentity(identity, "00"));
   await hops.stop(0);
 });

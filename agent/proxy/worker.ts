@@ -11,6 +11,7 @@ import type { ProxyLimits } from "./limits.ts";
 import { HopDialer } from "./hop/dialer.ts";
 import { HopListener } from "./hop/hop_listener.ts";
 import { WindowBudget } from "./hop/mux/windows.ts";
+import { type HandshakeAnswer, WorkerHandshakes } from "./hop/remote_handshakes.ts";
 import { HopSessions } from "./hop/sessions.ts";
 import { StaleRoutes } from "./hop/stale_routes.ts";
 import { Sites } from "./sites.ts";
@@ -37,6 +38,7 @@ const MIN_SWEEP_MS = 10;
 
 /** A proxy thread with its own event loop, listeners, upstream connections and counters. */
 class ProxyWorker {
+  readonly handshakes = new WorkerHandshakes((question) => self.postMessage(question));
   #context?: WorkerContext;
   #listeners?: Listeners;
   #hops?: HopListener;
@@ -177,6 +179,7 @@ class ProxyWorker {
     this.#hops = new HopListener({
       context: this.#context,
       relays,
+      beginHandshake: this.handshakes.begin,
       maxConnections: limits.maxHopConnections,
       maxOpenings: limits.maxHopOpenings,
       budget: windows,
@@ -251,7 +254,7 @@ class ProxyWorker {
     const { hops, dialer } = this.#started();
     try {
       await hops.setIdentity(identity, fingerprint);
-      dialer.setIdentity(identity);
+      dialer.beginHandshake = this.handshakes.begin;
       this.#sessions!.setRevoked(identity.revoked ?? []);
       if (identity.lostAddress !== undefined) this.#sessions!.closeFrom(identity.lostAddress);
       return [];
@@ -284,6 +287,7 @@ function sweepMs(limits: ProxyLimits): number {
 }
 
 const worker = new ProxyWorker();
-self.addEventListener("message", (event: MessageEvent<WorkerRequest>) => {
-  worker.handle(event.data).then((reply) => self.postMessage(reply), (error) => reportError(error));
+self.addEventListener("message", ({ data }: MessageEvent<WorkerRequest | HandshakeAnswer>) => {
+  if (data.type === "handshakeStep") return worker.handshakes.receive(data);
+  worker.handle(data).then((reply) => self.postMessage(reply), (error) => reportError(error));
 });

@@ -1,6 +1,7 @@
 import { fingerprintOf } from "./hop/protocol.ts";
+import { type HandshakeQuestion, MainHandshakes } from "./hop/remote_handshakes.ts";
 import type { Notice } from "./notices.ts";
-import type { GuestUse, PortFailure, ProxyStats, StaleRoute } from "./types.ts";
+import type { GuestUse, HopIdentity, PortFailure, ProxyStats, StaleRoute } from "./types.ts";
 import type { WorkloadRequests } from "./workload_requests.ts";
 import type { WorkerNews, WorkerReply, WorkerRequest } from "./worker_messages.ts";
 
@@ -25,6 +26,7 @@ export interface WorkerHandleOptions {
   onCrowded(): void;
 }
 
+type FromWorker = WorkerReply | WorkerNews | HandshakeQuestion;
 type Body<Type extends WorkerRequest["type"]> = Omit<Extract<WorkerRequest, { type: Type }>, "type" | "id">;
 
 /** The supervisor's handle to a worker thread, with request-reply messages and crash detection. */
@@ -32,6 +34,7 @@ export class WorkerHandle {
   readonly #worker: Worker;
   readonly #waiting = new Map<number, PromiseWithResolvers<WorkerReply>>();
   readonly #sampler: ReturnType<typeof setInterval>;
+  readonly #handshakes = new MainHandshakes((answer) => this.#dead || this.#worker.postMessage(answer));
   #nextId = 1;
   #dead = false;
   #started = false;
@@ -39,12 +42,13 @@ export class WorkerHandle {
 
   constructor(private readonly options: WorkerHandleOptions) {
     this.#worker = options.createWorker();
-    this.#worker.addEventListener("message", ({ data }: MessageEvent<WorkerReply | WorkerNews>) => {
+    this.#worker.addEventListener("message", ({ data }: MessageEvent<FromWorker>) => {
       if (data.type === "stale") options.onStale?.(data.route);
       else if (data.type === "notice") options.onNotice(data.notice);
       else if (data.type === "crowded") options.onCrowded();
       else if (data.type === "wanted") options.onWanted(data.address);
       else if (data.type === "access") options.onAccess?.(data.lines);
+      else if (data.type === "handshake" || data.type === "handshakeEnded") this.#handshakes.receive(data);
       else this.#settle(data);
     });
     this.#worker.addEventListener("error", (event) => {
@@ -90,7 +94,8 @@ export class WorkerHandle {
     return reply.type === "done" ? reply.failures : [];
   }
 
-  async hop({ identity }: Pick<Body<"hop">, "identity">): Promise<PortFailure[]> {
+  async hop({ identity: { prover, ...identity } }: { identity: HopIdentity }): Promise<PortFailure[]> {
+    this.#handshakes.prover = prover;
     const fingerprint = fingerprintOf(identity.certificate.cert);
     const reply = await this.#ask({ type: "hop", identity, fingerprint });
     return reply.type === "done" ? reply.failures : [];

@@ -4,7 +4,7 @@ import type { Notice } from "./notices.ts";
 import type { SiteOptions, TlsCertificates } from "./sites.ts";
 import type {
   GuestUse,
-  HopIdentity,
+  HopSettings,
   Outage,
   PortFailure,
   ProxyStats,
@@ -52,7 +52,7 @@ export type WorkerRequest =
    * Sets this node's identity for connections to other nodes, and opens the hop port for connections from them. If the port cannot
    * be opened, the previous identity stays in use.
    */
-  | { type: "hop"; id: number; identity: HopIdentity; fingerprint: string }
+  | { type: "hop"; id: number; identity: HopSettings; fingerprint: string }
   /**
    * Holds, forwards or rejects the requests for a workload, according to `change`. Without `change`, only queries the workload's
    * activity. The reply contains the number of requests in progress and the idle time.

@@ -1,5 +1,5 @@
 import { makeNodeCertificate } from "../../agent/proxy/hop/test_node.ts";
-import { fingerprintOf, hopSecret, type Upstream } from "../../agent/proxy/mod.ts";
+import { fingerprintOf, type Upstream } from "../../agent/proxy/mod.ts";
 import { writeCertificate } from "../../agent/proxy/test_certificate.ts";
 import { freePort } from "../support/free_port.ts";
 import type { HopProcessOptions } from "./support/hop_process.ts";
@@ -137,13 +137,11 @@ async function startNodes(
   },
 ): Promise<Nodes> {
   const port = freePort();
-  const secrets = [hopSecret(new Uint8Array(32))];
   await using stack = new AsyncDisposableStack();
   const startNode = async (address: string, upstream: Upstream) => {
     const identity = {
       node: address,
       certificate: await makeNodeCertificate(),
-      secrets,
       bindHosts: [address],
       port: freePort(),
     };

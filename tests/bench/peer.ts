@@ -4,7 +4,8 @@ import { connectNodeAdapter, createGrpcTransport, Http2SessionManager } from "@c
 import http2 from "../../runtime/deno/http2.ts";
 import { dialPeer, PROTOCOL } from "../../agent/peer/handshake/dial.ts";
 import { PeerKeys } from "../../agent/peer/handshake/peer_keys.ts";
-import { startPeer, TEST_KEY, testIdentity } from "../../agent/peer/testing.ts";
+import { testIdentity } from "../../agent/peer/handshake/test_identity.ts";
+import { startPeer, TEST_KEY } from "../../agent/peer/testing.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { machineFacts } from "./support/agent.ts";

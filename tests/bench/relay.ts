@@ -1,5 +1,5 @@
 import { makeNodeCertificate } from "../../agent/proxy/hop/test_node.ts";
-import { fingerprintOf, hopSecret, type RelayTable, type RelayTarget } from "../../agent/proxy/mod.ts";
+import { fingerprintOf, type RelayTable, type RelayTarget } from "../../agent/proxy/mod.ts";
 import { writeCertificate } from "../../agent/proxy/test_certificate.ts";
 import { writeAll } from "../../agent/proxy/sink.ts";
 import { freePort } from "../support/free_port.ts";
@@ -120,13 +120,11 @@ interface Nodes extends AsyncDisposable {
 /** Starts two nodes that publish a port of this machine. */
 async function startNodes(port: number): Promise<Nodes> {
   const hostPort = freePort();
-  const secrets = [hopSecret(new Uint8Array(32))];
   await using stack = new AsyncDisposableStack();
   const startNode = async (address: string, upstream: RelayTarget["upstream"]) => {
     const identity = {
       node: address,
       certificate: await makeNodeCertificate(),
-      secrets,
       bindHosts: [address],
       port: freePort(),
     };

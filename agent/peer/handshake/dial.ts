@@ -35,8 +35,7 @@ export interface PeerAddress {
  * Connects to a peer over TLS 1.3, verifies the fingerprint of its certificate, and performs the handshake for mutual
  * authentication. Returns a socket ready for `protocol`.
  *
- * If the peer refuses the latest version of the handshake, retries with version 1, provided that `IdentityProver.mayOmit` allows
- * it. Throws a {@linkcode HandshakeError}, a system error, or the reason of `signal`.
+ * Throws a {@linkcode HandshakeError}, a system error, or the reason of `signal`.
  */
 export async function dialPeer(
   peer: PeerAddress,
@@ -49,16 +48,9 @@ export async function dialPeer(
   const timer = setTimeout(() => late.abort(new HandshakeError("timeout", "us")), timeoutMs);
   const bounds = signal === undefined ? late.signal : AbortSignal.any([signal, late.signal]);
   try {
-    const dial = async (version?: number) => {
-      const socket = await openTls(peer, { protocol, signal: bounds });
-      await proveAsClient(socket, { ...options, peer, version, signal: bounds, timeoutMs });
-      return socket;
-    };
-    return await dial().catch((error) => {
-      const isOlder = error instanceof HandshakeError && error.refusal === "version" && error.by === "peer";
-      if (isOlder && options.identity.mayOmit(peer.nodeId)) return dial(1);
-      throw error;
-    });
+    const socket = await openTls(peer, { protocol, signal: bounds });
+    await proveAsClient(socket, { ...options, peer, signal: bounds, timeoutMs });
+    return socket;
   } finally {
     clearTimeout(timer);
   }

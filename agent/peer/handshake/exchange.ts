@@ -43,21 +43,16 @@ export async function proveAsClient(
   socket: TLSSocket,
   options: HandshakeIdentity & HandshakeBounds & {
     peer: { nodeId: string; fingerprint: string };
-    /** Version of the handshake; the latest by default. */
-    version?: number;
   },
 ): Promise<{ key: Uint8Array | undefined }> {
-  const { nodeId, keys, identity, peer, version } = options;
+  const { nodeId, keys, identity, peer } = options;
   const certificate = peerCertificate(socket);
   if (certificate === undefined || fingerprintOf(certificate) !== peer.fingerprint) {
     socket.destroy();
     throw new HandshakeError("certificate", "us");
   }
   const binding = exportedBinding(socket, { role: "client", serverCertificate: certificate });
-  const proof = new ClientProof({ nodeId, keys, identity, nonce: nonce(), binding }, {
-    expectedId: peer.nodeId,
-    version,
-  });
+  const proof = new ClientProof({ nodeId, keys, identity, nonce: nonce(), binding }, peer.nodeId);
   const { key } = await exchange(socket, { ...options, proof, first: proof.start() });
   return { key };
 }
@@ -81,7 +76,7 @@ export async function proveAsServer(
   const { peerId, key } = await exchange(socket, {
     ...options,
     proof,
-    first: { kind: "read" },
+    first: proof.start(),
     maxBytes: UNPROVED_BYTES,
   });
   return { nodeId: peerId, key };

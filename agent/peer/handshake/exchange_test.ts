@@ -4,10 +4,10 @@ import net from "node:net";
 import tls from "node:tls";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { loadPeerCertificate, type PeerCertificate } from "../certificate.ts";
-import { openTls, testIdentity } from "../testing.ts";
+import { testIdentity } from "./test_identity.ts";
+import { openTls } from "../testing.ts";
 import { dialPeer, PROTOCOL } from "./dial.ts";
 import { proveAsClient, proveAsServer } from "./exchange.ts";
-import { encodeMessage } from "./messages.ts";
 import { HandshakeError, type HandshakeRefusal } from "./refusal.ts";
 
 const KEYS = [new Uint8Array(32).fill(1)];
@@ -79,30 +79,6 @@ Deno.test("an exception during a handshake closes only its connection", async ()
   await assert.rejects(dialPeer(server.peer, { ...A, protocol: PROTOCOL.calls }), is("closed", "us"));
   await server.settled();
   assert.deepEqual(server.failures, ["Error: unexpected"]);
-});
-
-Deno.test("version 1 is used with earlier agents only", async () => {
-  // An earlier agent refuses later versions.
-  await using earlier = await serve(async (socket, { der }) => {
-    const first = await hello(socket);
-    if (first[3] !== 1) return void socket.end(encodeMessage({ type: "refuse", refusal: "version" }));
-    socket.unshift(first);
-    await proveAsServer(socket, { ...B, identity: testIdentity("b", { isOld: true }), certificate: der });
-    socket.end("hello");
-  });
-  const socket = await dialPeer(earlier.peer, {
-    ...A,
-    identity: testIdentity("a", { isOld: true }),
-    protocol: PROTOCOL.calls,
-  });
-  assert.equal(await text(socket), "hello");
-  await assert.rejects(dialPeer(earlier.peer, { ...A, protocol: PROTOCOL.calls }), is("version", "peer"));
-
-  await using later = await serve(async (socket, { der }) => {
-    await proveAsServer(socket, { ...B, certificate: der });
-  });
-  const claimed = proveAsClient(await openTls(later.peer.port), { ...A, peer: later.peer, version: 1 });
-  await assert.rejects(claimed, is("version", "peer"));
 });
 
 Deno.test("a man in the middle cannot relay a handshake", async () => {
@@ -276,14 +252,6 @@ async function certificateIn(): Promise<PeerCertificate> {
     return await loadPeerCertificate(dir, { nowMs: Date.UTC(2030, 0, 1) });
   } finally {
     await Deno.remove(dir, { recursive: true });
-  }
-}
-
-async function hello(socket: tls.TLSSocket): Promise<Uint8Array> {
-  for (;;) {
-    const bytes = socket.read() as Uint8Array | null;
-    if (bytes !== null) return bytes;
-    await once(socket, "readable");
   }
 }
 

@@ -6,6 +6,4 @@ export interface IdentityProver {
   verify(nodeId: string, options: { bytes: Uint8Array; proof: Uint8Array }): boolean;
   /** Like `verify`, but stores nothing, because the peer can be a stranger. */
   check(nodeId: string, options: { bytes: Uint8Array; proof: Uint8Array }): boolean;
-  /** Reports whether a node may use version 1 of the handshake, in which nodes do not prove their identity. */
-  mayOmit(nodeId: string): boolean;
 }

@@ -38,17 +38,15 @@ export type Step =
 export class ClientProof {
   readonly #options: ProofOptions;
   readonly #expectedId: string;
-  readonly #version: number;
   readonly #hello: Uint8Array;
   #awaits: "challenge" | "accept" | "nothing" = "challenge";
   #transcript = new Uint8Array();
 
-  /** `expectedId` is the id of the dialed node. `version` is the version of the handshake, by default the latest. */
-  constructor(options: ProofOptions, to: { expectedId: string; version?: number }) {
+  /** `expectedId` is the id of the dialed node. */
+  constructor(options: ProofOptions, expectedId: string) {
     this.#options = options;
-    this.#expectedId = to.expectedId;
-    this.#version = to.version ?? HANDSHAKE_VERSION;
-    this.#hello = encodeMessage({ type: "hello", ...introduction(options, this.#version) });
+    this.#expectedId = expectedId;
+    this.#hello = encodeMessage({ type: "hello", ...introduction(options) });
   }
 
   /** Returns the first step, which sends the hello. */
@@ -73,7 +71,7 @@ export class ClientProof {
       : isSame(accept.mac, prove(key, "server", this.#transcript));
     if (!isMember) return this.#fail("proof");
     const peerId = this.#expectedId;
-    if (!isIdentified(accept, { identity, peerId, version: this.#version, signed: this.#signed("server") })) {
+    if (!identity.verify(peerId, { bytes: this.#signed("server"), proof: accept.identity })) {
       return this.#fail("identity");
     }
     return { kind: "done", peerId, key };
@@ -86,14 +84,13 @@ export class ClientProof {
   #answer(message: Message & { type: "challenge" }, bytes: Uint8Array): Step {
     const { version, introduction } = message;
     const { keys, binding, identity } = this.#options;
-    if (version !== this.#version) return this.#fail("version");
+    if (version !== HANDSHAKE_VERSION) return this.#fail("version");
     if (introduction.keyed !== keys.length > 0) return this.#fail(keys.length > 0 ? "no-key" : "key-needed");
     if (introduction.nodeId !== this.#expectedId) return this.#fail("wrong-node");
     this.#awaits = "accept";
     this.#transcript = transcriptHash(binding, [this.#hello, bytes]);
     const mac = keys.length > 0 ? prove(keys[0], "client", this.#transcript) : new Uint8Array();
-    const proof: Message = { type: "proof", mac };
-    if (this.#version > 1) proof.identity = identity.prove(this.#signed("client"));
+    const proof: Message = { type: "proof", mac, identity: identity.prove(this.#signed("client")) };
     return { kind: "read", send: encodeMessage(proof) };
   }
 
@@ -110,12 +107,16 @@ export class ClientProof {
 export class ServerProof {
   readonly #options: ProofOptions;
   #awaits: "hello" | "proof" | "nothing" = "hello";
-  #version = HANDSHAKE_VERSION;
   #peerId = "";
   #transcript = new Uint8Array();
 
   constructor(options: ProofOptions) {
     this.#options = options;
+  }
+
+  /** Returns the first step, which waits for the hello. */
+  start(): Step {
+    return { kind: "read" };
   }
 
   /** Handles a message from the client, including its header. Returns the next step. */
@@ -128,13 +129,11 @@ export class ServerProof {
   }
 
   #challenge({ version, introduction: caller }: Message & { type: "hello" }, bytes: Uint8Array): Step {
-    const { keys, binding, identity } = this.#options;
-    if (version < 1 || version > HANDSHAKE_VERSION) return this.#refuse("version");
-    if (version === 1 && !identity.mayOmit(caller.nodeId)) return this.#refuse("version");
+    const { keys, binding } = this.#options;
+    if (version !== HANDSHAKE_VERSION) return this.#refuse("version");
     if (caller.keyed !== keys.length > 0) return this.#refuse(keys.length > 0 ? "key-needed" : "no-key");
-    const challenge = encodeMessage({ type: "challenge", ...introduction(this.#options, version) });
+    const challenge = encodeMessage({ type: "challenge", ...introduction(this.#options) });
     this.#awaits = "proof";
-    this.#version = version;
     this.#peerId = caller.nodeId;
     this.#transcript = transcriptHash(binding, [bytes, challenge]);
     return { kind: "read", send: challenge };
@@ -147,8 +146,8 @@ export class ServerProof {
     const key = keys.find((each) => isSame(mac, prove(each, "client", this.#transcript)));
     if (keys.length === 0 && mac.length > 0) return this.#refuse("malformed");
     if (keys.length > 0 && key === undefined) return this.#refuse("proof");
-    const claim = { identity, peerId: this.#peerId, version: this.#version };
-    if (!isIdentified(proof, { ...claim, signed: inRole("client", this.#transcript) })) {
+    const bytes = inRole("client", this.#transcript);
+    if (!identity.verify(this.#peerId, { bytes, proof: proof.identity })) {
       return this.#refuse("identity");
     }
     return this.#accept(key);
@@ -156,9 +155,13 @@ export class ServerProof {
 
   #accept(key: Uint8Array | undefined): Step {
     const mac = key === undefined ? new Uint8Array() : prove(key, "server", this.#transcript);
-    const accept: Message = { type: "accept", mac };
-    if (this.#version > 1) accept.identity = this.#options.identity.prove(inRole("server", this.#transcript));
-    return { kind: "done", send: encodeMessage(accept), peerId: this.#peerId, key };
+    const identity = this.#options.identity.prove(inRole("server", this.#transcript));
+    return {
+      kind: "done",
+      send: encodeMessage({ type: "accept", mac, identity }),
+      peerId: this.#peerId,
+      key,
+    };
   }
 
   #refuse(refusal: HandshakeRefusal): Step & { kind: "failed" } {
@@ -172,22 +175,11 @@ export function refused(refusal: HandshakeRefusal): Step & { kind: "failed" } {
   return { kind: "failed", send: encodeMessage({ type: "refuse", refusal }), refusal, by: "us" };
 }
 
-/** Verifies the peer's proof of identity. In version 1 of the handshake, which has no such proof, checks that it is absent. */
-function isIdentified(
-  evidence: Evidence,
-  claim: { identity: IdentityProver; peerId: string; version: number; signed: Uint8Array },
-): boolean {
-  const { identity, peerId, version, signed } = claim;
-  if (version === 1) return evidence.identity === undefined;
-  return evidence.identity !== undefined &&
-    identity.verify(peerId, { bytes: signed, proof: evidence.identity });
-}
-
-function introduction({ nodeId, keys, nonce }: ProofOptions, version: number): {
+function introduction({ nodeId, keys, nonce }: ProofOptions): {
   version: number;
   introduction: Introduction;
 } {
-  return { version, introduction: { keyed: keys.length > 0, nonce, nodeId } };
+  return { version: HANDSHAKE_VERSION, introduction: { keyed: keys.length > 0, nonce, nodeId } };
 }
 
 /** Returns the proof of membership (HMAC) for a transcript. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { testIdentity } from "../testing.ts";
+import { testIdentity } from "./test_identity.ts";
 import { ClientProof, type ProofOptions, ServerProof, type Step } from "./membership_proof.ts";
 import {
   bodyLength,
@@ -24,8 +24,6 @@ const BINDING: ChannelBinding = {
 type Side = Partial<Omit<ProofOptions, "binding">> & {
   binding?: Partial<ChannelBinding>;
   expectedId?: string;
-  /** Version of the client's handshake. */
-  version?: number;
 };
 
 Deno.test("two members authenticate each other", () => {
@@ -39,10 +37,6 @@ Deno.test("a member cannot claim the id of another one", () => {
   assert.deepEqual(refusals(run(forged, {})), { client: ["identity", "peer"], server: ["identity", "us"] });
   assert.deepEqual(refusals(run({}, forged)).client, ["identity", "us"]);
   assert.deepEqual(refusals(run({ ...forged, keys: [] }, { keys: [] })).server, ["identity", "us"]);
-  // Version 1 has no such proof: the same claim is accepted from a node that has never proved its identity.
-  const isOld = { identity: testIdentity("c", { isOld: true }) };
-  assert.equal(run({ ...isOld, version: 1 }, isOld).server.kind, "done");
-  assert.deepEqual(refusals(run({ ...forged, version: 1 }, {})).server, ["version", "us"]);
 });
 
 Deno.test("two nodes without a key accept each other", () => {
@@ -92,7 +86,7 @@ Deno.test("any key of the ring authenticates during a rotation", () => {
 Deno.test("a proof is invalid on any other connection", () => {
   const other = new Uint8Array(32).fill(1);
   const changes: Partial<ChannelBinding>[] = [
-    { protocol: "hypercore-proxy/2" },
+    { protocol: "hypercore-proxy/3" },
     { clientExporter: other },
     { serverExporter: other },
     { serverFingerprint: other },
@@ -181,7 +175,7 @@ Deno.test("handshake messages out of order are refused", () => {
 Deno.test("an empty proof is refused in a cluster with a key", () => {
   const server = makeServer({});
   server.receive((makeClient({}).start() as { send: Uint8Array }).send);
-  const empty = encodeMessage({ type: "proof", mac: new Uint8Array() });
+  const empty = encodeMessage({ type: "proof", mac: new Uint8Array(), identity: Uint8Array.of(1) });
   assert.deepEqual(failure(server.receive(empty)), ["proof", "us"]);
 });
 
@@ -194,6 +188,7 @@ Deno.test("an unknown handshake version is reported as such", () => {
   assert.deepEqual(failure(makeServer({}).receive(hello)), ["version", "us"]);
   const client = makeClient({});
   client.start();
+  assert.deepEqual(failure(makeServer({}).receive(hello.with(HEADER_BYTES, 1))), ["version", "us"]);
   hello[0] = 2;
   assert.deepEqual(failure(client.receive(hello)), ["version", "us"]);
 });
@@ -238,14 +233,11 @@ Deno.test("derived keys differ from the cluster's keys and are bounded", () => {
   assert.deepEqual(new PeerKeys(() => []).current(), []);
 });
 
-Deno.test("the wire format of version 1 is unchanged, and version 2 adds the identities", () => {
+Deno.test("the wire format of the handshake is unchanged", () => {
   const keys = new PeerKeys(() => [K1]).current();
-  const isOld = { keys, identity: testIdentity("b", { isOld: true }) };
-  const { wire } = run({ keys, version: 1 }, isOld);
-  assert.deepEqual(wire.map((bytes) => bytes.toHex()), KNOWN_WIRE);
-  const latest = run({ keys }, { keys }).wire.map((bytes) => bytes.toHex());
-  assert.deepEqual(latest.map((hex) => hex.slice(0, 2)), ["01", "02", "06", "07"]);
-  assert.equal(latest[0], KNOWN_WIRE[0].replace("01002301", "01002302"));
+  const wire = run({ keys }, { keys }).wire.map((bytes) => bytes.toHex());
+  assert.deepEqual(wire.slice(0, 2), KNOWN_WIRE);
+  assert.deepEqual(wire.slice(2).map((hex) => hex.slice(0, 2)), ["06", "07"]);
 });
 
 Deno.test("each refusal has a unique code and a message", () => {
@@ -259,14 +251,12 @@ Deno.test("each refusal has a unique code and a message", () => {
 
 const KNOWN_KEY = "f0f6866a524b288df5036a581d80577e46da17a9652f1c3fc89c6c5951961775";
 const KNOWN_WIRE = [
-  "0100230101010101010101010101010101010101010101010101010101010101010101010161",
-  "0200230101020202020202020202020202020202020202020202020202020202020202020262",
-  "030020609d1e1f9040b9f905ecfbdbaa75b54f20f291a2617e78123c44d4220d294e26",
-  "040020a0c302224e52e4beb77600e04bdb56da728372a374a389220b06307afe6dfd94",
+  "0100230201010101010101010101010101010101010101010101010101010101010101010161",
+  "0200230201020202020202020202020202020202020202020202020202020202020202020262",
 ];
 
-function makeClient({ expectedId = "b", version, ...side }: Side): ClientProof {
-  return new ClientProof(options("a", 1, side), { expectedId, version });
+function makeClient({ expectedId = "b", ...side }: Side): ClientProof {
+  return new ClientProof(options("a", 1, side), expectedId);
 }
 
 function makeServer(side: Side): ServerProof {

@@ -1,7 +1,7 @@
 import type { HandshakeRefusal } from "./refusal.ts";
 import { refusalCode, refusalOf } from "./refusal.ts";
 
-/** Latest version of the handshake. In version 1, which older agents use, nodes prove only their membership, not their identity. */
+/** Version of the handshake. */
 export const HANDSHAKE_VERSION = 2;
 /** Length of a message header, bytes: type (1) and length of the body (2, big-endian). */
 export const HEADER_BYTES = 3;
@@ -13,25 +13,12 @@ export const MAX_SIGNED_BODY_BYTES = 32_767;
 export const NONCE_BYTES = 32;
 /** Length of a proof of membership (HMAC-SHA-256), bytes. */
 export const PROOF_BYTES = 32;
-/** Maximum length of a node id, bytes. */
-export const MAX_NODE_ID_BYTES = 128;
 
-/** Format of a node id: printable ASCII without spaces, because ids are written to logs and metrics unescaped. */
+/** Format of a node id: 1 to 128 printable ASCII characters without spaces, because ids are written to logs and metrics unescaped. */
 const NODE_ID = /^[\x21-\x7e]{1,128}$/;
 
-/**
- * Wire codes of the message types. Version 1 of the handshake uses `proof` and `accept`; later versions use `signedProof` and
- * `signedAccept` instead.
- */
-const TYPES = {
-  hello: 1,
-  challenge: 2,
-  proof: 3,
-  accept: 4,
-  refuse: 5,
-  signedProof: 6,
-  signedAccept: 7,
-} as const;
+/** Wire codes of the message types. */
+const TYPES = { hello: 1, challenge: 2, refuse: 5, proof: 6, accept: 7 } as const;
 
 /** Unverified information that a node sends about itself at the start of the handshake. */
 export interface Introduction {
@@ -45,8 +32,8 @@ export interface Introduction {
 export interface Evidence {
   /** HMAC that proves membership; empty in a cluster without a gossip key. */
   mac: Uint8Array;
-  /** Proof of the node's identity; absent in version 1. */
-  identity?: Uint8Array;
+  /** Proof of the node's identity. */
+  identity: Uint8Array;
 }
 
 /** Messages of the handshake. The client sends `hello` and `proof`; the server responds with `challenge` and `accept`. */
@@ -67,7 +54,7 @@ export function isNodeId(text: string): boolean {
 export function encodeMessage(message: Message): Uint8Array {
   const body = encodeBody(message);
   const bytes = new Uint8Array(HEADER_BYTES + body.length);
-  bytes[0] = typeOf(message);
+  bytes[0] = TYPES[message.type];
   new DataView(bytes.buffer).setUint16(1, body.length);
   bytes.set(body, HEADER_BYTES);
   return bytes;
@@ -75,11 +62,11 @@ export function encodeMessage(message: Message): Uint8Array {
 
 /** Returns the body length from a header; undefined if the header is invalid. */
 export function bodyLength(header: Uint8Array): number | undefined {
-  if (header.length !== HEADER_BYTES || header[0] < TYPES.hello || header[0] > TYPES.signedAccept) {
+  if (header.length !== HEADER_BYTES || !Object.values<number>(TYPES).includes(header[0])) {
     return undefined;
   }
   const length = header[1] << 8 | header[2];
-  const isSigned = header[0] === TYPES.signedProof || header[0] === TYPES.signedAccept;
+  const isSigned = header[0] === TYPES.proof || header[0] === TYPES.accept;
   return length > (isSigned ? MAX_SIGNED_BODY_BYTES : MAX_BODY_BYTES) ? undefined : length;
 }
 
@@ -92,34 +79,23 @@ export function decodeMessage(bytes: Uint8Array): Message | undefined {
     case TYPES.challenge: {
       const type = bytes[0] === TYPES.hello ? "hello" : "challenge";
       if (body.length < 1) return undefined;
-      // Later versions may have another format, so only the version is decoded. The receiver checks it first.
-      if (body[0] < 1 || body[0] > HANDSHAKE_VERSION) {
+      // Other versions may have another format, so only the version is decoded. The receiver checks it first.
+      if (body[0] !== HANDSHAKE_VERSION) {
         return { type, version: body[0], introduction: UNKNOWN };
       }
       const introduction = decodeIntroduction(body.subarray(1));
       return introduction && { type, version: body[0], introduction };
     }
     case TYPES.proof:
-    case TYPES.accept:
-      if (body.length !== 0 && body.length !== PROOF_BYTES) return undefined;
-      return { type: bytes[0] === TYPES.proof ? "proof" : "accept", mac: body };
-    case TYPES.signedProof:
-    case TYPES.signedAccept: {
+    case TYPES.accept: {
       const macBytes = body[0];
       if ((macBytes !== 0 && macBytes !== PROOF_BYTES) || body.length <= 1 + macBytes) return undefined;
-      const type = bytes[0] === TYPES.signedProof ? "proof" : "accept";
+      const type = bytes[0] === TYPES.proof ? "proof" : "accept";
       return { type, mac: body.subarray(1, 1 + macBytes), identity: body.subarray(1 + macBytes) };
     }
     default:
       return body.length === 1 ? { type: "refuse", refusal: refusalOf(body[0]) } : undefined;
   }
-}
-
-function typeOf(message: Message): number {
-  const isSigned = "identity" in message && message.identity !== undefined;
-  if (message.type === "proof" && isSigned) return TYPES.signedProof;
-  if (message.type === "accept" && isSigned) return TYPES.signedAccept;
-  return TYPES[message.type];
 }
 
 const UNKNOWN: Introduction = { keyed: false, nonce: new Uint8Array(), nodeId: "" };
@@ -137,7 +113,7 @@ function encodeBody(message: Message): Uint8Array {
     case "proof":
     case "accept": {
       const { mac, identity } = message;
-      return identity === undefined ? mac : Uint8Array.of(mac.length, ...mac, ...identity);
+      return Uint8Array.of(mac.length, ...mac, ...identity);
     }
     case "refuse":
       return Uint8Array.of(refusalCode(message.refusal));

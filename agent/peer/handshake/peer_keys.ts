@@ -12,10 +12,12 @@ const KEY_BYTES = 32;
  */
 export class PeerKeys {
   readonly #clusterKeys: () => readonly Uint8Array[];
+  readonly #isEnrolled: () => boolean;
   #derived = new Map<string, Uint8Array>();
 
-  /** `clusterKeys` returns the current cluster keys, the primary first. */
-  constructor(clusterKeys: () => readonly Uint8Array[]) {
+  /** `clusterKeys` returns the current cluster keys, the primary first. `isEnrolled` reports whether the cluster has enrolment. */
+  constructor(clusterKeys: () => readonly Uint8Array[], isEnrolled = () => false) {
+    this.#isEnrolled = isEnrolled;
     this.#clusterKeys = clusterKeys;
   }
 
@@ -32,11 +34,16 @@ export class PeerKeys {
 
   /**
    * Reports whether connections that were authenticated with `key` are still valid. `key` is undefined in a cluster without a
-   * gossip key.
+   * gossip key. With enrolment they are: there, an open connection depends only on the identity of its peer.
    */
   isInForce(key: Uint8Array | undefined): boolean {
     const keys = this.current();
-    return key === undefined ? keys.length === 0 : keys.includes(key);
+    return this.#isEnrolled() || (key === undefined ? keys.length === 0 : keys.includes(key));
+  }
+
+  /** Reports whether connections that were authenticated with `key` stay valid after the rotation that may be in progress. */
+  isLasting(key: Uint8Array | undefined): boolean {
+    return this.#isEnrolled() || key === this.current()[0];
   }
 }
 

@@ -1,7 +1,29 @@
-/** Credentials with which a node authenticates to the proxies of other nodes. Plain data, because they are sent to every worker. */
-export interface HopIdentity {
-  /** This node's id, which its peers compare with their revoked nodes. At most 64 characters of printable ASCII. */
-  node: string;
+/** Next step of a handshake. If `send` is present, that message is sent first. */
+export type HandshakeStep =
+  | { kind: "read"; send?: Uint8Array }
+  /** The other node has proved that it is the member `peerId`. */
+  | { kind: "done"; send?: Uint8Array; peerId: string }
+  /** The connection must be closed. `by` is the side that refused it. */
+  | { kind: "failed"; send?: Uint8Array; reason: string; by: "us" | "peer" };
+
+/** This node's side of a connection between proxies. `fingerprint` is the SHA-256 of the server's certificate, hexadecimal. */
+export type HandshakeSide =
+  | { role: "client"; fingerprint: string; peerId: string }
+  | { role: "server"; fingerprint: string };
+
+/** One side of a handshake. The first call has no message; each further one has the next message of the other node. */
+export type Handshake = (message?: Uint8Array) => Promise<HandshakeStep>;
+
+/** Begins a handshake in which two nodes prove their membership. It runs in the main thread, so that workers need no keys for it. */
+export type HopProver = (side: HandshakeSide) => Handshake;
+
+/** What a node needs for connections with the proxies of other nodes. */
+export interface HopIdentity extends HopSettings {
+  prover: HopProver;
+}
+
+/** The part of {@linkcode HopIdentity} that is sent to every worker. */
+export interface HopSettings {
   /**
    * This node's certificate and key, PEM. Requirements for the certificate:
    *
@@ -11,11 +33,11 @@ export interface HopIdentity {
    */
   certificate: { cert: string; key: string };
   /**
-   * One `hopSecret` per active cluster key, the primary first. Outgoing connections use the first secret,
-   * incoming ones may use any.
+   * Identifies the gossip keys in a cluster without enrolment, where they alone make a node a member. If it changes, the connections
+   * from other nodes are drained, so that these prove their membership again.
    */
-  secrets: readonly string[];
-  /** Ids of the revoked nodes. Connections with them are closed and refused. */
+  keysId?: string;
+  /** Ids of the nodes that are no longer members. Connections with them are closed. */
   revoked?: readonly string[];
   /** Address that this node has just lost. Its outgoing connections from there are closed, instead of waiting for their timeout. */
   lostAddress?: string;
@@ -52,7 +74,7 @@ export interface StaleRoute {
    *
    * - `not-here`: the node does not run the workload.
    * - `unreachable`: the node cannot be reached, or cannot reach the workload.
-   * - `refused`: the node rejected this node's credentials.
+   * - `refused`: the node does not take this one for a member.
    */
   reason: "not-here" | "unreachable" | "refused";
   /** Detail for the log. */
@@ -62,9 +84,8 @@ export interface StaleRoute {
 /** Part of the `Proxy` interface for connections to the proxies of other nodes. */
 export interface HopEnd {
   /**
-   * Sets or replaces this node's identity for connections between nodes. Connections that were authenticated with a removed cluster
-   * key are drained; if any node is revoked, they are closed after `shutdownGraceMs`. If the port cannot be opened, throws an Error
-   * that names it, and the previous identity stays in use.
+   * Sets or replaces this node's identity for connections between nodes. If the port cannot be opened, throws an Error that
+   * names it, and the previous identity stays in use.
    */
   setHop(identity: HopIdentity): Promise<void>;
 }

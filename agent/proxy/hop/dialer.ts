@@ -1,35 +1,23 @@
 import { nodeModule } from "../../../runtime/deno/node_module.ts";
 import { Certificates } from "./certificates.ts";
-import type { HopIdentity, PeerUpstream } from "./contract.ts";
-import {
-  CLAIM_ACCEPTED,
-  CLAIM_REFUSED,
-  encodeClaim,
-  GREETING_BYTES,
-  HOP_ALPN,
-  HOP_SERVER_NAME,
-  parseFingerprint,
-  parseGreeting,
-} from "./protocol.ts";
+import type { Handshake, PeerUpstream } from "./contract.ts";
+import { type BeginHandshake, shakeHands } from "./handshake.ts";
+import { HOP_ALPN, HOP_SERVER_NAME, parseFingerprint } from "./protocol.ts";
 import type { Closer } from "../closer.ts";
-import { writeAll } from "../sink.ts";
 import { unlessAborted } from "../unless_aborted.ts";
 
-/** Thrown if another node rejects this node's credentials. */
-export class ClaimRefused extends Error {
-  override readonly name = "ClaimRefused";
+/** Thrown if another node does not take this one for a member. */
+export class MembershipRefused extends Error {
+  override readonly name = "MembershipRefused";
 }
 
 /** Opens authenticated connections to other nodes' proxies, which accept them in `hop_listener.ts`. */
 export class HopDialer {
-  #identity?: HopIdentity;
+  /** Absent until this node has an identity among proxies. */
+  beginHandshake?: BeginHandshake;
   readonly #certificates = new Certificates();
 
   constructor(private readonly closer: Pick<Closer, "end">) {}
-
-  setIdentity(identity: HopIdentity): void {
-    this.#identity = identity;
-  }
 
   /** Loads the TLS module in advance, so that the first request to another node does not wait for it. */
   prepare(): void {
@@ -37,12 +25,12 @@ export class HopDialer {
   }
 
   /**
-   * Connects to a node with mutual authentication: the node authenticates with its pinned certificate, this node with a cluster
-   * key. Throws {@linkcode ClaimRefused} if the node does not have this key, and an Error with the reason for all other failures.
+   * Connects to a node with mutual authentication: the node must have its pinned certificate, and both prove their
+   * membership. Throws {@linkcode MembershipRefused} if the node refuses this one, and an Error with the reason for all other failures.
    */
   async dial(peer: PeerUpstream, signal: AbortSignal): Promise<Deno.TlsConn> {
-    const identity = this.#identity;
-    if (!identity) throw new Error("this node has no identity among proxies yet");
+    const { beginHandshake } = this;
+    if (!beginHandshake) throw new Error("this node has no identity among proxies yet");
     const fingerprint = parseFingerprint(peer.fingerprint);
     if (!fingerprint) throw new Error("the pinned fingerprint is malformed");
     const { hostname, port } = peer;
@@ -57,7 +45,8 @@ export class HopDialer {
         caCerts: [certificate],
         alpnProtocols: [HOP_ALPN],
       });
-      await unlessAborted(proveMembership(secure, identity, fingerprint), signal);
+      const begin = () => beginHandshake({ role: "client", fingerprint, peerId: peer.node });
+      await unlessAborted(proveMembership(secure, begin), signal);
       return secure;
     } catch (error) {
       this.closer.end(conn); // the handshake may be pending
@@ -90,30 +79,14 @@ export class HopDialer {
   }
 }
 
-/** Authenticates this node to another node as a cluster member. Throws an Error with the reason if this fails. */
-async function proveMembership(
-  conn: Deno.TlsConn,
-  identity: HopIdentity,
-  serverFingerprint: string,
-): Promise<void> {
+/** Performs the client's side of the handshake. Throws an Error with the reason if it fails. */
+async function proveMembership(conn: Deno.TlsConn, begin: () => Handshake & Disposable): Promise<void> {
   const { alpnProtocol } = await conn.handshake();
   if (alpnProtocol !== HOP_ALPN) throw new Error("the node takes no hops there");
-  const nonce = parseGreeting(await readExactly(conn, GREETING_BYTES));
-  if (!nonce) throw new Error("the node does not greet as one that takes hops");
-  const { node, secrets } = identity;
-  if (secrets.length === 0) throw new Error("this node has no secret to prove its membership with");
-  await writeAll(conn, await encodeClaim({ nonce, serverFingerprint, node }, secrets[0]));
-  const [verdict] = await readExactly(conn, 1);
-  if (verdict === CLAIM_REFUSED) throw new ClaimRefused("the node does not take this one for a member");
-  if (verdict !== CLAIM_ACCEPTED) throw new Error("the node's verdict is malformed");
-}
-
-async function readExactly(conn: Deno.Conn, bytes: number): Promise<Uint8Array> {
-  const buffer = new Uint8Array(bytes);
-  for (let at = 0; at < bytes;) {
-    const count = await conn.read(buffer.subarray(at));
-    if (count === null) throw new Error("the node closed the connection in the handshake");
-    at += count;
+  using handshake = begin();
+  const end = await shakeHands(conn, handshake);
+  if (end.kind === "closed") throw new Error("the node closed the connection in the handshake");
+  if (end.kind === "failed") {
+    throw end.by === "peer" ? new MembershipRefused(end.reason) : new Error(end.reason);
   }
-  return buffer;
 }

@@ -46,7 +46,6 @@ export class HopConnection implements Connection, Watched {
   #isDue = false;
   #isClosed = false;
   #timer?: ReturnType<typeof setTimeout>;
-  #closeTimer?: ReturnType<typeof setTimeout>;
 
   constructor(
     private readonly conn: WriteHalf<Deno.Conn>,
@@ -92,11 +91,6 @@ export class HopConnection implements Connection, Watched {
   /** Closes the connection immediately. */
   close(): void {
     this.#close((closer) => closer.cut(this.conn));
-  }
-
-  /** Closes the connection after `ms` milliseconds, even if streams are open then. Further calls do not postpone that. */
-  closeAfter(ms: number): void {
-    if (!this.#isClosed) this.#closeTimer ??= setTimeout(() => this.close(), ms);
   }
 
   /**
@@ -146,7 +140,6 @@ export class HopConnection implements Connection, Watched {
     this.#isClosed = true;
     const { closer, deadlines } = this.options.context;
     clearTimeout(this.#timer);
-    clearTimeout(this.#closeTimer);
     deadlines.remove(this);
     how(closer);
     this.#session.fail(new Error("the connection has been closed"));

@@ -9,27 +9,21 @@ import {
 } from "../accepting.ts";
 import type { WorkerContext } from "../context.ts";
 import { listenTls } from "../../../runtime/deno/no_delay.ts";
-import { closeQuietly, writeAll } from "../sink.ts";
+import { closeQuietly } from "../sink.ts";
 import type { Relays } from "../relay/relays.ts";
 import { HopConnection, type StreamCount } from "./hop_connection.ts";
 import type { WindowBudget } from "./mux/windows.ts";
 import { Source } from "../source.ts";
 import { whenFree } from "../when_free.ts";
-import type { HopIdentity } from "./contract.ts";
+import type { HopSettings } from "./contract.ts";
 import { UnauthenticatedConnections } from "../../../gossip/net/unauthenticated_connections.ts";
-import {
-  checkClaim,
-  CLAIM_ACCEPTED,
-  CLAIM_REFUSED,
-  claimLength,
-  encodeGreeting,
-  HOP_ALPN,
-  NONCE_BYTES,
-} from "./protocol.ts";
+import { type BeginHandshake, shakeHands } from "./handshake.ts";
+import { HOP_ALPN } from "./protocol.ts";
 
 export interface HopListenerOptions {
   context: WorkerContext;
   relays: Pick<Relays, "serveHop">;
+  beginHandshake: BeginHandshake;
   /** Maximum number of connections in this worker. The same limit applies to the total number of streams on these connections. */
   maxConnections: number;
   /** Maximum number of unauthenticated connections in this worker. */
@@ -38,18 +32,18 @@ export interface HopListenerOptions {
   budget: WindowBudget;
 }
 
-/** An authenticated peer. The secret is proved, but any holder of the secret can claim any node id. */
-interface Claimant {
+/** A node that has proved its membership, and the value of {@linkcode HopSettings.keysId} before it did. */
+interface Member {
   node: string;
-  secret: string;
+  keysId: string | undefined;
 }
 
 /** Accepts connections from other nodes' proxies on the hop port, in one worker. */
 export class HopListener {
-  #identity?: HopIdentity;
+  #identity?: HopSettings;
   #accepting: Accepting[] = [];
   /** Open connections, each with its peer; the peer is undefined before authentication. */
-  readonly #connections = new Map<Connection, Claimant | undefined>();
+  readonly #connections = new Map<Connection, Member | undefined>();
 
   readonly #openings: UnauthenticatedConnections;
   readonly #streams: StreamCount;
@@ -60,10 +54,10 @@ export class HopListener {
   }
 
   /**
-   * Sets the identity of this node and the fingerprint of its certificate. Ends the connections of revoked nodes and of
-   * removed secrets. Throws an Error and changes nothing if a listener cannot be opened or the certificate is not usable.
+   * Sets the identity of this node and the fingerprint of its certificate. Closes the connections of revoked nodes.
+   * Throws an Error and changes nothing if a listener cannot be opened or the certificate is not usable.
    */
-  async setIdentity(identity: HopIdentity, fingerprint: string): Promise<void> {
+  async setIdentity(identity: HopSettings, fingerprint: string): Promise<void> {
     const before = this.#identity;
     if (!before || describe(before) !== describe(identity)) {
       const accepting = await this.#listen(identity, fingerprint);
@@ -87,16 +81,13 @@ export class HopListener {
     await closeAll(this.#connections, graceMs);
   }
 
-  #endIfInvalid(connection: HopConnection, { node, secret }: Claimant): void {
-    const { secrets, revoked = [] } = this.#identity!;
-    if (revoked.includes(node)) return connection.close();
-    if (secrets.includes(secret)) return;
-    connection.drain();
-    // The peer may be a revoked node with a false id, which could prolong a drain for ever.
-    if (revoked.length > 0) connection.closeAfter(this.options.context.limits.shutdownGraceMs);
+  #endIfInvalid(connection: HopConnection, member: Member): void {
+    const { keysId, revoked = [] } = this.#identity!;
+    if (revoked.includes(member.node)) connection.close();
+    else if (keysId !== member.keysId) connection.drain();
   }
 
-  async #listen(identity: HopIdentity, fingerprint: string): Promise<Accepting[]> {
+  async #listen(identity: HopSettings, fingerprint: string): Promise<Accepting[]> {
     const { bindHosts, port, certificate } = identity;
     const listeners: Deno.Listener<Deno.Conn>[] = [];
     try {
@@ -134,7 +125,7 @@ export class HopListener {
     try {
       const { alpnProtocol } = await (conn as Deno.TlsConn).handshake();
       if (alpnProtocol !== HOP_ALPN) return;
-      const member = await this.#member(conn, source, fingerprint);
+      const member = await this.#member(conn, fingerprint);
       if (!member || opening.isClosed) return;
       opened();
       const client = { address: "", hostPort: 0, secure: true, hop: { node: member.node } };
@@ -163,40 +154,18 @@ export class HopListener {
     }
   }
 
-  /**
-   * Authenticates a peer: sends the greeting and verifies the peer's claim of membership. Returns the peer's node id and the secret
-   * that it used; undefined if the claim is invalid or names a revoked node.
-   */
-  async #member(
-    conn: Deno.Conn,
-    source: Source,
-    serverFingerprint: string,
-  ): Promise<Claimant | undefined> {
-    const { counters } = this.options.context;
-    const nonce = crypto.getRandomValues(new Uint8Array(NONCE_BYTES));
-    await writeAll(conn, encodeGreeting(nonce));
-    let length: number | undefined;
-    while (length === undefined || source.buffered < length) {
-      const added = await source.fill();
-      if (added === 0 && source.ended) {
-        // A peer that only fetches the certificate sends nothing.
-        if (source.buffered > 0) counters.hopsRefused++;
-        return undefined;
-      }
-      length = claimLength(source.buffer.subarray(source.start, source.end));
-      if (length === 0) break;
-    }
-    const claim = source.buffer.subarray(source.start, source.start + length!);
-    const peer = await checkClaim(claim, { nonce, serverFingerprint }, this.#identity?.secrets ?? []);
-    const member = peer && this.#identity?.revoked?.includes(peer.node) ? undefined : peer;
-    source.start += length!;
-    if (!member) counters.hopsRefused++;
-    await writeAll(conn, Uint8Array.of(member ? CLAIM_ACCEPTED : CLAIM_REFUSED));
-    return member;
+  /** Performs the server's side of the handshake. Returns undefined if the peer does not prove its membership. */
+  async #member(conn: Deno.Conn, fingerprint: string): Promise<Member | undefined> {
+    const keysId = this.#identity?.keysId;
+    using handshake = this.options.beginHandshake({ role: "server", fingerprint });
+    const end = await shakeHands(conn, handshake);
+    // A peer that only fetches the certificate closes the connection.
+    if (end.kind === "failed") this.options.context.counters.hopsRefused++;
+    return end.kind === "done" ? { node: end.peerId, keysId } : undefined;
   }
 }
 
 /** Serializes the properties that the listeners use. If the result changes, the listeners must be replaced. */
-function describe({ bindHosts, port, certificate }: HopIdentity): string {
+function describe({ bindHosts, port, certificate }: HopSettings): string {
   return JSON.stringify([bindHosts, port, certificate]);
 }

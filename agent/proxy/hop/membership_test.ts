@@ -4,27 +4,20 @@ import { once } from "node:events";
 import tls from "node:tls";
 import { echo, exchangeRaw, RawConnection, TestUpstream } from "../test_support.ts";
 import { writeAll } from "../sink.ts";
-import {
-  CLAIM_ACCEPTED,
-  CLAIM_REFUSED,
-  encodeClaim,
-  fingerprintOf,
-  GREETING_BYTES,
-  HOP_ALPN,
-  HOP_SERVER_NAME,
-  hopSecret,
-  MAX_NODE_ID_BYTES,
-  parseGreeting,
-} from "./protocol.ts";
+import { testIdentity } from "../../peer/handshake/test_identity.ts";
+import type { Handshake, HopProver } from "./contract.ts";
+import { shakeHands } from "./handshake.ts";
+import { fingerprintOf, HOP_ALPN, HOP_SERVER_NAME } from "./protocol.ts";
+import { HOP_KEY as KEY, testProver } from "./test_prover.ts";
 import { local, makeNodeCertificate, pair, TestNode } from "./test_node.ts";
 import { until } from "../../../tests/support/until.ts";
 
 const LAST_GET = "GET /p HTTP/1.1\r\nHost: app.test\r\nConnection: close\r\n\r\n";
-const KEY = hopSecret(new Uint8Array(32)), OTHER_KEY = hopSecret(new Uint8Array(32).fill(1));
+const OTHER_KEY = new Uint8Array(32).fill(1);
 
-/** A connection to a node's hop port after the greeting; the node's certificate is not verified. */
+/** A TLS connection to a node's hop port. */
 class Dialled implements Disposable {
-  private constructor(readonly conn: Deno.Conn, readonly greeting: Uint8Array) {}
+  private constructor(readonly conn: Deno.Conn, private readonly node: TestNode) {}
 
   static async open(node: TestNode, alpn = [HOP_ALPN]): Promise<Dialled> {
     const { certificate: { cert }, bindHosts: [hostname], port } = node.identity;
@@ -34,37 +27,33 @@ class Dialled implements Disposable {
       caCerts: [cert],
       alpnProtocols: alpn,
     });
-    const greeting = new Uint8Array(GREETING_BYTES);
-    for (let at = 0; at < greeting.length;) {
-      const count = await conn.read(greeting.subarray(at));
-      if (count === null) break;
-      at += count;
-    }
-    return new Dialled(conn, greeting);
+    return new Dialled(conn, node);
   }
 
-  claim(node: TestNode, secret: string): Promise<Uint8Array> {
-    const serverFingerprint = fingerprintOf(node.identity.certificate.cert);
-    return encodeClaim({ nonce: parseGreeting(this.greeting)!, serverFingerprint, node: "me" }, secret);
+  /** Returns the client's side of a handshake, by default for the certificate of the dialled node. */
+  handshake(prover: HopProver, { cert } = this.node.identity.certificate): Handshake {
+    return prover({ role: "client", fingerprint: fingerprintOf(cert), peerId: this.node.identity.node });
   }
 
-  /**
-   * Sends bytes and returns the node's reply: the byte of acceptance, or everything until the node closes the
-   * connection.
-   */
-  async answer(bytes: Uint8Array): Promise<number[]> {
-    const seen: number[] = [];
-    const buffer = new Uint8Array(1); // what follows an acceptance belongs to the session
+  /** Performs a handshake, by default that of a member. Returns "done", "closed" or the reason of the failure. */
+  async prove(handshake = this.handshake(testProver("me"))): Promise<string> {
+    const end = await shakeHands(this.conn, handshake).catch(closed);
+    return end?.kind === "failed" ? end.reason : end?.kind ?? "closed";
+  }
+
+  /** Sends bytes, and returns the number of bytes that the node sends until it closes the connection. */
+  async rest(bytes: Uint8Array = new Uint8Array()): Promise<number> {
+    let received = 0;
+    const buffer = new Uint8Array(1_024);
     try {
       await writeAll(this.conn, bytes);
-      for (let count = await this.conn.read(buffer); count !== null; count = await this.conn.read(buffer)) {
-        seen.push(...buffer.subarray(0, count));
-        if (seen[0] === CLAIM_ACCEPTED) break;
+      for (let count: number | null = 0; count !== null; count = await this.conn.read(buffer)) {
+        received += count;
       }
     } catch (error) {
-      assert.ok(error instanceof Deno.errors.ConnectionReset || error instanceof Deno.errors.UnexpectedEof);
+      closed(error);
     }
-    return seen;
+    return received;
   }
 
   [Symbol.dispose](): void {
@@ -72,43 +61,64 @@ class Dialled implements Disposable {
   }
 }
 
+function closed(error: unknown): undefined {
+  const { BrokenPipe, ConnectionReset, UnexpectedEof } = Deno.errors;
+  if (![BrokenPipe, ConnectionReset, UnexpectedEof].some((kind) => error instanceof kind)) throw error;
+}
+
 Deno.test("unauthenticated clients cannot use the hop port", async (t) => {
   await using node = await TestNode.open();
-  const overheard = await (async () => {
+  const admit = (id: string) => Promise.resolve(id === "me");
+  await node.proxy.setHop({ ...node.identity, prover: testProver("node", { admit }) });
+  const overheard: Uint8Array[] = [];
+  {
     using member = await Dialled.open(node);
-    const claim = await member.claim(node, KEY);
-    assert.deepEqual(await member.answer(claim), [CLAIM_ACCEPTED]);
-    return claim;
-  })();
-  const request = new TextEncoder().encode(
-    `GET / HTTP/1.1\r\nHost: app\r\nHypercore-Hop: app 80 6.6.6.6 https\r\n\r\n`,
-  );
-  const cases: [what: string, bytes: (dialled: Dialled) => Uint8Array | Promise<Uint8Array>][] = [
-    ["a request without a claim", () => request],
-    ["a claim under another key", (dialled) => dialled.claim(node, OTHER_KEY)],
-    ["a claim under no key, as in clusters that have none", (dialled) => dialled.claim(node, hopSecret())],
-    ["a claim made on another connection", () => overheard],
+    const handshake = member.handshake(testProver("me"));
+    const recorded: Handshake = async (message) => {
+      const step = await handshake(message);
+      if (step.send !== undefined) overheard.push(step.send);
+      return step;
+    };
+    assert.equal(await member.prove(recorded), "done");
+  }
+  const replay = (dialled: Dialled): Handshake => {
+    const handshake = dialled.handshake(testProver("me"));
+    return async (message) => ({ ...await handshake(message), send: overheard.shift() });
+  };
+  const relaying = await makeNodeCertificate();
+  const as = (...prover: Parameters<typeof testProver>) => (dialled: Dialled) =>
+    dialled.handshake(testProver(...prover));
+  const cases: [what: string, handshake: (dialled: Dialled) => Handshake, reason: RegExp][] = [
+    ["a proof under another key", as("me", { keys: [OTHER_KEY] }), /different cluster keys/],
+    ["a proof under no key, as in clusters that have none", as("me", { keys: [] }), /its cluster has a key/],
+    ["the key, and the id of another node", as("me", { identity: testIdentity("thief") }), /another key/],
+    ["the key, and an identity that is no member", as("thief"), /no member of its cluster/],
+    ["a proof made on another connection", replay, /different cluster keys/],
     [
-      "a claim with a request at once",
-      async (dialled) => Uint8Array.of(...await dialled.claim(node, OTHER_KEY), ...request),
-    ],
-    [
-      "a claim that claims to be long",
-      () => Uint8Array.of(...overheard.subarray(0, 8), MAX_NODE_ID_BYTES + 1),
+      "a proof that another node relays",
+      (dialled) => dialled.handshake(testProver("me"), relaying),
+      /different/,
     ],
   ];
-  for (const [i, [what, bytes]] of cases.entries()) {
+  for (const [i, [what, handshake, reason]] of cases.entries()) {
     await t.step(what, async () => {
       using dialled = await Dialled.open(node);
-      const seen = await dialled.answer(await bytes(dialled));
-      assert.ok(seen.length === 0 || (seen.length === 1 && seen[0] === CLAIM_REFUSED), `${seen}`);
+      assert.match(await dialled.prove(handshake(dialled)), reason);
+      assert.equal(await dialled.rest(), 0);
       assert.equal((await node.proxy.stats()).hops.refused, i + 1);
     });
   }
+  await t.step("a session without a handshake", async () => {
+    using dialled = await Dialled.open(node);
+    // The header of a frame that opens a stream. The answer is a refusal.
+    assert.ok(await dialled.rest(Uint8Array.of(0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0)) <= 6);
+    assert.equal((await node.proxy.stats()).hops.refused, cases.length + 1);
+  });
   await t.step("another protocol", async () => {
-    await assert.rejects(Dialled.open(node, ["h2"]));
+    using other = await Dialled.open(node, ["h2"]);
+    await assert.rejects((other.conn as Deno.TlsConn).handshake());
     using dialled = await Dialled.open(node, []);
-    assert.deepEqual([...dialled.greeting], new Array(GREETING_BYTES).fill(0));
+    assert.equal(await dialled.prove(), "closed");
   });
   await t.step("plain HTTP", async () => {
     const { port, bindHosts: [hostname] } = node.identity;
@@ -118,13 +128,13 @@ Deno.test("unauthenticated clients cannot use the hop port", async (t) => {
   });
 });
 
-Deno.test("unauthenticated connections time out, also with a partial claim", async () => {
-  // Long enough for TLS and the greeting on a busy machine.
+Deno.test("unauthenticated connections time out, also within a message", async () => {
+  // Long enough for TLS on a busy machine.
   await using node = await TestNode.open({ limits: { handshakeTimeoutMs: 2_000 } });
-  for (const bytes of [0, 20]) {
+  await Promise.all([[], [0, 40, 1]].map(async (bytes) => {
     using dialled = await Dialled.open(node);
-    assert.deepEqual(await dialled.answer((await dialled.claim(node, KEY)).subarray(0, bytes)), []);
-  }
+    assert.equal(await dialled.rest(Uint8Array.from(bytes)), 0);
+  }));
 });
 
 Deno.test("a protocol violation by a member closes only its own connection", async () => {
@@ -133,8 +143,8 @@ Deno.test("a protocol violation by a member closes only its own connection", asy
   const { b } = nodes;
   for (const frame of [[1, 0], [0, 9], [0, 0, 0, 1, 0, 0, 0, 2]]) {
     using dialled = await Dialled.open(b);
-    assert.deepEqual(await dialled.answer(await dialled.claim(b, KEY)), [CLAIM_ACCEPTED]);
-    await dialled.answer(Uint8Array.from({ length: 12 }, (_, i) => frame[i] ?? 0)); // until the end of the stream
+    assert.equal(await dialled.prove(), "done");
+    await dialled.rest(Uint8Array.from({ length: 12 }, (_, i) => frame[i] ?? 0)); // until the end of the stream
     assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 200 /);
   }
 });
@@ -151,7 +161,7 @@ Deno.test("a malformed or missing hop field gets 400", async () => {
     ]
   ) {
     using dialled = await Dialled.open(node);
-    assert.deepEqual(await dialled.answer(await dialled.claim(node, KEY)), [CLAIM_ACCEPTED]);
+    assert.equal(await dialled.prove(), "done");
     const connection = new RawConnection(dialled.conn);
     const request = `GET / HTTP/1.1\r\nHost: app\r\n${field}\r\n`;
     // A data frame that opens stream 1.
@@ -161,7 +171,7 @@ Deno.test("a malformed or missing hop field gets 400", async () => {
   assert.equal(upstream.accepted, 0);
 });
 
-Deno.test("no request is sent to a node whose certificate or cluster key differs", async (t) => {
+Deno.test("no request is sent to a node whose certificate, id or cluster key differs", async (t) => {
   await using upstream = new TestUpstream(echo);
   await using nodes = await pair(upstream);
   await t.step("a server with another certificate", async () => {
@@ -171,7 +181,6 @@ Deno.test("no request is sent to a node whose certificate or cluster key differs
       (socket) => {
         socket.on("error", () => {});
         socket.on("data", (data) => received += data.length);
-        socket.write(new Uint8Array(GREETING_BYTES));
       },
     );
     impostor.on("tlsClientError", () => {});
@@ -190,9 +199,18 @@ Deno.test("no request is sent to a node whose certificate or cluster key differs
       await new Promise((resolve) => impostor.close(resolve));
     }
   });
+  await t.step("a member that poses as the node of the route", async () => {
+    await nodes.a.serve(nodes.b.asUpstream());
+    await nodes.b.proxy.setHop({
+      ...nodes.b.identity,
+      prover: testProver("b", { identity: testIdentity("thief") }),
+    });
+    assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 503 /);
+    assert.equal(upstream.accepted, 0);
+  });
   await t.step("a node with another cluster key", async () => {
     await nodes.a.serve(nodes.b.asUpstream());
-    await nodes.b.proxy.setHop({ ...nodes.b.identity, secrets: [OTHER_KEY] });
+    await nodes.b.setKeys([OTHER_KEY]);
     assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 502 [^]*node refuses this one/);
     await until("the refusal is reported", () => nodes.a.stale.some(({ reason }) => reason === "refused"));
     assert.equal(upstream.accepted, 0);
@@ -205,17 +223,17 @@ Deno.test("a key rotation loses no request, and invalidates the old key", async 
   const { a, b } = nodes;
   const works = async () => assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 200 /);
   using member = await Dialled.open(b);
-  assert.deepEqual(await member.answer(await member.claim(b, KEY)), [CLAIM_ACCEPTED]);
+  assert.equal(await member.prove(), "done");
   await works();
-  for (const node of [a, b]) await node.proxy.setHop({ ...node.identity, secrets: [KEY, OTHER_KEY] });
+  for (const node of [a, b]) await node.setKeys([KEY, OTHER_KEY]);
   await works();
-  for (const node of [a, b]) await node.proxy.setHop({ ...node.identity, secrets: [OTHER_KEY, KEY] });
+  for (const node of [a, b]) await node.setKeys([OTHER_KEY, KEY]);
   await works();
-  for (const node of [a, b]) await node.proxy.setHop({ ...node.identity, secrets: [OTHER_KEY] });
-  await member.answer(new Uint8Array()); // until the node closes it, because its key is no longer valid
+  for (const node of [a, b]) await node.setKeys([OTHER_KEY]);
+  await member.rest(); // until the node closes it, because its key is no longer valid
   await works();
   using late = await Dialled.open(b);
-  assert.deepEqual(await late.answer(await late.claim(b, KEY)), [CLAIM_REFUSED]);
+  assert.match(await late.prove(), /different cluster keys/);
 });
 
 Deno.test("a node with a new certificate is reachable by peers that pin it", async () => {
@@ -258,9 +276,9 @@ Deno.test("a hop port in use is an error that names it; the previous identity st
 Deno.test("connections of other nodes beyond the limit are closed", async () => {
   await using node = await TestNode.open({ limits: { maxHopConnections: 1 } });
   using first = await Dialled.open(node);
+  assert.equal(await first.prove(), "done");
   using second = await Dialled.open(node);
-  assert.deepEqual([...second.greeting], new Array(GREETING_BYTES).fill(0));
-  assert.deepEqual(await first.answer(await first.claim(node, KEY)), [CLAIM_ACCEPTED]);
+  assert.equal(await second.prove(), "closed");
 });
 
 Deno.test("a flood of unauthenticated connections is evicted and blocks no member", async () => {

@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
 import { closeQuietly, writeAll } from "../sink.ts";
 import { echo, exchangeRaw, RawConnection, TestUpstream } from "../test_support.ts";
-import { CLAIM_ACCEPTED, claimLength, encodeGreeting, HOP_ALPN, hopSecret, NONCE_BYTES } from "./protocol.ts";
+import { shakeHands } from "./handshake.ts";
+import { fingerprintOf, HOP_ALPN } from "./protocol.ts";
+import { HOP_KEY } from "./test_prover.ts";
 import type { HopIdentity } from "./contract.ts";
 import { STREAMS_BEFORE_NEXT } from "./sessions.ts";
 import { pair, type TestNodeOptions } from "./test_node.ts";
@@ -161,7 +163,7 @@ Deno.test("a key rotation loses no request, whatever its method", async () => {
   await using upstream = new TestUpstream(echo);
   await using nodes = await pair(upstream);
   const { a, b } = nodes;
-  const secrets = [1, 2, 3, 4, 5].map((n) => hopSecret(new Uint8Array(32).fill(n)));
+  const secrets = [1, 2, 3, 4, 5].map((n) => new Uint8Array(32).fill(n));
   let isOver = false, answered = 0;
   const client = async () => {
     using connection = await RawConnection.open(nodes.port);
@@ -172,12 +174,12 @@ Deno.test("a key rotation loses no request, whatever its method", async () => {
     }
   };
   const clients = Promise.all(Array.from({ length: 8 }, client));
-  let [old] = a.identity.secrets;
+  let old = HOP_KEY;
   for (const next of secrets) {
     const before = answered;
     await until("more requests are answered", () => answered > before + 20);
     for (const ring of [[old, next], [next, old], [next]]) {
-      for (const node of [a, b]) await node.proxy.setHop({ ...node.identity, secrets: ring });
+      for (const node of [a, b]) await node.setKeys(ring);
     }
     old = next;
   }
@@ -198,9 +200,8 @@ class StandIn implements AsyncDisposable {
   readonly #conns: Deno.Conn[] = [];
   readonly #running: Promise<void>[] = [];
 
-  constructor(
-    { certificate, bindHosts: [hostname] }: HopIdentity,
-  ) {
+  constructor(private readonly identity: HopIdentity) {
+    const { certificate, bindHosts: [hostname] } = identity;
     this.#listener = Deno.listenTls({ hostname, port: 0, ...certificate, alpnProtocols: [HOP_ALPN] });
     this.port = this.#listener.addr.port;
     this.#running.push(this.#accept());
@@ -224,20 +225,18 @@ class StandIn implements AsyncDisposable {
   }
 
   async #take(conn: Deno.TlsConn): Promise<void> {
-    using connection = new RawConnection(conn);
+    const { prover, certificate } = this.identity;
     try {
       await conn.handshake();
-      await writeAll(conn, encodeGreeting(new Uint8Array(NONCE_BYTES)));
-      let length: number | undefined;
-      while (length === undefined || connection.text.length < length) {
-        if (!await connection.readOnce()) return; // a connection for the certificate only
-        length = claimLength(Uint8Array.from(connection.text, (char) => char.charCodeAt(0)));
-      }
-      await writeAll(conn, Uint8Array.of(CLAIM_ACCEPTED));
-      this.accepted++;
+      const end = await shakeHands(
+        conn,
+        prover({ role: "server", fingerprint: fingerprintOf(certificate.cert) }),
+      );
+      if (end.kind === "done") this.accepted++;
     } catch {
       // Closed by the peer or the test.
     }
+    closeQuietly(conn);
   }
 }
 

@@ -3,7 +3,8 @@ import { type HopIdentity, openProxy, type PeerUpstream, type Proxy, type ProxyO
 import type { LocalUpstream, Route, StaleRoute, Upstream } from "../types.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { recordingLog } from "../test_support.ts";
-import { fingerprintOf, HOP_SERVER_NAME, hopSecret } from "./protocol.ts";
+import { fingerprintOf, HOP_SERVER_NAME } from "./protocol.ts";
+import { testProver } from "./test_prover.ts";
 
 /** Creates a node certificate, PEM. */
 export async function makeNodeCertificate(): Promise<{ cert: string; key: string }> {
@@ -34,7 +35,6 @@ export interface TestNodeOptions extends Partial<ProxyOptions> {
   address?: string;
   /** Host port of the workload; the same on all nodes. */
   port?: number;
-  secrets?: string[];
   /** Whether the node starts without an identity, so that the test can set it later. */
   alone?: boolean;
 }
@@ -45,7 +45,7 @@ export class TestNode implements AsyncDisposable {
 
   private constructor(
     readonly proxy: Proxy,
-    readonly identity: HopIdentity,
+    readonly identity: HopIdentity & { node: string },
     /** Host port of the workloads. */
     readonly port: number,
     /** Stale routes that the proxy reported. */
@@ -54,7 +54,6 @@ export class TestNode implements AsyncDisposable {
 
   static async open(options: TestNodeOptions = {}): Promise<TestNode> {
     const { node = "node", address = "127.0.0.1", port = freePort(), alone = false, ...rest } = options;
-    const { secrets = [hopSecret(new Uint8Array(32))] } = rest;
     const stale: StaleRoute[] = [];
     const proxy = await openProxy({
       bindHosts: [address],
@@ -65,9 +64,15 @@ export class TestNode implements AsyncDisposable {
       limits: { shutdownGraceMs: 200, staleRouteWaitMs: 0, ...rest.limits },
     });
     const certificate = await makeNodeCertificate();
-    const identity = { node, certificate, secrets, bindHosts: [address], port: freePort() };
+    const identity = { node, certificate, prover: testProver(node), bindHosts: [address], port: freePort() };
     if (!alone) await proxy.setHop(identity);
     return new TestNode(proxy, identity, port, stale);
+  }
+
+  /** Replaces the gossip keys, as in a cluster without enrolment. */
+  async setKeys(keys: Uint8Array[]): Promise<void> {
+    const prover = testProver(this.identity.node, { keys });
+    await this.proxy.setHop({ ...this.identity, prover, keysId: keys.join() });
   }
 
   /** Returns this node as an upstream in other nodes' route tables. */

@@ -4,7 +4,6 @@ import { seededRandom } from "../../../gossip/random.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { until } from "../../../tests/support/until.ts";
 import type { HopIdentity } from "../hop/contract.ts";
-import { hopSecret } from "../hop/protocol.ts";
 import { TestNode, type TestNodeOptions } from "../hop/test_node.ts";
 import { TestRelay } from "../hop/test_relay.ts";
 import { exchangeRaw, RawConnection, socketsOf, TestUpstream } from "../test_support.ts";
@@ -149,7 +148,7 @@ Deno.test("a revoked node loses its relayed connections and gets no new ones", a
   };
 
   for (const [role, node, other] of [["client", b, a], ["server", a, b]] as const) {
-    await t.step(`as the ${role}, before the secret is replaced`, async () => {
+    await t.step(`as the ${role}`, async () => {
       using client = await open();
       await set(node, { revoked: ["another"] });
       await works(client);
@@ -159,13 +158,10 @@ Deno.test("a revoked node loses its relayed connections and gets no new ones", a
     await set(node, {});
   }
 
-  await t.step("with a false id, once the secret is replaced", async () => {
-    const secrets = [hopSecret(new Uint8Array(32).fill(1))];
+  await t.step("new keys and the revocation of a third node end no connection", async () => {
     using client = await open();
-    await set(b, { secrets });
-    await works(client); // a rotation alone ends no relayed connection
-    await set(b, { secrets, revoked: ["its-true-id"] });
-    await isCutOff(client);
+    for (const node of [a, b]) await set(node, { keysId: "new", revoked: ["another"] });
+    await works(client);
   });
 });
 
