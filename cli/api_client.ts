@@ -151,6 +151,8 @@ function callReason(error: ConnectError, api: Api): string {
   // A message that begins with "Cannot" was written by the agent. "Connection refused" in it can refer to another server, such as a
   // registry.
   if (text.startsWith("Cannot ") && error.code !== Code.Unauthenticated) return text;
+  // The token was valid when the call began.
+  if (text.startsWith("Cannot go on")) return text;
   if (/ECONNREFUSED|connection refused/i.test(text)) {
     return `no agent answers at ${api.address}; start one with "hypercore agent" or name another with --api`;
   }

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { createClient } from "@connectrpc/connect";
+import { Code, createClient } from "@connectrpc/connect";
 import { createConnectTransport } from "@connectrpc/connect-node";
 import { startNodes } from "../agent/node/testing.ts";
 import { DashboardService } from "../proto/gen/hypercore/v1/dashboard_pb.ts";
@@ -45,5 +45,15 @@ Deno.test({ ...leaks, name: "the tunnel serves the dashboard of a remote agent t
   assert.deepEqual(await names(headers), ["n1"]);
   await assert.rejects(names({ ...headers, origin: "http://127.0.0.1:1" }));
   await assert.rejects(names({ ...headers, "hypercore-session": "x" }));
+  const dashboard = createClient(DashboardService, transport);
+  await assert.rejects(dashboard.createLogin({}, { headers }), { code: Code.PermissionDenied });
+
+  const updates = dashboard.watch({}, { headers })[Symbol.asyncIterator]();
+  await updates.next();
+  assert.equal((await fetch(`${origin}/logout`, { method: "POST", headers })).status, 204);
+  await assert.rejects(async () => {
+    while (!(await updates.next()).done);
+  });
+  await assert.rejects(names(headers), { code: Code.Unauthenticated });
   for (const close of connections) close();
 });

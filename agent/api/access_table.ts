@@ -180,7 +180,7 @@ export const ACCESS: Readonly<Record<string, AccessRule>> = {
   "/dashboard.css": { role: "none" },
   "/dashboard.js": { role: "none" },
   "/dashboard.svg": { role: "none" },
-  "/login": { role: "read", scope: "any" },
+  "/login": { role: "read", scope: "any", recorded: { fields: [] } },
   "/logout": { role: "none" },
   "/openapi.json": { role: "read", scope: "any" },
 };

@@ -1,5 +1,7 @@
 import { isSameToken } from "./token.ts";
 import type { AccessRule } from "./access_table.ts";
+import type { CallLimits } from "./call_limits.ts";
+import type { OpenCall, OpenCalls } from "./open_calls.ts";
 import { ANYONE, hasRole, LOCAL, type Principal } from "./principal.ts";
 
 /** Configuration of the API's authorization. */
@@ -14,11 +16,10 @@ export interface GuardPolicy {
    * no valid session.
    */
   tokenOfSession?: (facts: RequestFacts) => string | undefined;
-  /**
-   * Registers an in-flight call. `end` is called if the client's access is revoked during the call. Returns a function that
-   * unregisters the call.
-   */
-  holdCall?: (client: Principal, end: () => void) => () => void;
+  /** Absent if calls are not limited. */
+  limits?: Pick<CallLimits, "admit">;
+  /** Absent if clients cannot lose their access. */
+  openCalls?: Pick<OpenCalls, "hold">;
   /** Host names and addresses that are accepted in the Host header, in lower case. Loopback is always accepted. */
   hosts: ReadonlySet<string>;
 }
@@ -56,7 +57,7 @@ export function requestFacts(
 
 /** Reason for refusing a request. */
 export interface AccessRefusal {
-  kind: "foreign" | "no-token" | "wrong-token" | "role";
+  kind: "foreign" | "no-token" | "wrong-token" | "role" | "limit";
   reason: string;
 }
 
@@ -70,12 +71,13 @@ export interface Access {
 
 /**
  * Authorizes a request by its headers. Refuses requests with an unknown name in the Host header (DNS rebinding), cross-origin
- * requests (CSRF), missing or invalid tokens, and tokens whose role or scope does not permit the call.
+ * requests (CSRF), missing or invalid tokens, tokens whose role or scope does not permit the call, and calls beyond the limits of
+ * their token.
  */
 export function authorize(
   facts: RequestFacts,
   policy: GuardPolicy,
-  rule: Pick<AccessRule, "role" | "scope">,
+  rule: Pick<AccessRule, "role" | "scope" | "recorded">,
 ): Access {
   const foreign = foreignReason(facts, policy);
   if (foreign !== undefined) return { refusal: { kind: "foreign", reason: foreign } };
@@ -91,7 +93,22 @@ export function authorize(
     const reason = `Cannot answer: "${name}" can only use the workloads of "${scope}"`;
     return { principal, refusal: { kind: "role", reason } };
   }
-  return { principal };
+  const reason = policy.limits?.admit(principal, { isRecorded: rule.recorded !== undefined });
+  return reason === undefined ? { principal } : { principal, refusal: { kind: "limit", reason } };
+}
+
+/** Error message of a call whose client has lost its access. */
+export const ACCESS_LOST = "Cannot go on: the API token or the login is no longer valid";
+
+/** Adds an authorized request to the open calls. Returns undefined if its client cannot lose its access. */
+export function holdCall(
+  facts: RequestFacts,
+  policy: GuardPolicy,
+  client: Principal | undefined,
+): OpenCall | undefined {
+  if (client === undefined || policy.principalOf === undefined) return undefined;
+  if (client === LOCAL && bearerOf(facts) !== undefined) return undefined;
+  return policy.openCalls?.hold(client.name, () => !("kind" in authenticate(facts, policy)));
 }
 
 /** Checks a request for signs of CSRF and DNS rebinding. Returns the reason for refusing it, if any. */

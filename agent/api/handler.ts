@@ -3,7 +3,6 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Http2ServerRequest, Http2ServerResponse } from "node:http2";
 import {
   Code,
-  ConnectError,
   type ConnectRouter,
   createConnectRouter,
   createContextValues,
@@ -19,7 +18,17 @@ import { ACCESS, callName } from "./access_table.ts";
 import type { Audit } from "./audit/audit_log.ts";
 import { recordClientCalls } from "./audit/record_calls.ts";
 import { recordRefusal } from "./audit/record_refusal.ts";
-import { authorize, type GuardPolicy, isLoopbackName, peerHost, requestFacts } from "./guard.ts";
+import {
+  type AccessRefusal,
+  authorize,
+  type GuardPolicy,
+  holdCall,
+  isLoopbackName,
+  peerHost,
+  requestFacts,
+} from "./guard.ts";
+import { ACCESS_ENDED, accessLost, stopAtLostAccess } from "./lost_access.ts";
+import type { OpenCall } from "./open_calls.ts";
 import { CLIENT } from "./principal.ts";
 import { type CallOutcome, codeName, countCalls } from "../rpc/count_calls.ts";
 import { encodeGrpcMessage } from "../rpc/grpc_message.ts";
@@ -39,6 +48,8 @@ export const MAX_MESSAGE_BYTES = 4 << 20;
 const PIECE_BYTES = 65_536;
 /** Maximum timeout that a client may set for a call, milliseconds. */
 export const MAX_DEADLINE_MS = 24 * 3_600_000;
+/** Time in which a call whose client has lost its access can end with an error, milliseconds. Then it is reset. */
+const LAST_WORD_MS = 30_000;
 
 type Request = IncomingMessage | Http2ServerRequest;
 type Response = ServerResponse | Http2ServerResponse;
@@ -78,7 +89,13 @@ export function apiHandler(options: ApiHandlerOptions): ApiHandler {
     maxTimeoutMs: MAX_DEADLINE_MS,
     jsonOptions: { ignoreUnknownFields: false },
     shutdownSignal: options.shutdown,
-    interceptors: [recordClientCalls(audit), countCalls(count), translateErrors(log), ...interceptors],
+    interceptors: [
+      recordClientCalls(audit),
+      countCalls(count),
+      stopAtLostAccess(),
+      translateErrors(log),
+      ...interceptors,
+    ],
   });
   options.routes(router);
   const handlers = new Map(router.handlers.map((handler) => [handler.requestPath, handler]));
@@ -117,20 +134,15 @@ async function answer(
   const handler = options.handlers.get((request.url ?? "").split("?", 1)[0]);
   const call = handler && callName(handler.requestPath);
   const host = peerHost(request.socket.remoteAddress);
-  const access = authorize(
-    requestFacts(
-      ("authority" in request ? request.authority : undefined) ?? headers.host,
-      (name) => headers[name],
-    ),
-    options.guard,
-    call === undefined ? UNKNOWN : ACCESS[call],
+  const facts = requestFacts(
+    ("authority" in request ? request.authority : undefined) ?? headers.host,
+    (name) => headers[name],
   );
+  const access = authorize(facts, options.guard, call === undefined ? UNKNOWN : ACCESS[call]);
   const { principal, refusal } = access;
   if (refusal !== undefined) {
     recordRefusal(options.audit, access, { host, call });
-    const isUnauthenticated = refusal.kind === "no-token" || refusal.kind === "wrong-token";
-    const code = isUnauthenticated ? Code.Unauthenticated : Code.PermissionDenied;
-    return refuse({ code, message: refusal.reason });
+    return refuse({ code: REFUSAL_CODES[refusal.kind], message: refusal.reason });
   }
   options.accepted();
   if (handler === undefined) {
@@ -146,17 +158,15 @@ async function answer(
       message: `Cannot answer ${request.method}: API methods are called by POST`,
     });
   }
+  const held = holdCall(facts, options.guard, principal);
+  const ended = held && endWith(held, response);
   const { body, refusal: unread } = await readBody(request);
   if (unread !== undefined) return refuse(unread);
-  const values = createContextValues().set(CLIENT, principal && { principal, host });
+  const values = createContextValues().set(CLIENT, principal && { principal, host }).set(ACCESS_ENDED, ended);
   const universal = universalRequestFromNodeRequest(request, response, body as never, values);
   // For clients on this machine, compression always takes longer than the transfer.
   if (isLoopbackName(host)) { for (const name of ACCEPTED_COMPRESSION) universal.header.delete(name); }
-  const removed = new AbortController();
-  if (principal !== undefined && options.guard.holdCall !== undefined) {
-    response.once("close", options.guard.holdCall(principal, () => removed.abort(TOKEN_REMOVED)));
-  }
-  const signal = AbortSignal.any([universal.signal, removed.signal]);
+  const signal = ended === undefined ? universal.signal : AbortSignal.any([universal.signal, ended]);
   const answered = respelled(await handler({ ...universal, signal }));
   const wait = "stream" in response ? () => options.room.wait(response) : () => {};
   const pieces = answered.body && inPieces(answered.body, wait);
@@ -164,6 +174,23 @@ async function answer(
   // never resolves.
   response.once("close", () => pieces?.return(undefined).catch(() => {}));
   await universalResponseToNodeResponse({ ...answered, body: pieces }, response);
+}
+
+/**
+ * Holds a call until its response is closed. Returns a signal that aborts with the error for the client when that has lost its access.
+ */
+function endWith(call: OpenCall, response: Response): AbortSignal {
+  const access = new AbortController();
+  let timer: ReturnType<typeof setTimeout> | undefined;
+  call.ended.addEventListener("abort", () => {
+    timer = setTimeout(() => response.destroy(), LAST_WORD_MS);
+    access.abort(accessLost());
+  });
+  response.once("close", () => {
+    clearTimeout(timer);
+    call[Symbol.dispose]();
+  });
+  return access.signal;
 }
 
 /**
@@ -203,7 +230,13 @@ async function* inPieces(body: AsyncIterable<Uint8Array>, wait: () => Promise<vo
 /** Access rule for calls of unknown methods. */
 const UNKNOWN = { role: "read", scope: "any" } as const;
 
-const TOKEN_REMOVED = new ConnectError("Cannot go on: the API token was removed", Code.Unauthenticated);
+const REFUSAL_CODES: Readonly<Record<AccessRefusal["kind"], Code>> = {
+  "foreign": Code.PermissionDenied,
+  "no-token": Code.Unauthenticated,
+  "wrong-token": Code.Unauthenticated,
+  "role": Code.PermissionDenied,
+  "limit": Code.ResourceExhausted,
+};
 
 class TooLarge extends Error {}
 
@@ -298,5 +331,6 @@ const HTTP_STATUS: Partial<Record<Code, number>> = {
   [Code.InvalidArgument]: 400,
   [Code.Unauthenticated]: 401,
   [Code.PermissionDenied]: 403,
+  [Code.ResourceExhausted]: 429,
   [Code.Unimplemented]: 404,
 };

@@ -10,7 +10,8 @@ export function sessionKey(): string | undefined {
 
 /** Logs in with an API token or a one-time code. If the login fails, throws an Error with the agent's reason. */
 export async function logIn(token: string): Promise<void> {
-  const response = await fetch("/login", { method: "POST", headers: { authorization: `Bearer ${token}` } });
+  const headers = { authorization: `Bearer ${token}`, "hypercore-session": sessionKey() ?? "" };
+  const response = await fetch("/login", { method: "POST", headers });
   const answer = await response.json();
   if (!response.ok) throw new Error(answer.error);
   localStorage.setItem(KEY, answer.key);
@@ -29,7 +30,9 @@ export async function logInByLink(): Promise<string> {
   }
 }
 
+/** Ends the session, in this browser and on the agent. */
 export async function logOut(): Promise<void> {
+  const headers = { "hypercore-session": sessionKey() ?? "" };
   localStorage.removeItem(KEY);
-  await fetch("/logout", { method: "POST" });
+  await fetch("/logout", { method: "POST", headers });
 }

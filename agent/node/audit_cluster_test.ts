@@ -25,9 +25,10 @@ Deno.test("each node records who did what, also through other nodes", async (t) 
   const read = async (request: { node?: string } = {}) => {
     const { entries, missing } = await audits.read(request, { headers });
     assert.deepEqual(missing, {});
-    return entries.map(({ node, who, via, from, call, object, result }) =>
-      [node, who, via, from === "127.0.0.1" ? "" : from, call, object, result].join("|")
-    );
+    // On a slow machine, a stream also has an entry for its start.
+    return entries.filter(({ result }) => result !== "started").map((
+      { node, who, via, from, call, object, result },
+    ) => [node, who, via, from === "127.0.0.1" ? "" : from, call, object, result].join("|"));
   };
   const http = async (node: TestNode, path: string, init: RequestInit = {}) => {
     const { port } = node.running.httpAddress;

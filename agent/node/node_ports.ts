@@ -1,9 +1,12 @@
 import type { Audit } from "../api/audit/audit_log.ts";
+import { CallLimits } from "../api/call_limits.ts";
 import { guardDisk } from "../api/full_disk.ts";
 import { acceptedHosts, bearerOf, type GuardPolicy, localToken } from "../api/guard.ts";
 import { apiHandler } from "../api/handler.ts";
 import { warnOfMinority } from "../api/minority_warning.ts";
 import { limitToScopes } from "../api/limit_to_scopes.ts";
+import { OpenCalls } from "../api/open_calls.ts";
+import { clientName } from "../api/principal.ts";
 import { ApiKey } from "../api/tls/api_key.ts";
 import { type ApiCertificate, apiCertificate } from "../api/tls/own_certificate.ts";
 import { ApiTokens } from "../api/tokens/api_tokens.ts";
@@ -12,6 +15,7 @@ import { httpApp } from "../api/http/app.ts";
 import { BrowserSessions } from "../api/http/browser_sessions.ts";
 import { LoginCodes } from "../api/http/login_codes.ts";
 import { listenHttp } from "../api/http/server.ts";
+import { SessionList } from "../api/http/session_list.ts";
 import { type ApiListener, listenApi } from "../api/listener.ts";
 import { routes, type ServiceOptions } from "../api/services.ts";
 import type { AgentConfig, HostPort } from "../config.ts";
@@ -48,18 +52,21 @@ export async function openPorts(
   const apiMetrics = new ApiMetrics(metrics.registry);
   const tokens = new ApiTokens(cluster.records);
   const { token } = options.parts;
-  const logins = token === undefined
-    ? undefined
-    : { sessions: new BrowserSessions(token), codes: new LoginCodes() };
-  const guard = guardPolicy(config, { tokens, token, sessions: logins?.sessions });
+  const logins = token === undefined ? undefined : {
+    sessions: new BrowserSessions(token, await SessionList.open(config.dataDir, log)),
+    codes: new LoginCodes(),
+  };
+  const openCalls = new OpenCalls();
+  stack.defer(tokens.listen(() => openCalls.check()));
+  const guard = guardPolicy(config, { tokens, token, sessions: logins?.sessions, openCalls });
   stack.defer(options.addresses.listen(() => guard.hosts = hostsOf(config)));
   const key = new ApiKey(cluster.records);
   const tls = await openCertificate(config, { key, options });
   const common = { tls, log, onRefused: apiMetrics.refusedConnection };
   const own: { http?: ApiListener } = {};
-  const createLogin: NonNullable<ServiceOptions["createLogin"]> = (_request, { requestHeader }) => {
-    const given = bearerOf({ authorization: requestHeader.get("authorization") });
-    const code = given && logins?.codes.create(given);
+  const createLogin: NonNullable<ServiceOptions["createLogin"]> = (_request, context) => {
+    const given = bearerOf({ authorization: context.requestHeader.get("authorization") });
+    const code = given && logins?.codes.create(given, clientName(context) ?? "");
     return { code, port: own.http?.address.port, hasTls: tls !== undefined };
   };
   const hasOwnCertificate = tls?.isOwn === true;
@@ -134,10 +141,11 @@ async function openCertificate(
 
 function guardPolicy(
   config: AgentConfig,
-  { tokens, token, sessions }: {
+  { tokens, token, sessions, openCalls }: {
     tokens: ApiTokens;
     token: string | undefined;
     sessions: BrowserSessions | undefined;
+    openCalls: OpenCalls;
   },
 ): GuardPolicy {
   const isLocal = token && localToken(token);
@@ -145,7 +153,8 @@ function guardPolicy(
     ...(isLocal && {
       principalOf: (given: string) => isLocal(given) ?? tokens.principalOf(given),
       tokenOfSession: sessions?.tokenOf,
-      holdCall: tokens.holdCall,
+      limits: new CallLimits(openCalls),
+      openCalls,
     }),
     hosts: hostsOf(config),
   };

@@ -1,12 +1,11 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
-import type { MessageInitShape } from "@bufbuild/protobuf";
+import { once } from "node:events";
+import net from "node:net";
+import { create as createMessage, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import { type Client, createClient } from "@connectrpc/connect";
 import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node";
-import {
-  ClusterService,
-  type VmSpawnRequestSchema,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ClusterService, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
@@ -14,6 +13,7 @@ import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { until } from "../../tests/support/until.ts";
 import { ACCESS } from "../api/access_table.ts";
+import { MAX_OPEN_CALLS } from "../api/call_limits.ts";
 import { startNodes, type TestNode } from "./testing.ts";
 
 const LOCAL = "the-token-in-the-data-dir";
@@ -287,6 +287,36 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     await ci.cluster.spawn({ ...request, ...contained });
   });
 
+  await t.step("calls that are over do not count as open", async () => {
+    using ann = clientsOf(n2, tokens.read);
+    for (let i = 0; i <= MAX_OPEN_CALLS; i++) await ann.apps.list({});
+  });
+
+  await t.step("a request that is held back until its token is removed has no effect", async () => {
+    const { apiAddress, httpAddress } = n1.running;
+    const spawn = "/cluster.services.api.ClusterService/Spawn";
+    const json = new TextEncoder().encode('{"imageRef":"late:1"}');
+    const proto = toBinary(VmSpawnRequestSchema, createMessage(VmSpawnRequestSchema, { imageRef: "late:1" }));
+    const ways = [
+      { port: apiAddress.port, path: spawn, type: "json", body: json },
+      { port: apiAddress.port, path: spawn, type: "proto", body: proto },
+      { port: httpAddress.port, path: "/spawn", type: "json", body: json },
+    ];
+    const token = await create("late", "operate");
+    const begin = () => Promise.all(ways.map((way) => beginRequest({ ...way, token })));
+    const statuses = (requests: (() => Promise<string>)[]) => Promise.all(requests.map((end) => end()));
+    assert.deepEqual(await statuses(await begin()), ["200", "200", "200"]);
+    const held = await begin();
+    await local.tokens.remove({ name: "late" });
+    // An empty status means that the agent has reset the connection.
+    for (const status of await statuses(held)) assert.match(status, /^(401)?$/);
+    const { states } = await local.cluster.list({});
+    const late = states.flatMap(({ workloads }) => workloads).filter((each) =>
+      each.sourceRequest?.imageRef.includes("late")
+    );
+    assert.equal(late.length, ways.length);
+  });
+
   await t.step("a removed token ends its open calls and is refused everywhere", async () => {
     using bob = clientsOf(n2, tokens.operate);
     const attached = Promise.withResolvers<void>();
@@ -300,6 +330,33 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     assert.equal(await statusOf(n2, "/list", tokens.read), 200);
   });
 });
+
+/** Sends the head of a request, and waits until the agent has it. Returns a function that sends the body and returns the status. */
+async function beginRequest(
+  { port, path, type, body, token }: {
+    port: number;
+    path: string;
+    type: string;
+    body: Uint8Array;
+    token: string;
+  },
+): Promise<() => Promise<string>> {
+  const socket = net.connect(port, "127.0.0.1");
+  let answer = "";
+  socket.on("data", (bytes) => answer += bytes);
+  socket.on("error", () => {}); // the answer so far is the result
+  const closed = new Promise((resolve) => socket.once("close", resolve));
+  socket.write(
+    `POST ${path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer ${token}\r\nExpect: 100-continue\r\n` +
+      `Content-Type: application/${type}\r\nContent-Length: ${body.length}\r\n\r\n`,
+  );
+  await once(socket, "data");
+  return async () => {
+    socket.write(body);
+    await closed;
+    return /^HTTP\/1\.1 ([2-5]\d\d)/m.exec(answer)?.[1] ?? "";
+  };
+}
 
 /** Starts to attach, and sends nothing else. */
 async function* endless(id: string) {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import axe from "axe-core";
+import { SESSIONS_FILE } from "../../agent/api/http/session_list.ts";
 import { Browser, type Page } from "../support/browser.ts";
 import { until } from "../support/until.ts";
 import { busyboxImage } from "../support/images.ts";
@@ -100,8 +101,11 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
   });
 
   await step(t, "log out, and the removal of a token, end the session", async () => {
+    const sessions = () => JSON.parse(Deno.readTextFileSync(`${n1.dataDir}/${SESSIONS_FILE}`)).length;
+    assert.equal(sessions(), 1);
     await page.click("Log out");
     await page.sees(/API token/);
+    await until("the agent has closed the session", () => sessions() === 0);
     const token = (await n1.ok("token", "create", "ann", "--role", "read")).trim();
     await page.run("document.querySelector('input').focus()");
     await page.type(token);

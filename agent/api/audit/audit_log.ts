@@ -4,35 +4,48 @@ import { reasonOf } from "../../../runtime/reason.ts";
 import type { Log } from "../../../runtime/log.ts";
 import { syncDirectory, syncFile } from "../../../runtime/sync_path.ts";
 import { writeAtomically } from "../../../runtime/write_atomically.ts";
-import { type AuditEntry, entryLine, parseEntry, partyOf } from "./entry.ts";
-import { fairShare, type PartyLine } from "./fair_share.ts";
-import { REFUSED_TOKEN_MS, type RefusedTokenCount, RefusedTokens } from "./refused_tokens.ts";
+import {
+  accountOf,
+  type AuditEntry,
+  entryLine,
+  type NewEntry,
+  NOBODY,
+  parseEntry,
+  truncated,
+} from "./entry.ts";
+import { fairShare, type PartyLine, sizeOf } from "./fair_share.ts";
+import { REFUSAL_PERIOD_MS, Refusals } from "./refusals.ts";
 
 /** File name of the audit log in the data directory. */
 export const AUDIT_FILE = "audit.jsonl";
 /** Maximum size of the audit log, bytes. Beyond it, {@linkcode fairShare} trims the log to three quarters of this size. */
 export const MAX_AUDIT_BYTES = 8 << 20;
 /**
- * Maximum size of the queue of unwritten entries, in characters. Beyond it, {@linkcode fairShare} trims the queue to three quarters
+ * Maximum size of the queue of unwritten entries, in bytes. Beyond it, {@linkcode fairShare} trims the queue to three quarters
  * of this size.
  */
-export const MAX_QUEUED_AUDIT_CHARS = 1 << 20;
+export const MAX_QUEUED_AUDIT_BYTES = 1 << 20;
 /** Size to which a full log or queue is trimmed, as a fraction of its maximum size. */
 const KEPT = 0.75;
 
 /** Sink for audit log entries. */
 export interface Audit {
-  record(entry: Omit<AuditEntry, "atMs">): void;
-  /** Records a refused token from address `host`. Frequent refusals are aggregated. */
-  tokenRefused(host: string): void;
+  record(entry: NewEntry): void;
+  /** Records a refused call. Equal ones are aggregated. */
+  refused(entry: NewEntry): void;
 }
 
 /** Options of {@linkcode AuditLog.open}. */
 export interface AuditLogOptions {
+  /** The agent's log, which gets each entry too. */
   log: Log;
   /** {@linkcode MAX_AUDIT_BYTES} by default. */
   maxBytes?: number;
   nowMs?: () => number;
+}
+
+interface Line extends PartyLine {
+  atMs: number;
 }
 
 /**
@@ -42,9 +55,9 @@ export interface AuditLogOptions {
 export class AuditLog implements Audit, AsyncDisposable {
   readonly #path: string;
   readonly #options: Required<AuditLogOptions>;
-  readonly #refusals = new RefusedTokens();
-  #queue: PartyLine[] = [];
-  #queuedChars = 0;
+  readonly #refusals = new Refusals();
+  #queue: Line[] = [];
+  #queuedBytes = 0;
   #writing: Promise<void> | undefined;
   #timer: ReturnType<typeof setTimeout> | undefined;
 
@@ -64,21 +77,21 @@ export class AuditLog implements Audit, AsyncDisposable {
     return new AuditLog(path, options);
   }
 
-  record(entry: Omit<AuditEntry, "atMs">): void {
-    const text = entryLine({ atMs: this.#options.nowMs(), ...entry });
-    this.#queue.push({ party: partyOf(entry), text });
-    this.#queuedChars += text.length + 1;
-    if (this.#queuedChars > MAX_QUEUED_AUDIT_CHARS) {
-      this.#queue = fairShare(this.#queue, MAX_QUEUED_AUDIT_CHARS * KEPT);
-      this.#queuedChars = sizeOf(this.#queue);
+  record(entry: NewEntry): void {
+    const line = this.#publish(entry);
+    this.#queue.push(line);
+    this.#queuedBytes += sizeOf([line]);
+    if (this.#queuedBytes > MAX_QUEUED_AUDIT_BYTES) {
+      this.#queue = this.#trim(this.#queue, MAX_QUEUED_AUDIT_BYTES);
+      this.#queuedBytes = sizeOf(this.#queue);
     }
     this.#writing ??= this.#write();
   }
 
-  tokenRefused(host: string): void {
-    const first = this.#refusals.refused(this.#options.nowMs(), host);
-    if (first !== undefined) this.#recordRefusals([first]);
-    this.#timer ??= setTimeout(() => this.#checkRefusals(), REFUSED_TOKEN_MS);
+  refused(entry: NewEntry): void {
+    const first = this.#refusals.add(this.#options.nowMs(), truncated(entry));
+    if (first !== undefined) this.record(first);
+    this.#timer ??= setTimeout(() => this.#checkRefusals(), REFUSAL_PERIOD_MS);
   }
 
   /** Returns the newest entries since `sinceMs`, at most `limit`, in chronological order. */
@@ -95,22 +108,33 @@ export class AuditLog implements Audit, AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     clearTimeout(this.#timer);
-    this.#recordRefusals(this.#refusals.due(this.#options.nowMs(), { isFinal: true }));
+    for (const entry of this.#refusals.due(this.#options.nowMs(), { isFinal: true })) this.record(entry);
     await this.#writing;
   }
 
   #checkRefusals(): void {
-    this.#recordRefusals(this.#refusals.due(this.#options.nowMs()));
+    for (const entry of this.#refusals.due(this.#options.nowMs())) this.record(entry);
     this.#timer = this.#refusals.isPending
-      ? setTimeout(() => this.#checkRefusals(), REFUSED_TOKEN_MS)
+      ? setTimeout(() => this.#checkRefusals(), REFUSAL_PERIOD_MS)
       : undefined;
   }
 
-  #recordRefusals(refusals: readonly RefusedTokenCount[]): void {
-    for (const { host, count } of refusals) {
-      const result = "unauthenticated";
-      this.record({ who: "-", from: host, call: "token", result, ...(count > 1 && { count }) });
-    }
+  /** Writes an entry to the agent's log. Returns its line for the file. */
+  #publish(given: NewEntry): Line {
+    const entry = truncated(given), atMs = this.#options.nowMs();
+    this.#options.log.info("audit", entry);
+    return { ...accountOf(entry), atMs, text: entryLine({ atMs, ...entry }) };
+  }
+
+  /** Returns the lines that a full log or queue keeps, followed by one for each party that has lost some. */
+  #trim(lines: readonly Line[], maxBytes: number): Line[] {
+    const { kept, removed } = fairShare(lines, maxBytes * KEPT);
+    const notes = Array.from(Map.groupBy(removed, ({ party }) => party), ([party, lost]) => {
+      const [first, last] = [lost[0], lost.at(-1)!].map(({ atMs }) => new Date(atMs).toISOString());
+      const object = `${lost.length} entries of ${party}, ${first} to ${last}`;
+      return this.#publish({ who: NOBODY, from: NOBODY, call: "audit/trim", object, result: "ok" });
+    });
+    return [...kept, ...notes];
   }
 
   /** Writes the queued entries to the file. */
@@ -118,7 +142,7 @@ export class AuditLog implements Audit, AsyncDisposable {
     while (this.#queue.length > 0) {
       const lines = this.#queue;
       this.#queue = [];
-      this.#queuedChars = 0;
+      this.#queuedBytes = 0;
       const text = lines.map((line) => `${line.text}\n`).join("");
       try {
         await Deno.writeTextFile(this.#path, text, { append: true, mode: 0o600 });
@@ -142,15 +166,11 @@ export class AuditLog implements Audit, AsyncDisposable {
   async #shrink(): Promise<void> {
     const lines = (await Deno.readTextFile(this.#path)).split("\n").flatMap((text) => {
       const entry = parseEntry(text);
-      return entry === undefined ? [] : [{ party: partyOf(entry), text }];
+      return entry === undefined ? [] : [{ ...accountOf(entry), atMs: entry.atMs, text }];
     });
-    const kept = fairShare(lines, this.#options.maxBytes * KEPT);
+    const kept = this.#trim(lines, this.#options.maxBytes);
     await writeAtomically(this.#path, kept.map(({ text }) => `${text}\n`).join(""));
   }
-}
-
-function sizeOf(lines: readonly PartyLine[]): number {
-  return lines.reduce((sum, { text }) => sum + text.length + 1, 0);
 }
 
 async function readIfExists(path: string): Promise<string> {

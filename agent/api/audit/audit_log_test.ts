@@ -1,12 +1,13 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/log.ts";
-import { AUDIT_FILE, AuditLog, type AuditLogOptions, MAX_QUEUED_AUDIT_CHARS } from "./audit_log.ts";
+import { AUDIT_FILE, AuditLog, type AuditLogOptions, MAX_QUEUED_AUDIT_BYTES } from "./audit_log.ts";
 import { MAX_AUDIT_TEXT } from "./entry.ts";
 import { fairShare } from "./fair_share.ts";
-import { MAX_REFUSED_HOSTS, REFUSED_TOKEN_MS, RefusedTokens } from "./refused_tokens.ts";
+import { MAX_REFUSAL_KINDS, REFUSAL_PERIOD_MS, Refusals } from "./refusals.ts";
 
 const ALL = { sinceMs: 0, limit: 1_000_000 };
 const CALL = { from: "127.0.0.1", call: "ClusterService/Stop", result: "ok" };
+const DENIED = { ...CALL, who: "eve", result: "permission_denied" };
 
 async function withLog(
   work: (log: AuditLog, file: string) => Promise<void>,
@@ -56,16 +57,63 @@ Deno.test("rule 8: a client with many calls displaces only its own audit entries
   }, { maxBytes });
 });
 
+Deno.test("refused calls displace no others, nor does a client those of another on the same way", async () => {
+  await withLog(async (log) => {
+    log.record({ ...CALL, who: "eve", object: "own" });
+    log.record({ ...CALL, who: "ann", via: "a-node", object: "forwarded" });
+    for (let i = 0; i < 500; i++) {
+      log.record(DENIED);
+      log.record({ ...CALL, who: "eve", via: "a-node" });
+    }
+    const entries = await log.read(ALL);
+    assert(entries.length < 500);
+    assert.deepEqual(entries.slice(0, 2).map(({ object }) => object), ["own", "forwarded"]);
+  }, { maxBytes: 20_000 });
+});
+
+Deno.test("each trim is recorded, and the agent's log has every entry", async () => {
+  const logged: unknown[] = [];
+  const info = (message: string, fields = {}) => void logged.push({ message, ...fields });
+  let nowMs = 0;
+  await withLog(async (log) => {
+    log.record({ ...CALL, who: "ann" });
+    for (let i = 0; i < 1_000; i++) {
+      log.record({ ...CALL, who: "eve" });
+      if (i % 250 === 0) await log.read(ALL);
+    }
+    const entries = await log.read(ALL);
+    const trims = entries.filter(({ call }) => call === "audit/trim").map(({ object }) => object!);
+    assert.match(trims[0], /^\d+ entries of eve, 1970-01-01T00:00:00.001Z to 1970-\S+$/);
+    assert.equal(trims.length, 4);
+    const lost = trims.reduce((sum, text) => sum + parseInt(text), 0);
+    assert.equal(entries.filter(({ who }) => who === "eve").length + lost, 1_000);
+    assert.deepEqual(logged[0], { message: "audit", ...CALL, who: "ann" });
+    assert.equal(logged.length, 1 + 1_000 + trims.length);
+  }, { maxBytes: 20_000, log: { ...silentLog, info }, nowMs: () => nowMs++ });
+});
+
+Deno.test("characters that take more space do not make an audit entry larger", async () => {
+  await withLog(async (log, file) => {
+    for (const text of ["x", "\u0001", "€", '"']) {
+      log.record({ ...CALL, who: "eve", object: text.repeat(500) });
+    }
+    assert.equal((await log.read(ALL)).length, 4);
+    const sizes = Deno.readTextFileSync(file).trim().split("\n").map((line) => new Blob([line]).size);
+    assert(sizes.every((size) => size <= sizes[0] && size > sizes[0] - 6), `${sizes}`);
+  });
+});
+
 Deno.test("rule 8: audit entries that wait for the disk are bounded", async () => {
   await withLog(async (log) => {
     log.record({ ...CALL, who: "ann" });
     const object = "x".repeat(MAX_AUDIT_TEXT);
-    for (let i = 0; i < 2 * MAX_QUEUED_AUDIT_CHARS / MAX_AUDIT_TEXT; i++) {
+    for (let i = 0; i < 2 * MAX_QUEUED_AUDIT_BYTES / MAX_AUDIT_TEXT; i++) {
       log.record({ ...CALL, who: "eve", object });
     }
     const entries = await log.read(ALL);
     assert.equal(entries[0].who, "ann");
-    assert(entries.length * MAX_AUDIT_TEXT < MAX_QUEUED_AUDIT_CHARS);
+    assert.match(entries.find(({ call }) => call === "audit/trim")!.object!, /^\d+ entries of eve, /);
+    assert(entries.length * MAX_AUDIT_TEXT < MAX_QUEUED_AUDIT_BYTES);
   });
 });
 
@@ -80,36 +128,38 @@ Deno.test("a truncated line of the audit log affects no other entry", async () =
   });
 });
 
-Deno.test("rule 8: refused tokens are summarized once a minute for a limited number of addresses", () => {
-  const refusals = new RefusedTokens();
-  assert.deepEqual(refusals.refused(0, "a"), { host: "a", count: 1 });
-  for (let i = 0; i < 1_000; i++) assert.equal(refusals.refused(i, "a"), undefined);
-  assert.deepEqual(refusals.due(REFUSED_TOKEN_MS - 1), []);
-  assert.deepEqual(refusals.due(REFUSED_TOKEN_MS), [{ host: "a", count: 1_000 }]);
-  assert.deepEqual(refusals.due(2 * REFUSED_TOKEN_MS), []);
+Deno.test("rule 8: refused calls are summarized once a minute, in a limited number of entries", () => {
+  const refusals = new Refusals();
+  assert.deepEqual(refusals.add(0, DENIED), DENIED);
+  for (let i = 0; i < 1_000; i++) assert.equal(refusals.add(i, DENIED), undefined);
+  assert.deepEqual(refusals.due(REFUSAL_PERIOD_MS - 1), []);
+  assert.deepEqual(refusals.due(REFUSAL_PERIOD_MS), [{ ...DENIED, count: 1_000 }]);
+  assert.deepEqual(refusals.due(2 * REFUSAL_PERIOD_MS), []);
   assert.equal(refusals.isPending, false);
-  const recorded = Array.from({ length: 10_000 }, (_, i) => refusals.refused(0, `h${i}`)).filter(Boolean);
-  assert.equal(recorded.length, MAX_REFUSED_HOSTS + 1);
-  assert.deepEqual(refusals.due(0, { isFinal: true }), [{
-    host: "others",
-    count: 9_999 - MAX_REFUSED_HOSTS,
-  }]);
+  const recorded = Array.from({ length: 1_000 }, (_, i) => refusals.add(0, { ...DENIED, from: `h${i}` }));
+  assert.equal(recorded.filter(Boolean).length, MAX_REFUSAL_KINDS + 1);
+  for (const other of [{ ...DENIED, who: "ann" }, { ...DENIED, object: "web" }]) {
+    assert.deepEqual(refusals.add(0, other), other);
+  }
+  assert.deepEqual(refusals.due(0, { isFinal: true }), [
+    { ...DENIED, from: "others", call: "others", count: 999 - MAX_REFUSAL_KINDS },
+  ]);
 });
 
 Deno.test("unused shares go to the parties that need more", () => {
   const lines = (party: string, count: number) =>
-    Array.from({ length: count }, (_, i) => ({ party, text: `${party}${i}`.padEnd(9) }));
-  const kept = fairShare([...lines("a", 2), ...lines("b", 50), ...lines("c", 50)], 300);
+    Array.from({ length: count }, (_, i) => ({ party, group: "", text: `${party}${i}`.padEnd(9) }));
+  const { kept } = fairShare([...lines("a", 2), ...lines("b", 50), ...lines("c", 50)], 300);
   const counts = Object.groupBy(kept, ({ party }) => party);
   assert.deepEqual([counts.a!.length, counts.b!.length, counts.c!.length], [2, 14, 14]);
   assert.equal(counts.b!.at(-1)!.text.trim(), "b49");
-  assert.deepEqual(fairShare(lines("a", 3), 30).length, 3);
+  assert.deepEqual(fairShare(lines("a", 3), 30).removed, []);
 });
 
-Deno.test("refused tokens are reported within a minute after the clock was set back", () => {
-  const refusals = new RefusedTokens();
-  const laterMs = 1_000 * REFUSED_TOKEN_MS;
-  refusals.refused(laterMs, "a");
-  refusals.refused(laterMs, "a");
-  assert.deepEqual(refusals.due(REFUSED_TOKEN_MS), [{ host: "a", count: 1 }]);
+Deno.test("refused calls are reported within a minute after the clock was set back", () => {
+  const refusals = new Refusals();
+  const laterMs = 1_000 * REFUSAL_PERIOD_MS;
+  refusals.add(laterMs, DENIED);
+  refusals.add(laterMs, DENIED);
+  assert.deepEqual(refusals.due(REFUSAL_PERIOD_MS), [DENIED]);
 });

@@ -1,7 +1,9 @@
+import { Buffer } from "node:buffer";
+
 /** Entry of the audit log for a call. */
 export interface AuditEntry {
   atMs: number;
-  /** Name of the client; `node/ID` if a node made the call on its own behalf; `-` for refused tokens. */
+  /** Name of the client; `node/ID` if a node made the call on its own behalf; `-` for refused tokens and trims. */
   who: string;
   /** Id of the node that forwarded the client's call. */
   via?: string;
@@ -11,7 +13,7 @@ export interface AuditEntry {
   call: string;
   /** Id or name of the workload, volume or other object of the call. */
   object?: string;
-  /** `ok`, an error code, or the HTTP status of a failed request. */
+  /** `ok`, `started`, an error code, `rate_limited`, or the HTTP status of a failed request. */
   result: string;
   /** Signature header of a signed command from another node; see `agent/beacon/signed_command.ts`. */
   signed?: string;
@@ -19,18 +21,39 @@ export interface AuditEntry {
   count?: number;
 }
 
-/** Maximum length of a text field of an entry, characters. Longer texts are truncated. */
+/** An entry before it gets its time. */
+export type NewEntry = Omit<AuditEntry, "atMs">;
+
+/** Maximum size of a text field of an entry in the file, bytes. Longer texts are truncated. */
 export const MAX_AUDIT_TEXT = 160;
+
+/** Value of {@linkcode AuditEntry.who} for entries without a client. */
+export const NOBODY = "-";
+
+/** Values of {@linkcode AuditEntry.result} for refused calls, by the cause. */
+export const REFUSED = {
+  token: "unauthenticated",
+  role: "permission_denied",
+  limit: "rate_limited",
+} as const;
+
+/** Value of {@linkcode AuditEntry.result} for a stream that has not ended yet. */
+export const STARTED = "started";
 
 /** Value of {@linkcode AuditEntry.from} for gossip queries. */
 export const GOSSIP = "gossip";
 
+/** Returns an entry without empty texts, and with the others truncated. */
+export function truncated(entry: NewEntry): NewEntry {
+  const fields = Object.entries(entry).filter(([, value]) => value !== undefined && value !== "");
+  return Object.fromEntries(
+    fields.map(([name, value]) => [name, typeof value === "string" ? truncatedText(value) : value]),
+  ) as NewEntry;
+}
+
 /** Formats an entry as a line of JSON. */
 export function entryLine({ atMs, ...entry }: AuditEntry): string {
-  return JSON.stringify(
-    { at: new Date(atMs).toISOString(), ...entry },
-    (_name, value) => typeof value === "string" ? value.slice(0, MAX_AUDIT_TEXT) || undefined : value,
-  );
+  return JSON.stringify({ at: new Date(atMs).toISOString(), ...entry });
 }
 
 /** Parses a line of the audit log. Returns undefined if the line is damaged. */
@@ -47,10 +70,22 @@ export function parseEntry(line: string): AuditEntry | undefined {
 }
 
 /**
- * Returns the party to which an entry is attributed when a full log is trimmed (see `fairShare`). This is the client or, for a
- * forwarded call, the forwarding node. Forwarded client names are ignored, because a node could invent names to get a larger share.
+ * Returns to whom an entry is attributed when a full log is trimmed (see `fairShare`). The party is the client or, for a forwarded
+ * call, the forwarding node, which could invent names of clients to get a larger share. Within a party, each client has one group for
+ * the results of its accepted calls, of which the limits of a token allow few, and one for the other entries.
  */
-export function partyOf({ who, via, from }: Pick<AuditEntry, "who" | "via" | "from">): string {
-  if (from === GOSSIP) return GOSSIP;
-  return via === undefined ? who : `node/${via}`;
+export function accountOf({ who, via, from, result }: NewEntry): { party: string; group: string } {
+  const group = [STARTED, ...Object.values(REFUSED)].includes(result) ? `${who} other` : who;
+  if (from === GOSSIP) return { party: GOSSIP, group: "" };
+  return { party: via === undefined ? who : `node/${via}`, group };
+}
+
+function truncatedText(text: string): string {
+  let kept = text.slice(0, MAX_AUDIT_TEXT);
+  for (;;) {
+    const excess = Buffer.byteLength(JSON.stringify(kept)) - '""'.length - MAX_AUDIT_TEXT;
+    if (excess <= 0) return kept;
+    // A character takes up to six bytes in JSON.
+    kept = kept.slice(0, -Math.ceil(excess / 6));
+  }
 }

@@ -9,14 +9,22 @@ import { codeName } from "../../rpc/count_calls.ts";
 import { ACCESS, callName, type Recorded, RECORDED_PEER_CALLS } from "../access_table.ts";
 import { CLIENT } from "../principal.ts";
 import type { Audit } from "./audit_log.ts";
-import type { AuditEntry } from "./entry.ts";
+import { type AuditEntry, type NewEntry, REFUSED, STARTED } from "./entry.ts";
+
+/**
+ * Time after which a stream without an entry gets one with the result `started`, milliseconds. A client can keep a stream from ending,
+ * by not reading it or by not completing its upload.
+ */
+export const MAX_UNRECORDED_MS = 5_000;
 
 type Request = Parameters<ReturnType<Interceptor>>[0];
 type Source = Pick<AuditEntry, "who" | "via" | "from" | "signed">;
 
 /** Returns an interceptor that records calls from clients in the audit log, as defined in the access table. */
-export function recordClientCalls(audit: Pick<Audit, "record">): Interceptor {
-  return recordCalls(audit, (call) => ACCESS[call]?.recorded, ({ contextValues }) => {
+export function recordClientCalls(audit: Audit): Interceptor {
+  const write = (entry: NewEntry) =>
+    entry.result === REFUSED.role ? audit.refused(entry) : audit.record(entry);
+  return recordCalls(write, (call) => ACCESS[call]?.recorded, ({ contextValues }) => {
     const client = contextValues.get(CLIENT);
     return client && { who: client.principal.name, from: client.host };
   });
@@ -26,7 +34,8 @@ export function recordClientCalls(audit: Pick<Audit, "record">): Interceptor {
  * Returns an interceptor that records calls from other nodes in the audit log. The entry of a forwarded call also names the client.
  */
 export function recordPeerCalls(audit: Pick<Audit, "record">): Interceptor {
-  return recordCalls(audit, (call) => RECORDED_PEER_CALLS[call], ({ contextValues, header }) => {
+  const write = (entry: NewEntry) => audit.record(entry);
+  return recordCalls(write, (call) => RECORDED_PEER_CALLS[call], ({ contextValues, header }) => {
     const caller = contextValues.get(CALLER);
     if (caller === undefined) return undefined;
     const { nodeId, host: from } = caller;
@@ -37,7 +46,7 @@ export function recordPeerCalls(audit: Pick<Audit, "record">): Interceptor {
 }
 
 function recordCalls(
-  audit: Pick<Audit, "record">,
+  write: (entry: NewEntry) => void,
   recordedOf: (call: string) => Recorded | undefined,
   sourceOf: (request: Request) => Source | undefined,
 ): Interceptor {
@@ -48,16 +57,22 @@ function recordCalls(
     if (recorded === undefined || source === undefined) return await next(request);
     let object = "";
     let isDone = false;
+    let timer: ReturnType<typeof setTimeout> | undefined;
     const record = (result: string, created = "") => {
       if (isDone) return;
       isDone = true;
-      // The fields of an invalid request may contain anything, even a secret.
-      const named = result === INVALID
+      clearTimeout(timer);
+      // The fields of an invalid request may contain anything, even a secret. An upload can turn out invalid after it had an effect.
+      const named = result === INVALID && request.method.methodKind !== "client_streaming"
         ? ""
         : [...new Set([object, created])].filter((text) => text !== "").join(" ");
-      audit.record({ ...source, call, object: named, result });
+      write({ ...source, call, object: named, result });
     };
-    const named = (message: unknown) => object = objectOf(message, recorded);
+    const named = (message: unknown) => {
+      object = objectOf(message, recorded);
+      if (!request.stream || isDone) return;
+      timer = setTimeout(() => write({ ...source, call, object, result: STARTED }), MAX_UNRECORDED_MS);
+    };
     if (!request.stream) named(request.message);
     try {
       const response = await next(

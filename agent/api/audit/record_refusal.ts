@@ -1,15 +1,18 @@
-import { Code } from "@connectrpc/connect";
-import { codeName } from "../../rpc/count_calls.ts";
 import type { Access } from "../guard.ts";
 import type { Audit } from "./audit_log.ts";
+import { NOBODY, REFUSED } from "./entry.ts";
 
-/** Records in the audit log that a request was refused because of its token or the client's role. */
+/** Records in the audit log that a request was refused because of its token, the client's role or its limits. */
 export function recordRefusal(
-  audit: Audit,
+  audit: Pick<Audit, "refused">,
   { principal, refusal }: Access,
-  { host, call }: { host: string; call: string | undefined },
+  { host: from, call }: { host: string; call: string | undefined },
 ): void {
-  if (refusal?.kind === "wrong-token") audit.tokenRefused(host);
-  if (refusal?.kind !== "role" || principal === undefined || call === undefined) return;
-  audit.record({ who: principal.name, from: host, call, result: codeName(Code.PermissionDenied) });
+  if (refusal?.kind === "wrong-token") {
+    audit.refused({ who: NOBODY, from, call: "token", result: REFUSED.token });
+  }
+  if (principal === undefined || call === undefined) return;
+  if (refusal?.kind === "role" || refusal?.kind === "limit") {
+    audit.refused({ who: principal.name, from, call, result: REFUSED[refusal.kind] });
+  }
 }

@@ -14,7 +14,7 @@ import { parseStrictJson } from "../../lib/strict_json.ts";
 import { ACCESS } from "../access_table.ts";
 import type { Audit } from "../audit/audit_log.ts";
 import { recordRefusal } from "../audit/record_refusal.ts";
-import { authorize, type GuardPolicy, isLoopbackName } from "../guard.ts";
+import { ACCESS_LOST, authorize, type GuardPolicy, holdCall, isLoopbackName } from "../guard.ts";
 import type { Principal } from "../principal.ts";
 import { Scope } from "../scope.ts";
 import { limitRequest } from "../scope_fields.ts";
@@ -58,6 +58,10 @@ interface Env {
   Variables: {
     /** The authorized client; absent on paths that need no token. */
     client?: Principal;
+    /** Aborts if the client disconnects or loses its access. */
+    signal: AbortSignal;
+    /** Aborts if the client loses its access; absent if it cannot. */
+    ended?: AbortSignal;
     /** Token with which a browser logs in. */
     token?: string;
     /** Id or name of the object of the request, such as a workload, for the audit log. */
@@ -105,11 +109,11 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
       isLocalScrape ? { role: "none" } : rule ?? { role: "read", scope: "any" },
     );
     const { principal, refusal } = access;
-    recordRefusal(audit, access, { host, call: path });
+    recordRefusal(audit, access, { host, call: rule && path });
     if (refusal?.kind === "no-token" || refusal?.kind === "wrong-token") {
       return c.json({ error: refusal.reason }, 401, { "www-authenticate": "Bearer" });
     }
-    if (refusal !== undefined) return c.json({ error: refusal.reason }, 403);
+    if (refusal !== undefined) return c.json({ error: refusal.reason }, refusal.kind === "limit" ? 429 : 403);
     if (principal !== undefined) c.env.accepted();
     c.set("client", principal);
     if (path === "/login") c.set("token", loginToken(facts, guard));
@@ -119,6 +123,9 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
       const error = `Cannot answer ${c.req.method} ${c.req.path}: use ${allowed.join(" or ")}`;
       return c.json({ error }, 405, { allow: allowed.join(", ") });
     }
+    using call = holdCall(facts, guard, principal);
+    c.set("ended", call?.ended);
+    c.set("signal", call === undefined ? c.env.signal : AbortSignal.any([c.env.signal, call.ended]));
     await next();
     if (rule?.recorded === undefined || principal === undefined) return;
     const result = c.res.ok ? "ok" : String(c.res.status);
@@ -127,7 +134,7 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
   app.post("/spawn", async (c) => {
     const request = await readSpawn(c);
     limitRequest(request, { schema: VmSpawnRequestSchema, scope: scopeOf(c) });
-    const response = await api.spawn(request, { signal: c.env.signal, by: c.get("client")?.name });
+    const response = await api.spawn(request, { signal: c.get("signal"), by: c.get("client")?.name });
     c.set("object", `${request.name} ${response.id}`.trim());
     return answer(c, toJson(VmSpawnResponseSchema, response, { useProtoFieldName: true }));
   });
@@ -141,7 +148,7 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
   app.on(["GET", "POST"], "/logs", async (c) => {
     const tail = readTail(c.req.query("tail"));
     const id = scopeOf(c).workload(c.req.query("id") ?? "");
-    return answer(c, await api.logs(id, { tail, signal: c.env.signal }));
+    return answer(c, await api.logs(id, { tail, signal: c.get("signal") }));
   });
   app.route("/", dashboardRoutes(logins));
   app.get("/healthz", (c) => c.text("ok\n"));
@@ -164,7 +171,7 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
 }
 
 class HttpError extends Error {
-  constructor(readonly status: 400 | 413 | 415, message: string) {
+  constructor(readonly status: 400 | 401 | 413 | 415, message: string) {
     super(message);
   }
 }
@@ -185,6 +192,7 @@ async function readSpawn(c: AppContext): Promise<VmSpawnRequest> {
     throw new HttpError(415, "Cannot read the request body: send content-type application/json");
   }
   const body = await readBody(c.req.raw);
+  if (c.get("ended")?.aborted) throw new HttpError(401, ACCESS_LOST);
   try {
     return fromJson(VmSpawnRequestSchema, parseStrictJson(body) as never, { ignoreUnknownFields: false });
   } catch (error) {

@@ -1,5 +1,6 @@
 import { createCipheriv, createDecipheriv, createHmac, randomBytes } from "node:crypto";
 import type { RequestFacts } from "../guard.ts";
+import type { SessionList } from "./session_list.ts";
 
 /** Lifetime of a browser session, milliseconds. */
 export const MAX_SESSION_MS = 24 * 3_600_000;
@@ -17,53 +18,59 @@ export interface BrowserSession {
 }
 
 /**
- * Stateless browser sessions, which survive restarts of the agent. The session cookie contains the API token, encrypted with a key
- * derived from a secret of the agent and a session key.
+ * Browser sessions of one agent. The session cookie contains the API token, encrypted with a key derived from a secret of the agent
+ * and a session key. The agent stores only which sessions are open.
  *
  * Browsers send cookies to all ports of a host, including those of workloads. A workload cannot use such a cookie, because only
  * pages of the dashboard's origin can read the session key.
  */
 export class BrowserSessions {
   readonly #secret: string;
+  readonly #list: SessionList;
   readonly #nowMs: () => number;
 
   /** `secret` is the API token in the data directory. */
-  constructor(secret: string, nowMs = Date.now) {
+  constructor(secret: string, list: SessionList, nowMs = Date.now) {
     this.#secret = secret;
+    this.#list = list;
     this.#nowMs = nowMs;
   }
 
-  /** Opens a session for a client with a valid token. */
-  open(token: string, { host, isSecure }: { host: string; isSecure: boolean }): BrowserSession {
+  /** Opens a session for the client with the name `client` and a valid token. */
+  async open(
+    token: string,
+    { client, host, isSecure }: { client: string; host: string; isSecure: boolean },
+  ): Promise<BrowserSession> {
     const key = randomBytes(KEY_BYTES).toString("base64url");
     const nonce = randomBytes(NONCE_BYTES);
     const cipher = createCipheriv(CIPHER, this.#derive(key), nonce);
-    const content = JSON.stringify({ token, expiresAtMs: this.#nowMs() + MAX_SESSION_MS });
-    const sealed = [nonce, cipher.update(content), cipher.final(), cipher.getAuthTag()];
+    const sealed = [nonce, cipher.update(token), cipher.final(), cipher.getAuthTag()];
     const value = sealed.map((part) => part.toString("hex")).join("");
+    const nowMs = this.#nowMs();
+    await this.#list.add(key, { client, expiresAtMs: nowMs + MAX_SESSION_MS }, nowMs);
     return { cookie: setCookie({ host, isSecure, value, maxAgeMs: MAX_SESSION_MS }), key };
   }
 
-  /** Returns a `Set-Cookie` header that deletes the session cookie. */
-  close({ host, isSecure }: { host: string; isSecure: boolean }): string {
+  /** Ends the session with a key, if it is open. Returns a `Set-Cookie` header that deletes the session cookie. */
+  async close(key: string, { host, isSecure }: { host: string; isSecure: boolean }): Promise<string> {
+    await this.#list.remove(key);
     return setCookie({ host, isSecure, value: "", maxAgeMs: 0 });
   }
 
   /** Returns the API token in a request's session; undefined if the request has no valid session. */
   readonly tokenOf = ({ host, cookie, sessionKey }: RequestFacts): string | undefined => {
-    const value = sessionKey && readCookie(cookie ?? "", cookieName(host ?? ""));
+    if (!sessionKey || !this.#list.has(sessionKey, this.#nowMs())) return undefined;
+    const value = readCookie(cookie ?? "", cookieName(host ?? ""));
     if (!value || !/^([0-9a-f]{2})+$/.test(value)) return undefined;
     const sealed = Uint8Array.fromHex(value);
     if (sealed.length < NONCE_BYTES + TAG_BYTES) return undefined;
     try {
       const cipher = createDecipheriv(CIPHER, this.#derive(sessionKey), sealed.subarray(0, NONCE_BYTES));
       cipher.setAuthTag(sealed.subarray(-TAG_BYTES));
-      const content = cipher.update(sealed.subarray(NONCE_BYTES, -TAG_BYTES), undefined, "utf8") +
+      return cipher.update(sealed.subarray(NONCE_BYTES, -TAG_BYTES), undefined, "utf8") +
         cipher.final("utf8");
-      const { token, expiresAtMs } = JSON.parse(content);
-      return expiresAtMs > this.#nowMs() ? token : undefined;
     } catch {
-      return undefined; // another agent's session, or a forged one
+      return undefined; // another session's cookie, or a forged one
     }
   };
 

@@ -1,21 +1,32 @@
 import assert from "node:assert/strict";
+import { silentLog } from "../../../runtime/log.ts";
 import { bearerOf, type RequestFacts } from "../guard.ts";
 import { BrowserSessions, MAX_SESSION_MS } from "./browser_sessions.ts";
 import { LoginCodes, MAX_CODE_MS, MAX_CODES } from "./login_codes.ts";
+import { MAX_BROWSER_SESSIONS, SessionList, SESSIONS_FILE } from "./session_list.ts";
 
-Deno.test("a session needs its cookie, its key, its port and its agent, and ends", () => {
+const ANN = { client: "ann", host: "127.0.0.1:8001", isSecure: false };
+
+/** Opens a session. Returns the headers of its requests. */
+async function logIn(sessions: BrowserSessions, client = "ann"): Promise<RequestFacts> {
+  const { cookie, key } = await sessions.open(`token of ${client}`, { ...ANN, client });
+  return { host: ANN.host, cookie: cookie.split(";")[0], sessionKey: key } as RequestFacts;
+}
+
+Deno.test("a session needs its cookie, its key, its port and its agent, and ends", async () => {
   let nowMs = 1_000;
-  const sessions = new BrowserSessions("secret of the agent", () => nowMs);
-  const host = "127.0.0.1:8001";
-  const { cookie, key } = sessions.open("the token", { host, isSecure: false });
+  const list = new SessionList();
+  const sessions = new BrowserSessions("secret of the agent", list, () => nowMs);
+  const { host } = ANN;
+  const { cookie, key } = await sessions.open("the token", ANN);
   assert.match(cookie, /^hypercore-8001=[0-9a-f]+; Max-Age=86400; Path=\/; HttpOnly; SameSite=Strict$/);
-  assert.match(sessions.open("t", { host, isSecure: true }).cookie, /; Secure$/);
-  assert.match(sessions.close({ host, isSecure: false }), /^hypercore-8001=; Max-Age=0; /);
+  assert.match((await sessions.open("t", { ...ANN, isSecure: true })).cookie, /; Secure$/);
+  assert.match(await sessions.close("", ANN), /^hypercore-8001=; Max-Age=0; /);
 
   const value = cookie.split(";")[0];
   const good = { host, cookie: `other=1; ${value}`, sessionKey: key } as RequestFacts;
   assert.equal(sessions.tokenOf(good), "the token");
-  const second = sessions.open("another", { host, isSecure: false });
+  const second = await sessions.open("another", ANN);
   const wrong: Partial<RequestFacts>[] = [
     { sessionKey: undefined },
     { sessionKey: second.key },
@@ -27,9 +38,35 @@ Deno.test("a session needs its cookie, its key, its port and its agent, and ends
     { host: "127.0.0.1:8002" },
   ];
   for (const facts of wrong) assert.equal(sessions.tokenOf({ ...good, ...facts }), undefined);
-  assert.equal(new BrowserSessions("another secret", () => nowMs).tokenOf(good), undefined);
+  assert.equal(new BrowserSessions("another secret", list, () => nowMs).tokenOf(good), undefined);
   nowMs += MAX_SESSION_MS;
   assert.equal(sessions.tokenOf(good), undefined);
+});
+
+Deno.test("a closed session stays closed after a restart, also if its file cannot be written", async () => {
+  const dir = await Deno.makeTempDir();
+  await using _ = { [Symbol.asyncDispose]: () => Deno.remove(dir, { recursive: true }) };
+  const start = async () => new BrowserSessions("secret", await SessionList.open(dir, silentLog));
+  const first = await start();
+  const logins = [await logIn(first), await logIn(first), await logIn(first)];
+  const valid = (sessions: BrowserSessions) => logins.map((facts) => sessions.tokenOf(facts) !== undefined);
+  assert.deepEqual(valid(await start()), [true, true, true]);
+  assert(!Deno.readTextFileSync(`${dir}/${SESSIONS_FILE}`).includes(logins[0].sessionKey!));
+  await first.close(logins[0].sessionKey!, ANN);
+  assert.deepEqual([valid(first), valid(await start())], [[false, true, true], [false, true, true]]);
+
+  const { writeFile } = Deno;
+  Deno.writeFile = () => Promise.reject(new Error("No space left on device"));
+  await first.close(logins[1].sessionKey!, ANN).finally(() => Deno.writeFile = writeFile);
+  assert.deepEqual([valid(first), valid(await start())], [[false, false, true], [false, false, false]]);
+});
+
+Deno.test("rule 8: a token with many sessions ends only its own", async () => {
+  const sessions = new BrowserSessions("secret", new SessionList());
+  const ann = await logIn(sessions);
+  const own = [];
+  for (let i = 0; i <= MAX_BROWSER_SESSIONS; i++) own.push(await logIn(sessions, "eve"));
+  assert.deepEqual([ann, own[0], own[1]].map(sessions.tokenOf), ["token of ann", undefined, "token of eve"]);
 });
 
 Deno.test("rule 8: login codes are valid once, for a limited time, and limited in number", () => {
@@ -39,14 +76,16 @@ Deno.test("rule 8: login codes are valid once, for a limited time, and limited i
     const facts = { authorization: `Bearer ${code}` } as RequestFacts;
     return bearerOf(codes.redeem(facts));
   };
-  const code = codes.create("token");
+  const code = codes.create("token", "ann");
   assert.equal(redeemed(code), "token");
   assert.equal(redeemed(code), code);
   assert.equal(redeemed("another-token"), "another-token");
-  const late = codes.create("token");
+  const late = codes.create("token", "ann");
   nowMs += MAX_CODE_MS;
   assert.equal(redeemed(late), late);
-  const all = Array.from({ length: MAX_CODES + 1 }, () => codes.create("token"));
+  const other = codes.create("other", "bob");
+  const all = Array.from({ length: MAX_CODES + 1 }, () => codes.create("token", "ann"));
   assert.equal(redeemed(all[0]), all[0]);
   assert.equal(redeemed(all[1]), "token");
+  assert.equal(redeemed(other), "other");
 });

@@ -1,5 +1,6 @@
 import { type Context, Hono } from "hono";
 import { bearerOf, type GuardPolicy, type RequestFacts, requestFacts } from "../guard.ts";
+import type { Principal } from "../principal.ts";
 import type { BrowserSessions } from "./browser_sessions.ts";
 import type { LoginCodes } from "./login_codes.ts";
 import { PAGE_PATHS, Pages } from "./pages.ts";
@@ -10,10 +11,15 @@ export interface Logins {
   codes: LoginCodes;
 }
 
+/** The authorized client of a request, and the token with which it logs in. */
+interface Env {
+  Variables: { client?: Principal; token?: string };
+}
+
 /** Returns the HTTP routes for the dashboard's static files, login and logout. Requests must already be authorized. */
-export function dashboardRoutes(logins: Logins | undefined): Hono<{ Variables: { token?: string } }> {
+export function dashboardRoutes(logins: Logins | undefined): Hono<Env> {
   const pages = new Pages();
-  const app = new Hono<{ Variables: { token?: string } }>();
+  const app = new Hono<Env>();
   for (const path of PAGE_PATHS) {
     app.get(path, async (c) => {
       const { headers, body } = await pages.get(path);
@@ -21,14 +27,17 @@ export function dashboardRoutes(logins: Logins | undefined): Hono<{ Variables: {
       return c.body(body, 200, headers);
     });
   }
-  app.post("/login", (c) => {
-    const token = c.get("token");
-    if (token === undefined || logins === undefined) return c.json({ key: "" });
-    const { key, cookie } = logins.sessions.open(token, originOf(c));
+  app.post("/login", async (c) => {
+    const { token, client } = c.var;
+    if (token === undefined || client === undefined || logins === undefined) return c.json({ key: "" });
+    // The browser forgets its previous session, and could not close it later.
+    await logins.sessions.close(sessionKeyOf(c), originOf(c));
+    const { key, cookie } = await logins.sessions.open(token, { ...originOf(c), client: client.name });
     return c.json({ key }, 200, { "set-cookie": cookie });
   });
-  app.post("/logout", (c) => {
-    return c.body(null, 204, logins && { "set-cookie": logins.sessions.close(originOf(c)) });
+  app.post("/logout", async (c) => {
+    if (logins === undefined) return c.body(null, 204);
+    return c.body(null, 204, { "set-cookie": await logins.sessions.close(sessionKeyOf(c), originOf(c)) });
   });
   return app;
 }
@@ -49,6 +58,10 @@ export function dashboardFacts(c: Context, logins: Logins | undefined): RequestF
 /** Returns the API token of an authorized login; undefined if no token is required. */
 export function loginToken(facts: RequestFacts, { principalOf }: GuardPolicy): string | undefined {
   return principalOf && bearerOf(facts);
+}
+
+function sessionKeyOf(c: Context): string {
+  return c.req.header("hypercore-session") ?? "";
 }
 
 function hostOf(c: Context): string {

@@ -3,24 +3,27 @@ import { bearerOf, type RequestFacts } from "../guard.ts";
 
 /** Lifetime of a login code, in milliseconds. */
 export const MAX_CODE_MS = 300_000;
-/** Maximum number of unused login codes. Beyond it, the oldest one is evicted. */
+/** Maximum number of unused login codes of one token. Beyond it, its oldest one is evicted. */
 export const MAX_CODES = 100;
 const CODE_BYTES = 24;
 
 /** One-time login codes for links to the dashboard. They replace API tokens, which would otherwise appear in the links. */
 export class LoginCodes {
-  readonly #codes = new Map<string, { token: string; expiresAtMs: number }>();
+  readonly #codes = new Map<string, { token: string; client: string; expiresAtMs: number }>();
   readonly #nowMs: () => number;
 
   constructor(nowMs = Date.now) {
     this.#nowMs = nowMs;
   }
 
-  /** Returns a new code for a valid API token. */
-  create(token: string): string {
+  /** Returns a new code for the valid API token of the client with the name `client`. */
+  create(token: string, client: string): string {
+    const nowMs = this.#nowMs();
+    for (const [code, { expiresAtMs }] of this.#codes) if (expiresAtMs <= nowMs) this.#codes.delete(code);
+    const own = [...this.#codes].filter(([, each]) => each.client === client);
+    if (own.length >= MAX_CODES) this.#codes.delete(own[0][0]);
     const code = randomBytes(CODE_BYTES).toString("base64url");
-    this.#codes.set(code, { token, expiresAtMs: this.#nowMs() + MAX_CODE_MS });
-    if (this.#codes.size > MAX_CODES) this.#codes.delete(this.#codes.keys().next().value!);
+    this.#codes.set(code, { token, client, expiresAtMs: nowMs + MAX_CODE_MS });
     return code;
   }
 

@@ -45,32 +45,32 @@ function httpPaths(): Record<string, unknown> {
     "/spawn": {
       post: operation("spawn", "Spawn a container", {
         requestBody: jsonBody("SpawnRequest"),
-        responses: answers(wrapped(ref("SpawnResponse")), ["400", "401", "403", "413", "415"]),
+        responses: answers(wrapped(ref("SpawnResponse")), ["400", "401", "403", "413", "415", "429"]),
       }),
     },
     "/stop": {
       post: operation("stop", "Stop and remove a container", {
         parameters: [id],
-        responses: answers(wrapped(ref("Node")), ["400", "401", "403"]),
+        responses: answers(wrapped(ref("Node")), ["400", "401", "403", "429"]),
       }),
       get: operation("stopByGet", "The same as POST", {
         parameters: [id],
-        responses: answers(wrapped(ref("Node")), ["400", "401", "403"]),
+        responses: answers(wrapped(ref("Node")), ["400", "401", "403", "429"]),
       }),
       delete: operation("stopByDelete", "The same as POST", {
         parameters: [id],
-        responses: answers(wrapped(ref("Node")), ["400", "401", "403"]),
+        responses: answers(wrapped(ref("Node")), ["400", "401", "403", "429"]),
       }),
     },
     "/list": {
       get: operation("list", "What runs, by node", {
-        responses: answers(wrapped(ref("NodesState")), ["401", "403"]),
+        responses: answers(wrapped(ref("NodesState")), ["401", "403", "429"]),
       }),
     },
     "/logs": {
       get: operation("logs", "The log of a container", {
         parameters: [id, tail],
-        responses: answers(wrapped({ type: "string" }), ["400", "401", "403"]),
+        responses: answers(wrapped({ type: "string" }), ["400", "401", "403", "429"]),
       }),
     },
     "/healthz": { get: operation("healthz", "The process lives", { ...open, responses: text("200") }) },

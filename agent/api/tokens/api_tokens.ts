@@ -38,22 +38,10 @@ export interface NewToken extends Partial<Grants> {
 export class ApiTokens {
   readonly #records: Pick<Records, "get" | "list" | "put" | "remove" | "listen">;
   readonly #nowMs: () => number;
-  /**
-   * Callbacks that end in-flight calls, keyed by the name of the client's token. Each is mapped to the content of the token's record
-   * at the start of the call.
-   */
-  readonly #calls = new Map<string, Map<() => void, string | undefined>>();
 
   constructor(records: Pick<Records, "get" | "list" | "put" | "remove" | "listen">, nowMs = Date.now) {
     this.#records = records;
     this.#nowMs = nowMs;
-    records.listen(PREFIX, ({ key, value }) => {
-      const content = value?.toHex();
-      // The content is unchanged if another member has only signed the record again.
-      for (const [end, known] of [...this.#calls.get(key.slice(PREFIX.length)) ?? []]) {
-        if (content !== known) end();
-      }
-    });
   }
 
   /** Returns the principal that a token authenticates; undefined if the token is unknown, removed or expired. */
@@ -67,18 +55,10 @@ export class ApiTokens {
     return scope === "" ? { name, role } : { name, role, scope, grants: { domains, ports, images } };
   };
 
-  /**
-   * Registers an in-flight call. `end` is called when the client's token is removed or replaced. Returns a function that
-   * unregisters the call.
-   */
-  readonly holdCall = ({ name }: Principal, end: () => void): () => void => {
-    const calls = this.#calls.get(name) ?? new Map();
-    this.#calls.set(name, calls.set(end, this.#records.get(PREFIX + name)?.value?.toHex()));
-    return () => {
-      calls.delete(end);
-      if (calls.size === 0 && this.#calls.get(name) === calls) this.#calls.delete(name);
-    };
-  };
+  /** Calls `changed` whenever a token is created, replaced or removed. Returns a function that removes the listener. */
+  listen(changed: () => void): () => void {
+    return this.#records.listen(PREFIX, changed);
+  }
 
   /**
    * Creates a token and returns its text. Throws `invalid` for invalid properties, and `already-exists` if an unexpired token has

@@ -81,15 +81,3 @@ Deno.test("invalid tokens are refused with the reason", async () => {
   }
   assert.deepEqual(tokens.list(), []);
 });
-
-Deno.test("calls end when their token is removed, but not when another member signs it again", async () => {
-  await using records = await memoryStore();
-  const tokens = new ApiTokens(records);
-  await tokens.create(ANN);
-  let ended = 0;
-  tokens.holdCall({ name: "ann", role: "operate" }, () => ended++);
-  await records.takeOver(records.get("api-token/ann")!.version.writer);
-  assert.equal(ended, 0);
-  await tokens.remove("ann");
-  assert.equal(ended, 1);
-});

@@ -93,7 +93,7 @@ export type AuditEntry = Message<"hypercore.v1.AuditEntry"> & {
   node: string;
 
   /**
-   * Name of the client; "node/" and an id for the own work of a node; "-" for refused tokens.
+   * Name of the client; "node/" and an id for the own work of a node; "-" for refused tokens and trims.
    *
    * @generated from field: string who = 3;
    */
@@ -114,7 +114,7 @@ export type AuditEntry = Message<"hypercore.v1.AuditEntry"> & {
   from: string;
 
   /**
-   * Method or HTTP path; "token" for refused tokens.
+   * Method or HTTP path; "token" for refused tokens; "audit/trim" for the removal of entries from a full log.
    *
    * @generated from field: string call = 6;
    */
@@ -126,7 +126,7 @@ export type AuditEntry = Message<"hypercore.v1.AuditEntry"> & {
   object: string;
 
   /**
-   * "ok", or the code of the error.
+   * "ok", the code of the error, "rate_limited", or "started" for a stream that has not ended yet.
    *
    * @generated from field: string result = 8;
    */

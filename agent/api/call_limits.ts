@@ -1,0 +1,60 @@
+import type { OpenCalls } from "./open_calls.ts";
+import { ANYONE, LOCAL, type Principal } from "./principal.ts";
+
+/** Number of calls that a token can make at once on a node. */
+export const MAX_CALL_BURST = 2_000;
+/** Sustained rate of a token's calls on a node, per second. */
+export const MAX_CALL_RATE = 200;
+/** Number of calls with an entry in the audit log that a token can make at once on a node. */
+export const MAX_RECORDED_BURST = 1_000;
+/** Sustained rate of such calls, per second. It determines how long a token needs to displace its older entries. */
+export const MAX_RECORDED_RATE = 1;
+/** Maximum number of a token's calls that are open at the same time on a node. */
+export const MAX_OPEN_CALLS = 512;
+
+/** Limits the calls of each API token on this node. The token in the data directory has no limits. */
+export class CallLimits {
+  readonly #all = new Buckets(MAX_CALL_BURST, MAX_CALL_RATE);
+  readonly #recorded = new Buckets(MAX_RECORDED_BURST, MAX_RECORDED_RATE);
+  readonly #open: Pick<OpenCalls, "countOf">;
+  readonly #nowMs: () => number;
+
+  /** `nowMs` is a monotonic clock. */
+  constructor(open: Pick<OpenCalls, "countOf">, nowMs = () => performance.now()) {
+    this.#open = open;
+    this.#nowMs = nowMs;
+  }
+
+  /** Counts a call. Returns the reason if it is beyond a limit. */
+  admit({ name }: Principal, { isRecorded }: { isRecorded: boolean }): string | undefined {
+    if (name === LOCAL.name || name === ANYONE.name) return undefined;
+    const refusal = (reason: string) => `Cannot answer: "${name}" ${reason}; try again later`;
+    if (this.#open.countOf(name) >= MAX_OPEN_CALLS) return refusal(`has ${MAX_OPEN_CALLS} open calls`);
+    if (!this.#all.take(name, this.#nowMs())) {
+      return refusal(`makes more than ${MAX_CALL_RATE} calls per second`);
+    }
+    if (isRecorded && !this.#recorded.take(name, this.#nowMs())) {
+      return refusal(`makes more than ${MAX_RECORDED_RATE * 60} changes per minute`);
+    }
+  }
+}
+
+/** A token bucket for each name. */
+class Buckets {
+  /** Time at which each bucket is full again, milliseconds. Full ones are removed when another is added. */
+  readonly #fullAtMs = new Map<string, number>();
+
+  constructor(private readonly size: number, private readonly perSecond: number) {}
+
+  /** Takes one from a bucket. Returns false if it is empty. */
+  take(name: string, nowMs: number): boolean {
+    if (!this.#fullAtMs.has(name)) {
+      for (const [other, atMs] of this.#fullAtMs) if (atMs <= nowMs) this.#fullAtMs.delete(other);
+    }
+    const refillMs = 1_000 / this.perSecond;
+    const fullAtMs = Math.max(this.#fullAtMs.get(name) ?? nowMs, nowMs) + refillMs;
+    if (fullAtMs - nowMs > this.size * refillMs) return false;
+    this.#fullAtMs.set(name, fullAtMs);
+    return true;
+  }
+}
