@@ -1,3 +1,5 @@
+import { existsSync } from "node:fs";
+import { API_CERT_FILE } from "../../agent/api/tls/key_pin.ts";
 import { ContainerdClient } from "../../runtime/containerd/client.ts";
 import { sweepContainerd, unmountBelow } from "../support/containerd.ts";
 import { TestHost } from "../support/host.ts";
@@ -162,7 +164,8 @@ export class LiveAgent implements AsyncDisposable {
 
   async isReady(): Promise<boolean> {
     if (this.pid !== undefined && !isListening(this.pid, HTTP_PORT)) return false;
-    return (await this.curl(`http://127.0.0.1:${HTTP_PORT}/readyz`)).startsWith("ready");
+    const scheme = existsSync(`${this.dataDir}/${API_CERT_FILE}`) ? "https" : "http";
+    return (await this.curl("-k", `${scheme}://127.0.0.1:${HTTP_PORT}/readyz`)).startsWith("ready");
   }
 
   /** Runs the agent's command line until it exits; for agents that cannot start. */

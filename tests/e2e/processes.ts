@@ -44,3 +44,21 @@ export function isListening(pid: number, port: number): boolean {
     return false;
   }
 }
+
+/**
+ * Returns the command lines of all processes on this machine except curl, which gets the token as an
+ * argument.
+ */
+export function allArguments(): string {
+  let text = "";
+  for (const { name } of Deno.readDirSync("/proc")) {
+    if (!/^\d+$/.test(name)) continue;
+    try {
+      const line = Deno.readTextFileSync(`/proc/${name}/cmdline`);
+      if (!line.startsWith("curl\0")) text += `${line}\n`;
+    } catch {
+      continue; // the process has ended
+    }
+  }
+  return text;
+}

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { TAG } from "../../../agent/cluster/core/tags.ts";
 import { until } from "../../support/until.ts";
-import type { ListedMember } from "../listed.ts";
 import type { LiveAgent } from "../live_agent.ts";
+import { findOn, memberOf } from "../live_cluster.ts";
 import { clientWith, type Steps } from "./trust_cluster.ts";
 
 export const steps: Steps = async (test, trust) => {
@@ -11,12 +11,12 @@ export const steps: Steps = async (test, trust) => {
   await test.step("a workload spawned on one node answers at its URL on every node", async () => {
     for (const agent of [n1, n2, n3]) {
       await until(`${agent.name} serves it`, async () => /hello|serving/i.test(await agent.page(id)));
-      assert.equal((await agent.list())[0].node, "n2");
+      assert.equal((await findOn(agent, id))?.node, "n2");
     }
     /** Reports whether the workload can connect to a TCP port. */
     const reaches = async (address: string, port: number) =>
       (await n2.cli(["exec", id, "sh", "-c", `echo | nc -w 3 ${address} ${port}`])).code === 0;
-    const members: ListedMember[] = JSON.parse(await n1.ok("members", "--json"));
+    const members = await Promise.all(trust.agents.map(async ({ name }) => (await memberOf(n1, name))!));
     const open = await Promise.all(members.map(async ({ name, address, tags }) => {
       const [host, gossipPort] = address.split(":");
       assert.equal(await reaches(host, 8080), true, `the proxy of ${name}`);
@@ -43,7 +43,8 @@ export const steps: Steps = async (test, trust) => {
     await until("every node's beacon is here, with what its machine can do", async () => {
       const { registry, beacons } = JSON.parse(await n3.ok("beacon", "--json"));
       assert.equal(registry, "standalone");
-      return beacons.length === 3 && beacons.every((each: Record<string, unknown>) => {
+      const ours = beacons.filter(({ node }: { node: string }) => /^n[123]$/.test(node));
+      return ours.length === 3 && ours.every((each: Record<string, unknown>) => {
         const capabilities = each.capabilities as string[];
         const works = ["runtime:runc", "arch:"].every((what) =>
           capabilities.some((one) => one.startsWith(what))

@@ -8,9 +8,15 @@ export const steps: Steps = async (test, trust) => {
     const roles = ["read", "operate", "admin"];
     const clients = await Promise.all(roles.map((role) => trust.client(role, "--role", role)));
     const commands = [
-      [["list"], ["inspect", id], ["members"]],
+      [["list"], ["inspect", id], ["members"], ["stats", "--no-stream"], ["beacon"]],
       [["logs", id], ["exec", id, "true"], ["spawn", "--image", IMAGE, "--dry-run"]],
-      [["keys", "show"], ["audit"], ["join-token", "create"], ["token", "create", "eve", "--role", "admin"]],
+      [["keys", "show"], ["uncordon", "n2"], ["audit"], ["join-token", "create"], [
+        "token",
+        "create",
+        "eve",
+        "--role",
+        "admin",
+      ]],
     ];
     for (const [has, client] of clients.entries()) {
       for (const [needs, lines] of commands.entries()) {
@@ -21,6 +27,20 @@ export const steps: Steps = async (test, trust) => {
           if (has < needs) assert.match(err, new RegExp(`needs the role "${roles[needs]}`), what);
         }
       }
+    }
+    const [reader, operator] = clients;
+    const changes = [
+      ["spawn", "--image", IMAGE, "--name", "roles-web", "--node", "n1"],
+      ["move", "roles-web", "--to", "n2", "--min-uptime", "1s"],
+      ["stop", "roles-web", "--grace", "0"],
+    ];
+    for (const args of changes) {
+      assert.match((await reader.cli(n1, ...args)).err, /needs the role "operate"/, args[0]);
+      const { code, err } = await operator.cli(n1, ...args);
+      assert.equal(code, 0, err);
+    }
+    for (const call of ["Spawn", "Move", "Stop"]) {
+      assert.match(await n1.ok("audit"), new RegExp(` n1 +operate .*Service/${call} .* ok$`, "m"));
     }
     assert.match(await n1.ok("audit"), new RegExp(` n3 +operate .* WorkloadService/Exec +${id} `));
   });

@@ -1,0 +1,122 @@
+// Takes part in the gossip of a cluster with its gossip key alone, and prints as JSON what it has achieved. The argument is a `Plan` in JSON.
+import { create } from "@bufbuild/protobuf";
+import type { NodeIdentity } from "../../../agent/beacon/identity.ts";
+import { IDENTITY_FILE, readIdentity } from "../../../agent/beacon/identity_file.ts";
+import { memoryHandshakeIdentity, memoryIdentity } from "../../../agent/beacon/testing.ts";
+import { GOSSIP, TAG } from "../../../agent/cluster/core/tags.ts";
+import { USER_EVENT_LIMIT } from "../../../agent/cluster/serf_member.ts";
+import { ClusterSecrets } from "../../../agent/members/cluster_secrets.ts";
+import { dialPeer, PROTOCOL } from "../../../agent/peer/handshake/dial.ts";
+import { PeerKeys } from "../../../agent/peer/handshake/peer_keys.ts";
+import { HandshakeError } from "../../../agent/peer/handshake/refusal.ts";
+import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../../agent/rpc/cluster_messages.ts";
+import { createSerf } from "../../../gossip/mod.ts";
+import {
+  ClusterEvent,
+  VmSpawnRequestSchema,
+  VmSpawnResponseSchema,
+  VmStopRequestSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { DEADLINE_MS, until } from "../../support/until.ts";
+import type { ListedMember } from "../listed.ts";
+
+/** What the stranger knows. */
+export interface Plan {
+  /** Gossip key in base64. */
+  key: string;
+  /** Own IP address. */
+  host: string;
+  /** The node that it attacks, and one with `--allow-original-nodes`. */
+  target: ListedMember;
+  open: ListedMember;
+  image: string;
+  /** Id of a workload on the target. */
+  workload: string;
+  /** Data directory of a member, with whose keys it shows that calls are possible. */
+  memberDir: string;
+}
+
+const PASSWORD = "hunter2-of-gossip";
+
+const plan: Plan = JSON.parse(Deno.args[0]);
+const key = Uint8Array.fromBase64(plan.key);
+const serf = await createSerf({
+  name: "stranger",
+  bind: { host: plan.host, port: 0 },
+  keys: [key],
+  serf: { userEventSizeLimit: USER_EVENT_LIMIT },
+});
+let heard = "";
+serf.listen((event) => {
+  if (event.kind === "user") heard += new TextDecoder().decode(event.payload);
+});
+await serf.retryJoin([plan.target.address], { firstPauseMs: 100 });
+await serf.retryJoin([plan.open.address], { firstPauseMs: 100 });
+
+/** Sends a query of the original program to one node, and returns its answer. */
+async function ask({ name }: ListedMember, payload: Uint8Array) {
+  const answered = new AbortController();
+  const answers: Uint8Array[] = [];
+  await serf.query(GOSSIP.query, {
+    payload,
+    filters: [{ kind: "nodes", nodes: [name] }],
+    timeoutMs: DEADLINE_MS,
+    signal: answered.signal,
+    onResponse(_from, answer) {
+      answers.push(answer);
+      queueMicrotask(() => answered.abort());
+    },
+  });
+  const message = decodeClusterMessage(answers[0]);
+  if (message instanceof Error) throw message;
+  return message;
+}
+
+function spawn(node: ListedMember) {
+  const request = { imageRef: plan.image, cores: 1, memory: 64, env: [`PASSWORD=${PASSWORD}`] };
+  return ask(
+    node,
+    encodeClusterMessage(ClusterEvent.SPAWN, VmSpawnRequestSchema, create(VmSpawnRequestSchema, request)),
+  );
+}
+
+async function stops(node: ListedMember, id: string): Promise<boolean> {
+  const request = create(VmStopRequestSchema, { id, graceMs: 0 });
+  return (await ask(node, encodeClusterMessage(ClusterEvent.STOP, VmStopRequestSchema, request))).event ===
+    ClusterEvent.STOP;
+}
+
+/** Connects to the target for calls. Returns whether it accepts that. */
+async function calls(secrets: readonly Uint8Array[], identity: NodeIdentity): Promise<boolean> {
+  const { id: nodeId, address, tags } = plan.target;
+  const [host, port] = address.split(":");
+  try {
+    const socket = await dialPeer({ nodeId, host, port: Number(port), fingerprint: tags[TAG.fingerprint] }, {
+      nodeId: identity.nodeId,
+      identity: memoryHandshakeIdentity(identity),
+      keys: new PeerKeys(() => secrets).current(),
+      protocol: PROTOCOL.calls,
+      timeoutMs: DEADLINE_MS,
+    });
+    socket.destroy();
+    return true;
+  } catch (error) {
+    if (error instanceof HandshakeError && error.by === "peer") return false;
+    throw error;
+  }
+}
+
+const { id } = unwrap(await spawn(plan.open), VmSpawnResponseSchema)!;
+await until("gossip shows the workload", () => heard.includes(id) && heard.includes("PASSWORD="));
+const member = (await readIdentity(`${plan.memberDir}/${IDENTITY_FILE}`))!;
+const { all: secrets } = await ClusterSecrets.open(plan.memberDir);
+console.log(JSON.stringify({
+  members: serf.members().map(({ name }) => name).filter((name) => /^n[123]$/.test(name)).sort(),
+  seesValues: heard.includes(PASSWORD),
+  whereAllowed: { stops: await stops(plan.open, id), calls: await calls(secrets, member) },
+  starts: (await spawn(plan.target)).event === ClusterEvent.SPAWN,
+  stops: await stops(plan.target, plan.workload),
+  calls: await calls([key], memoryIdentity()) || await calls([key], member),
+}));
+await serf.leave();
+Deno.exit(0);
