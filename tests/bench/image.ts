@@ -26,7 +26,7 @@ export async function imageBench({ megabytes = 200, rounds = 5 } = {}): Promise<
   const image = buildImage({
     layers: Array.from({ length: LAYERS }, (_, i) => ({ [`data${i}`]: { bytes: randomBytes(layerBytes) } })),
   });
-  await n1.load(image, "bench/image:1");
+  await n1.load(image, "127.0.0.1:1/bench/image:1");
   // No registry has it.
   const name = `127.0.0.1:1/bench/image@${image.manifest.digest}`;
   const file = `${n1.dir}/file`;
