@@ -20,6 +20,7 @@ import type { Log } from "./log.ts";
 import { GuestNetworks, type GuestNetworksOptions } from "./network/mod.ts";
 import { HostSpecBuilder, LayerFiles } from "./oci/mod.ts";
 import { ContainerMounts } from "./volumes/container_mounts.ts";
+import { FolderMounts } from "./volumes/folder_mounts.ts";
 import { VOLUMES_DIR, VolumeStore } from "./volumes/volume_store.ts";
 import { TimeSlices } from "./deno/time_slices.ts";
 import { MountCalls } from "./userns/mount_calls.ts";
@@ -50,6 +51,8 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   proxyHosts?: readonly string[];
   /** Whether to run containers in user namespaces, on machines that support them; true by default. */
   hasUserNamespaces?: boolean;
+  /** Directories of this machine that containers can mount, with everything in them; none by default. */
+  allowedMounts?: readonly string[];
   logLimits: LogLimits;
   log: Log;
   /**
@@ -159,6 +162,9 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       log,
     }),
   );
+  const folderMounts = stack.use(
+    new FolderMounts({ allowed: options.allowedMounts ?? [], volumesDir: volumes.dir, calls: mountCalls }),
+  );
   const engine = stack.use(
     new ContainerdEngine({
       client,
@@ -168,6 +174,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       ...parts,
       io,
       mounts: new ContainerMounts(volumes, layerFiles),
+      folders: folderMounts,
       userNamespaces,
       ramFiles: new RamFiles(stateDir, mountCalls),
       timeSlices: stack.use(new TimeSlices()),

@@ -4,6 +4,7 @@ import { RuntimeError } from "../../runtime/errors.ts";
 import { syncFileSystem } from "../../runtime/sync_tree.ts";
 import { untilAborted } from "../../runtime/until_aborted.ts";
 import { runCommand } from "../../runtime/network/command.ts";
+import { sandboxed } from "../../runtime/volumes/sandbox.ts";
 import { MAX_PAUSED_SILENCE_MS, RESTIC_TIMEOUT_MS } from "./limits.ts";
 import type { RepositoryFiles } from "./repository.ts";
 import type { Restic } from "./restic.ts";
@@ -164,7 +165,13 @@ async function pass(
   const onSnapshotRead = async (name: string) => {
     if (name === parent) await onParentRead?.();
   };
-  const { isComplete, snapshots } = await restic.run(args, { ...source, cwd: dir, signal, onSnapshotRead });
+  const { isComplete, snapshots } = await restic.run(args, {
+    ...source,
+    cwd: dir,
+    access: { readable: [`${dir}/data`] },
+    signal,
+    onSnapshotRead,
+  });
   const snapshot = snapshots.at(-1);
   if (snapshot === undefined || !(isComplete || isDraft)) {
     throw new RuntimeError("failed", `Cannot back up volume "${volume}": some of its files cannot be read`);
@@ -190,13 +197,12 @@ async function markChanged(
   },
 ): Promise<void> {
   const since = `@${((sinceMs - TIME_STEP_MS) / 1000).toFixed(3)}`;
-  // `-execdir` and `-h`, because a running workload could replace a part of a path by a symbolic link to a file of the node.
+  // `-execdir` and `-h`, because a running workload could replace a part of a path by a symbolic link.
   const touch = [isLive ? "-execdir" : "-exec", "touch", "-a", "-c", "-h", "--", "{}", "+"];
   const args = [`${dir}/data`, "-type", "f", "-newerct", since, ...touch];
-  const env = { PATH: "/usr/bin:/bin" }; // `-execdir` refuses a PATH with a relative directory
+  const env = { PATH: "/usr/sbin:/usr/bin:/sbin:/bin" }; // `-execdir` refuses a PATH with a relative directory
   const { code, stderr } = await runCommand({
-    program: "find",
-    args,
+    ...sandboxed({ program: "find", args }, { writable: [`${dir}/data`] }),
     env,
     signal,
     timeoutMs: RESTIC_TIMEOUT_MS,

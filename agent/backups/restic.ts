@@ -1,8 +1,10 @@
 import { AbortScope } from "../../runtime/abort_scope.ts";
+import { isDiskFull } from "../../runtime/disk_full.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import { type RunCommand, runCommand } from "../../runtime/network/command.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { digHoles } from "../../runtime/volumes/dig_holes.ts";
+import { type Access, type Command, sandboxed } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "./limits.ts";
 import { ResticGateway, type ResticGatewayOptions } from "./restic_gateway.ts";
 
@@ -16,6 +18,8 @@ export interface ResticRun extends ResticGatewayOptions {
   password: string;
   /** Working directory of the process. */
   cwd?: string;
+  /** The only files that restic can reach, besides its cache. Required for commands that work on a volume. */
+  access?: Access;
   signal?: AbortSignal;
 }
 
@@ -64,28 +68,32 @@ export class Restic {
     return JSON.parse(output).total_size;
   }
 
-  /** Restores a snapshot into `target`, which must be empty: restic does not separate the hard links of existing files. */
+  /** Restores the directory `data` of a snapshot into `target`, which must be empty: restic does not separate the hard links of existing files. */
   async restore(snapshot: string, { target, ...options }: ResticRun & { target: string }): Promise<void> {
+    const access = { writable: [await makeDataDirectory(target)] };
     // Without a lock, because a stale lock of a failed node would block the restore.
-    await this.run(["restore", "--no-lock", "--target", target, snapshot], options);
+    await this.run(["restore", "--no-lock", "--target", target, snapshot], { ...options, access });
     await digHoles(target, options.signal);
   }
 
   /** Runs a restic command on a repository. Throws `failed` with the error message of restic. */
   async run(args: readonly string[], options: ResticRun): Promise<ResticResult> {
+    const { access, cwd } = options;
+    const cache = `${this.#cacheDir}/${options.repository}`;
+    const command = { program: "restic", args: ["--quiet", ...args] };
+    const confined = access && await confinedRestic(command, { ...access, cwd, cache });
     await using gateway = new ResticGateway(options);
     using scope = new AbortScope([options.signal, gateway.broken]);
     const { code, stdout: output, stderr } = await this.#run({
-      program: "restic",
-      args: ["--quiet", ...args],
+      ...confined ?? command,
       env: {
         RESTIC_REPOSITORY: gateway.url,
         RESTIC_PASSWORD: options.password,
-        RESTIC_CACHE_DIR: `${this.#cacheDir}/${options.repository}`,
+        RESTIC_CACHE_DIR: cache,
         // Leaves CPU time to the workloads.
         GOMAXPROCS: "2",
       },
-      cwd: options.cwd,
+      cwd,
       timeoutMs: RESTIC_TIMEOUT_MS,
       signal: scope.signal,
     }).catch((error) => {
@@ -122,6 +130,28 @@ export class Restic {
       if (!(error instanceof Deno.errors.NotFound)) throw error;
     }
   }
+}
+
+/** Returns a command that runs restic with only its cache and the files of `access`. */
+export async function confinedRestic(
+  command: Command,
+  { cache, readable, writable = [], cwd }: Access & { cache: string },
+): Promise<Command> {
+  // On a full disk, restic gets a cache in the sandbox's memory.
+  const caches = await Deno.mkdir(cache, { recursive: true, mode: 0o700 }).then(() => [cache], (error) => {
+    if (!isDiskFull(error)) throw error;
+    return [];
+  });
+  return sandboxed(command, { readable, writable: [...writable, ...caches], cwd, isOnNetwork: true });
+}
+
+/**
+ * Creates the directory for the files of a volume that is restored into `dir`, and returns its path. If restic can write only there, no
+ * snapshot can replace it by a symbolic link, or add to the volume's description.
+ */
+export async function makeDataDirectory(dir: string): Promise<string> {
+  await Deno.mkdir(`${dir}/data`, { recursive: true, mode: 0o700 });
+  return `${dir}/data`;
 }
 
 function failure([command]: readonly string[], reason: string): RuntimeError {

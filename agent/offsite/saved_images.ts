@@ -91,7 +91,7 @@ export async function uploadImage(
 
 /** Downloads an image into the working directory of a repository. */
 export async function downloadImage({ snapshot }: SavedImage, repository: TargetRepository): Promise<void> {
-  await repository.restore(snapshot, `${repository.workDir}/${snapshot}`);
+  await repository.restoreFile(snapshot);
 }
 
 /** Loads an image after {@linkcode downloadImage}. Returns the reason if it is for another platform. */

@@ -4,7 +4,9 @@ import { AbortScope } from "../../runtime/abort_scope.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import { type CommandRequest, runCommand } from "../../runtime/network/command.ts";
 import { digHoles } from "../../runtime/volumes/dig_holes.ts";
+import type { Command } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "../backups/limits.ts";
+import { confinedRestic, makeDataDirectory } from "../backups/restic.ts";
 import { isSnapshot } from "../backups/repository.ts";
 import { MAX_QUERY_BYTES, QUERY_TIMEOUT_MS } from "./limits.ts";
 import { isHopeless, resticFailure } from "./restic_failure.ts";
@@ -18,6 +20,18 @@ const SSH_LOG = "ssh_log";
 const IDS_AT_ONCE = 1_000;
 /** Number of characters at the end of restic's error output that are examined. */
 const STDERR_LENGTH = 65_536;
+/** Files of the node with which restic and ssh find a server, check its certificate, and look up their user. */
+const NETWORK_FILES = [
+  "hosts",
+  "resolv.conf",
+  "nsswitch.conf",
+  "passwd",
+  "ssl/certs",
+  "ca-certificates",
+  "pki/tls/certs",
+  "pki/ca-trust",
+]
+  .map((name) => `/etc/${name}`);
 
 /** Options of {@linkcode TargetRepository.open}. */
 export interface TargetRepositoryOptions {
@@ -27,7 +41,10 @@ export interface TargetRepositoryOptions {
   signal: AbortSignal;
 }
 
-type Run = Partial<Pick<CommandRequest, "env" | "stdin" | "timeoutMs">>;
+type Run = Partial<Pick<CommandRequest, "env" | "stdin" | "timeoutMs">> & {
+  /** Confines restic: the only directory that it can change, besides its cache and its working directory. */
+  writable?: string;
+};
 
 /**
  * The restic repository in a target. Credentials reach restic by its environment, and ssh by files that only root can read. Methods
@@ -118,14 +135,27 @@ export class TargetRepository implements AsyncDisposable {
     return JSON.parse(await this.#run(["stats", "--no-lock", "--json", checked(snapshot)])).total_size;
   }
 
-  /** Restores a snapshot into an empty directory. */
+  /** Restores the directory `data` of a volume's snapshot into an empty directory. */
   async restore(snapshot: string, dir: string): Promise<void> {
-    await this.#run(["restore", "--no-lock", "--target", dir, checked(snapshot)]).catch((error) => {
-      if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
-      throw new RuntimeError("exhausted", "Cannot restore a backup: the disk of this node is full", {
-        cause: error,
-      });
-    });
+    await this.#restore(snapshot, { dir, writable: await makeDataDirectory(dir) });
+  }
+
+  /** Restores a snapshot of {@linkcode writeFile} into the directory of the working directory that is named after it. */
+  async restoreFile(snapshot: string): Promise<void> {
+    const dir = `${this.workDir}/${checked(snapshot)}`;
+    await Deno.mkdir(dir, { recursive: true });
+    await this.#restore(snapshot, { dir, writable: dir });
+  }
+
+  async #restore(snapshot: string, { dir, writable }: { dir: string; writable: string }): Promise<void> {
+    await this.#run(["restore", "--no-lock", "--target", dir, checked(snapshot)], { writable }).catch(
+      (error) => {
+        if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
+        throw new RuntimeError("exhausted", "Cannot restore a backup: the disk of this node is full", {
+          cause: error,
+        });
+      },
+    );
     await digHoles(dir, this.signal);
   }
 
@@ -154,20 +184,18 @@ export class TargetRepository implements AsyncDisposable {
     throw resticFailure(result.stderr, this.target);
   }
 
-  async #spawn(args: readonly string[], { env, ...run }: Run) {
+  async #spawn(args: readonly string[], { env, writable, ...run }: Run) {
     const { url, credentials, recoveryKey } = this.target;
     const hopeless = new AbortController();
     using scope = new AbortScope([this.signal, hopeless.signal]);
     const isSftp = parseTargetAddress(url).kind === "sftp";
+    const ssh = isSftp ? ["-o", `sftp.command=ssh -F ssh_config -E ${SSH_LOG} target -s sftp`] : [];
+    const command = { program: "restic", args: ["--quiet", ...ssh, ...args] };
+    const confined = writable === undefined ? undefined : await this.#confined(command, writable);
     let stderr = "";
     try {
       const { code, stdout } = await runCommand({
-        program: "restic",
-        args: [
-          "--quiet",
-          ...isSftp ? ["-o", `sftp.command=ssh -F ssh_config -E ${SSH_LOG} target -s sftp`] : [],
-          ...args,
-        ],
+        ...confined ?? command,
         env: {
           ...credentials,
           RESTIC_REPOSITORY: this.#address(),
@@ -197,6 +225,20 @@ export class TargetRepository implements AsyncDisposable {
         : "restic is not installed on this node";
       throw targetError(cause.code, { url, reason, cause });
     }
+  }
+
+  async #confined(command: Command, writable: string): Promise<Command> {
+    const { url } = this.target;
+    const readable: string[] = [];
+    for (const path of parseTargetAddress(url).kind === "folder" ? [url] : NETWORK_FILES) {
+      if (await Deno.stat(path).catch(() => undefined)) readable.push(path); // it may not exist
+    }
+    return await confinedRestic(command, {
+      cache: this.#cacheDir,
+      readable,
+      writable: [this.workDir, writable],
+      cwd: this.workDir,
+    });
   }
 
   /** Returns the errors of ssh since the last call, in the form in which restic would print them. */

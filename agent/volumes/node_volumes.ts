@@ -3,6 +3,7 @@ import type { ContainerMount } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { makeDirectory } from "../../runtime/sync_path.ts";
+import { checkSource } from "../../runtime/volumes/allowed_folders.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import { TakenVolumes } from "../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../runtime/volumes/volume_size.ts";
@@ -36,7 +37,7 @@ export interface ListedVolume extends StoredVolume {
 
 /** Result of {@linkcode NodeVolumes.acquire}. */
 export interface AcquiredMounts {
-  /** The requested mounts, with symbolic links in the sources of bind mounts resolved. */
+  /** The requested mounts, with the sources of bind mounts normalized. */
   mounts: ContainerMount[];
   /** Removes the volumes that were created for these mounts, except shared ones. Called if the workload cannot start. */
   undo(): Promise<void>;
@@ -97,7 +98,9 @@ export class NodeVolumes implements AsyncDisposable {
   /** Checks that this node can provide these mounts, without creating anything. Otherwise throws `precondition` with the reason. */
   async check(mounts: readonly ContainerMount[]): Promise<void> {
     for (const name of namesIn(mounts)) await this.#find(name);
-    for (const mount of mounts) if (mount.type === "bind") await this.#realPath(mount.source);
+    for (const mount of mounts) {
+      if (mount.type === "bind") await checkSource(mount.source, this.#parts.allowedDirs);
+    }
   }
 
   /**
@@ -176,11 +179,13 @@ export class NodeVolumes implements AsyncDisposable {
     await this.#copies.require(name, { signal });
   }
 
-  /** Returns the mounts with symbolic links in the sources of bind mounts resolved. Throws `precondition` for a forbidden source. */
+  /** Returns the mounts with the sources of bind mounts normalized. Throws `precondition` for a forbidden source. */
   resolve(mounts: readonly ContainerMount[]): Promise<ContainerMount[]> {
     return Promise.all(
       mounts.map(async (mount) =>
-        mount.type === "bind" ? { ...mount, source: await this.#realPath(mount.source) } : mount
+        mount.type === "bind"
+          ? { ...mount, source: await checkSource(mount.source, this.#parts.allowedDirs) }
+          : mount
       ),
     );
   }
@@ -383,22 +388,6 @@ export class NodeVolumes implements AsyncDisposable {
     const reason = cluster.uncertainty();
     if (reason !== undefined) throw refusal(name, `it may exist on another node: ${reason}`);
   }
-
-  async #realPath(source: string): Promise<string> {
-    const refuse = (reason: string) =>
-      new RuntimeError("precondition", `Cannot mount directory "${source.slice(0, 256)}": ${reason}`);
-    const { allowedDirs } = this.#parts;
-    if (allowedDirs.length === 0) throw refuse("this node allows none (agent --allow-mount)");
-    const resolve = (path: string) => Deno.realPath(path).catch(() => undefined); // does not exist
-    const real = await resolve(source);
-    const allowed = await Promise.all(allowedDirs.map(resolve));
-    // Missing and forbidden paths cause the same error, which therefore does not reveal whether a path exists.
-    if (real === undefined || !allowed.some((dir) => dir !== undefined && isWithin(real, dir))) {
-      throw refuse(`it is no directory within ${allowedDirs.join(", ")}`);
-    }
-    if (!(await Deno.stat(real)).isDirectory) throw refuse("it is no directory");
-    return real;
-  }
 }
 
 /** Returns an error reason with the names of the nodes that have the data of a volume. */
@@ -408,10 +397,6 @@ export function dataIsOn(holders: readonly Pick<VolumeHolder, "nodeName">[]): st
 
 function namesIn(mounts: readonly ContainerMount[]): Set<string> {
   return new Set(mounts.flatMap((mount) => mount.type === "volume" ? mount.name : []));
-}
-
-function isWithin(path: string, dir: string): boolean {
-  return path === dir || path.startsWith(dir.endsWith("/") ? dir : `${dir}/`);
 }
 
 function refusal(name: string, reason: string): RuntimeError {

@@ -99,7 +99,7 @@ Deno.test("copies of failed moves are deleted after a week, while the agent runs
   assert.deepEqual([...Deno.readDirSync(store.dir)], []);
 });
 
-Deno.test("only directories within the allowed ones can be mounted, whatever their links say", async () => {
+Deno.test("only directories within the allowed ones can be mounted, and no links", async () => {
   await using at = await scene();
   await Deno.mkdir(`${at.dir}/open/www`, { recursive: true });
   await Deno.mkdir(`${at.dir}/opened`);
@@ -111,12 +111,11 @@ Deno.test("only directories within the allowed ones can be mounted, whatever the
     const { mounts } = await volumes.acquire([{ type: "bind", source, target: "/www", isReadOnly: false }]);
     return mounts.map((mount) => mount.type === "bind" ? mount.source : "");
   };
-  const www = await Deno.realPath(`${at.dir}/open/www`);
-  for (const name of ["www", "link"]) {
-    assert.deepEqual(await bind(`${at.dir}/open/${name}`), [www]);
+  assert.deepEqual(await bind(`${at.dir}/open//www/`), [`${at.dir}/open/www`]);
+  for (const path of ["link", "root/etc", "root/missing"]) {
+    await assert.rejects(bind(`${at.dir}/open/${path}`), /open\/(link|root)" is a symbolic link/);
   }
-  for (const path of ["open/root/etc", "open/../opened", "opened", "open/missing", "."]) {
+  for (const path of ["open/../opened", "opened", "open/missing", "open/file", "."]) {
     await assert.rejects(bind(`${at.dir}/${path}`), /it is no directory within/);
   }
-  await assert.rejects(bind(`${at.dir}/open/file`), /it is no directory$/);
 });

@@ -4,6 +4,7 @@ import type { RamFiles } from "../files/ram_files.ts";
 import type { ContainerIo } from "../io/mod.ts";
 import type { Network } from "../network/mod.ts";
 import type { HostSpecBuilder } from "../oci/mod.ts";
+import type { FolderMounts } from "../volumes/folder_mounts.ts";
 import type { ContainerMounts } from "../volumes/container_mounts.ts";
 import type { TimeSlices } from "../deno/time_slices.ts";
 import type { UserNamespaces } from "../userns/user_namespaces.ts";
@@ -15,7 +16,8 @@ export interface EngineParts {
   specs: SpecBuilder;
   runtimes: Runtimes;
   io: Io;
-  mounts: Pick<ContainerMounts, "prepare" | "find" | "check" | "usage">;
+  mounts: Pick<ContainerMounts, "prepare" | "find" | "usage">;
+  folders: Pick<FolderMounts, "of" | "check" | "mount">;
   userNamespaces: Namespaces;
   ramFiles: Pick<RamFiles, "mount" | "release" | "owners">;
   timeSlices: Pick<TimeSlices, "shorten">;

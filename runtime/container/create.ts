@@ -325,7 +325,7 @@ export class Creation {
       mounts,
       ownMounts: [...own.mounts, ...files.mounts],
     });
-    this.#taskSpec = this.#namespace.adapt(this.#built.spec, { snapshot: mounts });
+    this.#taskSpec = this.#namespace.adapt(this.#built.spec, { snapshot: mounts, runtime: this.#runtime });
   }
 
   async #releaseSpec(): Promise<void> {
@@ -416,8 +416,8 @@ export class Creation {
     const { spec } = this.#built;
     await this.#syncing;
     if (this.#early === undefined) {
-      const { hasNamespace } = this.#namespace!;
-      return await setPhase(this.#context, id, { phase: "ready", ...(hasNamespace && { spec }) });
+      const { isAdapted } = this.#namespace!;
+      return await setPhase(this.#context, id, { phase: "ready", ...(isAdapted && { spec }) });
     }
     const labels = { ...given, ...recordLabels({ phase: "ready" }) };
     this.#container = await updateLabels(this.#context, id, { labels, spec, container: this.#container });

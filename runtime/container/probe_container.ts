@@ -68,6 +68,8 @@ export class ProbeContainer {
   /** The bundle is reused and never removed, because it contains mount points of the host's directories. */
   async #writeBundle(bundle: string): Promise<void> {
     const firstHostId = this.#options.userNamespaces.obstacle === undefined ? FIRST_HOST_ID : undefined;
+    // The container's root must reach its root file system, so the builder must not create this directory.
+    await Deno.mkdir(bundle, { recursive: true, mode: 0o711 });
     const { spec } = await this.#specs.build({
       container: CONTAINER,
       image: { name: PROBE_ID, config: {} },

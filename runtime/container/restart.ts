@@ -147,7 +147,7 @@ class Restart {
   }
 
   async #check(signal: AbortSignal): Promise<void> {
-    const { mounts, runtimes, io } = this.#context;
+    const { folders, runtimes, io } = this.#context;
     const { id } = this.#container;
     const { hasUserNamespace, userNamespaceNeed, runtime } = this.#record;
     const task = this.#previous;
@@ -158,7 +158,7 @@ class Restart {
     io.attached.exited(id, task?.status === Status.STOPPED ? task.exitStatus : io.exitCodes.get(id));
     this.#clearing = this.#clear(task, signal);
     this.#clearing.catch(() => {}); // thrown by the step "task"
-    await mounts.check(mountsOf(this.#spec));
+    await folders.check(this.#spec);
     this.#runtime = await runtimes.resolve(runtime, { signal });
   }
 
@@ -227,7 +227,7 @@ class Restart {
   async #updateRecord(signal: AbortSignal): Promise<void> {
     const { address, chainId } = this.#record;
     const labels = { ...this.#options.labels, ...recordLabels({ address, chainId }) };
-    const spec = this.#namespace!.adapt(this.#spec, { snapshot: this.#mounts });
+    const spec = this.#namespace!.adapt(this.#spec, { snapshot: this.#mounts, runtime: this.#runtime });
     await updateLabels(this.#context, this.#container.id, {
       labels,
       spec,
@@ -252,7 +252,7 @@ class Restart {
     await allDone([
       !this.#options.isPrepared &&
       this.#context.client.tasks.start({ containerId: id }, { signal, timeoutMs: TASK_TIMEOUT_MS }),
-      this.#namespace!.hasNamespace && setPhase(this.#context, id, { phase: "ready", spec: this.#spec }),
+      this.#namespace!.isAdapted && setPhase(this.#context, id, { phase: "ready", spec: this.#spec }),
       this.#namespace![Symbol.asyncDispose](),
       this.#files![Symbol.asyncDispose](),
     ]);

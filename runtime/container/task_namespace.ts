@@ -2,6 +2,7 @@ import { create, fromBinary } from "@bufbuild/protobuf";
 import type { Any } from "@bufbuild/protobuf/wkt";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { OptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts";
+import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { anyMessage } from "../containerd/any.ts";
 import { RuntimeError } from "../errors.ts";
 import type { GuestNetwork } from "../network/mod.ts";
@@ -12,11 +13,14 @@ import { ENGINE_PREFIX } from "./record.ts";
 
 /** Key of the annotation in which {@linkcode TaskNamespace.adapt} stores the original mounts of a spec. */
 const MOUNTS = `${ENGINE_PREFIX}mounts`;
+/** Key of the annotation with the original seccomp filter, if it was changed. */
+const SECCOMP = `${ENGINE_PREFIX}seccomp`;
 
 /** The fields of an OCI runtime spec that depend on the user namespace. */
 interface Spec {
   process?: { user?: { uid?: number }; noNewPrivileges?: boolean };
   mounts?: SpecMount[];
+  linux?: { seccomp?: unknown };
   annotations?: Record<string, string>;
 }
 
@@ -25,9 +29,20 @@ interface Spec {
  * changes if an agent was killed during a restart.
  */
 export function originalSpec(stored: Record<string, unknown>): Record<string, unknown> {
-  const { [MOUNTS]: mounts, ...annotations } = (stored as Spec).annotations ?? {};
+  const { [MOUNTS]: mounts, [SECCOMP]: seccomp, ...annotations } = (stored as Spec).annotations ?? {};
   if (mounts === undefined) return stored;
-  return { ...inUserNamespace(stored, undefined), mounts: JSON.parse(mounts), annotations };
+  const linux = { ...(stored as Spec).linux, ...(seccomp !== undefined && { seccomp: JSON.parse(seccomp) }) };
+  return inUserNamespace({ ...stored, linux, mounts: JSON.parse(mounts), annotations }, undefined);
+}
+
+/** Returns a changed spec with the annotations from which {@linkcode originalSpec} restores the original one. */
+function marked(
+  changed: Record<string, unknown>,
+  { mounts = [], linux, annotations }: Spec,
+): Record<string, unknown> {
+  const isFiltered = (changed as Spec).linux?.seccomp !== linux?.seccomp;
+  const seccomp = isFiltered ? { [SECCOMP]: JSON.stringify(linux?.seccomp) } : {};
+  return { ...changed, annotations: { ...annotations, [MOUNTS]: JSON.stringify(mounts), ...seccomp } };
 }
 
 /** Throws `precondition` if a container requires a user namespace but the node does not support them. */
@@ -44,11 +59,12 @@ export function checkUserNamespace(
 }
 
 /**
- * Adapts the spec, mounts and pipes of a container's task to the user namespace that owns the container's network. Without a user
- * namespace, only the mount flags of {@linkcode TaskNamespace.rootfs} are added. Must not be disposed before the task is created.
+ * Adapts the spec, mounts and pipes of a container's task to the user namespace that owns the container's network, and to the
+ * directories of the node that it mounts. Without either, only the mount flags of {@linkcode TaskNamespace.rootfs} are added. Must not
+ * be disposed before the task is created.
  */
 export class TaskNamespace implements AsyncDisposable {
-  readonly #context: Pick<EngineContext, "userNamespaces" | "log">;
+  readonly #context: Pick<EngineContext, "userNamespaces" | "folders" | "log">;
   readonly #id: string;
   readonly #firstHostId: number | undefined;
   readonly #netnsPath: string;
@@ -61,10 +77,12 @@ export class TaskNamespace implements AsyncDisposable {
    * preparations.
    */
   readonly #ids: ReturnType<EngineContext["userNamespaces"]["mapIds"]> | undefined;
-  #mounted: Promise<Disposable> | undefined;
+  #isAdapted = false;
+  /** Creation of the mounts that disposal removes; absent if there are none. */
+  #mounted: Promise<void> | undefined;
 
   constructor(
-    context: Pick<EngineContext, "userNamespaces" | "log">,
+    context: Pick<EngineContext, "userNamespaces" | "folders" | "log">,
     id: string,
     { netnsPath, firstHostId }: Pick<GuestNetwork, "netnsPath" | "firstHostId">,
   ) {
@@ -77,31 +95,43 @@ export class TaskNamespace implements AsyncDisposable {
     this.#ids.catch(() => {}); // thrown by `rootfs`
   }
 
-  get hasNamespace(): boolean {
-    return this.#firstHostId !== undefined;
+  /** Whether {@linkcode adapt} has returned another spec than the original one. */
+  get isAdapted(): boolean {
+    return this.#isAdapted;
   }
 
   /**
    * Returns the spec with which to create the task, and starts creating ID-mapped mounts of the container's directories. `snapshot`
-   * contains the mounts of the container's snapshot.
+   * contains the mounts of the container's snapshot. Throws `precondition` for a directory of the node that cannot be mounted.
    *
    * The returned spec refers to mounts that disposal removes, so it cannot be used for a later task. The caller must therefore store
    * the original spec again after the task has been created.
    */
-  adapt(original: Record<string, unknown>, { snapshot }: { snapshot: Mount[] }): Record<string, unknown> {
+  adapt(
+    original: Record<string, unknown>,
+    { snapshot, runtime }: { snapshot: Mount[]; runtime: Pick<ResolvedRuntime, "hasUserNamespaces"> },
+  ): Record<string, unknown> {
     const firstHostId = this.#firstHostId;
     this.#rootfs = snapshot;
     this.#hasSetuid = (original as Spec).process?.noNewPrivileges === false;
-    if (firstHostId === undefined) return original;
-    const { process, mounts = [], annotations } = original as Spec;
-    this.#user = process?.user?.uid ?? 0;
-    const { userNamespaces } = this.#context;
+    const { userNamespaces, folders } = this.#context;
+    if (firstHostId === undefined && folders.of(original).length === 0) return original;
     const dir = userNamespaces.mountDir(this.#id);
+    userNamespaces.release(this.#id);
+    this.#isAdapted = true;
+    this.#mounted = Promise.resolve();
+    // Only runtimes that use the node's kernel support user namespaces.
+    const opened = marked(
+      folders.mount(original, { dir, hasHostKernel: runtime.hasUserNamespaces }),
+      original,
+    );
+    if (firstHostId === undefined) return opened;
+    const { process, mounts = [] } = opened as Spec;
+    this.#user = process?.user?.uid ?? 0;
     const root = planLayerMounts(snapshot[0], dir);
     const own = planDirectoryMounts(mounts, dir);
     this.#rootfs = [root.mount];
-    const marked = { ...annotations, [MOUNTS]: JSON.stringify(mounts) };
-    const spec = inUserNamespace({ ...original, mounts: own.mounts, annotations: marked }, {
+    const spec = inUserNamespace({ ...opened, mounts: own.mounts }, {
       path: userNamespaces.namespaceFile(this.#id),
       firstHostId,
     });
@@ -154,13 +184,14 @@ export class TaskNamespace implements AsyncDisposable {
     }
   }
 
-  /** Removes the ID-mapped mounts. Idempotent; garbage collection removes mounts that remain after a failure. */
+  /** Removes the mounts of {@linkcode adapt}. Idempotent; garbage collection removes mounts that remain after a failure. */
   async [Symbol.asyncDispose](): Promise<void> {
-    const mounted = await this.#mounted?.catch(() => undefined);
+    const mounted = this.#mounted;
     this.#mounted = undefined;
+    await mounted?.catch(() => {}); // thrown by `rootfs`
     (await this.#ids?.catch(() => undefined))?.[Symbol.dispose]();
     try {
-      mounted?.[Symbol.dispose]();
+      if (mounted !== undefined) this.#context.userNamespaces.release(this.#id);
     } catch (error) {
       this.#context.log.warn("the mounts of a container's layers remain until the next garbage collection", {
         id: this.#id,

@@ -11,6 +11,8 @@ import { ContainerIo } from "../io/mod.ts";
 import { type Log, silentLog } from "../log.ts";
 import { GuestNetworks } from "../network/mod.ts";
 import { CONTAINER_CAPABILITIES, LayerFiles, type SpecMount } from "../oci/mod.ts";
+import { FolderMounts } from "../volumes/folder_mounts.ts";
+import { defaultSeccomp } from "../oci/seccomp.ts";
 import { ContainerMounts } from "../volumes/container_mounts.ts";
 import { VolumeStore } from "../volumes/volume_store.ts";
 import { RamFiles } from "../files/ram_files.ts";
@@ -61,6 +63,8 @@ export class EngineBench implements AsyncDisposable {
   hasUserNamespaces = true;
   /** A directory of the host that is mounted at /host in each container, to simulate a container escape. */
   hostDir?: string;
+  /** Directories that the containers of {@linkcode newAgent} can mount; containerd's scratch directory by default. */
+  allowedMounts?: string[];
   /** Called before each step of the current engine; an exception fails the step. */
   observe?: EngineContext["observe"];
   engine!: ContainerdEngine;
@@ -147,6 +151,11 @@ export class EngineBench implements AsyncDisposable {
       network,
       specs: this.#specs,
       mounts: new ContainerMounts(this.volumes, this.#layerFiles),
+      folders: new FolderMounts({
+        allowed: this.allowedMounts ?? [scratch],
+        volumesDir: this.volumes.dir,
+        calls: mountCalls,
+      }),
       runtimes: this.#runtimes,
       io: this.io,
       snapshotter: "overlayfs",
@@ -351,6 +360,14 @@ function runtimeSpec(
     ],
     linux: {
       cgroupsPath: options.cgroupsPath,
+      // Without a filter, a container cannot mount a directory of the host for writing.
+      ...container.mounts?.some(({ type }) => type === "bind") && {
+        seccomp: defaultSeccomp({
+          architecture: Deno.build.arch,
+          capabilities: CONTAINER_CAPABILITIES,
+          hasAppArmor: false,
+        }),
+      },
       namespaces: [...namespaces, { type: "network", path: options.netnsPath }],
       resources: { memory: { limit: container.memoryBytes }, pids: { limit: container.pidsLimit } },
     },

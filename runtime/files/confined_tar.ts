@@ -5,9 +5,10 @@ import { RuntimeError } from "../errors.ts";
 /**
  * Shell script that runs a command in a directory of a container, without access to the host's files except /usr. The command's
  * root directory is a read-only mount of the host's /usr, so absolute symbolic links in the container resolve below it. `..` cannot
- * leave the container's root. Requires a new mount namespace.
+ * leave the container's root. Requires a new mount namespace. $0 is the umask.
  */
-const CONFINE = 'mount --bind /usr /usr && mount -o remount,bind,ro /usr && exec nsenter --root=/usr "$@"';
+const CONFINE =
+  'mount --bind /usr /usr && mount -o remount,bind,ro /usr && umask "$0" && exec nsenter --root=/usr "$@"';
 /**
  * Capability bounding set of `tar`. With these capabilities, `tar` can access all files of the container, but cannot create devices
  * or exceed a quota.
@@ -22,6 +23,8 @@ export interface TarPlace {
   directory: string;
   /** Path of the user namespace in which tar runs. By default, it runs in the namespace of this process. */
   userNamespace?: string;
+  /** The umask of tar, in octal; 022 by default. */
+  umask?: string;
   signal?: AbortSignal;
 }
 
@@ -31,11 +34,11 @@ export class ConfinedTar implements AsyncDisposable {
   readonly #scope: AbortScope;
   readonly #errors: Promise<string>;
 
-  constructor(args: readonly string[], { directory, userNamespace, signal }: TarPlace) {
+  constructor(args: readonly string[], { directory, userNamespace, umask = "022", signal }: TarPlace) {
     this.#scope = new AbortScope([signal]);
     this.#child = new Deno.Command("unshare", {
       args: [
-        ...["--mount", "--", "sh", "-c", CONFINE, "sh"],
+        ...["--mount", "--", "sh", "-c", CONFINE, umask],
         ...[...userNamespace === undefined ? [] : [`--user=${userNamespace}`], `--wd=${directory}`, "--"],
         ...["/bin/setpriv", "--no-new-privs", `--bounding-set=${CAPABILITIES}`, "/bin/tar", ...args],
       ],

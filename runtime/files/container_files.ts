@@ -1,10 +1,11 @@
 import { type EngineContext, findContainer, findTask, isAlive } from "../container/context.ts";
-import { decodeRecord } from "../container/record.ts";
+import { decodeJson, decodeRecord } from "../container/record.ts";
+import { originalSpec } from "../container/task_namespace.ts";
 import { RuntimeError } from "../errors.ts";
 import { isProcessOf } from "../process_of.ts";
 import { ConfinedTar, requireTar, type TarPlace } from "./confined_tar.ts";
 import type { FileAccess } from "./file_access.ts";
-import { ContainerRoots, type FileReference, PathError } from "./container_root.ts";
+import { type FileReference, FileReferences, PathError } from "./file_references.ts";
 import { syncFileSystem } from "../sync_tree.ts";
 
 /** Maximum length of a path, as in the kernel. */
@@ -12,22 +13,29 @@ const MAX_PATH_LENGTH = 4095;
 /** Options of tar that exclude the kernel's file systems from an archive of a container's root directory. */
 const KERNEL_FILES = ["proc", "sys", "dev"].map((name) => `--exclude=./${name}/*`);
 
+/** The root directory of a running container. */
+interface Root extends FileReference {
+  place: Omit<TarPlace, "directory">;
+  /** Whether the container can write to a directory of the node. */
+  writesToNode: boolean;
+}
+
 /**
  * Copies files from and to running containers. Prevents path traversal even if a container changes its files meanwhile: the
  * kernel resolves each path within the container's root, and a sandboxed `tar` works in the resulting directory.
  */
 export class ContainerFiles implements FileAccess, Disposable {
-  readonly #context: Pick<EngineContext, "client">;
-  readonly #roots = new ContainerRoots();
+  readonly #context: Pick<EngineContext, "client" | "folders">;
+  readonly #references = new FileReferences();
 
-  constructor(context: Pick<EngineContext, "client">) {
+  constructor(context: Pick<EngineContext, "client" | "folders">) {
     this.#context = context;
   }
 
   async typeOf(id: string, path: string): Promise<"directory" | "file" | undefined> {
     using root = await this.#enter(id, path);
     try {
-      using file = this.#roots.open(root, path);
+      using file = this.#references.open(root, path);
       const { isDirectory, isFile } = await Deno.stat(file.path);
       // A copied file would replace a device such as /dev/null.
       if (!isDirectory && !isFile) throw new RuntimeError("precondition", "it is no regular file");
@@ -48,7 +56,7 @@ export class ContainerFiles implements FileAccess, Disposable {
     // A slash at the end of a path follows a symbolic link to a directory.
     const isFollowed = name !== "." && path.endsWith("/");
     try {
-      using directory = this.#roots.open(root, `${isFollowed ? path : parent}/.`);
+      using directory = this.#references.open(root, `${isFollowed ? path : parent}/.`);
       if (name !== "." && !isFollowed) await requireFile(directory, name);
       const selected = isFollowed
         ? [`--transform=s,^\\.,${name.replace(/[\\&,]/g, "\\$&")},S`, "--add-file=."]
@@ -71,11 +79,14 @@ export class ContainerFiles implements FileAccess, Disposable {
   ): Promise<void> {
     using root = await this.#enter(id, path);
     try {
-      using directory = this.#roots.open(root, `${path}/.`);
-      const args = ["--extract", "--file=-", "--numeric-owner", "--same-owner", "--same-permissions"];
+      using directory = this.#references.open(root, `${path}/.`);
+      const args = ["--extract", "--file=-", "--numeric-owner", "--same-owner"];
+      // The first option omits the setuid, setgid and sticky bits, and with the umask 0 no others.
+      args.push(root.writesToNode ? "--no-same-permissions" : "--same-permissions");
       // Existing directories keep their owner and mode, and links to directories are followed within the container.
       args.push("--no-overwrite-dir", "--keep-directory-symlink");
-      await using tar = new ConfinedTar(args, { ...root.place, directory: directory.path, signal });
+      const umask = root.writesToNode ? "0" : undefined;
+      await using tar = new ConfinedTar(args, { ...root.place, directory: directory.path, umask, signal });
       await tar.feed(archive);
       const reason = await tar.finish();
       if (reason !== undefined) throw new Error(reason);
@@ -87,11 +98,11 @@ export class ContainerFiles implements FileAccess, Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#roots[Symbol.dispose]();
+    this.#references[Symbol.dispose]();
   }
 
   /** Checks a path and the state of the container, and opens the container's root directory. Throws RuntimeError. */
-  async #enter(id: string, path: string): Promise<FileReference & { place: Omit<TarPlace, "directory"> }> {
+  async #enter(id: string, path: string): Promise<Root> {
     if (!path.startsWith("/") || path.length > MAX_PATH_LENGTH || path.includes("\0")) {
       throw new RuntimeError("invalid", `Cannot use "${path.slice(0, 256)}": it is no absolute path`);
     }
@@ -109,17 +120,28 @@ export class ContainerFiles implements FileAccess, Disposable {
     if (task === undefined || !isAlive(task)) {
       throw new RuntimeError("precondition", `Cannot copy files of container "${id}": it is not running`);
     }
-    return await this.#openRoot(id, task.pid);
+    const folders = this.#context.folders.of(
+      originalSpec(decodeJson(container!.spec!) as Record<string, unknown>),
+    );
+    const writesToNode = folders.some(({ options }) => !options.includes("ro"));
+    return { ...await this.#openRoot(id, task.pid), writesToNode };
   }
 
-  async #openRoot(id: string, pid: number): Promise<FileReference & { place: Omit<TarPlace, "directory"> }> {
+  async #openRoot(id: string, pid: number): Promise<Omit<Root, "writesToNode">> {
     try {
-      const root = this.#roots.openRoot(pid);
-      const userNamespace = `/proc/${pid}/ns/user`;
-      const isOwn = await Deno.readLink(userNamespace) === await Deno.readLink("/proc/self/ns/user");
+      using stack = new DisposableStack();
+      const root = stack.use(this.#references.openPath(`/proc/${pid}/root`));
+      const users = stack.use(this.#references.openPath(`/proc/${pid}/ns/user`));
+      const isOwn = await Deno.readLink(users.path) === await Deno.readLink("/proc/self/ns/user");
       // Checked after opening, because the process may have ended and its pid may have been reused.
-      if (await isProcessOf(id, pid)) return { ...root, place: isOwn ? {} : { userNamespace } };
-      root[Symbol.dispose]();
+      if (await isProcessOf(id, pid)) {
+        const opened = stack.move();
+        return {
+          ...root,
+          place: isOwn ? {} : { userNamespace: users.path },
+          [Symbol.dispose]: () => opened.dispose(),
+        };
+      }
     } catch {
       // There is no such process any more.
     }

@@ -48,7 +48,8 @@ export interface HostFileOptions {
 export async function writeHostFiles(options: HostFileOptions): Promise<void> {
   const { dir, dns, gateway = "127.0.0.1" } = options;
   const files = hostFilePaths(dir);
-  await Deno.mkdir(dir, { recursive: true, mode: 0o711 });
+  // Closed to other users, because the container owns the files and could make them setuid programs.
+  await Deno.mkdir(dir, { recursive: true, mode: 0o700 });
   const candidates = await Promise.all(["/etc/resolv.conf", UPSTREAM_RESOLV_CONF].map(readIfThere));
   const hostAddresses = Deno.networkInterfaces().map(({ address }) => address);
   const text = guestResolvConf({ candidates, servers: dns, gateway, hostAddresses });

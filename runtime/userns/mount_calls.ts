@@ -27,10 +27,11 @@ const AT_RECURSIVE = 0x8000n;
 const O_CLOEXEC = 0o2000000;
 const OPEN_TREE_CLONE = 1;
 const MOVE_MOUNT_FROM_FD = 4n;
-const MOUNT_ATTR_RDONLY = 1n;
+const [MOUNT_ATTR_RDONLY, MOUNT_ATTR_NOSUID, MOUNT_ATTR_NODEV] = [1n, 2n, 4n];
 const MOUNT_ATTR_IDMAP = 0x100000n;
 const MNT_DETACH = 2;
 const [MS_NOSUID, MS_NODEV, MS_BIND, MS_REC, MS_SHARED] = [2n, 4n, 4096n, 16384n, 1n << 20n];
+const MS_PRIVATE = 1n << 18n;
 const NS_GET_USERNS = 0xb701n;
 const [CLONE_VM, CLONE_FILES, CLONE_NEWUSER, CLONE_NEWNET] = [0x100, 0x400, 0x10000000, 0x40000000];
 /** Option of waitpid(2): also waits for child processes that do not send SIGCHLD. */
@@ -159,24 +160,43 @@ export class MountCalls implements Disposable {
    * Creates an ID-mapped bind mount of a directory. The mount translates file owners: an id on the disk refers to the user or group
    * with this id in the user namespace `users`.
    */
-  mountMapped({ source, target, isReadOnly, isRecursive }: SecondMount, users: OpenNamespace): void {
+  mountMapped(mount: SecondMount, users: OpenNamespace): void {
+    this.#mountTree(mount, users);
+  }
+
+  /**
+   * Creates a bind mount of a directory with the mounts below it. Unlike with {@linkcode bind}, `isReadOnly` applies to all of them,
+   * and unmounting the copies never unmounts the originals.
+   */
+  mountCopy(source: string, { target, isReadOnly }: Pick<SecondMount, "target" | "isReadOnly">): void {
+    this.#mountTree({ source, target, isReadOnly, isRecursive: true });
+  }
+
+  /** Gives a mount and those below it the options `nosuid` and `nodev`. */
+  disableSetuid(target: string): void {
+    const attributes = new Uint8Array(
+      BigUint64Array.of(MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV, 0n, 0n, 0n).buffer,
+    );
+    const { syscall } = this.#library.symbols;
+    const size = BigInt(attributes.length);
+    if (syscall(SYS_MOUNT_SETATTR, AT_FDCWD, cString(target), AT_RECURSIVE, attributes, size) === 0n) return;
+    throw this.#error(`change the options of the mount "${target}"`);
+  }
+
+  #mountTree({ source, target, isReadOnly, isRecursive }: SecondMount, users?: OpenNamespace): void {
     const { syscall, close } = this.#library.symbols;
     const recursive = isRecursive ? AT_RECURSIVE : 0n;
     const flags = BigInt(OPEN_TREE_CLONE | O_CLOEXEC) | recursive;
     const tree = Number(syscall(SYS_OPEN_TREE, AT_FDCWD, cString(source), flags, NONE, 0n));
     if (tree < 0) throw this.#error(`open directory "${source}"`);
     try {
+      const set = (users === undefined ? 0n : MOUNT_ATTR_IDMAP) | (isReadOnly ? MOUNT_ATTR_RDONLY : 0n);
+      // Private, because the copy of a shared mount would pass unmounts on to the original.
       const attributes = new Uint8Array(
-        new BigUint64Array([
-          MOUNT_ATTR_IDMAP | (isReadOnly ? MOUNT_ATTR_RDONLY : 0n),
-          0n,
-          0n,
-          BigInt(users.fd),
-        ])
-          .buffer,
+        BigUint64Array.of(set, 0n, MS_PRIVATE, BigInt(users?.fd ?? 0)).buffer,
       );
       const size = BigInt(attributes.length);
-      const mapped = syscall(
+      const changed = syscall(
         SYS_MOUNT_SETATTR,
         BigInt(tree),
         cString(""),
@@ -184,7 +204,11 @@ export class MountCalls implements Disposable {
         attributes,
         size,
       );
-      if (mapped !== 0n) throw this.#error(`map the file owners of "${source}"`);
+      if (changed !== 0n) {
+        throw this.#error(
+          users ? `map the file owners of "${source}"` : `set the options of the mount "${target}"`,
+        );
+      }
       const moved = syscall(
         SYS_MOVE_MOUNT,
         BigInt(tree),

@@ -61,7 +61,12 @@ export function planDirectoryMounts<M extends { source: string; options?: readon
   const moved = mounts.map((mount) => {
     if (!mount.options?.includes("rbind")) return mount;
     const target = `${dir}/mount-${directories.length}`;
-    directories.push({ source: mount.source, target, isReadOnly: false, isRecursive: true });
+    directories.push({
+      source: mount.source,
+      target,
+      isReadOnly: mount.options.includes("ro"),
+      isRecursive: true,
+    });
     return { ...mount, source: target };
   });
   return { directories, mounts: moved };

@@ -99,7 +99,7 @@ export class UserNamespaces {
    * {@linkcode mapIds} that determines how file owners are translated. Also mounts the user namespace that owns the network
    * namespace `netnsPath` at {@linkcode namespaceFile}.
    *
-   * Disposal unmounts all of them. The bind mounts are needed only until the container's task is created, because the task has
+   * {@linkcode release} unmounts all of them, also after a failure. The bind mounts are needed only until the container's task is created, because the task has
    * its own mounts.
    */
   async mount(
@@ -109,17 +109,9 @@ export class UserNamespaces {
       ids: Promise<OpenNamespace>;
       netnsPath: string;
     },
-  ): Promise<Disposable> {
-    const release = () => this.release(id);
-    try {
-      release();
-      this.#mount(mounts, await ids);
-      this.mountOwner(id, netnsPath);
-    } catch (error) {
-      release();
-      throw error;
-    }
-    return { [Symbol.dispose]: release };
+  ): Promise<void> {
+    this.#mount(mounts, await ids);
+    this.mountOwner(id, netnsPath);
   }
 
   /** Mounts the user namespace that owns a network namespace at {@linkcode namespaceFile}, whose directory must exist. */
@@ -131,7 +123,7 @@ export class UserNamespaces {
   }
 
   /**
-   * Removes the mounts that {@linkcode mount} created for a container, including those left behind by a killed agent. Idempotent.
+   * Removes all mounts in a container's {@linkcode mountDir}, including those left behind by a killed agent. Idempotent.
    */
   release(id: string): void {
     const dir = `${this.#dir}/${id}`;
@@ -148,7 +140,7 @@ export class UserNamespaces {
   }
 
   /**
-   * Returns the ids of containers that still have mounts created by {@linkcode mount}, including those left behind by a killed
+   * Returns the ids of containers that still have mounts in their {@linkcode mountDir}, including those left behind by a killed
    * agent.
    */
   owners(): Promise<string[]> {

@@ -6,7 +6,7 @@ const COMPLETE = ["--numeric-owner", "--xattrs", "--xattrs-include=*", "--acls",
 /** Yields a tar archive of a directory's files. Throws if files change during the operation. */
 export async function* packFiles(path: string, signal: AbortSignal): AsyncGenerator<Uint8Array> {
   const args = ["--create", ...COMPLETE, "--directory", path, "."];
-  await using process = new FileHelper("tar", args, signal);
+  await using process = new FileHelper("tar", args, { readable: [path], signal });
   yield* process.output;
   await process.end();
 }
@@ -18,7 +18,7 @@ export async function unpackFiles(
   signal: AbortSignal,
 ): Promise<void> {
   const args = ["--extract", "--preserve-permissions", "--same-owner", ...COMPLETE, "--directory", path];
-  await using process = new FileHelper("tar", args, signal);
+  await using process = new FileHelper("tar", args, { writable: [path], signal });
   const fed = process.feed(data);
   await process.end();
   // tar does not detect truncation between two files, so an error of the data source is thrown here.

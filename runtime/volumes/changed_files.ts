@@ -27,7 +27,7 @@ export async function* listChanges(
   const files = sinceMs === 0 ? [] : ["-o", "-newerct", `@${sinceMs / 1_000}`, "-printf", "f %P\\0"];
   const specials = ["-type", "b,c,p,s", "-printf", "special\\0", ","];
   const args = [path, "-ignore_readdir_race", "-mindepth", "1", ...specials, ...directories, ...files];
-  await using find = new FileHelper("find", args, signal);
+  await using find = new FileHelper("find", args, { readable: [path], signal });
   yield* find.output;
   yield Buffer.from(await find.end({ accepted: [1] }) === 0 ? "complete\0" : "incomplete\0");
 }
@@ -111,7 +111,10 @@ export class ChangedFiles {
    * The sender's paths are only looked up, never opened, because they could lead through the symbolic links in the copy.
    */
   async distrust(path: string, signal: AbortSignal): Promise<void> {
-    await using find = new FileHelper("find", [path, "-mindepth", "1", "-printf", "%y%n %P\\0"], signal);
+    await using find = new FileHelper("find", [path, "-mindepth", "1", "-printf", "%y%n %P\\0"], {
+      readable: [path],
+      signal,
+    });
     const entries = new Entries(find.output[Symbol.asyncIterator]());
     const [changed, steady, directories] = [this.#changedFiles, this.#steadyDirectories, this.#inodes];
     const goneDirectories: string[] = [];
@@ -138,7 +141,7 @@ export class ChangedFiles {
     if (!hasLinks) return;
     // find reads the link count when it visits a name, so the last name of each file stays.
     const linked = ["!", "-type", "d", "-links", "+1", "!", "-newermt", NEVER];
-    await using unlink = new FileHelper("find", [path, ...linked, "-delete"], signal);
+    await using unlink = new FileHelper("find", [path, ...linked, "-delete"], { writable: [path], signal });
     await unlink.end();
   }
 }
@@ -187,7 +190,10 @@ async function runOn(
   command: string[],
   { path, signal }: { path: string; signal: AbortSignal },
 ): Promise<void> {
-  await using xargs = new FileHelper("xargs", ["--null", "--no-run-if-empty", ...command, "--"], signal);
+  await using xargs = new FileHelper("xargs", ["--null", "--no-run-if-empty", ...command, "--"], {
+    writable: [path],
+    signal,
+  });
   const failure = await xargs.feed(async function* () {
     const prefix = Buffer.from(`${path}/`);
     for await (const file of files) yield Buffer.concat([prefix, Buffer.from(`${file}\0`, "latin1")]);

@@ -5,7 +5,6 @@ import { KeyedLock } from "../keyed_lock.ts";
 import { type LayerAccess, snapshotLayers, type SnapshotMount, type SpecMount } from "../oci/mod.ts";
 import { fillVolume } from "./fill_volume.ts";
 import { anonymousName } from "./names.ts";
-import { isNoExec } from "./no_exec.ts";
 import { TakenVolumes } from "./taken_volumes.ts";
 import { kernelDirectory, MAX_MOUNTS, targetProblem } from "./targets.ts";
 import { volumeSize } from "./volume_size.ts";
@@ -88,23 +87,6 @@ export class ContainerMounts {
       found.push(resolved);
     }
     return found;
-  }
-
-  /**
-   * Checks before a restart that no mounted directory of the host was moved, removed or replaced by a symbolic link. Without this
-   * check, a workload that can write to a parent directory could redirect the mount. Throws `precondition`.
-   */
-  async check(mounts: readonly SpecMount[]): Promise<void> {
-    for (const { source } of mounts.filter(isDirectoryMount)) {
-      if (source.startsWith(`${this.#volumes.dir}/`)) continue;
-      const now = await Deno.realPath(source).catch(() => undefined);
-      if (now !== source) {
-        throw new RuntimeError(
-          "precondition",
-          `Cannot mount "${source}": the directory was moved or removed`,
-        );
-      }
-    }
   }
 
   /** Returns the disk usage of the writable volumes among these mounts, bytes. */
@@ -203,8 +185,7 @@ async function resolveMount(
     return specMount("tmpfs", { source: "tmpfs", target, isReadOnly }, ["noexec", "mode=1777", size]);
   }
   const source = mount.type === "bind" ? mount.source : await volumePath(mount);
-  const kept = mount.type === "bind" && await isNoExec(source) ? ["noexec"] : [];
-  return specMount("bind", { source, target, isReadOnly }, ["rbind", "rprivate", ...kept]);
+  return specMount("bind", { source, target, isReadOnly }, ["rbind", "rprivate"]);
 }
 
 interface VolumeRequest extends MountRequest {

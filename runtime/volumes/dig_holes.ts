@@ -14,6 +14,9 @@ for file; do keep "$file" "$0" && { fallocate --dig-holes -- "$file"; keep "$0" 
 export async function digHoles(path: string, signal = new AbortController().signal): Promise<void> {
   const large = ["-type", "f", "-size", `+${MIN_SPARSE_BYTES - 1}c`];
   const dig = ["-exec", "sh", "-c", DIG, `${path}/.${crypto.randomUUID()}`, "{}", "+"];
-  await using find = new FileHelper("find", [path, "-ignore_readdir_race", ...large, ...dig], signal);
+  await using find = new FileHelper("find", [path, "-ignore_readdir_race", ...large, ...dig], {
+    writable: [path],
+    signal,
+  });
   await find.end();
 }

@@ -1,11 +1,12 @@
 import { isDiskFull } from "../disk_full.ts";
 import { RuntimeError } from "../errors.ts";
 import { helperEnvironment } from "../network/command.ts";
+import { type Access, sandboxed } from "./sandbox.ts";
 
 /** Maximum number of characters to keep of a process's error output. Earlier output is discarded. */
 const MAX_MESSAGE = 4_096;
 
-/** A child process such as `tar` or `rsync` that transfers files to or from another node or a client. Disposal terminates it. */
+/** A {@linkcode sandboxed} process such as `tar` or `rsync` that works on the files of a volume. Disposal terminates it. */
 export class FileHelper implements AsyncDisposable {
   readonly #child: Deno.ChildProcess;
   readonly #input: WritableStreamDefaultWriter<Uint8Array>;
@@ -16,11 +17,16 @@ export class FileHelper implements AsyncDisposable {
   #failure: unknown;
 
   /** Starts the process, and terminates it if `signal` aborts. */
-  constructor(program: string, args: readonly string[], signal: AbortSignal) {
+  constructor(
+    program: string,
+    args: readonly string[],
+    { signal, ...access }: Access & { signal: AbortSignal },
+  ) {
     signal.throwIfAborted();
+    const command = sandboxed({ program, args }, access);
     this.#signal = signal;
-    this.#child = new Deno.Command(program, {
-      args: [...args],
+    this.#child = new Deno.Command(command.program, {
+      args: [...command.args],
       env: { ...helperEnvironment(), LC_ALL: "C" },
       clearEnv: true,
       stdin: "piped",
@@ -69,14 +75,14 @@ export class FileHelper implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#signal.removeEventListener("abort", this.#kill);
     this.#kill();
-    await this.#child.status;
+    await Promise.all([this.#child.status, this.#message]);
     await this.#child.stdout.cancel().catch(() => {}); // it is being read
   }
 
   readonly #kill = () => {
     this.#close();
     try {
-      this.#child.kill("SIGTERM");
+      this.#child.kill("SIGKILL");
     } catch (error) {
       // The process has already exited. This error is ignored, because an uncaught exception in an abort listener would end the
       // agent.

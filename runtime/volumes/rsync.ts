@@ -74,7 +74,7 @@ export async function sendFiles(
 ): Promise<void> {
   // Only the first write to a memory-mapped page updates the file's times. After the flush, the next write updates them again.
   await syncFileSystem(path, signal);
-  await using process = new FileHelper("rsync", [...SENDER, ".", `${path}/`], signal);
+  await using process = new FileHelper("rsync", [...SENDER, ".", `${path}/`], { readable: [path], signal });
   void process.feed(peer.data());
   await peer.send(async function* () {
     yield* listChanges(path, { sinceMs, signal });
@@ -124,7 +124,7 @@ export class FileReceiver {
     const args = ["-c", RECEIVE, "sh", ...RECEIVER, "--rsh", RELAY, "source:/", `${this.#path}/`];
     const done = new AbortController();
     using scope = new AbortScope([signal, done.signal]);
-    await using process = new FileHelper("sh", args, signal);
+    await using process = new FileHelper("sh", args, { writable: [this.#path], signal });
     const fed = process.feed(this.#exchange(pass, process.output, scope.signal));
     try {
       const accepted = pass === "live" ? CHANGED : [];

@@ -21,6 +21,8 @@ Deno.test("workloads run while runc and crun are upgraded, broken and repaired",
     await Deno.symlink(path, `${bin}/new`);
     await Deno.rename(`${bin}/new`, `${bin}/${name}`);
   };
+  await Deno.mkdir(`${agent.dir}/folder`);
+  agent.flags = ["--allow-mount", `${agent.dir}/folder`];
   await agent.run();
   await agent.load(busyboxImage(), IMAGE);
   const secret = await agent.cli(["secret", "set", "word"], { stdin: "confidential" });
@@ -99,6 +101,7 @@ async function runsWorkload(agent: LiveAgent, runtime: string): Promise<void> {
     ...[...WEB, "--runtime", runtime, "--cpu", "0.5", "--pids-limit", "99", "--ulimit", "nofile=777"],
     ...["--init", "--read-only", "--cap-add", "NET_ADMIN", "--sysctl", "net.core.somaxconn=555"],
     ...["--volume", "data:/data", "--mount", "type=tmpfs,target=/scratch", "--secret", "word"],
+    ...["--mount", `type=bind,source=${agent.dir}/folder,target=/folder`],
   );
   const shell = (script: string) => agent.ok("exec", id, "sh", "-ec", script);
   await serves(agent, id);
@@ -112,6 +115,7 @@ async function runsWorkload(agent: LiveAgent, runtime: string): Promise<void> {
   await agent.ok("restart", id);
   await serves(agent, id);
   assert.equal(await shell("stat -c %u:%g /data/copy; cat /data/copy"), "0:0\nconfidential");
+  await shell("touch /folder/file; chmod 755 /folder/file; ! chmod 4755 /folder/file");
   assert.match(await agent.ok("exec", "-t", id, "tty"), /\/dev\/pts\/0/);
   await agent.ok("stop", "--volumes", id);
 }

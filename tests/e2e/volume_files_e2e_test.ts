@@ -169,6 +169,25 @@ seeded("a restore has the files of the moment of its backup", [2], async (scene)
   assertSameTree(keptBy(byRestic, copy), keptBy(byRestic, paused));
 });
 
+Deno.test("a restore creates nothing beside the files of its volume", async () => {
+  await using disk = await TestDisk.create({ sizeBytes: 32 << 20 });
+  const [source, target] = [`${disk.path}/source`, `${disk.path}/target`];
+  await Deno.mkdir(`${source}/data`, { recursive: true });
+  for (const name of ["data/marker", "marker"]) await Deno.writeTextFile(`${source}/${name}`, "");
+  const repository = "pg@0123456789abcdef";
+  const restic = new Restic(`${disk.path}/cache`);
+  const files = new RepositoryStore(`${disk.path}/backups`, { reserve: 0 }).files(repository);
+  const common = { repository, files, password: "secret", signal };
+  await restic.run(["init"], common);
+  const { snapshots: [snapshot] } = await restic.run(["backup", "data", "marker"], {
+    ...common,
+    cwd: source,
+  });
+  await restic.restore(snapshot, { ...common, target });
+  await Deno.stat(`${target}/data/marker`);
+  await assert.rejects(Deno.stat(`${target}/marker`), Deno.errors.NotFound);
+});
+
 /** Returns a tree without what docs/workloads.md says is lost: sockets, and the facts that `blur` replaces. */
 function keptBy(blur: (file: FileFacts, ownInode: number) => Partial<FileFacts>, tree: Tree): Tree {
   const files = Object.entries(tree).filter(([, { mode }]) => !mode.startsWith("s"));

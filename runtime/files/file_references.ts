@@ -17,6 +17,8 @@ const O_CLOEXEC = 0o2000000n;
 const RESOLVE_IN_ROOT = 0x10n;
 /** Flag that rejects magic links such as /proc/PID/root, which can lead out of the root. */
 const RESOLVE_NO_MAGICLINKS = 0x02n;
+/** Flags that reject all symbolic links, and paths that leave the given directory. */
+const [RESOLVE_NO_SYMLINKS, RESOLVE_BENEATH] = [0x04n, 0x08n];
 const EAGAIN = 11;
 /**
  * Maximum number of attempts to resolve a path. openat2(2) fails with EAGAIN if the path contains `..` and another process moves
@@ -39,7 +41,7 @@ export interface FileReference extends Disposable {
   readonly path: string;
 }
 
-/** Error for a path in a container that cannot be resolved. */
+/** Error for a path that cannot be resolved. */
 export class PathError extends RuntimeError {
   /** Error number (errno) of the failed system call. */
   readonly errno: number;
@@ -54,19 +56,26 @@ export class PathError extends RuntimeError {
 }
 
 /**
- * Resolves paths as a process in a container would. Each path is resolved by a single system call, so that the container cannot
- * cause path traversal by concurrent changes. Use one instance for all containers, because Deno never releases the functions that
- * `dlopen` returns.
+ * Opens paths that containers can change. Each path is resolved by a single system call, so that a container cannot cause path
+ * traversal by concurrent changes. Use one instance for all containers, because Deno never releases the functions that `dlopen`
+ * returns.
  */
-export class ContainerRoots implements Disposable {
+export class FileReferences implements Disposable {
   readonly #library = openCLibrary(SYMBOLS);
 
-  /** Opens the root directory of a process. Throws {@linkcode PathError}. */
-  openRoot(pid: number): FileReference {
-    return this.#open(AT_FDCWD, `/proc/${pid}/root`, 0n);
+  /** Opens a path that no container can change, following symbolic links. Throws {@linkcode PathError}. */
+  openPath(path: string): FileReference {
+    return this.#open(AT_FDCWD, path, 0n);
   }
 
-  /** Opens a path below a root directory, following symbolic links. Throws {@linkcode PathError}. */
+  /** Opens a path that has no symbolic link: an absolute one, or one beneath `parent`. Throws {@linkcode PathError}. */
+  openWithoutLinks(path: string, parent?: FileReference): FileReference {
+    return parent === undefined
+      ? this.#open(AT_FDCWD, path, RESOLVE_NO_SYMLINKS)
+      : this.#open(BigInt(parent.fd), path, RESOLVE_NO_SYMLINKS | RESOLVE_BENEATH);
+  }
+
+  /** Opens a path as a process with this root directory would. Throws {@linkcode PathError}. */
   open(root: FileReference, path: string): FileReference {
     return this.#open(BigInt(root.fd), path, RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS);
   }

@@ -1,0 +1,90 @@
+import { resolve } from "node:path";
+import { helperEnvironment } from "../network/command.ts";
+
+/** Size of the sandbox's own root directory, in which restic keeps its temporary files. It is memory, taken only when it is used. */
+const ROOT_SIZE = "512m";
+
+/**
+ * Capabilities with which a program can read and create all kinds of files. Not CAP_DAC_READ_SEARCH, with which it could open any
+ * file of the same disk by a handle.
+ */
+const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+fsetid,+setfcap,+mknod";
+
+/**
+ * Shell script that builds a root directory, enters it, and runs a command. $0 is the working directory. Its arguments are pairs of mount options and a path, then
+ * `--` and the command. It needs a new mount namespace, in which it covers /sys, since no data is there. The node's mounts are
+ * detached, so that a long backup keeps none of them busy. /proc, which umount needs, stays only in a new pid namespace.
+ * A failure has the exit code 125, which none of the programs uses.
+ */
+const ENTER = `trap 'exit 125' EXIT; set -e
+mount -nci -t tmpfs -o nosuid,nodev,noexec,mode=755,size=${ROOT_SIZE} sandbox /sys; cd /sys
+mkdir -p dev old proc tmp usr "./$0"; ln -s usr/bin usr/lib usr/lib64 usr/sbin .; : >dev/null
+mount -nci -o bind,ro,nosuid,nodev /usr usr
+mount -nci -o bind,ro /dev/null dev/null
+mount -nci -t proc -o ro,nosuid,nodev,noexec,subset=pid proc proc
+while [ "$1" != -- ]; do
+  if [ -e "./$2" ]; then :; elif [ -d "$2" ]; then mkdir -p "./$2"; else mkdir -p "./\${2%/*}"; : >"./$2"; fi
+  mount -nci -o "bind,nosuid,nodev,$1" "$2" "./$2"; shift 2
+done
+pivot_root . old; if [ $$ = 1 ]; then umount -ncil /old; else umount -ncil /old /proc; fi; cd "$0"
+exec setpriv --no-new-privs --inh-caps=-all --bounding-set=${CAPABILITIES} "$@"`;
+
+/** What a program in a {@linkcode sandboxed} command can reach, besides /usr. Paths are absolute, and must exist. */
+export interface Access {
+  /** Files and directories that it can only read. */
+  readable?: readonly string[];
+  writable?: readonly string[];
+  /** Working directory; `/` by default. It is empty except for the paths above. */
+  cwd?: string;
+  /**
+   * Whether it uses the node's network and process ids. restic needs both: it tells by a process id whether a lock is stale. The
+   * program then has no /proc, which would lead to the files of other processes.
+   */
+  isOnNetwork?: boolean;
+}
+
+/** A program and its arguments. */
+export interface Command {
+  program: string;
+  args: readonly string[];
+}
+
+/**
+ * Returns a command that runs another one with only the files of `access`, at their usual paths, and with only the capabilities for
+ * files. Whatever a workload, an archive or another node makes of symbolic links, they lead to no other file of the node. End the
+ * command with SIGKILL; all its processes have ended once its error output is closed.
+ *
+ * Returns the command itself if the program is not installed, so that the caller gets the usual error, and in a process that is not
+ * root and cannot mount, which an agent never is.
+ */
+export function sandboxed(
+  command: Command,
+  { readable = [], writable = [], cwd = "/", isOnNetwork }: Access,
+): Command {
+  const path = findProgram(command.program);
+  if (path === undefined || Deno.uid() !== 0) return command;
+  const isInUsr = path.startsWith("/usr/");
+  // By its name if possible, with which it begins its messages.
+  const program = path === `/usr/bin/${command.program}` ? command.program : path;
+  const mounts = [
+    ...isInUsr ? [] : ["ro", path],
+    ...readable.flatMap((each) => ["ro,noexec", resolve(each)]),
+    ...writable.flatMap((each) => ["rw,noexec", resolve(each)]),
+  ];
+  const namespaces = ["--mount", "--ipc", ...isOnNetwork ? [] : ["--net", "--pid", "--kill-child"]];
+  return {
+    program: "unshare",
+    args: [...namespaces, "--", "sh", "-c", ENTER, cwd, ...mounts, "--", program, ...command.args],
+  };
+}
+
+/** Returns the real path of a program on the PATH; undefined if there is none. */
+function findProgram(name: string): string | undefined {
+  for (const dir of helperEnvironment().PATH.split(":")) {
+    try {
+      return Deno.realPathSync(`${dir}/${name}`);
+    } catch {
+      // It is not in this directory.
+    }
+  }
+}
