@@ -14,15 +14,27 @@ import { openProxy, type Proxy } from "../proxy/mod.ts";
 import { closeQuietly } from "../proxy/sink.ts";
 import type { TestNode } from "./testing.ts";
 
+/** A node in this process, or a member of any cluster as gossip shows it. */
+type Target = TestNode | {
+  id: string;
+  address: { host: string; port: number };
+  tags: Readonly<Record<string, string>>;
+};
+
+function memberOf(node: Target) {
+  return "running" in node ? node.running.cluster.membership.self : node;
+}
+
 /** Returns the address at which a node serves others. */
-export function locate({ running: { cluster: { membership: { self } } } }: TestNode) {
+export function locate(node: Target) {
+  const self = memberOf(node);
   return { nodeId: self.id, ...self.address, fingerprint: self.tags.fp };
 }
 
 /** Connects to a node for calls with these cluster secrets, by default as an outsider. Returns "accepted" or the refusal. */
 export async function callWith(
   secrets: readonly Uint8Array[],
-  node: TestNode,
+  node: Target,
   identity: NodeIdentity = memoryIdentity(),
 ): Promise<string> {
   try {
@@ -43,7 +55,7 @@ export async function callWith(
 /** Returns clients for calls to a node with these cluster secrets, by default as an outsider. */
 export function clientsWith(
   secrets: readonly Uint8Array[],
-  node: TestNode,
+  node: Target,
   identity: NodeIdentity = memoryIdentity(),
 ): PeerClients {
   return new PeerClients({
@@ -69,11 +81,11 @@ interface Claimant {
 /** Connects to the hop port of a node with a cluster secret. Returns undefined if the node refuses that. */
 export async function dialHop(
   secret: Uint8Array,
-  node: TestNode,
+  node: Target,
   { identity = memoryIdentity(), claimed = identity.nodeId }: Claimant = {},
 ): Promise<Deno.Conn | undefined> {
   const { nodeId, host: hostname, fingerprint } = locate(node);
-  const port = Number(node.running.cluster.membership.self.tags[TAG.hopPort]);
+  const port = Number(memberOf(node).tags[TAG.hopPort]);
   const prover = hopProver({
     nodeId: claimed,
     keys: new PeerKeys(() => [secret]),
@@ -91,7 +103,7 @@ export async function dialHop(
 }
 
 /** Reports whether a node accepts a connection of {@linkcode dialHop}. */
-export async function hopsWith(secret: Uint8Array, node: TestNode, claimant?: Claimant): Promise<boolean> {
+export async function hopsWith(secret: Uint8Array, node: Target, claimant?: Claimant): Promise<boolean> {
   using conn = await dialHop(secret, node, claimant);
   return conn !== undefined;
 }

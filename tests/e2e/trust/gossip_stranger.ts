@@ -1,14 +1,10 @@
 // Takes part in the gossip of a cluster with its gossip key alone, and prints as JSON what it has achieved. The argument is a `Plan` in JSON.
 import { create } from "@bufbuild/protobuf";
-import type { NodeIdentity } from "../../../agent/beacon/identity.ts";
 import { IDENTITY_FILE, readIdentity } from "../../../agent/beacon/identity_file.ts";
-import { memoryHandshakeIdentity, memoryIdentity } from "../../../agent/beacon/testing.ts";
-import { GOSSIP, TAG } from "../../../agent/cluster/core/tags.ts";
+import { GOSSIP } from "../../../agent/cluster/core/tags.ts";
 import { USER_EVENT_LIMIT } from "../../../agent/cluster/serf_member.ts";
 import { ClusterSecrets } from "../../../agent/members/cluster_secrets.ts";
-import { dialPeer, PROTOCOL } from "../../../agent/peer/handshake/dial.ts";
-import { PeerKeys } from "../../../agent/peer/handshake/peer_keys.ts";
-import { HandshakeError } from "../../../agent/peer/handshake/refusal.ts";
+import { callWith, hopsWith } from "../../../agent/node/test_intruder.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../../agent/rpc/cluster_messages.ts";
 import { createSerf } from "../../../gossip/mod.ts";
 import {
@@ -32,7 +28,9 @@ export interface Plan {
   image: string;
   /** Id of a workload on the target. */
   workload: string;
-  /** Data directory of a member, with whose keys it shows that calls are possible. */
+  /** Id of a third member. */
+  otherId: string;
+  /** Data directory of a member, with whose keys it shows that connections are possible. */
   memberDir: string;
 }
 
@@ -86,37 +84,25 @@ async function stops(node: ListedMember, id: string): Promise<boolean> {
     ClusterEvent.STOP;
 }
 
-/** Connects to the target for calls. Returns whether it accepts that. */
-async function calls(secrets: readonly Uint8Array[], identity: NodeIdentity): Promise<boolean> {
-  const { id: nodeId, address, tags } = plan.target;
-  const [host, port] = address.split(":");
-  try {
-    const socket = await dialPeer({ nodeId, host, port: Number(port), fingerprint: tags[TAG.fingerprint] }, {
-      nodeId: identity.nodeId,
-      identity: memoryHandshakeIdentity(identity),
-      keys: new PeerKeys(() => secrets).current(),
-      protocol: PROTOCOL.calls,
-      timeoutMs: DEADLINE_MS,
-    });
-    socket.destroy();
-    return true;
-  } catch (error) {
-    if (error instanceof HandshakeError && error.by === "peer") return false;
-    throw error;
-  }
-}
-
 const { id } = unwrap(await spawn(plan.open), VmSpawnResponseSchema)!;
 await until("gossip shows the workload", () => heard.includes(id) && heard.includes("PASSWORD="));
-const member = (await readIdentity(`${plan.memberDir}/${IDENTITY_FILE}`))!;
-const { all: secrets } = await ClusterSecrets.open(plan.memberDir);
+const identity = (await readIdentity(`${plan.memberDir}/${IDENTITY_FILE}`))!;
+const { all: [secret] } = await ClusterSecrets.open(plan.memberDir);
+const [host, port] = plan.target.address.split(":");
+const target = { ...plan.target, address: { host, port: Number(port) } };
 console.log(JSON.stringify({
   members: serf.members().map(({ name }) => name).filter((name) => /^n[123]$/.test(name)).sort(),
   seesValues: heard.includes(PASSWORD),
-  whereAllowed: { stops: await stops(plan.open, id), calls: await calls(secrets, member) },
+  whereAllowed: {
+    stops: await stops(plan.open, id),
+    calls: await callWith([secret], target, identity),
+    hops: await hopsWith(secret, target, { identity }),
+  },
   starts: (await spawn(plan.target)).event === ClusterEvent.SPAWN,
   stops: await stops(plan.target, plan.workload),
-  calls: await calls([key], memoryIdentity()) || await calls([key], member),
+  calls: await callWith([key], target),
+  hops: await hopsWith(key, target),
+  memberPassesForAnother: await hopsWith(secret, target, { identity, claimed: plan.otherId }),
 }));
 await serf.leave();
 Deno.exit(0);

@@ -22,6 +22,7 @@ export const steps: Steps = async (test, trust) => {
       open: (await memberOf(n1, "n3"))!,
       image: IMAGE,
       workload: neighbor,
+      otherId: (await memberOf(n1, "n1"))!.id,
       memberDir: n3.dataDir,
     };
     const args = ["run", "-A", "--no-check", "--config", CONFIG, GOSSIP_STRANGER, JSON.stringify(plan)];
@@ -34,10 +35,12 @@ export const steps: Steps = async (test, trust) => {
     assert.deepEqual(JSON.parse(stdout), {
       members: ["n1", "n2", "n3"],
       seesValues: false,
-      whereAllowed: { stops: true, calls: true },
+      whereAllowed: { stops: true, calls: "accepted", hops: true },
       starts: false,
       stops: false,
-      calls: false,
+      calls: "proof",
+      hops: false,
+      memberPassesForAnother: false,
     });
     assert.match(await n2.page(neighbor), /^Hello/);
     await cluster.isWhole();
