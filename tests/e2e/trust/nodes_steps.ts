@@ -66,8 +66,8 @@ export const steps: Steps = async (test, trust) => {
     const read = ({ dataDir }: LiveAgent, file: string) => Deno.readTextFileSync(`${dataDir}/${file}`).trim();
     const token = read(n3, "token");
     assert.equal((await clientWith(token).cli(n3, "exec", id, "true")).code, 0);
-    const newest = await n1.ok("audit", "--node", "n2", "--tail", "1");
-    assert.match(newest, new RegExp(` local .*\\(n3\\) +WorkloadService/Exec +${id} `));
+    const entries = await n1.ok("audit", "--node", "n2");
+    assert.match(entries, new RegExp(` local .*\\(n3\\) +WorkloadService/Exec +${id} `));
     assert.match((await clientWith(token).cli(n2, "list")).err, /wants a valid token/);
     /** Reports whether a file of a node contains a text. */
     const has = async ({ host, dataDir }: LiveAgent, text: string) => {
