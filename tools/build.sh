@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds ./hypercore, or the given path: bundles the program and compiles it with Deno's base runtime. If that runtime
-# cannot be downloaded, packs the bundle and Deno into a self-extracting executable. HYPERCORE_BUILD=compile|pack
+# Builds ./hypercore, or the given path: bundles the program, and packs it with Deno into a self-extracting executable.
+# If DENORT_BIN names Deno's base runtime, compiles it with that instead. HYPERCORE_BUILD=compile|pack
 # selects one of the two; HYPERCORE_BUILD=bundle only creates the bundle, as a directory to run with Deno.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
@@ -10,8 +10,10 @@ readonly COMPILE_TIMEOUT_SECONDS=300
 # A larger young generation saves garbage collections during the start.
 readonly V8_FLAGS=--v8-flags=--min-semi-space-size=8
 out=${1:-$root/hypercore}
-mode=${HYPERCORE_BUILD:-auto}
-case $mode in auto | compile | pack | bundle) ;; *) die "HYPERCORE_BUILD is '$mode' (compile, pack, bundle or auto)" ;; esac
+mode=${HYPERCORE_BUILD:-${DENORT_BIN:+compile}}
+case ${mode:=pack} in compile | pack | bundle) ;; *) die "HYPERCORE_BUILD is '$mode' (compile, pack or bundle)" ;; esac
+# Otherwise Deno would download the base runtime, without a checksum.
+[ "$mode" != compile ] || [ -f "${DENORT_BIN:-}" ] || die "cannot compile: set DENORT_BIN to the file denort of Deno $deno_version"
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -22,12 +24,28 @@ version=$(sed -n 's/^ *"version": "\([^"]*\)".*/\1/p' deno.json | head -n 1)
 commit=$(git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 if [ "$commit" != unknown ] && [ -n "$(git status --porcelain --untracked-files=no 2>/dev/null)" ]; then commit+=-modified; fi
 
+# Deno runs the esbuild in its cache. If there is none, it downloads one, which deno.lock does not cover.
+check_esbuild() {
+  local info cache file
+  info=$(deno info --json --no-config)
+  folder() { sed -n "s/^ *\"$1\": \"\(.*\)\",\$/\1/p" <<<"$info"; }
+  file=$(folder denoDir)/$esbuild_folder/esbuild-linux-$arch
+  if [ ! -e "$file" ]; then
+    deno cache --quiet --no-config --no-lock "npm:@esbuild/linux-$arch@$esbuild_version" || die "cannot download esbuild"
+    cache=$(find "$(folder npmCache)" -path "*/@esbuild/linux-$arch/$esbuild_version/bin/esbuild" -print -quit)
+    check_sha256 "the download of esbuild" "$cache" "$esbuild_sha256"
+    install -D -m 755 "$cache" "$file.$$"
+    mv -f "$file.$$" "$file"
+  fi
+  check_sha256 "$file" "$file" "$esbuild_sha256"
+}
+
 # The program is not minified: the esbuild 0.25.5 in Deno 2.9.6 then removes the disposal of some `using` variables. 0.28.1 does not.
 bundle() {
   local kind=$1 dir=$work/$1
   "$2" "$dir" >"$work/log" 2>&1 &&
-    deno bundle --quiet --platform deno -o "$dir/proxy_worker.js" agent/proxy/worker.ts >>"$work/log" 2>&1 &&
-    deno bundle --quiet --platform browser --minify -o "$dir/dashboard.js" agent/dashboard/main.tsx >>"$work/log" 2>&1 || {
+    deno bundle --frozen --quiet --platform deno -o "$dir/proxy_worker.js" agent/proxy/worker.ts >>"$work/log" 2>&1 &&
+    deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/dashboard/main.tsx >>"$work/log" 2>&1 || {
     cat "$work/log" >&2
     die "cannot bundle"
   }
@@ -36,12 +54,12 @@ bundle() {
 }
 
 bundle_modules() {
-  deno bundle --quiet --platform deno --code-splitting --outdir "$1" main.ts
+  deno bundle --frozen --quiet --platform deno --code-splitting --outdir "$1" main.ts
 }
 
 # Bundles the program for runtime/deno/compiled_program.ts.
 bundle_programs() {
-  deno bundle --quiet --platform deno -o "$1/main.js" cli/bundle_main.ts &&
+  deno bundle --frozen --quiet --platform deno -o "$1/main.js" cli/bundle_main.ts &&
     bundle_program "$1/agent.js" &&
     bundle_program "$1/commands.js" --external ../../agent/agent.ts
 }
@@ -49,7 +67,7 @@ bundle_programs() {
 bundle_program() {
   local file=$1
   shift
-  deno bundle --quiet --platform deno --format cjs "$@" -o "$file.cjs" cli/process.ts || return 1
+  deno bundle --frozen --quiet --platform deno --format cjs "$@" -o "$file.cjs" cli/process.ts || return 1
   # Only comments contain other characters than ASCII. With them, V8 would need two bytes for each character.
   { printf '(function (require, exports, module) {' && tr -d '\200-\377' <"$file.cjs" && printf '})\n'; } >"$file"
   rm "$file.cjs"
@@ -115,21 +133,21 @@ launcher() {
   printf '%s\n' "$text"
 }
 
+check_esbuild
 if [ "$mode" = bundle ]; then
   bundle_compiled bundled
   rm -rf -- "$out"
   mv -- "$work/bundled" "$out"
   exit
 fi
-if [ "$mode" != pack ] && compile; then
+if [ "$mode" = pack ]; then
+  pack
+  made=self-extracting
+elif compile; then
   made="compiled with Deno's base runtime"
-elif [ "$mode" = compile ]; then
+else
   tail -n 5 "$work/log" >&2
   die "cannot compile"
-else
-  pack
-  made="self-extracting, because Deno's compile base could not be had"
-  if [ "$mode" = pack ]; then made="self-extracting, as asked"; fi
 fi
 chmod 755 "$work/hypercore"
 # Replaces the old file by a rename, because a running executable cannot be overwritten.

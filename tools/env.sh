@@ -1,12 +1,34 @@
 # Sourced by the other scripts: sets the repository root, pinned versions, and a PATH that prefers .tools.
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
 deno_version=2.9.6
-buf_version=1.75.0
-protoc_gen_es_version=2.17.0
+# The bundler of that version of Deno, and its folder in Deno's cache.
+esbuild_version=0.25.5
+esbuild_folder=dl/esbuild-0.25.5-1
+# SHA-256 of the executables in the npm packages @deno/linux-ARCH-glibc and @esbuild/linux-ARCH.
+case $(uname -m) in
+  x86_64)
+    arch=x64
+    deno_sha256=bceb5b6a6239b0b010418406d8c77a508f67cf4337d94288f1c19fe71304aab0
+    esbuild_sha256=3331e0b23c99d93d9a39e436a4838de40ca1c95ac3bcbd9874ba169d8545b634
+    ;;
+  aarch64)
+    arch=arm64
+    deno_sha256=d08d392418df53f4e6e88a08909c0e1bccbf9adcead7232df72b6ad6075ec416
+    esbuild_sha256=d6d656d9326ce1c55c01f73604a3cffda35c63cce60016e9ed795ac91cd1e67d
+    ;;
+  *) echo "${0##*/}: Deno does not run on $(uname -m)" >&2 && exit 1 ;;
+esac
 export PATH="$root/.tools/bin:$root/.tools/node_modules/.bin:$PATH"
 export DENO_NO_UPDATE_CHECK=1 DENO_NO_PROMPT=1
 
 die() {
   echo "${0##*/}: $*" >&2
   exit 1
+}
+
+# check_sha256 WHAT FILE SHA256: ends the script unless the file has the checksum.
+check_sha256() {
+  local found
+  found=$(sha256sum <"$2" | cut -c1-64)
+  [ "$found" = "$3" ] || die "cannot use $1: its SHA-256 is $found, not $3 as in tools/env.sh"
 }

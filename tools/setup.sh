@@ -83,68 +83,60 @@ install_packages() {
   quietly "install ${missing[*]}" "${apt[@]}" install -y --no-install-recommends "${missing[@]}"
 }
 
-install_from_npm() {
-  local wanted=() name version
-  [ "$1" = deno ] || [ "$1" = proto ]
-  if [ "$1" = deno ]; then wanted=("deno@$deno_version"); fi
-  if [ "$1" = proto ]; then wanted=("@bufbuild/buf@$buf_version" "@bufbuild/protoc-gen-es@$protoc_gen_es_version"); fi
+# run_npm WHAT ARGUMENT…: runs npm, but no scripts of packages.
+run_npm() {
+  local what=$1
+  shift
   command -v npm >/dev/null || packages=npm install_packages
-  echo "installing ${wanted[*]}"
-  mkdir -p "$root/.tools"
-  [ -f "$root/.tools/package.json" ] || echo '{ "private": true }' >"$root/.tools/package.json"
-  quietly "install ${wanted[*]} from npm (no network?)" timeout "$NPM_TIMEOUT_SECONDS" npm install \
-    --prefix "$root/.tools" --no-audit --no-fund --no-update-notifier --save-exact "${wanted[@]}"
+  echo "installing $what"
+  quietly "install $what from npm (no network?)" timeout "$NPM_TIMEOUT_SECONDS" npm "$@" \
+    --ignore-scripts --no-audit --no-fund --no-update-notifier
 }
 
 deno_is_current() { [ "$("$1" --version 2>/dev/null | sed -n '1s/^deno \([^ ]*\).*/\1/p')" = "$deno_version" ]; }
 
-npm_version_of() { sed -n 's/^ *"version": "\([^"]*\)".*/\1/p' "$root/.tools/node_modules/$1/package.json" 2>/dev/null | head -n 1; }
-
-# Links .tools/bin/deno to the executable itself, because npm's wrapper starts node at every call.
-link_local_deno() {
-  local binary
-  for binary in "$root"/.tools/node_modules/@deno/*/deno "$root/.tools/node_modules/deno/deno"; do
-    [ -x "$binary" ] && deno_is_current "$binary" || continue
-    mkdir -p "$root/.tools/bin"
-    ln -sfn "$binary" "$root/.tools/bin/deno"
-    return 0
-  done
-  return 1
-}
-
 # Downloads Deno's own release, because installing Debian's npm takes minutes. Fails where only package registries are reachable.
-install_deno_release() {
+download_deno_release() {
   local url=${DENO_RELEASES:-https://github.com/denoland/deno/releases/download}
   command -v unzip >/dev/null && command -v curl >/dev/null || return 1
   echo "installing deno $deno_version"
   curl -fsSL --retry 2 --connect-timeout 10 --max-time "$DOWNLOAD_TIMEOUT_SECONDS" -o "$work/deno.zip" \
     "$url/v$deno_version/deno-$(uname -m)-unknown-linux-gnu.zip" 2>"$work/log" || return 1
-  mkdir -p "$root/.tools/bin"
-  unzip -oq "$work/deno.zip" -d "$root/.tools/bin" 2>"$work/log"
+  unzip -p "$work/deno.zip" deno >"$work/deno" 2>"$work/log"
+}
+
+download_deno_package() {
+  run_npm "deno $deno_version" pack --pack-destination "$work" "@deno/linux-$arch-glibc@$deno_version"
+  tar -xzOf "$work"/deno-*.tgz package/deno >"$work/deno"
 }
 
 setup_deno() {
-  local found
-  if found=$(command -v deno) && [ "$found" != "$root/.tools/node_modules/.bin/deno" ] && deno_is_current "$found"; then
-    return 0
-  fi
-  deno_is_current "$root/.tools/bin/deno" || link_local_deno && return 0
-  if command -v npm >/dev/null || ! install_deno_release; then
-    install_from_npm deno
-    link_local_deno || true
-  fi
+  deno_is_current deno && return 0
+  if command -v npm >/dev/null || ! download_deno_release; then download_deno_package; fi
+  check_sha256 "the download of Deno" "$work/deno" "$deno_sha256"
+  install -D -m 755 "$work/deno" "$root/.tools/bin/deno.new"
+  mv -f "$root/.tools/bin/deno.new" "$root/.tools/bin/deno"
   deno_is_current "$root/.tools/bin/deno" || die "Deno is installed, but does not run here (glibc 2.31 or newer is needed)"
 }
 
+# is_locked PACKAGE: whether .tools has the version that tools/proto/package.json names.
+is_locked() {
+  local version
+  version=$(sed -n 's/^ *"version": "\([^"]*\)".*/\1/p' "$root/.tools/node_modules/$1/package.json" 2>/dev/null | head -n 1)
+  grep -qF "\"$1\": \"$version\"" "$root/tools/proto/package.json"
+}
+
+# npm checks each package against its checksum in the lock file.
 setup_proto() {
-  [ "$(npm_version_of @bufbuild/buf)" = "$buf_version" ] &&
-    [ "$(npm_version_of @bufbuild/protoc-gen-es)" = "$protoc_gen_es_version" ] && return 0
-  install_from_npm proto
+  is_locked @bufbuild/buf && is_locked @bufbuild/protoc-gen-es && return 0
+  mkdir -p "$root/.tools"
+  cp "$root"/tools/proto/package{,-lock}.json "$root/.tools"
+  run_npm "buf and protoc-gen-es" ci --prefix "$root/.tools"
 }
 
 if [ -n "$packages" ]; then
   command -v apt-get >/dev/null && command -v dpkg-query >/dev/null || die "needs Debian (apt-get is missing)"
   install_packages
 fi
-if [ "$need_deno" = yes ]; then setup_deno; fi
 if [ "$need_proto" = yes ]; then setup_proto; fi
+if [ "$need_deno" = yes ]; then setup_deno; fi

@@ -1,0 +1,89 @@
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { dirname } from "node:path";
+
+const ROOT = new URL("../", import.meta.url).pathname;
+
+/** A copy of tools/ in a new folder, in which scripts leave a marker when they run. */
+class Checkout implements Disposable {
+  readonly dir = Deno.makeTempDirSync({ prefix: "hc-downloads-" });
+  /** Text of a script that passes for Deno. */
+  readonly marking = `#!/bin/sh\n: >${this.dir}/marker\necho deno ${this.pinned("deno_version")}\n`;
+
+  constructor() {
+    for (const name of ["env.sh", "setup.sh", "build.sh"]) {
+      this.write(`tools/${name}`, Deno.readTextFileSync(`${ROOT}tools/${name}`));
+    }
+    this.write("deno.json", "{}");
+  }
+
+  get hasRun(): boolean {
+    return existsSync(`${this.dir}/marker`);
+  }
+
+  pinned(name: string): string {
+    return new RegExp(`^${name}=(.*)$`, "m").exec(Deno.readTextFileSync(`${ROOT}tools/env.sh`))![1];
+  }
+
+  write(path: string, text: string): void {
+    Deno.mkdirSync(dirname(`${this.dir}/${path}`), { recursive: true });
+    Deno.writeTextFileSync(`${this.dir}/${path}`, text, { mode: 0o755 });
+  }
+
+  async run(script: string, env: Record<string, string>): Promise<{ code: number; err: string }> {
+    const command = new Deno.Command("/bin/bash", {
+      args: ["-c", script],
+      cwd: this.dir,
+      env,
+      stdin: "null",
+    });
+    const { code, stderr } = await command.output();
+    return { code, err: new TextDecoder().decode(stderr) };
+  }
+
+  [Symbol.dispose](): void {
+    Deno.removeSync(this.dir, { recursive: true });
+  }
+}
+
+Deno.test("a download of Deno runs only if it has the pinned checksum", async () => {
+  using checkout = new Checkout();
+  const { dir } = checkout;
+  checkout.write("package/deno", checkout.marking);
+  // Stand-ins for the network: npm packs the script, and no current Deno is installed.
+  checkout.write("bin/npm", `#!/bin/sh\ntar -czf "$3/deno-1.tgz" -C ${dir} package\n`);
+  checkout.write("bin/deno", "#!/bin/sh\n");
+  const env = { PATH: `${dir}/bin:/usr/bin:/bin` };
+  const refused = await checkout.run("tools/setup.sh build", env);
+  assert.match(refused.err, /cannot use the download of Deno: its SHA-256 is \w{64}, not \w{64}/);
+  assert.deepEqual([refused.code, checkout.hasRun, existsSync(`${dir}/.tools/bin/deno`)], [1, false, false]);
+  const pin = `sed -i "s/deno_sha256=.*/deno_sha256=$(sha256sum <package/deno | cut -c1-64)/" tools/env.sh`;
+  const { code, err } = await checkout.run(`${pin} && tools/setup.sh build`, env);
+  assert.deepEqual([code, checkout.hasRun], [0, true], err);
+});
+
+Deno.test("the build runs no bundler and downloads no base runtime without a checksum", async () => {
+  using checkout = new Checkout();
+  const arch = Deno.build.arch === "x86_64" ? "x64" : "arm64";
+  checkout.write(`cache/${checkout.pinned("esbuild_folder")}/esbuild-linux-${arch}`, checkout.marking);
+  checkout.write("main.ts", "");
+  const env = {
+    DENO_DIR: `${checkout.dir}/cache`,
+    PATH: `${dirname(Deno.execPath())}:/usr/bin:/bin`,
+    DENORT_BIN: "",
+  };
+  assert.match(
+    (await checkout.run("HYPERCORE_BUILD=pack tools/build.sh", env)).err,
+    /cannot use .*esbuild.*: its SHA-256/,
+  );
+  assert.match((await checkout.run("HYPERCORE_BUILD=compile tools/build.sh", env)).err, /set DENORT_BIN/);
+  assert.equal(checkout.hasRun, false);
+  // The checked file is the one that Deno runs.
+  await checkout.run("deno bundle main.ts", env);
+  assert.equal(checkout.hasRun, true);
+});
+
+Deno.test("the build does not change the lock file", () => {
+  const bundles = Deno.readTextFileSync(`${ROOT}tools/build.sh`).match(/^ *deno bundle .*/gm)!;
+  assert.deepEqual(bundles.filter((line) => !line.includes(" --frozen ")), []);
+});
