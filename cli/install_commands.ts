@@ -10,6 +10,11 @@ function joinAddress(text: string): string {
   return text;
 }
 
+function checksum(text: string): string {
+  if (!/^[0-9a-f]{64}$/i.test(text)) throw new Error("it must be 64 hexadecimal digits, as sha256sum prints");
+  return text.toLowerCase();
+}
+
 /** Adds the commands that install, upgrade and remove the agent on this machine. */
 export function addInstallCommands(program: Command, io: Io, finish: Finish): void {
   addLayoutOptions(program.command("install")).description(
@@ -36,6 +41,7 @@ export function addInstallCommands(program: Command, io: Io, finish: Finish): vo
     "replace the executable; returns to the old one if the agent fails",
   )
     .addOption(onlyFlag(new Option("--binary <file>", "the new executable").makeOptionMandatory()))
+    .addOption(onlyFlag(parsed("--sha256 <hex>", "its checksum, which is checked before it runs", checksum)))
     .action(async (options) => {
       const { upgrade } = await import("./commands/install.ts");
       finish(await upgrade(options, io));

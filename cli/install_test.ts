@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { existsSync } from "node:fs";
 import { CommandError } from "./exit.ts";
 import { install, type InstallOptions, uninstall, upgrade } from "./commands/install.ts";
 import type { Machine } from "./install/machine.ts";
@@ -208,6 +210,44 @@ Deno.test("upgrade refuses a file that is no hypercore, and changes nothing", as
     await assert.rejects(machine.run(upgrade, { binary }), reason);
   }
   assert.match(machine.read(EXECUTABLE), /1\.0\.0/);
+});
+
+/** Creates an executable that leaves a marker when it runs, and then overwrites the file that it was given as. */
+function marking(machine: FakeMachine) {
+  const [binary, marker] = [machine.build("2.0.0"), `${machine.root}/marker`];
+  const text = `${Deno.readTextFileSync(binary)}touch ${marker}; echo other >${binary}; exit\n`;
+  Deno.writeTextFileSync(binary, text);
+  const sha256 = createHash("sha256").update(text).digest("hex");
+  return { binary, text, sha256, hasRun: () => existsSync(marker) };
+}
+
+Deno.test("a dry run of upgrade or install does not run the new executable", async () => {
+  using machine = new FakeMachine();
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  const { binary, sha256, hasRun } = marking(machine);
+  assert.match(
+    await machine.run(upgrade, { binary, dryRun: true }),
+    new RegExp(`^write .*\\n.* is ${sha256}\\n$`),
+  );
+  assert.match(await machine.run(install, { binary, dryRun: true }), /^write \/usr\/local\/bin\/hypercore/);
+  assert.equal(hasRun(), false);
+  await machine.run(upgrade, { binary });
+  assert.equal(hasRun(), true);
+});
+
+Deno.test("upgrade --sha256 runs and installs only the bytes with that checksum", async () => {
+  using machine = new FakeMachine();
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  const { binary, text, sha256, hasRun } = marking(machine);
+  for (const dryRun of [true, undefined] as const) {
+    await assert.rejects(
+      machine.run(upgrade, { binary, dryRun, sha256: "0".repeat(64) }),
+      new RegExp(`Cannot use ".*2.0.0": its SHA-256 is ${sha256}, not 0{64}`),
+    );
+  }
+  assert.deepEqual([hasRun(), /1\.0\.0/.test(machine.read(EXECUTABLE))], [false, true]);
+  await machine.run(upgrade, { binary, sha256 });
+  assert.deepEqual([Deno.readTextFileSync(binary), machine.read(EXECUTABLE)], ["other\n", text]);
 });
 
 Deno.test("missing programs are reported by their Debian packages", () => {

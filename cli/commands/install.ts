@@ -1,10 +1,10 @@
 import { existsSync } from "node:fs";
-import { resolve } from "node:path";
+import { dirname, resolve } from "node:path";
 import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../api_client.ts";
 import { CommandError, exitCode, UsageError } from "../exit.ts";
 import { readAgentSettings } from "../install/agent_settings.ts";
-import { isSameFile, ownExecutable, versionOf } from "../install/executable.ts";
+import { isSameFile, ownExecutable, readCandidate, stage, versionOf } from "../install/executable.ts";
 import { networkAdvice, networkManagerFiles } from "../install/host_network.ts";
 import { executablePath, installedFiles, type Layout } from "../install/layout.ts";
 import { agentFailure, execute, type Machine, serviceState, systemctl } from "../install/machine.ts";
@@ -50,7 +50,7 @@ export async function install(
   const binary = options.binary === undefined
     ? ownExecutable(io, versionInfo().build)
     : resolve(options.binary);
-  await versionOf(binary);
+  await (options.dryRun ? readCandidate(binary) : versionOf(binary));
   const isCurrent = await isSameFile(binary, machine.root + executablePath(options));
   const advice = await networkAdvice(machine, { read, settings: await readAgentSettings(read) });
   const files = [...installedFiles(options, options), ...await networkManagerFiles(machine)];
@@ -117,27 +117,36 @@ export async function uninstall(
 
 /**
  * Runs `hypercore upgrade --binary FILE`: replaces the executable and restarts the agent, while containers keep running. Rolls back
- * to the previous executable if the new agent does not become ready.
+ * to the previous executable if the new agent does not become ready. A dry run does not run the file.
  */
 export async function upgrade(
-  options: InstallOptions & { binary: string },
+  options: InstallOptions & { binary: string; sha256?: string },
   io: Io,
   machine = thisMachine(options),
 ): Promise<number> {
   checkRoot(machine, options);
-  const [from, to] = [resolve(options.binary), executablePath(options)];
+  const [binary, to] = [resolve(options.binary), executablePath(options)];
   if (!existsSync(machine.root + to)) {
     throw new CommandError(`Cannot upgrade "${to}": there is no such file; see "hypercore install"`);
   }
-  const [next, present] = [await versionOf(from), await versionOf(machine.root + to)];
-  if (await isSameFile(from, machine.root + to)) {
-    await io.out(`hypercore ${present} is installed already\n`);
+  const installed = machine.root + to;
+  const candidate = await readCandidate(binary, options.sha256);
+  if (candidate.sha256 === (await readCandidate(installed)).sha256) {
+    await io.out(`hypercore ${await versionOf(installed)} is installed already\n`);
     return exitCode.ok;
   }
   const isRunning = (await serviceState(machine))?.isActive === true;
-  await run([{ kind: "executable", from, to, isRunning }], { options, io, machine });
-  if (!options.dryRun) await io.out(`upgraded from ${present} to ${next}\n`);
-  if (!options.dryRun && isRunning) await checkAgent(machine);
+  if (options.dryRun) {
+    await run([{ kind: "executable", from: binary, to, isRunning }], { options, io, machine });
+    await io.out(`the SHA-256 of ${binary} is ${candidate.sha256}\n`);
+    return exitCode.ok;
+  }
+  // Beside the installed file, because the folder for temporary files may forbid running programs.
+  await using copy = await stage(candidate, dirname(installed));
+  const [next, present] = [await versionOf(copy.path, binary), await versionOf(installed)];
+  await run([{ kind: "executable", from: copy.path, to, isRunning }], { options, io, machine });
+  await io.out(`upgraded from ${present} to ${next}\n`);
+  if (isRunning) await checkAgent(machine);
   return exitCode.ok;
 }
 

@@ -1,5 +1,7 @@
 import { Buffer } from "node:buffer";
+import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
+import { join } from "node:path";
 import { CommandError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import type { VersionInfo } from "../version.ts";
@@ -9,9 +11,9 @@ const START_TIMEOUT_MS = 60_000;
 
 /**
  * Returns version and commit of an executable. Throws {@linkcode CommandError} if it is not Hypercore or does not run on this
- * machine.
+ * machine. It runs the executable. `shown` is its path in error messages.
  */
-export async function versionOf(path: string): Promise<string> {
+export async function versionOf(path: string, shown = path): Promise<string> {
   let reason = 'it does not answer to "version --json"';
   try {
     const command = new Deno.Command(path, {
@@ -28,7 +30,44 @@ export async function versionOf(path: string): Promise<string> {
   } catch (error) {
     if (!(error instanceof SyntaxError)) reason = (error as Error).message;
   }
-  throw new CommandError(`Cannot use "${path}": ${reason}`);
+  throw new CommandError(`Cannot use "${shown}": ${reason}`);
+}
+
+/** Content of an executable. It is read once, so that a later change of the file cannot affect what is run and installed. */
+export interface Candidate {
+  bytes: Uint8Array;
+  /** SHA-256 of the bytes, in lower-case hex. */
+  sha256: string;
+}
+
+/** Reads an executable without running it. Throws {@linkcode CommandError} if its SHA-256 is not `expected`. */
+export async function readCandidate(path: string, expected?: string): Promise<Candidate> {
+  try {
+    if (!(await Deno.stat(path)).isFile) throw new Error("it is not a file");
+    const bytes = await Deno.readFile(path);
+    const sha256 = createHash("sha256").update(bytes).digest("hex");
+    if (expected === undefined || sha256 === expected) return { bytes, sha256 };
+    throw new Error(`its SHA-256 is ${sha256}, not ${expected}; get the file again`);
+  } catch (cause) {
+    throw new CommandError(`Cannot use "${path}": ${(cause as Error).message}`, 1, { cause });
+  }
+}
+
+/** Writes an executable to a new private folder in `parent`, which exists until it is disposed of. Throws {@linkcode CommandError}. */
+export async function stage(
+  { bytes }: Candidate,
+  parent: string,
+): Promise<{ path: string } & AsyncDisposable> {
+  await using undo = new AsyncDisposableStack();
+  try {
+    const folder = await Deno.makeTempDir({ dir: parent, prefix: ".hypercore-" });
+    undo.defer(() => Deno.remove(folder, { recursive: true }));
+    const path = join(folder, "hypercore");
+    await Deno.writeFile(path, bytes, { mode: 0o700 });
+    return Object.assign(undo.move(), { path });
+  } catch (cause) {
+    throw new CommandError(`Cannot write to "${parent}": ${(cause as Error).message}`, 1, { cause });
+  }
 }
 
 /** Returns the path of this program's executable. Throws {@linkcode CommandError} if the program runs from a source checkout. */
