@@ -27,6 +27,7 @@ import type { AppClaims } from "./app_claims.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
 import { checkApplication, checkImageOwners, checkSecrets } from "./check_application.ts";
+import { contentKeyAfter, withKeyedNames } from "./content_names.ts";
 import { isSameBackups, withBackups } from "./core/backup_policies.ts";
 import { earlierRevision } from "./core/earlier_revision.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
@@ -325,10 +326,15 @@ export class AppChanges {
   /** Returns the next revision. If the change has no effect, returns the current desired revision. */
   #revise(name: string, next: Next & { current: Current | undefined }, { by }: ChangeOptions) {
     const { core, newId, nowMs } = this.#parts;
-    const { current, contents = [], cause, isRenewed } = next;
+    const { current, cause, isRenewed } = next;
+    const contentKey = contentKeyAfter(current?.revision);
+    const { services: named, contents } = withKeyedNames(
+      { services: next.services, contents: next.contents ?? [] },
+      { application: name, key: contentKey },
+    );
     const before = (current?.bases[0] ?? current?.revision)?.backup;
     const backup = next.backup?.everySeconds === 0 ? undefined : next.backup ?? before;
-    const services = withBackups(next.services, backup);
+    const services = withBackups(named, backup);
     const ended = new Set(
       core.replicas(name).filter(({ workload }) => workload.status === "failed")
         .map(({ workload }) => workload.id),
@@ -353,6 +359,7 @@ export class AppChanges {
       createdBy: by ?? "",
       cause,
       backup,
+      contentKey,
       previous: current?.key ?? "",
     });
     return { revision, key: revisionKey(number, newId()), contents, isNew: true };

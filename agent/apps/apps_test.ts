@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { create, fromJson, type JsonValue } from "@bufbuild/protobuf";
 import {
   ApplicationSchema,
@@ -115,9 +116,8 @@ Deno.test("rule 8: the number of applications is limited", async () => {
   await assert.rejects(deploy, /Cannot deploy "shop": there are 1024 applications, the limit/);
 });
 
-Deno.test("a rollback returns to the last settings that have worked", async () => {
-  const store = new AppStore(await memoryStore());
-  const changes = new AppChanges({
+function changesOf(store: AppStore): AppChanges {
+  return new AppChanges({
     store,
     claims: { take: granted },
     core: { isStopped: () => false, replicas: () => [], hasMajority: true },
@@ -129,6 +129,37 @@ Deno.test("a rollback returns to the last settings that have worked", async () =
     newId: () => crypto.randomUUID().slice(0, 8),
     nowMs: () => 0,
   } as unknown as AppChangesParts);
+}
+
+Deno.test("names of contents depend on a secret key, and stay the same for equal data", async () => {
+  const [records, other] = [await memoryStore(), await memoryStore()];
+  const deploy = async (to: typeof records, text: string) => {
+    const digest = createHash("sha256").update(text).digest("hex").slice(0, 32);
+    const files = [{ record: `content/shop/${digest}`, target: "/a" }];
+    const contents = [{ digest, data: new TextEncoder().encode(text) }];
+    const shop = create(ApplicationSchema, {
+      name: "shop",
+      services: [{ name: "web", template: { ...template, files } }],
+      contents,
+    });
+    const store = new AppStore(to);
+    const { plan, revision } = await changesOf(store).deploy(shop);
+    const [{ record }] = store.revision("shop", revision)!.services[0].service!.template!.files;
+    assert.equal(new TextDecoder().decode(to.open(to.get(record)!)), text);
+    assert(!to.list("").some(({ key }) => key.includes(digest)));
+    return { record, action: plan.changes[0].action };
+  };
+  const { record } = await deploy(records, "marker");
+  assert.notEqual((await deploy(other, "marker")).record, record);
+  await changesOf(new AppStore(records)).scale("shop", { web: 2 });
+  await changesOf(new AppStore(records)).scale("shop", { web: 1 });
+  assert.deepEqual(await deploy(records, "marker"), { record, action: "keep" });
+  assert.equal((await deploy(records, "changed")).action, "update");
+});
+
+Deno.test("a rollback returns to the last settings that have worked", async () => {
+  const store = new AppStore(await memoryStore());
+  const changes = changesOf(store);
   const end = async (phase: string) => {
     const { revision } = store.record("shop")!;
     const before = store.rollout("shop")?.value;

@@ -162,18 +162,20 @@ async function callFor(
   }
 }
 
-/**
- * Removes the arguments and the values of environment variables from a request. They may be secret, and offers do not depend on
- * them.
- */
+/** Returns a request for a dry run, without its commands. They may contain secrets, and offers do not depend on them. */
+function withoutCommands(request: VmSpawnRequest): VmSpawnRequest {
+  return { ...request, dryRun: true, entrypoint: [], args: [], health: undefined };
+}
+
+/** Removes the commands and the values of environment variables from a request. */
 function whole(request: VmSpawnRequest): VmSpawnRequest {
   const env = request.env.map((entry) => `${entry.split("=", 1)[0]}=`);
-  return create(VmSpawnRequestSchema, { ...request, dryRun: true, env, args: [] });
+  return create(VmSpawnRequestSchema, { ...withoutCommands(request), env });
 }
 
 /** Shortens a request so that it fits into a gossip query. `isCut` is true if an omitted field could change the response. */
 function questionFor(request: VmSpawnRequest): { question: VmSpawnRequest; isCut: boolean } {
-  const bare = create(VmSpawnRequestSchema, { ...request, dryRun: true, env: [], args: [], policyJson: "" });
+  const bare = create(VmSpawnRequestSchema, { ...withoutCommands(request), env: [], policyJson: "" });
   if (toBinary(VmSpawnRequestSchema, bare).length <= REQUEST_ROOM_BYTES) {
     return { question: bare, isCut: request.policyJson !== "" };
   }

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import {
   ClusterEvent,
+  HealthCheckSchema,
   OfferSchema,
   type VmSpawnRequest,
   VmSpawnRequestSchema,
@@ -80,7 +81,12 @@ Deno.test("nodes with long names are asked for offers in queries that Serf accep
 });
 
 const go = member("go", { tags: {} });
-const secret = { env: ["KEY=secret"], args: ["--password", "x"] };
+const secret = {
+  env: ["KEY=secret"],
+  args: ["--password", "x"],
+  entrypoint: ["login", "x"],
+  health: create(HealthCheckSchema, { test: ["CMD", "ping", "--password", "x"] }),
+};
 
 Deno.test("rule 6a: offers are requested by one query without secrets", async () => {
   const members = [member("a"), member("full"), go];
@@ -89,6 +95,7 @@ Deno.test("rule 6a: offers are requested by one query without secrets", async ()
   assert.deepEqual([queried.length, called], [1, []]);
   const { env, args, labels, dryRun } = queried[0].request;
   assert.deepEqual([env, args, labels, dryRun], [[], [], { team: "a" }, true]);
+  assert.deepEqual([queried[0].request.entrypoint, queried[0].request.health], [[], undefined]);
 });
 
 Deno.test("rule 9b: requests too long for a query are sent to Hypercore nodes by calls", async () => {

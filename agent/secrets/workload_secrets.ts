@@ -13,7 +13,7 @@ export const MAX_SECRET_ENV_BYTES = 131_072 - 512;
 
 /** Read-only file or directory in a workload, with content from a record. */
 export interface FileSource extends Omit<RamFile, "data"> {
-  /** Key of the record: `secret/NAME` or `content/APP/DIGEST`. */
+  /** Key of the record: `secret/NAME` or `content/APP/NAME`. */
   record: string;
 }
 

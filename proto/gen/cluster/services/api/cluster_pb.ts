@@ -591,7 +591,7 @@ export const ReplicaSchema: GenMessage<Replica> = /*@__PURE__*/
  */
 export type ContentFile = Message<"cluster.services.api.ContentFile"> & {
   /**
-   * "secret/NAME", or "content/APP/DIGEST" for a file of an application.
+   * "secret/NAME", or "content/APP/NAME" for a file of an application.
    *
    * @generated from field: string record = 1;
    */
