@@ -29,6 +29,9 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       )),
     )
     .option("--dry-run", "print the changes, and change nothing")
+    .addOption(
+      onlyFlag(new Option("-y, --yes", "allow what it reaches outside the project or the application")),
+    )
     .addOption(jsonOption())
     .action(async (options) => {
       const { deploy } = await import("./commands/deploy.ts");

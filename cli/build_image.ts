@@ -1,6 +1,7 @@
 import type { ImageBuild } from "./compose/types.ts";
 import { CommandError } from "./exit.ts";
 import type { Io } from "./io.ts";
+import { isOwnVariable } from "./own_variables.ts";
 import { printable } from "./parse/printable.ts";
 
 /** Programs that build images from a Dockerfile, in order of preference. */
@@ -32,13 +33,15 @@ export async function findBuilder(signal: AbortSignal): Promise<string> {
 /** Builds an image. Prints the builder's output to standard error. Throws CommandError if the build fails. */
 export async function buildImage(
   { image, arguments: args, dockerfile }: ImageBuild,
-  { builder, io, signal }: { builder: string; io: Pick<Io, "err">; signal: AbortSignal },
+  { builder, io, signal }: { builder: string; io: Pick<Io, "err" | "environment">; signal: AbortSignal },
 ): Promise<void> {
+  const inherited = Object.entries(io.environment()).filter(([name]) => !isOwnVariable(name));
   const child = new Deno.Command(builder, {
     args: ["build", ...args],
+    clearEnv: true,
     // For podman and buildah. Without the layer cache, each build would produce a new digest, so that each deployment would replace
     // all replicas. Without Docker's format, they ignore HEALTHCHECK and SHELL.
-    env: { BUILDAH_LAYERS: "true", BUILDAH_FORMAT: "docker" },
+    env: { ...Object.fromEntries(inherited), BUILDAH_LAYERS: "true", BUILDAH_FORMAT: "docker" },
     stdin: dockerfile === undefined ? "null" : "piped",
     stdout: "piped",
     stderr: "piped",

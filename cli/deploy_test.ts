@@ -109,6 +109,7 @@ Deno.test("deploy creates the volume of a folder on a node that can run its serv
   });
   const { code, err } = await runCli([
     "deploy",
+    "--yes",
     "-f",
     `${dir}/compose.yaml`,
     "-p",

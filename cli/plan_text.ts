@@ -1,4 +1,5 @@
 import type { FieldChange, Plan, ServiceChange } from "../proto/gen/hypercore/v1/app_pb.ts";
+import type { Reach } from "./compose/types.ts";
 import { printable } from "./parse/printable.ts";
 
 /** Maximum length of a setting's value in the text of a plan. */
@@ -66,4 +67,32 @@ export function changesJson(changes: readonly ServiceChange[]) {
     action,
     fields: fields.map(({ field, before, after }) => ({ field, before, after })),
   }));
+}
+
+/** Something that a deployment reaches outside its project or application. */
+export interface PlannedReach extends Reach {
+  /** Whether the user has not allowed it before. */
+  isNew: boolean;
+}
+
+/** Descriptions of the kinds of reaches, which the name follows. */
+const REACHES: Readonly<Record<Reach["kind"], string>> = {
+  file: "reads outside the project",
+  variable: "reads your variable",
+  build: "builds with",
+  application: "replaces the application",
+  secret: "reads the cluster's secret",
+  volume: "mounts the cluster's volume",
+  network: "joins the cluster's network",
+  folder: "mounts the node's folder",
+  device: "uses the node's device",
+  privilege: "weakens its containment by",
+};
+
+/** Formats reaches, one per line. `!` marks those that need consent. Names are never shortened. */
+export function reachesText(reaches: readonly PlannedReach[]): string {
+  return reaches.map(({ kind, name, usedBy, isNew }) => {
+    const users = `${printable(usedBy.join(", "))}${isNew ? "" : "; allowed before"}`;
+    return `${isNew ? "!" : "="} ${REACHES[kind]} ${printable(name, Infinity)} (${users})\n`;
+  }).join("");
 }

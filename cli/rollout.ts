@@ -4,7 +4,7 @@ import { CommandError, exitCode } from "./exit.ts";
 import { untilInterrupted } from "./interrupt.ts";
 import type { Io } from "./io.ts";
 import { printable } from "./parse/printable.ts";
-import { changesJson, planText } from "./plan_text.ts";
+import { changesJson, type PlannedReach, planText } from "./plan_text.ts";
 import { RolloutView } from "./rollout_view.ts";
 import { volumesJson, volumesText } from "./volume_outcomes.ts";
 
@@ -21,6 +21,8 @@ export interface Rollout {
   json?: true;
   /** Whether the agent only returns its plan, and changes nothing. */
   isDryRun?: boolean;
+  /** What a deployment reaches outside its project or application, for `--json`. */
+  reaches?: readonly PlannedReach[];
 }
 
 /**
@@ -51,7 +53,7 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
     const text = `${failure.message}. The rollout continues; see "hypercore apps ${application}"`;
     throw new CommandError(text, failure.code, { cause: error });
   }
-  if (rollout.json) await io.out(`${JSON.stringify(resultJson(application, { plan, outcome }), null, 2)}\n`);
+  if (rollout.json) await io.out(`${JSON.stringify(resultJson(rollout, { plan, outcome }), null, 2)}\n`);
   if (outcome !== undefined && outcome.problem !== "") return await reportFailure(rollout, outcome, io);
   if (outcome === undefined && !rollout.isDryRun) {
     throw new CommandError(`${action}: the agent's answer has no outcome`);
@@ -79,11 +81,15 @@ async function reportFailure(
   return exitCode.failed;
 }
 
-function resultJson(application: string, { plan, outcome }: { plan?: Plan; outcome?: RolloutOutcome }) {
+function resultJson(
+  { application, reaches }: Rollout,
+  { plan, outcome }: { plan?: Plan; outcome?: RolloutOutcome },
+) {
   return {
     application,
     revision: Number(outcome?.revision || plan?.revision || 0n),
     changes: changesJson(plan?.changes ?? []),
+    reaches: reaches?.length ? reaches : undefined,
     notes: plan?.notes.length ? plan.notes : undefined,
     warnings: plan?.warnings.length ? plan.warnings : undefined,
     problem: outcome?.problem || undefined,

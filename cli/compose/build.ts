@@ -1,5 +1,7 @@
 import { resolve } from "node:path";
+import { isOwnVariable } from "../own_variables.ts";
 import { printable } from "../parse/printable.ts";
+import { isLink } from "./local_files.ts";
 import type { Project } from "./service_draft.ts";
 import type { ImageBuild } from "./types.ts";
 import {
@@ -9,7 +11,6 @@ import {
   invalid,
   isNull,
   itemsOf,
-  type Mapping,
   requiredEntry,
   textOf,
   textsOf,
@@ -17,28 +18,42 @@ import {
 } from "./value.ts";
 
 /** Converts one key of a `build` section to command-line flags of the image builder. */
-type ReadArguments = (value: Value, project: Pick<Project, "model" | "notes">) => string[];
+type ReadArguments = (value: Value, project: Project) => string[];
+
+/** Files of a context that builders read by themselves, and that may be links to others. */
+const IMPLIED_FILES = ["Dockerfile", "dockerfile", "Containerfile", ".dockerignore", ".containerignore"];
+/** Matches a context that is an image, like those after FROM. */
+const IMAGE_CONTEXT = /^docker-image:\/\/(?!.*\.\.)[\w./:@-]+$/;
+/** Matches a build cache that is an image in a registry. */
+const IMAGE_CACHE = /^(type=registry,ref=)?[\w./:@-]+$/;
 
 /** Supported keys of `build`, with their conversion to flags of docker, podman and buildah. */
-const FLAGS: Readonly<Record<string, ReadArguments>> = {
-  args: (value) =>
-    [...entriesOf(value)].flatMap((
-      [name, entry],
-    ) => ["--build-arg", isNull(entry) ? name : `${name}=${textOf(entry)}`]),
+export const BUILD_FLAGS: Readonly<Record<string, ReadArguments>> = {
+  args: (value, { variables }) =>
+    [...entriesOf(value)].flatMap(([name, entry]) => {
+      if (!isNull(entry)) return ["--build-arg", `${name}=${textOf(entry)}`];
+      // The builder takes the value from its environment, so that the process list does not show it.
+      variables.get(name, entry.path);
+      return isOwnVariable(name) ? [] : ["--build-arg", name];
+    }),
   labels: (value) =>
     [...entriesOf(value)].flatMap((
       [name, entry],
     ) => ["--label", `${name}=${isNull(entry) ? "" : textOf(entry)}`]),
-  additional_contexts: (value) =>
-    [...entriesOf(value)].flatMap(([name, entry]) => ["--build-context", `${name}=${contextOf(entry)}`]),
+  additional_contexts: (value, project) =>
+    [...entriesOf(value)].flatMap(([name, entry]) => {
+      if (name.includes("=")) throw invalid(entry, "the name of a context cannot contain =");
+      const context = IMAGE_CONTEXT.test(textOf(entry)) ? textOf(entry) : contextOf(entry, project);
+      return ["--build-context", `${name}=${context}`];
+    }),
   target: (value) => ["--target", textOf(value)],
-  network: (value) => ["--network", textOf(value)],
+  network: reaching("--network", { except: /^(none|default)$/ }),
   shm_size: (value) => ["--shm-size", textOf(value)],
-  cache_from: (value) => textsOf(value).flatMap((text) => ["--cache-from", text]),
-  cache_to: (value) => textsOf(value).flatMap((text) => ["--cache-to", text]),
-  ssh: (value) => textsOf(value).flatMap((text) => ["--ssh", text]),
+  cache_from: reaching("--cache-from", { except: IMAGE_CACHE }),
+  cache_to: reaching("--cache-to"),
+  ssh: reaching("--ssh"),
   tags: withoutEffect,
-  secrets: (value, { model }) => itemsOf(value).flatMap((item) => ["--secret", secretOf(item, model)]),
+  secrets: (value, project) => itemsOf(value).flatMap((item) => ["--secret", secretOf(item, project)]),
   ulimits: (value) =>
     [...entriesOf(value)].flatMap(([name, limit]) => ["--ulimit", `${name}=${limitOf(limit)}`]),
   no_cache_filter: withoutEffect,
@@ -57,24 +72,27 @@ const FLAGS: Readonly<Record<string, ReadArguments>> = {
 /** Converts the `build` section of a service to the arguments of the image builder. */
 export function buildOf(
   value: Value,
-  { image, project }: { image: string; project: Pick<Project, "model" | "notes"> },
+  { image, project }: { image: string; project: Project },
 ): ImageBuild {
   const given: string[] = [];
   for (const [key, entry] of entriesOf(value)) {
     if (
       isNull(entry) || key.startsWith("x-") || ["context", "dockerfile", "dockerfile_inline"].includes(key)
     ) continue;
-    if (!Object.hasOwn(FLAGS, key)) throw invalid(entry, "the key is not supported");
-    given.push(...FLAGS[key](entry, project));
+    if (!Object.hasOwn(BUILD_FLAGS, key)) throw invalid(entry, "the key is not supported");
+    given.push(...BUILD_FLAGS[key](entry, project));
   }
   const context = entryOf(value, "context");
-  const folder = context === undefined ? value.source.folder : contextOf(context);
+  const folder = context === undefined
+    ? project.reaches.file(value.source.folder, value.path)
+    : contextOf(context, project);
   const inline = entryOf(value, "dockerfile_inline");
   const file = entryOf(value, "dockerfile");
   if (inline !== undefined && file !== undefined) {
     throw invalid(inline, "a build has either dockerfile or dockerfile_inline");
   }
-  if (file !== undefined) given.push("--file", isUrl(folder) ? textOf(file) : resolve(folder, textOf(file)));
+  if (file !== undefined) given.push("--file", dockerfileOf(file, { folder, project }));
+  for (const name of isUrl(folder) ? [] : IMPLIED_FILES) addIfLink(resolve(folder, name), { value, project });
   if (inline !== undefined) given.push("--file", "-");
   return {
     image,
@@ -83,23 +101,61 @@ export function buildOf(
   };
 }
 
+/** Returns the reader of a flag that lets the builder use more than the project. `except` matches the values that do not. */
+function reaching(flag: string, { except }: { except?: RegExp } = {}): ReadArguments {
+  return (value, { reaches }) =>
+    textsOf(value).flatMap((text) => {
+      if (!except?.test(text)) reaches.add("build", `${flag} ${text}`, value.path);
+      return [flag, text];
+    });
+}
+
+/** Returns the value of the builder's `--file` flag. `folder` is the path or the URL of the context. */
+function dockerfileOf(value: Value, { folder, project }: { folder: string; project: Project }): string {
+  const path = isUrl(folder)
+    ? textOf(value)
+    : project.reaches.file(resolve(folder, textOf(value)), value.path);
+  // Beside a URL, the path can be one of this machine. Podman passes *.in through the C preprocessor, which includes any file.
+  if (isUrl(folder) || path.endsWith(".in")) project.reaches.add("build", `--file ${path}`, value.path);
+  for (const ending of isUrl(folder) ? [] : [".dockerignore", ".containerignore"]) {
+    addIfLink(path + ending, { value, project });
+  }
+  return path;
+}
+
+function addIfLink(path: string, { value, project }: { value: Value; project: Project }): void {
+  if (isLink(path)) project.reaches.file(path, value.path);
+}
+
 function withoutEffect(value: Value, { notes }: Pick<Project, "notes">): string[] {
   notes.add(value, "it has no effect");
   return [];
 }
 
 /** Returns the value of the builder's `--secret` flag for a build secret, such as `id=token,env=TOKEN`. */
-function secretOf(item: Value, model: Mapping): string {
+function secretOf(item: Value, { model, variables, reaches }: Project): string {
   const isLong = item.kind === "mapping";
   const name = textOf(isLong ? requiredEntry(item, "source") : item);
   const target = isLong ? entryOf(item, "target") : undefined;
   const definition = entriesOf(entryOf(model, "secrets")).get(name);
   if (definition === undefined) throw invalid(item, `there is no "${printable(name)}" below secrets`);
-  const id = target === undefined ? name : textOf(target);
+  const id = fieldOf(target ?? item, target === undefined ? name : textOf(target));
   const variable = entryOf(definition, "environment");
-  if (variable !== undefined) return `id=${id},env=${textOf(variable)}`;
+  if (variable !== undefined) {
+    variables.get(textOf(variable), variable.path); // the builder reads it from its environment
+    return `id=${id},env=${fieldOf(variable, textOf(variable))}`;
+  }
   const file = requiredEntry(definition, "file");
-  return `id=${id},src=${resolve(file.source.folder, textOf(file))}`;
+  return `id=${id},src=${fieldOf(file, reaches.file(resolve(file.source.folder, textOf(file)), file.path))}`;
+}
+
+/** Returns a text for one field of a flag with comma-separated fields. Throws if the builder could read it differently. */
+function fieldOf(value: Value, text: string): string {
+  if (/^[^,="\p{Cc}]+$/u.test(text) && text === text.trim()) return text;
+  throw invalid(
+    value,
+    `"${printable(text)}" cannot be passed to the builder: it is empty, or has a comma, = or quote`,
+  );
 }
 
 function limitOf(limit: Value): string {
@@ -108,12 +164,15 @@ function limitOf(limit: Value): string {
 }
 
 /** Returns the absolute path or the URL of a build context. */
-function contextOf(value: Value): string {
+function contextOf(value: Value, { reaches }: Project): string {
   const text = textOf(value);
   if (text.startsWith("service:")) {
     throw invalid(value, `"${printable(text)}": images of other services are not supported`);
   }
-  return isUrl(text) ? text : resolve(value.source.folder, text);
+  if (!isUrl(text)) return reaches.file(resolve(value.source.folder, text), value.path);
+  // The builder fetches a URL with the user's credentials, and some URLs are paths of this machine.
+  reaches.add("build", `context ${text}`, value.path);
+  return text;
 }
 
 function isUrl(text: string): boolean {

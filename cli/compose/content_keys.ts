@@ -92,18 +92,21 @@ function contentOf(
   }
 }
 
-function readDefinition(definition: Value, { variables }: Project): { data: Uint8Array; access: FileAccess } {
+function readDefinition(
+  definition: Value,
+  { variables, reaches }: Project,
+): { data: Uint8Array; access: FileAccess } {
   const access = { uid: 0, gid: 0, mode: 0o444 };
   const content = entryOf(definition, "content");
   if (content !== undefined) return { data: new TextEncoder().encode(textOf(content)), access };
   const variable = entryOf(definition, "environment");
   if (variable !== undefined) {
-    const text = variables.get(textOf(variable));
+    const text = variables.get(textOf(variable), variable.path);
     if (text === undefined) throw invalid(variable, `the variable ${printable(textOf(variable))} is not set`);
     return { data: new TextEncoder().encode(text), access };
   }
   const file = requiredEntry(definition, "file");
-  const path = resolve(file.source.folder, textOf(file));
+  const path = reaches.file(resolve(file.source.folder, textOf(file)), file.path);
   try {
     const stat = statOf(path);
     return { data: readBytes(path, MAX_CONTENT_BYTES), access: stat === undefined ? access : accessOf(stat) };

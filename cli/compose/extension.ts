@@ -8,7 +8,7 @@ import type { KeyReaders, ServiceDraft } from "./service_draft.ts";
 import { booleanOf, entriesOf, invalid, isNull, itemsOf, parsedBy, textOf, type Value } from "./value.ts";
 
 /** Readers for the keys of `x-hypercore`: settings for which Compose has no keys. */
-const EXTENSION_KEYS: KeyReaders = {
+export const EXTENSION_KEYS: KeyReaders = {
   domains(value, draft) {
     draft.template.domains = itemsOf(value).map((item) => parsedBy(item, parseDomainName));
     servePortAtDomains(value, draft);

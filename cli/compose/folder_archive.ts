@@ -13,13 +13,16 @@ interface Entry {
   name: string;
   path: string;
   stat: Deno.FileInfo;
+  isLink: boolean;
 }
 
 /**
  * Returns a reproducible tar archive of a folder: the same files and permissions always result in the same archive. Follows
- * symbolic links. Returns undefined if the folder is too large to be sent with the application.
+ * symbolic links, and returns their paths too. Returns undefined if the folder is too large to be sent with the application.
  */
-export async function archiveFolder(folder: string): Promise<Uint8Array | undefined> {
+export async function archiveFolder(
+  folder: string,
+): Promise<{ archive: Uint8Array; links: string[] } | undefined> {
   const entries = listFolder(folder);
   if (entries === undefined) return undefined;
   const archive = pack();
@@ -32,7 +35,10 @@ export async function archiveFolder(folder: string): Promise<Uint8Array | undefi
   archive.finalize();
   const chunks: Uint8Array[] = [];
   for await (const chunk of archive) chunks.push(chunk as Uint8Array);
-  return Buffer.concat(chunks);
+  return {
+    archive: Buffer.concat(chunks),
+    links: entries.filter(({ isLink }) => isLink).map(({ path }) => path),
+  };
 }
 
 /** Lists a folder recursively, sorted by name. Returns undefined if the number or total size of the files exceeds its limit. */
@@ -46,6 +52,7 @@ function listFolder(folder: string): Entry[] | undefined {
         name: `${prefix}${name}`,
         path: join(path, name),
         stat: Deno.statSync(join(path, name)),
+        isLink: Deno.lstatSync(join(path, name)).isSymlink,
       };
       entries.push(entry);
       bytes += BLOCK_BYTES +

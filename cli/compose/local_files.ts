@@ -50,6 +50,15 @@ export function statOf(path: string): Deno.FileInfo | undefined {
   }
 }
 
+/** Reports whether a path is a symbolic link. */
+export function isLink(path: string): boolean {
+  try {
+    return Deno.lstatSync(path).isSymlink;
+  } catch {
+    return false; // whoever opens the path reports the error
+  }
+}
+
 /** Describes why a file could not be read, without the file's path. */
 export function fileProblem(error: unknown): string {
   if (error instanceof Deno.errors.NotFound) return "there is no such file";

@@ -34,6 +34,7 @@ export async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promis
   const isBeside = !/^[/~]/.test(source) || path.startsWith(`${folder}/`);
   if (!isBeside && !TIME_ZONE_FILES.includes(path)) return mountFolder({ ...entry, source: path }, draft);
   const stat = statOf(path);
+  if (stat !== undefined && !TIME_ZONE_FILES.includes(path)) draft.project.reaches.file(path, item.path);
   if (stat?.isFile) return sendFile(path, { entry, stat, draft });
   if (TIME_ZONE_FILES.includes(path)) {
     return draft.project.notes.add(
@@ -64,7 +65,7 @@ export async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promis
 
 /** Returns the absolute path of a file or folder that a Compose file names. */
 function localPath(source: string, { item, project }: { item: Value; project: Project }): string {
-  const home = () => project.variables.get("HOME") ?? "~";
+  const home = () => project.variables.setting("HOME") ?? "~";
   return resolve(item.source.folder, source.replace(/^~(?=\/|$)/, home));
 }
 
@@ -129,8 +130,9 @@ async function sendFolder(
 ): Promise<boolean> {
   try {
     const { archiveFolder } = await import("./folder_archive.ts"); // imported on demand, because few applications send folders
-    const archive = await archiveFolder(path);
+    const { archive, links = [] } = await archiveFolder(path) ?? {};
     if (archive === undefined || archive.length > MAX_CONTENT_BYTES) return false;
+    for (const link of links) draft.project.reaches.file(link, entry.item.path);
     const target = { path: entry.target, access: { uid: 0, gid: 0, mode: 0o555 }, isDirectory: true };
     draft.template.files.push(draft.project.contents.add(archive, target));
     return true;

@@ -5,6 +5,7 @@ import { DEFAULT_MEMORY_MIB } from "../../agent/workloads/limits.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { UsageError } from "../exit.ts";
+import { printable } from "../parse/printable.ts";
 import { buildOf } from "./build.ts";
 import { useBuiltImages } from "./built_names.ts";
 import { Contents } from "./contents.ts";
@@ -16,25 +17,35 @@ import { settlePorts } from "./ports.ts";
 import { findProjectFiles, nameOfFolder, parseApplicationName } from "./project_files.ts";
 import { readService } from "./service.ts";
 import type { Project } from "./service_draft.ts";
+import { addServiceReaches } from "./service_reaches.ts";
 import type { ComposeApplication, ComposeInput, ImageBuild } from "./types.ts";
 import { entriesOf, entryOf, invalid, type Mapping, parsedBy, textsOf, type Value } from "./value.ts";
 
 /** Keys at the root of a Compose file. */
-const ROOT_KEYS = ["version", "name", "include", "services", "networks", "volumes", "secrets", "configs"];
+export const ROOT_KEYS = [
+  "version",
+  "name",
+  "include",
+  "services",
+  "networks",
+  "volumes",
+  "secrets",
+  "configs",
+];
 
 /**
  * Reads the Compose files of an application and the files to which they refer. Throws {@linkcode UsageError} with file, line,
  * column and key at the first error.
  */
 export async function readApplication(input: ComposeInput): Promise<ComposeApplication> {
-  const { model, name, variables, notes } = readModel(input);
+  const { model, name, isNamedByFiles, variables, notes, reaches } = readModel(input);
   const contents = new Contents(name);
   const profiles = input.profiles.length > 0
     ? input.profiles
-    : (variables.get("COMPOSE_PROFILES") ?? "").split(",").map((profile) => profile.trim());
+    : (variables.setting("COMPOSE_PROFILES") ?? "").split(",").map((profile) => profile.trim());
   const active = activeServices(model, profiles);
   const sections = active.map(([, section]) => section);
-  const project: Project = { name, model, sections, variables, notes, contents, seeds: new Map() };
+  const project: Project = { name, model, sections, variables, reaches, notes, contents, seeds: new Map() };
   const services: ReadService[] = [];
   const builds: ImageBuild[] = [];
   for (const [key, section] of active) {
@@ -54,6 +65,12 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
   pinReaders(services.map(({ service }) => service));
   settlePorts(services, notes);
   noteDefaults(services, notes);
+  for (const name of variables.withheld) {
+    notes.addText(
+      `${printable(name)} counts as not set, because Compose files get no variables of Hypercore`,
+    );
+  }
+  const claims = addServiceReaches(services, { name, isNamedByFiles, reaches });
   return {
     application: create(ApplicationSchema, {
       name,
@@ -63,18 +80,21 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     notes: notes.texts,
     seeds: [...project.seeds.values()],
     builds,
+    folder: reaches.folder,
+    reaches: reaches.all,
+    claims,
   };
 }
 
 /** Finds and merges the Compose files. */
 function readModel(input: ComposeInput) {
-  const { files, folder, variables } = findProjectFiles(input);
-  const given = input.projectName ?? variables.get("COMPOSE_PROJECT_NAME");
+  const { files, folder, variables, reaches, defaultName } = findProjectFiles(input);
+  const given = input.projectName ?? variables.setting("COMPOSE_PROJECT_NAME");
   const read = (name: string) => {
     const notes = new Notes();
-    const all = new Map([...variables, ["COMPOSE_PROJECT_NAME", name]]);
+    const all = variables.withProjectName(name);
     return {
-      model: new ModelReader({ cwd: input.cwd, notes }).read({ files, folder, variables: all }),
+      model: new ModelReader({ cwd: input.cwd, notes, reaches }).read({ files, folder, variables: all }),
       notes,
       variables: all,
     };
@@ -90,7 +110,8 @@ function readModel(input: ComposeInput) {
       throw invalid(value, "there is no such key in Compose, or it is not supported");
     }
   }
-  return { ...result, name };
+  const isNamedByUser = Boolean(input.projectName ?? input.environment.COMPOSE_PROJECT_NAME);
+  return { ...result, name, reaches, isNamedByFiles: !isNamedByUser && name !== defaultName };
 }
 
 function parsedName(text: string): string {

@@ -8,6 +8,7 @@ import { readText, statOf } from "./local_files.ts";
 import { completed, mergeFiles, mergeServices } from "./merge.ts";
 import type { Notes } from "./notes.ts";
 import { readVariables } from "./project_files.ts";
+import type { Reaches } from "./reaches.ts";
 import {
   entriesOf,
   entryOf,
@@ -22,6 +23,7 @@ import {
   textsOf,
   type Value,
 } from "./value.ts";
+import type { Variables } from "./variables.ts";
 import { parseYaml } from "./yaml_file.ts";
 
 /** Compose files to merge, with the folder and the variables that they use. */
@@ -29,7 +31,7 @@ interface FileSet {
   files: readonly string[];
   /** Absolute path of the folder against which relative paths in these files are resolved. */
   folder: string;
-  variables: ReadonlyMap<string, string>;
+  variables: Variables;
   /**
    * Reference to these files in another Compose file, such as an entry of `include`. Errors report its position. Absent for files
    * that the user selected.
@@ -46,7 +48,7 @@ export class ModelReader {
   /** Cache of the parsed files that `extends` references. The keys are the variables used for interpolation and the file's path. */
   readonly #extendedFiles = new Map<FileSet["variables"], Map<string, Mapping>>();
 
-  constructor(private readonly options: { cwd: string; notes: Notes }) {}
+  constructor(private readonly options: { cwd: string; notes: Notes; reaches: Reaches }) {}
 
   /** Reads files and merges them into one model. */
   read(set: FileSet): Mapping {
@@ -69,7 +71,7 @@ export class ModelReader {
     const source: Source = { file, folder };
     const documents = parseYaml(text, source, (value) => {
       const missing = new Set<string>();
-      const result = interpolate(textOf(value), (name) => variables.get(name), {
+      const result = interpolate(textOf(value), (name) => variables.get(name, value.path), {
         onMissing: (name) => missing.add(name),
       });
       this.#expandedLength += result.length;
@@ -96,7 +98,9 @@ export class ModelReader {
       if (++this.#files > MAX_FILES) {
         throw new UsageError(`Cannot read "${printable(file)}": there are more than ${MAX_FILES} files`);
       }
-      return readText(resolve(this.options.cwd, file), { shown: file, maxBytes: MAX_FILE_BYTES });
+      const path = resolve(this.options.cwd, file);
+      if (reference !== undefined) this.options.reaches.file(path, reference.path);
+      return readText(path, { shown: file, maxBytes: MAX_FILE_BYTES });
     } catch (error) {
       throw reference === undefined ? error : invalid(reference, (error as Error).message, { cause: error });
     }
@@ -195,6 +199,7 @@ export class ModelReader {
     const envPaths = envFiles !== undefined
       ? textsOf(envFiles).map((path) => resolve(folder, path))
       : [resolve(own, ".env")].filter((path) => statOf(path)?.isFile);
+    for (const path of envPaths) this.options.reaches.file(path, include.path);
     const shown = (path: string) => relative(this.options.cwd, path);
     this.#including.push(files[0]);
     try {

@@ -8,6 +8,7 @@ import { parseEnvEntry, parseImageRef, parseRestart } from "../parse/values.ts";
 import type { Lookup } from "./interpolate.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
 import { readText, statOf } from "./local_files.ts";
+import type { Reaches } from "./reaches.ts";
 import type { KeyReaders, ServiceDraft } from "./service_draft.ts";
 import { shellWords } from "./shell_words.ts";
 import {
@@ -103,15 +104,17 @@ function wordsOf(value: Value): string[] {
 function readEnvironment(_: Value, { section, project, template }: ServiceDraft): void {
   const variables = new Map<string, string>();
   const own = entriesOf(entryOf(section, "environment"));
-  const lookup: Lookup = (name) => {
-    const value = own.get(name);
-    return project.variables.get(name) ?? (value === undefined || isNull(value) ? undefined : textOf(value));
-  };
   for (const item of itemsOf(entryOf(section, "env_file"))) {
-    for (const [name, text] of readFile(item, { lookup, before: variables })) variables.set(name, text);
+    const lookup: Lookup = (name) => {
+      const value = own.get(name);
+      return project.variables.get(name, item.path) ??
+        (value === undefined || isNull(value) ? undefined : textOf(value));
+    };
+    const read = readFile(item, { lookup, before: variables, reaches: project.reaches });
+    for (const [name, text] of read) variables.set(name, text);
   }
   for (const [name, value] of own) {
-    const text = isNull(value) ? project.variables.get(name) : textOf(value);
+    const text = isNull(value) ? project.variables.get(name, value.path) : textOf(value);
     if (text !== undefined) variables.set(name, text);
     else variables.delete(name);
     try {
@@ -125,7 +128,7 @@ function readEnvironment(_: Value, { section, project, template }: ServiceDraft)
 
 function readFile(
   item: Value,
-  { lookup, before }: { lookup: Lookup; before: ReadonlyMap<string, string> },
+  { lookup, before, reaches }: { lookup: Lookup; before: ReadonlyMap<string, string>; reaches: Reaches },
 ): ReadonlyMap<string, string> {
   const isLong = item.kind === "mapping";
   const path = isLong ? entryOf(item, "path") : item;
@@ -137,7 +140,7 @@ function readFile(
   if (required !== undefined && !booleanOf(required) && statOf(file) === undefined) return new Map();
   let text: string;
   try {
-    text = readText(file, { shown: textOf(path), maxBytes: MAX_FILE_BYTES });
+    text = readText(reaches.file(file, item.path), { shown: textOf(path), maxBytes: MAX_FILE_BYTES });
   } catch (error) {
     throw invalid(path, (error as Error).message, { cause: error });
   }

@@ -4,8 +4,10 @@ import { printable } from "../parse/printable.ts";
 import type { Lookup } from "./interpolate.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
 import { readText, statOf } from "./local_files.ts";
+import { Reaches } from "./reaches.ts";
 import type { ComposeInput } from "./types.ts";
 import { parseVariableFile } from "./variable_file.ts";
+import { Variables } from "./variables.ts";
 
 const FILE_NAMES = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 const OVERRIDE_NAMES = [
@@ -21,31 +23,50 @@ export interface ProjectFiles {
   /** Absolute path of the project directory, against which relative paths are resolved. */
   folder: string;
   /** Variables from `.env` or the files of `--env-file`, overridden by the environment of this process. */
-  variables: ReadonlyMap<string, string>;
+  variables: Variables;
+  reaches: Reaches;
+  /** Name of the folder that the user has selected. Unlike `folder`, it does not depend on a variable file. */
+  defaultName: string;
 }
 
 /** Finds the Compose files, and reads the variable files. */
 export function findProjectFiles({ files, envFiles, environment, cwd }: ComposeInput): ProjectFiles {
   const found = files.length > 0 ? files : defaultFiles(cwd);
-  const folder = found.length === 0 ? cwd : dirname(resolve(cwd, found[0]));
-  const own = existing(folder, [".env"]);
-  const given = envFiles.length > 0 || own === undefined ? envFiles : [relative(cwd, own)];
+  const folderOf = (paths: readonly string[]) => paths.length === 0 ? cwd : dirname(resolve(cwd, paths[0]));
+  const listedBy = (lookup: (name: `COMPOSE_${string}`) => string | undefined) => {
+    const listed = files.length === 0 && lookup("COMPOSE_FILE");
+    if (!listed) return undefined;
+    return listed.split(lookup("COMPOSE_PATH_SEPARATOR") || ":")
+      .map((path) => relative(cwd, resolve(folderOf(found), path)));
+  };
+  const listedByUser = listedBy((name) => environment[name]);
+  const chosen = listedByUser ?? found;
+  const reaches = new Reaches(folderOf(chosen), environment.HOME || undefined);
+  for (const path of envFiles) reaches.chosenFile(resolve(cwd, path), "--env-file");
+  const own = envFiles.length > 0 ? undefined : existing(folderOf(found), [".env"]);
+  const given = own === undefined ? envFiles : [relative(cwd, reaches.file(own, ".env"))];
   const variables = readVariables(
     given.map((path) => ({ path: resolve(cwd, path), shown: path })),
-    new Map(Object.entries(environment)),
+    new Variables({ values: new Map(Object.entries(environment)), reaches, withheld: new Set() }),
   );
-  const listed = variables.get("COMPOSE_FILE");
-  if (files.length === 0 && listed) {
-    const separator = variables.get("COMPOSE_PATH_SEPARATOR") || ":";
-    const paths = listed.split(separator).map((path) => relative(cwd, resolve(folder, path)));
-    return { files: paths, folder: dirname(resolve(cwd, paths[0])), variables };
+  const listedByFile = listedByUser === undefined ? listedBy((name) => variables.setting(name)) : undefined;
+  for (const path of listedByFile ?? chosen) {
+    if (listedByFile === undefined) reaches.chosenFile(resolve(cwd, path), path);
+    else reaches.file(resolve(cwd, path), "COMPOSE_FILE");
   }
-  if (found.length === 0) {
+  const all = listedByFile ?? chosen;
+  if (all.length === 0) {
     throw new UsageError(
       `Cannot find a Compose file: there is no ${FILE_NAMES[0]} in "${printable(cwd)}"; give one with -f`,
     );
   }
-  return { files: found, folder, variables };
+  return {
+    files: all,
+    folder: folderOf(all),
+    variables,
+    reaches,
+    defaultName: nameOfFolder(folderOf(chosen)),
+  };
 }
 
 /**
@@ -54,19 +75,19 @@ export function findProjectFiles({ files, envFiles, environment, cwd }: ComposeI
  */
 export function readVariables(
   paths: readonly { path: string; shown: string }[],
-  before: ReadonlyMap<string, string>,
-): ReadonlyMap<string, string> {
+  before: Variables,
+): Variables {
   const variables = new Map<string, string>();
   for (const { path, shown } of paths) {
     const text = readText(path, { shown, maxBytes: MAX_FILE_BYTES });
     try {
-      const lookup: Lookup = (name) => before.get(name) ?? variables.get(name);
+      const lookup: Lookup = (name) => before.get(name, shown) ?? variables.get(name);
       for (const [name, value] of parseVariableFile(text, lookup)) variables.set(name, value);
     } catch (error) {
       throw new UsageError(`${printable(shown)}:${(error as Error).message}`, { cause: error });
     }
   }
-  return new Map([...variables, ...before]);
+  return before.withDefaults(variables);
 }
 
 /** Returns the default Compose file and its override file. Searches the working directory first, then its parent directories. */

@@ -72,7 +72,7 @@ export const RESOURCE_KEYS: KeyReaders = {
 };
 
 /** Readers for the keys of `deploy`. */
-const DEPLOY_KEYS: KeyReaders = {
+export const DEPLOY_KEYS: KeyReaders = {
   replicas: readReplicas,
   mode(value) {
     if (textOf(value) !== "replicated") {

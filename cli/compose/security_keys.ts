@@ -66,7 +66,10 @@ export const SECURITY_KEYS: KeyReaders = {
       return !isLabel;
     });
     const readTextFile = (path: string) =>
-      readText(resolve(value.source.folder, path), { shown: path, maxBytes: MAX_FILE_BYTES });
+      readText(project.reaches.file(resolve(value.source.folder, path), value.path), {
+        shown: path,
+        maxBytes: MAX_FILE_BYTES,
+      });
     try {
       Object.assign(
         template,

@@ -18,7 +18,7 @@ import { entriesOf, entryOf, invalid, isNull, type Value } from "./value.ts";
 import { readTmpfs, readVolumes } from "./volumes.ts";
 
 /** Readers for the keys of a service in Compose. */
-const KEYS: KeyReaders = {
+export const SERVICE_KEYS: KeyReaders = {
   ...PROCESS_KEYS,
   ...SECURITY_KEYS,
   ...RESOURCE_KEYS,
@@ -44,7 +44,7 @@ export async function readService(key: string, { section, project }: { section: 
   const draft: ServiceDraft = { project, section, service, template };
   for (const [entryKey, value] of entriesOf(section)) {
     if (entryKey.startsWith("x-") || isNull(value)) continue;
-    const read = Object.hasOwn(KEYS, entryKey) ? KEYS[entryKey] : undefined;
+    const read = Object.hasOwn(SERVICE_KEYS, entryKey) ? SERVICE_KEYS[entryKey] : undefined;
     if (read === undefined) throw invalid(value, "there is no such key in Compose");
     await read(value, draft);
   }

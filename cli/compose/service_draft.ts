@@ -2,8 +2,10 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Contents } from "./contents.ts";
 import type { Notes } from "./notes.ts";
+import type { Reaches } from "./reaches.ts";
 import type { VolumeSeed } from "./types.ts";
 import { invalid, type Mapping, type Value } from "./value.ts";
+import type { Variables } from "./variables.ts";
 
 /** State that the readers share while they convert the services of an application. */
 export interface Project {
@@ -12,7 +14,8 @@ export interface Project {
   model: Mapping;
   /** Sections of the services that are deployed: those without profiles or with an active one. */
   sections: readonly Value[];
-  variables: ReadonlyMap<string, string>;
+  variables: Variables;
+  reaches: Reaches;
   notes: Notes;
   contents: Contents;
   seeds: Map<string, VolumeSeed>;

@@ -3,26 +3,26 @@ import { UsageError } from "../exit.ts";
 import { readApplication } from "./mod.ts";
 import type { ComposeApplication, ComposeInput } from "./types.ts";
 
-/** Files that a test creates in a new folder, by path; `null` creates a subfolder. */
-export type TestFiles = Readonly<Record<string, string | Uint8Array | null>>;
+/** Files that a test creates in a new folder, by path; `null` creates a subfolder, `link` a symbolic link. */
+export type TestFiles = Readonly<Record<string, string | Uint8Array | null | { link: string }>>;
 
 /** Reads an application from files in a new folder named `shop`, which is removed afterwards. */
 export async function readFiles(
   files: TestFiles,
   input: Partial<ComposeInput> = {},
-): Promise<ComposeApplication & { folder: string }> {
-  const root = await Deno.makeTempDir();
+): Promise<ComposeApplication> {
+  const root = await Deno.realPath(await Deno.makeTempDir());
   const folder = join(root, "shop");
   try {
     for (const [path, content] of Object.entries(files)) {
       const file = join(folder, path);
       await Deno.mkdir(content === null ? file : dirname(file), { recursive: true });
-      if (content !== null) {
-        await Deno.writeFile(file, typeof content === "string" ? new TextEncoder().encode(content) : content);
-      }
+      if (typeof content === "string") await Deno.writeTextFile(file, content);
+      else if (content instanceof Uint8Array) await Deno.writeFile(file, content);
+      else if (content !== null) await Deno.symlink(content.link, file);
     }
     const defaults = { files: [], profiles: [], envFiles: [], environment: {}, cwd: folder };
-    return { ...await readApplication({ ...defaults, ...input }), folder };
+    return await readApplication({ ...defaults, ...input });
   } finally {
     await Deno.remove(root, { recursive: true });
   }

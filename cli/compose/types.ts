@@ -28,6 +28,35 @@ export interface ComposeApplication {
   seeds: readonly VolumeSeed[];
   /** Images to build and push before the deployment. */
   builds: readonly ImageBuild[];
+  /** Real path of the project's folder. */
+  folder: string;
+  /** Everything that the files reach outside the project or the application. */
+  reaches: readonly Reach[];
+  /** The application, its volumes and its networks, if the files have chosen its name. Those that exist already are reaches too. */
+  claims: readonly Reach[];
+}
+
+/** Something outside the project or the application that Compose files use, which needs the user's consent. */
+export interface Reach {
+  /**
+   * - on this machine: a `file` or folder, a `variable` of the user's environment, an option of a `build`
+   * - in the cluster: an `application`, `secret`, `volume` or `network`
+   * - on a node: a `folder`, a `device`, or a `privilege` that weakens the containment
+   */
+  kind:
+    | "file"
+    | "variable"
+    | "build"
+    | "application"
+    | "secret"
+    | "volume"
+    | "network"
+    | "folder"
+    | "device"
+    | "privilege";
+  name: string;
+  /** Keys of the Compose files, or variable files, that use it. */
+  usedBy: string[];
 }
 
 /** A volume that is initialized with the files of a local folder. */

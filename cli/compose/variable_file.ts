@@ -1,3 +1,4 @@
+import { isOwnVariable } from "../own_variables.ts";
 import { printable } from "../parse/printable.ts";
 import { interpolate, type Lookup } from "./interpolate.ts";
 
@@ -16,7 +17,7 @@ const ESCAPES: Readonly<Record<string, string>> = {
  *
  * - Variables in values are interpolated, except in single quotes. `lookup` takes precedence over variables from earlier lines,
  *   and these over `before`, the variables of earlier files.
- * - A `KEY` without a value takes its value from `lookup`.
+ * - A `KEY` without a value takes its value from `lookup`. So do the variables of Hypercore, whatever the file says.
  *
  * Throws an Error whose message begins with the line number.
  */
@@ -46,7 +47,8 @@ export function parseVariableFile(
         continue;
       }
       const value = readValue(source, at + prefix.length, find);
-      variables.set(key, value.text);
+      const given = isOwnVariable(key) ? lookup(key) : value.text;
+      if (given !== undefined) variables.set(key, given);
       at = value.end;
     } catch (error) {
       const number = source.slice(0, at).split("\n").length;
@@ -65,7 +67,7 @@ export function parseRawVariableFile(text: string, lookup: Lookup): Map<string, 
     if (!/^\S+$/.test(key)) {
       throw new Error(`${index + 1}: "${printable(key)}" is not the name of a variable`);
     }
-    const value = line.includes("=") ? line.slice(key.length + 1) : lookup(key);
+    const value = line.includes("=") && !isOwnVariable(key) ? line.slice(key.length + 1) : lookup(key);
     if (value !== undefined) variables.set(key, value);
   });
   return variables;

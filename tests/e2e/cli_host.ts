@@ -21,6 +21,7 @@ async function answer({ id, args, env }: CliRequest): Promise<void> {
     stdoutIsTerminal: false,
     stderrIsTerminal: false,
     env: (name) => env[name] ?? Deno.env.get(name),
+    environment: () => ({ ...Deno.env.toObject(), ...env }),
     onSignal: () => () => {},
     onConnect: (close) => void connections.push(close),
   };

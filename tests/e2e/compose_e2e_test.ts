@@ -38,7 +38,7 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
   for (const folder of ["html", "data"]) await Deno.mkdir(`${cwd}/${folder}`, { recursive: true });
   for (const [path, text] of Object.entries(files)) await Deno.writeTextFile(`${cwd}/${path}`, text);
   const deploy = async () => {
-    const { code, out, err } = await agent.cli(["deploy"], { cwd, env: { TOKEN: "token" } });
+    const { code, out, err } = await agent.cli(["deploy", "--yes"], { cwd, env: { TOKEN: "token" } });
     assert.equal(code, 0, err);
     return out;
   };

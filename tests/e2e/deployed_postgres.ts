@@ -28,7 +28,7 @@ export async function updateDatabase(agent: LiveAgent): Promise<void> {
   await Deno.writeTextFile(`${dir}/conf/sub/site`, "of the site\n");
   for (const version of [1, 2]) {
     await Deno.writeTextFile(`${dir}/compose.yaml`, COMPOSE(version));
-    await agent.ok("deploy", "-p", "shop", "-f", `${dir}/compose.yaml`);
+    await agent.ok("deploy", "--yes", "-p", "shop", "-f", `${dir}/compose.yaml`);
     const add =
       "create table if not exists kept (row int); insert into kept values (1); select count(*) from kept";
     assert.equal(await agent.ok("exec", "shop/db", "psql", "-qAtc", add), `${version}\n`);

@@ -416,6 +416,11 @@ export class LiveAgent implements AsyncDisposable {
 
   /** Returns the environment of client commands, which read the token from the data directory. */
   cliEnv(env: Record<string, string> = {}): Record<string, string> {
-    return { HYPERCORE_DATA_DIR: this.dataDir, NO_COLOR: "1", ...env };
+    return {
+      HYPERCORE_DATA_DIR: this.dataDir,
+      XDG_STATE_HOME: `${this.dir}/user-state`,
+      NO_COLOR: "1",
+      ...env,
+    };
   }
 }

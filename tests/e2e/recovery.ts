@@ -74,7 +74,7 @@ Deno.test("an application of three destroyed nodes is recovered on a new machine
     await Deno.mkdir(`${n3.dir}/shop/conf`, { recursive: true });
     await Deno.writeTextFile(`${n3.dir}/shop/conf/site`, "of the site");
     await Deno.writeTextFile(`${n3.dir}/shop/compose.yaml`, COMPOSE);
-    const { code, err } = await n3.cli(["deploy", "-f", `${n3.dir}/shop/compose.yaml`], {
+    const { code, err } = await n3.cli(["deploy", "--yes", "-f", `${n3.dir}/shop/compose.yaml`], {
       deadlineMs: LONG_MS,
     });
     assert.equal(code, 0, err);

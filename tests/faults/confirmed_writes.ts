@@ -42,10 +42,10 @@ export const WRITES = {
         volumes: ["./version:/version:ro", `data${version}:/data`],
         healthcheck: { test: "true", interval: "1s" },
       };
-      const compose = { name: "shop", services: { web }, volumes: { [`data${version}`]: {} } };
+      const compose = { services: { web }, volumes: { [`data${version}`]: {} } };
       await Deno.writeTextFile(`${agent.dir}/version`, `${version} `);
       await Deno.writeTextFile(`${agent.dir}/compose.yaml`, JSON.stringify(compose));
-      return ["deploy", "-f", `${agent.dir}/compose.yaml`];
+      return ["deploy", "-p", "shop", "-f", `${agent.dir}/compose.yaml`];
     },
     read: (agent) => output(agent, ["exec", "shop/web", "sh", "-c", `cat /version; ${PRINT_DATA}`]),
     expected: (version) => `${version} ${dataHash(0)}`,

@@ -92,8 +92,8 @@ class Database {
     const services = { db, ...this.#folders.length > 1 && { reader } };
     const volumes = Object.fromEntries(this.#folders.map((folder) => [folder, {}]));
     const file = `${dir}/${this.name}-${this.#version}.yaml`;
-    Deno.writeTextFileSync(file, JSON.stringify({ name: this.name, services, volumes }));
-    return ["deploy", "--file", file];
+    Deno.writeTextFileSync(file, JSON.stringify({ services, volumes }));
+    return ["deploy", "--file", file, "--project-name", this.name];
   }
 }
 

@@ -39,8 +39,9 @@ try {
   const measured: DeployRound[] = [];
   for (let round = -WARM_UP_ROUNDS; round < Number(rounds); round++) {
     const revision = `revision ${round}`;
+    await Deno.writeTextFile(`${dir}/.env`, `REVISION=${revision}`);
     const deploy = await firstResponse(deployArgs(), { revision, label: "shop" });
-    const noChange = await duration(deployArgs(), revision);
+    const noChange = await duration(deployArgs());
     const version = await duration(["version"]);
     await until("the old replica has ended", async () => await countWorkloads() === 1);
     const spawn = await firstResponse(spawnArgs(revision), { revision, label: "plain" });
@@ -74,10 +75,10 @@ function spawnArgs(revision: string): string[] {
   ];
 }
 
-function run(args: readonly string[], revision = ""): Deno.Command {
+function run(args: readonly string[]): Deno.Command {
   return new Deno.Command(Deno.execPath(), {
     args: denoArgs(args),
-    env: { HYPERCORE_DATA_DIR: dataDir, NO_COLOR: "1", REVISION: revision },
+    env: { HYPERCORE_DATA_DIR: dataDir, NO_COLOR: "1" },
     stdin: "null",
     stdout: "null",
     stderr: "piped",
@@ -85,9 +86,9 @@ function run(args: readonly string[], revision = ""): Deno.Command {
 }
 
 /** Returns the duration of a successful command, milliseconds. */
-async function duration(args: readonly string[], revision?: string): Promise<number> {
+async function duration(args: readonly string[]): Promise<number> {
   const beganMs = performance.now();
-  const { success, stderr } = await run(args, revision).output();
+  const { success, stderr } = await run(args).output();
   if (!success) throw new Error(`Cannot measure "${args[0]}": ${new TextDecoder().decode(stderr)}`);
   return performance.now() - beganMs;
 }
@@ -98,7 +99,7 @@ async function firstResponse(
   { revision, label }: { revision: string; label: string },
 ): Promise<number> {
   const beganMs = performance.now();
-  const ended = duration(args, revision);
+  const ended = duration(args);
   let tookMs: number | undefined;
   const look = async () => {
     while ((await pageOf(label, { port: HOST_PORT }))?.text.trim() !== revision) {

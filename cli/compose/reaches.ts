@@ -1,0 +1,76 @@
+import { basename, dirname, join, resolve } from "node:path";
+import { UsageError } from "../exit.ts";
+import { printable } from "../parse/printable.ts";
+import { isLink, statOf } from "./local_files.ts";
+import type { Reach } from "./types.ts";
+
+/** Matches the paths by which a shell passes a pipe. */
+const STREAM = /^\/(dev\/stdin|(dev|proc\/self)\/fd\/\d+)$/;
+/** Mode bit of folders in which all users keep files, such as /tmp. */
+const STICKY = 0o1000;
+
+/** Collects what the Compose files reach outside the project or the application, without duplicates. */
+export class Reaches {
+  readonly #reaches = new Map<string, Reach>();
+  readonly #given: string;
+  readonly #isProject: boolean;
+  /** Real path of the project's folder. */
+  readonly folder: string;
+
+  /** `folder` is the absolute path of the project, `home` that of the user's home directory. */
+  constructor(folder: string, home: string | undefined) {
+    this.#given = folder;
+    this.folder = realPath(folder);
+    // A Compose file that was downloaded to such a folder does not own the files around it.
+    const isShared = /^\/($|(dev|proc)(\/|$))/.test(this.folder) ||
+      ((statOf(folder)?.mode ?? 0) & STICKY) !== 0 ||
+      (home !== undefined && isWithin(realPath(resolve(home)), this.folder));
+    this.#isProject = !isShared;
+  }
+
+  /** Adds a reach. `user` is the key of the Compose file, or the file, that causes it. */
+  add(kind: Reach["kind"], name: string, user: string): void {
+    const key = `${kind} ${name}`;
+    const reach = this.#reaches.get(key) ?? { kind, name, usedBy: [] };
+    if (!reach.usedBy.includes(user)) reach.usedBy.push(user);
+    this.#reaches.set(key, reach);
+  }
+
+  /**
+   * Adds a file or folder of this machine if its absolute `path` leads outside the project, also by symbolic links. Returns the path.
+   * Throws {@linkcode UsageError} for the environment of a process.
+   */
+  file(path: string, user: string): string {
+    const real = realPath(path);
+    if (/^\/proc\/.+\/environ$/.test(real)) {
+      throw new UsageError(`Cannot read "${printable(path)}": it may contain the variables of Hypercore`);
+    }
+    // A link that cannot be resolved may still be opened, such as one to a pipe.
+    if (isLink(real)) this.add("file", resolve(dirname(real), Deno.readLinkSync(real)), user);
+    else if (!this.#isProject || !isWithin(real, this.folder)) this.add("file", real, user);
+    return path;
+  }
+
+  /** Like {@linkcode file}, for a path that the user has chosen. It is added only if the project may have made it a link. */
+  chosenFile(path: string, user: string): void {
+    if (STREAM.test(path)) return;
+    if (isLink(path) || (this.#isProject && isWithin(path, this.#given))) this.file(path, user);
+  }
+
+  get all(): Reach[] {
+    return [...this.#reaches.values()];
+  }
+}
+
+function isWithin(path: string, folder: string): boolean {
+  return `${path}/`.startsWith(`${folder}/`);
+}
+
+/** Resolves the symbolic links in an absolute path, as far as it exists. */
+function realPath(path: string): string {
+  try {
+    return Deno.realPathSync(path);
+  } catch {
+    return join(realPath(dirname(path)), basename(path)); // whoever opens the path reports the error
+  }
+}
