@@ -75,7 +75,7 @@ async function startShop() {
   const contentOf = async ({ name, dataDir }: TestNode) => {
     const running = (await engines.get(name)!.list()).filter(({ status }) => status === "running");
     const stored = await Array.fromAsync(Deno.readDir(`${dataDir}/volumes`)).catch(() => []);
-    const volumes = stored.map(({ name }) => name.replace(/^slot-[0-9a-f-]{21}/, "slot")).filter((name) =>
+    const volumes = stored.map(({ name }) => name.replace(/^slot-[0-9a-f-]{33}/, "slot")).filter((name) =>
       name[0] !== "."
     );
     return [...running.map(({ image }) => image.split(":")[0]), ...volumes].sort().join(" ");

@@ -5,7 +5,7 @@ import type { ReplicaSpec, WorkloadSpec } from "./spec.ts";
 
 const APPLICATION = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 const SERVICE = /^[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}$/;
-const SLOT_ID = /^[0-9a-f]{12}$/;
+const SLOT_ID = /^[0-9a-f]{12,24}$/;
 const ALIAS = /^[a-z0-9_]([a-z0-9_.-]{0,251}[a-z0-9_])?$/;
 
 /** Validates the fields of a spawn request that describe a replica of an application. Throws `invalid`. */
@@ -32,7 +32,7 @@ function parse(
   if (!SERVICE.test(service)) {
     throw invalid("replica", service, "the name of a service is 1 to 63 of letters, digits, ., _ and -");
   }
-  if (!SLOT_ID.test(slotId)) throw invalid("replica", slotId, "a slot id is 12 hex digits");
+  if (!SLOT_ID.test(slotId)) throw invalid("replica", slotId, "a slot id is 12 to 24 hex digits");
   inRange(slot, { field: "replica", min: 1, max: MAX_REPLICAS, what: "slot" });
   return { application, service, slot, slotId, isSticky, sharers };
 }

@@ -108,7 +108,7 @@ export interface ReplicaSpec {
   service: string;
   /** Index of the replica within its service, starting at 1. */
   slot: number;
-  /** Id of the slot, 12 hexadecimal digits. A replica's successors keep this id. */
+  /** Id of the slot, in hexadecimal digits. A replica's successors keep this id. */
   slotId: string;
   /** Whether all requests of a client go to the same replica (sticky sessions). */
   isSticky: boolean;

@@ -4,7 +4,7 @@ import { createHash } from "node:crypto";
 const NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/;
 /** Names of anonymous volumes, which exist because an image declares them. Format: workload id and hash of the mount path. */
 const ANONYMOUS = /^[0-9a-f]{12}-[0-9a-f]{8}$/;
-const SLOT = /^slot-[0-9a-f]{12}-[0-9a-f]{8}$/;
+const SLOT = /^slot-[0-9a-f]{12,24}-[0-9a-f]{8}$/;
 
 /** Description of valid names, for error messages. */
 export const VOLUME_NAME_RULE =

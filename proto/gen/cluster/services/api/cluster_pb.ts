@@ -549,7 +549,7 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
   slot: number;
 
   /**
-   * 12 hexadecimal digits that are the same for all workloads of a slot. Anonymous volumes are named after it.
+   * Hexadecimal digits that are the same for all workloads of a slot. Anonymous volumes are named after it.
    *
    * @generated from field: string slot_id = 4;
    */
