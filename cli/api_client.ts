@@ -157,7 +157,10 @@ function callReason(error: ConnectError, api: Api): string {
     return `no agent answers at ${api.address}; start one with "hypercore agent" or name another with --api`;
   }
   if (/ENOTFOUND|EAI_AGAIN|failed to lookup/i.test(text)) return `the host of ${api.address} is not known`;
-  if (/ECONNRESET|socket hang up|closed|GOAWAY/i.test(text) && error.code !== Code.InvalidArgument) {
+  if (
+    /ECONNRESET|EPIPE|socket hang up|ended by the other|closed|GOAWAY/i.test(text) &&
+    error.code !== Code.InvalidArgument
+  ) {
     return `the connection to ${api.address} broke: ${text}`;
   }
   // A TLS server answers plain HTTP/2 with an alert, which is no valid frame.

@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import net from "node:net";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { type FakeApi } from "./testing/fake_api.ts";
 import { against } from "./testing/against.ts";
@@ -95,4 +97,19 @@ Deno.test("an agent without containerd is not reported as unreachable", async ()
     },
   };
   assert.equal((await against({ cluster }, ["stop", "w9"])).err, `hypercore: ${message}\n`);
+});
+
+Deno.test("an agent that closes a new connection gives one error line", async () => {
+  for (const readsFirst of [false, true]) {
+    const server = net.createServer((socket) => {
+      if (readsFirst) socket.once("data", () => socket.destroy());
+      else socket.destroy();
+    });
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    await using _server = server;
+    const { port } = server.address() as net.AddressInfo;
+    const { code, err } = await runCli(["move", "web", "--api", `127.0.0.1:${port}`]);
+    assert.equal(code, 1);
+    assert.match(err, /^hypercore: Cannot move "web": [^\n]*\n$/);
+  }
 });

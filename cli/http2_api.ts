@@ -1,19 +1,14 @@
 import type { ClientHttp2Stream } from "node:http2";
 import type { Interceptor, Transport } from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
-import { PinnedSession } from "../agent/api/tls/pinned_session.ts";
-import { WholeStreams } from "../runtime/deno/whole_stream.ts";
+import { ApiSession, type ApiSessionOptions } from "../agent/api/tls/api_session.ts";
 
 /** Interval of HTTP/2 keepalive pings during long calls, in milliseconds. */
 const PING_INTERVAL_MS = 30_000;
 
 /** Options of {@linkcode openHttp2Api}. */
-export interface Http2ApiOptions {
+export interface Http2ApiOptions extends Pick<ApiSessionOptions, "pin" | "ca"> {
   interceptors: Interceptor[];
-  /** Pin of the server's key; undefined if the server has no TLS, or needs a trusted certificate. */
-  pin?: string;
-  /** Certificate of the authority that signed the server's certificate; the system's authorities by default. */
-  ca?: string;
   /** Receives a function that closes the connection. */
   onConnect?: (close: () => void) => void;
 }
@@ -29,15 +24,8 @@ export interface Http2Api {
  * this module lazily.
  */
 export function openHttp2Api(url: URL, { interceptors, pin, ca, onConnect }: Http2ApiOptions): Http2Api {
-  const whole = () => {
-    const tls = ca === undefined ? {} : { ca };
-    const sessions = new WholeStreams(url.origin, { pingIntervalMs: PING_INTERVAL_MS }, tls);
-    onConnect?.(() => sessions.abort());
-    return sessions;
-  };
-  const sessionManager = pin === undefined
-    ? whole()
-    : new PinnedSession(url, pin, { pingIntervalMs: PING_INTERVAL_MS });
+  const sessionManager = new ApiSession(url, { pin, ca, pingIntervalMs: PING_INTERVAL_MS });
+  onConnect?.(() => sessionManager.close());
   return {
     transport: createGrpcTransport({ baseUrl: url.origin, interceptors, sessionManager }),
     request: (path, headers) => sessionManager.request("POST", path, headers, {}),

@@ -1,5 +1,4 @@
 import type http2 from "node:http2";
-import { Http2SessionManager } from "@connectrpc/connect-node";
 import "./http2.ts";
 
 /**
@@ -11,15 +10,6 @@ import "./http2.ts";
 export function readWhole<S extends http2.ClientHttp2Stream>(stream: S): S {
   stream[Symbol.asyncIterator] = () => chunksOf(stream);
   return stream;
-}
-
-/** connect-node's session manager, with {@linkcode readWhole} for all streams. */
-export class WholeStreams extends Http2SessionManager {
-  override async request(
-    ...request: Parameters<Http2SessionManager["request"]>
-  ): Promise<http2.ClientHttp2Stream> {
-    return readWhole(await super.request(...request));
-  }
 }
 
 function chunksOf(stream: http2.ClientHttp2Stream): NodeJS.AsyncIterator<unknown> {

@@ -4,7 +4,6 @@ import { createClient } from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { type Http2Call, Http2Link, requestOver } from "../http2_link.ts";
-import { WholeStreams } from "./whole_stream.ts";
 
 type SessionManager = NonNullable<Parameters<typeof createGrpcTransport>[0]["sessionManager"]>;
 
@@ -51,10 +50,6 @@ Deno.test("a stream is read completely although it ends while the reader is busy
   await using server = await startServer();
   const url = `http://127.0.0.1:${server.port}`;
   for (let i = 0; i < READS; i++) {
-    const streams = new WholeStreams(url);
-    assert.equal(await readSlowly(url, streams), 4);
-    streams.abort();
-
     const link = await Http2Link.connect(url, () => net.connect(server.port, "127.0.0.1"));
     const over = {
       authority: url,

@@ -1,0 +1,115 @@
+import type http2 from "node:http2";
+import { X509Certificate } from "node:crypto";
+import net, { isIP } from "node:net";
+import tls from "node:tls";
+import { pinOf } from "./key_pin.ts";
+import {
+  type Http2Call,
+  Http2Link,
+  type Http2LinkOptions,
+  requestOver,
+} from "../../../runtime/http2_link.ts";
+
+/** Timeout for connecting, milliseconds. */
+const CONNECT_MS = 15_000;
+
+/** Options of {@linkcode ApiSession}. */
+export interface ApiSessionOptions extends Http2LinkOptions {
+  /** Pin of the server's key; undefined if the server has no TLS, or needs a trusted certificate. */
+  pin?: string;
+  /** Certificate of the authority that signed the server's certificate; the system's authorities by default. */
+  ca?: string;
+}
+
+/**
+ * A client's HTTP/2 connection to an API server. If its key is pinned, a certificate with another key is accepted if the system
+ * trusts it, because an operator may have replaced the self-signed one. No request is sent before the certificate is verified.
+ * Replaces connect-node's session manager; see {@linkcode Http2Link}.
+ */
+export class ApiSession {
+  readonly authority: string;
+  readonly #url: URL;
+  readonly #options: ApiSessionOptions;
+  #link: Promise<Http2Link> | undefined;
+
+  constructor(url: URL, options: ApiSessionOptions) {
+    this.authority = url.origin;
+    this.#url = url;
+    this.#options = options;
+  }
+
+  /** Starts a call. Throws an Error with the reason if the connection fails. */
+  request(...call: Http2Call): Promise<http2.ClientHttp2Stream> {
+    return requestOver(() => this.#connected(), call);
+  }
+
+  /** Called by connect-node when data of a response was received. */
+  notifyResponseByteRead(stream: http2.ClientHttp2Stream): void {
+    void this.#link?.then((link) => link.heard(stream), () => {});
+  }
+
+  /** Closes the connection; calls in flight fail. */
+  close(): void {
+    void this.#link?.then((link) => link.destroy(), () => {}); // the calls have got the error
+  }
+
+  async #connected(): Promise<Http2Link> {
+    const before = this.#link;
+    const current = await before?.catch(() => undefined); // the calls have got the error
+    if (current?.isOpen) return current;
+    // Otherwise a concurrent call has connected again.
+    if (this.#link === before) this.#link = this.#connect();
+    return await this.#link!;
+  }
+
+  async #connect(): Promise<Http2Link> {
+    const { pin, ca } = this.#options;
+    const over = (socket: net.Socket) => Http2Link.connect(this.authority, () => socket, this.#options);
+    if (this.#url.protocol === "http:") return await over(await openTcp(this.#url));
+    if (pin === undefined) return await over(await openTls(this.#url, { isPinned: false, ca }));
+    const socket = await openTls(this.#url, { isPinned: true });
+    const certificate = new X509Certificate(socket.getPeerCertificate().raw);
+    if (pinOf(certificate.publicKey) === pin) return await over(socket);
+    socket.destroy();
+    try {
+      return await over(await openTls(this.#url, { isPinned: false }));
+    } catch (error) {
+      throw new Error("its certificate has another key than the expected one, and is not trusted either", {
+        cause: error,
+      });
+    }
+  }
+}
+
+function openTcp(url: URL): Promise<net.Socket> {
+  return opened(net.connect({ host: hostOf(url), port: Number(url.port || 80) }), "connect");
+}
+
+/** Opens a TLS connection. With `isPinned`, the certificate is not verified, so the caller must compare its key with the pin. */
+function openTls(url: URL, { isPinned, ca }: { isPinned: boolean; ca?: string }): Promise<tls.TLSSocket> {
+  const host = hostOf(url);
+  const socket = tls.connect({
+    host,
+    port: Number(url.port || 443),
+    ...(isIP(host) === 0 && { servername: host }),
+    ...(ca !== undefined && { ca }),
+    ALPNProtocols: ["h2"],
+    minVersion: "TLSv1.2",
+    rejectUnauthorized: !isPinned,
+  });
+  return opened(socket, "secureConnect");
+}
+
+/** Waits for a socket's `event`. Its listener for errors stays: one that the session no longer handles would end the process. */
+function opened<S extends net.Socket>(socket: S, event: string): Promise<S> {
+  const { promise, resolve, reject } = Promise.withResolvers<S>();
+  const timer = setTimeout(() => socket.destroy(new Error("it did not answer in time")), CONNECT_MS);
+  socket.on("error", reject);
+  socket.once("close", () => reject(new Error("the connection was closed during the handshake")));
+  socket.once(event, () => resolve(socket));
+  return promise.finally(() => clearTimeout(timer));
+}
+
+function hostOf({ hostname }: URL): string {
+  return hostname.replace(/^\[(.*)\]$/, "$1");
+}
