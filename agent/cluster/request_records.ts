@@ -6,6 +6,8 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type RequestRecord, RequestRecordSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { KeyedLock } from "../../runtime/keyed_lock.ts";
+import type { Log } from "../../runtime/log.ts";
+import { reasonOf } from "../../runtime/reason.ts";
 import { type EnrolledNodes, MEMBER_PREFIX } from "../members/enrolled_nodes.ts";
 import { REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
@@ -29,6 +31,7 @@ export interface RequestRecordsParts {
   isBackedUp: (volume: string) => boolean;
   /** Returns the complete requests of this node's workloads, by id. */
   ownRequests: () => ReadonlyMap<string, VmSpawnRequest>;
+  log: Log;
 }
 
 interface Decoded extends StoredCopy {
@@ -49,6 +52,8 @@ export class RequestRecords implements StoredRequests {
   #cache = { digest: 0n, nodes: new Map<string, StoredNode | undefined>() };
   /** The record that was found to describe a state of this node, to avoid repeated comparisons. */
   readonly #matches = new WeakMap<WorkloadState, StoredRecord>();
+  /** Records that could not be read, and were logged. */
+  readonly #unreadable = new WeakSet<StoredRecord>();
   readonly #lock = new KeyedLock();
   #isLeaving = false;
 
@@ -215,7 +220,11 @@ export class RequestRecords implements StoredRequests {
     let record: RequestRecord;
     try {
       record = fromBinary(RequestRecordSchema, this.#parts.records.open(stored));
-    } catch {
+    } catch (error) {
+      if (!this.#unreadable.has(stored)) {
+        this.#parts.log.warn("cannot read a stored request", { key: stored.key, reason: reasonOf(error) });
+      }
+      this.#unreadable.add(stored);
       return undefined;
     }
     const { id, request, generation, createdAtMs, url } = record;

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { create, toJsonString } from "@bufbuild/protobuf";
 import { MountSchema, WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { silentLog } from "../../runtime/log.ts";
 import { memoryStore } from "../records/testing.ts";
 import { spawnRequest, workload } from "./core/testing.ts";
 import { RequestRecords } from "./request_records.ts";
@@ -10,6 +11,7 @@ const SECRET = "s3cret";
 /** Returns the records of node "a". Each workload has a secret in its request. `restart` returns those of its next agent. */
 async function setUp() {
   const records = await memoryStore();
+  const warnings: string[] = [];
   const denied = new Set<string>();
   const request = spawnRequest({ env: [`KEY=${SECRET}`], args: [SECRET] });
   const restart = () =>
@@ -19,10 +21,11 @@ async function setUp() {
       records,
       enrolled: { isDenied: (id) => denied.has(id) },
       apps: { templateOf: () => undefined },
+      log: { ...silentLog, warn: (message) => void warnings.push(message) },
       isBackedUp: (volume) => volume === "saved",
       ownRequests: () => new Map(Array.from({ length: 20 }, (_, i) => [`w${i}`, request])),
     });
-  return { records, denied, restart, requests: restart() };
+  return { records, denied, warnings, restart, requests: restart() };
 }
 
 const plan = (...ids: string[]) => ({ wanted: ids.map((id) => workload(id)), kept: [] });
@@ -93,4 +96,10 @@ Deno.test("a node counts as left until its next agent starts, or it is revoked",
   denied.clear();
   await restart().store(plan("w0"));
   assert.equal(requests.ofNode("a")!.hasLeft, false);
+});
+
+Deno.test("a request that cannot be read is logged once", async () => {
+  const { records, requests, warnings } = await setUp();
+  await records.put("request/a/0", new Uint8Array([0xff]), { isSecret: true });
+  assert.deepEqual([idsOf(requests), idsOf(requests), warnings], [[], [], ["cannot read a stored request"]]);
 });

@@ -2,6 +2,7 @@ import { statfs } from "node:fs/promises";
 import { create } from "@bufbuild/protobuf";
 import { type NodeProbe, NodeProbeSchema, type ProbeRequest } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
+import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import type { Restic } from "../backups/restic.ts";
 import { TAG } from "../cluster/core/tags.ts";
@@ -28,6 +29,7 @@ export interface ProbeParts {
   restic: Pick<Restic, "require">;
   membership: Pick<SerfMember, "members">;
   network: Pick<PeerNetwork, "peer">;
+  log: Log;
 }
 
 /** Returns the facts about this node that gossip does not carry. */
@@ -39,9 +41,9 @@ export async function probeNode(
   const nowMs = BigInt(Date.now());
   const [disk, stored, refusal, hasRestic, closed] = await Promise.all([
     fullestDisk(parts),
-    imageDigests.length === 0 ? [] : images.names().catch(() => []), // `refusal` reports a broken engine
+    imageDigests.length === 0 ? [] : images.names().catch(fallBack(parts, "images", [])),
     manager.checkNode().then(() => "", reasonOf),
-    restic.require().then(() => true, () => false),
+    restic.require().then(() => true, fallBack(parts, "restic", false)),
     Promise.all(peerIds.slice(0, MAX_TRIED_PEERS).map((nodeId) => closedPorts(parts, nodeId))),
   ]);
   const present = new Set(stored.map(({ digest }) => digest));
@@ -59,17 +61,18 @@ export async function probeNode(
 }
 
 async function fullestDisk(
-  { dataDir, engine }: ProbeParts,
+  parts: ProbeParts,
 ): Promise<{ freeBytes: number; totalBytes: number }> {
+  const { dataDir, engine } = parts;
   const { bavail, blocks, bsize } = await statfs(dataDir);
   const data = { freeBytes: bavail * bsize, totalBytes: blocks * bsize };
-  const containers = await engine.diskSpace().catch(() => data);
+  const containers = await engine.diskSpace().catch(fallBack(parts, "disk of containers", data));
   return containers.freeBytes / containers.totalBytes < data.freeBytes / data.totalBytes ? containers : data;
 }
 
 /** Tries a member's port for calls, and the one for requests to its workloads. */
 async function closedPorts(
-  { membership, network }: ProbeParts,
+  { membership, network, log }: ProbeParts,
   nodeId: string,
 ): Promise<{ nodeId: string; port: number }[]> {
   const member = membership.members().get(nodeId);
@@ -82,6 +85,18 @@ async function closedPorts(
     const connected = Deno.connect({ hostname, port, signal: AbortSignal.timeout(CONNECT_MS) });
     tries.set(port, connected.then((conn) => conn.close()));
   }
-  const closed = Array.from(tries, ([port, tried]) => tried.then(() => [], () => [{ nodeId, port }]));
+  const closed = Array.from(tries, ([port, tried]) =>
+    tried.then(() => [], (error) => {
+      log.info("cannot reach a port of a member", { nodeId, port, reason: reasonOf(error) });
+      return [{ nodeId, port }];
+    }));
   return (await Promise.all(closed)).flat();
+}
+
+/** Returns a handler that logs why a fact is unknown, and continues with `value`. */
+function fallBack<T>({ log }: ProbeParts, fact: string, value: T): (error: unknown) => T {
+  return (error) => {
+    log.warn("a check of this node is incomplete", { fact, reason: reasonOf(error) });
+    return value;
+  };
 }

@@ -41,6 +41,7 @@ Deno.test("policy queries use the current policy", async () => {
     nodeName: "n1",
     gate: policies.gate,
     nodes: { list: candidates },
+    log: silentLog,
     requests: {
       find: (id) => Promise.resolve(id === "web" ? { id, request: request({ cores: 2 }) } : undefined),
     },

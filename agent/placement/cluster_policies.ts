@@ -5,6 +5,7 @@ import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { evaluate } from "../policy/evaluate.ts";
 import type { Candidate, PlacementRequest } from "../policy/facts.ts";
@@ -24,6 +25,7 @@ export interface ClusterPoliciesParts {
   gate: Pick<PolicyGate, "choose" | "effective" | "rank">;
   nodes: Pick<PolicyNodes, "list">;
   requests: Pick<RequestFinder, "find">;
+  log: Log;
 }
 
 /** A spawn request after the evaluation of its placement policy. */
@@ -70,15 +72,17 @@ export class ClusterPolicies {
   }
 
   /**
-   * Returns a function that prepares a forecast of a request's placement on the nodes as they are now, without metrics or logs. It
+   * Returns a function that prepares a forecast of a request's placement on the nodes as they are now, without metrics or logged verdicts. It
    * resolves to undefined if no policy is in force. Otherwise, its result evaluates the policy, and tells why a node is refused.
    */
   judges(): (request: VmSpawnRequest, id: string) => Promise<(() => Refusals) | undefined> {
-    const { gate } = this.#parts;
+    const { gate, log } = this.#parts;
     let nodes: Candidate[] | undefined;
     return async (request, id) => {
-      // A workload that runs has a valid policy.
-      const policy = gate.effective((await gate.choose(request).catch(() => undefined))?.own);
+      const chosen = await gate.choose(request).catch((error) =>
+        void log.warn("a forecast ignores the policy of a workload", { id, reason: reasonOf(error) })
+      );
+      const policy = gate.effective(chosen?.own);
       return policy && (() => {
         nodes ??= this.candidates().map((node) => ({ ...node, capacity: undefined, cordoned: false }));
         try {

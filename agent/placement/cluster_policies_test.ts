@@ -37,6 +37,7 @@ function policiesOf(cluster: Partial<PolicyFile> | undefined, nodes: Candidate[]
     nodeName: "n1",
     gate,
     nodes: { list: () => nodes },
+    log: silentLog,
     requests: {
       find: (id) => Promise.resolve(id === "web" ? { id: "w1", request: spawnRequest() } : undefined),
     },

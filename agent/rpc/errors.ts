@@ -33,6 +33,10 @@ export function toConnectError(error: unknown, log: Log): ConnectError {
   if (error instanceof DOMException && error.name === "AbortError") {
     return new ConnectError("Cannot go on: canceled", Code.Canceled);
   }
+  // The caller has gone away while it was still sending.
+  if ((error as { code?: unknown } | undefined)?.code === "ERR_STREAM_PREMATURE_CLOSE") {
+    return new ConnectError("Cannot go on: the connection was closed", Code.Unavailable);
+  }
   if (isDiskFull(error)) return toConnectError(diskFull("store the change"), log);
   log.error("a call failed unexpectedly", { error: error instanceof Error ? error.stack : String(error) });
   return new ConnectError("Cannot answer: internal error, see the agent's log", Code.Internal);
