@@ -7,7 +7,7 @@ const moment = { atMs, volumes: ["shop_db", "shop_files"], nodes: ["n2"] };
 Deno.test("backup prints the moment and the folders that it lacks, and backups lists it", async () => {
   const apps = {
     backup: () => ({ moment, folders: ["/srv/x"] }),
-    listBackups: () => ({ moments: [moment] }),
+    listBackups: () => ({ moments: [moment], unreachable: ["n3 is down"] }),
   };
   const made = await against({ apps }, ["backup", "shop"]);
   assert.deepEqual([made.code, made.out], [0, `${AT}: shop_db, shop_files on n2\n`]);
@@ -18,6 +18,7 @@ Deno.test("backup prints the moment and the folders that it lacks, and backups l
   );
   const listed = await against({ apps }, ["backups", "shop", "--json"]);
   assert.deepEqual(JSON.parse(listed.out), [{ at: AT, volumes: moment.volumes, nodes: ["n2"] }]);
+  assert.deepEqual([listed.code, listed.err], [0, "warning: moments may be missing: n3 is down\n"]);
 });
 
 Deno.test("restore says where the replaced data is, and fails if a service does not serve", async () => {

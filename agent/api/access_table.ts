@@ -219,6 +219,7 @@ export const RECORDED_PEER_CALLS: Readonly<Record<string, Recorded>> = {
   "BackupService/Restore": { fields: ["volume", "newName"] },
   "BackupService/RemoveAll": { fields: ["volume"] },
   "LossPeerService/RestoreAbandoned": { fields: [] },
+  "LossPeerService/EndMove": { fields: ["id", "isKept"] },
   "RepositoryService/RemoveRepository": { fields: ["repository"] },
   "VolumeService/Export": { fields: ["name"], isSession: true },
   "VolumeService/Import": { fields: ["name"], isSession: true },

@@ -67,8 +67,8 @@ export function appService(parts: AppServiceParts): ServiceImpl<typeof AppServic
       return { moment: { ...moment, atMs: BigInt(moment.atMs) }, folders };
     },
     async listBackups({ application }, { signal }) {
-      const moments = await backups.list(application, signal);
-      return { moments: moments.map((moment) => ({ ...moment, atMs: BigInt(moment.atMs) })) };
+      const { moments, unreachable } = await backups.list(application, signal);
+      return { moments: moments.map((moment) => ({ ...moment, atMs: BigInt(moment.atMs) })), unreachable };
     },
     async restore({ application, atMs }, context) {
       const restored = await backups.restore(application, {

@@ -6,6 +6,7 @@ import type { ClusterCheck } from "../loss/cluster_check.ts";
 import { isGone, type LossPlan } from "../loss/core/loss_plan.ts";
 import type { NodeLoss } from "../loss/node_loss.ts";
 import { probeNode, type ProbeParts } from "../loss/probe.ts";
+import { endMove, listMoves, type ReceivedMovesParts } from "../loss/received_moves.ts";
 import { callerOf } from "../peer/mod.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { clientName } from "./principal.ts";
@@ -37,9 +38,11 @@ export function lossService(
   };
 }
 
-/** Returns the service through which other nodes probe this one, and have it restore volumes of lost nodes. */
+/** Returns the service through which other nodes probe this one, and have it continue volumes of lost nodes. */
 export function lossPeerService(
-  parts: ProbeParts & AbandonedVolumesParts & { recordSync: Pick<RecordSync, "catchUpAll"> },
+  parts: ProbeParts & AbandonedVolumesParts & ReceivedMovesParts & {
+    recordSync: Pick<RecordSync, "catchUpAll">;
+  },
 ): ServiceImpl<typeof LossPeerService> {
   return {
     probe: (request) => probeNode(parts, request),
@@ -47,6 +50,12 @@ export function lossPeerService(
       // Only the records lead to the voters of a new generation.
       await parts.recordSync.catchUpAll(callerOf(context).nodeId);
       await restoreAbandoned(parts, request, context.signal);
+      return {};
+    },
+    listMoves: async ({ nodeIds }, { signal }) => ({ moves: await listMoves(parts, nodeIds, signal) }),
+    async endMove(request, context) {
+      await parts.recordSync.catchUpAll(callerOf(context).nodeId);
+      await endMove(parts, request);
       return {};
     },
   };

@@ -40,7 +40,7 @@ export interface AppRestore {
   volumes: { name: string; node: string; keptAs: string }[];
   /** Volumes and folders of nodes that the moment does not have. */
   unchanged: string[];
-  /** Why replicas do not serve afterwards, or why the restored data has no backup for a failover. */
+  /** Why replicas do not serve afterwards. */
   problems: string[];
 }
 
@@ -68,9 +68,12 @@ export class AppBackups {
     };
   }
 
-  /** Returns the moments with the names of their volumes, oldest first. Throws `unavailable` if no backup of a volume can be reached. */
-  async list(name: string, signal: AbortSignal): Promise<Moment[]> {
-    return await this.#moments(this.#volumes(name), { action: `list the backups of "${name}"`, signal });
+  /**
+   * Returns the moments that can be restored now, with the names of their volumes, oldest first. `unreachable` has a sentence for each
+   * volume of which no backup can be reached.
+   */
+  async list(name: string, signal: AbortSignal): Promise<{ moments: Moment[]; unreachable: string[] }> {
+    return await this.#moments(this.#volumes(name), signal);
   }
 
   /**
@@ -92,7 +95,8 @@ export class AppBackups {
       if (rollout?.revision !== record.revision || rollout.phase === "rolling") {
         throw refusal(action, "precondition", "a rollout is in progress; repeat this when it has ended");
       }
-      const moments = await this.#moments(all, { action, signal });
+      const { moments, unreachable } = await this.#moments(all, signal);
+      if (unreachable.length > 0) throw refusal(action, "unavailable", unreachable[0]);
       const moment = moments.findLast((each) => each.atMs <= atMs);
       if (moment === undefined) throw refusal(action, "not-found", noMoment(name, moments.at(0)));
       const chosen = all.filter(({ name }) => moment.volumes.includes(name));
@@ -127,29 +131,28 @@ export class AppBackups {
     return Promise.all(known.map(async (register) => (await registers.read(register)).value));
   }
 
-  async #moments(
-    volumes: readonly UsedVolume[],
-    { action, signal }: { action: string; signal: AbortSignal },
-  ): Promise<Moment[]> {
+  async #moments(volumes: readonly UsedVolume[], signal: AbortSignal): ReturnType<AppBackups["list"]> {
+    const unreachable: string[] = [];
     const { repositories, backupRecords } = this.#parts;
     const hasPlans = volumes.some(({ plan }) => plan !== undefined);
     const histories = await Promise.all(volumes.map(async ({ id, name, createdAtMs, plan }) => {
       const catalogs = await repositories.catalogs(id, signal);
       const places = backupRecords.places(id).map(({ nodeName }) => `"${nodeName}"`).join(" and ");
       if (catalogs.length === 0 && places !== "") {
-        const reason =
-          `the backups of volume "${name}" are on ${places}, which cannot be reached; ${WAY_OUT}`;
-        throw refusal(action, "unavailable", reason);
+        unreachable.push(
+          `the backups of volume "${name}" are on ${places}, which cannot be reached; ${WAY_OUT}`,
+        );
       }
       const backups = catalogs.flatMap(({ place, catalog }) =>
         catalog.backups.map(({ atMs, volumes }) => ({ atMs: Number(atMs), volumes, node: place.nodeName }))
       );
       return { id, createdAtMs, isRequired: plan !== undefined || !hasPlans, backups };
     }));
-    return momentsOf(histories).map((moment) => ({
+    const moments = momentsOf(histories).map((moment) => ({
       ...moment,
       volumes: volumes.filter(({ id }) => moment.volumes.includes(id)).map(({ name }) => name),
     }));
+    return { moments, unreachable: unreachable.sort() };
   }
 
   #volumes(name: string): UsedVolume[] {

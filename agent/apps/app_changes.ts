@@ -44,7 +44,7 @@ export interface AppChangesParts {
   core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority" | "unreachable">;
   appVolumes: Pick<AppVolumes, "of">;
   folders: Pick<FolderRecords, "uses">;
-  volumeRecords: Pick<VolumeRecords, "holders">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy">;
   uniqueness: Pick<Uniqueness, "claimAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageRecords: Pick<ImageRecords, "get">;
@@ -275,6 +275,7 @@ export class AppChanges {
         application: name,
         before: current === undefined ? [] : servicesOf(current),
         nodesOf: (volume) => this.#parts.volumeRecords.holders(volume).map(({ nodeName }) => nodeName),
+        declaredBy: (slotId) => this.#parts.volumeRecords.declaredBy(slotId),
       });
       if (problem !== undefined) throw refusal(options.action, "precondition", problem);
       const addresses = await this.#claimAddresses(name, revision, { claims, ...options });

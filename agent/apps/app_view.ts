@@ -25,7 +25,7 @@ export interface AppsViewParts {
     "nodes" | "replicas" | "isStopped" | "unreachable" | "hasMajority" | "hasJoined" | "headcount"
   >;
   enrolled: Pick<EnrolledNodes, "isDenied">;
-  volumeRecords: Pick<VolumeRecords, "holders">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy">;
   recordSync: Pick<RecordSync, "isBehind">;
 }
 
@@ -45,6 +45,7 @@ export class LiveAppsView implements AppsView {
   revision = (application: string, key: string) => this.#parts.store.revision(application, key);
   replicas = (application: string) => this.#parts.core.replicas(application);
   isStopped = (id: string) => this.#parts.core.isStopped(id);
+  declaredBy = (slotId: string) => this.#parts.volumeRecords.declaredBy(slotId);
   isLive = (nodeId: string) => this.#parts.core.unreachable([nodeId]).length === 0;
 
   isCordoned(nodeId: string): boolean {

@@ -122,6 +122,7 @@ function changesOf(store: AppStore): AppChanges {
     claims: { take: granted },
     core: { isStopped: () => false, replicas: () => [], hasMajority: true },
     folders: { uses: () => [] },
+    volumeRecords: { declaredBy: () => [] },
     uniqueness: { claimAll: async function* () {} },
     imageRecords: { get: () => undefined },
     workloadSecrets: { check: () => Promise.resolve() },

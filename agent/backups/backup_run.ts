@@ -3,6 +3,7 @@ import { AbortScope } from "../../runtime/abort_scope.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import { untilAborted } from "../../runtime/until_aborted.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { MAX_BACKUP_COPIES } from "../workloads/backup_plan.ts";
 import type { NodeVolume, WorkloadManager } from "../workloads/manager.ts";
 import type { BackupRecords } from "./backup_records.ts";
@@ -21,6 +22,7 @@ export interface BackupRunsParts {
   backupRecords: Pick<BackupRecords, "places">;
   restic: Restic;
   volumes: Pick<NodeVolumes, "confirm">;
+  volumeRecords: Pick<VolumeRecords, "get">;
   nowMs: () => number;
 }
 
@@ -68,7 +70,11 @@ export class BackupRuns {
         await repositories.open(volume, { ...task, copies: task.copies[volume.name] || before }, signal),
       );
     }
-    const { snapshots, ...times } = await this.#copy(open, { task, party });
+    const { snapshots, ...times } = await this.#copy(open, { task, party }).catch(async (error) => {
+      // If a move has taken the files away, that is the better reason.
+      if (!signal.aborted) await this.#find(Object.keys(task.copies));
+      throw error;
+    });
     // A backup of an outdated copy would count as the newest one.
     await confirmAll();
     await this.#store(open, { task, party, ids, snapshots, atMs: times.atMs });
@@ -95,7 +101,7 @@ export class BackupRuns {
 
   /** Writes the snapshots, and agrees with the other parties on their time. */
   async #copy(open: readonly OpenRepository[], { task, party }: { task: BackupTask; party: Party }) {
-    const { manager, restic, nowMs } = this.#parts;
+    const { manager, restic, volumeRecords, nowMs } = this.#parts;
     const { signal } = party;
     const sources = open.map(({ volume, catalog, ...repository }) => ({
       ...repository,
@@ -104,7 +110,10 @@ export class BackupRuns {
       parent: newestBackup(catalog)?.snapshot,
     }));
     // Retention and restores order backups by their time, so it must increase even if a clock was ahead.
-    const newestMs = Math.max(...open.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0)));
+    const newestMs = Math.max(
+      ...open.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0)),
+      ...open.map(({ volume }) => volumeRecords.get(volume.id)?.replacedUntilMs ?? 0),
+    );
     const propose = (clockMs: number) =>
       party.meet({ atMs: BigInt(Math.max(clockMs, Math.min(newestMs + 1, MAX_DATE_MS))) });
     let clockMs = nowMs(), reports: JointReport[] = [];

@@ -30,6 +30,7 @@ async function scene() {
     isWhole: names.length > 1,
   });
   const problems: Record<string, string> = {};
+  const [register, moved] = [{ replacedUntilMs: 0 }, new Set<string>()];
   for (const [name, skewMs] of [["n1", 0], ["n2", 60_000]] as const) {
     const volume = { id: name, name, path: `${dir}/${name}/data` };
     await Deno.mkdir(volume.path, { recursive: true });
@@ -43,7 +44,7 @@ async function scene() {
       nodeId: name,
       manager: {
         list: () => [workload],
-        volumes: () => Promise.resolve([volume]),
+        volumes: () => Promise.resolve(moved.has(name) ? [] : [volume]),
         usersOf: () => [workload],
         async whilePaused(_ids: string[], work: PauseWork, onIdle: PauseWork) {
           await onIdle(signal);
@@ -79,6 +80,7 @@ async function scene() {
       },
       backupRecords: { places: () => [], key() {} },
       volumes: { confirm: () => Promise.resolve() },
+      volumeRecords: { get: () => register },
       scopesOf: () => ({ group: scopeOf(name), joint: scopeOf("n1", "n2") }),
       connect,
       nowMs: () => Date.now() + skewMs,
@@ -94,6 +96,8 @@ async function scene() {
     times,
     hooks,
     problems,
+    register,
+    moved,
     async [Symbol.asyncDispose]() {
       for (const node of nodes.values()) await node[Symbol.asyncDispose]();
       await Deno.remove(dir, { recursive: true });
@@ -159,21 +163,20 @@ Deno.test("a group is backed up alone if the rest of its application cannot be",
   assert.deepEqual([at.times.n1.length, at.times.n2.length], [1, 0]);
 });
 
-Deno.test("a restore waits for the first backup of its data, and reports its failure", async () => {
+Deno.test("a backup after a restore is later than the replaced data, whatever the clock says", async () => {
+  await using at = await scene();
+  at.register.replacedUntilMs = Date.now() + 3_600_000;
+  assert.equal((await at.n1.lead(at.both, { signal })).atMs, at.register.replacedUntilMs + 1);
+});
+
+Deno.test("a backup whose volume has moved away says so", async () => {
   await using at = await scene();
   at.hooks.before = (step) => {
-    if (step === "open n2") throw new Error("no node");
+    if (step !== "pause n1") return;
+    at.moved.add("n1");
+    throw new Error("No such cwd");
   };
-  const outcomes = ([["n1", at.n1], ["n2", at.n2]] as const).map(async ([name, node]) => {
-    node.restored([name]);
-    const problems = node.awaitRestored([name], signal);
-    node.start();
-    return [await problems, at.times[name].length];
-  });
-  assert.deepEqual(await Promise.all(outcomes), [
-    [[], 1],
-    [['a failover would bring back the replaced data of "n2" until its next backup: no node'], 0],
-  ]);
+  await assert.rejects(at.n1.lead(at.both, { signal }), /volume "n1": this node does not hold it/);
 });
 
 Deno.test("rule 8: a node backs up a limited number of volumes at one moment", async () => {

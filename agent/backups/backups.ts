@@ -19,8 +19,6 @@ import type { VolumeRepositories } from "./volume_repositories.ts";
 
 /** Interval for checking which backups are due, milliseconds. */
 const POLL_MS = 5_000;
-/** Interval at which a restore checks whether its data has a backup, milliseconds. */
-const RESTORED_POLL_MS = 100;
 
 /** Dependencies of {@linkcode Backups}. */
 export interface BackupsParts extends BackupRunsParts {
@@ -142,28 +140,11 @@ export class Backups implements AsyncDisposable {
     return names.toSorted().reduce((inner, name) => () => this.#lock.run(name, inner, { signal }), work)();
   }
 
-  /** Makes the next backup of restored volumes due. Until then, a failover would bring back the data that was replaced. */
+  /** Makes the next backup of restored volumes due. Until then, a failover would go back to the restored moment. */
   restored(names: readonly string[]): void {
     for (const name of names) {
       this.#restored.add(name);
       for (const { id } of this.#parts.manager.usersOf(name)) this.#schedule.forget(id);
-    }
-  }
-
-  /** Waits for the first backup of those restored volumes that may fail over. Returns the reasons if it fails. */
-  async awaitRestored(names: readonly string[], signal: AbortSignal): Promise<string[]> {
-    for (;; await setTimeout(RESTORED_POLL_MS, undefined, { signal })) {
-      const waiting = this.#scheduled().flatMap(({ id, workload }) => {
-        const name = this.#restoredOf(workload).find((each) => names.includes(each));
-        if (name === undefined || workload.spec.backup!.restoreAfterSeconds === 0) return [];
-        // Until the workload is scheduled again, it has the problem of an earlier backup.
-        return { name, problem: this.#schedule.has(id) && workload.backup?.problem };
-      });
-      if (waiting.length === 0) return [];
-      const failed = waiting.find(({ problem }) => problem);
-      if (failed === undefined) continue;
-      const { name, problem } = failed;
-      return [`a failover would bring back the replaced data of "${name}" until its next backup: ${problem}`];
     }
   }
 
@@ -263,7 +244,8 @@ export class Backups implements AsyncDisposable {
       await this.#backUpWithOthers(workload);
     } catch (error) {
       ok = error instanceof Superseded;
-      if (!ok && !this.#closing.signal.aborted) {
+      // A workload that has moved is backed up by its new node.
+      if (!ok && !this.#closing.signal.aborted && workload.phase !== "stopping") {
         log.warn("cannot back up a workload", { id, reason: reasonOf(error) });
         manager.backedUp(id, { problem: reasonOf(error) });
       }

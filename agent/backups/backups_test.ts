@@ -50,7 +50,8 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
     removePlace: ({ nodeId }: BackupPlace) => Promise.resolve(void places.delete(nodeId)),
   };
   const volumes = { confirm: () => Promise.resolve() };
-  const parts = { backupRecords, restic, volumes, nowMs: () => nowMs++, log: silentLog };
+  const volumeRecords = { get() {} };
+  const parts = { backupRecords, restic, volumes, volumeRecords, nowMs: () => nowMs++, log: silentLog };
   const repositories = new VolumeRepositories({
     ...parts,
     nodeId: "n1",

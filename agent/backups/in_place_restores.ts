@@ -29,7 +29,7 @@ export interface InPlaceRestoresParts {
   replacements: Replacements;
   volumeRecords: Pick<VolumeRecords, "get">;
   restorer: Pick<Restorer, "open">;
-  backups: Pick<Backups, "whileLocked" | "restored" | "awaitRestored">;
+  backups: Pick<Backups, "whileLocked" | "restored">;
   connect: Connect;
   /** Asks another node how far it is with a restore. */
   askState: (nodeId: string, call: { id: string; signal: AbortSignal }) => Promise<RestoreState>;
@@ -41,7 +41,7 @@ export interface InPlaceRestoresParts {
 export interface RestoredInPlace {
   /** Names of the restored volumes, each with the name under which its replaced data is kept; empty if it had none. */
   keptAs: Record<string, string>;
-  /** Why workloads of these volumes do not serve, or why the restored data has no backup for a failover. */
+  /** Why workloads of these volumes do not serve. */
   problems: string[];
 }
 
@@ -169,8 +169,7 @@ export class InPlaceRestores implements AsyncDisposable {
         "another node has taken it meanwhile, while other volumes may be restored; repeat the restore";
       throw new RuntimeError("precondition", `Cannot restore volume "${taken}": ${reason}`);
     }
-    const problems = await manager.awaitUsers(names, signal);
-    return { keptAs, problems: problems.length > 0 ? problems : await backups.awaitRestored(names, signal) };
+    return { keptAs, problems: await manager.awaitUsers(names, signal) };
   }
 
   /** Stops the workloads, and stores that. After a failure they start again. */

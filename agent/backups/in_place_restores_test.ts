@@ -6,6 +6,7 @@ import { until } from "../../tests/support/until.ts";
 import { type VolumeNode, volumeScene } from "../volumes/testing.ts";
 import { InPlaceRestores } from "./in_place_restores.ts";
 import { type Connect, takePart } from "./joint_run.ts";
+import { Restorer, type RestorerParts } from "./restorer.ts";
 
 const AT_MS = 1_000;
 /** Names of the volumes, by their holder. */
@@ -55,7 +56,6 @@ async function scene() {
       backups: {
         whileLocked: (_names, { work }) => work(),
         restored() {},
-        awaitRestored: (names) => Promise.resolve(names.map((name) => `${name} has no new backup`)),
       },
       connect,
       askState: (other, { id, signal }) => {
@@ -160,7 +160,7 @@ Deno.test("a restore in place begins the next epoch, and keeps the replaced data
     if (step === "fill") assert.equal(at.suspended.size, 0, "the workloads run while the data is copied");
   };
   const { keptAs, problems } = await at.restore();
-  assert.deepEqual(problems.sort(), ["db", "files", "logs"].map((name) => `${name} has no new backup`));
+  assert.deepEqual(problems, []);
   assert.match(Object.values(keptAs).sort().join(), /^db-[0-9-]{15},files-[0-9-]{15},logs-[0-9-]{15}$/);
   await at.hasEnded("old");
   assert(at.nodes.get("n1")!.notes.some((text) => text.startsWith('volume "db" is restored as of 1970')));
@@ -230,4 +230,21 @@ Deno.test("a prepared holder waits for a silent one until that is revoked", asyn
   assert.equal(await at.textsOn("n1"), "-");
   at.revoked.add("n2");
   await at.hasEnded("new", ["n1"]);
+});
+
+Deno.test("a failover after a restore does not bring back the replaced data", async () => {
+  await using at = await scene();
+  const times = [AT_MS, AT_MS + 1];
+  const catalogs = () => Promise.resolve([{ catalog: { backups: times.map((atMs) => ({ atMs })) } }]);
+  const restorer = new Restorer({ repositories: { catalogs } } as unknown as RestorerParts);
+  const newestMoment = () => restorer.newestMoment(at.registers(), new AbortController().signal);
+  assert.equal(await newestMoment(), AT_MS + 1);
+  await at.restore();
+  await at.hasEnded("old");
+  for (const register of at.registers()) await at.nodes.get("n3")!.volumes.restores.acknowledge(register);
+  assert.equal(await newestMoment(), AT_MS);
+  times.shift();
+  await assert.rejects(newestMoment(), /data that a restore has replaced/);
+  times.push(Date.now() + 1);
+  assert.equal(await newestMoment(), times[1]);
 });

@@ -53,7 +53,7 @@ export class LostVolumes {
   ): Promise<RestoredVolumes> {
     const { restorer, restores, manager, nodeId } = this.#parts;
     const all = await Promise.all(
-      [...new Set(requestedVolumes(request))].map((name) => this.#read(name, lostNodeId)),
+      [...new Set(this.#namesOf(request))].map((name) => this.#read(name, lostNodeId)),
     );
     // This node has a volume already if another workload shares it, or if an earlier attempt was interrupted.
     const lost = all.filter(({ holder }) => holder !== nodeId);
@@ -88,6 +88,13 @@ export class LostVolumes {
         }
       },
     };
+  }
+
+  /** Returns the names of a workload's volumes. A replica that has not started yet does not name those that its image declares. */
+  #namesOf(request: Pick<VmSpawnRequest, "mounts" | "replica">): string[] {
+    const named = requestedVolumes(request);
+    if (named.length > 0 || request.replica === undefined) return named;
+    return this.#parts.registers.records.declaredBy(request.replica.slotId);
   }
 
   /** Returns the current registers of the other volumes of a replica's group that are on the nodes of `lost`. */

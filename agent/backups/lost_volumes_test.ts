@@ -1,7 +1,11 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  VmSpawnRequestSchema,
+  WorkloadStateSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { firstValue } from "../volumes/core/epochs.ts";
+import type { Restore } from "../volumes/restores.ts";
 import { LostVolumes, type LostVolumesParts } from "./lost_volumes.ts";
 
 Deno.test("a late member of a group does not take its volumes from the node that has continued it", async () => {
@@ -33,4 +37,23 @@ Deno.test("a late member of a group does not take its volumes from the node that
   listed.pop();
   await restoreFrom("n1");
   assert.equal(failovers, 2);
+});
+
+Deno.test("a replica that has not started yet gets the volumes that its image has declared", async () => {
+  const volume = { id: "1", name: "slot", createdAtMs: 1, holder: "n1", holderName: "n1", copyId: "c" };
+  const register = { ...firstValue(volume, []), leaseMs: 25_000 };
+  const restored: Restore[] = [];
+  const lostVolumes = new LostVolumes({
+    nodeId: "n2",
+    restorer: { newestMoment: () => Promise.resolve(1), open: () => Promise.resolve({}) },
+    restores: { failOver: (all: Restore[]) => Promise.resolve(restored.push(...all)) },
+    registers: {
+      records: { registers: () => [register], holders: () => [], declaredBy: () => ["slot"] },
+      read: () => Promise.resolve({ value: register, isCurrent: true }),
+    },
+    apps: { groupOf: () => ({ volumes: [], slotIds: [] }) },
+    core: { nodes: () => [], list: () => [] },
+  } as unknown as LostVolumesParts);
+  await lostVolumes.restore(create(VmSpawnRequestSchema, { replica: {} }), { lostNodeId: "n1" });
+  assert.deepEqual(restored, [{ register }]);
 });

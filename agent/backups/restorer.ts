@@ -1,4 +1,6 @@
 import { RuntimeError } from "../../runtime/errors.ts";
+import { isReplaced } from "../volumes/core/epochs.ts";
+import type { Register } from "../volumes/core/register.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { Restore } from "../volumes/restores.ts";
@@ -55,28 +57,33 @@ export class Restorer {
   async restore(nameOrId: string, { newName, ...options }: RestoreOptions): Promise<RestoredVolume> {
     const { registers, registers: { records }, backupRecords, volumes } = this.#parts;
     const volume = findBackedUp(nameOrId, { volumeRecords: records, backupRecords, action: "restore" });
-    const { content, atMs } = await this.open(volume, options);
+    const { content, atMs, newestMs } = await this.open(volume, options);
     const known = records.get(volume.id);
     // Another node may have given the volume up a moment ago.
     const register = known && (await registers.read(known)).value;
     const isTaken = register === undefined || records.holders(volume.name).length > 0;
     const name = newName ?? (isTaken ? nameWithTime(volume.name, atMs) : volume.name);
     if (register?.holder === "" && name === volume.name) {
-      await volumes.restores.revive({ register, content, atMs });
+      await volumes.restores.revive({ register, content, atMs, newestMs });
     } else await volumes.create(name, content);
     return { name, atMs };
   }
 
   /**
-   * Returns the newest moment of which all these volumes have a backup on a reachable node, in milliseconds since the epoch. Throws
-   * `not-found` if there is none.
+   * Returns the newest moment of which all these volumes have a backup on a reachable node, in milliseconds since the epoch. Backups
+   * of data that a restore has replaced do not count. Throws `not-found` if there is none.
    */
-  async newestMoment(volumes: readonly BackedUpVolume[], signal: AbortSignal): Promise<number> {
-    const times = await Promise.all(volumes.map(async ({ id, name }) => {
+  async newestMoment(volumes: readonly Register[], signal: AbortSignal): Promise<number> {
+    const times = await Promise.all(volumes.map(async (register) => {
+      const { id, name } = register;
       const catalogs = await this.#parts.repositories.catalogs(id, signal);
-      const own = catalogs.flatMap(({ catalog }) => catalog.backups.map(({ atMs }) => Number(atMs)));
+      const all = timesIn(catalogs);
+      const own = all.filter((atMs) => !isReplaced(register, atMs));
       if (own.length > 0) return own;
-      throw new RuntimeError("not-found", `Cannot restore volume "${name}": no backup of it can be reached`);
+      const reason = all.length === 0
+        ? "no backup of it can be reached"
+        : "the backups that can be reached have data that a restore has replaced; see `node lost`";
+      throw new RuntimeError("not-found", `Cannot restore volume "${name}": ${reason}`);
     }));
     const atMs = commonTimes(times).at(-1);
     if (atMs !== undefined) return atMs;
@@ -94,14 +101,17 @@ export class Restorer {
   ): Promise<Omit<Restore, "register">> {
     const { restic, repositoryNodes } = this.#parts;
     await restic.require();
-    const { place, backup: { snapshot, workload, target, ...backup }, key } = await this.#find(volume, {
-      atMs,
-      signal,
-    });
+    const { place, backup: { snapshot, workload, target, ...backup }, key, newestMs } = await this.#find(
+      volume,
+      {
+        atMs,
+        signal,
+      },
+    );
     const run = { ...key, files: repositoryNodes.files(place.nodeId, key.repository), signal };
     const sizeBytes = await restic.sizeOf(snapshot, run);
     const fill = (dir: string) => restic.restore(snapshot, { ...run, target: dir });
-    return { atMs: Number(backup.atMs), content: { workload, target, sizeBytes, fill } };
+    return { atMs: Number(backup.atMs), newestMs, content: { workload, target, sizeBytes, fill } };
   }
 
   async #find({ id, name }: BackedUpVolume, { atMs = Infinity, signal }: Omit<RestoreOptions, "newName">) {
@@ -116,7 +126,8 @@ export class Restorer {
       Number((newestOf(b)?.atMs ?? 0n) - (newestOf(a)?.atMs ?? 0n))
     );
     const backup = newest && newestOf(newest);
-    if (backup !== undefined) return { place: newest.place, backup, key };
+    const newestMs = Math.max(...timesIn(catalogs));
+    if (backup !== undefined) return { place: newest.place, backup, key, newestMs };
     if (catalogs.some(({ catalog }) => catalog.backups.length > 0)) {
       throw refuse("all its backups are younger");
     }
@@ -125,4 +136,8 @@ export class Restorer {
       places === "" ? "it has no backups" : `its backups are on ${places}, which cannot be reached`,
     );
   }
+}
+
+function timesIn(catalogs: readonly StoredCatalog[]): number[] {
+  return catalogs.flatMap(({ catalog }) => catalog.backups.map(({ atMs }) => Number(atMs)));
 }

@@ -9,6 +9,7 @@ import type { BackupRecords } from "../backups/backup_records.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { MAX_WITNESSES } from "../cluster/core/limits.ts";
+import type { ListedCopy } from "../cluster/core/reads.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { RequestRecords } from "../cluster/request_records.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
@@ -34,23 +35,27 @@ import {
   refusal,
   type VolumePlan,
 } from "./core/loss_plan.ts";
-import { resourcesOf, someOf, type WorkloadFacts } from "./core/snapshot.ts";
+import { type ReceivedMove, resourcesOf, someOf, type WorkloadFacts } from "./core/snapshot.ts";
+import { endMove, listMoves, type ReceivedMovesParts } from "./received_moves.ts";
 import type { Snapshots } from "./snapshots.ts";
 
 /** Timeout of a call that finds out whether a node is alive, milliseconds. */
 const ANSWER_MS = 4_000;
+/** Timeout of a call for a node's undecided moves, milliseconds. It waits for those that are just failing. */
+const MOVES_MS = 45_000;
 /** Maximum number of groups that are restored and started at once. */
 const MAX_GROUPS = 8;
 /** Number of attempts to start a workload. The first can come before its node has learned of the revocation or the restore. */
 const MAX_STARTS = 3;
 /** Delay before the next attempt, and interval of polls, milliseconds. */
 const RETRY_MS = 1_000;
-/** Maximum number of registers that begin a new generation at once. */
-const MAX_GENERATIONS = 64;
+/** Maximum number of registers that begin a new generation, and of nodes that are asked for their moves, at once. */
+const MAX_AT_ONCE = 64;
 
 /** Dependencies of {@linkcode NodeLoss}. */
-export interface NodeLossParts extends AbandonedVolumesParts {
+export interface NodeLossParts extends AbandonedVolumesParts, ReceivedMovesParts {
   nodeName: string;
+  volumes: AbandonedVolumesParts["volumes"] & ReceivedMovesParts["volumes"];
   snapshots: Snapshots;
   core: Pick<ClusterCore, "arbiters" | "find" | "nodeName">;
   driver: Pick<CoreDriver, "tombstone">;
@@ -96,7 +101,7 @@ export class NodeLoss {
     const witnesses = core.arbiters("lost", MAX_WITNESSES).filter((id) => id !== nodeId);
     // The lost nodes may have told their last changes to others only.
     await Promise.all(witnesses.map((id) => recordSync.catchUpAll(id)));
-    const snapshot = snapshots.take();
+    const snapshot = snapshots.take(await this.#moves(signal));
     const isLive = (id: string) => snapshot.nodes.get(id)?.life === "live";
     await snapshots.addBackups(
       snapshot,
@@ -148,6 +153,30 @@ export class NodeLoss {
     }
   }
 
+  /** Returns the undecided moves from unreachable nodes, by the id of their receiver. Throws if one that may have any does not answer. */
+  async #moves(signal: AbortSignal): Promise<Map<string, ReceivedMove[]>> {
+    const { snapshots, network, states, nodeId: selfId } = this.#parts;
+    const { nodes, workloads } = snapshots.take();
+    const nodeIds = [...nodes.values()].filter(({ life }) => life !== "live").map(({ id }) => id);
+    const receivers = workloads.flatMap(({ nodeId, state }) =>
+      nodeId !== undefined && state.status === "starting" && !nodeIds.includes(nodeId) ? nodeId : []
+    );
+    const ask = async (id: string): Promise<ReceivedMove[]> => {
+      if (id === selfId) return await listMoves(this.#parts, nodeIds, signal);
+      const { moves } = await network.client(LossPeerService, id)
+        .listMoves({ nodeIds }, { signal, timeoutMs: MOVES_MS });
+      // A move that has failed meanwhile has removed its workload.
+      await states.catchUp(id);
+      return moves;
+    };
+    const calls = new Semaphore(MAX_AT_ONCE);
+    const answers = Array.from(
+      new Set(receivers),
+      async (id) => [id, await calls.run(() => ask(id), signal)] as const,
+    );
+    return new Map(await Promise.all(answers));
+  }
+
   async #requireDead({ nodes }: LossPlan, witnesses: readonly string[], signal: AbortSignal): Promise<void> {
     const { network, core } = this.#parts;
     const nodeIds = nodes.map(({ id }) => id);
@@ -163,13 +192,15 @@ export class NodeLoss {
     signal.throwIfAborted();
   }
 
-  /** Begins a new generation for the volumes of live nodes that have lost most of their voters. Their holders add the next ones. */
-  async #replaceVoters({ outvoted }: LossPlan, { report, signal }: DeclareOptions): Promise<void> {
-    const changes = new Semaphore(MAX_GENERATIONS);
-    await Promise.all(outvoted.map((register) =>
+  /** Begins a new generation for the volumes that have lost most of their voters. Their holders add the next ones. */
+  async #replaceVoters({ outvoted, nodes }: LossPlan, { report, signal }: DeclareOptions): Promise<void> {
+    const { registers } = this.#parts;
+    const changes = new Semaphore(MAX_AT_ONCE);
+    await Promise.all(outvoted.map(({ id, name, holder }) =>
       changes.run(async () => {
-        await this.#parts.registers.force(register, (current) => current);
-        report({ text: `volume "${register.name}" keeps its data, and has new voters` });
+        await registers.force(registers.records.get(id)!, (current) => current);
+        if (nodes.some((node) => node.id === holder)) return;
+        report({ text: `volume "${name}" keeps its data, and has new voters` });
       }, signal)
     ));
   }
@@ -213,7 +244,7 @@ export class NodeLoss {
     group: GroupPlan,
     options: DeclareOptions & { note: (text: string) => void },
   ): Promise<void> {
-    const { driver } = this.#parts;
+    const { driver, core } = this.#parts;
     const { report, note, signal } = options;
     const fail = (error: unknown) => {
       signal.throwIfAborted();
@@ -234,11 +265,12 @@ export class NodeLoss {
         note(text);
         report({ text });
       }
+      for (const each of group.workloads) await this.#endMove(each, options);
       await this.#restore(group, starting, options).catch(async (error) => {
         // The controller of an application restores volumes too, and may have been faster.
         const { registers } = this.#parts;
-        const reads = group.volumes.map(({ register }) =>
-          registers.read(registers.records.get(register.id) ?? register)
+        const reads = group.volumes.filter((volume) => !isGone(volume)).map(({ register }) =>
+          registers.read(registers.records.get(register.id)!)
         );
         if ((await Promise.all(reads)).some(({ value }) => value.holder !== "" && value.copyId === "")) {
           throw error;
@@ -253,7 +285,10 @@ export class NodeLoss {
         driver.tombstone({ id: state.id, generation: state.generation });
       }
     }
-    for (const workload of starting) await this.#start(workload, options).catch(fail);
+    for (const { workload, obstacle, isMoved } of group.workloads) {
+      if (isMoved) report({ text: `started ${workload.name} on ${core.nodeName(workload.nodeId!)}` });
+      else if (obstacle === undefined) await this.#start(workload, options).catch(fail);
+    }
   }
 
   /** Waits for a claim. Returns a function that releases it. */
@@ -266,16 +301,38 @@ export class NodeLoss {
   }
 
   /** Begins the epoch in which the copy of the lost node no longer counts. Returns false if another node holds the volume by now. */
-  async #takeAway({ register, atMs, needsGeneration }: VolumePlan): Promise<boolean> {
+  async #takeAway(volume: VolumePlan): Promise<boolean> {
     const { registers, nodeId } = this.#parts;
+    const { register } = volume;
     const update = (current: Register) => {
       if (current.holder !== register.holder) return undefined;
-      if (atMs === undefined) return remove(current, nodeId)(current);
-      return current.copyId === "" && !needsGeneration ? undefined : abandon(current);
+      if (isGone(volume)) return remove(current, nodeId)(current);
+      return current.copyId === "" ? undefined : abandon(current);
     };
-    const after =
-      await (needsGeneration ? registers.force(register, update) : registers.change(register, update));
+    const known = registers.records.get(register.id);
+    // Its record is gone if it was removed meanwhile.
+    if (known === undefined) return false;
+    const after = await registers.change(known, update);
     return after.holder === "" || after.holder === register.holder;
+  }
+
+  /** Has the receiver of a workload's undecided move complete or undo it. Its volumes are abandoned. */
+  async #endMove(
+    { workload: { move, nodeId }, isMoved = false }: GroupPlan["workloads"][number],
+    { report, signal, by }: DeclareOptions,
+  ): Promise<void> {
+    const { nodeId: selfId, registers: { records }, core, network, recordSync, states } = this.#parts;
+    if (move === undefined || nodeId === undefined) return;
+    const request = { id: move.id, from: move.from, volumeIds: move.volumeIds, isKept: isMoved };
+    if (nodeId === selfId) await endMove(this.#parts, request);
+    else {
+      await network.client(LossPeerService, nodeId)
+        .endMove(request, { signal, timeoutMs: 0, headers: onBehalfOf(by) });
+      await Promise.all([recordSync.catchUpAll(nodeId), states.catchUp(nodeId)]);
+    }
+    for (const register of isMoved ? move.volumeIds.flatMap((id) => records.get(id) ?? []) : []) {
+      if (register.restoredAtMs > 0) report({ text: `on ${core.nodeName(nodeId)}, ${wentBack(register)}` });
+    }
   }
 
   async #restore(
@@ -319,7 +376,7 @@ export class NodeLoss {
 
   async #start(workload: WorkloadFacts, { report, signal, by }: DeclareOptions): Promise<void> {
     const { core, placer, states, requestRecords, nodeId: selfId } = this.#parts;
-    const { name, nodeId, request, state: { id, generation, createdAtMs, restarts } } = workload;
+    const { name, nodeId, move, request, state: { id, generation, createdAtMs, restarts } } = workload;
     const options = {
       id,
       generation: Number(generation) + 1,
@@ -328,7 +385,10 @@ export class NodeLoss {
     };
     const runningOn = () => {
       const found = core.find(id);
-      return found.kind === "found" && found.copies[0].isLive ? found.copies[0].nodeName : undefined;
+      // Neither the copy of an undone move counts, nor the one that a move has left behind.
+      const isNew = ({ isLive, workload: copy }: ListedCopy) =>
+        isLive && copy.status !== "stopping" && (move === undefined || copy.generation > generation);
+      return found.kind === "found" ? found.copies.find(isNew)?.nodeName : undefined;
     };
     // The failover, or the controller of its application, can be faster.
     let node = runningOn();
@@ -345,7 +405,7 @@ export class NodeLoss {
         }
       }
     }
-    if (nodeId !== undefined) await requestRecords.remove(nodeId, [id]);
+    if (nodeId !== undefined) await requestRecords.remove(move?.from ?? nodeId, [id]);
     report({ text: `started ${name} on ${node}` });
   }
 }

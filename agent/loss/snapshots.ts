@@ -6,6 +6,8 @@ import {
   type WorkloadState,
   WorkloadStateSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Log } from "../../runtime/log.ts";
+import { reasonOf } from "../../runtime/reason.ts";
 import { Semaphore } from "../../runtime/semaphore.ts";
 import { isOfSlot, slotPrefix } from "../../runtime/volumes/names.ts";
 import type { AppStore } from "../apps/app_store.ts";
@@ -23,28 +25,30 @@ import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { Offsite } from "../offsite/offsite.ts";
 import { folderUser, isSameUser } from "../placement/folder_choice.ts";
 import type { FolderRecords } from "../placement/folder_records.ts";
+import { decidedValue } from "../volumes/core/joint_steps.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { pinnedFolders } from "../workloads/folders.ts";
 import { isOfGroup } from "../workloads/groups.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import { replicaName } from "../workloads/replica_name.ts";
-import type { NodeFacts, Snapshot, VolumeFacts, WorkloadFacts } from "./core/snapshot.ts";
+import type { NodeFacts, ReceivedMove, Snapshot, VolumeFacts, WorkloadFacts } from "./core/snapshot.ts";
 
 /** Maximum number of nodes that are asked for their backups at once. */
 const MAX_ASKED = 32;
 
 /** Dependencies of {@linkcode Snapshots}. */
 export interface SnapshotsParts {
-  core: Pick<ClusterCore, "nodes" | "list" | "headcount" | "isStopped">;
+  core: Pick<ClusterCore, "nodes" | "list" | "find" | "headcount" | "isStopped">;
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
   apps: Pick<AppStore, "names" | "rollout" | "record" | "revision" | "groupOf">;
   requestRecords: Pick<StoredRequests, "ofNode">;
-  volumeRecords: Pick<VolumeRecords, "registers">;
+  volumeRecords: Pick<VolumeRecords, "registers" | "get">;
   backupRecords: Pick<BackupRecords, "places" | "key">;
   repositoryNodes: Pick<RepositoryNodes, "catalogs">;
   imageRecords: Pick<ImageRecords, "get">;
   folders: Pick<FolderRecords, "uses">;
   offsite: Pick<Offsite, "state">;
+  log: Log;
 }
 
 /** Describes the cluster from this node's records and its view of the members. */
@@ -55,17 +59,28 @@ export class Snapshots {
     this.#parts = parts;
   }
 
-  /** Returns the current state, without calls to other nodes. The times of backups are missing until {@linkcode addBackups}. */
-  take(): Snapshot {
+  /**
+   * Returns the current state, without calls to other nodes. The times of backups are missing until {@linkcode addBackups}. `moves` has
+   * the undecided moves that nodes have reported, by their id.
+   */
+  take(moves: ReadonlyMap<string, readonly ReceivedMove[]> = new Map()): Snapshot {
     const { core, volumeRecords, backupRecords } = this.#parts;
     const offsite = this.#parts.offsite.state();
     const places = Map.groupBy(backupRecords.places(), ({ volume }) => volume);
-    const volumes = volumeRecords.registers().filter(({ holder }) => holder !== "").map((register) => ({
+    const registers = volumeRecords.registers().map((value) =>
+      decidedValue(value, value.joint?.volumes.flatMap((id) => volumeRecords.get(id) ?? []) ?? []) ?? value
+    );
+    const volumes = registers.filter(({ holder }) => holder !== "").map((register) => ({
       register,
       offsiteAtMs: offsite?.volumes.get(register.id),
       places: (places.get(register.id) ?? []).map(({ nodeId }) => ({ nodeId })),
     }));
-    const listed = core.list();
+    const listed = core.list().map((copy) => {
+      // The copy that a move leaves behind must not hide the one on an unreachable node.
+      const found = copy.workload.status === "stopping" ? core.find(copy.workload.id) : undefined;
+      const others = found?.kind === "found" ? found.copies : [];
+      return others.find(({ workload }) => workload.status !== "stopping") ?? copy;
+    });
     const nodes = this.#nodes([
       ...volumes.map(({ register }) => ({ id: register.holder, name: register.holderName })),
       ...[...places.values()].flat().map(({ nodeId: id, nodeName: name }) => ({ id, name })),
@@ -79,9 +94,13 @@ export class Snapshots {
       replicas.delete(id);
       if (sourceRequest === undefined || sourceRequest.job !== undefined || !nodes.has(nodeId)) return [];
       if (hasEnded(state) || status === "stopping") return [];
+      const move = moves.get(nodeId)?.find((each) => each.id === id);
       const whole = template ?? completeRequest(state) ??
-        this.#parts.requestRecords.ofNode(nodeId)?.copies.get(id)?.request;
-      return describe(state, { whole, nodeId });
+        this.#parts.requestRecords.ofNode(move?.from ?? nodeId)?.copies.get(id)?.request;
+      const facts = describe(state, { whole, nodeId });
+      if (move === undefined) return facts;
+      const moved = volumes.filter(({ register }) => move.volumeIds.includes(register.id));
+      return { ...facts, move, volumes: [...new Set([...facts.volumes, ...moved])] };
     });
     for (const [id, whole] of replicas) {
       if (core.isStopped(id)) continue;
@@ -92,7 +111,7 @@ export class Snapshots {
 
   /** Asks the live nodes that store backups of these volumes for their times. Rejects only if `signal` aborts. */
   async addBackups({ nodes }: Snapshot, volumes: Iterable<VolumeFacts>, signal: AbortSignal): Promise<void> {
-    const { backupRecords, repositoryNodes } = this.#parts;
+    const { backupRecords, repositoryNodes, log } = this.#parts;
     const all = [...volumes].flatMap(({ register, places }) =>
       places.map((place) => ({ id: register.id, place }))
     );
@@ -106,8 +125,9 @@ export class Snapshots {
           const backups = byRepository.get(backupRecords.key(id)?.repository ?? "") ?? [];
           place.timesMs = backups.map(({ atMs }) => Number(atMs));
         }
-      } catch {
-        signal.throwIfAborted(); // otherwise its backups count as unreachable
+      } catch (error) {
+        signal.throwIfAborted();
+        log.warn("the backups of a node count as unreachable", { nodeId, reason: reasonOf(error) });
       }
     }));
   }

@@ -20,3 +20,23 @@ Deno.test("the volumes of a group share its fate also if no workload mounts them
   } as unknown as SnapshotsParts).take();
   assert.deepEqual(workloads[0].volumes.map(({ register }) => register.name), ["html", "logs"]);
 });
+
+Deno.test("a snapshot has the outcome of an interrupted move, and its copy on the new node", () => {
+  const next = { id: "a", name: "a", holder: "n2", priorLeaseMs: 0 };
+  const register = { ...next, holder: "n1", joint: { id: "s", volumes: ["a"], isDecided: true, next } };
+  const copies = [["n1", "stopping"], ["n2", "running"]].map(([nodeId, status]) => ({
+    nodeId,
+    workload: create(WorkloadStateSchema, { status, sourceRequest: {} }),
+  }));
+  const { workloads, volumes } = new Snapshots({
+    core: { nodes: () => [], list: () => copies.slice(0, 1), find: () => ({ kind: "found", copies }) },
+    enrolled: { everyone: [], isDenied: () => false },
+    apps: { names: [] },
+    volumeRecords: { registers: () => [register], get: () => register },
+    backupRecords: { places: () => [] },
+    imageRecords: { get: () => undefined },
+    folders: { uses: () => [] },
+    offsite: { state: () => undefined },
+  } as unknown as SnapshotsParts).take();
+  assert.deepEqual([volumes[0].register.holder, workloads.map(({ nodeId }) => nodeId)], ["n2", ["n2"]]);
+});

@@ -5,6 +5,7 @@ import { slotVolumeName } from "../../runtime/volumes/names.ts";
 import { withoutShell } from "../../runtime/testing/memory_session.ts";
 import { until } from "../../tests/support/until.ts";
 import { slotId } from "../apps/core/slot_id.ts";
+import { BackupRecords } from "../backups/backup_records.ts";
 import { decodeLabels, type WorkloadRecord } from "../workloads/labels.ts";
 import { clientOf, startNodes, type TestNode } from "./testing.ts";
 
@@ -106,6 +107,11 @@ Deno.test("an application is backed up as of one moment, and restored in place",
 
   await t.step("backup settings change without a restart, and are the same in a group", async () => {
     const backup = { everySeconds: 3_600, keep: 2, restoreAfterSeconds: 600 };
+    const [{ event }] = await Array.fromAsync(apps.deploy({ application: shop(), backup, dryRun: true }));
+    assert.equal(
+      event.case === "plan" && event.value.changes[0].fields[0].after,
+      "every=1h,keep=2,restore-after=10m",
+    );
     assert.equal(await deploy({ application: shop(), backup }), "configure,configure,configure,configure");
     await haveIntervals("3600,3600,3600");
     await until(
@@ -168,6 +174,17 @@ Deno.test("an application is backed up as of one moment, and restored in place",
       /Cannot restore "shop": node "n1" with volume .* is unreachable/,
     );
     assert.deepEqual((await containersOn([n2])).web, web);
+  });
+
+  await t.step("the list of backups names the nodes that cannot be reached", async () => {
+    const backupRecords = new BackupRecords(n3.running.cluster.records);
+    const [{ id: volume }] = n3.running.cluster.volumes.registers.records.holders(FILES);
+    // As if n1 had been chosen for its backups, which depends on random ids.
+    await backupRecords.removePlace({ volume, nodeId: n3.identity.nodeId });
+    await backupRecords.addPlace({ volume, nodeId: n1.identity.nodeId, nodeName: "n1" });
+    const { moments, unreachable } = await apps.listBackups({ application });
+    assert.deepEqual(moments, []);
+    assert.match(unreachable[0], /backups of volume "shop_files" are on "n1", which cannot be reached/);
   });
 });
 

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { fromJson, type JsonValue } from "@bufbuild/protobuf";
 import { ApplicationSchema, AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { ContainerSpec, CreateOptions } from "../../runtime/engine.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { withoutShell } from "../../runtime/testing/memory_session.ts";
@@ -23,7 +24,7 @@ class MountingEngine extends MemoryEngine {
 
   override async setLabels(id: string, labels: Record<string, string>): Promise<void> {
     await super.setLabels(id, labels);
-    if (labels["hypercore.agent/given-to"]) this.onGiven();
+    if (labels["hypercore.agent/given-to"]) await this.onGiven();
   }
 
   override async create(spec: ContainerSpec, options?: CreateOptions) {
@@ -164,6 +165,8 @@ Deno.test("services that share volumes are placed, moved and drained together", 
       steps.filter(({ step }) => step === "moved").map(({ id }) => id),
       ["db", "app", "backup"].map(shop.idOf),
     );
+    const order = steps.map(({ step }) => step);
+    assert(order.indexOf("stopping") < order.indexOf("started"));
     await has(n1, ALL);
     await lists(3);
   });
@@ -272,4 +275,58 @@ Deno.test("a group fails over to one node, with all its volumes as of one moment
   const { records } = successor.running.cluster.volumes.registers;
   assert.equal(new Set(records.holders().map(({ restoredAtMs }) => restoredAtMs)).size, 1);
   heal();
+});
+
+Deno.test("node lost ends undecided moves with the newest data, and creates no empty volume", async () => {
+  await using shop = await startShop();
+  const { nodes: [n1, n2, n3], engines, cordon, deploy, lists, move } = shop;
+  await cordon("n1", "n2");
+  await deploy({ db: DB, app: APP, backup: BACKUP, wiki: { volumes: ["wiki"] } });
+  await cordon();
+  await lists(4);
+  await Deno.writeTextFile(file(n3, "wiki"), "backed up");
+  await n3.call("hypercore.v1.BackupService/Create", { volume: "shop_wiki" });
+  const volumes = ["db", "files", "archive", "wiki"];
+  for (const volume of volumes) await Deno.writeTextFile(file(n3, volume), "moved");
+
+  // The old node is cut off when it has decided both moves, before it answers.
+  const answered = Promise.withResolvers<void>();
+  let given = 0;
+  engines.get("n3")!.onGiven = () => {
+    if (++given === 2) isolate(n3, [n1, n2]);
+    return answered.promise;
+  };
+  await Promise.all(["db", "wiki"].map((service) => assert.rejects(move(service, "n2"))))
+    .finally(answered.resolve);
+  // As if n3 had gone on with the wiki, and had made the backup later.
+  const description = `${n2.dataDir}/volumes/shop_wiki/volume.json`;
+  const received = JSON.parse(await Deno.readTextFile(description));
+  await Deno.writeTextFile(description, JSON.stringify({ ...received, createdAtMs: 1 }));
+
+  const loss = clientOf(n1, LossService);
+  const plan = await until(
+    "the failure is detected",
+    () =>
+      loss.planLoss({ nodes: ["n3"] }).catch((error) => {
+        assert.match(error.message, /it is alive|still reaches it/);
+        return undefined;
+      }),
+  );
+  const steps = await Array.fromAsync(loss.declareLost({ nodes: ["n3"] }));
+  assert.deepEqual(steps.filter(({ failed }) => failed), []);
+  for (const volume of volumes.slice(0, 3)) assert.equal(await Deno.readTextFile(file(n2, volume)), "moved");
+  assert.deepEqual(plan.volumes.filter(({ movedTo }) => movedTo !== "n2").map(({ name }) => name), [
+    "shop_wiki",
+  ]);
+  const holders = n1.running.cluster.volumes.registers.records.holders();
+  const wiki = [n1, n2].find(({ name }) =>
+    name === holders.find(({ name }) => name === "shop_wiki")!.nodeName
+  )!;
+  assert.equal(await Deno.readTextFile(file(wiki, "wiki")), "backed up");
+  const aside = holders.find(({ name }) => name.startsWith("shop_wiki-"))!;
+  assert.equal(await Deno.readTextFile(file(n2, aside.name.slice("shop_".length))), "moved");
+  await until("all four services run", async () => {
+    const all = await Promise.all(["n1", "n2"].map((name) => engines.get(name)!.list()));
+    return all.flat().filter(({ status }) => status === "running").length === 4;
+  });
 });

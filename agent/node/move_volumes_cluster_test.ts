@@ -257,8 +257,9 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
       const before = engines.get(from)!.written.length;
       arm?.(from, to);
       const moving = at.move(id, to, client.signal);
-      if (error === undefined) assert.equal((await moving).at(-1)?.step, "moved");
-      else await moving.then(() => {}, (reason) => assert.match(String(reason), error));
+      if (error === undefined) {
+        assert.deepEqual((await moving).slice(-3).map(({ step }) => step), ["stopping", "started", "moved"]);
+      } else await moving.then(() => {}, (reason) => assert.match(String(reason), error));
       for (const engine of engines.values()) engine.onMoment = () => {};
       await after?.(from, to);
       const written = engines.get(from)!.written.slice(before);

@@ -41,8 +41,8 @@ export class GroupMove {
       this.nodeId = node.id;
       return { node, failure: await this.#follow(companions, node.id) };
     });
-    if (failure === undefined) { for (const { id } of all) yield { id, step: "started", node: node.name }; }
     yield { id, step: "stopping", node: nodeName };
+    if (failure === undefined) { for (const { id } of all) yield { id, step: "started", node: node.name }; }
     await Promise.all(all.map((each) => this.#evict(each, each.nodeId)));
     const reason = failure ?? await this.#parts.groupIllness(all, { nodeId: node.id, minUptimeMs, signal });
     if (reason !== undefined) {

@@ -73,9 +73,10 @@ export class Mover {
         (report) => this.#parts.place(request, { ...placing, ...report }),
       );
       changed = node.id;
-      if (node.tookVolumes) yield { id, step: "started", node: node.name };
-      else yield* this.#awaitHealth(workload, node, options);
+      if (!node.tookVolumes) yield* this.#awaitHealth(workload, node, options);
       yield { id, step: "stopping", node: nodeName };
+      // With volumes, the old copy has stopped first.
+      if (node.tookVolumes) yield { id, step: "started", node: node.name };
       // The old copy may have restarted during the wait. After a transfer of volumes it does not.
       const latest = node.tookVolumes ? undefined : this.#parts.generation(workload);
       const generation = (latest ?? workload.generation) + 1;

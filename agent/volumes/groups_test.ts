@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { until } from "../../tests/support/until.ts";
-import { nextCopy } from "./core/epochs.ts";
+import { firstValue, nextCopy } from "./core/epochs.ts";
+import { decidedValue } from "./core/joint_steps.ts";
+import { MAX_JOINT_ATTEMPTS } from "./registers.ts";
 import { type VolumeNode, volumeScene } from "./testing.ts";
 import { randomId } from "./vote_store.ts";
 
@@ -102,4 +104,59 @@ Deno.test("the voters end a joint step whose node is gone", async () => {
   await at.open("n1");
   const n3 = await at.start("n3", { nowMs: () => Date.now() + 60_000 });
   await until("no register is locked", () => !isLocked(n3));
+});
+
+Deno.test("a step that is cut off ends alike for all volumes, also without most voters", async () => {
+  const outcomes = new Set<string>();
+  for (let count = 1, isCut = true; isCut; count += 2) {
+    await using at = await scene({ mayFailOver: false });
+    await send(at);
+    await at.stop("n1");
+    cutAfter(at, count);
+    isCut = await at.n2.volumes.handover.accept(NAMES, "n1").then(() => false, () => true);
+    await at.stop("n2");
+    for (const known of registersOn(at.n3)) await at.n3.registers.force(known, (current) => current);
+    outcomes.add(await holders(at.n3));
+  }
+  assert.deepEqual([...outcomes], ["n1,n1", "n2,n2"]);
+});
+
+Deno.test("a completed volume shows the outcome of a step whose decision is lost", () => {
+  const valueOf = (id: string, holder: string) =>
+    firstValue({ id, name: id, createdAtMs: 1, holder, holderName: holder, copyId: holder }, []);
+  const next = { ...valueOf("a", "n2"), stepId: "s" };
+  const locked = { ...valueOf("a", "n1"), joint: { id: "s", volumes: ["a", "b"], isDecided: false, next } };
+  assert.equal(decidedValue(locked, [locked, valueOf("b", "n1")]), undefined);
+  const completed = { ...valueOf("b", "n2"), stepId: "s", priorLeaseMs: 9 };
+  assert.deepEqual(decidedValue(locked, [locked, completed]), { ...next, priorLeaseMs: 9 });
+});
+
+Deno.test("a holder ends a joint step most of whose voters were revoked", async () => {
+  await using at = await scene({ mayFailOver: false });
+  await send(at);
+  cutAfter(at, 5);
+  await assert.rejects(at.n2.volumes.handover.accept(NAMES, "n1"), /no majority/);
+  for (const nodeId of ["n2", "n3"]) await at.stop(nodeId);
+  at.n1.cluster.isRevoked = () => true;
+  await until("n1 is the only voter", () => registersOn(at.n1).every(({ voters }) => voters.length === 1));
+  assert.equal(await holders(at.n1), "n1,n1");
+});
+
+Deno.test("rule 8: a joint step that other nodes keep undoing gives up", async () => {
+  await using at = await scene({ mayFailOver: false });
+  await send(at);
+  const { records } = at.n2.registers, { publish } = records, { random } = Math;
+  const steps = new Set<string>();
+  records.publish = async (value) => {
+    await publish.call(records, value);
+    if (value.joint?.volumes.at(-1) !== value.id) return;
+    steps.add(value.joint.id);
+    await at.n3.registers.read(value);
+  };
+  using stack = new DisposableStack();
+  stack.defer(() => Math.random = random);
+  // No delays between the attempts.
+  Math.random = () => 0;
+  await assert.rejects(at.n2.volumes.handover.accept(NAMES, "n1"), /other nodes keep changing the volumes/);
+  assert.deepEqual([steps.size, await holders(at.n3)], [MAX_JOINT_ATTEMPTS, "n1,n1"]);
 });

@@ -1,8 +1,11 @@
 import { RuntimeError } from "../../runtime/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import type { TakenVolumes } from "../../runtime/volumes/taken_volumes.ts";
-import type { StoredVolume, VolumeStore } from "../../runtime/volumes/volume_store.ts";
-import { type Epoch, handOver, takeOver } from "./core/epochs.ts";
+import type { StoredVolume, VolumeCopy, VolumeStore } from "../../runtime/volumes/volume_store.ts";
+import { type Epoch, handOver, rewind, takeOver } from "./core/epochs.ts";
+import type { Update } from "./core/proposer.ts";
+import type { Register } from "./core/register.ts";
+import { wentBack } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 
 /** Dependencies of {@linkcode Handover}. */
@@ -10,6 +13,7 @@ export interface HandoverParts {
   store: VolumeStore;
   taken: TakenVolumes;
   copies: VolumeCopies;
+  nowMs: () => number;
 }
 
 /**
@@ -60,18 +64,42 @@ export class Handover {
    * `unavailable` while that is undecided. Idempotent.
    */
   accept(names: readonly string[], from: string): Promise<string[]> {
-    const { store, taken, copies } = this.#parts;
+    const { copies } = this.#parts;
+    return this.#accept(names, { from, step: (copy) => handOver(copy, { from, to: copies.holding(copy) }) });
+  }
+
+  /**
+   * Ends a move whose sender `from` was declared lost, and whose volumes are abandoned. With `isKept`, they continue with the copies that
+   * this node has received, all or none; the sender may have written more since, so that is announced like a restore. Copies that do not
+   * count afterwards are set aside. Throws `unavailable` while it is undecided. Idempotent.
+   */
+  async acceptAbandoned(
+    names: readonly string[],
+    { from, isKept }: { from: string; isKept: boolean },
+  ): Promise<void> {
+    const { copies, nowMs } = this.#parts;
+    const step = (copy: VolumeCopy, atMs: number): Update => (current) =>
+      isKept && current.holder === from && current.copyId === ""
+        ? takeOver(current, { ...copies.holding(copy), ...rewind(atMs, nowMs()) })(current)
+        : undefined;
+    for (const name of await this.#accept(names, { from, step })) {
+      const restoredAtMs = copies.restoredAtMs(name);
+      if (restoredAtMs > 0) copies.cluster.note(wentBack({ name, restoredAtMs }));
+    }
+    for (const name of names) await copies.settle(name);
+  }
+
+  /** Returns the volumes among these of which node `from` has sent a complete copy, with the time of its data in milliseconds since 1970. */
+  async received(names: readonly string[], from: string): Promise<{ id: string; atMs: number }[]> {
+    const volumes = await Promise.all(names.map((name) => this.#parts.taken.received(name, from)));
+    return volumes.flatMap((each) => each?.copy ? { id: each.copy.volumeId, atMs: each.createdAtMs } : []);
+  }
+
+  /** Makes received copies unavailable to workloads; see {@linkcode TakenVolumes.withdraw}. */
+  withdraw(names: readonly string[], options: { isRefused: boolean }): Promise<void> {
+    const { taken, copies } = this.#parts;
     return copies.lockAll(names, async () => {
-      const received = (await Promise.all(names.map((name) => taken.received(name, from)))).filter((volume) =>
-        volume !== undefined
-      );
-      // Otherwise an earlier call has got the decision.
-      if (received.length === names.length) await this.#beginEpoch(received, from);
-      // If another step came first, the copies are outdated and will be set aside: they may have the newest data.
-      for (const { name } of received) await taken.accept(name, from);
-      for (const name of names) copies.settleSoon(name);
-      const volumes = await Promise.all(names.map((name) => store.get(name)));
-      return names.filter((_, i) => this.#isOwn(volumes[i]));
+      for (const name of names) await taken.withdraw(name, options);
     });
   }
 
@@ -81,42 +109,55 @@ export class Handover {
     return names.length > 0 && volumes.every((volume) => this.#isOwn(volume));
   }
 
-  /** Reports whether the sender `from` has failed, and an operator has given up its volumes. This node's copies can then be accepted. */
-  async areGivenUp(names: readonly string[], from: string): Promise<boolean> {
-    const { taken, copies } = this.#parts;
-    const named = names.filter((name) => !isAnonymous(name));
-    if (!copies.hasJoined || named.length === 0 || copies.cluster.isLive(from)) return false;
-    const volumes = await Promise.all(named.map((name) => taken.received(name, from)));
-    return volumes.every((volume) => volume !== undefined && this.#isGivenUp(volume));
+  /**
+   * Reports whether the registers show the outcome of a move without its sender `from`, because that no longer holds one of the volumes.
+   * {@linkcode accept} then changes no register.
+   */
+  async areDecided(names: readonly string[], from: string): Promise<boolean> {
+    const { store, taken, copies } = this.#parts;
+    if (!copies.hasJoined) return false;
+    const volumes = await Promise.all(
+      names.map(async (name) => await taken.received(name, from) ?? await store.get(name)),
+    );
+    return volumes.some((volume) => {
+      const register = volume?.copy && copies.cluster.registers.records.get(volume.copy.volumeId);
+      return register !== undefined && register.holder !== from && copies.stateOf(volume!) !== "pending";
+    });
   }
 
-  async #beginEpoch(volumes: readonly StoredVolume[], from: string): Promise<void> {
-    const { copies } = this.#parts;
-    const changes = volumes.flatMap((volume) => {
-      const { name, copy } = volume;
-      if (copy === undefined) return [];
-      const known = copies.cluster.registers.records.get(copy.volumeId);
-      if (known === undefined) {
-        throw new RuntimeError("unavailable", `Cannot take volume "${name}": this node lacks its record`);
+  /** `step` returns the update for a copy with the data of `atMs`. */
+  #accept(
+    names: readonly string[],
+    { from, step }: { from: string; step: (copy: VolumeCopy, atMs: number) => Update },
+  ): Promise<string[]> {
+    const { store, taken, copies } = this.#parts;
+    return copies.lockAll(names, async () => {
+      const received = (await Promise.all(names.map((name) => taken.received(name, from)))).filter((volume) =>
+        volume !== undefined
+      );
+      // Otherwise an earlier call has got the decision.
+      if (received.length === names.length) {
+        const changes = received.flatMap(({ name, copy, createdAtMs }) =>
+          copy === undefined ? [] : { known: this.#registerOf(name, copy), update: step(copy, createdAtMs) }
+        );
+        if (changes.length > 0) await copies.cluster.registers.changeAll(changes);
       }
-      const to = copies.holding(copy);
-      const update = this.#isGivenUp(volume)
-        ? takeOver(known, { ...to, restoredAtMs: volume.createdAtMs })
-        : handOver(copy, { from, to });
-      return { known, update };
+      // If another step came first, the copies are outdated and will be set aside: they may have the newest data.
+      for (const { name } of received) await taken.accept(name, from);
+      for (const name of names) copies.settleSoon(name);
+      const volumes = await Promise.all(names.map((name) => store.get(name)));
+      return names.filter((_, i) => this.#isOwn(volumes[i]));
     });
-    if (changes.length > 0) await copies.cluster.registers.changeAll(changes);
+  }
+
+  #registerOf(name: string, { volumeId }: VolumeCopy): Register {
+    const known = this.#parts.copies.cluster.registers.records.get(volumeId);
+    if (known !== undefined) return known;
+    throw new RuntimeError("unavailable", `Cannot take volume "${name}": this node lacks its record`);
   }
 
   #isOwn(volume: StoredVolume | undefined): boolean {
     if (volume === undefined || volume.takenFrom !== undefined) return false;
     return isAnonymous(volume.name) || this.#parts.copies.stateOf(volume) === "current";
-  }
-
-  #isGivenUp({ name, copy }: StoredVolume): boolean {
-    const { cluster, cluster: { registers: { records } } } = this.#parts.copies;
-    const register = copy && records.get(copy.volumeId);
-    return register?.holder === "" && register.hasOldCopies && register.epoch === copy!.epoch &&
-      records.holders(name).length === 0 && cluster.uncertainty() === undefined;
   }
 }

@@ -62,7 +62,7 @@ export class NodeVolumes implements AsyncDisposable {
     const copies = this.#copies = new VolumeCopies(parts);
     this.#leases = new Leases(parts, copies);
     this.taken = new TakenVolumes(store);
-    this.handover = new Handover({ store, taken: this.taken, copies });
+    this.handover = new Handover({ store, taken: this.taken, copies, nowMs });
     this.replacements = new Replacements({
       ...parts,
       copies,

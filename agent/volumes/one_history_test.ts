@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { until } from "../../tests/support/until.ts";
-import { abandon, nextCopy, remove } from "./core/epochs.ts";
+import { abandon, nextCopy } from "./core/epochs.ts";
 import type { Restore } from "./restores.ts";
 import { type VolumeNode, volumeScene } from "./testing.ts";
 import { randomId } from "./vote_store.ts";
@@ -93,7 +93,8 @@ Deno.test("a failover whose workload does not start gives the volume back", asyn
   assert.deepEqual(await at.n2.store.list(), []);
   const n1 = await at.start("n1");
   await n1.volumes.requireCurrent(PG);
-  assert.deepEqual([await textsOn(n1), registerOn(n1).restoredAtMs], ["pg=first", 0]);
+  const { restoredAtMs, replacedUntilMs } = registerOn(n1);
+  assert.deepEqual([await textsOn(n1), restoredAtMs, replacedUntilMs], ["pg=first", 0, 0]);
 });
 
 Deno.test("a restored copy that any workload has used is not given back", async () => {
@@ -151,20 +152,25 @@ Deno.test("a moved copy that loses against a failover is kept, because it has th
   await using at = await scene();
   await send(at.n1, at.n2);
   await at.stop("n1");
+  assert.equal(await at.n2.volumes.handover.areDecided(["pg"], "n1"), false);
   await at.n3.volumes.restores.failOver([backupFor(at.n3)], () => {});
+  assert(await at.n2.volumes.handover.areDecided(["pg"], "n1"));
   assert.deepEqual(await at.n2.volumes.handover.accept(["pg"], "n1"), []);
   await has(at.n2, "pg-*=moved");
 });
 
-Deno.test("the copy of an undecided move counts once its sender is given up", async () => {
-  await using at = await scene();
+Deno.test("the copy of an undecided move counts once its sender is declared lost", async () => {
+  await using at = await scene({ mayFailOver: false });
   await send(at.n1, at.n2);
   await at.stop("n1");
   const { handover } = at.n2.volumes;
-  assert.equal(await handover.areGivenUp(["pg"], "n1"), false);
-  await at.n3.registers.change(registerOn(at.n3), remove(registerOn(at.n3), "n3"));
-  assert.equal(await handover.areGivenUp(["pg"], "n1"), true);
-  assert.deepEqual(await handover.accept(["pg"], "n1"), ["pg"]);
+  await at.n3.registers.change(registerOn(at.n3), abandon);
+  assert.equal(await handover.areDecided(["pg"], "n1"), false);
+  await assert.rejects(at.n3.volumes.acquire(PG), /its data is on "n1"/);
+  await handover.acceptAbandoned(["pg"], { from: "n1", isKept: true });
+  await at.n2.volumes.requireCurrent(PG);
+  assert.deepEqual([await textsOn(at.n2), await handover.areDecided(["pg"], "n1")], ["pg=moved", true]);
+  assert.match(at.n2.notes.join(), /"pg" is restored as of/);
 });
 
 Deno.test("a volume that is given up without a majority stays given up when all return", async () => {

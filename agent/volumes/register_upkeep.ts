@@ -64,14 +64,13 @@ export class RegisterUpkeep {
       if (isLate ? Math.abs(nowMs() - atMs) > REPAIR_MS : published === undefined && isOwn) {
         await registers.publish(id);
       }
-      if (value.joint !== undefined) {
-        // The node that has begun the step may be gone.
-        if (Math.abs(nowMs() - atMs) > REPAIR_MS) await registers.read(value);
-      } else if (isOwn) {
+      // The node that has begun the step may be gone.
+      if (value.joint !== undefined && Math.abs(nowMs() - atMs) > REPAIR_MS) await registers.read(value);
+      if (isOwn) {
         await this.#replaceVoters(value, electorate ??= this.electorate()).catch((error) =>
           log.debug("cannot replace a voter yet", { volume: value.name, reason: reasonOf(error) })
         );
-      } else if (published === undefined && nowMs() - atMs > FORGET_MS) {
+      } else if (value.joint === undefined && published === undefined && nowMs() - atMs > FORGET_MS) {
         if (value.holder === "" || !value.voters.some((voter) => voter.id === votes.id)) votes.forget(id);
       }
     }
@@ -86,12 +85,15 @@ export class RegisterUpkeep {
     for (let value = known; update(value) !== undefined;) {
       const states = value.voters.map((voter) => electorate.stateOf(voter));
       if (states.filter((state) => state === "live").length >= majorityOf(value)) {
+        // That would undo a step in progress.
+        if (value.joint !== undefined) return;
         value = await cluster.registers.change(value, update);
       } else if (
         states.filter((state) => state !== "gone").length < majorityOf(value) && cluster.hasMajority
       ) {
         // No majority can ever form again, because an operator has revoked or reinstalled its nodes.
         value = await cluster.registers.force(value, update);
+        if (value.joint !== undefined) return;
       } else return;
     }
   }

@@ -6,7 +6,7 @@ import { RuntimeError } from "../../runtime/errors.ts";
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { callerOf, type PeerNetwork } from "../peer/mod.ts";
-import { changeAlone, changeJointly, type Changes } from "./core/joint_steps.ts";
+import { changeAlone, changeJointly, type Changes, decidedValue } from "./core/joint_steps.ts";
 import { confirmedStamps } from "./core/lease.ts";
 import {
   changeRegister,
@@ -32,7 +32,7 @@ const ANSWER_MS = 4_000;
 /** Maximum delay of the next round for each one that was lost to another proposer, milliseconds. */
 const CONFLICT_MS = 50;
 /** Maximum number of attempts of a joint step that other nodes undo. */
-const MAX_JOINT_ATTEMPTS = 8;
+export const MAX_JOINT_ATTEMPTS = 8;
 const DIGEST_BYTES = 16;
 
 /** Dependencies of {@linkcode Registers}. */
@@ -148,18 +148,21 @@ export class Registers {
     );
     const known = changes.map((each) => each.known);
     for (let attempt = 1; attempt <= MAX_JOINT_ATTEMPTS; attempt++) {
+      if (attempt > 1) await setTimeout(Math.random() * 2 ** (attempt - 1) * CONFLICT_MS);
       if (await this.#drive(changeJointly(ordered, randomId()), known) !== "undone") return;
-      await setTimeout(Math.random() * 2 ** attempt * CONFLICT_MS);
     }
     const reason = "other nodes keep changing the volumes of its group";
     throw new RuntimeError("unavailable", `Cannot decide about volume "${known[0].name}": ${reason}`);
   }
 
-  /** Like {@linkcode change}, but begins a new generation if no majority answers. Only for decisions of an operator. */
+  /**
+   * Like {@linkcode change}, but begins a new generation if no majority answers. Only for decisions of an operator. A register in a joint
+   * step then gets only the new voter, and not the update: the step must end in the same way for all its volumes.
+   */
   async force(known: Register, update: Update): Promise<Register> {
     const { value, isCurrent } = await this.#changeIfPossible(known, update);
-    const { joint: _undecidable, ...unlocked } = value;
-    const next = isCurrent ? undefined : update(unlocked);
+    if (isCurrent) return value;
+    const next = value.joint === undefined ? update(value) : await this.#withoutVoters(value);
     if (next === undefined) return value;
     const first = nextGeneration(next, { voter: this.voter, founder: randomId() });
     this.#parts.log.warn("most voters of a volume are lost; beginning a new generation", {
@@ -179,6 +182,16 @@ export class Registers {
     await (isNeeded ? records.publish(value) : records.withdraw(id)).catch((error) =>
       log.error("cannot announce a volume", { volume: value.name, reason: reasonOf(error) })
     );
+  }
+
+  /** Returns the value with which a locked register begins a new generation; undefined if only others of its step lack a majority. */
+  async #withoutVoters(locked: Register): Promise<Register | undefined> {
+    const all = locked.joint!.volumes.flatMap((id) => id === locked.id ? locked : this.records.get(id) ?? []);
+    const outcomes = await Promise.all(all.map((each) => this.peek(each)));
+    const own = outcomes[all.indexOf(locked)];
+    if (own.isCurrent) return undefined;
+    const decided = decidedValue(own.value, outcomes.map(({ value }) => value));
+    return decided === undefined ? own.value : { ...decided, version: own.value.version };
   }
 
   async #changeIfPossible(known: Register, update: Update): Promise<Outcome> {

@@ -5,7 +5,7 @@ import { reasonOf } from "../../runtime/reason.ts";
 import { syncDirectory } from "../../runtime/sync_path.ts";
 import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
-import { nextCopy, replaceCopy } from "./core/epochs.ts";
+import { nextCopy, replaceCopy, rewind } from "./core/epochs.ts";
 import { type Restore, wentBack } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
@@ -20,8 +20,8 @@ export interface Replacement {
   atMs: number;
   /** All volumes of the restore, also those of other nodes: the id of each, with that of its holder. */
   holders: Readonly<Record<string, string>>;
-  /** This node's volumes, with the ids of the copies that count before and afterwards. */
-  volumes: readonly { id: string; name: string; oldCopyId: string; copyId: string }[];
+  /** This node's volumes, with the ids of the copies that count before and afterwards, and {@linkcode Restore.newestMs}. */
+  volumes: readonly { id: string; name: string; oldCopyId: string; copyId: string; newestMs: number }[];
 }
 
 /** Dependencies of {@linkcode Replacements}. */
@@ -62,14 +62,16 @@ export class Replacements {
   async stage(id: string, restores: readonly Restore[]): Promise<Replacement["volumes"]> {
     const { copies, requireFree, nowMs } = this.#parts;
     const volumes = [];
-    for (const { register: known, content: { sizeBytes = 0, fill, ...description } } of restores) {
+    for (
+      const { register: known, newestMs = 0, content: { sizeBytes = 0, fill, ...description } } of restores
+    ) {
       const register = await copies.cluster.registers.change(known, (current) => current);
       const { name, holder, copyId: oldCopyId } = register;
       const copy = nextCopy(register, randomId());
       if (holder !== copies.holding(copy).holder) throw refusal(name, "this node no longer holds it");
       await requireFree(name, sizeBytes);
       await this.#staged(id).create({ ...description, name, copy, createdAtMs: nowMs() }, fill);
-      volumes.push({ id: register.id, name, oldCopyId, copyId: copy.id });
+      volumes.push({ id: register.id, name, oldCopyId, copyId: copy.id, newestMs });
     }
     return volumes;
   }
@@ -127,13 +129,14 @@ export class Replacements {
    * majority of the voters.
    */
   async swap(replacement: Replacement, keptAs: Record<string, string>): Promise<void> {
-    const { store, copies, copies: { cluster } } = this.#parts;
+    const { store, copies, copies: { cluster }, nowMs } = this.#parts;
     const staged = this.#staged(replacement.id);
-    for (const { id, name, oldCopyId, copyId } of replacement.volumes) {
+    for (const { id, name, oldCopyId, copyId, newestMs } of replacement.volumes) {
       if (await staged.get(name) === undefined) continue;
       await copies.lock.run(name, async () => {
         const restoredAtMs = replacement.atMs;
-        const step = replaceCopy(oldCopyId, { ...copies.holding({ id: copyId }), restoredAtMs });
+        const times = rewind(restoredAtMs, Math.max(newestMs, nowMs()));
+        const step = replaceCopy(oldCopyId, { ...copies.holding({ id: copyId }), ...times });
         const known = cluster.registers.records.get(id);
         if ((known && await cluster.registers.change(known, step))?.copyId !== copyId) {
           return await staged.remove(name);

@@ -1,6 +1,6 @@
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { StoredVolume, VolumeStore } from "../../runtime/volumes/volume_store.ts";
-import { failOver, nextCopy, takeOver } from "./core/epochs.ts";
+import { failOver, nextCopy, rewind, takeOver } from "./core/epochs.ts";
 import type { Update } from "./core/proposer.ts";
 import type { Register } from "./core/register.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
@@ -21,6 +21,8 @@ export interface Restore {
   content: VolumeContent;
   /** Time of the backup, milliseconds since the epoch. */
   atMs: number;
+  /** Time of the volume's newest backup, if it is known. Another node's clock may have put it in the future. */
+  newestMs?: number;
 }
 
 /** Dependencies of {@linkcode Restores}. */
@@ -99,10 +101,14 @@ export class Restores {
       // If the step stays undecided, it must not take effect after a copy was used.
       for (const name of names) await store.mark(name, "released", true);
       await registers.changeAll(
-        befores.map(({ id, generation, epoch, holder, holderName, copyId, restoredAtMs }) => ({
-          known: registers.records.get(id)!,
-          update: takeOver({ generation, epoch: epoch + 1 }, { holder, holderName, copyId, restoredAtMs }),
-        })),
+        befores.map(({ id, generation, epoch, ...before }) => {
+          const { holder, holderName, copyId, restoredAtMs, replacedAfterMs, replacedUntilMs } = before;
+          const to = { holder, holderName, copyId, restoredAtMs, replacedAfterMs, replacedUntilMs };
+          return {
+            known: registers.records.get(id)!,
+            update: takeOver({ generation, epoch: epoch + 1 }, to),
+          };
+        }),
       );
       for (const { id, name, copyId } of befores) {
         if (registers.records.get(id)?.copyId === copyId && !isUsed()) await copies.discard(name);
@@ -146,9 +152,12 @@ export class Restores {
         volumes.push(volume);
       }
       await check();
-      await change(restores.map(({ register, atMs }, i) => ({
+      await change(restores.map(({ register, atMs, newestMs = 0 }, i) => ({
         known: register,
-        update: step(register, { ...copies.holding(volumes[i].copy!), restoredAtMs: atMs }),
+        update: step(register, {
+          ...copies.holding(volumes[i].copy!),
+          ...rewind(atMs, Math.max(newestMs, nowMs())),
+        }),
       })));
       for (const [i, { atMs }] of restores.entries()) {
         const volume = volumes[i];

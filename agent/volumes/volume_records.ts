@@ -1,6 +1,6 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { RegisterValueSchema } from "../../proto/gen/hypercore/v1/register_pb.ts";
-import { isVolumeName, slotPrefix } from "../../runtime/volumes/names.ts";
+import { isOfSlot, isVolumeName, slotPrefix } from "../../runtime/volumes/names.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
 import { compareValues, type JointStep, type Register } from "./core/register.ts";
@@ -66,6 +66,11 @@ export class VolumeRecords {
   /** Returns the volumes of a slot (the position of a replica in an application), and their copies that were set aside. */
   ofSlot(slotId: string): VolumeHolder[] {
     return this.holders().filter(({ name }) => name.startsWith(slotPrefix(slotId)));
+  }
+
+  /** Returns the names of the volumes that the images of a slot's replicas have declared. */
+  declaredBy(slotId: string): string[] {
+    return [...new Set(this.ofSlot(slotId).map(({ name }) => name).filter(isOfSlot))];
   }
 
   /** Writes a chosen value to its record, unless that has it or a later one. */

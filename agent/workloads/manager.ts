@@ -28,6 +28,7 @@ import { type StopOptions, stopWorkload } from "./stopper.ts";
 import { awaitUsers, resumeUsers, suspendUsers } from "./suspension.ts";
 import { giveWorkload, type HoldOptions, holdWorkload, releaseHold, renewHold } from "./transfer/hold.ts";
 import type { Successor } from "./transfer/successor.ts";
+import { decideNow, type IncomingMove, undecidedMoves } from "./transfer/takeover.ts";
 import { usersOfAny, volumesOf } from "./transfer/moved_volumes.ts";
 import type { Workload, WorkloadBackup, WorkloadEvent } from "./workload.ts";
 
@@ -263,6 +264,17 @@ export class WorkloadManager implements AsyncDisposable {
   async give(id: string, successor: Successor): Promise<boolean> {
     const workload = this.find(id);
     return workload !== undefined && await giveWorkload(this.#context, workload, successor);
+  }
+
+  /** See {@linkcode undecidedMoves}. */
+  undecidedMoves(nodeIds: readonly string[], signal: AbortSignal): Promise<IncomingMove[]> {
+    return undecidedMoves(this.#context, { nodeIds, signal });
+  }
+
+  /** Does nothing if this node does not have the workload; see {@linkcode decideNow}. */
+  async decideMove(id: string): Promise<void> {
+    const workload = this.find(id);
+    if (workload?.record.takenFrom !== undefined) await decideNow(this.#context, workload);
   }
 
   /**

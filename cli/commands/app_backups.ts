@@ -29,7 +29,7 @@ export async function backup(application: string, options: Options, io: Io): Pro
 
 /** Runs `hypercore backups APP`. Prints the moments to which it can be restored, oldest first. */
 export async function backups(application: string, options: Options, io: Io): Promise<number> {
-  const { moments } = await call((apps, call) => apps.listBackups({ application }, call), {
+  const { moments, unreachable } = await call((apps, call) => apps.listBackups({ application }, call), {
     action: `Cannot list the backups of "${application}"`,
     options,
     io,
@@ -45,6 +45,7 @@ export async function backups(application: string, options: Options, io: Io): Pr
       ? `${JSON.stringify(moments.map(momentJson), null, 2)}\n`
       : formatTable(["TIME", "AGE", "STORED ON", "VOLUMES"], rows),
   );
+  await io.err(lines(unreachable.map((reason) => `warning: moments may be missing: ${reason}`)));
   return exitCode.ok;
 }
 

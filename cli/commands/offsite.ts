@@ -1,4 +1,5 @@
 import type { Client } from "@connectrpc/connect";
+import { intervalText } from "../../agent/lib/interval_text.ts";
 import { OffsiteService, type OffsiteStatusResponse } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../api_client.ts";
 import { CommandError, exitCode } from "../exit.ts";
@@ -51,11 +52,7 @@ export async function offsiteStatus(options: Options, io: Io): Promise<number> {
   const { target, everySeconds, keep, keepDaily, completeAt, late, problem, backups } = json;
   const lines = {
     target,
-    every: everySeconds % 3600 === 0
-      ? `${everySeconds / 3600}h`
-      : everySeconds % 60 === 0
-      ? `${everySeconds / 60}m`
-      : `${everySeconds}s`,
+    every: intervalText(everySeconds),
     keeps: `the newest ${keep}, and the last one of ${keepDaily} days`,
     backups: backups.length === 0 ? "none" : `${backups.length}, the oldest of ${backups[0]}`,
     complete: `${completeAt ?? "none yet"}${late ? " (late)" : ""}`,

@@ -108,6 +108,7 @@ export class AppNode implements AppsView {
   isStopped = (id: string) => this.#agent.core.isStopped(id);
   isCordoned = () => false;
   absentHolder = () => undefined;
+  declaredBy = () => [];
   isLive = (nodeId: string) => this.#agent.core.unreachable([nodeId]).length === 0;
 
   rollout(name: string) {

@@ -35,6 +35,7 @@ export interface AppsView {
   isCordoned(nodeId: string): boolean;
   isLive(nodeId: string): boolean;
   absentHolder: Situation["absentHolder"];
+  declaredBy: Situation["declaredBy"];
   /** Returns this node's rank among the live nodes that can control an application; 0 is the first choice. */
   rank(application: string): number;
   /** Whether this node is up to date with the records and states of the other members. */
@@ -164,6 +165,7 @@ export class AppsCore {
       isCordoned: (nodeId) => view.isCordoned(nodeId),
       isLive: (nodeId) => view.isLive(nodeId),
       absentHolder: (volumes) => view.absentHolder(volumes),
+      declaredBy: (slotId) => view.declaredBy(slotId),
       memory,
     });
     return isBegun || steps.some(({ kind }) => kind === "write")

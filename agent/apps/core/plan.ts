@@ -1,4 +1,5 @@
 import { create, toJson } from "@bufbuild/protobuf";
+import type { BackupPolicy } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   type FieldChange,
   FieldChangeSchema,
@@ -8,6 +9,7 @@ import {
   type ServiceRelease,
   ServiceSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { intervalText } from "../../lib/interval_text.ts";
 
 /** Maximum length of a setting in a plan, in characters. Longer settings are truncated. */
 const MAX_TEXT = 200;
@@ -78,9 +80,21 @@ function settingsOf(service: Service): Record<string, string> {
       settings[name] = textOf(value);
     }
   }
+  if (service.template!.backup !== undefined) settings.backup = backupText(service.template!.backup);
   for (const entry of env) settings[`env ${entry.split("=", 1)[0]}`] = entry;
   for (const file of files) settings[`file ${file.target}`] = textOf(file);
   return settings;
+}
+
+/** Formats backup settings as `--backup` takes them. */
+function backupText({ everySeconds, copies, keep, restoreAfterSeconds }: BackupPolicy): string {
+  const parts = [
+    everySeconds > 0 && `every=${intervalText(everySeconds)}`,
+    copies > 0 && `copies=${copies}`,
+    keep > 0 && `keep=${keep}`,
+    restoreAfterSeconds > 0 && `restore-after=${intervalText(restoreAfterSeconds)}`,
+  ];
+  return parts.filter(Boolean).join(",");
 }
 
 function textOf(value: unknown): string {

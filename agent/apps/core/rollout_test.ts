@@ -293,13 +293,20 @@ Deno.test("the volumes of a node that fails during an update are restored for th
 });
 
 /** Returns a bench whose node n1 is down in the middle of an update: its old replica has stopped, and the new one has not started. */
-function interruptedUpdate(restoreAfterSeconds: number): AppBench {
-  const mounts = [{ type: "volume", source: "data", target: "/data" }];
+function interruptedUpdate(restoreAfterSeconds: number, { isDeclared = false } = {}): AppBench {
+  const mounts = isDeclared ? [] : [{ type: "volume", source: "data", target: "/data" }];
   const db = (image: string) => ({
     image,
     template: { imageRef: image, mounts, backup: { restoreAfterSeconds } },
   });
   const bench = deployed({ db: db("db:v1") });
+  if (isDeclared) {
+    bench.declaredBy = () => ["slot"];
+    for (const { workload } of bench.copies.values()) {
+      const declared = create(MountSchema, { type: "volume", source: "slot" });
+      workload.sourceRequest = { ...workload.sourceRequest!, mounts: [declared] };
+    }
+  }
   bench.controller = "n2";
   bench.deploy({ db: db("db:v2") });
   while (!bench.log.includes("halt db.1 v1")) bench.advance(100);
@@ -309,11 +316,13 @@ function interruptedUpdate(restoreAfterSeconds: number): AppBench {
 }
 
 Deno.test("volumes are restored also if their node fails while no replica has them", () => {
-  const bench = interruptedUpdate(600);
-  bench.advance(600_000);
-  assert.deepEqual([bench.phase, bench.running, bench.dataOn], ["failed", [], "n1"]);
-  bench.advance(2 * MISSING_MS);
-  assert.deepEqual([bench.running, bench.dataOn], [["db.1 v1"], "n2"]);
+  for (const isDeclared of [false, true]) {
+    const bench = interruptedUpdate(600, { isDeclared });
+    bench.advance(600_000);
+    assert.deepEqual([bench.phase, bench.running, bench.dataOn], ["failed", [], "n1"]);
+    bench.advance(2 * MISSING_MS);
+    assert.deepEqual([bench.running, bench.dataOn], [["db.1 v1"], "n2"]);
+  }
 });
 
 Deno.test("a replica whose volumes must not be restored starts soon after their node is back", () => {

@@ -43,18 +43,33 @@ export function tiedGroups(services: readonly Service[]): string[] {
 
 /**
  * Returns why `services` cannot run after `before`: they join groups whose volumes are on different nodes. `nodesOf` returns the
- * names of the nodes that have a volume.
+ * names of the nodes that have a volume, and `declaredBy` the volumes that the images of a slot's replicas have declared.
  */
 export function joinProblem(
   services: readonly Service[],
-  { application, before, nodesOf }: {
+  { application, before, nodesOf, declaredBy }: {
     application: string;
     before: readonly Service[];
     nodesOf: (volume: string) => readonly string[];
+    declaredBy: (slotId: string) => readonly string[];
   },
 ): string | undefined {
-  const known = groupsOf(before, volumesOf);
-  for (const { volumes } of groupsOf(services, volumesOf)) {
+  const replicasOf = (all: readonly Service[]) =>
+    all.flatMap((service) => {
+      const length = service.isDisabled ? 0 : service.replicas || 1;
+      const name = `${application}/${service.name}`;
+      const declared = Array.from({ length }, (_, at) => ({
+        name: length > 1 ? `${name}.${at + 1}` : name,
+        volumes: [
+          ...volumesOf(service),
+          ...declaredBy(slotId({ application, service: service.name, slot: at + 1 })),
+        ],
+      }));
+      return length > 0 ? declared : { name, volumes: volumesOf(service) };
+    });
+  const running = replicasOf(before);
+  const known = groupsOf(running, ({ volumes }) => volumes);
+  for (const { volumes } of groupsOf(replicasOf(services), ({ volumes }) => volumes)) {
     const [first, ...others] = volumes.filter((name) => nodesOf(name).length > 0);
     const apart = others.find((name) =>
       !nodesOf(name).some((node) => nodesOf(first).includes(node)) &&
@@ -62,10 +77,10 @@ export function joinProblem(
     );
     if (apart === undefined) continue;
     const [[to], [from]] = [first, apart].map(nodesOf);
-    const user = before.find((service) => volumesOf(service).includes(apart));
+    const user = running.find(({ volumes }) => volumes.includes(apart));
     const remedy = user === undefined
       ? `deploy them in separate services first, and bring them together with "hypercore move"`
-      : `first run "hypercore move ${application}/${user.name} --to ${to}"`;
+      : `first run "hypercore move ${user.name} --to ${to}"`;
     return `volumes "${first}" on node "${to}" and "${apart}" on node "${from}" must be on one node for the services that share them; ${remedy}`;
   }
 }

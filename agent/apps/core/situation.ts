@@ -24,6 +24,8 @@ export interface Situation {
   isLive(nodeId: string): boolean;
   /** Returns an unreachable node that has one of these volumes; undefined if there is none. */
   absentHolder(volumes: readonly string[]): AbsentHolder | undefined;
+  /** Returns the names of the volumes that the images of a slot's replicas have declared. */
+  declaredBy(slotId: string): string[];
   memory: AppMemory;
 }
 

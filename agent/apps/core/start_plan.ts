@@ -80,9 +80,11 @@ export class StartPlan {
    * has failed without a workload that the cluster would reschedule with them, as in the middle of an update, this start restores them.
    */
   resume(replica: Replica): void {
-    const { nowMs, memory, copies, absentHolder } = this.#situation;
+    const { application, nowMs, memory, copies, absentHolder, declaredBy } = this.#situation;
     const template = replica.release.service!.template!;
-    const holder = absentHolder(requestedVolumes(template));
+    const ownSlot = slotId({ application, service: replica.release.service!.name, slot: replica.slot });
+    const declared = declaredBy(ownSlot);
+    const holder = absentHolder([...requestedVolumes(template), ...declared]);
     if (holder === undefined) return this.start(replica);
     // The return of a node without replicas is no change of the application.
     memory.wakeAt(nowMs + SWEEP_MS);
@@ -90,7 +92,8 @@ export class StartPlan {
     const isBound = template.restart === "no" || template.node !== "" || pinnedFolders(template).length > 0;
     const isRescheduled = copies.values().some(({ nodeId, workload }) =>
       nodeId === holder.nodeId && !hasEnded(workload) && workload.status !== "stopping" &&
-      shareData(template, this.#templates.get(workload.id) ?? workload.sourceRequest!)
+      (shareData(template, this.#templates.get(workload.id) ?? workload.sourceRequest!) ||
+        requestedVolumes(workload.sourceRequest!).some((name) => declared.includes(name)))
     );
     if (!holder.hasFailed || afterMs === 0 || isBound || isRescheduled) return;
     if (memory.hasHeld(`lost ${replica.id} ${holder.nodeId}`, MISSING_MS + afterMs, nowMs)) {

@@ -156,6 +156,7 @@ export class AppBench implements AppsView {
   isCordoned = (nodeId: string) => this.cordoned.has(nodeId);
   isLive = (nodeId: string) => !this.down.has(nodeId);
   rank = () => 0;
+  declaredBy = (_slotId: string): string[] => [];
 
   absentHolder(volumes: readonly string[]) {
     const nodeId = volumes.length > 0 ? this.dataOn : undefined;

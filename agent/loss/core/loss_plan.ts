@@ -2,6 +2,7 @@ import { RuntimeError } from "../../../runtime/errors.ts";
 import { isAnonymous } from "../../../runtime/volumes/names.ts";
 import { commonTimes } from "../../backups/moments.ts";
 import { isMajority } from "../../cluster/core/standing.ts";
+import { isReplaced } from "../../volumes/core/epochs.ts";
 import { majorityOf, type Register } from "../../volumes/core/register.ts";
 import { howToLeave, namedNode, pinnedFolders } from "../../workloads/folders.ts";
 import { requestedVolumes } from "../../workloads/mounts.ts";
@@ -26,16 +27,14 @@ export interface VolumePlan {
   isOffsite?: boolean;
   /** Name of the node that has received it in a move that the lost node did not complete. */
   movedTo?: string;
-  /** Whether a majority of its voters can never form again. */
-  needsGeneration: boolean;
 }
 
 /** Volumes that continue on one node, and the workloads that use them. */
 export interface GroupPlan {
   volumes: VolumePlan[];
-  /** `obstacle` says why a workload is not started again. */
-  workloads: { workload: WorkloadFacts; obstacle?: string }[];
-  /** Id of the live node that has some of the volumes already, after an interruption. */
+  /** `obstacle` says why a workload is not started again. With `isMoved`, its undecided move is completed; otherwise that is undone. */
+  workloads: { workload: WorkloadFacts; obstacle?: string; isMoved?: boolean }[];
+  /** Id of the live node that has some of the volumes already, after a move or an interruption. */
   nodeId?: string;
 }
 
@@ -45,7 +44,7 @@ export interface LossPlan {
   /** Whether the live members are no majority as long as the lost ones count. */
   overridesMajority: boolean;
   groups: GroupPlan[];
-  /** Volumes of live nodes whose voters can never form a majority again. */
+  /** Volumes of live and of lost nodes whose voters can never form a majority again. */
   outvoted: Register[];
   /** Names of the volumes of other nodes that have backups only on the lost ones. */
   lostBackups: string[];
@@ -82,13 +81,13 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
   const others = snapshot.volumes.filter(({ register }) =>
     snapshot.nodes.get(register.holder)?.life === "live"
   );
-  const outvoted = others.map(({ register }) => register).filter((register) =>
-    isOutvoted(register, loss) && needsGeneration(register, loss)
-  );
+  const outvoted = [
+    ...groups.flatMap(({ volumes }) => volumes),
+    ...others.filter(({ register }) => isOutvoted(register, loss)),
+  ].map(({ register }) => register).filter((register) => needsGeneration(register, loss));
   return {
     nodes,
-    overridesMajority: !isMajority({ alive, known: members.length }) || outvoted.length > 0 ||
-      groups.some(({ volumes }) => volumes.some(({ needsGeneration }) => needsGeneration)),
+    overridesMajority: !isMajority({ alive, known: members.length }) || outvoted.length > 0,
     groups,
     outvoted,
     lostBackups: others.filter(({ places }) =>
@@ -128,28 +127,25 @@ function groupPlans(loss: Loss): GroupPlan[] {
   const { snapshot, ids } = loss;
   const isLost = ({ register }: VolumeFacts) => ids.has(register.holder);
   const isLive = (id = "") => snapshot.nodes.get(id)?.life === "live";
-  const affected = snapshot.workloads.filter(({ nodeId, folderNodeId = "", volumes }) =>
-    nodeId !== undefined ? ids.has(nodeId) : ids.has(folderNodeId) ||
+  const affected = snapshot.workloads.filter(({ nodeId, folderNodeId = "", volumes, move }) =>
+    nodeId !== undefined ? ids.has(move?.from ?? nodeId) : ids.has(folderNodeId) ||
       volumes.some((each) => isLost(each) || (isLive(each.register.holder) && each.register.restoredAtMs > 0))
-  );
-  const receivers = new Map(
-    snapshot.workloads.filter(({ nodeId }) => isLive(nodeId))
-      .flatMap(({ nodeId, volumes }) =>
-        volumes.map((volume) => [volume, nodeName(snapshot, nodeId!)] as const)
-      ),
   );
   const plan = (volumes: readonly VolumeFacts[], workloads: readonly WorkloadFacts[]): GroupPlan => {
     const lost = volumes.filter(isLost);
-    const backups = chooseBackups(lost.filter((volume) => !receivers.has(volume)), loss);
+    const moved = workloads.filter((workload) => completesMove(workload, loss));
+    const receiverOf = ({ register }: VolumeFacts) =>
+      moved.find(({ move }) => move!.volumeIds.includes(register.id))?.nodeId;
+    const backups = chooseBackups(lost.filter((volume) => receiverOf(volume) === undefined), loss);
     return {
-      volumes: lost.map((volume) => ({
-        register: volume.register,
-        ...backups.get(volume),
-        movedTo: receivers.get(volume),
-        needsGeneration: needsGeneration(volume.register, loss),
-      })),
-      workloads: workloads.map((workload) => ({ workload, obstacle: obstacleOf(workload) })),
-      nodeId: volumes.map(({ register }) => register.holder).find(isLive),
+      volumes: lost.map((volume) => {
+        const [{ register }, receiver] = [volume, receiverOf(volume)];
+        return { register, ...backups.get(volume), movedTo: receiver && nodeName(snapshot, receiver) };
+      }),
+      workloads: workloads.map((workload) =>
+        moved.includes(workload) ? { workload, isMoved: true } : { workload, obstacle: obstacleOf(workload) }
+      ),
+      nodeId: moved.at(0)?.nodeId ?? volumes.map(({ register }) => register.holder).find(isLive),
     };
   };
   const used = new Set(affected.flatMap(({ volumes }) => volumes));
@@ -164,9 +160,26 @@ function groupPlans(loss: Loss): GroupPlan[] {
 }
 
 /**
+ * Reports whether the volumes of a workload continue with the copies of its undecided move. They do not if another node has got them, or
+ * if the sender has gone on without the receiver, and has made newer backups.
+ */
+function completesMove({ move, nodeId, volumes }: WorkloadFacts, { ids }: Loss): boolean {
+  if (move === undefined) return false;
+  const moved = volumes.filter(({ register }) => move.volumeIds.includes(register.id));
+  const hasNewerBackup = (volume: VolumeFacts) => {
+    const sinceMs = isReplaced(volume.register, move.atMs) ? 0 : move.atMs;
+    return [...backupTimes(volume, ids), volume.offsiteAtMs ?? 0].some((atMs) => atMs > sinceMs);
+  };
+  const areHeldBy = (id?: string) =>
+    moved.length === move.volumeIds.length && moved.every(({ register }) => register.holder === id);
+  return areHeldBy(nodeId) || (areHeldBy(move.from) && !moved.every(hasNewerBackup));
+}
+
+/**
  * Chooses the backups of volumes that belong together: the newest moment that the nodes have of all, or else the newest of each. The
  * offsite backup serves where nodes have none. If it has all, it is one moment too, and serves for all unless the nodes have a moment
- * that is at most one of its intervals older: they do not depend on the target.
+ * that is at most one of its intervals older: they do not depend on the target. Data that a restore has replaced returns only if
+ * there is no other.
  */
 function chooseBackups(
   volumes: readonly VolumeFacts[],
@@ -184,15 +197,26 @@ function chooseBackups(
   }
   const common = commonTimes(all.map(({ times }) => times).filter((times) => times.length > 0));
   const nodesMs = unsaved.length > 0 ? -Infinity : Math.max(...common);
-  const areOffsite = volumes.every(({ offsiteAtMs }) =>
-    offsiteAtMs !== undefined && offsiteAtMs > nodesMs + (snapshot.offsite?.everyMs ?? 0)
+  const areOffsite = volumes.every(({ register, offsiteAtMs }) =>
+    offsiteAtMs !== undefined && !isReplaced(register, offsiteAtMs) &&
+    offsiteAtMs > nodesMs + (snapshot.offsite?.everyMs ?? 0)
   );
   return new Map(all.map(({ volume, times }) => [
     volume,
     areOffsite || times.length === 0
-      ? { atMs: volume.offsiteAtMs, isOffsite: volume.offsiteAtMs !== undefined }
+      ? withoutNodeBackup(volume, ids)
       : { atMs: Math.max(...common.length > 0 ? common : times) },
   ]));
+}
+
+/** Chooses the offsite backup of a volume, or else the newest of its replaced data. */
+function withoutNodeBackup(
+  { offsiteAtMs, places }: VolumeFacts,
+  lostIds: ReadonlySet<string>,
+): Pick<VolumePlan, "atMs" | "isOffsite"> {
+  if (offsiteAtMs !== undefined) return { atMs: offsiteAtMs, isOffsite: true };
+  const replaced = places.flatMap(({ nodeId, timesMs = [] }) => lostIds.has(nodeId) ? [] : timesMs);
+  return replaced.length > 0 ? { atMs: Math.max(...replaced) } : {};
 }
 
 /** Like {@linkcode isOutvoted}, but throws if voters that are not lost must answer, and cannot. */

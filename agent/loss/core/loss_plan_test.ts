@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { rewind } from "../../volumes/core/epochs.ts";
 import { isGone, planLoss } from "./loss_plan.ts";
 import { NOW_MS, Scene } from "./testing.ts";
 
@@ -33,10 +34,10 @@ Deno.test("a new generation begins only if the lost nodes were the majority of t
   scene.volume("kept", {}, { holder: "n3" });
   assert.throws(() => planLoss(scene, ["n1"]), /volume "pg" needs the vote of n2/);
   const plan = planLoss(scene, ["n1", "n2"]);
-  assert(plan.groups[0].volumes[0].needsGeneration && plan.overridesMajority);
-  assert.deepEqual(plan.outvoted.map(({ name }) => name), ["kept"]);
+  assert(plan.overridesMajority);
+  assert.deepEqual(plan.outvoted.map(({ name }) => name), ["pg", "kept"]);
   scene.set(["n2"], { life: "live" });
-  assert(!planLoss(scene, ["n1"]).groups[0].volumes[0].needsGeneration);
+  assert.deepEqual(planLoss(scene, ["n1"]).outvoted, []);
 });
 
 Deno.test("volumes that belong together are restored as of one moment", () => {
@@ -49,8 +50,7 @@ Deno.test("volumes that belong together are restored as of one moment", () => {
   scene.run("shop/one.1", {}, { volumes: [a, b] });
   scene.run("shop/two.1", {}, { volumes: [b, c] });
   scene.volume("idle", { n2: [7], n5: undefined });
-  scene.run("moving", {}, { nodeId: "n4", volumes: [scene.volume("moved", { n2: [9] })] });
-  assert.deepEqual(agesOf(scene, "n1"), { a: 15, b: 15, c: "gone", idle: 7, moved: "n4" });
+  assert.deepEqual(agesOf(scene, "n1"), { a: 15, b: 15, c: "gone", idle: 7 });
   scene.volume("far", { n5: undefined });
   assert.throws(() => agesOf(scene, "n1"), /the backups of volume "far" are on n5/);
   assert.equal(agesOf(scene, "n1", "n5").far, "gone");
@@ -99,4 +99,30 @@ Deno.test("the plan says which workloads do not start again", () => {
     "it may run only on n1",
     "no other node has its request",
   ]);
+});
+
+Deno.test("an undecided move is completed only with complete copies that no backup outdates", () => {
+  const scene = sceneWithout(3, "n1");
+  const receive = (name: string, backups: number[], { isComplete = true } = {}) => {
+    const move = { id: name, from: "n1", volumeIds: [name], atMs: NOW_MS - 5 * 60_000 };
+    const volumes = [scene.volume(name, { n3: backups })];
+    scene.run(name, {}, { nodeId: "n2", volumes, isComplete: false, ...(isComplete && { move }) });
+  };
+  receive("unsaved", []);
+  receive("saved", [9]);
+  receive("outdated", [9, 1]);
+  receive("withdrawn", [], { isComplete: false });
+  assert.deepEqual(agesOf(scene, "n1"), { unsaved: "n2", saved: "n2", outdated: 1, withdrawn: "gone" });
+  const [{ nodeId, workloads: [{ isMoved, obstacle }] }] = planLoss(scene, ["n1"]).groups;
+  assert.deepEqual([nodeId, isMoved, obstacle], ["n2", true, undefined]);
+});
+
+Deno.test("data that a restore has replaced returns only if there is no other", () => {
+  const scene = sceneWithout(3, "n1");
+  scene.offsite = { everyMs: 60_000, problem: "", isLate: false };
+  const restored = rewind(NOW_MS - 30 * 60_000, NOW_MS - 5 * 60_000);
+  scene.volume("a", { n2: [30, 15] }, restored).offsiteAtMs = NOW_MS - 10 * 60_000;
+  scene.volume("b", { n2: [30, 15, 1] }, restored);
+  scene.volume("c", { n2: [20, 15] }, restored);
+  assert.deepEqual(agesOf(scene, "n1"), { a: 30, b: 1, c: 15 });
 });

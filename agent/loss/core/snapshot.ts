@@ -7,6 +7,7 @@ import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/s
 import type { NodeProbe } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { Headcount } from "../../cluster/core/standing.ts";
 import { TAG } from "../../cluster/core/tags.ts";
+import { isReplaced } from "../../volumes/core/epochs.ts";
 import type { Register, Voter } from "../../volumes/core/register.ts";
 import { groupsOf } from "../../workloads/groups.ts";
 import { DEFAULT_CORES } from "../../workloads/limits.ts";
@@ -74,12 +75,26 @@ export interface WorkloadFacts {
   volumes: readonly VolumeFacts[];
   /** Id of the node with its pinned folders; absent if it has none. */
   folderNodeId?: string;
+  /** The undecided move that has brought it to its node; absent if there is none, or that node was not asked. */
+  move?: ReceivedMove;
   /** Returns a function that tells why the placement policy refuses a node, or undefined if it does not. Expensive. */
   judge?: () => (nodeId: string) => string | undefined;
 }
 
+/** A move with volumes whose receiver has complete copies, and waits for the decision of the sender. */
+export interface ReceivedMove {
+  /** Id of the workload. */
+  id: string;
+  /** Id of the sender. */
+  from: string;
+  volumeIds: string[];
+  /** Time of the copies, milliseconds since the epoch. */
+  atMs: number;
+}
+
 /** A volume of a {@linkcode Snapshot}. */
 export interface VolumeFacts {
+  /** As it will be after a joint step in progress, so not always a chosen value. */
   register: Register;
   /** The nodes that store its backups, with their times in milliseconds since the epoch; absent for a node that has not answered. */
   places: readonly { nodeId: string; timesMs?: readonly number[] }[];
@@ -87,9 +102,10 @@ export interface VolumeFacts {
   offsiteAtMs?: number;
 }
 
-/** Returns the times of the backups of a volume that can be reached without these nodes. */
-export function backupTimes({ places }: VolumeFacts, without: ReadonlySet<string>): number[] {
-  return places.flatMap(({ nodeId, timesMs = [] }) => without.has(nodeId) ? [] : timesMs);
+/** Returns the times of the backups of a volume that can be reached without these nodes. Omits those of data that a restore has replaced. */
+export function backupTimes({ register, places }: VolumeFacts, without: ReadonlySet<string>): number[] {
+  return places.flatMap(({ nodeId, timesMs = [] }) => without.has(nodeId) ? [] : timesMs)
+    .filter((atMs) => !isReplaced(register, atMs));
 }
 
 /** Reports whether a voter answers. */

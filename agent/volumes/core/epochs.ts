@@ -11,6 +11,9 @@ import type { Register, Voter } from "./register.ts";
 /** The fields of a register that name a node and its copy. */
 export type Holding = Pick<Register, "holder" | "holderName" | "copyId">;
 
+/** The fields of a register that say to which time its data went back. */
+export type Rewind = Pick<Register, "restoredAtMs" | "replacedAfterMs" | "replacedUntilMs">;
+
 /** An epoch of a volume. */
 export type Epoch = Pick<Register, "generation" | "epoch">;
 
@@ -38,8 +41,18 @@ export function firstValue(
   volume: Pick<Register, "id" | "name" | "createdAtMs"> & Holding,
   voters: Voter[],
 ): Register {
-  const first = { generation: 0, founder: "", version: 1, epoch: 1, restoredAtMs: 0, hasOldCopies: false };
-  return { ...volume, ...first, voters, leaseMs: 0, priorLeaseMs: 0 };
+  const first = { generation: 0, founder: "", version: 1, epoch: 1, stepId: "", hasOldCopies: false };
+  return { ...volume, ...first, ...rewind(0, 0), voters, leaseMs: 0, priorLeaseMs: 0 };
+}
+
+/** Returns the fields of a volume that continues with its data of `atMs`. No backup of the data that it had is later than `untilMs`. */
+export function rewind(atMs: number, untilMs: number): Rewind {
+  return { restoredAtMs: atMs, replacedAfterMs: atMs, replacedUntilMs: Math.max(atMs, untilMs) };
+}
+
+/** Reports whether a restore has replaced the data that a volume had at `atMs`. Only an operator may bring that back. */
+export function isReplaced({ replacedAfterMs, replacedUntilMs }: Rewind, atMs: number): boolean {
+  return atMs > replacedAfterMs && atMs <= replacedUntilMs;
 }
 
 /** Returns the description of a copy that is made for the epoch after `current`. */
@@ -64,7 +77,7 @@ export function takeBack({ holder, copyId }: Pick<Holding, "holder" | "copyId">)
 }
 
 /** Step of a restore in place: the holder has stopped the workloads of the copy `oldCopyId`, and continues with another one. */
-export function replaceCopy(oldCopyId: string, to: Holding & Pick<Register, "restoredAtMs">): Update {
+export function replaceCopy(oldCopyId: string, to: Holding & Rewind): Update {
   return (current) =>
     current.holder === to.holder && current.copyId === oldCopyId
       ? { ...current, ...to, epoch: current.epoch + 1 }
@@ -77,7 +90,7 @@ export function failOver(...[after, to]: Parameters<typeof takeOver>): Update {
 }
 
 /** Step that needs no consent of the holder of the epoch `after`. The next holder waits for the end of its lease. */
-export function takeOver(after: Epoch, to: Holding & Partial<Pick<Register, "restoredAtMs">>): Update {
+export function takeOver(after: Epoch, to: Holding & Partial<Rewind>): Update {
   return (current) => {
     if (current.generation !== after.generation || current.epoch !== after.epoch) return undefined;
     const hasOldCopies = current.hasOldCopies || current.holder !== "";
@@ -87,8 +100,8 @@ export function takeOver(after: Epoch, to: Holding & Partial<Pick<Register, "res
 }
 
 /**
- * Step of an operator's decision that the holder is lost: no copy counts until a backup is restored. The holder stays, so that no empty
- * volume can take the name meanwhile.
+ * Step of an operator's decision that the holder is lost: no copy counts until a backup, or the copy of an undecided move, takes over.
+ * The holder stays, so that no empty volume can take the name meanwhile.
  */
 export function abandon(current: Register): Register | undefined {
   return takeOver(current, { holder: current.holder, holderName: current.holderName, copyId: "" })(current);

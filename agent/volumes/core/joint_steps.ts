@@ -44,7 +44,7 @@ export function* changeJointly(changes: readonly Change[], stepId: string): Chan
       const isFree = current.joint === undefined && (version ?? current.version) === current.version;
       const next = isFree ? update(current) : undefined;
       if (next !== undefined) version = current.version;
-      return next && { ...current, joint: { ...step, isDecided: false, next } };
+      return next && { ...current, joint: { ...step, isDecided: false, next: { ...next, stepId } } };
     };
     let value = yield { id, update: lock };
     while (value.joint !== undefined && value.joint.id !== stepId) {
@@ -68,19 +68,36 @@ export function* changeJointly(changes: readonly Change[], stepId: string): Chan
   return joint?.id === stepId ? "done" : "undone";
 }
 
+/**
+ * Returns the value that a register gets from its joint step, if the values `known` of the step's registers show that it takes effect.
+ * For when their voters cannot be asked: the remaining ones may know only that another register is completed.
+ */
+export function decidedValue({ joint }: Register, known: readonly Register[]): Register | undefined {
+  if (joint === undefined) return undefined;
+  const decided = known.flatMap((value) => decisionIn(value, joint.id) ?? []);
+  if (decided.length === 0) return undefined;
+  return { ...joint.next!, priorLeaseMs: Math.max(...decided.map(({ priorLeaseMs }) => priorLeaseMs)) };
+}
+
+/** Returns what a step makes of a register, if its value shows that the step takes effect. */
+function decisionIn(value: Register, stepId: string): Register | undefined {
+  if (value.joint?.id === stepId) return value.joint.isDecided ? value.joint.next : undefined;
+  return value.stepId === stepId ? value : undefined;
+}
+
 /** Completes a step if it is decided, and undoes it otherwise. The first register is completed last, because it has the decision. */
 function* endStep(
   { id: stepId, volumes: [first, ...others] }: Pick<JointStep, "id" | "volumes">,
 ): Changes<void> {
   const undo: Update = ({ joint, ...current }) =>
     joint?.id === stepId && !joint.isDecided ? current : undefined;
-  const { joint: decision } = yield { id: first, update: undo };
-  if (decision?.id !== stepId) {
+  const decision = decisionIn(yield { id: first, update: undo }, stepId);
+  if (decision === undefined) {
     for (const id of others) yield { id, update: undo };
     return;
   }
   // The new holder waits for the longest lease on each volume, because until then a part of the group can run on the old one.
-  const { priorLeaseMs } = decision.next!;
+  const { priorLeaseMs } = decision;
   const complete: Update = ({ joint }) => joint?.id === stepId ? { ...joint.next!, priorLeaseMs } : undefined;
   for (const id of [...others, first]) yield { id, update: complete };
 }

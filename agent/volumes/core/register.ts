@@ -41,12 +41,20 @@ export interface Register {
   copyId: string;
   /** Time to which the data went back, milliseconds since 1970. Zero if it did not, or an operator has acknowledged it. */
   restoredAtMs: number;
+  /**
+   * Backups with a time after the first of these and up to the second have data that the latest restore has replaced. Milliseconds since
+   * 1970; both zero if there was no restore.
+   */
+  replacedAfterMs: number;
+  replacedUntilMs: number;
   /** Whether the volume was ever taken from a node without its consent. Such a node can return at any time. */
   hasOldCopies: boolean;
   /** Duration of the holder's leases, milliseconds. Zero if it needs none; the volume then never fails over. */
   leaseMs: number;
   /** Duration of a former holder's lease that may still run, milliseconds. The holder clears it after it has waited that long. */
   priorLeaseMs: number;
+  /** Id of the latest joint step that has taken effect; empty if there was none. */
+  stepId: string;
   /** Step in progress that also changes other volumes; see `joint_steps.ts`. */
   joint?: JointStep;
 }
@@ -111,20 +119,19 @@ export function majorityOf({ voters }: Pick<Register, "voters">): number {
 
 /**
  * Returns a value that counts as chosen without a vote, with one voter. It outranks all that the former voters have chosen or will
- * choose, so it is only for an operator's decision that they are lost.
+ * choose, so it is only for an operator's decision that they are lost. A locked value stays locked.
  */
 export function nextGeneration(
   value: Register,
   { voter, founder }: { voter: Voter; founder: string },
 ): Register {
-  const { generation, version } = value;
+  const { generation, version, joint } = value;
+  const begun = { generation: generation + 1, founder, voters: [voter], hasOldCopies: true };
   return {
     ...value,
-    generation: generation + 1,
-    founder,
+    ...begun,
     version: version + 1,
-    voters: [voter],
-    hasOldCopies: true,
+    ...(joint && { joint: { ...joint, next: { ...joint.next!, ...begun } } }),
   };
 }
 

@@ -49,7 +49,6 @@ export async function discardVolumes(context: WorkloadContext, workload: Workloa
 
 /** Makes a workload's received volumes unavailable on this node, because the sender has not handed them over. */
 export async function withdrawVolumes(context: WorkloadContext, workload: Workload): Promise<void> {
-  for (const name of await volumesOf(context, workload)) {
-    await context.options.volumes?.taken.withdraw(name, { isRefused: !workload.isUndecided });
-  }
+  const names = await volumesOf(context, workload);
+  await context.options.volumes?.handover.withdraw(names, { isRefused: !workload.isUndecided });
 }

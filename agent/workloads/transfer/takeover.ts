@@ -1,6 +1,7 @@
 import type { ContainerInfo } from "../../../runtime/engine.ts";
 import { RuntimeError } from "../../../runtime/errors.ts";
 import { reasonOf } from "../../../runtime/reason.ts";
+import { untilAborted } from "../../../runtime/until_aborted.ts";
 import type { WorkloadContext } from "../context.ts";
 import { encodeState, pinImage } from "../labels.ts";
 import { stopWorkload } from "../stopper.ts";
@@ -84,11 +85,45 @@ export function decideLater(context: WorkloadContext, workload: Workload): void 
   context.background("cannot decide a move", id, () => decide(context, workload, 0));
 }
 
+/** A move to this node whose outcome is unknown. */
+export interface IncomingMove {
+  /** Id of the workload. */
+  id: string;
+  /** Id of its former node. */
+  from: string;
+  /** Names of the volumes that move with it. */
+  volumes: string[];
+}
+
+/** Returns the undecided moves from these nodes. First waits for those in progress, which end within seconds if their node is silent. */
+export async function undecidedMoves(
+  context: WorkloadContext,
+  { nodeIds, signal }: { nodeIds: readonly string[]; signal: AbortSignal },
+): Promise<IncomingMove[]> {
+  const moves: IncomingMove[] = [];
+  for (const workload of [...context.workloads.values()]) {
+    const { id, record: { takenFrom: from } } = workload;
+    if (from === undefined || !nodeIds.includes(from)) continue;
+    await context.queue.run(id, () => Promise.resolve(), { signal });
+    if (workload.stopping !== undefined) await untilAborted(workload.stopping, signal);
+    else if (workload.isUndecided) moves.push({ id, from, volumes: await volumesOf(context, workload) });
+  }
+  return moves;
+}
+
+/** Completes or reverts an undecided move without waiting for the next attempt. Throws `unavailable` if it is still undecided. */
+export async function decideNow(context: WorkloadContext, workload: Workload): Promise<void> {
+  await decide(context, workload, 0);
+  if (workload.stopping !== undefined) return await workload.stopping;
+  if (workload.record.takenFrom === undefined) return;
+  throw new RuntimeError("unavailable", `Cannot run workload "${workload.id}" yet: it ${workload.reason}`);
+}
+
 async function decide(context: WorkloadContext, workload: Workload, failures: number): Promise<void> {
   const { id } = workload;
   try {
     await context.queue.run(id, async () => {
-      if (workload.phase === "stopping") return;
+      if (workload.phase === "stopping" || workload.record.takenFrom === undefined) return;
       if (await isGiven(context, workload)) {
         await complete(context, workload);
         await context.resume(workload);
@@ -135,7 +170,7 @@ async function askPatiently(context: WorkloadContext, workload: Workload): Promi
 }
 
 /**
- * Takes the volumes if the former node has released them. Reports whether this node holds them. Throws if the former node or their
+ * Takes the volumes if the former node has released them, or has lost them. Reports whether this node holds them. Throws if the former node or their
  * voters do not answer.
  */
 async function isGiven(context: WorkloadContext, workload: Workload): Promise<boolean> {
@@ -146,7 +181,7 @@ async function isGiven(context: WorkloadContext, workload: Workload): Promise<bo
   if (await handover?.areOwn(names)) return true;
   workload.isUndecided = true;
   const isReleased = await context.transfers().isGiven(takenFrom, { id, generation }).catch(async (error) => {
-    if (await handover?.areGivenUp(names, takenFrom)) return true;
+    if (await handover?.areDecided(names, takenFrom)) return true;
     throw error;
   });
   // The former node also returns false once it has removed the workload. In that case, this node already holds the volumes.

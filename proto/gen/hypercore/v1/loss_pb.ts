@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/loss.proto.
  */
 export const file_hypercore_v1_loss: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIiMKDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSI4Cg1DaGVja1Jlc3BvbnNlEicKCGZpbmRpbmdzGAEgAygLMhUuaHlwZXJjb3JlLnYxLkZpbmRpbmcifQoHRmluZGluZxIOCgZzdGF0dXMYASABKAkSDQoFdG9waWMYAiABKAkSDwoHc3ViamVjdBgDIAEoCRIMCgR0ZXh0GAQgASgJEg4KBnJlbWVkeRgFIAEoCRIPCgdvdXRjb21lGAYgASgJEhMKC21heF9sb3NzX21zGAcgASgEIiAKD1BsYW5Mb3NzUmVxdWVzdBINCgVub2RlcxgBIAMoCSK9AQoITG9zc1BsYW4SJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuTG9zdE5vZGUSGgoSb3ZlcnJpZGVzX21ham9yaXR5GAIgASgIEikKB3ZvbHVtZXMYAyADKAsyGC5oeXBlcmNvcmUudjEuTG9zdFZvbHVtZRItCgl3b3JrbG9hZHMYBCADKAsyGi5oeXBlcmNvcmUudjEuTG9zdFdvcmtsb2FkEhQKDGxvc3RfYmFja3VwcxgFIAMoCSIkCghMb3N0Tm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJImMKCkxvc3RWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIVCg1yZXN0b3JlX2F0X21zGAMgASgDEhAKCG1vdmVkX3RvGAQgASgJEhIKCmlzX29mZnNpdGUYBSABKAgiRQoMTG9zdFdvcmtsb2FkEgwKBG5hbWUYASABKAkSEAoIb2JzdGFjbGUYAiABKAkSFQoNZW1wdHlfdm9sdW1lcxgDIAMoCSI8ChJEZWNsYXJlTG9zdFJlcXVlc3QSDQoFbm9kZXMYASADKAkSFwoPZ29uZV92b2x1bWVfaWRzGAIgAygJIigKCExvc3NTdGVwEgwKBHRleHQYASABKAkSDgoGZmFpbGVkGAIgASgIIjcKDFByb2JlUmVxdWVzdBIVCg1pbWFnZV9kaWdlc3RzGAEgAygJEhAKCHBlZXJfaWRzGAIgAygJIusBCglOb2RlUHJvYmUSDgoGbm93X21zGAEgASgDEhcKD2Rpc2tfZnJlZV9ieXRlcxgCIAEoBBIYChBkaXNrX3RvdGFsX2J5dGVzGAMgASgEEhQKDGRpc2tfcmVzZXJ2ZRgEIAEoARIZChFuZWVkc19ub19tYWpvcml0eRgFIAEoCBISCgpoYXNfcmVzdGljGAYgASgIEg8KB3JlZnVzYWwYByABKAkSFQoNaW1hZ2VfZGlnZXN0cxgIIAMoCRIuCgxjbG9zZWRfcG9ydHMYCSADKAsyGC5oeXBlcmNvcmUudjEuQ2xvc2VkUG9ydCIrCgpDbG9zZWRQb3J0Eg8KB25vZGVfaWQYASABKAkSDAoEcG9ydBgCIAEoDSKbAQoXUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QSPgoFYXRfbXMYASADKAsyLy5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QuQXRNc0VudHJ5EhMKC29mZnNpdGVfaWRzGAIgAygJGisKCUF0TXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAM6AjgBIhoKGFJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZTLdAQoLTG9zc1NlcnZpY2USQAoFQ2hlY2sSGi5oeXBlcmNvcmUudjEuQ2hlY2tSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkNoZWNrUmVzcG9uc2USQQoIUGxhbkxvc3MSHS5oeXBlcmNvcmUudjEuUGxhbkxvc3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NQbGFuEkkKC0RlY2xhcmVMb3N0EiAuaHlwZXJjb3JlLnYxLkRlY2xhcmVMb3N0UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Mb3NzU3RlcDABMrIBCg9Mb3NzUGVlclNlcnZpY2USPAoFUHJvYmUSGi5oeXBlcmNvcmUudjEuUHJvYmVSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZRJhChBSZXN0b3JlQWJhbmRvbmVkEiUuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0GiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIiMKDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSI4Cg1DaGVja1Jlc3BvbnNlEicKCGZpbmRpbmdzGAEgAygLMhUuaHlwZXJjb3JlLnYxLkZpbmRpbmcifQoHRmluZGluZxIOCgZzdGF0dXMYASABKAkSDQoFdG9waWMYAiABKAkSDwoHc3ViamVjdBgDIAEoCRIMCgR0ZXh0GAQgASgJEg4KBnJlbWVkeRgFIAEoCRIPCgdvdXRjb21lGAYgASgJEhMKC21heF9sb3NzX21zGAcgASgEIiAKD1BsYW5Mb3NzUmVxdWVzdBINCgVub2RlcxgBIAMoCSK9AQoITG9zc1BsYW4SJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuTG9zdE5vZGUSGgoSb3ZlcnJpZGVzX21ham9yaXR5GAIgASgIEikKB3ZvbHVtZXMYAyADKAsyGC5oeXBlcmNvcmUudjEuTG9zdFZvbHVtZRItCgl3b3JrbG9hZHMYBCADKAsyGi5oeXBlcmNvcmUudjEuTG9zdFdvcmtsb2FkEhQKDGxvc3RfYmFja3VwcxgFIAMoCSIkCghMb3N0Tm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJImMKCkxvc3RWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIVCg1yZXN0b3JlX2F0X21zGAMgASgDEhAKCG1vdmVkX3RvGAQgASgJEhIKCmlzX29mZnNpdGUYBSABKAgiRQoMTG9zdFdvcmtsb2FkEgwKBG5hbWUYASABKAkSEAoIb2JzdGFjbGUYAiABKAkSFQoNZW1wdHlfdm9sdW1lcxgDIAMoCSI8ChJEZWNsYXJlTG9zdFJlcXVlc3QSDQoFbm9kZXMYASADKAkSFwoPZ29uZV92b2x1bWVfaWRzGAIgAygJIigKCExvc3NTdGVwEgwKBHRleHQYASABKAkSDgoGZmFpbGVkGAIgASgIIjcKDFByb2JlUmVxdWVzdBIVCg1pbWFnZV9kaWdlc3RzGAEgAygJEhAKCHBlZXJfaWRzGAIgAygJIusBCglOb2RlUHJvYmUSDgoGbm93X21zGAEgASgDEhcKD2Rpc2tfZnJlZV9ieXRlcxgCIAEoBBIYChBkaXNrX3RvdGFsX2J5dGVzGAMgASgEEhQKDGRpc2tfcmVzZXJ2ZRgEIAEoARIZChFuZWVkc19ub19tYWpvcml0eRgFIAEoCBISCgpoYXNfcmVzdGljGAYgASgIEg8KB3JlZnVzYWwYByABKAkSFQoNaW1hZ2VfZGlnZXN0cxgIIAMoCRIuCgxjbG9zZWRfcG9ydHMYCSADKAsyGC5oeXBlcmNvcmUudjEuQ2xvc2VkUG9ydCIrCgpDbG9zZWRQb3J0Eg8KB25vZGVfaWQYASABKAkSDAoEcG9ydBgCIAEoDSKbAQoXUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QSPgoFYXRfbXMYASADKAsyLy5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QuQXRNc0VudHJ5EhMKC29mZnNpdGVfaWRzGAIgAygJGisKCUF0TXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAM6AjgBIhoKGFJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZSIkChBMaXN0TW92ZXNSZXF1ZXN0EhAKCG5vZGVfaWRzGAEgAygJIj4KEUxpc3RNb3Zlc1Jlc3BvbnNlEikKBW1vdmVzGAEgAygLMhouaHlwZXJjb3JlLnYxLlJlY2VpdmVkTW92ZSJLCgxSZWNlaXZlZE1vdmUSCgoCaWQYASABKAkSDAoEZnJvbRgCIAEoCRISCgp2b2x1bWVfaWRzGAMgAygJEg0KBWF0X21zGAQgASgBIk8KDkVuZE1vdmVSZXF1ZXN0EgoKAmlkGAEgASgJEgwKBGZyb20YAiABKAkSEgoKdm9sdW1lX2lkcxgDIAMoCRIPCgdpc19rZXB0GAQgASgIIhEKD0VuZE1vdmVSZXNwb25zZTLdAQoLTG9zc1NlcnZpY2USQAoFQ2hlY2sSGi5oeXBlcmNvcmUudjEuQ2hlY2tSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkNoZWNrUmVzcG9uc2USQQoIUGxhbkxvc3MSHS5oeXBlcmNvcmUudjEuUGxhbkxvc3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NQbGFuEkkKC0RlY2xhcmVMb3N0EiAuaHlwZXJjb3JlLnYxLkRlY2xhcmVMb3N0UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Mb3NzU3RlcDABMsgCCg9Mb3NzUGVlclNlcnZpY2USPAoFUHJvYmUSGi5oeXBlcmNvcmUudjEuUHJvYmVSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZRJhChBSZXN0b3JlQWJhbmRvbmVkEiUuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0GiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZRJMCglMaXN0TW92ZXMSHi5oeXBlcmNvcmUudjEuTGlzdE1vdmVzUmVxdWVzdBofLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXNwb25zZRJGCgdFbmRNb3ZlEhwuaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.CheckRequest
@@ -472,6 +472,127 @@ export const RestoreAbandonedResponseSchema: GenMessage<RestoreAbandonedResponse
   messageDesc(file_hypercore_v1_loss, 14);
 
 /**
+ * @generated from message hypercore.v1.ListMovesRequest
+ */
+export type ListMovesRequest = Message<"hypercore.v1.ListMovesRequest"> & {
+  /**
+   * Ids of the senders.
+   *
+   * @generated from field: repeated string node_ids = 1;
+   */
+  nodeIds: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.ListMovesRequest.
+ * Use `create(ListMovesRequestSchema)` to create a new message.
+ */
+export const ListMovesRequestSchema: GenMessage<ListMovesRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 15);
+
+/**
+ * @generated from message hypercore.v1.ListMovesResponse
+ */
+export type ListMovesResponse = Message<"hypercore.v1.ListMovesResponse"> & {
+  /**
+   * @generated from field: repeated hypercore.v1.ReceivedMove moves = 1;
+   */
+  moves: ReceivedMove[];
+};
+
+/**
+ * Describes the message hypercore.v1.ListMovesResponse.
+ * Use `create(ListMovesResponseSchema)` to create a new message.
+ */
+export const ListMovesResponseSchema: GenMessage<ListMovesResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 16);
+
+/**
+ * @generated from message hypercore.v1.ReceivedMove
+ */
+export type ReceivedMove = Message<"hypercore.v1.ReceivedMove"> & {
+  /**
+   * Id of the workload, and of the node that has sent it.
+   *
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * @generated from field: string from = 2;
+   */
+  from: string;
+
+  /**
+   * @generated from field: repeated string volume_ids = 3;
+   */
+  volumeIds: string[];
+
+  /**
+   * Time at which the copies were complete.
+   *
+   * @generated from field: double at_ms = 4;
+   */
+  atMs: number;
+};
+
+/**
+ * Describes the message hypercore.v1.ReceivedMove.
+ * Use `create(ReceivedMoveSchema)` to create a new message.
+ */
+export const ReceivedMoveSchema: GenMessage<ReceivedMove> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 17);
+
+/**
+ * @generated from message hypercore.v1.EndMoveRequest
+ */
+export type EndMoveRequest = Message<"hypercore.v1.EndMoveRequest"> & {
+  /**
+   * As in ReceivedMove.
+   *
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * @generated from field: string from = 2;
+   */
+  from: string;
+
+  /**
+   * @generated from field: repeated string volume_ids = 3;
+   */
+  volumeIds: string[];
+
+  /**
+   * Whether the volumes continue with the callee's copies. Otherwise these are set aside.
+   *
+   * @generated from field: bool is_kept = 4;
+   */
+  isKept: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.EndMoveRequest.
+ * Use `create(EndMoveRequestSchema)` to create a new message.
+ */
+export const EndMoveRequestSchema: GenMessage<EndMoveRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 18);
+
+/**
+ * @generated from message hypercore.v1.EndMoveResponse
+ */
+export type EndMoveResponse = Message<"hypercore.v1.EndMoveResponse"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.EndMoveResponse.
+ * Use `create(EndMoveResponseSchema)` to create a new message.
+ */
+export const EndMoveResponseSchema: GenMessage<EndMoveResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 19);
+
+/**
  * What the loss of a node means, before and after it. Implemented in agent/api/loss_service.ts.
  *
  * @generated from service hypercore.v1.LossService
@@ -533,6 +654,26 @@ export const LossPeerService: GenService<{
     methodKind: "unary";
     input: typeof RestoreAbandonedRequestSchema;
     output: typeof RestoreAbandonedResponseSchema;
+  },
+  /**
+   * Returns the undecided moves to the callee, of whose volumes it has complete copies.
+   *
+   * @generated from rpc hypercore.v1.LossPeerService.ListMoves
+   */
+  listMoves: {
+    methodKind: "unary";
+    input: typeof ListMovesRequestSchema;
+    output: typeof ListMovesResponseSchema;
+  },
+  /**
+   * Ends such a move after its sender was declared lost. Ends when the workload is started again or removed.
+   *
+   * @generated from rpc hypercore.v1.LossPeerService.EndMove
+   */
+  endMove: {
+    methodKind: "unary";
+    input: typeof EndMoveRequestSchema;
+    output: typeof EndMoveResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_loss, 1);
