@@ -7,12 +7,15 @@ import { existsSync } from "node:fs";
 import { cgroupHierarchies, cgroupTree, readIfThere, removeCgroup } from "./container/lost_processes.ts";
 import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import { RuntimeError } from "./errors.ts";
+import { silentLog } from "./log.ts";
 import { type RunCommand, runCommand } from "./network/command.ts";
 import { Forwarding } from "./network/forwarding.ts";
 import { NETNS_DIR, NETNS_PREFIX } from "./network/netns.ts";
 import { GuestRecords } from "./network/records.ts";
+import { Routing } from "./network/routing.ts";
 import { tableName } from "./network/ruleset.ts";
 import { parseSubnet } from "./network/subnet.ts";
+import { type WriteSysctl, writeSysctl } from "./network/sysctl.ts";
 import { VIRTUAL_NETWORK } from "./network/virtual_addresses.ts";
 import { AppArmor } from "./oci/apparmor.ts";
 
@@ -34,6 +37,7 @@ export interface TraceOptions {
   /** Subnet of the containers, IPv4 CIDR. */
   subnet: string;
   run?: RunCommand;
+  writeSysctl?: WriteSysctl;
   appArmor?: Pick<AppArmor, "isLoaded" | "unload">;
 }
 
@@ -65,7 +69,12 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
   }
   const table = ["table", "inet", tableName(subnet)];
   if (await succeeds("nft", "list", ...table)) {
-    add(`nft ${table.join(" ")}`, () => must("nft", "delete", ...table));
+    add(`nft ${table.join(" ")}`, async () => {
+      // Without the table, the machine would route for everybody.
+      await new Routing({ dataDir, run, writeSysctl: options.writeSysctl ?? writeSysctl, log: silentLog })
+        .disable();
+      await must("nft", "delete", ...table);
+    });
   }
   const forwarding = new Forwarding({ subnet, run });
   if (await forwarding.exists().catch(() => false)) {

@@ -25,7 +25,7 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
   );
   await host.run("sh", "-c", "iptables -A FORWARD -s 10.9.0.0/16 -j ACCEPT; iptables -A INPUT -j ACCEPT");
   const listings =
-    "nft --stateless list ruleset; iptables -S; ip6tables -S; ip -4 -o address; ip -4 route show table all";
+    "nft --stateless list ruleset; iptables -S; ip6tables -S; ip -4 -o address; ip -4 route show table all; ip -4 netconf";
   const network = async () =>
     (await host.run("sh", "-c", `{ ${listings}; } | sed s/linkdown.// | sort`)).stdout;
   const before = await network();
@@ -54,6 +54,7 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
     containerdNamespace: namespace,
     subnet: SUBNET,
     run: host.runCommand,
+    writeSysctl: host.writeSysctl,
     appArmor,
   };
   for (const trace of await findTraces(options)) await trace.remove();

@@ -106,8 +106,10 @@ export class PrivateNetworks implements AsyncDisposable {
     const address = find() ?? (await this.#updating, find());
     if (address !== undefined) return { address, servers: [] };
     const own = workload.spec.dns;
-    const { dns = [] } = this.#options;
-    return { servers: own.length > 0 ? own : dns.length > 0 ? dns : await this.#resolvers.list() };
+    const { dns = [], manager } = this.#options;
+    // The agent reaches every container, and must not do so for a workload.
+    if (own.length > 0) return { servers: own.filter((server) => manager.at(server) === undefined) };
+    return { servers: dns.length > 0 ? dns : await this.#resolvers.list() };
   }
 
   /** Returns the proxy's relays for private networks. They forward connections to members that run on other nodes or can sleep. */

@@ -20,14 +20,12 @@ const GUEST_CHAIN = /^(egress|ingress)_/;
 export interface HostWatchOptions {
   /** Name of the agent's nft table. */
   table: string;
-  /** Restores missing firewall rules; returns whether any was missing. */
+  /** Restores missing firewall rules and IP forwarding; returns whether any rule was missing. */
   ensure: () => Promise<boolean>;
   /** Restores interfaces, addresses and routes; returns the names of what was damaged. */
   restoreLinks: () => Promise<string[]>;
   /** Reports whether an event may have damaged what `restoreLinks` restores. */
   harmsLinks: (event: LinkEvent) => boolean;
-  /** Enables IP forwarding; returns whether it was disabled. */
-  enableForwarding: () => Promise<boolean>;
   log: Log;
 }
 
@@ -39,6 +37,8 @@ export class HostWatch implements AsyncDisposable {
   readonly #options: HostWatchOptions;
   readonly #ruleEvents: RuleEvents | undefined;
   readonly #linkEvents: LinkEvents | undefined;
+  /** A socket of its own, because reading an event removes it. */
+  readonly #forwardingEvents: LinkEvents | undefined;
   readonly #rules: CheckSchedule;
   readonly #links: CheckSchedule;
   readonly #timer: ReturnType<typeof setInterval>;
@@ -48,6 +48,7 @@ export class HostWatch implements AsyncDisposable {
     this.#options = options;
     try {
       this.#linkEvents = new LinkEvents();
+      this.#forwardingEvents = new LinkEvents();
       this.#ruleEvents = new RuleEvents();
     } catch (error) {
       options.log.warn("the network of guests is checked periodically", { error: String(error) });
@@ -68,6 +69,7 @@ export class HostWatch implements AsyncDisposable {
     await Promise.all(this.#running.values());
     this.#ruleEvents?.[Symbol.dispose]();
     this.#linkEvents?.[Symbol.dispose]();
+    this.#forwardingEvents?.[Symbol.dispose]();
   }
 
   /** Starts a poll, unless the previous one of its schedule still runs. */
@@ -81,9 +83,11 @@ export class HostWatch implements AsyncDisposable {
   }
 
   async #pollRules(): Promise<void> {
-    const { ensure, enableForwarding, log, table } = this.#options;
-    if (await enableForwarding()) log.warn("another program turned IP forwarding off: it is on again");
+    const { ensure, log, table } = this.#options;
     if (this.#ruleEvents?.changed((event) => matters(event, table))) this.#rules.changed(performance.now());
+    if (this.#forwardingEvents?.changed(({ kind }) => kind === "forwarding")) {
+      this.#rules.changed(performance.now());
+    }
     if (!this.#rules.isDue(performance.now())) return;
     const restored = await ensure();
     this.#rules.checked(performance.now(), restored ? "restored" : "intact");

@@ -1,8 +1,10 @@
+import { isDeepStrictEqual } from "node:util";
 import type { RunCommand } from "./command.ts";
 import { connectionElement } from "./connection_limits.ts";
 import { GroupCommit } from "./group_commit.ts";
 import { chainNames, guestChains } from "./guest_rules.ts";
 import { Nft } from "./nft.ts";
+import type { Routed } from "./routing.ts";
 import {
   accessChange,
   elementChange,
@@ -48,6 +50,7 @@ export class Isolation {
   readonly #proxyHosts: readonly string[] | undefined;
   #access = NO_ACCESS;
   #virtual = NO_VIRTUAL_ADDRESSES;
+  #routed: Routed = [];
   /** The rules that all containers share, as nft listed them after the last {@linkcode apply}. */
   #rules?: string;
   /** Bodies of the chains that contain the rules of a single container, by chain name, as nft listed them. */
@@ -59,8 +62,19 @@ export class Isolation {
     this.#proxyHosts = options.proxyHosts;
   }
 
+  /** Replaces the table if it is damaged, or if other interfaces are routed now. Returns whether it was damaged. */
+  async ensure(
+    guests: readonly IsolatedGuest[],
+    { routed, signal }: { routed: Routed; signal?: AbortSignal },
+  ): Promise<boolean> {
+    const isIntact = await this.isIntact(guests, signal);
+    if (isIntact && isDeepStrictEqual(routed, this.#routed)) return false;
+    await this.apply(guests, signal, routed);
+    return !isIntact;
+  }
+
   /** Replaces the whole nft table atomically. The new table contains only the containers in `guests`. */
-  async apply(guests: readonly IsolatedGuest[], signal?: AbortSignal): Promise<void> {
+  async apply(guests: readonly IsolatedGuest[], signal?: AbortSignal, routed = this.#routed): Promise<void> {
     if (this.#rules === undefined && this.#access === NO_ACCESS) {
       // Until the agent has received the cluster's members, the closed ports and virtual addresses of an earlier agent remain in
       // effect.
@@ -75,9 +89,11 @@ export class Isolation {
         guests,
         access: this.#access,
         virtual: this.#virtual,
+        routed,
       }),
       signal,
     );
+    this.#routed = routed;
     const listing = await this.#nft.list({ signal });
     const { rules, chains } = parseListing(listing ?? "");
     // Undefined if another program has removed the table already; the next check then restores it.

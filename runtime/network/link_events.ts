@@ -12,6 +12,7 @@ const GROUPS = { link: 1, ipv4Address: 5, ipv4Route: 7, ipv4Settings: 24 };
 const [RTM_NEWLINK, RTM_DELLINK, RTM_DELADDR, RTM_DELROUTE, RTM_NEWNETCONF] = [16, 17, 21, 25, 80];
 const [IFLA_IFNAME, IFLA_MASTER, IFA_LABEL, RTA_DST, NETCONFA_FORWARDING] = [3, 10, 3, 1, 2];
 const IFF_UP = 1;
+const NETCONFA_IFINDEX = 1, NETCONFA_IFINDEX_ALL = -1;
 /** Sizes of the fixed parts of messages, bytes. */
 const FIXED_BYTES = { link: 16, address: 8, route: 12, settings: 4 };
 /** Offsets of `ifi_flags` and `ifi_change` in `struct ifinfomsg`. */
@@ -25,7 +26,7 @@ export type LinkEvent =
   | { kind: "interface"; name: string }
   /** An IPv4 route was removed. `destination` has no prefix length. */
   | { kind: "route"; destination: string }
-  /** IPv4 forwarding was disabled, for one interface or for all. */
+  /** IPv4 forwarding was disabled for an interface, or `net.ipv4.ip_forward` has changed. */
   | { kind: "forwarding" };
 
 /**
@@ -65,8 +66,11 @@ function parseLinkEvent({ type, body }: NetlinkMessage): LinkEvent | undefined {
     case RTM_DELROUTE:
       return { kind: "route", destination: after(FIXED_BYTES.route).get(RTA_DST)?.join(".") ?? "0.0.0.0" };
     case RTM_NEWNETCONF: {
-      const isOff = after(FIXED_BYTES.settings).get(NETCONFA_FORWARDING)?.every((byte) => byte === 0);
-      return isOff ? { kind: "forwarding" } : undefined;
+      const attributes = after(FIXED_BYTES.settings);
+      const forwarding = attributes.get(NETCONFA_FORWARDING);
+      if (forwarding === undefined) return undefined;
+      const isOfAll = viewOf(attributes.get(NETCONFA_IFINDEX)!).getInt32(0, true) === NETCONFA_IFINDEX_ALL;
+      return isOfAll || forwarding.every((byte) => byte === 0) ? { kind: "forwarding" } : undefined;
     }
   }
 }

@@ -26,6 +26,7 @@ import { NetnsDriver } from "./netns.ts";
 import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
 import { RelayRoute } from "./relay_route.ts";
 import { completeLink, type GuestRecord, GuestRecords, isolatedGuest } from "./records.ts";
+import { Routing } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
 import { parseSubnet, type Subnet } from "./subnet.ts";
@@ -35,9 +36,6 @@ import { VIRTUAL_NETWORK, type VirtualAddresses } from "./virtual_addresses.ts";
 
 /** Maximum number of concurrent attach and detach operations; others are queued. */
 export const MAX_CONCURRENT_CHANGES = 8;
-
-/** Kernel setting that enables forwarding of containers' packets. */
-const FORWARDING = ["ipv4/ip_forward", "1"] as const;
 
 export interface GuestNetworksOptions {
   /** Directory for leases and CNI results. */
@@ -78,7 +76,7 @@ export class GuestNetworks implements Network {
   #prepared: PreparedNetworks | undefined;
   readonly #log: Log;
   readonly #run: RunCommand;
-  readonly #writeSysctl: WriteSysctl;
+  readonly #routing: Routing;
 
   /** Throws `invalid` for an invalid subnet. */
   constructor(options: GuestNetworksOptions) {
@@ -93,21 +91,19 @@ export class GuestNetworks implements Network {
     this.#relayRoute = new RelayRoute({ run, log: options.log });
     this.#forwarding = new Forwarding({ subnet: this.#subnet, run });
     this.#log = options.log;
-    this.#writeSysctl = options.writeSysctl ?? writeSysctl;
-    this.#links = new GuestLinks({ subnet: this.#subnet, run, writeSysctl: this.#writeSysctl });
+    const write = options.writeSysctl ?? writeSysctl;
+    this.#routing = new Routing({ dataDir: options.dataDir, run, writeSysctl: write, log: options.log });
+    this.#links = new GuestLinks({ subnet: this.#subnet, run, writeSysctl: write });
   }
 
   async ensureHost(signal?: AbortSignal): Promise<boolean> {
     await Deno.mkdir(this.#records.dir, { recursive: true, mode: 0o700 });
     await this.#netns.prepareDirectory();
-    await this.#writeSysctl(...FORWARDING);
     await this.#links.addGateway(signal);
     await this.#relayRoute.restore();
     const restored = await this.#tableLock.run(async () => {
       const links = await this.#records.links();
-      if (await this.#isolation.isIntact(links, signal)) return false;
-      await this.#isolation.apply(links, signal);
-      return true;
+      return await this.#routing.enable((routed) => this.#isolation.ensure(links, { routed, signal }));
     });
     if (restored) await this.#forwarding.forgetUnmasked();
     return await this.#forwarding.ensure(signal) || restored;
@@ -123,7 +119,6 @@ export class GuestNetworks implements Network {
       ensure: () => this.ensureHost(),
       restoreLinks: () => this.#restoreLinks(),
       harmsLinks: (event) => this.#links.isHarmedBy(event),
-      enableForwarding: () => this.#writeSysctl(...FORWARDING),
       log: this.#log,
     });
   }

@@ -13,6 +13,7 @@ import {
   removeChains,
   withoutChains,
 } from "./guest_rules.ts";
+import { type Routed, routingChain } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
 import type { Subnet } from "./subnet.ts";
 import {
@@ -74,6 +75,8 @@ export interface RulesetOptions {
   guests: readonly IsolatedGuest[];
   access?: HostAccess;
   virtual?: VirtualAddresses;
+  /** Interfaces for which the machine is a router; none by default. */
+  routed?: Routed;
   /**
    * Host addresses at which containers can reach the proxy. If absent, or if one is `::` or `0.0.0.0`, they can reach it at all
    * addresses.
@@ -84,8 +87,9 @@ export interface RulesetOptions {
 /**
  * Returns an nft script that atomically replaces the whole table.
  *
- * - Other software is not affected: the rules match only packets from or to the containers' interfaces (`veths`), and packets from
- *   other networks to the gateway address.
+ * - Other software is not affected: the rules match only packets from or to the containers' interfaces (`veths`), packets from other
+ *   networks to the gateway address or with a container's address, and packets that would not be routed without the agent.
+ * - Of the machine's own programs only those of root, such as the agent, reach containers.
  * - Packets from containers are filtered before address translation. Otherwise, connections to published ports of other programs
  *   would bypass the rules.
  * - Packets of an established connection bypass the rules only if they are responses, masqueraded or marked. The rules therefore
@@ -95,7 +99,8 @@ export interface RulesetOptions {
  * - Sets are declared with `typeof`, so that nft 1.0 and 1.1 can read each other's sets.
  */
 export function ruleset(options: RulesetOptions): string {
-  const { subnet, proxyHosts, guests, access = NO_ACCESS, virtual = NO_VIRTUAL_ADDRESSES } = options;
+  const { subnet, proxyHosts, guests, access = NO_ACCESS, virtual = NO_VIRTUAL_ADDRESSES, routed = [] } =
+    options;
   const table = `inet ${tableName(subnet)}`;
   const toDns = `ip daddr ${subnet.gateway} meta l4proto { tcp, udp } th dport 53`;
   const toProxy = `${hostCondition(proxyHosts)}fib daddr type local tcp dport @open_ports`;
@@ -140,6 +145,7 @@ ${setBlocks(guests, access)}${chainBlocks(guests)}${connectionLimitBlocks(guests
   chain to_guests {
     type filter hook forward priority filter - 10; policy accept;
     tcp flags syn iifname @veths tcp option maxseg size set rt mtu
+    ip saddr ${subnet.cidr} iifname != @veths drop
     oifname != @veths accept
     ct state established,related ct direction reply accept
     iifname @veths ct status dnat ct original ip daddr ${VIRTUAL_NETWORK} goto to_replica
@@ -148,6 +154,7 @@ ${setBlocks(guests, access)}${chainBlocks(guests)}${connectionLimitBlocks(guests
   chain host_to_guests {
     type filter hook output priority filter - 10; policy accept;
     oifname != @veths accept
+    meta skuid != 0 jump rejected
     ct state established,related accept
     ip daddr vmap @ingress
   }
@@ -156,7 +163,7 @@ ${setBlocks(guests, access)}${chainBlocks(guests)}${connectionLimitBlocks(guests
     ip saddr . ip daddr @hairpins masquerade
     ip saddr ${subnet.cidr} ip daddr != ${subnet.cidr} masquerade
   }
-}
+${routingChain(routed)}}
 `;
 }
 

@@ -152,7 +152,7 @@ Deno.test("isolation and connectivity are restored after firewall changes", asyn
     "systemctl reload nftables": ["nft", "flush", "ruleset"],
     "a flush of our table": ["nft", "flush", "table", "inet", "hypercore_192_168_127_0_24"],
     "Docker's start": ["sh", "-c", "iptables -F FORWARD && iptables -P FORWARD DROP"],
-    "sysctl --system": ["sysctl", "-qw", "net.ipv4.ip_forward=0"],
+    "a router that is turned off": ["sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv4.ip_forward=0"],
   };
   for (const [what, [program, ...args]] of Object.entries(changes)) {
     await host.run(program, ...args);

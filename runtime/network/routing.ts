@@ -1,0 +1,110 @@
+import { existsSync } from "node:fs";
+import { RuntimeError } from "../errors.ts";
+import type { Log } from "../log.ts";
+import { reasonOf } from "../reason.ts";
+import { writeAtomically } from "../write_atomically.ts";
+import type { RunCommand } from "./command.ts";
+import { INTERFACE_PREFIX } from "./interface_names.ts";
+import { MAX_LISTING_BYTES } from "./nft.ts";
+import type { WriteSysctl } from "./sysctl.ts";
+
+const TIMEOUT_MS = 30_000;
+/** Names of the settings of the whole machine (`net.ipv4.ip_forward`) and of future interfaces, among those of the interfaces. */
+const ALL = "all", DEFAULT = "default";
+
+/** Interfaces whose packets the machine would route without the agent: their names, or "all" if `net.ipv4.ip_forward` is 1. */
+export type Routed = "all" | readonly string[];
+
+/**
+ * Returns the nft chain that keeps the machine from routing for strangers; nothing if the machine is a router. It drops forwarded
+ * packets, except those of containers, those from the interfaces in `routed`, and those whose addresses another program translates.
+ * It runs after that translation. Bridged packets have no incoming interface there, and packets of local tunnels have a local source.
+ */
+export function routingChain(routed: Routed): string {
+  if (routed === "all") return "";
+  return `  chain no_routing {
+    type filter hook postrouting priority srcnat + 10; policy accept;
+    meta iif 0 accept
+    ct state established,related accept
+    meta nfproto ipv6 accept
+    ct status snat,dnat accept
+    fib saddr type local accept
+${routed.map((name) => `    iifname "${name}" accept\n`).join("")}    drop
+  }
+`;
+}
+
+/**
+ * Enables the forwarding of containers' packets interface by interface, and leaves `net.ipv4.ip_forward` to the machine's owner
+ * (docs/decisions/forwarding.md). Every method throws `failed`.
+ */
+export class Routing {
+  /** File with the interfaces that forwarded before the agent enabled the others. Absent if there were none. */
+  readonly #file: string;
+  #hasEnabled = false;
+
+  constructor(
+    private readonly options: { dataDir: string; run: RunCommand; writeSysctl: WriteSysctl; log: Log },
+  ) {
+    this.#file = `${options.dataDir}/network/routed.json`;
+  }
+
+  /** Enables forwarding where it is off. Before that, calls `guard`, which must install {@linkcode routingChain}, and returns its result. */
+  async enable<T>(guard: (routed: Routed) => Promise<T>): Promise<T> {
+    const { on, off } = await this.#list();
+    const isRouter = on.includes(ALL);
+    if (!isRouter && off.includes(DEFAULT)) {
+      const routed = this.#hasEnabled ? [] : on.filter((name) => !name.startsWith(INTERFACE_PREFIX));
+      if (routed.length > 0) await writeAtomically(this.#file, JSON.stringify(routed));
+      else if (existsSync(this.#file)) await Deno.remove(this.#file);
+    }
+    const result = await guard(isRouter ? "all" : await this.#routed());
+    // The default is first, so that the next agent does not take the other interfaces for those of a router.
+    const missing = isRouter
+      ? []
+      : off.filter((name) => name !== ALL).sort((a, b) => +(b === DEFAULT) - +(a === DEFAULT));
+    await this.#set(missing, "1");
+    if (this.#hasEnabled && missing.length > 0) {
+      this.options.log.warn("another program turned IP forwarding off: it is on again");
+    }
+    this.#hasEnabled = true;
+    return result;
+  }
+
+  /** Disables the forwarding that an agent has enabled. Call it before the chain is removed. */
+  async disable(): Promise<void> {
+    const routed = await this.#routed();
+    const { on } = await this.#list();
+    if (!on.includes(ALL)) await this.#set(on.filter((name) => !routed.includes(name)), "0");
+  }
+
+  async #set(names: readonly string[], value: "0" | "1"): Promise<void> {
+    for (const name of names) await this.options.writeSysctl(`ipv4/conf/${name}/forwarding`, value);
+  }
+
+  async #routed(): Promise<string[]> {
+    if (!existsSync(this.#file)) return [];
+    try {
+      return JSON.parse(await Deno.readTextFile(this.#file));
+    } catch (cause) {
+      throw new RuntimeError("failed", `Cannot read "${this.#file}": ${reasonOf(cause)}`, { cause });
+    }
+  }
+
+  /** Returns the names of the interfaces with and without IPv4 forwarding, including {@linkcode ALL} and {@linkcode DEFAULT}. */
+  async #list(): Promise<{ on: string[]; off: string[] }> {
+    const { code, stdout, stderr } = await this.options.run({
+      program: "ip",
+      args: ["-4", "-json", "netconf", "show"],
+      timeoutMs: TIMEOUT_MS,
+      maxOutputBytes: MAX_LISTING_BYTES,
+    });
+    if (code !== 0) {
+      throw new RuntimeError("failed", `Cannot list the settings of interfaces: ${stderr.trim()}`);
+    }
+    const all: { interface: string; forwarding: boolean }[] = JSON.parse(stdout);
+    const named = (isOn: boolean) =>
+      all.filter(({ forwarding }) => forwarding === isOn).map((one) => one.interface);
+    return { on: named(true), off: named(false) };
+  }
+}
