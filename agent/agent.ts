@@ -7,6 +7,7 @@ import { shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import { shortenPacketThreads } from "../runtime/deno/time_slices.ts";
 import type { Log } from "../runtime/log.ts";
+import { openFilesLimit } from "../runtime/oci/open_files.ts";
 import { lockAgent } from "./node/agent_lock.ts";
 import { NameServer } from "./discovery/name_server.ts";
 import type { Images } from "./images/images.ts";
@@ -109,6 +110,8 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         hasQueries: config.accessLog.hasQueries,
         write: (lines) => accessLog?.write(lines),
       },
+      // Deno raises the soft limit to the hard one.
+      openFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
       onStale: ({ node }) => own.node?.cluster.routeIsStale(node),
       onPorts: (ports) => own.access?.proxyListens(ports),
       log,

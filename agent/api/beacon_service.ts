@@ -6,6 +6,7 @@ import type { NodeBeacon } from "../beacon/node_beacon.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { Attestations } from "../beacon/attestations.ts";
+import { slotHolder } from "./principal.ts";
 
 /** Dependencies of {@linkcode beaconService}. */
 export interface BeaconServiceParts {
@@ -19,7 +20,7 @@ export interface BeaconServiceParts {
 /** Returns the API service for beacons (signed measurements of nodes) and attestations. */
 export function beaconService(parts: BeaconServiceParts): ServiceImpl<typeof BeaconService> {
   return {
-    attest: (request, { signal }) => parts.attestations.ask(request, signal),
+    attest: (request, context) => parts.attestations.ask(request, context.signal, slotHolder(context)),
     list() {
       const registry = parts.beacon?.registry;
       return {

@@ -9,8 +9,11 @@ export const MAX_CALL_RATE = 200;
 export const MAX_RECORDED_BURST = 1_000;
 /** Sustained rate of such calls, per second. It determines how long a token needs to displace its older entries. */
 export const MAX_RECORDED_RATE = 1;
-/** Maximum number of a token's calls that are open at the same time on a node. */
-export const MAX_OPEN_CALLS = 512;
+/**
+ * Maximum number of a token's calls that are open at the same time on a node. Fewer than the streams of a connection to another node,
+ * and than the readers of events.
+ */
+export const MAX_OPEN_CALLS = 192;
 
 /** Limits the calls of each API token on this node. The token in the data directory has no limits. */
 export class CallLimits {

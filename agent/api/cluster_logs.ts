@@ -4,7 +4,9 @@ import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
+import { onBehalfOf } from "../peer/on_behalf.ts";
 import { type LogLocation, type LogSearch, NEXT_LOG_MS } from "./log_search.ts";
+import { clientName } from "./principal.ts";
 import type { LocalWorkloads } from "./workload_service.ts";
 
 /**
@@ -51,7 +53,11 @@ export async function* clusterLogs(
     const wanted = { ...request, id, tail, after };
     const chunks = nodeId === self
       ? local.streamLogs(wanted, context)
-      : network.client(WorkloadService, nodeId).streamLogs(wanted, { signal, timeoutMs: 0 });
+      : network.client(WorkloadService, nodeId).streamLogs(wanted, {
+        signal,
+        timeoutMs: 0,
+        headers: onBehalfOf(clientName(context)),
+      });
     const calledMs = performance.now();
     let isLost = false;
     try {

@@ -1,6 +1,10 @@
 import type net from "node:net";
 import { endpointsOf } from "../lib/endpoints.ts";
+import { type Place, Shares } from "../lib/shares.ts";
 import { UnauthenticatedConnections } from "../../gossip/mod.ts";
+
+/** Fraction of the connections that authorized clients leave to new ones, which have yet to show their tokens. */
+const OPENING_FRACTION = 1 / 8;
 
 /** Options for {@linkcode Connections}. */
 export interface ConnectionsOptions {
@@ -10,19 +14,31 @@ export interface ConnectionsOptions {
   onRefused?: () => void;
 }
 
+interface Connection {
+  socket: net.Socket;
+  /** Stops counting the connection as unauthenticated. */
+  opened(): void;
+  evict(): void;
+  /** Place among the authorized connections; absent before. */
+  place?: Place;
+}
+
 /**
  * Open connections of an API port, limited to a maximum number. At the limit, a new connection evicts an unauthenticated one,
- * chosen by {@linkcode UnauthenticatedConnections}. If all open connections are authorized, the new connection is closed instead.
+ * chosen by {@linkcode UnauthenticatedConnections}. Authorized connections are shared by address and
+ * token. One that gets no place among them is served, but can be evicted like an unauthenticated one.
  */
 export class Connections {
   readonly #options: ConnectionsOptions;
   readonly #openings: UnauthenticatedConnections;
-  /** Open connections, by the key that {@linkcode endpointsOf} returns. Calling `opened` marks a connection as authorized. */
-  readonly #open = new Map<string, { socket: net.Socket; opened: () => void }>();
+  readonly #authorized: Shares;
+  /** Open connections, by the key that {@linkcode endpointsOf} returns. */
+  readonly #open = new Map<string, Connection>();
 
   constructor(options: ConnectionsOptions) {
     this.#options = options;
     this.#openings = new UnauthenticatedConnections(options.max);
+    this.#authorized = new Shares(Math.ceil(options.max * (1 - OPENING_FRACTION)));
   }
 
   /** Adds a TCP connection. At the limit, evicts an unauthenticated connection or, if there is none, closes the new one. */
@@ -38,21 +54,35 @@ export class Connections {
     this.#open.get(endpoints)?.socket.destroy();
     const gone = () => {
       connection.opened();
+      connection.place?.release();
       if (this.#open.get(endpoints) === connection) this.#open.delete(endpoints);
     };
-    const opened = this.#openings.add(socket.remoteAddress ?? "", () => {
+    const evict = () => {
       // Frees the slot of the evicted connection before its close event.
       gone();
       refuse();
-    });
-    const connection = { socket, opened };
+    };
+    const connection: Connection = {
+      socket,
+      evict,
+      opened: this.#openings.add(socket.remoteAddress ?? "", evict),
+    };
     this.#open.set(endpoints, connection);
     socket.once("close", gone);
   }
 
-  /** Marks a connection as authorized. `socket` can be the TCP socket itself, or the TLS or HTTP/2 session socket on top of it. */
-  accepted(socket: net.Socket): void {
-    this.#open.get(endpointsOf(socket))?.opened();
+  /**
+   * Marks a connection as authorized by the token `name`. `socket` can be the TCP socket itself, or the TLS or HTTP/2 session socket
+   * on top of it.
+   */
+  accepted(socket: net.Socket, name = ""): void {
+    const connection = this.#open.get(endpointsOf(socket));
+    if (connection === undefined) return;
+    connection.place ??= this.#authorized.take({
+      client: connection.socket.remoteAddress ?? "",
+      workload: name,
+    }, connection);
+    if (connection.place !== undefined) connection.opened();
   }
 
   /** Closes all connections, or only those that the filter `which` accepts. */

@@ -85,6 +85,24 @@ Deno.test("a reused client port does not confuse two connections", () => {
   assert.deepEqual(destroyed, [older, other]);
 });
 
+Deno.test("a token that fills a port keeps no other token out", () => {
+  const { socket, destroyed } = fakes();
+  const connections = new Connections({ max: 16 });
+  let port = 0;
+  const connect = (name: string) => {
+    const added = socket(++port);
+    connections.add(added);
+    connections.accepted(added, name);
+    return added;
+  };
+  const flood = () => Array.from({ length: 100 }, () => connect("greedy"));
+  const [first] = flood();
+  const other = connect("admin");
+  flood();
+  assert.equal(destroyed.length, port - 16);
+  assert.ok(!destroyed.includes(other) && !destroyed.includes(first));
+});
+
 /** Returns a function that creates unconnected sockets, and the list of destroyed ones. */
 function fakes() {
   const destroyed: net.Socket[] = [];

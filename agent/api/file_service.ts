@@ -14,7 +14,7 @@ import type { ClusterView } from "../cluster/cluster_view.ts";
 import { Slots } from "../lib/slots.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { onBehalfOf } from "../peer/on_behalf.ts";
-import { clientName } from "./principal.ts";
+import { clientName, slotHolder } from "./principal.ts";
 
 /** Maximum number of concurrent file transfers from and to the workloads of a node. */
 export const MAX_FILE_COPIES = 16;
@@ -33,12 +33,14 @@ export function localFiles({ engine: { files } }: LocalFilesParts): Files {
     async stat({ id, path }) {
       return create(StatFileResponseSchema, { type: await files.typeOf(id, path) });
     },
-    async *read({ id, path }, { signal }) {
-      using _slot = copies.take();
+    async *read({ id, path }, context) {
+      using _slot = copies.take(slotHolder(context));
+      const { signal } = context;
       for await (const data of files.read(id, path, { signal })) yield create(FileChunkSchema, { data });
     },
-    async write(requests, { signal }) {
-      using _slot = copies.take();
+    async write(requests, context) {
+      using _slot = copies.take(slotHolder(context));
+      const { signal } = context;
       const { start: { id, path }, rest } = await begin(requests);
       await files.write(id, path, { archive: archiveOf(rest), signal });
       return create(WriteFilesResponseSchema);

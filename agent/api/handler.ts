@@ -76,8 +76,8 @@ export interface ApiHandlerOptions {
   shutdown: AbortSignal;
 }
 
-/** Handles a request of the API port. Calls `accepted` as soon as the client is authorized. */
-export type ApiHandler = (request: Request, response: Response, accepted?: () => void) => void;
+/** Handles a request of the API port. Calls `accepted` with the name of the token as soon as the client is authorized. */
+export type ApiHandler = (request: Request, response: Response, accepted?: (name?: string) => void) => void;
 
 /** Returns a handler that serves gRPC, gRPC-Web and Connect on node:http and node:http2. */
 export function apiHandler(options: ApiHandlerOptions): ApiHandler {
@@ -123,7 +123,7 @@ async function answer(
     handlers: ReadonlyMap<string, UniversalHandler>;
     room: ConnectionRoom;
     count: (outcome: CallOutcome) => void;
-    accepted: () => void;
+    accepted: (name?: string) => void;
   },
 ): Promise<void> {
   const refuse = (error: Refusal) => {
@@ -144,7 +144,7 @@ async function answer(
     recordRefusal(options.audit, access, { host, call });
     return refuse({ code: REFUSAL_CODES[refusal.kind], message: refusal.reason });
   }
-  options.accepted();
+  options.accepted(principal?.name);
   if (handler === undefined) {
     return refuse({
       code: Code.Unimplemented,

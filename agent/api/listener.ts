@@ -71,7 +71,7 @@ export async function listenApi(options: ApiListenerOptions): Promise<ApiListene
   const { address, maxConnections: max = MAX_CONNECTIONS, onRefused } = options;
   const connections = new Connections({ max, onRefused });
   const answer: Answer = (request, response) =>
-    options.handler(request, response, () => connections.accepted(request.socket));
+    options.handler(request, response, (name) => connections.accepted(request.socket, name));
   await using stack = new AsyncDisposableStack();
   const { server, inner } = options.tls === undefined
     ? clearServer(options, answer)

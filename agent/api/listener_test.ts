@@ -201,15 +201,9 @@ Deno.test("rule 8: connections beyond the limit evict one without an accepted ca
     await fill("X-May: 1");
     const others = refused;
     assert.ok(others <= MAX_CONNECTIONS + 1 && others >= MAX_CONNECTIONS, `${others}`);
-    for (let n = 1; n < 4; n++) {
-      assert.equal(await call(), "");
-      assert.equal(refused, others + n);
-    }
-    for (const socket of sockets.splice(-8)) await closed(socket);
-    let answer = "";
-    // The server frees the slots only after it has noticed the closed connections, so the call is retried.
-    while (answer === "") answer = await call();
-    assert.equal(answer, `200 ${BODY.length}`);
+    // Authorized connections cannot have all places.
+    assert.equal(await call(), `200 ${BODY.length}`);
+    assert.equal(refused, others + 1);
   } finally {
     await Promise.all(sockets.map(closed));
   }

@@ -1,4 +1,5 @@
 import { createContextKey, type HandlerContext } from "@connectrpc/connect";
+import { clientOfCall } from "../peer/on_behalf.ts";
 import type { Grants } from "./grants.ts";
 
 /** Permissions of a client, in ascending order: each role includes the permissions of the previous one. */
@@ -43,4 +44,13 @@ export const CLIENT = createContextKey<ApiClient | undefined>(undefined, { descr
 /** Returns the name of a call's client. It is sent with forwarded calls, for the audit logs of other nodes. */
 export function clientName(context: Pick<HandlerContext, "values">): string | undefined {
   return context.values.get(CLIENT)?.principal.name;
+}
+
+/**
+ * Returns the name of the token for whose share of `Slots` a call counts, also if another node has forwarded it. Undefined for
+ * the token in a data directory and for a node's own calls, which may take all slots.
+ */
+export function slotHolder(context: Pick<HandlerContext, "values" | "requestHeader">): string | undefined {
+  const name = clientName(context) ?? clientOfCall(context.requestHeader);
+  return name === LOCAL.name || name === ANYONE.name ? undefined : name;
 }

@@ -3,6 +3,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import type { ProofService, VerifyProofResponseSchema } from "../../proto/gen/hypercore/v1/proof_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import { Slots } from "../lib/slots.ts";
+import { slotHolder } from "./principal.ts";
 import type { IdentityClaim, NodeIdentity } from "../beacon/identity.ts";
 import { parseIdOrName } from "../workloads/parse_spawn.ts";
 import type { Workload } from "../workloads/workload.ts";
@@ -30,21 +31,21 @@ export function proofService(parts: ProofServiceParts): ServiceImpl<typeof Proof
   const { keeper, identity, nodeName, observe } = parts;
   const slots = new Slots("calls for proofs", MAX_PROOF_CALLS);
   return {
-    async show(request) {
-      using _slot = slots.take();
+    async show(request, context) {
+      using _slot = slots.take(slotHolder(context));
       const workloadId = await find(parts, request.id);
       const lines = await keeper.lines(workloadId);
       return { workloadId, entries: lines.slice(-Math.min(request.count || 1, MAX_SHOWN_PROOFS)) };
     },
-    async verify(request) {
-      using _slot = slots.take();
+    async verify(request, context) {
+      using _slot = slots.take(slotHolder(context));
       const workloadId = await find(parts, request.id);
       const verdict = await keeper.verify(workloadId, { wantedHash: request.proofHash || undefined });
       observe?.({ kind: "verified", result: verdict.result });
       return verdictMessage(verdict, { workloadId, nodeId: identity.nodeId, verifiedBy: nodeName });
     },
-    async export(request) {
-      using _slot = slots.take();
+    async export(request, context) {
+      using _slot = slots.take(slotHolder(context));
       const workloadId = await find(parts, request.id);
       const { nodeId, publicKey, rotations } = identity;
       const claim: IdentityClaim = { nodeId, publicKey, rotations };

@@ -26,7 +26,7 @@ import type { SharedImages } from "../images/shared_images.ts";
 import type { RotatableIdentity } from "../beacon/identity_live.ts";
 import { parseImage } from "../workloads/parse_spawn.ts";
 import type { ClusterCalls } from "./cluster_calls.ts";
-import { clientName } from "./principal.ts";
+import { clientName, slotHolder } from "./principal.ts";
 import type { ApiKey } from "./tls/api_key.ts";
 import { imageMessage, pullProgress } from "../workloads/convert.ts";
 import { identityService } from "./identity_service.ts";
@@ -173,8 +173,9 @@ function clusterService(api: ClusterServices["calls"]): ServiceImpl<typeof Clust
 function imageService(images: ClientImages): ServiceImpl<typeof ImageService> {
   const transfers = new Slots("image transfers", MAX_IMAGE_TRANSFERS);
   return {
-    async *pull({ imageRef }, { signal }: HandlerContext) {
-      using _slot = transfers.take();
+    async *pull({ imageRef }, context: HandlerContext) {
+      using _slot = transfers.take(slotHolder(context));
+      const { signal } = context;
       const ref = parseImage(imageRef);
       const events = streamProgress(({ onPull }) => images.pull(ref, { signal, onProgress: onPull }));
       for await (const event of events) {
@@ -182,8 +183,9 @@ function imageService(images: ClientImages): ServiceImpl<typeof ImageService> {
         if (event.case === "result") yield { event: { case: "image", value: imageMessage(event.value) } };
       }
     },
-    async load(requests, { signal }) {
-      using _slot = transfers.take();
+    async load(requests, context) {
+      using _slot = transfers.take(slotHolder(context));
+      const { signal } = context;
       const messages = requests[Symbol.asyncIterator]();
       const first = await messages.next();
       const name = first.done || first.value.name === "" ? undefined : parseImage(first.value.name);

@@ -15,7 +15,7 @@ import { onBehalfOf } from "../peer/on_behalf.ts";
 import type { Claims } from "../placement/claims.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { clientName } from "./principal.ts";
+import { clientName, slotHolder } from "./principal.ts";
 
 /** Maximum number of volumes that a node exports or imports concurrently. */
 export const MAX_ARCHIVES = 8;
@@ -36,8 +36,9 @@ export interface LocalArchivesParts {
 export function localArchives({ nodeName, manager, volumes }: LocalArchivesParts): Archives {
   const slots = new Slots("volume archives", MAX_ARCHIVES);
   return {
-    async *export({ name }, { signal }) {
-      using _slot = slots.take();
+    async *export({ name }, context) {
+      using _slot = slots.take(slotHolder(context));
+      const { signal } = context;
       const volume = (await manager.volumes()).find((each) => each.name === name);
       if (volume?.path === undefined) throw refusal("export", name, "its data is missing");
       if (volume.usedBy !== undefined) {
@@ -51,8 +52,9 @@ export function localArchives({ nodeName, manager, volumes }: LocalArchivesParts
         throw refusal("export", name, reasonOf(cause));
       }
     },
-    async import(requests, { signal }) {
-      using _slot = slots.take();
+    async import(requests, context) {
+      using _slot = slots.take(slotHolder(context));
+      const { signal } = context;
       const { start: { name }, rest } = await takeStart(requests);
       const fill = async (dir: string) => {
         const path = `${dir}/data`;

@@ -72,7 +72,7 @@ export function clusterWorkloads(local: LocalWorkloads, parts: ForwardingParts):
     async *watchEvents(request, context) {
       const { id, nodeId } = request.id === "" ? { id: "", nodeId: undefined } : view.locate(request.id);
       if (nodeId === undefined) yield* local.watchEvents({ ...request, id }, context);
-      else yield* remote(nodeId).watchEvents({ ...request, id }, { signal: context.signal, timeoutMs: 0 });
+      else yield* remote(nodeId).watchEvents({ ...request, id }, sessionOptions(context));
     },
   };
 }

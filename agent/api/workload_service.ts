@@ -16,7 +16,9 @@ import type { Workload } from "../workloads/workload.ts";
 import type { LocalCalls } from "./local_calls.ts";
 import { redactSpec, workloadState } from "../workloads/convert.ts";
 import { bridge, takeStart, windowSize } from "./session.ts";
+import { MAX_EVENT_READERS } from "../lib/event_fanout.ts";
 import { Slots } from "../lib/slots.ts";
+import { slotHolder } from "./principal.ts";
 
 /** Maximum number of concurrent exec and attach sessions. */
 export const MAX_SESSIONS = 128;
@@ -39,6 +41,7 @@ export type LocalWorkloads = Omit<ServiceImpl<typeof WorkloadService>, "spawn">;
 export class WorkloadApi {
   readonly #sessions = new Slots("exec and attach sessions", MAX_SESSIONS);
   readonly #logStreams = new Slots("log streams", MAX_LOG_STREAMS);
+  readonly #eventStreams = new Slots("streams of events", MAX_EVENT_READERS);
   readonly #options: WorkloadApiOptions;
 
   constructor(options: WorkloadApiOptions) {
@@ -75,8 +78,9 @@ export class WorkloadApi {
     };
   }
 
-  async *#streamLogs(request: StreamLogsRequest, { signal }: HandlerContext) {
-    using _slot = this.#logStreams.take();
+  async *#streamLogs(request: StreamLogsRequest, context: HandlerContext) {
+    using _slot = this.#logStreams.take(slotHolder(context));
+    const { signal } = context;
     const { engine, manager } = this.#options;
     const { follow, tail, after, sinceMs, untilMs, timestamps } = request;
     const owner = await logOwner(request.id, this.#options);
@@ -104,8 +108,9 @@ export class WorkloadApi {
     if (follow) signal.throwIfAborted();
   }
 
-  async *#exec(requests: AsyncIterable<ExecRequest>, { signal }: HandlerContext) {
-    using _slot = this.#sessions.take();
+  async *#exec(requests: AsyncIterable<ExecRequest>, context: HandlerContext) {
+    using _slot = this.#sessions.take(slotHolder(context));
+    const { signal } = context;
     const { engine, manager } = this.#options;
     const { first, rest } = await takeStart(requests);
     const start = (first as ExecRequest["request"] & { case: "start" }).value;
@@ -137,8 +142,9 @@ export class WorkloadApi {
     }
   }
 
-  async *#attach(requests: AsyncIterable<AttachRequest>, { signal }: HandlerContext) {
-    using _slot = this.#sessions.take();
+  async *#attach(requests: AsyncIterable<AttachRequest>, context: HandlerContext) {
+    using _slot = this.#sessions.take(slotHolder(context));
+    const { signal } = context;
     const { engine, manager } = this.#options;
     const { first, rest } = await takeStart(requests);
     const start = (first as AttachRequest["request"] & { case: "start" }).value;
@@ -167,7 +173,9 @@ export class WorkloadApi {
     }
   }
 
-  async *#watchEvents({ id }: WatchEventsRequest, { signal }: HandlerContext) {
+  async *#watchEvents({ id }: WatchEventsRequest, context: HandlerContext) {
+    using _slot = this.#eventStreams.take(slotHolder(context));
+    const { signal } = context;
     const { manager } = this.#options;
     const wanted = id === "" ? undefined : manager.get(id).id;
     for await (const event of manager.watch(signal)) {

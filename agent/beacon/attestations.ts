@@ -78,8 +78,12 @@ export class Attestations {
    * Requests an attestation for a client, and verifies it. If the node refuses or the attestation is invalid, the response contains
    * the reason. Throws `invalid` or `not-found` for an invalid request, and `exhausted` at the limit of concurrent requests.
    */
-  async ask(request: Omit<AttestRequest, "$typeName" | "$unknown">, signal?: AbortSignal): Promise<Response> {
-    using _slot = this.#slots.take();
+  async ask(
+    request: Omit<AttestRequest, "$typeName" | "$unknown">,
+    signal?: AbortSignal,
+    holder?: string,
+  ): Promise<Response> {
+    using _slot = this.#slots.take(holder);
     const { view, claimOf, elapsedMs, observe } = this.#parts;
     const { nodeId, type, workload } = this.#target(request);
     const startMs = elapsedMs();

@@ -1,4 +1,6 @@
+import type { Occupant, Place } from "../lib/shares.ts";
 import type { WorkerContext } from "./context.ts";
+import type { Counters } from "./counters.ts";
 import type { MuxStream } from "./hop/mux/stream.ts";
 import { closeQuietly } from "./sink.ts";
 
@@ -16,6 +18,32 @@ export interface Connection {
   drain(): void;
   /** Closes the connection immediately. */
   close(): void;
+  /** Closes a busy connection without answering its requests. Absent if {@linkcode close} does that. */
+  cut?(): void;
+}
+
+/** Closes a connection that was evicted from its pool. */
+export function evict(connection: Connection): void {
+  if (connection.isIdle || connection.cut === undefined) connection.close();
+  else connection.cut();
+}
+
+/** A connection as the occupant of a place. `connection` is replaced once its protocol is known. */
+export class Occupying implements Occupant {
+  place?: Place;
+  connection?: Connection;
+
+  constructor(private readonly counters: Pick<Counters, "evicted">) {}
+
+  /** A connection that has not yet named a workload counts as idle, so that slow request heads are evicted by their age. */
+  get isIdle(): boolean {
+    return this.place!.workload === "" || this.connection!.isIdle;
+  }
+
+  evict(): void {
+    this.counters.evicted++;
+    evict(this.connection!);
+  }
 }
 
 /** Delay before a failed accept is retried, milliseconds. The usual cause of the failure is a lack of file descriptors. */

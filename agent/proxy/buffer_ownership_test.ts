@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { Shares } from "../lib/shares.ts";
 import { BufferPool } from "./buffers.ts";
 import { Closer } from "./closer.ts";
 import type { WorkerContext } from "./context.ts";
@@ -120,7 +121,7 @@ function relay(): Relay {
   const client = new FakeConn(), upstream = new FakeConn();
   class FakeUpstreams extends UpstreamPool {
     override connect(): Promise<UpstreamConnection> {
-      const target = { idle: [], open: 1, retired: false, guest: guests.of("a") };
+      const target = { idle: [], places: new Shares(1), retired: false, guest: guests.of("a") };
       const conn = upstream as unknown as Deno.Conn;
       return Promise.resolve(new UpstreamConnection(conn, target, this, buffers));
     }
@@ -139,6 +140,8 @@ function relay(): Relay {
     upstreams: new FakeUpstreams({ limits, buffers, deadlines, hops, guests }),
     guests,
     stale: new StaleRoutes({ waitMs: 0, maxWaits: 0, now, report: () => {} }),
+    total: new Shares(1),
+    streams: new Shares(1),
     routes: new RouteTable([{
       id: "app",
       aliases: [],

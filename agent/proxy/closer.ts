@@ -1,4 +1,5 @@
-import { isSecure, type WriteHalf } from "./conn.ts";
+import { type Place, Shares } from "../lib/shares.ts";
+import { addressOf, isSecure, type WriteHalf } from "./conn.ts";
 import { MuxStream } from "./hop/mux/stream.ts";
 import type { Counters } from "./counters.ts";
 import type { Deadlines, Watched } from "./deadlines.ts";
@@ -8,7 +9,8 @@ import { endpointsOf, SocketScan } from "../../runtime/deno/socket_scan.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 
 /**
- * Maximum number of closing connections per worker that wait for pending writes. At the limit, the oldest one is closed forcibly.
+ * Maximum number of closing connections per worker that wait for pending writes. At the limit, the oldest one of the client with
+ * the most is closed forcibly.
  */
 export const MAX_ENDING = 1024;
 /**
@@ -32,7 +34,8 @@ export interface CloserOptions {
  */
 export class Closer implements Watched {
   deadlineMs = Infinity;
-  readonly #ending = new Set<Watched>();
+  readonly #ending = new Map<Watched, Place | undefined>();
+  readonly #places = new Shares(MAX_ENDING);
   /**
    * Connections to close forcibly in the next scan of the file descriptors, by local and remote address. They stay open until then.
    */
@@ -53,7 +56,6 @@ export class Closer implements Watched {
     if (conn instanceof MuxStream) return conn.end();
     if (!isSecure(conn) && last === undefined) return closeQuietly(conn);
     const { deadlines, limits } = this.options;
-    if (this.#ending.size >= MAX_ENDING) this.#ending.values().next().value?.onDeadline();
     const ending: Watched = {
       deadlineMs: deadlines.nowMs + limits.lingerTimeoutMs,
       onDeadline: () => {
@@ -61,7 +63,11 @@ export class Closer implements Watched {
         this.cut(conn);
       },
     };
-    this.#ending.add(ending);
+    const client = addressOf(conn.remoteAddr);
+    this.#ending.set(
+      ending,
+      this.#places.take({ client, workload: "" }, { isIdle: true, evict: ending.onDeadline }),
+    );
     deadlines.add(ending);
     finish(conn, last).finally(() => {
       if (this.#ended(ending)) closeQuietly(conn);
@@ -109,7 +115,7 @@ export class Closer implements Watched {
 
   /** Closes all remaining connections immediately. */
   stop(): void {
-    for (const { onDeadline } of this.#ending) onDeadline();
+    for (const { onDeadline } of this.#ending.keys()) onDeadline();
     this.#cutAll();
     this.options.deadlines.remove(this);
     this.#scan?.[Symbol.dispose]();
@@ -120,6 +126,7 @@ export class Closer implements Watched {
   /** Removes a connection from `#ending`. Returns false if it was already removed. */
   #ended(ending: Watched): boolean {
     this.options.deadlines.remove(ending);
+    this.#ending.get(ending)?.release();
     return this.#ending.delete(ending);
   }
 

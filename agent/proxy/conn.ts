@@ -8,3 +8,8 @@ export type WriteHalf<C extends Conn = Conn> = Omit<C, "read" | "readable">;
 export function isSecure(conn: WriteHalf): boolean {
   return "handshake" in conn;
 }
+
+/** Returns the IP address of one end of a connection; an IPv4-mapped address as IPv4. */
+export function addressOf(end: Deno.Addr): string {
+  return (end as Deno.NetAddr).hostname.replace(/^::ffff:(?=\d+\.)/, "");
+}

@@ -1,6 +1,6 @@
 import { LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "./buffers.ts";
 import { ChunkScanner, findTrailerEnd } from "./http1/chunked.ts";
-import { Trailers } from "./http1/head.ts";
+import { type ResponseHead, Trailers } from "./http1/head.ts";
 import { allowedTrailers } from "./http1/rewrite.ts";
 import { HttpError } from "./http_error.ts";
 import type { ProxyLimits } from "./limits.ts";
@@ -13,6 +13,18 @@ export type Framing =
   | { kind: "length"; bytes: number }
   | { kind: "chunked" }
   | { kind: "until-close" };
+
+const NO_CONTENT: Framing = { kind: "none" };
+const CHUNKED: Framing = { kind: "chunked" };
+const UNTIL_CLOSE: Framing = { kind: "until-close" };
+
+/** Returns the framing of a response's body. `isHead`: whether it answers a HEAD request. */
+export function framingOf(response: ResponseHead, isHead: boolean): Framing {
+  if (isHead || response.status === 204 || response.status === 304) return NO_CONTENT;
+  if (response.chunked) return CHUNKED;
+  if (response.contentLength >= 0) return { kind: "length", bytes: response.contentLength };
+  return UNTIL_CLOSE;
+}
 
 export interface ContentOptions {
   limits: ProxyLimits;

@@ -1,3 +1,4 @@
+import type { Place, Shares } from "../lib/shares.ts";
 import type { AccessLog } from "./access_log.ts";
 import type { BufferPool } from "./buffers.ts";
 import type { Closer } from "./closer.ts";
@@ -25,6 +26,10 @@ export interface WorkerContext {
   readonly upstreams: UpstreamPool;
   readonly guests: Guests;
   readonly stale: StaleRoutes;
+  /** Parent of the pools whose places need file descriptors, see {@linkcode ProxyLimits.maxTotal}. */
+  readonly total: Shares;
+  /** Pool of the streams of all HTTP/2 connections. */
+  readonly streams: Shares;
   /** Current route table; replaced after each change of the routes. */
   routes: RouteTable;
   /** Domains with certificates; replaced after each change of the certificates. */
@@ -46,4 +51,6 @@ export interface ClientInfo {
    * Set if the peer is the authenticated proxy of another node; the `Hypercore-Hop` header of its requests identifies the client.
    */
   readonly hop?: { node: string };
+  /** Place of the connection in its pool. It counts for the client and workload of the latest request. */
+  readonly place?: Place;
 }

@@ -25,6 +25,7 @@ export class Counters {
   bytesOut = 0;
   openConnections = 0;
   refused = 0;
+  evicted = 0;
   unrecognized = 0;
   cut = 0;
   hopsSent = 0;
@@ -63,6 +64,7 @@ export class Counters {
       bytesOut: this.bytesOut,
       openConnections: this.openConnections,
       refusedConnections: this.refused,
+      evictedConnections: this.evicted,
       unrecognizedConnections: this.unrecognized,
       cutConnections: this.cut,
       hops: { sent: this.hopsSent, received: this.hopsReceived, refused: this.hopsRefused },
@@ -87,6 +89,7 @@ export function sumStats(all: readonly ProxyStats[]): ProxyStats {
     total.bytesOut += one.bytesOut;
     total.openConnections += one.openConnections;
     total.refusedConnections += one.refusedConnections;
+    total.evictedConnections += one.evictedConnections;
     total.unrecognizedConnections += one.unrecognizedConnections;
     total.cutConnections += one.cutConnections;
     total.hops.sent += one.hops.sent;

@@ -1,16 +1,16 @@
 import { type Load, readmit } from "./balancer.ts";
-import type { Framing } from "./content.ts";
+import { type Framing, framingOf } from "./content.ts";
 import { isEventStream } from "./event_stream.ts";
 import type { ExchangeOptions } from "./exchange_options.ts";
 import { MembershipRefused } from "./hop/dialer.ts";
 import { latin1, latin1Bytes } from "./http1/bytes.ts";
-import { HttpError } from "./http_error.ts";
+import { HttpError, malformed } from "./http_error.ts";
 import type { ChosenRoute } from "./replica_set.ts";
 import type { PeerUpstream, Upstream } from "./types.ts";
-import { candidates } from "./route_table.ts";
+import { candidates, workloadOf } from "./route_table.ts";
 import { ConnectionSink, writeAll } from "./sink.ts";
 import type { Source } from "./source.ts";
-import { keyOf, type UpstreamConnection } from "./upstream_pool.ts";
+import { keyOf, type UpstreamConnection, UpstreamFull } from "./upstream_pool.ts";
 
 /** Details of the failed attempts to send a request. None of them had an effect, so the request can be retried. */
 interface Failure {
@@ -27,9 +27,6 @@ const SENT = Promise.resolve();
 const TUNNEL_OPEN = latin1Bytes(
   "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: tunnel\r\n\r\n",
 );
-const NO_CONTENT: Framing = { kind: "none" };
-const CHUNKED: Framing = { kind: "chunked" };
-const UNTIL_CLOSE: Framing = { kind: "until-close" };
 
 /** Sends one request and receives the head of its response. Retries on other connections and upstreams as long as that is safe. */
 export class Exchange {
@@ -89,7 +86,7 @@ export class Exchange {
   }
 
   async #respondByAny(): Promise<number> {
-    const { context: { stale }, currentRoute } = this.options;
+    const { context: { stale }, currentRoute, client } = this.options;
     for (let isFirst = true;; isFirst = false) {
       const failure = { error: undefined as unknown, wentAway: false };
       const headEnd = await this.#respondByReplicas(failure);
@@ -98,7 +95,7 @@ export class Exchange {
       if (!isFirst || !failure.wentAway || !currentRoute) throw failure.error;
       const { signal } = this.#connecting = new AbortController();
       this.options.owner.deadlineMs = Infinity;
-      const changed = await stale.wait(this.route, currentRoute, signal);
+      const changed = await stale.wait(this.route, currentRoute, { signal, client });
       if (!changed) throw failure.error;
       this.#take(changed);
     }
@@ -133,7 +130,7 @@ export class Exchange {
       } catch (error) {
         failure.error = error;
         if (!(error instanceof HttpError) || !error.unsent || this.#bodyMoves) throw error;
-        if (!isPeer || error.hop === "asleep") continue;
+        if (!isPeer || error.hop === "asleep" || error instanceof UpstreamFull) continue;
         failure.wentAway = true;
         this.#reportStale(this.route, upstream, error);
       }
@@ -160,6 +157,7 @@ export class Exchange {
     for (;;) {
       this.#throwIfAborted();
       const kept = upgrade ? undefined : context.upstreams.takeIdle(upstream, { fresh: !canRetry });
+      kept?.place?.assign(this.options.client, workloadOf(this.route));
       const connection = kept ?? await this.#connect(upstream);
       this.connection = connection;
       this.#attempts++;
@@ -185,6 +183,7 @@ export class Exchange {
         connection.close();
         if (this.#clientFault !== undefined) throw this.#clientFault;
         this.#throwIfAborted();
+        if (connection.isEvicted) throw new UpstreamFull({ unsent: false });
         if (this.#timeout) {
           const [status, reason] = this.#timeout;
           const options = { cause: error, unsent: this.#isElsewhere };
@@ -281,11 +280,7 @@ export class Exchange {
 
   /** Returns the framing of the response body. The response head must have been parsed. */
   framing(): Framing {
-    const { response, isHead } = this.options;
-    if (isHead || response.status === 204 || response.status === 304) return NO_CONTENT;
-    if (response.chunked) return CHUNKED;
-    if (response.contentLength >= 0) return { kind: "length", bytes: response.contentLength };
-    return UNTIL_CLOSE;
+    return framingOf(this.options.response, this.options.isHead);
   }
 
   /**
@@ -355,10 +350,11 @@ export class Exchange {
   }
 
   async #connect(upstream: Upstream): Promise<UpstreamConnection> {
-    const { context, owner, route: { isTunnel: isHttp2 } } = this.options;
+    const { context, owner, client, route: { isTunnel: isHttp2 } } = this.options;
     owner.deadlineMs = Infinity; // connect() has its own timeout
     const { signal } = this.#connecting = new AbortController();
-    return await context.upstreams.connect(upstream, { signal, isHttp2 });
+    const holder = { client, workload: workloadOf(this.route) };
+    return await context.upstreams.connect(upstream, { signal, isHttp2, holder });
   }
 
   #throwIfAborted(): void {
@@ -443,8 +439,4 @@ export class Exchange {
     await this.sending;
     return this.#isUnsent;
   }
-}
-
-export function malformed(cause: HttpError): HttpError {
-  return new HttpError(502, `the workload's response is malformed: ${cause.message}`, { cause });
 }

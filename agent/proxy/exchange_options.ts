@@ -11,6 +11,8 @@ export interface ExchangeOptions {
    * replicas of its service, if any.
    */
   route: ChosenRoute;
+  /** IP address of the client, for whose shares the request counts. */
+  client: string;
   /** Returns the current route, for a retry after the workload has moved; absent if the request must not be rerouted. */
   currentRoute?: () => ChosenRoute | undefined;
   /**

@@ -4,7 +4,7 @@ import type { WriteHalf } from "./conn.ts";
 import type { ClientInfo, WorkerContext } from "./context.ts";
 import type { Watched } from "./deadlines.ts";
 import { acceptField, errorAnswer } from "./error_page.ts";
-import { Exchange, malformed } from "./exchange.ts";
+import { Exchange } from "./exchange.ts";
 import { CR, putBytes, splice } from "./http1/bytes.ts";
 import { RequestHead, ResponseHead } from "./http1/head.ts";
 import { REWRITE_SLACK_BYTES, rewriteRequest, rewriteResponse } from "./http1/rewrite.ts";
@@ -12,7 +12,7 @@ import type { MuxStream } from "./hop/mux/stream.ts";
 import { Http1Router } from "./http1_router.ts";
 import { lingerBound } from "./linger.ts";
 import { RequestTally } from "./request_tally.ts";
-import { HttpError } from "./http_error.ts";
+import { HttpError, malformed } from "./http_error.ts";
 import { ChunkingSink, ConnectionSink, type ContentSink, writeAll } from "./sink.ts";
 import type { Source } from "./source.ts";
 import { tunnel } from "./tunnel.ts";
@@ -68,8 +68,7 @@ export class Http1Connection implements Watched {
   async run(): Promise<void> {
     this.#context.deadlines.add(this);
     try {
-      let goesOn = true;
-      while (goesOn) {
+      for (let goesOn = true; goesOn;) {
         this.#begin();
         try {
           goesOn = await this.#relayOne();
@@ -103,11 +102,11 @@ export class Http1Connection implements Watched {
     else if (this.#phase === "exchange" && this.#exchange?.connection?.closed === false) {
       this.#exchange.timeOut();
       this.#linger(); // the exchange cannot end while the client blocks the write of an interim response
-    } else this.#cut();
+    } else this.cut();
   }
 
   /** Closes the connection without waiting for pending writes. HTTP/1.0 clients need a reset (RST) to detect a truncated response. */
-  #cut(): void {
+  cut(): void {
     const how = this.#request.minor === 0 && this.#phase === "body" ? "reset" : "cut";
     if (this.#leave()) this.#context.closer[how](this.conn);
   }
@@ -148,7 +147,7 @@ export class Http1Connection implements Watched {
   async #fail(error: unknown): Promise<boolean> {
     if (this.#closed) return false;
     // No second response is possible: close the connection, so that the client detects the truncation.
-    if (this.#tally.status !== 0 && this.#request.minor === 0) this.#cut();
+    if (this.#tally.status !== 0 && this.#request.minor === 0) this.cut();
     if (this.#tally.status !== 0 || !(error instanceof HttpError)) return false;
     if (this.#requestEnd !== CONSUMED) {
       this.#accept = acceptField(this.source.buffer, this.#requestEnd, this.source.start);
@@ -193,6 +192,7 @@ export class Http1Connection implements Watched {
     const exchange = this.#exchange = new Exchange({
       context: this.#context,
       route,
+      client: this.#router.clientAddress,
       currentRoute: this.#client.hop ? undefined : this.#router.current,
       requestHead: (upstream, to) => {
         const other = this.#router.forwarding(upstream, to);

@@ -7,6 +7,7 @@ import { Field, type RequestHead } from "./http1/head.ts";
 import { forwardingFields } from "./http1/rewrite.ts";
 import { HttpError } from "./http_error.ts";
 import type { ChosenRoute } from "./replica_set.ts";
+import { workloadOf } from "./route_table.ts";
 import { newCookie, stick } from "./sticky.ts";
 import type { Upstream } from "./types.ts";
 
@@ -37,11 +38,17 @@ export class Http1Router {
 
   /** Returns the route of a request that was parsed from `buffer`. Throws {@linkcode HttpError}: 400, 404, 421, 503. */
   route(head: RequestHead, buffer: Uint8Array): ChosenRoute {
+    const route = this.#route(head, buffer);
+    this.client.place?.assign(this.#facts.clientAddress, workloadOf(route));
+    return route;
+  }
+
+  #route(head: RequestHead, buffer: Uint8Array): ChosenRoute {
     const { hostStart, hostEnd, hopStart, hopEnd } = head;
     const isHop = this.client.hop !== undefined;
     const isSameHop = !isHop || (this.#hop !== "" && equalsText(buffer, hopStart, hopEnd, this.#hop));
     const fields = isHop || this.client.isTrusted ? forwardingLines(head, buffer) : "";
-    const hasHost = hostEnd > hostStart || head.minor > 0;
+    const hasHost = hostStart > 0;
     if (
       !isSameHop || !hasHost || fields !== this.#fields || !equalsText(buffer, hostStart, hostEnd, this.#host)
     ) {

@@ -3,11 +3,13 @@ import type { ClientInfo, WorkerContext } from "./context.ts";
 import type { Watched } from "./deadlines.ts";
 import { PREFACE } from "./http2/frames.ts";
 import { passSettings } from "./http2/opening.ts";
+import { Http2WorkloadConn } from "./http2/workload_conn.ts";
 import { type Http2Server, openHttp2Server } from "./http2_server.ts";
 import { Http2Stream } from "./http2_stream.ts";
 import { HttpError } from "./http_error.ts";
 import { closeQuietly } from "./sink.ts";
 import { Source } from "./source.ts";
+import { StreamPlaces } from "./stream_places.ts";
 import { tunnel } from "./tunnel.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 
@@ -45,8 +47,12 @@ export class Http2Connection implements Watched {
   readonly #client: ClientInfo;
   readonly #refusal: HttpError;
   readonly #streams = new Set<Http2Stream>();
+  /** One place for each stream, and one for the file descriptors of Deno's server. */
+  readonly #places: StreamPlaces;
   readonly #closing = new AbortController();
   #server?: Http2Server;
+  /** Connection to `#server`. */
+  #inner?: Http2WorkloadConn;
   #served = false;
   #draining = false;
   /** Whether the requests in progress were ended because the drain took too long. */
@@ -61,6 +67,7 @@ export class Http2Connection implements Watched {
   ) {
     this.#context = options.context;
     this.#client = options.client;
+    this.#places = new StreamPlaces(options, () => this.cut());
     this.#refusal = options.refusal ?? new HttpError(421, "the workload needs a connection of its own");
     this.deadlineMs = this.#context.deadlines.nowMs + this.#context.limits.headTimeoutMs;
   }
@@ -74,15 +81,18 @@ export class Http2Connection implements Watched {
     const { deadlines, buffers } = this.#context;
     deadlines.add(this);
     try {
+      this.#count();
       const server = await this.#open();
       if (!server) return;
-      const inner = new Source(server.conn, buffers);
-      if (this.options.isGreeted) await passSettings(this.source, { conn: server.conn, source: inner });
+      const conn = this.#inner = new Http2WorkloadConn(server.conn, () => {});
+      const inner = new Source(conn, buffers);
+      if (this.options.isGreeted) await passSettings(this.source, { conn, source: inner });
       if (this.#draining) this.#shutdown(server);
       await tunnel(
         { conn: this.conn, source: this.source },
-        { conn: server.conn, source: inner },
+        { conn, source: inner },
         () => {
+          this.#count();
           // Restarts the idle timeout, because the end of a response may still be in transit after its stream has ended.
           if (this.#served && this.isIdle) this.deadlineMs = this.#idleDeadline();
         },
@@ -114,7 +124,11 @@ export class Http2Connection implements Watched {
       this.#isOverdue = true;
       this.deadlineMs = deadlines.nowMs + limits.lingerTimeoutMs;
       for (const stream of this.#streams) stream.onDeadline();
-    } else if (this.#leave()) this.#context.closer.cut(this.conn);
+    } else this.cut();
+  }
+
+  cut(): void {
+    if (this.#leave()) this.#context.closer.cut(this.conn);
   }
 
   /** Closes the connection once all pending writes are complete. */
@@ -129,6 +143,7 @@ export class Http2Connection implements Watched {
     if (this.#closing.signal.aborted) return false;
     this.#closing.abort(new Deno.errors.Interrupted("the connection has been closed"));
     this.#context.deadlines.remove(this);
+    this.#places.close();
     for (const stream of this.#streams) stream.abort();
     if (this.#server) closeQuietly(this.#server.conn);
     return true;
@@ -172,13 +187,22 @@ export class Http2Connection implements Watched {
       },
       onEnd: ({ isReset }) => {
         this.#streams.delete(stream);
+        this.#count();
         if (this.isIdle) this.deadlineMs = this.#idleDeadline();
         if (isReset) this.#countReset();
       },
     });
     this.#streams.add(stream);
     this.deadlineMs = Infinity;
-    return stream.respond();
+    const response = stream.respond(); // routes the request first
+    this.#count();
+    return response;
+  }
+
+  /** Takes a place for each stream. That includes those whose responses Deno's server holds because the client does not accept them. */
+  #count(): void {
+    const unsent = Math.min(this.#inner?.openStreams ?? 0, this.#context.limits.maxStreams);
+    this.#places.resize(1 + Math.max(this.#streams.size, unsent));
   }
 
   /**

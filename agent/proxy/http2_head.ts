@@ -10,6 +10,7 @@ import { forwardingFields } from "./http1/rewrite.ts";
 import { isGrpc } from "./http2/grpc_status.ts";
 import { HttpError } from "./http_error.ts";
 import type { ChosenRoute } from "./replica_set.ts";
+import { workloadOf } from "./route_table.ts";
 import { stick } from "./sticky.ts";
 import type { Upstream } from "./types.ts";
 
@@ -38,6 +39,8 @@ const DROPPED = new Set([
 export interface RoutedRequest {
   route: ChosenRoute;
   currentRoute(): ChosenRoute | undefined;
+  /** IP address of the client. */
+  client: string;
   /** Content-Length; -1 if absent. */
   contentLength: number;
   /** Strict-Transport-Security value for the response; undefined to add none. A value that the workload sends takes precedence. */
@@ -90,8 +93,10 @@ export function routeRequest(
     path === "/*" && method === "OPTIONS" ? "*" : path
   } HTTP/1.1\r\nHost: ${host}\r\n`;
   const facts = requestFacts(headers, host, { context, client });
+  client.place?.assign(facts.clientAddress, workloadOf(route));
   return {
     route,
+    client: facts.clientAddress,
     currentRoute: () => context.routes.lookup(client.hostPort, authority),
     contentLength,
     transportSecurity: context.sites.transportSecurity(facts.scheme, authority.hostname),

@@ -116,6 +116,7 @@ export class Http2Stream implements Watched {
     const exchange = this.#exchange = new Exchange({
       context: this.#context,
       route: routed.route,
+      client: routed.client,
       currentRoute: routed.currentRoute,
       requestHead: (upstream, route) => routed.head(upstream, route, length),
       isHead: request.method === "HEAD",

@@ -60,3 +60,8 @@ export class HttpError extends Error {
     this.hop = options.hop ?? (this.unsent ? "unreachable" : undefined);
   }
 }
+
+/** Returns the error for the client if the proxy cannot parse a workload's response. */
+export function malformed(cause: HttpError): HttpError {
+  return new HttpError(502, `the workload's response is malformed: ${cause.message}`, { cause });
+}

@@ -1,9 +1,14 @@
 export interface ProxyLimits {
   /**
-   * Maximum number of client connections across all workers. At the limit, a new connection evicts an idle one, or gets 503 if none
-   * is idle.
+   * Maximum number of client connections across all workers. At the limit, a new connection evicts one of the largest holder (see
+   * `Shares`), or gets 503. The other pools are shared in the same way.
    */
   maxConnections: number;
+  /**
+   * Maximum total of client connections, HTTP/2 streams, streams of other nodes, relayed connections and UDP clients across all
+   * workers. It is lower if the process has too few file descriptors for that many.
+   */
+  maxTotal: number;
   /** Maximum length of a request line, bytes; a longer one gets 414. */
   maxRequestLineBytes: number;
   /**
@@ -57,7 +62,7 @@ export interface ProxyLimits {
    * progress.
    */
   halfCloseGraceMs: number;
-  /** Maximum number of connections per upstream and worker; further requests get 503. */
+  /** Maximum number of connections per upstream and worker. Requests that get none or lose theirs get 503. */
   maxUpstreamConnections: number;
   /** Maximum number of idle connections per upstream and worker. */
   maxIdleUpstreamConnections: number;
@@ -70,7 +75,7 @@ export interface ProxyLimits {
   upstreamFreshMs: number;
   /**
    * Maximum number of connections from other nodes' proxies across all workers. The same limit applies to the total number of their
-   * streams. Further connections and streams are refused.
+   * streams. Further connections are refused.
    */
   maxHopConnections: number;
   /**
@@ -78,11 +83,13 @@ export interface ProxyLimits {
    * older one.
    */
   maxHopOpenings: number;
-  /**
-   * Maximum number of relayed connections across all workers, including those from other nodes; further ones are closed. UDP
-   * clients of this node have a separate limit.
-   */
+  /** Maximum number of relayed connections across all workers, including those from other nodes. */
   maxRelays: number;
+  /**
+   * Maximum number of UDP clients per worker, including those of other nodes. They have a pool of their own, because each source port
+   * counts as a client until its idle timeout.
+   */
+  maxDatagramClients: number;
   /**
    * Ping timeout of connections to other nodes' proxies, in milliseconds. After the timeout the node counts as unreachable, and
    * requests in flight to it fail.
@@ -118,6 +125,11 @@ export interface ProxyLimits {
    */
   maxStreams: number;
   /**
+   * Maximum number of HTTP/2 streams of all connections across all workers. A connection is closed if one of its streams is evicted
+   * or gets no place.
+   */
+  maxOpenStreams: number;
+  /**
    * Maximum number of HTTP/2 streams that a client may reset within ten seconds. Beyond it the connection is closed, as a
    * protection against rapid reset attacks.
    */
@@ -138,6 +150,7 @@ export interface ProxyLimits {
 /** Default limits; {@linkcode ProxyOptions.limits} overrides them. */
 export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
   maxConnections: 16_384,
+  maxTotal: 131_072,
   maxRequestLineBytes: 8 * 1024,
   maxHeadBytes: 32 * 1024,
   maxHeaders: 100,
@@ -162,6 +175,7 @@ export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
   maxHopConnections: 8192,
   maxHopOpenings: 4096,
   maxRelays: 32_768,
+  maxDatagramClients: 8192,
   hopSilenceMs: 20_000,
   staleRouteWaitMs: 2_000,
   maxStaleWaits: 1024,
@@ -170,12 +184,38 @@ export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
   maxHeldRequests: 1024,
   elsewhereGraceMs: 2_000,
   maxStreams: 200,
+  maxOpenStreams: 32_768,
   maxStreamResets: 200,
   maxServerNames: 10_000,
   replacedListenerMs: 1_000,
   firstRequestGraceMs: 500,
   shutdownGraceMs: 5_000,
 };
+
+/** File descriptors per place of `maxTotal`: two for both sides of a connection, and a third for the rest of the agent. */
+const FILES_PER_PLACE = 3;
+/** File descriptors of the process per unauthenticated connection to the hop port. */
+const FILES_PER_HOP_OPENING = 16;
+
+/**
+ * Returns the limits of one of `workers` workers in a process that may open `openFiles` files. The pools must be full before the
+ * file descriptors run out, because only pools are shared fairly.
+ */
+export function workerLimits(
+  limits: ProxyLimits,
+  { workers, openFiles }: { workers: number; openFiles: number },
+): ProxyLimits {
+  const share = (all: number) => Math.ceil(all / workers);
+  return {
+    ...limits,
+    maxConnections: share(limits.maxConnections),
+    maxTotal: share(Math.min(limits.maxTotal, openFiles / FILES_PER_PLACE)),
+    maxOpenStreams: share(limits.maxOpenStreams),
+    maxHopConnections: share(limits.maxHopConnections),
+    maxHopOpenings: share(Math.min(limits.maxHopOpenings, openFiles / FILES_PER_HOP_OPENING)),
+    maxRelays: share(limits.maxRelays),
+  };
+}
 
 /** Standard port of plain HTTP (RFC 9110 §4.2.1), served without TLS even on nodes with a certificate. */
 export const PLAIN_HTTP_PORT = 80;

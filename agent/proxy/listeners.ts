@@ -4,11 +4,13 @@ import {
   closeAll,
   type Connection,
   isPeerFailure,
+  Occupying,
   Opening,
   stopAccepting,
 } from "./accepting.ts";
+import { type Place, Shares } from "../lib/shares.ts";
 import { Source } from "./source.ts";
-import { isSecure, type WriteHalf } from "./conn.ts";
+import { addressOf, isSecure, type WriteHalf } from "./conn.ts";
 import { classifyFirstBytes } from "./first_bytes.ts";
 import type { ClientInfo, WorkerContext } from "./context.ts";
 import { Http1Connection } from "./http1_connection.ts";
@@ -59,11 +61,14 @@ interface OpenPort {
 export class Listeners {
   readonly #open = new Map<number, OpenPort>();
   readonly #connections = new Map<Connection, number>();
+  readonly #places: Shares;
   #ports: readonly number[] = [];
   /** Current version of the certificates, see {@linkcode TlsCertificates}. */
   #version = 0;
 
-  constructor(private readonly options: ListenersOptions) {}
+  constructor(private readonly options: ListenersOptions) {
+    this.#places = new Shares(options.maxConnections, options.context.total);
+  }
 
   /** Opens and closes listeners, so that exactly `ports` are open. Returns the ports that could not be opened. */
   async apply(ports: readonly number[]): Promise<PortFailure[]> {
@@ -172,17 +177,20 @@ export class Listeners {
 
   async #serve(conn: Deno.Conn, hostPort: number): Promise<void> {
     const { context } = this.options;
-    if (this.#connections.size >= this.options.maxConnections && !this.#closeAnIdleOne()) {
+    const holder = { client: addressOf(conn.remoteAddr), workload: context.routes.ownerOf(hostPort) ?? "" };
+    const occupant = new Occupying(context.counters);
+    const place = occupant.place = this.#places.take(holder, occupant);
+    if (place === undefined) {
       context.counters.refused++;
       context.closer.end(conn, TOO_MANY);
       return;
     }
     context.counters.openConnections++;
     let connection: Connection | undefined;
-    const opening = new Opening(conn, context);
+    const opening = occupant.connection = new Opening(conn, context);
     this.#connections.set(opening, hostPort);
     try {
-      connection = await this.#front(conn, hostPort, opening);
+      connection = occupant.connection = await this.#front(conn, { hostPort, opening, place });
       this.#connections.delete(opening);
       this.#connections.set(connection, hostPort);
       opening.done();
@@ -191,6 +199,7 @@ export class Listeners {
     } catch (error) {
       if (!isPeerFailure(error)) context.notices.fault(error);
     } finally {
+      place.release();
       opening.done();
       this.#connections.delete(opening);
       if (connection) this.#connections.delete(connection);
@@ -199,15 +208,16 @@ export class Listeners {
     }
   }
 
-  async #front(conn: Deno.Conn, hostPort: number, opening: Opening): Promise<Connection> {
+  async #front(
+    conn: Deno.Conn,
+    { hostPort, opening, place }: { hostPort: number; opening: Opening; place: Place },
+  ): Promise<Connection> {
     const { context, relays, relayed } = this.options;
     const secure = isSecure(conn);
-    const [address, own] = [conn.remoteAddr, conn.localAddr].map((each) =>
-      (each as Deno.NetAddr).hostname.replace(/^::ffff:(?=\d+\.)/, "")
-    );
+    const address = place.client, own = addressOf(conn.localAddr);
     const host = `${own.includes(":") ? `[${own}]` : own}:${hostPort}`;
     const isTrusted = context.isTrustedProxy(address);
-    const client: ClientInfo = { address, hostPort, host, secure, isTrusted };
+    const client: ClientInfo = { address, hostPort, host, secure, isTrusted, place };
     const source = new Source(conn, context.buffers);
     const http = (isAgreed: boolean) => this.#http(conn, source, { client, isAgreed });
     if (!secure) (conn as Deno.TcpConn).setNoDelay(true);
@@ -217,6 +227,7 @@ export class Listeners {
         context,
         relays,
         find,
+        client: address,
         http: () => http(false),
       });
     }
@@ -286,15 +297,5 @@ export class Listeners {
     const { counters, notices } = this.options.context;
     counters.unrecognized++;
     notices.warn(`${hostPort} ${reason}`, "proxy does not recognize a protocol", { hostPort, reason });
-  }
-
-  #closeAnIdleOne(): boolean {
-    for (const connection of this.#connections.keys()) {
-      if (!connection.isIdle) continue;
-      this.#connections.delete(connection);
-      connection.close();
-      return true;
-    }
-    return false;
   }
 }

@@ -1,4 +1,4 @@
-import type { Connection } from "./accepting.ts";
+import { type Connection, evict } from "./accepting.ts";
 import type { Conn, WriteHalf } from "./conn.ts";
 import type { WorkerContext } from "./context.ts";
 import { speaksHttp } from "./first_bytes.ts";
@@ -18,6 +18,8 @@ export interface OwnPortOptions {
   relays: Pick<Relays, "serve">;
   /** Returns the current destination of relayed connections. */
   find: () => Destination;
+  /** IP address of the client. */
+  client: string;
   /** Creates the HTTP connection that serves the client. */
   http: () => Promise<Connection>;
 }
@@ -67,6 +69,13 @@ export class OwnPortConnection implements Connection {
     else this.options.context.closer.cut(this.conn);
   }
 
+  /** Resets a relayed connection, so that the client does not take its data for complete. */
+  cut(): void {
+    this.#isClosed = true;
+    if (this.#http) evict(this.#http);
+    else this.options.context.closer.reset(this.conn);
+  }
+
   /**
    * Reports whether the client's first data is an HTTP request line. Stops waiting after a pause of {@linkcode SILENCE_MS}, or when
    * the buffer is full.
@@ -86,7 +95,10 @@ export class OwnPortConnection implements Connection {
    */
   async #relay(): Promise<boolean> {
     const client = new RelayedClient(this.conn, this.source);
-    const relay = this.options.relays.serve(client, this.options.find);
+    const relay = this.options.relays.serve(client, {
+      address: this.options.client,
+      find: this.options.find,
+    });
     return await Promise.race([relay.then(() => false), client.speaksHttp]);
   }
 }

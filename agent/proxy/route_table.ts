@@ -9,6 +9,11 @@ export function candidates(route: Route): readonly Upstream[] {
   return route.fallbacks?.length ? [route.upstream, ...route.fallbacks] : [route.upstream];
 }
 
+/** Returns the id under which a request counts in the pools. The replicas of a service have one share together. */
+export function workloadOf(route: ChosenRoute): string {
+  return route.replica?.service.id ?? route.id;
+}
+
 type Target = Route | Outage | ReplicaSet;
 
 /** The workloads and services of one host port. */
@@ -87,7 +92,12 @@ export class RouteTable {
 
   /** Reports whether a host port has a catch-all target, which receives requests for all host names that no other target has. */
   isOwned(hostPort: number): boolean {
-    return this.#ports.get(hostPort)?.owner !== undefined;
+    return this.ownerOf(hostPort) !== undefined;
+  }
+
+  /** Returns the id of the workload or service that is the catch-all target of a host port; undefined if there is none. */
+  ownerOf(hostPort: number): string | undefined {
+    return this.#ports.get(hostPort)?.owner?.id;
   }
 
   /**

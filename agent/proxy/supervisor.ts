@@ -2,7 +2,7 @@ import { CertificateFiles } from "./certificate.ts";
 import { sumStats } from "./counters.ts";
 import { HandOvers } from "./hand_overs.ts";
 import { fingerprintOf } from "./hop/protocol.ts";
-import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits } from "./limits.ts";
+import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
 import { PortChecks } from "./port_checks.ts";
 import { parsePortKey, portKey, type RelayPort } from "./relay/port_key.ts";
 import { portsOf, without } from "./relay/relay_ports.ts";
@@ -92,14 +92,7 @@ class Supervisor implements Proxy {
     const count = Math.min(MAX_WORKERS, options.workers || navigator.hardwareConcurrency || 1);
     this.#slots = Array.from({ length: count }, () => ({ startedMs: 0, backoffMs: FIRST_BACKOFF_MS }));
     const limits = { ...DEFAULT_LIMITS, ...options.limits };
-    const share = (all: number) => Math.ceil(all / count);
-    this.#limits = {
-      ...limits,
-      maxConnections: share(limits.maxConnections),
-      maxHopConnections: share(limits.maxHopConnections),
-      maxHopOpenings: share(limits.maxHopOpenings),
-      maxRelays: share(limits.maxRelays),
-    };
+    this.#limits = workerLimits(limits, { workers: count, openFiles: options.openFiles ?? Infinity });
     this.#handOvers = new HandOvers({
       openMs: limits.replacedListenerMs,
       serially: (action) => this.#serially(action),

@@ -47,6 +47,8 @@ export interface ProxyOptions {
   /** Whether to offer HTTP/2, by ALPN with TLS and by prior knowledge on plain ports. True by default. */
   http2?: boolean;
   limits?: Partial<ProxyLimits>;
+  /** Number of files that the process may open, which bounds {@linkcode ProxyLimits.maxTotal}; unlimited by default. */
+  openFiles?: number;
   log: Log;
   /**
    * Called when a request fails because of a stale route: the node in the route cannot serve the workload. Each worker reports the
@@ -286,6 +288,8 @@ export interface ProxyStats {
   openConnections: number;
   /** Number of client connections refused with 503 at the connection limit. */
   refusedConnections: number;
+  /** Number of connections, streams of other nodes and UDP clients that were closed to make room for others. */
+  evictedConnections: number;
   /** Number of client connections in a protocol that the port does not serve, such as TLS on a plain HTTP port. */
   unrecognizedConnections: number;
   /**

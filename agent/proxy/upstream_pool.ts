@@ -1,3 +1,4 @@
+import { type Holder, type Place, Shares } from "../lib/shares.ts";
 import type { BufferPool } from "./buffers.ts";
 import type { Conn, WriteHalf } from "./conn.ts";
 import type { Deadlines, Watched } from "./deadlines.ts";
@@ -7,7 +8,7 @@ import { type HopSessions, keyOfPeer } from "./hop/sessions.ts";
 import { MuxStream, SessionLost } from "./hop/mux/stream.ts";
 import { Http2WorkloadConn } from "./http2/workload_conn.ts";
 import type { ProxyLimits } from "./limits.ts";
-import { Guest, type Guests } from "./sleep/guests.ts";
+import { type Attempt, Guest, type Guests } from "./sleep/guests.ts";
 import type { PeerUpstream, Upstream } from "./types.ts";
 import { Source } from "./source.ts";
 
@@ -19,11 +20,19 @@ export interface UpstreamPoolOptions {
   guests: Guests;
 }
 
+/** Thrown if a request gets no connection to an upstream, or loses it, because its client or workload has the largest share. */
+export class UpstreamFull extends HttpError {
+  constructor(options: { unsent: boolean }) {
+    super(503, "the workload has as many connections as it may", options);
+  }
+}
+
 /** Connections to one upstream address. */
 interface Target {
   /** Idle connections, reused in LIFO order so that surplus connections reach their idle timeout. */
   readonly idle: UpstreamConnection[];
-  open: number;
+  /** Places of all connections, including those that are being opened. */
+  readonly places: Shares;
   retired: boolean;
   /** Usage counters of the workload at this address; unused if the address is another node's proxy. */
   readonly guest: Guest;
@@ -39,6 +48,10 @@ export class UpstreamConnection implements Watched {
   closed = false;
   /** Whether the current response is long-lived, such as an event stream. */
   isLasting = false;
+  /** Place among the connections to the upstream. It counts for the client and workload of the latest request. */
+  place?: Place;
+  /** Whether the connection was closed to make room for another client or workload. */
+  isEvicted = false;
 
   constructor(
     conn: Conn,
@@ -101,6 +114,21 @@ export class UpstreamConnection implements Watched {
   }
 }
 
+/** Occupies the place of a connection to an upstream, from the attempt to open it. */
+class UpstreamOccupant {
+  constructor(private state: AbortController | UpstreamConnection) {}
+
+  opened(connection: UpstreamConnection): void {
+    this.state = connection;
+  }
+
+  evict(): void {
+    if (this.state instanceof AbortController) return this.state.abort(new UpstreamFull({ unsent: true }));
+    this.state.isEvicted = true;
+    this.state.close();
+  }
+}
+
 /** Connection pool for upstreams, with limits per upstream. */
 export class UpstreamPool {
   readonly #targets = new Map<string, Target>();
@@ -148,16 +176,16 @@ export class UpstreamPool {
    */
   async connect(
     upstream: Upstream,
-    { signal, isHttp2 = false }: { signal?: AbortSignal; isHttp2?: boolean } = {},
+    { holder, signal, isHttp2 = false }: { holder: Holder; signal?: AbortSignal; isHttp2?: boolean },
   ): Promise<UpstreamConnection> {
     const target = this.#target(upstream);
     const { limits, guests } = this.options;
-    if (target.open >= limits.maxUpstreamConnections) {
-      throw new HttpError(503, "the workload has as many connections as it may", { unsent: true });
-    }
-    target.open++;
-    target.guest.inUse++;
     const timeout = new AbortController();
+    const opening = new UpstreamOccupant(timeout);
+    if (target.places.size >= target.places.max) target.idle[0]?.close();
+    const place = target.places.take(holder, opening);
+    if (place === undefined) throw new UpstreamFull({ unsent: true });
+    target.guest.inUse++;
     const timeoutMs = upstream.kind === "tcp"
       ? guests.timeoutMs(target.guest, upstream.port)
       : limits.connectTimeoutMs;
@@ -165,17 +193,20 @@ export class UpstreamPool {
     const stop = () => timeout.abort();
     signal?.addEventListener("abort", stop, { once: true });
     try {
-      const dialed = await this.#dial(upstream, timeout.signal);
+      const dialed = await this.#dial(upstream, { signal: timeout.signal, client: holder.client });
       const conn = isHttp2 && upstream.kind === "tcp"
         ? new Http2WorkloadConn(dialed, (isBusy) => this.setLasting(upstreamConn, !isBusy))
         : dialed;
       const upstreamConn = new UpstreamConnection(conn, target, this, this.options.buffers);
+      upstreamConn.place = place;
+      opening.opened(upstreamConn);
       this.options.deadlines.add(upstreamConn);
       return upstreamConn;
     } catch (error) {
-      target.open--;
+      place.release();
       guests.leave(target.guest);
       signal?.throwIfAborted();
+      if (timeout.signal.reason instanceof UpstreamFull) throw timeout.signal.reason;
       if (error instanceof HttpError) throw error;
       const options = { unsent: true, cause: error };
       const isPeer = upstream.kind === "peer";
@@ -232,7 +263,7 @@ export class UpstreamPool {
 
   forget(conn: UpstreamConnection): void {
     this.options.deadlines.remove(conn);
-    conn.target.open--;
+    conn.place?.release();
     const at = conn.target.idle.indexOf(conn);
     if (at >= 0) conn.target.idle.splice(at, 1);
     else this.#leave(conn);
@@ -263,9 +294,9 @@ export class UpstreamPool {
     }
   }
 
-  async #dial(upstream: Upstream, signal: AbortSignal): Promise<Conn> {
-    if (upstream.kind === "peer") return await this.options.hops.open(upstream, signal);
-    const conn = await this.options.guests.connect(upstream, signal);
+  async #dial(upstream: Upstream, attempt: Attempt): Promise<Conn> {
+    if (upstream.kind === "peer") return await this.options.hops.open(upstream, attempt.signal);
+    const conn = await this.options.guests.connect(upstream, attempt);
     conn.setNoDelay(true);
     return conn;
   }
@@ -282,7 +313,8 @@ export class UpstreamPool {
       target = undefined;
     }
     if (target === undefined) {
-      this.#targets.set(key, target = { idle: [], open: 0, retired: false, guest: guest ?? new Guest(0) });
+      const places = new Shares(this.options.limits.maxUpstreamConnections);
+      this.#targets.set(key, target = { idle: [], places, retired: false, guest: guest ?? new Guest(0) });
     }
     this.#byUpstream.set(upstream, target);
     return target;

@@ -1,4 +1,5 @@
 /// <reference lib="deno.worker" />
+import { Shares } from "../lib/shares.ts";
 import { AccessLog } from "./access_log.ts";
 import { Balancer } from "./balancer.ts";
 import { BufferPool } from "./buffers.ts";
@@ -135,6 +136,7 @@ class ProxyWorker {
       onRequest: (address) => self.postMessage({ type: "wanted", address } satisfies WorkerNews),
     });
     this.#baseDomain = baseDomain;
+    const total = new Shares(limits.maxTotal);
     this.#context = {
       limits,
       buffers,
@@ -153,6 +155,8 @@ class ProxyWorker {
         now,
         report: (route) => self.postMessage({ type: "stale", route } satisfies WorkerNews),
       }),
+      total,
+      streams: new Shares(limits.maxOpenStreams, total),
       routes: new RouteTable([], { baseDomain }),
       sites: new Sites({ domains: [] }, request.sites),
       now,
@@ -162,7 +166,6 @@ class ProxyWorker {
       context: this.#context,
       dialer: new RelayDialer({ limits, hops, guests }),
       balancer: new Balancer({ now, random: Math.random }),
-      maxRelays: limits.maxRelays,
     });
     const relayListeners = new RelayListeners({ relays, bindHosts });
     this.#relays = { open: relays, listeners: relayListeners };

@@ -152,6 +152,7 @@ export class FakeProxy {
       bytesOut: 0,
       openConnections: 0,
       refusedConnections: 0,
+      evictedConnections: 0,
       unrecognizedConnections: 0,
       cutConnections: 0,
       relays: { open: 0, refused: 0, failed: 0 },

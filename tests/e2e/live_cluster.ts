@@ -12,6 +12,8 @@ export interface LiveClusterOptions {
   flagsOf?: (i: number) => readonly string[];
   /** Whether all agents have a higher priority. */
   isUrgent?: LiveAgentOptions["isUrgent"];
+  /** Command that runs each agent; none by default. */
+  wrapper?: LiveAgentOptions["wrapper"];
   /** Properties of an agent's network link, by index; absent means an ideal one. */
   cableOf?: (i: number) => WireOptions | undefined;
   /** Number of hosts without an agent, which follow those of the agents in {@linkcode LiveCluster.lan}; none by default. */
@@ -49,6 +51,7 @@ export class LiveCluster implements AsyncDisposable {
           host: lan.hosts[i],
           name: `n${i + 1}`,
           isUrgent: options.isUrgent,
+          wrapper: options.wrapper,
           bundle: options.bundle,
           flags: [
             ...["--cluster-bind-addr", `${TestLan.address(i)}:7946`, ...join],

@@ -49,8 +49,8 @@ export interface Bindings {
   host: string;
   /** Aborts if the client disconnects before the end of the response. */
   signal: AbortSignal;
-  /** Called once the client is authorized. Not called for paths that need no token. */
-  accepted: () => void;
+  /** Called with the name of its token once the client is authorized. Not called for paths that need no token. */
+  accepted: (name: string) => void;
 }
 
 interface Env {
@@ -114,7 +114,7 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
       return c.json({ error: refusal.reason }, 401, { "www-authenticate": "Bearer" });
     }
     if (refusal !== undefined) return c.json({ error: refusal.reason }, refusal.kind === "limit" ? 429 : 403);
-    if (principal !== undefined) c.env.accepted();
+    if (principal !== undefined) c.env.accepted(principal.name);
     c.set("client", principal);
     if (path === "/login") c.set("token", loginToken(facts, guard));
     const allowed = METHODS[path];

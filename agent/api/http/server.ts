@@ -23,7 +23,7 @@ type App = Pick<Hono<{ Bindings: Bindings }>, "fetch">;
  * cannot be opened.
  */
 export function listenHttp(app: App, options: HttpListenerOptions): Promise<ApiListener> {
-  const acceptedOf = new WeakMap<object, () => void>();
+  const acceptedOf = new WeakMap<object, (name: string) => void>();
   const answer = getRequestListener(
     (request, { incoming }) => {
       const host = peerHost((incoming as IncomingMessage).socket.remoteAddress);

@@ -328,6 +328,11 @@ export function proxyText(stats: ProxyStats): string {
     stats.refusedConnections,
   );
   counter(
+    "hypercore_proxy_evicted_connections_total",
+    "Connections of the largest client or workload that were closed to make room for others",
+    stats.evictedConnections,
+  );
+  counter(
     "hypercore_proxy_unrecognized_connections_total",
     "Client connections with another protocol than the port's",
     stats.unrecognizedConnections,

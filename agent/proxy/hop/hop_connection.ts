@@ -1,4 +1,5 @@
-import { type Connection, isPeerFailure, Opening } from "../accepting.ts";
+import type { Shares } from "../../lib/shares.ts";
+import { type Connection, isPeerFailure, Occupying, Opening } from "../accepting.ts";
 import type { Closer } from "../closer.ts";
 import type { WriteHalf } from "../conn.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
@@ -14,20 +15,14 @@ import type { WindowBudget } from "./mux/windows.ts";
 /** Delay before a drained connection is closed, in milliseconds. Requests that are still in flight can arrive during this time. */
 const SETTLE_MS = 10;
 
-/** Counter of a worker's open streams across all sessions, with its limit. */
-export interface StreamCount {
-  open: number;
-  /** Maximum number of open streams. Further streams are refused. */
-  readonly most: number;
-}
-
 export interface HopConnectionOptions {
   context: WorkerContext;
   relays: Pick<Relays, "serveHop">;
   client: ClientInfo;
   /** Budget for the growth of flow-control windows, shared by all sessions of the worker. */
   budget: WindowBudget;
-  streams: StreamCount;
+  /** Pool of the streams of all sessions of the worker. */
+  streams: Shares;
 }
 
 /**
@@ -146,15 +141,17 @@ export class HopConnection implements Connection, Watched {
   }
 
   #take(stream: MuxStream): boolean {
-    const { streams } = this.options;
-    if (streams.open >= streams.most) {
-      this.options.context.counters.hopsRefused++;
+    const { streams, client, context: { counters } } = this.options;
+    const occupant = new Occupying(counters);
+    // The first request names the client and the workload.
+    const place = occupant.place = streams.take({ client: client.hop!.node, workload: "" }, occupant);
+    if (place === undefined) {
+      counters.hopsRefused++;
       return false;
     }
-    streams.open++;
     if (!this.#isDraining) this.deadlineMs = Infinity;
-    this.#serve(stream).finally(() => {
-      streams.open--;
+    this.#serve(stream, occupant).finally(() => {
+      place.release();
       if (this.#isClosed) return;
       if (this.#isDraining) this.#endSoon();
       else if (this.isIdle) this.#touch();
@@ -162,17 +159,18 @@ export class HopConnection implements Connection, Watched {
     return true;
   }
 
-  async #serve(stream: MuxStream): Promise<void> {
-    const { context, relays, streams } = this.options;
+  async #serve(stream: MuxStream, occupant: Occupying): Promise<void> {
+    const { context, relays, client } = this.options, { place } = occupant;
     const source = new Source(stream, context.buffers);
     try {
-      if (await this.#isRelay(stream, source)) {
+      if (await this.#isRelay(stream, source, occupant)) {
         this.#served.set(stream, undefined);
         stream.isPatient = true;
-        streams.open--; // relayed connections have their own limit
-        await relays.serveHop(source).finally(() => streams.open++);
+        place!.release(); // relayed connections have their own pool
+        await relays.serveHop(source);
       } else {
-        const connection = new Http1Connection(stream, source, this.options);
+        const connection = new Http1Connection(stream, source, { context, client: { ...client, place } });
+        occupant.connection = connection;
         this.#served.set(stream, connection);
         if (this.#isDue) connection.drain();
         await connection.run();
@@ -185,8 +183,8 @@ export class HopConnection implements Connection, Watched {
   }
 
   /** Waits for the first data of a stream. Reports whether the stream carries a relayed connection instead of HTTP. */
-  async #isRelay(stream: MuxStream, source: Source): Promise<boolean> {
-    const opening = new Opening(stream, this.options.context);
+  async #isRelay(stream: MuxStream, source: Source, occupant: Occupying): Promise<boolean> {
+    const opening = occupant.connection = new Opening(stream, this.options.context);
     this.#served.set(stream, opening);
     if (this.#isDue) opening.drain();
     try {

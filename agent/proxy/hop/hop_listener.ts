@@ -11,7 +11,8 @@ import type { WorkerContext } from "../context.ts";
 import { listenTls } from "../../../runtime/deno/no_delay.ts";
 import { closeQuietly } from "../sink.ts";
 import type { Relays } from "../relay/relays.ts";
-import { HopConnection, type StreamCount } from "./hop_connection.ts";
+import { Shares } from "../../lib/shares.ts";
+import { HopConnection } from "./hop_connection.ts";
 import type { WindowBudget } from "./mux/windows.ts";
 import { Source } from "../source.ts";
 import { whenFree } from "../when_free.ts";
@@ -46,11 +47,11 @@ export class HopListener {
   readonly #connections = new Map<Connection, Member | undefined>();
 
   readonly #openings: UnauthenticatedConnections;
-  readonly #streams: StreamCount;
+  readonly #streams: Shares;
 
   constructor(private readonly options: HopListenerOptions) {
     this.#openings = new UnauthenticatedConnections(options.maxOpenings);
-    this.#streams = { open: 0, most: options.maxConnections };
+    this.#streams = new Shares(options.maxConnections, options.context.total);
   }
 
   /**

@@ -17,7 +17,7 @@ import type { WindowBudget } from "./mux/windows.ts";
 export const STREAMS_BEFORE_NEXT = 64;
 
 /** Maximum number of attempts to open a session for a stream. A session can end before the stream is opened on it. */
-const MAX_DIALS = 3;
+export const MAX_DIALS = 3;
 /** Retry delay after a failed attempt to open an additional session, milliseconds. */
 const AHEAD_RETRY_MS = 1_000;
 
@@ -101,7 +101,7 @@ export function keyOfPeer({ hostname, port, fingerprint }: PeerUpstream): string
 /** The sessions with one node. */
 class Peer {
   readonly #sessions = new Set<KeptSession>();
-  #dialling?: Promise<void>;
+  #dialling?: Promise<KeptSession>;
   #isRetired = false;
   #notAheadUntilMs = 0;
 
@@ -112,7 +112,7 @@ class Peer {
   ) {}
 
   async open(signal: AbortSignal): Promise<MuxStream> {
-    for (let dialled = 0;; dialled++) {
+    for (let dialled = 0;;) {
       const kept = this.#leastBusy();
       if (kept) {
         if (this.#isBusy(kept)) this.#dialAhead();
@@ -120,7 +120,9 @@ class Peer {
       }
       signal.throwIfAborted();
       if (dialled === MAX_DIALS) throw new Error("the node ends each connection at once");
-      await unlessAborted(this.#dial(), signal);
+      const { session } = await unlessAborted(this.#dial(), signal);
+      // A session that earlier requests have filled is no failure. Otherwise, a burst of one client would fail the requests behind it.
+      if (session.streams < MAX_STREAMS) dialled++;
     }
   }
 
@@ -142,7 +144,7 @@ class Peer {
   }
 
   /** Opens another session. Concurrent calls share one attempt. */
-  #dial(): Promise<void> {
+  #dial(): Promise<KeptSession> {
     return this.#dialling ??= this.#dialForAll().finally(() => this.#dialling = undefined);
   }
 
@@ -153,18 +155,18 @@ class Peer {
     this.#dial().catch(() => this.#notAheadUntilMs = deadlines.nowMs + AHEAD_RETRY_MS);
   }
 
-  async #dialForAll(): Promise<void> {
+  async #dialForAll(): Promise<KeptSession> {
     const { dialer, limits } = this.options;
     const timeout = new AbortController();
     const timer = setTimeout(() => timeout.abort(), limits.connectTimeoutMs);
     try {
-      this.#keep(await dialer.dial(this.upstream, timeout.signal));
+      return this.#keep(await dialer.dial(this.upstream, timeout.signal));
     } finally {
       clearTimeout(timer);
     }
   }
 
-  #keep(conn: Deno.Conn): void {
+  #keep(conn: Deno.Conn): KeptSession {
     const { nodeOf, revoked, onGoingAway } = this.shared;
     // Checked after the handshake, during which the node may have been revoked.
     if (revoked.includes(this.upstream.node)) {
@@ -181,6 +183,7 @@ class Peer {
     nodeOf.set(kept, this.upstream.node);
     if (this.#isRetired) kept.retire();
     this.#sessions.add(kept);
+    return kept;
   }
 }
 

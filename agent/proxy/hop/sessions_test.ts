@@ -1,11 +1,16 @@
 import assert from "node:assert/strict";
+import { BufferPool } from "../buffers.ts";
+import { Deadlines } from "../deadlines.ts";
+import { DEFAULT_LIMITS } from "../limits.ts";
 import { closeQuietly, writeAll } from "../sink.ts";
 import { echo, exchangeRaw, RawConnection, TestUpstream } from "../test_support.ts";
 import { shakeHands } from "./handshake.ts";
 import { fingerprintOf, HOP_ALPN } from "./protocol.ts";
 import { HOP_KEY } from "./test_prover.ts";
 import type { HopIdentity } from "./contract.ts";
-import { STREAMS_BEFORE_NEXT } from "./sessions.ts";
+import { MAX_STREAMS } from "./mux/session.ts";
+import { WindowBudget } from "./mux/windows.ts";
+import { HopSessions, MAX_DIALS, STREAMS_BEFORE_NEXT } from "./sessions.ts";
 import { pair, type TestNodeOptions } from "./test_node.ts";
 import { TestRelay } from "./test_relay.ts";
 import { until } from "../../../tests/support/until.ts";
@@ -144,7 +149,7 @@ Deno.test("a slow client does not block others on the same session", async () =>
   assert.equal(nodes.relay.open, 1);
 });
 
-Deno.test("rule 8: streams of other nodes are limited; further requests try another node", async () => {
+Deno.test("rule 8: streams of other nodes are limited; an evicted request tries another node", async () => {
   const gate = new Gate();
   await using upstream = new TestUpstream(gate.serve);
   await using other = new TestUpstream(echo);
@@ -153,10 +158,35 @@ Deno.test("rule 8: streams of other nodes are limited; further requests try anot
   await nodes.a.serve(nodes.viaRelay, { kind: "tcp", hostname: "127.0.0.1", port: other.port });
   const first = [1, 2].map(() => exchangeRaw(nodes.port, LAST_GET));
   await until("both requests wait", () => gate.waiting === 2);
-  assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 200 [^]*GET \/p /);
+  const third = exchangeRaw(nodes.port, LAST_GET);
+  assert.match(await Promise.race(first), /^HTTP\/1\.1 200 [^]*GET \/p /);
   gate.release();
-  for (const answer of await Promise.all(first)) assert.match(answer, /ok$/);
-  assert.equal((await nodes.b.proxy.stats()).hops.refused, 1);
+  assert.equal((await Promise.all([...first, third])).filter((answer) => answer.endsWith("ok")).length, 2);
+  assert.equal((await nodes.b.proxy.stats()).evictedConnections, 1);
+});
+
+Deno.test("a request behind a burst that fills several new sessions gets a stream", async () => {
+  const NEVER_MS = 3_600_000;
+  const deadlines = new Deadlines({ sweepMs: NEVER_MS, now: () => 0 });
+  using undo = new DisposableStack();
+  undo.defer(() => deadlines.stop());
+  const silent = {
+    read: () => new Promise(() => {}),
+    write: (bytes: Uint8Array) => Promise.resolve(bytes.length),
+  };
+  const sessions = new HopSessions({
+    dialer: { dial: () => new Promise((resolve) => setTimeout(resolve, 0, silent)) } as never,
+    limits: { ...DEFAULT_LIMITS, connectTimeoutMs: NEVER_MS },
+    buffers: new BufferPool(),
+    deadlines,
+    closer: { end() {} },
+    budget: new WindowBudget(),
+    now: () => 0,
+  });
+  const peer = { kind: "peer", node: "b", hostname: "b", port: 1, fingerprint: "" } as const;
+  const open = () => sessions.open(peer, new AbortController().signal);
+  await Promise.all(Array.from({ length: MAX_DIALS * MAX_STREAMS + 1 }, open));
+  sessions.setRevoked([peer.node]); // ends the sessions
 });
 
 Deno.test("a key rotation loses no request, whatever its method", async () => {

@@ -1,6 +1,7 @@
+import { Shares } from "../../lib/shares.ts";
 import type { StaleRoute } from "./contract.ts";
 import type { ChosenRoute } from "../replica_set.ts";
-import { candidates } from "../route_table.ts";
+import { candidates, workloadOf } from "../route_table.ts";
 
 export interface StaleRoutesOptions {
   /** Maximum time that a request waits for a new route, milliseconds. */
@@ -37,9 +38,12 @@ export class StaleRoutes {
   /** Requests to notify of each new route table. */
   readonly awaiting = new Set<AwaitingAnswer>();
   readonly #waits = new Set<Wait>();
+  readonly #places: Shares;
   readonly #reportedMs = new Map<string, number>();
 
-  constructor(private readonly options: StaleRoutesOptions) {}
+  constructor(private readonly options: StaleRoutesOptions) {
+    this.#places = new Shares(options.maxWaits);
+  }
 
   report(stale: StaleRoute): void {
     const key = `${stale.hostPort} ${stale.id} ${stale.node} ${stale.reason}`;
@@ -52,19 +56,23 @@ export class StaleRoutes {
 
   /**
    * Waits until the current route differs from `stale`, and returns the new route. Returns undefined if the route was removed, the
-   * timeout has expired, or too many requests are already waiting. Rejects with the reason of `signal`.
+   * timeout has expired, or the request has no place among the waiting. Rejects with the reason of `signal`.
    */
   async wait(
     stale: ChosenRoute,
     current: () => ChosenRoute | undefined,
-    signal: AbortSignal,
+    { signal, client }: { signal: AbortSignal; client: string },
   ): Promise<ChosenRoute | undefined> {
-    const { waitMs, maxWaits } = this.options;
+    const { waitMs } = this.options;
     const text = describe(stale);
     const route = current();
     if (!route || describe(route) !== text) return route;
-    if (waitMs === 0 || this.#waits.size >= maxWaits) return undefined;
+    if (waitMs === 0) return undefined;
     const { promise, resolve, reject } = Promise.withResolvers<ChosenRoute | undefined>();
+    using place = this.#places.take({ client, workload: workloadOf(stale) }, {
+      evict: () => resolve(undefined),
+    });
+    if (place === undefined) return undefined;
     const wait: Wait = { current, stale: text, settle: resolve };
     const timer = setTimeout(() => resolve(undefined), waitMs);
     const onAbort = () => reject(signal.reason);

@@ -1,10 +1,11 @@
-import type { Connection } from "../accepting.ts";
+import { type Connection, evict } from "../accepting.ts";
 import { parseAuthority } from "../authority.ts";
 import type { WriteHalf } from "../conn.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import type { Watched } from "../deadlines.ts";
 import { Http2Connection } from "../http2_connection.ts";
 import { HttpError } from "../http_error.ts";
+import { workloadOf } from "../route_table.ts";
 import type { Source } from "../source.ts";
 import type { ChosenRoute } from "../replica_set.ts";
 import { encodeNumbers, ErrorCode, FrameType, Http2Error } from "./frames.ts";
@@ -81,6 +82,11 @@ export class Http2Front implements Connection, Watched {
     this.#end();
   }
 
+  cut(): void {
+    if (this.#connection) evict(this.#connection);
+    else this.close();
+  }
+
   onDeadline(): void {
     this.#end();
   }
@@ -88,6 +94,7 @@ export class Http2Front implements Connection, Watched {
   async #select(host: string): Promise<Http2Connection | Http2Relay> {
     const { conn, source, options } = this;
     const route = this.#route(host);
+    if (route) options.client.place?.assign(options.client.address, workloadOf(route));
     if (!route?.isHttp2) return new Http2Connection(conn, source, { ...options, isGreeted: true });
     try {
       const { connection, ...reached } = await this.#dialer.dial(route, () => this.#route(host));

@@ -6,6 +6,7 @@ import type { Watched } from "../deadlines.ts";
 import { HttpError } from "../http_error.ts";
 import { writeAll } from "../sink.ts";
 import type { Source } from "../source.ts";
+import { StreamPlaces } from "../stream_places.ts";
 import type { UpstreamConnection } from "../upstream_pool.ts";
 import { type Frame, HEADER_BYTES, Http2Error, joinBytes, PREFACE, readFrame } from "./frames.ts";
 import { RelayCore, type RelayedStream, type RequestRouter } from "./relay_core.ts";
@@ -14,7 +15,7 @@ import { loggedFields } from "./relay_router.ts";
 export interface Http2RelayOptions {
   context: Pick<
     WorkerContext,
-    "accessLog" | "closer" | "counters" | "deadlines" | "isTrustedProxy" | "limits" | "now"
+    "accessLog" | "closer" | "counters" | "deadlines" | "isTrustedProxy" | "limits" | "now" | "streams"
   >;
   client: ClientInfo;
   /** Connection to the workload; not shared with other clients. */
@@ -28,6 +29,7 @@ export interface Http2RelayOptions {
 export class Http2Relay implements Connection, Watched {
   deadlineMs = Infinity;
   readonly #core: RelayCore;
+  readonly #places: StreamPlaces;
   /**
    * Last queued write to the client. Writes are queued, because forwarded frames and the relay's own frames must not be
    * interleaved.
@@ -45,6 +47,7 @@ export class Http2Relay implements Connection, Watched {
     private readonly options: Http2RelayOptions,
   ) {
     const { context: { limits, now }, router } = options;
+    this.#places = new StreamPlaces(options, () => this.close());
     this.#core = new RelayCore({ limits, router, now, onResponse: (stream) => this.#count(stream) });
   }
 
@@ -101,6 +104,7 @@ export class Http2Relay implements Connection, Watched {
     if (this.#isClosed) return false;
     this.#isClosed = true;
     this.options.context.deadlines.remove(this);
+    this.#places.close();
     this.options.upstream.close();
     return true;
   }
@@ -163,6 +167,7 @@ export class Http2Relay implements Connection, Watched {
         at = next;
       }
       parts.push(buffer.subarray(unchangedFrom, at));
+      this.#places.resize(this.#core.openStreams);
       await this.#reply();
       const frames = joinBytes(parts.filter(({ length }) => length > 0));
       if (frames.length > 0) await write(frames);

@@ -1,6 +1,9 @@
 import type { Conn } from "../conn.ts";
 import { Flag, FrameType, HEADER_BYTES, PREFACE, readUint32 } from "./frames.ts";
 
+/** Maximum number of tracked requests. More than any server accepts; one that shuts down ignores requests instead of ending them. */
+export const MAX_TRACKED = 1_024;
+
 /** Type, flags and stream of a frame. */
 type FrameHead = [type: number, flags: number, stream: number];
 
@@ -31,8 +34,8 @@ class FrameHeads {
 }
 
 /**
- * An HTTP/2 connection to a workload of this node. Tracks the requests in progress, so that draining the workload waits for them,
- * but not for idle connections.
+ * An HTTP/2 connection to a workload of this node, or to Deno's server. Tracks the requests in progress, so that draining the workload
+ * waits for them, but not for idle connections.
  */
 export class Http2WorkloadConn implements Conn {
   readonly #open = new Set<number>();
@@ -54,6 +57,11 @@ export class Http2WorkloadConn implements Conn {
 
   /** `onBusy` is called when the first of the concurrent requests begins, and when the last one ends. */
   constructor(private readonly conn: Conn, private readonly onBusy: (isBusy: boolean) => void) {}
+
+  /** Number of requests whose responses have not been received completely. */
+  get openStreams(): number {
+    return this.#open.size;
+  }
 
   async read(buffer: Uint8Array): Promise<number | null> {
     const count = await this.conn.read(buffer);
@@ -79,7 +87,7 @@ export class Http2WorkloadConn implements Conn {
 
   #begin(stream: number): void {
     this.#last = stream;
-    this.#open.add(stream);
+    if (this.#open.size < MAX_TRACKED) this.#open.add(stream);
     if (this.#open.size === 1) this.onBusy(true);
   }
 

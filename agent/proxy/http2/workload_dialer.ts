@@ -35,6 +35,7 @@ export class WorkloadDialer implements Watched {
     const exchange = this.#exchange = new Exchange({
       context,
       route: { ...route, isTunnel: true },
+      client: address,
       currentRoute,
       requestHead: (upstream, to) => {
         reached = { upstream, route: to };

@@ -2,7 +2,7 @@ import type { Conn } from "../conn.ts";
 import type { HopSessions } from "../hop/sessions.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { closeQuietly, writeAll } from "../sink.ts";
-import type { Guests } from "../sleep/guests.ts";
+import type { Attempt, Guests } from "../sleep/guests.ts";
 import type { PeerUpstream, RelayTarget } from "../types.ts";
 import { type Datagrams, GuestDatagrams, StreamDatagrams } from "./datagrams.ts";
 import { encodeRelayRequest, RelayAnswer, type RelayRequest } from "./request.ts";
@@ -24,25 +24,27 @@ export class RelayDialer {
   constructor(private readonly options: RelayDialerOptions) {}
 
   /** Connects to a port of a workload. Throws an Error with the reason if the connection fails or times out. */
-  connect(target: RelayTarget, port: number, signal: AbortSignal): Promise<Conn> {
+  connect(target: RelayTarget, port: number, { signal, client }: Attempt): Promise<Conn> {
     return this.#attempt(signal, (attempt) => {
       const { id, upstream } = target;
       return upstream.kind === "local"
-        ? this.#connectGuest(upstream.hostname, port, attempt)
-        : this.#connectPeer(upstream, { id, port, protocol: "tcp" }, attempt);
+        ? this.#connectGuest(upstream.hostname, port, { signal: attempt, client })
+        : this.#connectPeer(upstream, { id, client, port, protocol: "tcp" }, attempt);
     });
   }
 
   /** Opens a datagram channel to a port of a workload. Throws an Error with the reason if that fails or times out. */
-  datagrams({ id, upstream }: RelayTarget, port: number, signal: AbortSignal): Promise<Datagrams> {
+  datagrams({ id, upstream }: RelayTarget, port: number, { signal, client }: Attempt): Promise<Datagrams> {
     return this.#attempt(signal, async (attempt) => {
       if (upstream.kind === "local") {
         return new GuestDatagrams({
-          hostname: await this.options.guests.awake(upstream.hostname, attempt),
+          hostname: await this.options.guests.awake(upstream.hostname, { signal: attempt, client }),
           port,
         });
       }
-      return new StreamDatagrams(await this.#connectPeer(upstream, { id, port, protocol: "udp" }, attempt));
+      return new StreamDatagrams(
+        await this.#connectPeer(upstream, { id, client, port, protocol: "udp" }, attempt),
+      );
     });
   }
 
@@ -62,8 +64,8 @@ export class RelayDialer {
     }
   }
 
-  async #connectGuest(hostname: string, port: number, signal: AbortSignal): Promise<Conn> {
-    const conn = await this.options.guests.connect({ kind: "tcp", hostname, port }, signal);
+  async #connectGuest(hostname: string, port: number, attempt: Attempt): Promise<Conn> {
+    const conn = await this.options.guests.connect({ kind: "tcp", hostname, port }, attempt);
     conn.setNoDelay(true);
     conn.setKeepAlive(true);
     return conn;

@@ -1,7 +1,6 @@
 import { shareUdpPort } from "../../../runtime/deno/no_delay.ts";
 import { reasonOf } from "../../../runtime/reason.ts";
-import type { Datagrams } from "./datagrams.ts";
-import { type Endpoint, UdpPort } from "./udp_port.ts";
+import { type ClientDatagrams, type Endpoint, UdpPort } from "./udp_port.ts";
 
 /** Wildcard addresses that a port can listen on, and the address families that they include. */
 const WILDCARDS: Record<string, readonly string[]> = { "0.0.0.0": ["IPv4"], "::": ["IPv4", "IPv6"] };
@@ -22,7 +21,7 @@ export class PublishedUdp {
   #families: readonly string[];
 
   /** Binds the port. Throws an Error if that fails. `serve` is called with each new client. */
-  constructor(private readonly address: Endpoint, private readonly serve: (client: Datagrams) => void) {
+  constructor(private readonly address: Endpoint, private readonly serve: (client: ClientDatagrams) => void) {
     this.#families = WILDCARDS[address.hostname] ?? [];
     this.#main = new UdpPort(address, (client) => {
       this.#bindAddresses(); // the client may have sent to a new address

@@ -1,13 +1,14 @@
 import { accept, stopAccepting } from "../accepting.ts";
+import { addressOf } from "../conn.ts";
 import { closeQuietly } from "../sink.ts";
 import type { PortFailure, RelayTable, RelayTarget } from "../types.ts";
 import { whenFree } from "../when_free.ts";
 import { listenPlain, listenTransparent } from "../../../runtime/deno/no_delay.ts";
 import { reasonOf } from "../../../runtime/reason.ts";
-import type { Datagrams } from "./datagrams.ts";
 import { parsePortKey, portKey } from "./port_key.ts";
 import { PublishedUdp } from "./published_udp.ts";
 import type { Destination, Relays } from "./relays.ts";
+import type { ClientDatagrams } from "./udp_port.ts";
 import { VirtualUdp } from "./virtual_udp.ts";
 
 /** Address of the listener to which the kernel redirects TCP connections to virtual addresses (TPROXY). */
@@ -83,7 +84,7 @@ export class RelayListeners {
     const listener = await whenFree(() => listenTransparent(address));
     const accepting = accept(listener, (conn) => {
       const to = conn.localAddr as Deno.NetAddr; // what the guest connected to
-      this.options.relays.serve(conn, () => this.#virtual(to));
+      this.options.relays.serve(conn, { address: addressOf(conn.remoteAddr), find: () => this.#virtual(to) });
     });
     return () => stopAccepting([accepting]);
   }
@@ -91,7 +92,10 @@ export class RelayListeners {
   async #listenRedirected(address: { hostname: string; port: number }): Promise<() => Promise<void>> {
     const udp = await whenFree(() =>
       new VirtualUdp(address, (client, to) => {
-        void this.options.relays.serveDatagrams(client, () => this.#virtual(to));
+        void this.options.relays.serveDatagrams(client, {
+          address: client.hostname,
+          find: () => this.#virtual(to),
+        });
       })
     );
     return () => udp.close();
@@ -112,7 +116,9 @@ export class RelayListeners {
       for (const listener of listeners) closeQuietly(listener);
       throw error;
     }
-    const serve = (conn: Deno.Conn) => void this.options.relays.serve(conn, () => this.#destination(key));
+    const find = () => this.#destination(key);
+    const serve = (conn: Deno.Conn) =>
+      void this.options.relays.serve(conn, { address: addressOf(conn.remoteAddr), find });
     const accepting = listeners.map((listener) => accept(listener, serve));
     return () => stopAccepting(accepting);
   }
@@ -120,8 +126,11 @@ export class RelayListeners {
   async #listenUdp(key: string, { hostPort: port }: { hostPort: number }): Promise<() => Promise<unknown>> {
     const ports: PublishedUdp[] = [];
     const close = () => Promise.all(ports.map((port) => port.close()));
-    const serve = (client: Datagrams) => {
-      void this.options.relays.serveDatagrams(client, () => this.#destination(key));
+    const serve = (client: ClientDatagrams) => {
+      void this.options.relays.serveDatagrams(client, {
+        address: client.hostname,
+        find: () => this.#destination(key),
+      });
     };
     try {
       for (const hostname of this.options.bindHosts) {

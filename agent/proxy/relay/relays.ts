@@ -1,11 +1,11 @@
+import { type Holder, type Occupant, Shares } from "../../lib/shares.ts";
 import { isPeerFailure } from "../accepting.ts";
 import { type Balancer, type Load, readmit } from "../balancer.ts";
-import type { Closer } from "../closer.ts";
 import type { Conn } from "../conn.ts";
 import type { WorkerContext } from "../context.ts";
 import { closeQuietly, writeAll } from "../sink.ts";
 import type { Source } from "../source.ts";
-import type { Guest, Guests } from "../sleep/guests.ts";
+import type { Attempt, Guest } from "../sleep/guests.ts";
 import type { RelayTable, RelayTarget } from "../types.ts";
 import { isWithin } from "../within.ts";
 import { reasonOf } from "../../../runtime/reason.ts";
@@ -14,22 +14,14 @@ import type { RelayDialer } from "./dialer.ts";
 import { Pump } from "./pump.ts";
 import { parseRelayRequest, RelayAnswer, type RelayRequest } from "./request.ts";
 
-/**
- * Maximum number of UDP clients in a worker. Separate from the limit of relayed TCP connections, which UDP clients could otherwise
- * exhaust: each source port counts as a client until its idle timeout.
- */
-const MAX_DATAGRAM_CLIENTS = 8_192;
-
 export interface RelaysOptions {
   context: Pick<
     WorkerContext,
-    "buffers" | "closer" | "counters" | "deadlines" | "guests" | "limits" | "notices" | "now"
+    "buffers" | "closer" | "counters" | "deadlines" | "guests" | "limits" | "notices" | "now" | "total"
   >;
   dialer: RelayDialer;
   /** Chooses the replicas of services. */
   balancer: Balancer;
-  /** Maximum number of relayed connections in this worker. */
-  maxRelays: number;
 }
 
 /**
@@ -41,6 +33,14 @@ export interface Destination {
   targets: readonly RelayTarget[];
 }
 
+/** Where a client comes from and where it goes. */
+export interface Ends {
+  /** IP address of the client. */
+  address: string;
+  /** Returns the current destination. */
+  find: () => Destination;
+}
+
 /** The relayed TCP connections and UDP clients of one worker, including those from other nodes. */
 export class Relays {
   readonly #open = new Set<Relay>();
@@ -49,13 +49,16 @@ export class Relays {
   /** Resolved by the next {@linkcode Relays.apply}. */
   #changed = Promise.withResolvers<void>();
   #isStopped = false;
-  /** Number of UDP clients among the open relays. */
-  #datagramClients = 0;
-
+  readonly #pools: Record<Protocol, Shares>;
   readonly #pump: Pump;
 
   constructor(private readonly options: RelaysOptions) {
-    this.#pump = new Pump(options.context.buffers);
+    const { buffers, limits, total } = options.context;
+    this.#pump = new Pump(buffers);
+    this.#pools = {
+      tcp: new Shares(limits.maxRelays, total),
+      udp: new Shares(limits.maxDatagramClients, total),
+    };
   }
 
   /**
@@ -84,25 +87,22 @@ export class Relays {
    * Relays a client's connection to the first target of `find()` that accepts it. If no target does, the workload may be moving or
    * restarting. The client then waits up to `staleRouteWaitMs` for a new relay table.
    */
-  async serve(client: Conn, find: () => Destination): Promise<void> {
+  async serve(client: Conn, ends: Ends): Promise<void> {
     const { dialer } = this.options;
-    const isAdmitted = await this.#run(client, async (relay) => {
-      const workload = await this.#connectSoon(relay, find, (...to) => dialer.connect(...to));
+    const isAdmitted = await this.#run(client, { protocol: "tcp", holder: holderOf(ends) }, async (relay) => {
+      const workload = await this.#connectSoon(relay, ends.find, (...to) => dialer.connect(...to));
       if (workload) await this.#relay(relay, client, workload);
     });
     if (!isAdmitted) closeQuietly(client);
   }
 
   /** Relays the datagrams of a client to the first target that can be reached, like {@linkcode Relays.serve}. */
-  async serveDatagrams(client: Datagrams, find: () => Destination): Promise<void> {
+  async serveDatagrams(client: Datagrams, ends: Ends): Promise<void> {
     const { dialer } = this.options;
-    const hasRoom = this.#datagramClients < MAX_DATAGRAM_CLIENTS;
-    this.#datagramClients++;
-    const isAdmitted = await this.#run(client, async (relay) => {
-      const workload = await this.#connectSoon(relay, find, (...to) => dialer.datagrams(...to));
+    const isAdmitted = await this.#run(client, { protocol: "udp", holder: holderOf(ends) }, async (relay) => {
+      const workload = await this.#connectSoon(relay, ends.find, (...to) => dialer.datagrams(...to));
       if (workload) await this.#exchange(client, workload);
-    }, hasRoom);
-    this.#datagramClients--;
+    });
     if (!isAdmitted) client.close();
   }
 
@@ -112,7 +112,12 @@ export class Relays {
       const request = await readRequest(source);
       const stream = source.handOver();
       if (!request) return closeQuietly(stream);
-      const isAdmitted = await this.#run(stream, (relay) => this.#serveGuest(relay, stream, request));
+      const { protocol, client, id: workload } = request;
+      const isAdmitted = await this.#run(
+        stream,
+        { protocol, holder: { client, workload } },
+        (relay) => this.#serveGuest(relay, stream, request),
+      );
       if (!isAdmitted) await refuse(stream, RelayAnswer.full);
     } finally {
       source.release();
@@ -120,20 +125,21 @@ export class Relays {
   }
 
   /**
-   * Runs `work` with a new relay for a client, then closes the relay. Returns false without running `work` if the limit is reached
+   * Runs `work` with a new relay for a client, then closes the relay. Returns false without running `work` if it gets no place,
    * or the proxy is shutting down.
    */
   async #run(
     client: Client,
+    { protocol, holder }: { protocol: Protocol; holder: Holder },
     work: (relay: Relay) => Promise<void>,
-    hasRoom = this.#open.size - this.#datagramClients < this.options.maxRelays,
   ): Promise<boolean> {
     const { counters, notices } = this.options.context;
-    if (this.#isStopped || !hasRoom) {
+    const relay = new Relay(client, { address: holder.client, protocol }, this.options.context);
+    using place = this.#isStopped ? undefined : this.#pools[protocol].take(holder, relay);
+    if (place === undefined) {
       counters.relaysRefused++;
       return false;
     }
-    const relay = new Relay(client, this.options.context);
     this.#open.add(relay);
     counters.openRelays++;
     try {
@@ -228,7 +234,9 @@ export class Relays {
     relay.guest = upstream.kind === "local" ? id : undefined;
     relay.use(upstream.kind === "local" ? this.options.context.guests.of(upstream.hostname) : undefined);
     try {
-      return relay.connected(await connect(target, port, relay.connecting!.signal));
+      return relay.connected(
+        await connect(target, port, { signal: relay.connecting!.signal, client: relay.address }),
+      );
     } catch (error) {
       if (relay.isClosed) return undefined;
       counters.relaysFailed++;
@@ -240,13 +248,23 @@ export class Relays {
   }
 }
 
+type Protocol = RelayRequest["protocol"];
 type Closable = { close(): void };
 /** A client's connection. `isTaken` means that it is now served as HTTP, so it stays open when the relay ends. */
 type Client = Closable & { isTaken?: boolean };
-type Connect<T> = (target: RelayTarget, port: number, signal: AbortSignal) => Promise<T>;
+type Connect<T> = (target: RelayTarget, port: number, attempt: Attempt) => Promise<T>;
+
+/** Returns the holder of a new relay. The replicas of a service count under the id of the first one. */
+function holderOf({ address, find }: Ends): Holder {
+  return { client: address, workload: find().targets[0]?.id ?? "" };
+}
 
 /** A relayed connection. */
-class Relay {
+class Relay implements Occupant {
+  /** IP address of the client. */
+  readonly address: string;
+  /** True for a UDP client, whose next datagram opens a new relay. */
+  readonly isIdle: boolean;
   /** Id of the workload if it runs on this node. */
   guest?: string;
   isClosed = false;
@@ -263,8 +281,12 @@ class Relay {
 
   constructor(
     private readonly client: Client,
-    private readonly context: { closer: Pick<Closer, "reset">; guests: Pick<Guests, "leave" | "setLasting"> },
-  ) {}
+    { address, protocol }: { address: string; protocol: Protocol },
+    private readonly context: Pick<WorkerContext, "closer" | "counters" | "guests">,
+  ) {
+    this.address = address;
+    this.isIdle = protocol === "udp";
+  }
 
   /**
    * Adds the relay to the counters of `guest`, and removes it from those of the previous workload. `guest` is undefined if the new
@@ -307,6 +329,11 @@ class Relay {
   /** Resets both connections. */
   abort(): void {
     this.#end((conn) => this.context.closer.reset(conn));
+  }
+
+  evict(): void {
+    this.context.counters.evicted++;
+    this.abort();
   }
 
   #end(close: (conn: Closable) => void): void {

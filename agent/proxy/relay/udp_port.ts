@@ -1,9 +1,11 @@
+import { type Place, Shares } from "../../lib/shares.ts";
+import { addressOf } from "../conn.ts";
 import { closeQuietly } from "../sink.ts";
 import { DATAGRAM_BYTES, type Datagrams, DatagramSender } from "./datagrams.ts";
 
 /**
  * Maximum number of clients of a UDP socket. The limit is necessary because source addresses can be spoofed. At the limit, a new
- * client evicts the oldest client of the address with the most clients, so that a single address cannot displace the others.
+ * client evicts the oldest one of the largest holder (see `Shares`).
  */
 export const MAX_UDP_CLIENTS = 1_024;
 /**
@@ -20,12 +22,19 @@ export interface Endpoint {
   port: number;
 }
 
+/** The datagrams of one client. */
+export interface ClientDatagrams extends Datagrams {
+  /** IP address of the client. */
+  readonly hostname: string;
+}
+
 /** A UDP socket shared by many clients, which are distinguished by source address and port. */
 export class UdpPort {
   readonly #socket: Deno.DatagramConn;
   readonly #sender: DatagramSender;
-  /** Clients by address and port, the oldest first. */
+  /** Clients by address and port. */
   readonly #clients = new Map<string, UdpClient>();
+  readonly #places = new Shares(MAX_UDP_CLIENTS);
   readonly #ended: Promise<void>;
 
   /**
@@ -39,7 +48,7 @@ export class UdpPort {
    */
   constructor(
     address: Endpoint & { reuseAddress?: boolean },
-    private readonly serve: (client: Datagrams, to: Endpoint | undefined) => void,
+    private readonly serve: (client: ClientDatagrams, to: Endpoint | undefined) => void,
     private readonly destinationOf?: (from: Endpoint) => Endpoint | undefined,
   ) {
     this.#socket = Deno.listenDatagram({ transport: "udp", ...address });
@@ -78,25 +87,20 @@ export class UdpPort {
     const known = this.#clients.get(key);
     if (known && known.to?.hostname === to?.hostname && known.to?.port === to?.port) return known;
     known?.close();
-    if (this.#clients.size >= MAX_UDP_CLIENTS) this.#evict();
     const client = new UdpClient(this.#sender, { address, to }, () => {
       if (this.#clients.get(key) === client) this.#clients.delete(key);
+      place?.release();
     });
+    const holder = { client: client.hostname, workload: to?.hostname ?? "" };
+    const place: Place | undefined = this.#places.take(holder, { isIdle: true, evict: () => client.close() });
     this.#clients.set(key, client);
     this.serve(client, to);
     return client;
   }
-
-  #evict(): void {
-    const counts = new Map<string, number>();
-    for (const { hostname } of this.#clients.values()) counts.set(hostname, (counts.get(hostname) ?? 0) + 1);
-    const most = Math.max(...counts.values());
-    this.#clients.values().find(({ hostname }) => counts.get(hostname) === most)!.close();
-  }
 }
 
 /** One client of a {@linkcode UdpPort}, with the queue of its pending datagrams. */
-class UdpClient implements Datagrams {
+class UdpClient implements ClientDatagrams {
   readonly #waiting: Uint8Array[] = [];
   #waitingBytes = 0;
   #reader?: (datagram: Uint8Array | undefined) => void;
@@ -109,7 +113,7 @@ class UdpClient implements Datagrams {
   ) {}
 
   get hostname(): string {
-    return this.ends.address.hostname;
+    return addressOf(this.ends.address);
   }
 
   get to(): Endpoint | undefined {

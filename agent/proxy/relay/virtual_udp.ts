@@ -1,6 +1,5 @@
 import { OriginalDestinations } from "../../../runtime/deno/original_destination.ts";
-import type { Datagrams } from "./datagrams.ts";
-import { type Endpoint, UdpPort } from "./udp_port.ts";
+import { type ClientDatagrams, type Endpoint, UdpPort } from "./udp_port.ts";
 
 /** Port to which the kernel redirects UDP datagrams for virtual addresses. */
 export class VirtualUdp {
@@ -11,7 +10,7 @@ export class VirtualUdp {
    * `serve` is called with each new client and the virtual address and port that it sends to. Throws a RuntimeError if netlink is
    * not available, or another Error if the address cannot be bound.
    */
-  constructor(address: Endpoint, serve: (client: Datagrams, to: Endpoint) => void) {
+  constructor(address: Endpoint, serve: (client: ClientDatagrams, to: Endpoint) => void) {
     const destinationOf = (from: Endpoint) => {
       const to = this.#destinations.find(address, from);
       return to?.hostname === address.hostname ? undefined : to; // not redirected

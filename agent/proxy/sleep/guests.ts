@@ -1,3 +1,4 @@
+import { Shares } from "../../lib/shares.ts";
 import { HttpError } from "../http_error.ts";
 import type { ProxyLimits } from "../limits.ts";
 import type { GuestUse, LocalUpstream } from "../types.ts";
@@ -35,6 +36,13 @@ export class Guest {
   constructor(public endedMs: number) {}
 }
 
+/** An attempt to reach a workload. */
+export interface Attempt {
+  /** IP address of the client, for whose share a wait counts. */
+  client: string;
+  signal: AbortSignal;
+}
+
 interface DialTarget {
   hostname: string;
   port: number;
@@ -62,11 +70,13 @@ export class Guests {
   readonly #guests = new Map<string, Guest>();
   /** New addresses of workloads that woke at another one, by the old address, until the routes contain the new one. */
   readonly #moved = new Map<string, string>();
-  #held = 0;
+  readonly #waits: Shares;
   /** Completion checks of the pending drains, called whenever a request or connection ends or becomes long-lived. */
   readonly #drains = new Set<() => void>();
 
-  constructor(private readonly options: GuestsOptions) {}
+  constructor(private readonly options: GuestsOptions) {
+    this.#waits = new Shares(options.limits.maxHeldRequests);
+  }
 
   /** Returns the counters of the workload with this IP address. */
   of(address: string): Guest {
@@ -203,11 +213,11 @@ export class Guests {
    * Returns the workload's address. If the workload is asleep, wakes it first. Throws {@linkcode HttpError} 503 if it cannot be
    * woken or too many requests are waiting.
    */
-  async awake(address: string, signal: AbortSignal): Promise<string> {
+  async awake(address: string, attempt: Attempt): Promise<string> {
     const { held } = this.of(address);
     if (held === undefined) return this.#currentOf(address);
-    signal.throwIfAborted();
-    return await this.#wait("asleep", () => {
+    attempt.signal.throwIfAborted();
+    return await this.#wait({ address, attempt, state: "asleep" }, (signal) => {
       if (!held.isAsked) this.options.onRequest(address);
       held.isAsked = true;
       return unlessAborted(held.awake.promise, signal);
@@ -215,31 +225,34 @@ export class Guests {
   }
 
   /**
-   * Calls `start`, and counts the request as waiting until the returned promise settles. Throws {@linkcode HttpError} 503 at the
-   * limit.
+   * Calls `start`, and counts the request as waiting until the returned promise settles. Throws {@linkcode HttpError} 503 if the
+   * request gets no place, or is evicted.
    */
-  async #wait<T>(state: "asleep" | "starting", start: () => Promise<T>): Promise<T> {
-    if (this.#held >= this.options.limits.maxHeldRequests) {
-      throw refusal(`the workload is ${state}, and too many requests wait already`);
-    }
-    this.#held++;
-    try {
-      return await start();
-    } finally {
-      this.#held--;
-    }
+  async #wait<T>(
+    { address, attempt, state }: { address: string; attempt: Attempt; state: "asleep" | "starting" },
+    start: (signal: AbortSignal) => Promise<T>,
+  ): Promise<T> {
+    const tooMany = () => refusal(`the workload is ${state}, and too many requests wait already`);
+    const evicted = new AbortController();
+    const holder = { client: attempt.client, workload: address };
+    using place = this.#waits.take(holder, { evict: () => evicted.abort(tooMany()) });
+    if (place === undefined) throw tooMany();
+    return await start(AbortSignal.any([attempt.signal, evicted.signal]));
   }
 
   /**
    * Connects to a port of a workload. Wakes the workload if it is asleep. Retries refused connections while the workload is
    * starting.
    */
-  async connect({ hostname: address, port }: LocalUpstream, signal: AbortSignal): Promise<Deno.TcpConn> {
+  async connect({ hostname: address, port }: LocalUpstream, attempt: Attempt): Promise<Deno.TcpConn> {
     const isAwake = this.of(address).held === undefined;
-    const hostname = isAwake ? this.#currentOf(address) : await this.awake(address, signal);
+    const hostname = isAwake ? this.#currentOf(address) : await this.awake(address, attempt);
     const guest = this.of(hostname);
-    return await this.#dial(guest, { hostname, port, signal }) ??
-      await this.#wait("starting", () => this.#dialAgain(guest, { hostname, port, signal }));
+    return await this.#dial(guest, { hostname, port, signal: attempt.signal }) ??
+      await this.#wait(
+        { address, attempt, state: "starting" },
+        (signal) => this.#dialAgain(guest, { hostname, port, signal }),
+      );
   }
 
   async #dialAgain(guest: Guest, target: DialTarget): Promise<Deno.TcpConn> {

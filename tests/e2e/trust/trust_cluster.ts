@@ -48,6 +48,8 @@ export class TrustCluster implements AsyncDisposable {
         flags: ["--allow-mount", folder],
         flagsOf: (i) => i === 2 ? ofThird : [],
         spareHosts: 1,
+        // Small pools of connections, which a step fills quickly.
+        wrapper: ["prlimit", `--nofile=${Deno.env.get("HYPERCORE_OPEN_FILES") ?? 3_072}`],
       }),
     );
     const image = busyboxImage();
