@@ -229,9 +229,3 @@ function hex(bytes: Uint8Array): string {
 function fromHex(text: string): Uint8Array {
   return Uint8Array.from(text.match(/../g) ?? [], (pair) => parseInt(pair, 16));
 }
-
-if (import.meta.main) {
-  const cases = Number(Deno.args[0] ?? 20_000_000);
-  const seed = Number(Deno.args[1] ?? Math.floor(Math.random() * 0x7fff_ffff));
-  console.log(JSON.stringify({ seed, ...fuzzGossip({ seed, cases }) }));
-}

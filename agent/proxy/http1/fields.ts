@@ -58,6 +58,7 @@ export class Fields {
   /** Whether the lines must be normalized before forwarding, because some end with LF only or have white space before the colon. */
   isIrregular = false;
   #sawUpgrade = false;
+  #sawH2c = false;
   #connectionUpgrade = false;
 
   kind(i: number): number {
@@ -86,7 +87,11 @@ export class Fields {
       this.namesFields =
       this.isIrregular =
         false;
-    this.sawTransferEncoding = this.#sawUpgrade = this.#connectionUpgrade = false;
+    this.sawTransferEncoding =
+      this.#sawUpgrade =
+      this.#sawH2c =
+      this.#connectionUpgrade =
+        false;
   }
 
   /**
@@ -131,7 +136,7 @@ export class Fields {
       words[++word] = valueEnd;
       this.count++;
     }
-    this.upgrade = this.#sawUpgrade && this.#connectionUpgrade;
+    this.upgrade = this.#sawUpgrade && !this.#sawH2c && this.#connectionUpgrade;
     if (this.namesFields) this.#dropNamedFields(buffer);
     return end;
   }
@@ -174,6 +179,7 @@ export class Fields {
       case Field.ContentLength: {
         if (this.contentLength !== UNKNOWN) throw new HttpError(400, "more than one Content-Length");
         this.contentLength = parseLength(buffer, start, end);
+        checkPadding(buffer, end);
         break;
       }
       case Field.TransferEncoding:
@@ -181,12 +187,13 @@ export class Fields {
         this.sawTransferEncoding = true;
         this.chunked = equalsIgnoreCase(buffer, start, end, "chunked");
         if (!this.chunked) throw new HttpError(501, "a transfer coding other than chunked");
+        checkPadding(buffer, end);
         break;
       case Field.Upgrade:
         this.#sawUpgrade = end > start;
         // Ignore upgrades to HTTP/2: they are obsolete (RFC 9113 §3.1), and later requests would bypass the proxy.
         eachListItem(buffer, start, end, (itemStart, itemEnd) => {
-          if (equalsIgnoreCase(buffer, itemStart, itemEnd, "h2c")) this.#sawUpgrade = false;
+          if (equalsIgnoreCase(buffer, itemStart, itemEnd, "h2c")) this.#sawH2c = true;
         });
         break;
       case Field.Connection:
@@ -260,6 +267,12 @@ export function lineBreak(buffer: Uint8Array, at: number): number {
 
 function isBlank(code: number): boolean {
   return code === SPACE || code === TAB;
+}
+
+/** Throws unless only spaces follow the value of a framing field. Its line is forwarded as it is, and parsers disagree about others. */
+function checkPadding(buffer: Uint8Array, at: number): void {
+  while (buffer[at] === SPACE) at++;
+  if (isBlank(buffer[at])) throw new HttpError(400, "malformed Content-Length or Transfer-Encoding");
 }
 
 function parseLength(buffer: Uint8Array, start: number, end: number): number {

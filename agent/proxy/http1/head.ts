@@ -25,7 +25,7 @@ export class RequestHead extends Fields {
   acceptsTrailers = false;
   /**
    * Start of the request's authority (RFC 9112 §3.2.2): within the target if that has the absolute form, otherwise within the Host
-   * field. Equal to `hostEnd` for an HTTP/1.0 request without this field.
+   * field. 0 for an HTTP/1.0 request with neither.
    */
   hostStart = 0;
   hostEnd = 0;
@@ -274,13 +274,14 @@ export const HEAD_INCOMPLETE = -1;
 export function findHeadEnd(buffer: Uint8Array, start: number, from: number, end: number): number {
   const headEnd = findCrLfEnd(buffer, start, from, end);
   if (headEnd !== HEAD_INCOMPLETE) return headEnd;
-  for (let at = from; at < end; at++) {
+  for (let at = from, isFirst = true; at < end; at++) {
     if (buffer[at] !== LF) continue;
     if (at === start || buffer[at - 1] !== CR) throw new HttpError(400, "line feed without carriage return");
     // Fails early, because clients of other protocols wait for a response to their first line.
-    if (buffer.indexOf(LF, start) === at && !endsWithVersion(buffer, start, at)) {
+    if (isFirst && buffer.indexOf(LF, start) === at && !endsWithVersion(buffer, start, at)) {
       throw new HttpError(400, "malformed request line");
     }
+    isFirst = false;
   }
   return HEAD_INCOMPLETE;
 }

@@ -38,7 +38,7 @@ export function rewriteRequest(
 ): number {
   let at = putBytes(out, 0, buffer, head.methodStart, head.methodEnd);
   out[at++] = 32;
-  if (head.targetStart === head.targetEnd || buffer[head.targetStart] === 63) {
+  if (head.isAbsoluteForm && buffer[head.targetStart] !== 47) {
     // Absolute-form target without a path. For OPTIONS, it is sent as `*`, which denotes the whole server (RFC 9112 §3.2.4).
     const isOptions = head.targetStart === head.targetEnd &&
       latin1(buffer, head.methodStart, head.methodEnd) === "OPTIONS";

@@ -57,9 +57,9 @@ export class HpackDecoder {
     this.#at = 0;
     const fields: HeaderField[] = [];
     let bytes = 0, isWithin = true;
+    while (this.#at < block.length && block[this.#at] >> 5 === 1) this.#resize();
     while (this.#at < block.length) {
       const field = this.#field();
-      if (field === undefined) continue;
       bytes += field[0].length + field[1].length;
       // Decoding continues above a limit, to keep the dynamic table in sync with the encoder's.
       isWithin &&= fields.length < this.limits.maxHeaders && bytes <= this.limits.maxHeadBytes;
@@ -68,8 +68,8 @@ export class HpackDecoder {
     return isWithin ? fields : undefined;
   }
 
-  /** Decodes the next header field; undefined for a dynamic table size update (RFC 7541 §6). */
-  #field(): HeaderField | undefined {
+  /** Decodes the next header field (RFC 7541 §6). */
+  #field(): HeaderField {
     const first = this.#block[this.#at];
     if (first >= 0x80) return this.#entry(this.#number(7));
     if (first >= 0x40) {
@@ -77,11 +77,15 @@ export class HpackDecoder {
       this.#add(field);
       return field;
     }
-    if (first < 0x20) return this.#literal(4);
+    if (first >= 0x20) throw malformed();
+    return this.#literal(4);
+  }
+
+  /** Decodes a dynamic table size update, which is valid only at the beginning of a block (RFC 7541 §4.2). */
+  #resize(): void {
     this.#maxBytes = this.#number(5);
     if (this.#maxBytes > TABLE_BYTES) throw malformed();
     this.#evict();
-    return undefined;
   }
 
   #literal(prefixBits: number): HeaderField {

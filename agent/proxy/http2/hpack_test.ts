@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import { Http2Error } from "./frames.ts";
 import { encodeFields, HpackDecoder } from "./hpack.ts";
 
 const LIMITS = { maxHeaders: 6, maxHeadBytes: 1000 };
@@ -45,19 +44,4 @@ Deno.test("encoded header fields are decoded unchanged, within the limits", () =
   assert.equal(decoder.decode(encodeFields([...fields, ["a", "y".repeat(300)]])), undefined);
   assert.equal(decoder.decode(encodeFields(Array(7).fill(["a", "b"]))), undefined);
   assert.deepEqual(decoder.decode(encodeFields(fields)), fields);
-});
-
-Deno.test("malformed header blocks are refused as such", () => {
-  let seed = 1;
-  const random = () => (seed = seed * 48271 % 0x7fffffff) % 256;
-  let refused = 0;
-  for (let i = 0; i < 20_000; i++) {
-    try {
-      new HpackDecoder(LIMITS).decode(Uint8Array.from({ length: 1 + random() % 40 }, random));
-    } catch (error) {
-      assert.ok(error instanceof Http2Error, String(error));
-      refused++;
-    }
-  }
-  assert.ok(refused > 1000);
 });

@@ -100,7 +100,9 @@ export function loggedFields(
   const valueOf = (wanted: string) => fields.find(([name]) => name === wanted)?.[1] ?? "";
   const host = authorityOf(fields);
   const forwarding = new Headers(
-    fields.filter(([name]) => isForwarding(name)).map(([name, value]) => [name, value]),
+    fields.filter((field) => isForwarding(field[0]) && isWellFormed(field)).map((
+      [name, value],
+    ) => [name, value]),
   );
   return {
     clientAddress: requestFacts(forwarding, host, options).clientAddress,
@@ -119,10 +121,15 @@ export function authorityOf(fields: readonly HeaderField[]): string {
   return valueOf(":authority") ?? valueOf("host") ?? "";
 }
 
-/** Reports whether a field can be converted to HTTP/1.1 without header injection. */
+/**
+ * Reports whether a field can be converted to HTTP/1.1 without header injection. Its name must be in lower case (RFC 9113 §8.2.1),
+ * because the fields that are not relayed are compared in that form.
+ */
 function isWellFormed([name, value]: HeaderField): boolean {
-  for (let i = name.startsWith(":") ? 1 : 0; i < name.length; i++) {
-    if (TOKEN[name.charCodeAt(i)] !== 1) return false;
+  const start = name.startsWith(":") ? 1 : 0;
+  for (let i = start; i < name.length; i++) {
+    const code = name.charCodeAt(i);
+    if (TOKEN[code] !== 1 || (code >= 65 && code <= 90)) return false;
   }
-  return name !== "" && !/[\r\n\0]/.test(value);
+  return name.length > start && !/[\r\n\0]/.test(value);
 }
