@@ -1,6 +1,7 @@
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
 import { imageStore, type ImageStoreParts, openRuntime } from "../runtime/mod.ts";
 import { Ballast } from "../runtime/ballast.ts";
+import { HeldSpace } from "../runtime/held_space.ts";
 import { hasContainers } from "../runtime/traces.ts";
 import { WatchdogFence } from "../runtime/container/fence.ts";
 import { shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
@@ -118,6 +119,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     }),
     openRuntime<NodeImages>({
       ...runtimeSettings(config),
+      diskReserve: config.diskReserve,
       isService: options.isService,
       log,
       ...options.openImages && { openImages: options.openImages },
@@ -139,6 +141,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         networks,
         nameServer,
         ballast,
+        heldSpace: new HeldSpace(config.dataDir, log),
         identity,
         ...keys,
         token,

@@ -257,8 +257,14 @@ Deno.test("missing programs are reported by their Debian packages", () => {
     "/opt/cni/bin/host-local",
     "/sbin/ip",
     "/usr/sbin/iptables",
+    "/bin/mount",
   ];
-  assert.deepEqual(missingPackages((path) => present.includes(path)), ["nftables", "conntrack", "rsync"]);
+  assert.deepEqual(missingPackages((path) => present.includes(path)), [
+    "nftables",
+    "conntrack",
+    "rsync",
+    "e2fsprogs",
+  ]);
 });
 
 Deno.test("install and upgrade fail if the agent cannot start containers", async () => {

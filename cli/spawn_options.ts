@@ -285,7 +285,7 @@ function addResourceOptions(command: Command) {
     .addOption(
       parsed(
         "--disk <bytes>",
-        "maximum size of the files that it writes, e.g. 10g (default: what the node has free)",
+        "size of its own file system, and limit of its volumes, e.g. 10g (default: what the node has free)",
         parseBytes,
       ),
     )

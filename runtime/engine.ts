@@ -1,4 +1,5 @@
 import type { RuntimeSelection } from "./catalog/mod.ts";
+import type { DiskLevel, DiskLevels, DiskUsage } from "./disk_level.ts";
 import type { FileAccess } from "./files/file_access.ts";
 import type { ImageHealthcheck, PullProgress, SignatureRule } from "./image/mod.ts";
 import type { LogLimits } from "./io/log_window.ts";
@@ -93,15 +94,13 @@ export interface ContainerEngine extends AsyncDisposable {
    * container, because it reads the kernel's counters instead of querying containerd.
    */
   usage(containers: readonly Pick<ContainerInfo, "id" | "pid">[]): Promise<Map<string, ContainerUsage>>;
-  /**
-   * Returns the disk usage of a container's writable layer and writable volumes, bytes. Can be slow, because it visits
-   * every file. Throws `not-found`.
-   */
-  diskUsage(id: string, options?: { signal?: AbortSignal }): Promise<number>;
-  /**
-   * Returns the free and total space of the file system with the containers' writable layers. Both are zero if the file system is
-   * not accessible.
-   */
+  /** Returns what a container takes of the node's file systems. Can be slow, because it visits every file. Throws `not-found`. */
+  diskUsage(id: string, options?: { signal?: AbortSignal }): Promise<DiskUsage>;
+  /** Returns the levels of the node's file systems to which containers write. Cheap. */
+  diskLevels(): Promise<DiskLevels>;
+  /** Returns the level of a running container's own file system; undefined without {@linkcode ContainerSpec.diskBytes}. Cheap. */
+  ownDiskLevel(id: string): Promise<DiskLevel | undefined>;
+  /** Returns the free and total space of the file system with the containers' writable layers; zeros if it is not accessible. */
   diskSpace(): Promise<{ freeBytes: number; totalBytes: number }>;
   setLabels(id: string, labels: Record<string, string>): Promise<void>;
   /** Replaces a container's network rules. The new rules apply immediately and after restarts. `undefined` removes all rules. */
@@ -183,8 +182,8 @@ export interface ContainerSpec {
   /** Maximum number of open files per process; absent for the default. */
   openFilesLimit?: number;
   /**
-   * Disk limit, bytes; none by default. Enforced for the writable layer if the file system has quotas. Without quotas, the caller
-   * must compare the limit with {@linkcode ContainerEngine.diskUsage}.
+   * Size of a file system of the container's own, in bytes, for its writable layer and its files in /etc; none by default. Its space is
+   * allocated at the creation, which throws `exhausted` if the node lacks it. Volumes and the log are outside of it.
    */
   diskBytes?: number;
   /** Disk throughput limit for reads and for writes, bytes per second; unlimited by default. */

@@ -8,6 +8,7 @@ import { RuntimeCatalog, searchPath } from "./catalog/mod.ts";
 import type { EngineContext } from "./container/context.ts";
 import { ContainerdEngine } from "./container/engine.ts";
 import type { Images } from "./container/contract.ts";
+import { OwnDisks } from "./container/own_disks.ts";
 import { ProbeContainer } from "./container/probe_container.ts";
 import { RuntimeCheck } from "./container/runtime_check.ts";
 import { ContainerdClient, type ContainerdInfo, ContainerdSupervisor } from "./containerd/mod.ts";
@@ -53,6 +54,8 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   hasUserNamespaces?: boolean;
   /** Directories of this machine that containers can mount, with everything in them; none by default. */
   allowedMounts?: readonly string[];
+  /** Fraction of the disk that the file systems of containers with a disk limit must leave free; none by default. */
+  diskReserve?: number;
   logLimits: LogLimits;
   log: Log;
   /**
@@ -132,6 +135,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
   }
   stack.use(networks.watch());
   stack.use(networks.prepare({ hasUserNamespace: userNamespaces.obstacle === undefined }));
+  const ownDisks = new OwnDisks(stateDir, { reserve: options.diskReserve ?? 0, log });
   const io = stack.use(
     new ContainerIo({
       client,
@@ -140,7 +144,12 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       stateDir: `${stateDir}/io`,
       limits: options.logLimits,
       resolveUser: (id, user, userSignal) =>
-        resolveContainerUser(client, id, { user, layerFiles, signal: userSignal }),
+        resolveContainerUser(client, id, {
+          user,
+          layerFiles,
+          rootOf: (snapshot) => ownDisks.rootOf(id, snapshot),
+          signal: userSignal,
+        }),
       log,
     }),
   );
@@ -175,6 +184,8 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       io,
       mounts: new ContainerMounts(volumes, layerFiles),
       folders: folderMounts,
+      ownDisks,
+      dataDir,
       userNamespaces,
       ramFiles: new RamFiles(stateDir, mountCalls),
       timeSlices: stack.use(new TimeSlices()),

@@ -8,8 +8,8 @@ readonly NPM_TIMEOUT_SECONDS=600
 readonly DOWNLOAD_TIMEOUT_SECONDS=300
 readonly APT_LOCK_TIMEOUT_SECONDS=300
 
-run_packages="containerd runc containernetworking-plugins iptables nftables conntrack iproute2 busybox-static rsync umoci restic ca-certificates curl"
-test_packages="$run_packages crun runsc apparmor btrfs-progs e2fsprogs docker-registry apache2-utils skopeo jq strace openssl serf procps util-linux postgresql-15 catatonit ruby-grpc redis-server python3-psycopg2 python3-redis python3-sqlalchemy chromium pebble tcpdump patchelf openssh-client openssh-server"
+run_packages="containerd runc containernetworking-plugins iptables nftables conntrack iproute2 busybox-static rsync e2fsprogs umoci restic ca-certificates curl"
+test_packages="$run_packages crun runsc apparmor btrfs-progs docker-registry apache2-utils skopeo jq strace openssl serf procps util-linux postgresql-15 catatonit ruby-grpc redis-server python3-psycopg2 python3-redis python3-sqlalchemy chromium pebble tcpdump patchelf openssh-client openssh-server"
 machine_packages="qemu-system-x86 mmdebstrap debian-archive-keyring apt-utils e2fsprogs openssh-client iproute2 curl busybox-static docker-registry nginx-light"
 bench_packages="$run_packages nginx-light haproxy caddy wrk postgresql-15"
 

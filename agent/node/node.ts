@@ -50,7 +50,7 @@ export async function startNode(
   });
   proofs.keeper.start();
   await manager.start(signal);
-  stack.use(manager.watchDisk({ reserve: config.diskReserve }));
+  stack.use(manager.watchDisk({ reserve: config.diskReserve, heldSpace: parts.heldSpace }));
   const networks = link.networks = await openNetworks(config, { parts, manager, stack });
   manager.applyNetworkPolicies();
   stack.defer(policies.store.onChange(() => manager.applyNetworkPolicies()));

@@ -1,6 +1,7 @@
 import type { Fence } from "../../runtime/container/fence.ts";
 import type { RuntimeCheck } from "../../runtime/container/runtime_check.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
+import type { HeldSpace } from "../../runtime/held_space.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { Log } from "../../runtime/log.ts";
 import type { GuestNetworks } from "../../runtime/network/mod.ts";
@@ -26,6 +27,8 @@ export interface NodeParts extends NodeKeys {
   nameServer?: Pick<NameServer, "resolveBy">;
   /** Disk space for the time when the disk is full; absent for none. */
   ballast?: Ballast;
+  /** Holds a part of the disk's reserve; absent for none. */
+  heldSpace?: HeldSpace;
   identity: RotatableIdentity;
   /** Registers a listener for reload requests (SIGHUP). Returns a function that removes the listener. */
   onReload?: (listener: () => void) => () => void;

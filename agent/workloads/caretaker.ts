@@ -169,14 +169,22 @@ export class Caretaker {
     await this.#settle(workload);
   }
 
-  /** Stops a running workload permanently, regardless of its restart policy. Its files are kept. */
-  async fail({ id }: Workload, reason: string): Promise<void> {
+  /**
+   * Kills a workload that runs or waits for its restart, and ends it permanently, regardless of its restart policy. Its files are kept.
+   * `onEnded` is awaited between the end of its processes and the storing of the outcome, which a full disk can prevent.
+   */
+  async fail(
+    id: string,
+    { reason, onEnded }: { reason: string; onEnded: () => Promise<void> },
+  ): Promise<void> {
     const { queue, workloads, closing, options: { engine } } = this.#context;
     await queue.run(id, async () => {
       const workload = workloads.get(id);
-      if (workload?.phase !== "running") return;
-      // The process is stopped first, because a full disk can prevent the outcome from being stored.
-      await engine.end(id, { graceMs: workload.spec.stopGraceMs, signal: closing.signal });
+      if (workload?.phase !== "running" && workload?.phase !== "backing-off") return;
+      // No grace period, in which it could go on writing.
+      await engine.end(id, { graceMs: 0, signal: closing.signal });
+      workload.setTimer(undefined);
+      await onEnded();
       workload.record = { ...workload.record, exitReason: reason };
       await this.#finish(workload, "failed", reason);
     });

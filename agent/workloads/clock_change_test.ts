@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
-import { SLOW_INTERVAL_MS } from "./disk_guard.ts";
+import { LIMITED_INTERVAL_MS } from "./disk_watch.ts";
 import { FakeClock, request, settle, startManager } from "./testing.ts";
 
 const HOUR_MS = 3_600_000;
@@ -10,13 +10,17 @@ Deno.test("disk limits apply also after the system clock was set back", async ()
   await using _manager = manager;
   await using _disk = manager.watchDisk({ reserve: 0.05 });
   const workload = await manager.spawn(request({ diskBytes: 100n << 20n }));
-  clock.advance(SLOW_INTERVAL_MS);
-  await settle();
+  const poll = async () => {
+    for (const ms of [LIMITED_INTERVAL_MS, 1_000]) {
+      clock.advance(ms);
+      await settle();
+    }
+  };
+  await poll();
   assert.equal(workload.phase, "running");
   clock.changedByMs = -HOUR_MS;
-  engine.diskBytes.set(workload.id, 200 << 20);
-  clock.advance(2 * SLOW_INTERVAL_MS);
-  await settle();
+  engine.diskUsages.set(workload.id, { volumes: { bytes: 200 << 20, inodes: 1 } });
+  await poll();
   assert.equal(workload.phase, "failed");
 });
 

@@ -1,147 +1,166 @@
-/** Size and free space of the file system that contains the workloads' files, bytes. */
-export interface DiskSpace {
-  freeBytes: number;
-  totalBytes: number;
+/** Size and free part of one resource of a file system: its bytes or its inodes. All amounts of a guard have that unit. */
+export interface Level {
+  free: number;
+  total: number;
 }
 
-/** Disk usage of a workload. */
-export interface DiskUse {
-  id: string;
-  usedBytes: number;
-  /** The workload's own limit; absent for none. */
-  limitBytes?: number;
-}
-
-/** A workload that is near its disk limit, or must be stopped. */
-export interface DiskFinding extends DiskUse {
-  kind:
-    /** The workload has used 90 % of its disk limit. */
-    | "near-limit"
-    /** The workload has exceeded its disk limit. */
-    | "over-limit"
-    /** Free disk space is below the reserve, and this workload's files have grown the most. */
-    | "filling-disk";
-}
-
-/** Fraction of its disk limit at which a workload is reported as `near-limit`. */
-const NEAR_LIMIT = 0.9;
-/**
- * Intervals between measurements of the workloads' disk usage, in milliseconds. `FAST_INTERVAL_MS` is the minimum after a loss of
- * free space; `SLOW_INTERVAL_MS` applies otherwise.
- */
-export const [FAST_INTERVAL_MS, SLOW_INTERVAL_MS] = [1_000, 60_000];
-/** Interval between measurements while no workload has a disk limit and enough space is free, milliseconds. */
-export const IDLE_INTERVAL_MS = 3_600_000;
-/**
- * Minimum intervals between measurements as multiples of the last measurement's duration, to limit the overhead. `FAST_FACTOR`
- * applies after a loss of free space, `SLOW_FACTOR` otherwise.
- */
-const [FAST_FACTOR, SLOW_FACTOR] = [10, 50];
-/** Minimum share of a decrease in free space that a workload must have caused to be stopped for filling the disk. */
-const MIN_BLAME = 0.25;
-/**
- * Time horizon for filling the disk, in milliseconds. A workload is stopped only if it would fill the disk within this time at its
- * current growth rate.
- */
+/** Fraction of the free amount after whose loss a workload is measured again. It limits how much old growth can be blamed. */
+const STEP = 1 / 8;
+/** Minimum share of a loss that workloads must have caused to be stopped, when all are measured and while some are not yet. */
+const [MIN_BLAME, MIN_EARLY_BLAME] = [0.25, 0.5];
+/** A workload is stopped only if it would use up the rest within this time at its current rate, in milliseconds. */
 const HORIZON_MS = 600_000;
-/**
- * Fraction of the disk reserve. If less than this is free, the workload that fills the disk is stopped regardless of
- * {@linkcode HORIZON_MS}.
- */
+/** Fraction of the reserve. If less than this is free, {@linkcode HORIZON_MS} does not apply. */
 const NEARLY_NONE = 0.1;
-/** Fraction of the disk reserve by which a workload must have grown to be stopped for filling the disk. */
+/** Fraction of the reserve by which a workload must have grown to be stopped. */
 const MIN_GROWTH = 0.01;
+/** Time for which a measurement is awaited below the reserve, in milliseconds. Afterwards, the workload's earlier rate counts. */
+export const PATIENCE_MS = 2_000;
+/** Factor by which the growth at a workload's earlier rate may exceed the loss. With more, the workload has slowed down. */
+const MAX_OVERESTIMATE = 4;
+
+/** The level at one time. */
+interface Reading {
+  free: number;
+  atMs: number;
+}
+
+/** What a guard knows of a workload. */
+interface Account {
+  /** Start of the last measurement, with the most that was free since then. */
+  since: Reading;
+  /** Start of the measurement in progress. */
+  measuring?: Reading;
+  /** Result of the last measurement; absent before the first. */
+  used?: number;
+  /** Growth per millisecond between the last two measurements. */
+  rate: number;
+  /** The last measurement at which enough was free, or else the first. */
+  origin?: { free: number; used: number };
+  /** Share of the loss that it has caused; set if the last measurement found that it is using up the reserve. */
+  blame?: number;
+}
 
 /**
- * Decides when to measure the disk usage of workloads, and which workloads exceed their limit or fill the disk. Performs no I/O.
- * Most measurements are triggered by a loss of free space, because reading the free space is much cheaper than a measurement.
+ * Decides which workloads use up the reserve of one resource of a file system, and when to measure them. Performs no I/O. Reading the
+ * level is cheap, but a measurement visits every file. So a loss triggers measurements, and each workload is compared with the loss
+ * between its own ones, so that a workload with millions of files delays no decision about others.
  */
 export class DiskGuard {
-  /** Free-space threshold as a fraction of the disk size. Below it, the workload that fills the disk is stopped. */
-  readonly #reserve: number;
-  #last?: { atMs: number; tookMs: number; freeBytes: number; uses: ReadonlyMap<string, DiskUse> };
+  readonly #reserveOf: (total: number) => number;
+  readonly #accounts = new Map<string, Account>();
+  #now?: Reading;
+  #reserve = 0;
   /**
-   * Free-space threshold for stopping the next workload, in bytes. Stopping a workload does not free disk space, so each stop
-   * lowers the threshold to half of the current free space. Otherwise, all workloads would be stopped in a row. Reset once enough
-   * space is free.
+   * Free amount below which the next workloads are stopped. A stopped workload keeps its files, so each stop lowers this from the reserve
+   * to half of what is free. Otherwise, all workloads would be stopped in a row.
    */
-  #thresholdBytes = Infinity;
-  /** Free space when there last was enough, or at the first measurement, and the sizes of the workloads then or when they were first measured. */
-  #origin?: { freeBytes: number; usedBytes: ReadonlyMap<string, number> };
+  #threshold = Infinity;
 
-  constructor(options: { reserve: number }) {
-    this.#reserve = options.reserve;
+  /** `reserveOf` returns the amount that is kept free of a total; 0 for no check. */
+  constructor(reserveOf: (total: number) => number) {
+    this.#reserveOf = reserveOf;
   }
 
-  /** Reports whether a measurement of the running workloads' disk usage is due. `limits` lists the workloads with a disk limit. */
-  isDue(
-    { freeBytes, totalBytes }: DiskSpace,
-    { nowMs, limits }: { nowMs: number; limits: readonly { id: string; limitBytes: number }[] },
-  ): boolean {
-    const last = this.#last;
-    if (last === undefined) return true;
-    const isLow = freeBytes < 2 * this.#reserve * totalBytes;
-    const elapsedMs = nowMs - last.atMs;
-    const slowMs = limits.length > 0 || isLow ? SLOW_INTERVAL_MS : IDLE_INTERVAL_MS;
-    if (elapsedMs >= Math.max(slowMs, SLOW_FACTOR * last.tookMs)) return true;
-    const headrooms = limits.map(({ id, limitBytes }) => limitBytes - (last.uses.get(id)?.usedBytes ?? 0));
-    const lostBytes = last.freeBytes - freeBytes;
-    return lostBytes > 0 && lostBytes >= Math.min(isLow ? last.freeBytes / 4 : Infinity, ...headrooms) &&
-      elapsedMs >= Math.max(FAST_INTERVAL_MS, FAST_FACTOR * last.tookMs);
+  /** Free amount beyond the reserve at the last reading; negative below it, and infinite without a reserve. */
+  get headroom(): number {
+    return this.#reserve > 0 ? this.#now!.free - this.#reserve : Infinity;
   }
 
-  /** Records a measurement. Returns the workloads that are near or beyond their limit, or fill the disk. */
-  judge(
-    { freeBytes, totalBytes }: DiskSpace,
-    measured: { uses: readonly DiskUse[]; nowMs: number; tookMs: number },
-  ): DiskFinding[] {
-    const { uses, nowMs, tookMs } = measured;
-    const before = this.#last;
-    this.#last = { atMs: nowMs, tookMs, freeBytes, uses: new Map(uses.map((use) => [use.id, use])) };
-    const findings = uses.flatMap(ownLimit);
-    const reserveBytes = this.#reserve * totalBytes;
-    if (freeBytes >= reserveBytes) this.#thresholdBytes = reserveBytes;
-    const earlier = freeBytes >= reserveBytes ? undefined : this.#origin;
-    const origin = this.#origin = {
-      freeBytes: earlier?.freeBytes ?? freeBytes,
-      usedBytes: new Map(uses.map(({ id, usedBytes }) => [id, earlier?.usedBytes.get(id) ?? usedBytes])),
-    };
-    if (before === undefined || freeBytes >= Math.min(reserveBytes, this.#thresholdBytes)) return findings;
-    const lostBytes = before.freeBytes - freeBytes;
-    const growth = growthIn(uses, { before: before.uses, lostBytes });
-    const [top] = uses.toSorted((a, b) => growth(b) - growth(a));
-    const isOver = findings.some(({ kind }) => kind === "over-limit");
-    if (isOver || top === undefined || growth(top) <= 0) return findings;
-    if (growth(top) < MIN_BLAME * lostBytes) return findings;
-    // On a disk that another program has filled, any block is a large share of the loss since the last measurement.
-    const minBytes = MIN_GROWTH * reserveBytes;
-    const totalGrowth = top.usedBytes - origin.usedBytes.get(top.id)!;
-    const isCause = totalGrowth >= Math.max(minBytes, MIN_BLAME * (origin.freeBytes - freeBytes));
-    if (growth(top) < minBytes && !isCause) return findings;
-    const fullInMs = freeBytes / growth(top) * (nowMs - before.atMs);
-    if (fullInMs > HORIZON_MS && freeBytes > NEARLY_NONE * reserveBytes) return findings;
-    this.#thresholdBytes = freeBytes / 2;
-    return [...findings, { ...top, kind: "filling-disk" }];
+  /** Records the level. `workloads` has the ids of all workloads, and for each whether it can have caused a loss. */
+  observe({ free, total }: Level, options: { nowMs: number; workloads: ReadonlyMap<string, boolean> }): void {
+    const { nowMs, workloads } = options;
+    const now = { free, atMs: nowMs };
+    const before = this.#now ?? now;
+    this.#now = now;
+    this.#reserve = this.#reserveOf(total);
+    this.#threshold = Math.min(
+      this.#reserve,
+      free >= this.#reserve ? free : Math.max(this.#threshold, free / 2),
+    );
+    for (const id of this.#accounts.keys()) if (!workloads.has(id)) this.#accounts.delete(id);
+    for (const [id, isActive] of workloads) {
+      const account = this.#accounts.get(id) ?? { since: before, rate: 0 };
+      this.#accounts.set(id, account);
+      account.since = isActive ? { ...account.since, free: Math.max(account.since.free, free) } : now;
+      if (!this.#isLow) account.blame = undefined;
+    }
   }
-}
 
-/**
- * Returns a function that estimates by how many bytes a workload's files have grown since the measurement `before`. A workload that it
- * does not include may have old files, for example in its volumes. Its growth is at most the part of the lost free space that the
- * growth of the others does not explain.
- */
-function growthIn(
-  uses: readonly DiskUse[],
-  { before, lostBytes }: { before: ReadonlyMap<string, DiskUse>; lostBytes: number },
-): (use: DiskUse) => number {
-  const measured = ({ id, usedBytes }: DiskUse) => usedBytes - (before.get(id)?.usedBytes ?? usedBytes);
-  const explainedBytes = uses.reduce((sum, use) => sum + Math.max(0, measured(use)), 0);
-  const otherBytes = Math.max(0, lostBytes - explainedBytes);
-  return (use) => before.has(use.id) ? measured(use) : Math.min(use.usedBytes, otherBytes);
-}
+  /** Returns by how much the free amount has decreased since a workload was last measured. */
+  lostSince(id: string): number {
+    return this.#accounts.get(id)!.since.free - this.#now!.free;
+  }
 
-function ownLimit(use: DiskUse): DiskFinding[] {
-  const { usedBytes, limitBytes = Infinity } = use;
-  if (usedBytes > limitBytes) return [{ ...use, kind: "over-limit" }];
-  return usedBytes >= NEAR_LIMIT * limitBytes ? [{ ...use, kind: "near-limit" }] : [];
+  /** Returns how urgently a workload must be measured: `now` once the reserve is reached, `soon` after another notable loss. */
+  urgency(id: string): "now" | "soon" | undefined {
+    const { since } = this.#accounts.get(id)!;
+    const lost = this.lostSince(id);
+    if (this.#reserve === 0 || lost <= 0) return undefined;
+    if (this.#isLow && since.free > this.#threshold && lost >= MIN_GROWTH * this.#reserve) return "now";
+    return lost >= STEP * since.free ? "soon" : undefined;
+  }
+
+  /** Records that the measurement of a workload begins. */
+  begin(id: string): void {
+    this.#accounts.get(id)!.measuring = this.#now;
+  }
+
+  /** Records the result of a measurement, or undefined if it has failed. The level must have been observed since it ended. */
+  finish(id: string, used: number | undefined): void {
+    const account = this.#accounts.get(id);
+    if (account?.measuring === undefined) return;
+    const { since, measuring } = account;
+    account.measuring = undefined;
+    if (used === undefined) return;
+    const { free, atMs } = this.#now!;
+    const lost = since.free - free;
+    // A workload that is much larger than the loss at its first measurement had these files before, for example in its volumes.
+    const growth = used - (account.used ?? (used <= 2 * lost ? 0 : used));
+    const rate = growth / Math.max(1, atMs - since.atMs);
+    const origin = this.headroom >= 0 ? { free, used } : account.origin ?? { free, used };
+    // On a disk that another program has filled, any block is a large share of the last loss.
+    const minGrowth = MIN_GROWTH * this.#reserve;
+    const isCause = growth >= minGrowth ||
+      used - origin.used >= Math.max(minGrowth, MIN_BLAME * (origin.free - free));
+    const isFilling = this.#isLow && growth > 0 && lost > 0 && isCause && this.#isThreat(rate);
+    const blame = isFilling ? Math.min(1, growth / lost) : undefined;
+    // The level at the start, because the measurement may have missed what was written meanwhile.
+    this.#accounts.set(id, { since: measuring, used, rate, origin, blame });
+  }
+
+  /** Returns the ids of the workloads to stop: the one with the largest share of the loss, and those with at least half as much. */
+  judge(): string[] {
+    if (!this.#isLow) return [];
+    const accounts = [...this.#accounts];
+    const shares = accounts.map(([id, account]) => ({ id, share: this.#shareOf(id, account) }));
+    const isEarly = accounts.some(([, { measuring }]) => measuring !== undefined);
+    const sum = shares.reduce((total, { share }) => total + share, 0);
+    if (sum < (isEarly ? MIN_EARLY_BLAME : MIN_BLAME)) return [];
+    const largest = Math.max(...shares.map(({ share }) => share));
+    this.#threshold = this.#now!.free / 2;
+    for (const [, account] of accounts) Object.assign(account, { blame: undefined, rate: 0 });
+    return shares.filter(({ share }) => share >= largest / 2).map(({ id }) => id);
+  }
+
+  get #isLow(): boolean {
+    return this.#reserve > 0 && this.#now!.free <= this.#threshold;
+  }
+
+  #isThreat(rate: number): boolean {
+    const { free } = this.#now!;
+    return free <= rate * HORIZON_MS || free <= NEARLY_NONE * this.#reserve;
+  }
+
+  /** Returns a workload's share of the loss. If its measurement takes long, that is estimated from its earlier rate. */
+  #shareOf(id: string, { since, measuring, rate, blame }: Account): number {
+    const { atMs } = this.#now!;
+    if (blame !== undefined || measuring === undefined || atMs - measuring.atMs < PATIENCE_MS) {
+      return blame ?? 0;
+    }
+    const lost = this.lostSince(id);
+    if (lost < MIN_GROWTH * this.#reserve || !this.#isThreat(rate)) return 0;
+    const share = rate * (atMs - since.atMs) / lost;
+    return share >= MIN_EARLY_BLAME && share <= MAX_OVERESTIMATE ? Math.min(1, share) : 0;
+  }
 }

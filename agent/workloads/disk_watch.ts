@@ -1,108 +1,314 @@
+import {
+  BYTES_PER_INODE,
+  type DiskAmount,
+  type DiskLevel,
+  type DiskLevels,
+  type DiskUsage,
+  formatSize,
+  sumOf,
+} from "../../runtime/disk_level.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
+import type { HeldSpace } from "../../runtime/held_space.ts";
 import { reasonOf } from "../../runtime/reason.ts";
+import { Semaphore } from "../../runtime/semaphore.ts";
 import type { Caretaker } from "./caretaker.ts";
 import type { WorkloadContext } from "./context.ts";
-import { type DiskFinding, DiskGuard, type DiskUse } from "./disk_guard.ts";
+import { DiskGuard } from "./disk_guard.ts";
 import type { Workload } from "./workload.ts";
 
-/** Interval between two readings of the free space, milliseconds. */
-export const DISK_POLL_MS = 1_000;
+/** Interval between two readings of the free space, and the shorter one while the reserve is within reach, in milliseconds. */
+export const [DISK_POLL_MS, FAST_POLL_MS] = [1_000, 100];
+/** What a workload can write in {@linkcode DISK_POLL_MS} on a fast machine. */
+const REACH: DiskAmount = { bytes: 2 * 2 ** 30, inodes: 100_000 };
+/** Interval between measurements of a workload without a loss of space, in milliseconds: with a disk limit, and without. */
+export const [LIMITED_INTERVAL_MS, IDLE_INTERVAL_MS] = [60_000, 3_600_000];
+/** Minimum intervals between measurements of a workload as multiples of their duration: after a loss of space, and without. */
+const [FAST_FACTOR, SLOW_FACTOR] = [10, 50];
+/** Time after a failed measurement until the next attempt, milliseconds. */
+const RETRY_MS = 5_000;
+const CONCURRENT_MEASUREMENTS = 8;
+/** Fraction of its disk limit at which a workload gets a warning. */
+const NEAR_LIMIT = 0.9;
+/** Minimum reserve of inodes, unless that is more than a quarter of all. Fewer are used up before a workload can be stopped. */
+const MIN_RESERVE_INODES = 32_768;
+/** Maximum part of the reserve that a file holds, bytes. */
+export const MAX_HELD_BYTES = 268_435_456;
 
-/** Monitors the disk usage of running workloads. Stops workloads permanently if they exceed their limit or fill the disk. */
+const NEVER = { atMs: -Infinity, tookMs: 0, hasFailed: false };
+const RESOURCES = ["bytes", "inodes"] as const;
+
+/** Options of {@linkcode DiskWatch}. */
+export interface DiskWatchOptions {
+  /** Fraction of the bytes and inodes of a disk that workloads must leave free; 0 for no check. */
+  reserve: number;
+  /** Holds a part of the reserve of the data directory's disk. */
+  heldSpace?: Pick<HeldSpace, "hold" | "release">;
+}
+
+/** The guard of one resource of one file system. */
+interface Watched {
+  disk: keyof DiskLevels;
+  resource: keyof DiskAmount;
+  guard: DiskGuard;
+}
+
+/** State of the measurements of a workload. */
+interface Measured {
+  /** The workload's version at the start of the last one, which tells whether it may have run since. */
+  version?: number;
+  isPending?: boolean;
+  /** End and duration of the last one, in milliseconds; absent before the first. */
+  last?: { atMs: number; tookMs: number; hasFailed: boolean };
+  usage?: DiskUsage;
+}
+
+/**
+ * Watches the bytes and inodes of the node's disks. Stops a workload permanently if it uses up their reserve, or if its volumes exceed
+ * its disk limit. See docs/decisions/own-disks.md.
+ */
 export class DiskWatch implements AsyncDisposable {
   readonly #context: WorkloadContext;
+  readonly #options: DiskWatchOptions;
   readonly #caretaker: Pick<Caretaker, "fail">;
-  readonly #guard: DiskGuard;
   readonly #closing = new AbortController();
+  readonly #measurements = new Semaphore(CONCURRENT_MEASUREMENTS);
+  readonly #pending = new Set<Promise<void>>();
+  readonly #measured = new Map<string, Measured>();
+  /** Measurements that have ended since the last poll; those that failed have no `usage`. */
+  readonly #results: { id: string; usage?: DiskUsage }[] = [];
+  #watched?: Watched[];
   #cancelTimer = () => {};
   #hasFailed = false;
-  #polling: Promise<void> = Promise.resolve();
+  #polling?: Promise<void>;
 
-  constructor(context: WorkloadContext, options: { reserve: number; caretaker: Pick<Caretaker, "fail"> }) {
+  constructor(context: WorkloadContext, options: DiskWatchOptions, caretaker: Pick<Caretaker, "fail">) {
     this.#context = context;
-    this.#caretaker = options.caretaker;
-    this.#guard = new DiskGuard(options);
-    this.#schedule();
+    this.#options = options;
+    this.#caretaker = caretaker;
+    this.#schedule(0);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort(new RuntimeError("canceled", "Cannot measure files: the agent is stopping"));
     this.#cancelTimer();
     await this.#polling;
+    await Promise.all(this.#pending);
   }
 
-  #schedule(): void {
-    this.#cancelTimer = this.#context.options.setTimer(() => {
+  #schedule(delayMs: number): void {
+    if (this.#closing.signal.aborted) return;
+    const { setTimer, log } = this.#context.options;
+    this.#cancelTimer();
+    this.#cancelTimer = setTimer(() => {
       this.#polling = this.#poll().then(() => this.#hasFailed = false, (error) => {
-        const { log } = this.#context.options;
-        // Logged only for the first of several consecutive failures, because the measurement is retried every second.
-        if (!this.#hasFailed) log.warn("cannot measure the files of workloads", { error: reasonOf(error) });
+        // Logged only for the first of several consecutive failures, because the poll is repeated every second.
+        if (!this.#hasFailed) log.warn("cannot watch the disk", { error: reasonOf(error) });
         this.#hasFailed = true;
       }).then(() => {
-        if (!this.#closing.signal.aborted) this.#schedule();
+        this.#polling = undefined;
+        const isNear = this.#measured.size > 0 &&
+          this.#watched?.some(({ guard, resource }) => guard.headroom < REACH[resource]);
+        this.#schedule(isNear || this.#results.length > 0 ? FAST_POLL_MS : DISK_POLL_MS);
       });
-    }, DISK_POLL_MS);
+    }, delayMs);
   }
 
   async #poll(): Promise<void> {
     const { engine, steadyMs } = this.#context.options;
-    const running = [...this.#context.workloads.values()].filter(({ phase }) => phase === "running");
-    const limits = running.flatMap(({ id, spec: { diskBytes } }) =>
-      diskBytes === undefined ? [] : [{ id, limitBytes: diskBytes }]
-    );
-    const space = await engine.diskSpace();
-    if (!this.#guard.isDue(space, { nowMs: steadyMs(), limits })) return;
-    const beganMs = steadyMs();
-    const uses: DiskUse[] = [];
-    for (const { id, spec } of running) {
-      const usedBytes = await this.#measure(id);
-      if (usedBytes !== undefined) uses.push({ id, usedBytes, limitBytes: spec.diskBytes });
+    // Only those that have ended before the levels are read.
+    const resultCount = this.#results.length;
+    const levels = await engine.diskLevels();
+    const workloads = this.#activity();
+    const watched = this.#watched ??= watchedOf(levels, this.#options.reserve);
+    for (const { disk, resource, guard } of watched) {
+      const { free, total } = levels[disk]!;
+      guard.observe({ free: free[resource], total: total[resource] }, { nowMs: steadyMs(), workloads });
     }
-    const measured = { uses, nowMs: steadyMs(), tookMs: steadyMs() - beganMs };
-    const findings = this.#guard.judge(await engine.diskSpace(), measured);
-    for (const workload of running) {
-      await this.#handle(workload, findings.find(({ id }) => id === workload.id));
+    const results = this.#results.splice(0, resultCount);
+    for (const { id, usage } of results) {
+      for (const { disk, resource, guard } of watched) {
+        guard.finish(id, usage && usageOn(disk, { usage, levels })[resource]);
+      }
+      const measured = this.#measured.get(id);
+      if (measured !== undefined) {
+        Object.assign(measured, { isPending: false, usage: usage ?? measured.usage });
+      }
     }
+    for (const [id, isActive] of workloads) if (isActive && this.#isDue(id)) this.#measure(id);
+    for (const each of watched) this.#stopFilling(each);
+    for (const { id, usage } of results) if (usage !== undefined) this.#checkVolumes(id, usage.volumes);
+    await this.#holdSpace(levels.data);
+    await this.#warn();
   }
 
   /**
-   * Returns the size of a workload's files, in bytes; undefined if the container no longer exists or cannot be measured. For example,
-   * containerd fails if a file disappears meanwhile.
+   * Returns the ids of the workloads, and for each whether it can have caused a loss. That includes those that start or sleep, because a
+   * process can fill the disk before its workload counts as running.
    */
-  async #measure(id: string): Promise<number | undefined> {
-    const { engine, log } = this.#context.options;
-    try {
-      return await engine.diskUsage(id, { signal: this.#closing.signal });
-    } catch (error) {
-      const code = error instanceof RuntimeError ? error.code : undefined;
-      if (code === "unavailable" || this.#closing.signal.aborted) throw error;
-      if (code !== "not-found") {
+  #activity(): Map<string, boolean> {
+    const activity = new Map<string, boolean>();
+    for (const { id, phase, version, record } of this.#context.workloads.values()) {
+      if (phase === "stopping") continue;
+      // Those that the agent has found at its start have not run since.
+      if (!this.#measured.has(id)) this.#measured.set(id, this.#watched === undefined ? { version } : {});
+      const measured = this.#measured.get(id)!;
+      activity.set(id, record.outcome === undefined || measured.isPending || measured.version !== version);
+    }
+    for (const id of this.#measured.keys()) if (!activity.has(id)) this.#measured.delete(id);
+    return activity;
+  }
+
+  #isDue(id: string): boolean {
+    const workload = this.#context.workloads.get(id)!;
+    const { isPending, last = NEVER, usage, version } = this.#measured.get(id)!;
+    if (isPending || workload.container === undefined) return false;
+    const elapsedMs = this.#context.options.steadyMs() - last.atMs;
+    if (last.hasFailed) return elapsedMs >= RETRY_MS;
+    const urgencies = this.#watched!.map(({ guard }) => guard.urgency(id));
+    if (urgencies.includes("now")) return true;
+    const limit = limitOf(workload);
+    const mayExceed = limit !== undefined && usage !== undefined &&
+      this.#watched!.some(({ resource, guard }) =>
+        usage.volumes.inodes > 0 &&
+        usage.volumes[resource] + guard.lostSince(id) > limit[resource]
+      );
+    if (mayExceed || urgencies.includes("soon")) {
+      return elapsedMs >= Math.max(DISK_POLL_MS, FAST_FACTOR * last.tookMs);
+    }
+    if (workload.phase !== "running" && version === workload.version) return false;
+    const intervalMs = limit === undefined ? IDLE_INTERVAL_MS : LIMITED_INTERVAL_MS;
+    return elapsedMs >= Math.max(intervalMs, SLOW_FACTOR * last.tookMs);
+  }
+
+  /** Starts a measurement. A later poll handles its result. */
+  #measure(id: string): void {
+    const { engine, steadyMs, log } = this.#context.options;
+    const { signal } = this.#closing;
+    const measured = this.#measured.get(id)!;
+    Object.assign(measured, { isPending: true, version: this.#context.workloads.get(id)?.version });
+    for (const { guard } of this.#watched!) guard.begin(id);
+    const beganMs = steadyMs();
+    const measure = () => signal.aborted ? Promise.resolve(undefined) : engine.diskUsage(id, { signal });
+    this.#track(
+      this.#measurements.run(measure).catch((error) => {
+        const isRemoved = error instanceof RuntimeError && error.code === "not-found";
+        if (isRemoved || signal.aborted || measured.last?.hasFailed) return undefined;
         log.warn("cannot measure the files of a workload", { id, error: reasonOf(error) });
-      }
+      }).then((usage) => {
+        measured.last = { atMs: steadyMs(), tookMs: steadyMs() - beganMs, hasFailed: usage === undefined };
+        this.#results.push({ id, usage });
+        if (this.#polling === undefined) this.#schedule(0);
+      }),
+    );
+  }
+
+  /** Stops the workloads that use up a reserve, and then frees the held space for the others. */
+  #stopFilling({ disk, resource, guard }: Watched): void {
+    const ids = guard.judge();
+    if (ids.length === 0) return;
+    const { heldSpace } = this.#options;
+    const stops = ids.map((id) => {
+      const { usage } = this.#measured.get(id)!;
+      const used = usage === undefined ? 0 : sumOf(usage.layer, usage.volumes, usage.other)[resource];
+      const reason = resource === "bytes"
+        ? `it was filling the disk of its node: its files take at least ${formatSize(used)}`
+        : `it was using up the inodes of its node's disk: it has at least ${used} files`;
+      return { id, reason };
+    });
+    this.#stop(stops, disk === "data" && resource === "bytes" ? () => heldSpace?.release() : undefined);
+  }
+
+  #checkVolumes(id: string, { bytes, inodes }: DiskAmount): void {
+    const limit = limitOf(this.#context.workloads.get(id));
+    if (limit === undefined || bytes <= limit.bytes && inodes <= limit.inodes) return;
+    const reason = bytes > limit.bytes
+      ? `its volumes take ${formatSize(bytes)}, more than its limit of ${formatSize(limit.bytes)} (--disk)`
+      : `its volumes have ${inodes} files, more than its limit of ${limit.inodes} (--disk)`;
+    this.#stop([{ id, reason }]);
+  }
+
+  /** Stops workloads in the background. `makeRoom` is called once none of them runs, before the outcomes are stored. */
+  #stop(stops: readonly { id: string; reason: string }[], makeRoom?: () => Promise<void> | undefined): void {
+    const { log, ballast } = this.#context.options;
+    const ends = stops.map(() => Promise.withResolvers<void>());
+    const room = Promise.all(ends.map(({ promise }) => promise)).then(makeRoom);
+    this.#track(room);
+    for (const [index, { id, reason }] of stops.entries()) {
+      const { resolve } = ends[index];
+      const onEnded = async () => {
+        resolve();
+        await room;
+        await ballast?.makeRoom("routine");
+      };
+      this.#track(
+        this.#caretaker.fail(id, { reason, onEnded }).catch((error) => {
+          log.error("cannot stop a workload that takes too much of the disk", { id, error: reasonOf(error) });
+        }).finally(resolve),
+      );
     }
   }
 
-  async #handle(workload: Workload, finding: DiskFinding | undefined): Promise<void> {
-    if (finding?.kind !== "near-limit") workload.setDiskWarning(undefined);
-    if (finding === undefined) return;
-    const used = `its files take ${formatSize(finding.usedBytes)}`;
-    const limit = formatSize(finding.limitBytes ?? 0);
-    switch (finding.kind) {
-      case "near-limit": {
-        const warning = `${used}, and it is stopped beyond ${limit} (--disk)`;
-        if (workload.diskWarning === undefined) {
-          this.#context.emit("disk-nearly-full", workload.id, warning);
-        }
-        return workload.setDiskWarning(warning);
+  /** Holds a part of the reserve, once the disk has enough room beyond it. */
+  async #holdSpace({ free, total }: DiskLevel): Promise<void> {
+    const reserveBytes = Math.floor(this.#options.reserve * total.bytes);
+    const bytes = Math.min(reserveBytes, MAX_HELD_BYTES);
+    if (bytes > 0 && free.bytes > reserveBytes + 2 * bytes) await this.#options.heldSpace?.hold(bytes);
+  }
+
+  /** Sets and clears the warnings of workloads that are near their disk limit. */
+  async #warn(): Promise<void> {
+    for (const workload of [...this.#context.workloads.values()]) {
+      const limit = limitOf(workload);
+      if (limit === undefined || workload.phase !== "running") continue;
+      const own = await this.#context.options.engine.ownDiskLevel(workload.id);
+      const warning = warningOf(limit, { own, volumes: this.#measured.get(workload.id)?.usage?.volumes });
+      if (warning !== undefined && workload.diskWarning === undefined) {
+        this.#context.emit("disk-nearly-full", workload.id, warning);
       }
-      case "over-limit":
-        return await this.#caretaker.fail(workload, `${used}, more than its limit of ${limit} (--disk)`);
-      case "filling-disk":
-        return await this.#caretaker.fail(workload, `it was filling the disk of its node: ${used}`);
+      workload.setDiskWarning(warning);
     }
+  }
+
+  #track(work: Promise<void>): void {
+    this.#pending.add(work);
+    void work.finally(() => this.#pending.delete(work));
   }
 }
 
-function formatSize(bytes: number): string {
-  return bytes < 2 ** 30 ? `${(bytes / 2 ** 20).toFixed(1)} MiB` : `${(bytes / 2 ** 30).toFixed(1)} GiB`;
+function watchedOf(levels: DiskLevels, reserve: number): Watched[] {
+  const reserves = {
+    bytes: (total: number) => reserve * total,
+    inodes: (total: number) => reserve && Math.max(reserve * total, Math.min(MIN_RESERVE_INODES, total / 4)),
+  };
+  return (["data", "layers", "volumes"] as const).filter((disk) => levels[disk] !== undefined).flatMap((
+    disk,
+  ) => RESOURCES.map((resource) => ({ disk, resource, guard: new DiskGuard(reserves[resource]) })));
+}
+
+/** Returns the part of a workload's usage that is on one of the node's file systems. */
+function usageOn(disk: keyof DiskLevels, { usage, levels }: { usage: DiskUsage; levels: DiskLevels }) {
+  const parts = [["data", usage.other], ["layers", usage.layer], ["volumes", usage.volumes]] as const;
+  return sumOf(
+    ...parts.filter(([name]) => (name in levels ? name : "data") === disk).map(([, part]) => part),
+  );
+}
+
+function limitOf(workload: Workload | undefined): DiskAmount | undefined {
+  const bytes = workload?.spec.diskBytes;
+  return bytes === undefined ? undefined : { bytes, inodes: Math.floor(bytes / BYTES_PER_INODE) };
+}
+
+/** Returns the warning for a workload that is near its limit. It has no current figures, because each change is sent to all nodes. */
+function warningOf(limit: DiskAmount, { own, volumes }: { own?: DiskLevel; volumes?: DiskAmount }) {
+  const names = { bytes: formatSize(limit.bytes), inodes: `${limit.inodes} files` };
+  for (const resource of RESOURCES) {
+    const share = `over ${100 * NEAR_LIMIT} % of ${names[resource]} (--disk)`;
+    const filled = (volumes?.[resource] ?? 0) / limit[resource];
+    if (filled >= NEAR_LIMIT && filled <= 1) {
+      return `its volumes take ${share}, beyond which it is stopped`;
+    }
+    if (own !== undefined && own.free[resource] <= (1 - NEAR_LIMIT) * own.total[resource]) {
+      return `its files take ${share}, beyond which writes fail`;
+    }
+  }
 }

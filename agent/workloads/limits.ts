@@ -21,8 +21,8 @@ export const MAX_PIDS = 4_194_304;
 export const MAX_CONNECTIONS = 32_768;
 /** Maximum open-file limit per process. */
 export const MAX_OPEN_FILES = 1_048_576;
-/** Minimum disk limit of a workload, bytes. */
-export const MIN_DISK_BYTES = 1_048_576;
+/** Minimum disk limit of a workload, bytes. The journal of its file system takes 4 MiB. */
+export const MIN_DISK_BYTES = 16_777_216;
 /** Maximum disk limit of a workload, bytes (1 PiB). */
 export const MAX_DISK_BYTES = 1_125_899_906_842_624;
 /** Minimum disk bandwidth limit of a workload, bytes per second. With less, containers take too long to start. */

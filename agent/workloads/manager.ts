@@ -7,7 +7,7 @@ import type { ListedVolume } from "../volumes/node_volumes.ts";
 import type { Capacity, Usage } from "./admission.ts";
 import { changeBackups } from "./backup_settings.ts";
 import { Caretaker } from "./caretaker.ts";
-import { DiskWatch } from "./disk_watch.ts";
+import { DiskWatch, type DiskWatchOptions } from "./disk_watch.ts";
 import { WorkloadContext, type WorkloadManagerOptions } from "./context.ts";
 import { isOfGroup } from "./groups.ts";
 import { UNNAMED_LABELS } from "./labels.ts";
@@ -105,12 +105,9 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#standbys.remove(id);
   }
 
-  /**
-   * Monitors the disk usage of workloads until disposal. Stops workloads that exceed their disk limit. `reserve` is the minimum
-   * free space, as a fraction of the disk size. Below it, the workload whose files grow fastest can be stopped too.
-   */
-  watchDisk(options: { reserve: number }): AsyncDisposable {
-    return new DiskWatch(this.#context, { ...options, caretaker: this.#caretaker });
+  /** Watches the disk until disposal, and stops workloads that take too much of it; see {@linkcode DiskWatch}. */
+  watchDisk(options: DiskWatchOptions): AsyncDisposable {
+    return new DiskWatch(this.#context, options, this.#caretaker);
   }
 
   /** Applies the network rules of the current policies to all workloads, in the background. */

@@ -184,7 +184,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
     /connections_limit "32769": it must be 1 to 32768/,
   ],
   ["too many open files", { openFilesLimit: limits.MAX_OPEN_FILES + 1 }, /open_files_limit "1048577"/],
-  ["too little disk", { diskBytes: 1n }, /disk_bytes "1": it must be 1048576 to/],
+  ["too little disk", { diskBytes: 1n }, /disk_bytes "1": it must be 16777216 to/],
   ["too much disk", { diskBytes: BigInt(limits.MAX_DISK_BYTES) + 1n }, /disk_bytes "1125899906842625"/],
   ["a disk rate too low", { diskBytesPerSecond: 1n }, /disk_bytes_per_second "1": it must be 65536 to/],
   [

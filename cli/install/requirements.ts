@@ -11,6 +11,8 @@ const PACKAGES: Readonly<Record<string, readonly string[]>> = {
   iproute2: program("ip"),
   conntrack: program("conntrack"),
   rsync: program("rsync"),
+  e2fsprogs: program("mke2fs"),
+  mount: program("mount"),
 };
 
 function program(name: string): string[] {

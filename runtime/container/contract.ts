@@ -6,6 +6,7 @@ import type { Network } from "../network/mod.ts";
 import type { HostSpecBuilder } from "../oci/mod.ts";
 import type { FolderMounts } from "../volumes/folder_mounts.ts";
 import type { ContainerMounts } from "../volumes/container_mounts.ts";
+import type { OwnDisks } from "./own_disks.ts";
 import type { TimeSlices } from "../deno/time_slices.ts";
 import type { UserNamespaces } from "../userns/user_namespaces.ts";
 
@@ -16,8 +17,9 @@ export interface EngineParts {
   specs: SpecBuilder;
   runtimes: Runtimes;
   io: Io;
-  mounts: Pick<ContainerMounts, "prepare" | "find" | "usage">;
+  mounts: Pick<ContainerMounts, "prepare" | "find" | "writableVolumes">;
   folders: Pick<FolderMounts, "of" | "check" | "mount">;
+  ownDisks: OwnDisks;
   userNamespaces: Namespaces;
   ramFiles: Pick<RamFiles, "mount" | "release" | "owners">;
   timeSlices: Pick<TimeSlices, "shorten">;
@@ -60,7 +62,10 @@ export type EngineNetwork = Pick<
 >;
 
 /** Creates OCI runtime specs and the files that they mount into the container. */
-export type SpecBuilder = Pick<HostSpecBuilder, "build" | "renew" | "refresh" | "release" | "collectGarbage">;
+export type SpecBuilder = Pick<
+  HostSpecBuilder,
+  "build" | "renew" | "refresh" | "files" | "release" | "collectGarbage"
+>;
 
 /** Resolves runtimes by name and checks their requirements. */
 export type Runtimes = Pick<RuntimeCatalog, "resolve" | "working">;

@@ -7,7 +7,6 @@ import { RuntimeError } from "../errors.ts";
 import type { MountedFiles } from "../files/ram_files.ts";
 import { allDone } from "../all_done.ts";
 import { type EngineContext, findContainer, snapshotKey } from "./context.ts";
-import { limitLayer } from "./disk_quota.ts";
 import { createTask, TASK_TIMEOUT_MS } from "./create_task.ts";
 import { EarlyMounts } from "./early_mounts.ts";
 import { endTask } from "./end_task.ts";
@@ -267,20 +266,21 @@ export class Creation {
   /** Starts to prepare the snapshot, concurrently with the network setup. */
   #prepareSnapshot(signal: AbortSignal): Promise<void> {
     const { chainId } = this.#image;
-    const { id, diskBytes } = this.#spec;
-    this.#preparing = this.#leasing!
-      .then(() => prepareSnapshot(this.#context, { id, chainId, leaseId: this.#leaseId, signal }))
-      .then(async (mounts) => {
-        if (diskBytes !== undefined) await limitLayer(mounts, diskBytes);
-        return mounts;
-      });
-    this.#syncing = this.#preparing.then(syncSnapshot);
+    const { id, diskBytes: bytes } = this.#spec;
+    const preparing = this.#leasing!
+      .then(() => prepareSnapshot(this.#context, { id, chainId, leaseId: this.#leaseId, signal }));
+    this.#preparing = preparing.then(async (snapshot) =>
+      bytes === undefined ? snapshot : (await this.#context.ownDisks.open(id, { snapshot, bytes })).mounts
+    );
+    this.#preparing.catch(() => {}); // thrown by the step "spec"
+    this.#syncing = preparing.then(syncSnapshot);
     this.#syncing.catch(() => {});
     return Promise.resolve();
   }
 
   async #removeSnapshot(): Promise<void> {
-    await Promise.allSettled([this.#syncing]);
+    await Promise.allSettled([this.#preparing, this.#syncing]);
+    await this.#context.ownDisks.release(this.#spec.id);
     await removeSnapshot(this.#context, this.#spec.id);
   }
 
@@ -323,6 +323,7 @@ export class Creation {
       gateway,
       firstHostId,
       mounts,
+      ...this.#spec.diskBytes !== undefined && { filesDir: this.#context.ownDisks.filesDir(this.#spec.id) },
       ownMounts: [...own.mounts, ...files.mounts],
     });
     this.#taskSpec = this.#namespace.adapt(this.#built.spec, { snapshot: mounts, runtime: this.#runtime });
@@ -360,6 +361,7 @@ export class Creation {
       logLimits: this.#spec.logLimits ?? null,
       healthcheck: config.Healthcheck ?? null,
       ...(connectionsLimit !== undefined && { connectionsLimit }),
+      ...(this.#spec.diskBytes !== undefined && { diskBytes: this.#spec.diskBytes }),
       hasUserNamespace: this.#hasUserNamespace,
       userNamespaceNeed: userNamespaceNeed(this.#spec.security) ?? null,
       hasShortSlices: this.#spec.hasShortSlices ?? false,
@@ -387,6 +389,7 @@ export class Creation {
     const pid = this.#pid = await createTask(this.#context, task, { hasShortSlices, signal });
     this.#namespace!.giveOutput(pid, stdio);
     this.#context.io.connect(id, pid);
+    if (this.#spec.diskBytes !== undefined) await this.#context.ownDisks.holdSpare(id);
   }
 
   async #endTask(): Promise<void> {

@@ -1,9 +1,18 @@
 import { statfs } from "node:fs/promises";
-import { type EngineContext, snapshotKey } from "./context.ts";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
+import { allDone } from "../all_done.ts";
 import { isNotFound } from "../containerd/errors.ts";
+import { type DiskAmount, diskLevelOf, type DiskLevels, type DiskUsage, sumOf } from "../disk_level.ts";
+import { RuntimeError } from "../errors.ts";
+import { snapshotLayers } from "../oci/mod.ts";
+import { reasonOf } from "../reason.ts";
 import { mountsOf } from "../volumes/container_mounts.ts";
-import { decodeJson } from "./record.ts";
+import { treeUsage } from "../volumes/volume_size.ts";
+import { VOLUMES_DIR } from "../volumes/volume_store.ts";
+import { type EngineContext, snapshotKey } from "./context.ts";
+import { cgroupHierarchies, readIfThere } from "./lost_processes.ts";
+import { decodeJson, type EngineRecord } from "./record.ts";
+import { originalSpec } from "./task_namespace.ts";
 
 /** Timeout for measuring the size of a writable layer, milliseconds; long, because containerd visits every file of the layer. */
 const USAGE_TIMEOUT_MS = 5 * 60_000;
@@ -11,81 +20,148 @@ const USAGE_TIMEOUT_MS = 5 * 60_000;
 export const MAX_EXAMINED_FILES = 16_384;
 /** Unit of a file's `blocks` in stat(2), in bytes. */
 const BLOCK_BYTES = 512;
+/** Magic numbers by which statfs(2) identifies tmpfs and hugetlbfs, which have the files in /dev/shm and memfds. */
+const MEMORY_MAGICS = [0x01021994, 0x958458f6];
 
-/**
- * Returns the disk usage of a container's writable layer and writable volumes, in bytes. Includes deleted files that its processes
- * still have open.
- */
+type UsageContext = Pick<EngineContext, "client" | "snapshotter" | "mounts" | "specs" | "io" | "log">;
+
+/** Returns what a container takes of the node's file systems, including deleted files that its processes still have open. */
 export async function diskUsage(
-  context: Pick<EngineContext, "client" | "snapshotter" | "mounts">,
-  { id, spec }: Container,
+  context: UsageContext,
+  { container: { id, spec }, record }: { container: Container; record: Pick<EngineRecord, "diskBytes"> },
   signal?: AbortSignal,
-): Promise<number> {
-  const { client, snapshotter, mounts } = context;
-  const options = { signal, timeoutMs: USAGE_TIMEOUT_MS };
-  const { size } = await client.snapshots.usage({ snapshotter, key: snapshotKey(id) }, options);
-  let pids: number[] = [];
-  try {
-    pids = (await client.tasks.listPids({ containerId: id }, { signal })).processes.map(({ pid }) => pid);
-  } catch (error) {
-    if (!isNotFound(error)) throw error;
-  }
-  const volumes = mountsOf(decodeJson(spec!) as Record<string, unknown>);
-  return Number(size) + await mounts.usage(volumes, signal) + await deletedBytes(pids);
-}
-
-/** The file system with the writable layers of all containers. */
-export class SnapshotDisk {
-  readonly #context: Pick<EngineContext, "client" | "snapshotter">;
-  /** Directory of the snapshotter, once known. */
-  #root?: string;
-
-  constructor(context: Pick<EngineContext, "client" | "snapshotter">) {
-    this.#context = context;
-  }
-
-  /**
-   * Returns the free and total space of the file system; zeros if it is not accessible, such as when containerd runs in a
-   * container.
-   */
-  async space(): Promise<{ freeBytes: number; totalBytes: number }> {
-    const { client, snapshotter } = this.#context;
-    if (this.#root === undefined) {
-      const filters = [`type==io.containerd.snapshotter.v1,id==${snapshotter}`];
-      const { plugins } = await client.introspection.plugins({ filters });
-      this.#root = plugins[0]?.exports.root ?? "";
-    }
-    try {
-      const { bavail, blocks, bsize } = await statfs(this.#root);
-      return { freeBytes: bavail * bsize, totalBytes: blocks * bsize };
-    } catch {
-      return { freeBytes: 0, totalBytes: 0 };
-    }
-  }
-}
-
-async function deletedBytes(pids: readonly number[]): Promise<number> {
-  /** Sizes of deleted files. Keyed by inode, so that a file that several processes have open counts once. */
-  const found = new Map<number | null, number>();
-  let examined = 0;
-  const ignoreMissing = (error: unknown) => {
-    // The process has ended or closed the file.
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
+): Promise<DiskUsage> {
+  const { mounts, specs, io } = context;
+  const hasOwnDisk = record.diskBytes !== undefined;
+  const paths = mounts.writableVolumes(mountsOf(originalSpec(decodeJson(spec!) as Record<string, unknown>)));
+  const [layer, volumes, files, deleted] = await allDone([
+    hasOwnDisk ? sumOf() : layerUsage(context, id, signal),
+    treeUsage(paths, signal),
+    Promise.all([io.logPath(id), ...specs.files(id)].map(statIfThere)),
+    processIds(context.client.namespace, id).then(deletedFiles),
+  ]);
+  const devices = (await Promise.all(paths.map(statIfThere))).map((stat) => stat?.dev);
+  const inLayer = deleted.filter(({ dev, isInMemory }) =>
+    !hasOwnDisk && !isInMemory && !devices.includes(dev)
+  );
+  const inVolumes = deleted.filter(({ dev }) => devices.includes(dev));
+  return {
+    layer: sumOf(layer, amountOf(inLayer)),
+    volumes: sumOf(volumes, amountOf(inVolumes)),
+    other: amountOf(files.filter((stat) => stat !== undefined)),
   };
+}
+
+async function layerUsage(context: UsageContext, id: string, signal?: AbortSignal): Promise<DiskAmount> {
+  const { client, snapshotter, log } = context;
+  const request = { snapshotter, key: snapshotKey(id) };
+  try {
+    const { size, inodes } = await client.snapshots.usage(request, { signal, timeoutMs: USAGE_TIMEOUT_MS });
+    return { bytes: Number(size), inodes: Number(inodes) };
+  } catch (error) {
+    // containerd gives up if a file disappears meanwhile, or if a path is very long.
+    const isAbsent = isNotFound(error) || error instanceof RuntimeError && error.code === "unavailable";
+    if (isAbsent || signal?.aborted) throw error;
+    const [top] = snapshotLayers((await client.snapshots.mounts(request, { signal })).mounts) ?? [];
+    if (top === undefined) throw error;
+    log.debug("containerd cannot measure a layer, using du", { id, reason: reasonOf(error).slice(0, 256) });
+    return await treeUsage([top], signal);
+  }
+}
+
+/** The node's file systems to which containers write. */
+export class NodeDisks {
+  readonly #context: Pick<EngineContext, "client" | "snapshotter">;
+  readonly #dataDir: string;
+  /** Directory of the snapshotter, once known; empty if it is not accessible, such as when containerd runs in a container. */
+  #layersDir?: string;
+  /** Directories that are on another file system than the data directory, once known. */
+  #apart?: [name: string, path: string][];
+
+  constructor(context: Pick<EngineContext, "client" | "snapshotter">, dataDir: string) {
+    this.#context = context;
+    this.#dataDir = dataDir;
+  }
+
+  /** Returns the free and total space of the file system with the writable layers; zeros if it is not accessible. */
+  async space(): Promise<{ freeBytes: number; totalBytes: number }> {
+    const path = await this.#findLayers();
+    if (path === "") return { freeBytes: 0, totalBytes: 0 };
+    const { free, total } = await diskLevelOf(path);
+    return { freeBytes: free.bytes, totalBytes: total.bytes };
+  }
+
+  async levels(): Promise<DiskLevels> {
+    this.#apart ??= await this.#findApart();
+    const levels = this.#apart.map(async ([name, path]) => [name, await diskLevelOf(path)]);
+    return { ...Object.fromEntries(await Promise.all(levels)), data: await diskLevelOf(this.#dataDir) };
+  }
+
+  async #findApart(): Promise<[name: string, path: string][]> {
+    const { dev } = await Deno.stat(this.#dataDir);
+    const dirs = Object.entries({
+      layers: await this.#findLayers(),
+      volumes: `${this.#dataDir}/${VOLUMES_DIR}`,
+    });
+    const stats = await Promise.all(dirs.map(([, path]) => statIfThere(path)));
+    return dirs.filter((_, index) => (stats[index]?.dev ?? dev) !== dev);
+  }
+
+  async #findLayers(): Promise<string> {
+    if (this.#layersDir !== undefined) return this.#layersDir;
+    const { client, snapshotter } = this.#context;
+    const filters = [`type==io.containerd.snapshotter.v1,id==${snapshotter}`];
+    const { plugins } = await client.introspection.plugins({ filters });
+    const path = plugins[0]?.exports.root ?? "";
+    return this.#layersDir = await statIfThere(path) === undefined ? "" : path;
+  }
+}
+
+/** Returns the pids of a container's processes. containerd would run the OCI runtime for that, which can fail or hang. */
+async function processIds(namespace: string, id: string): Promise<number[]> {
+  for (const hierarchy of await cgroupHierarchies()) {
+    const pids = (await readIfThere(`${hierarchy}/${namespace}/${id}/cgroup.procs`)).match(/\d+/g);
+    if (pids !== null) return pids.map(Number);
+  }
+  return [];
+}
+
+/** A deleted file that a process has open. */
+export interface DeletedFile extends Pick<Deno.FileInfo, "dev" | "blocks"> {
+  isInMemory: boolean;
+}
+
+/** Returns the deleted files that processes have open, each once. */
+export async function deletedFiles(pids: readonly number[]): Promise<DeletedFile[]> {
+  const found = new Map<string, DeletedFile>();
+  let examined = 0;
   for (const pid of pids) {
     try {
       for await (const { name } of Deno.readDir(`/proc/${pid}/fd`)) {
         if (++examined > MAX_EXAMINED_FILES) break;
         const path = `/proc/${pid}/fd/${name}`;
-        const target = await Deno.readLink(path).catch(ignoreMissing);
-        // Deleted files in /dev and memfds use memory, not disk space.
-        if (!/^\/(?!dev\/|memfd:).* \(deleted\)$/.test(target ?? "")) continue;
-        const stat = await Deno.stat(path).catch(ignoreMissing);
-        if (stat !== undefined) found.set(stat.ino, (stat.blocks ?? 0) * BLOCK_BYTES);
+        // Not by the target of the link, which cannot be read if it is very long.
+        const stat = await statIfThere(path);
+        if (stat === undefined || !stat.isFile || stat.nlink !== 0) continue;
+        const isInMemory = await statfs(path).then(({ type }) => MEMORY_MAGICS.includes(type), () => true); // closed
+        found.set(`${stat.dev} ${stat.ino}`, { dev: stat.dev, blocks: stat.blocks, isInMemory });
       }
     } catch (error) {
-      ignoreMissing(error);
+      // The process has ended.
+      if (!(error instanceof Deno.errors.NotFound)) throw error;
     }
   }
-  return found.values().reduce((sum, bytes) => sum + bytes, 0);
+  return [...found.values()];
+}
+
+function amountOf(files: readonly Pick<Deno.FileInfo, "blocks">[]): DiskAmount {
+  return {
+    bytes: files.reduce((sum, { blocks }) => sum + (blocks ?? 0) * BLOCK_BYTES, 0),
+    inodes: files.length,
+  };
+}
+
+/** Returns undefined for a file that cannot be examined, such as one that was closed or whose process has ended. */
+function statIfThere(path: string): Promise<Deno.FileInfo | undefined> {
+  return Deno.stat(path).catch(() => undefined);
 }

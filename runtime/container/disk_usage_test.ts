@@ -1,32 +1,23 @@
 import assert from "node:assert/strict";
-import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
-import type { EngineContext } from "./context.ts";
-import { diskUsage } from "./disk_usage.ts";
+import { deletedFiles } from "./disk_usage.ts";
 
 Deno.test("deleted files count although the process closes another file meanwhile", async () => {
   const path = await Deno.makeTempFile();
-  const context = {
-    client: {
-      snapshots: { usage: () => Promise.resolve({ size: 0n }) },
-      tasks: { listPids: () => Promise.resolve({ processes: [{ pid: Deno.pid }] }) },
-    },
-    mounts: { usage: () => Promise.resolve(0) },
-  } as unknown as EngineContext;
-  const container = { id: "a", spec: anyJson(RUNTIME_SPEC_TYPE_URL, {}) } as Parameters<typeof diskUsage>[1];
   const other = Deno.openSync("/dev/null");
   using file = Deno.openSync(path, { write: true });
   file.writeSync(new Uint8Array(1 << 20));
   file.syncSync();
   Deno.removeSync(path);
-  const { readLink } = Deno;
-  Deno.readLink = (link) => {
-    Deno.readLink = readLink;
+  const { stat } = Deno;
+  Deno.stat = (link) => {
+    Deno.stat = stat;
     other.close();
-    return readLink(link);
+    return stat(link);
   };
   try {
-    assert(await diskUsage(context, container) >= 1 << 20);
+    const { dev, blocks } = file.statSync();
+    assert.ok((await deletedFiles([Deno.pid])).some((each) => each.dev === dev && each.blocks === blocks));
   } finally {
-    Deno.readLink = readLink;
+    Deno.stat = stat;
   }
 });

@@ -1,6 +1,7 @@
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { AbortScope } from "../abort_scope.ts";
 import { taskEvents } from "../containerd/events.ts";
+import type { DiskLevel, DiskLevels, DiskUsage } from "../disk_level.ts";
 import type {
   AttachOptions,
   ContainerEngine,
@@ -35,7 +36,7 @@ import {
   listTasks,
 } from "./context.ts";
 import { TASK_TIMEOUT_MS } from "./create_task.ts";
-import { diskUsage, SnapshotDisk } from "./disk_usage.ts";
+import { diskUsage, NodeDisks } from "./disk_usage.ts";
 import { endTask } from "./end_task.ts";
 import { collectGarbage } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
@@ -59,6 +60,8 @@ export const MAX_ID_LENGTH = 76;
 export interface ContainerdEngineOptions extends Omit<EngineContext, "metrics" | "cgroupMoves" | "onLeft"> {
   /** Whether the agent has its own containerd instance. False if it uses an existing one. */
   isPrivate: boolean;
+  /** Directory with the volumes and logs. */
+  dataDir: string;
 }
 
 /**
@@ -69,7 +72,7 @@ export class ContainerdEngine implements ContainerEngine {
   readonly files: ContainerFiles;
   readonly #context: ContainerdEngineOptions & EngineContext;
   readonly #metrics: TaskMetrics;
-  readonly #disk: SnapshotDisk;
+  readonly #disk: NodeDisks;
   /** Open cgroup files, from which the resource usage of running containers is read. */
   readonly #counters = new KeptFiles();
   readonly #mutex = new KeyedLock();
@@ -88,7 +91,7 @@ export class ContainerdEngine implements ContainerEngine {
       if (error instanceof RuntimeError && error.code === "unavailable") this.#left.add(id);
     };
     this.#metrics = new TaskMetrics(options);
-    this.#disk = new SnapshotDisk(options);
+    this.#disk = new NodeDisks(options, options.dataDir);
     this.files = new ContainerFiles(options);
     const cgroupMoves = new CgroupMoves({ log });
     this.#context = { ...options, metrics: this.#metrics, cgroupMoves, onLeft };
@@ -241,9 +244,17 @@ export class ContainerdEngine implements ContainerEngine {
     return measureContainers(containers, { namespace, files: this.#counters });
   }
 
-  async diskUsage(id: string, options: { signal?: AbortSignal } = {}): Promise<number> {
-    const { container } = await this.#find("measure the files of", id);
-    return await diskUsage(this.#context, container, options.signal);
+  async diskUsage(id: string, options: { signal?: AbortSignal } = {}): Promise<DiskUsage> {
+    return await diskUsage(this.#context, await this.#find("measure the files of", id), options.signal);
+  }
+
+  diskLevels(): Promise<DiskLevels> {
+    return this.#disk.levels();
+  }
+
+  async ownDiskLevel(id: string): Promise<DiskLevel | undefined> {
+    checkId("measure the disk of", id);
+    return await this.#context.ownDisks.level(id);
   }
 
   diskSpace(): Promise<{ freeBytes: number; totalBytes: number }> {

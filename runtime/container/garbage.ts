@@ -66,6 +66,11 @@ export async function collectGarbage(
   await attempt("networks", async () => {
     Object.assign(report, await context.network.collectGarbage(() => Promise.resolve(live)));
   });
+  await attempt("own disks", async () => {
+    for (const id of await context.ownDisks.owners()) {
+      await exclusively(id, () => context.ownDisks.release(id));
+    }
+  });
   await attempt("snapshots", async () => {
     for (const id of await snapshotOwners(context)) {
       await exclusively(id, async () => {

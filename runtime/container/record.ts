@@ -59,6 +59,8 @@ export interface EngineRecord {
   healthcheck?: ImageHealthcheck | null;
   /** Maximum number of open connections; absent for the default. */
   connectionsLimit?: number;
+  /** Size of the container's own file system, bytes; absent if it has none. */
+  diskBytes?: number;
   /** Whether to run the container in a user namespace, on nodes that support it. */
   hasUserNamespace: boolean;
   /**
@@ -159,6 +161,7 @@ export function decodeRecord(container: Container): EngineRecord | undefined {
     logLimits: read<LogLimits | null>("logLimits", null),
     healthcheck: read<ImageHealthcheck | null>("healthcheck", null),
     connectionsLimit: read("connectionsLimit", undefined),
+    diskBytes: read("diskBytes", undefined),
     // Containers created by earlier versions have no user namespace.
     hasUserNamespace: read("hasUserNamespace", false),
     userNamespaceNeed: read<string | null>("userNamespaceNeed", null),

@@ -11,7 +11,7 @@ import { KEEP_DISK_LABEL, LOG_NAME_LABEL } from "../engine.ts";
 import { keepDisk } from "./kept_disks.ts";
 import { decodeLabels, decodeRecord, recordLabels } from "./record.ts";
 import { DEFAULT_STOP_SIGNAL } from "./signals.ts";
-import { removeSnapshot } from "./snapshot.ts";
+import { findSnapshot, removeSnapshot } from "./snapshot.ts";
 import { untilDone } from "../containerd/until_done.ts";
 
 /** Default time between stop signal and SIGKILL, milliseconds. */
@@ -67,7 +67,13 @@ export async function removeContainer(
   await allDone([
     detach(),
     step("snapshot", async () => {
+      if (keptName !== undefined) await context.ownDisks.shrink(id);
+      await context.ownDisks.release(id);
       if (keptName !== undefined) await keepDisk(context, id, { name: keptName, nowMs: Date.now() });
+      else if (container !== undefined && decodeRecord(container)?.diskBytes !== undefined) {
+        // The removal of the snapshot deals with the same errors, and deletes the image too.
+        await context.ownDisks.deleteImage(await findSnapshot(context, id, signal).catch(() => []) ?? []);
+      }
       await removeSnapshot(context, id, signal);
     }),
     // If containerd was killed in the meantime, an orphaned shim may still run.

@@ -122,7 +122,12 @@ class Restart {
         name: "snapshot",
         run: async (signal) => {
           await this.#findSnapshot(signal);
+          await this.#openOwnDisk();
           this.#spec = await this.#context.specs.renew(id, this.#spec, this.#mounts);
+        },
+        undo: async () => {
+          await Promise.allSettled([this.#clearing]);
+          await this.#context.ownDisks.release(id);
         },
       },
       {
@@ -186,6 +191,17 @@ class Restart {
     await syncSnapshot(this.#mounts);
   }
 
+  async #openOwnDisk(): Promise<void> {
+    const { diskBytes: bytes } = this.#record;
+    if (bytes === undefined) return;
+    const { id } = this.#container;
+    const { mounts, isNew } = await this.#context.ownDisks.open(id, { snapshot: this.#mounts, bytes });
+    this.#mounts = mounts;
+    if (!isNew || this.#isDiskNew) return;
+    this.#isDiskNew = true;
+    this.#context.log.error("the disk of a container is missing, it gets an empty one", { id });
+  }
+
   async #attachNetwork(signal: AbortSignal): Promise<void> {
     const { network, userNamespaces } = this.#context;
     const { id } = this.#container;
@@ -210,7 +226,7 @@ class Restart {
     const { id } = this.#container;
     const { hostname } = this.#spec;
     const { gateway, firstHostId } = this.#guest;
-    const { address, dns, extraHosts } = this.#record;
+    const { address, dns, extraHosts, diskBytes } = this.#record;
     await this.#context.specs.refresh(id, {
       hostname: typeof hostname === "string" ? hostname : id,
       address,
@@ -218,6 +234,7 @@ class Restart {
       firstHostId,
       dns,
       extraHosts,
+      ...diskBytes !== undefined && { dir: this.#context.ownDisks.filesDir(id) },
     });
     const { files = [], env = [] } = this.#options;
     this.#files = await this.#context.ramFiles.mount(id, { files, firstHostId });
@@ -245,6 +262,7 @@ class Restart {
     const { hasShortSlices } = this.#record;
     const pid = await createTask(this.#context, task, { hasShortSlices, signal });
     this.#namespace!.giveOutput(pid, this.#stdio);
+    if (this.#record.diskBytes !== undefined) await this.#context.ownDisks.holdSpare(this.#container.id);
   }
 
   async #start(signal: AbortSignal): Promise<void> {

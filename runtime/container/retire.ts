@@ -5,7 +5,7 @@ import { updateLabels } from "./labels.ts";
 import { type EngineRecord, recordLabels } from "./record.ts";
 
 /**
- * Releases the task and network of a container whose process has ended. Deleting the task also ends its shim
+ * Releases the task, network and loop device of a container whose process has ended. Deleting the task also ends its shim
  * and completes its log. Record, snapshot and log are kept. Idempotent.
  */
 export async function retireContainer(
@@ -25,5 +25,6 @@ export async function retireContainer(
     signal,
   });
   await context.network.detach(id);
+  await context.ownDisks.release(id);
   await updateLabels(context, id, { labels: recordLabels({ address: "" }), signal });
 }

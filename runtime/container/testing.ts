@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { OptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts";
 import { startContainerd, type TestContainerd } from "../../tests/support/containerd.ts";
+import { loopDevices } from "../../tests/support/disk.ts";
 import { TestHost } from "../../tests/support/host.ts";
 import { anyMessage } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
@@ -22,6 +23,7 @@ import { UserNamespaces } from "../userns/user_namespaces.ts";
 import { type EngineContext, listContainers } from "./context.ts";
 import { ContainerdEngine } from "./engine.ts";
 import { shimSocket } from "./lost_processes.ts";
+import { OwnDisks } from "./own_disks.ts";
 import type { Images, Runtimes, SpecBuilder } from "./contract.ts";
 
 /** Reference of the only image that test engines have. */
@@ -144,6 +146,8 @@ export class EngineBench implements AsyncDisposable {
     }
     this.engine = new ContainerdEngine({
       userNamespaces,
+      ownDisks: new OwnDisks(scratch, { reserve: 0.05, log: this.#log }),
+      dataDir: scratch,
       ramFiles: new RamFiles(scratch, mountCalls),
       timeSlices: new TimeSlices(),
       client: this.client,
@@ -239,6 +243,8 @@ export class EngineBench implements AsyncDisposable {
       addresses: names(`${scratch}/network/ipam/hypercore`, /^(lock|last_reserved)/),
       logs: names(`${scratch}/logs`),
       layerMounts: names(`${scratch}/layers`),
+      ownDisks: names(`${scratch}/disks`),
+      loopDevices: loopDevices(this.containerd.dir).join(" "),
       stdin: names(`${scratch}/io/stdin`),
       runc: names(`${runcRoot}/${namespace}`),
       cgroups: cgroups(namespace),
@@ -261,6 +267,7 @@ export class EngineBench implements AsyncDisposable {
   readonly #specs: SpecBuilder = {
     renew: (_id, spec) => Promise.resolve(spec),
     refresh: () => Promise.resolve(),
+    files: () => [],
     release: () => Promise.resolve(),
     collectGarbage: () => Promise.resolve(0),
     build: ({ container, netnsPath, ownMounts }) =>

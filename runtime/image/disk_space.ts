@@ -1,5 +1,6 @@
 import { statfs } from "node:fs/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
+import { formatSize } from "../disk_level.ts";
 import { RuntimeError } from "../errors.ts";
 import { hasContent } from "./content.ts";
 import { contentRoot } from "./content_root.ts";
@@ -66,8 +67,4 @@ async function freeContentBytes(
 
 function totalOf(blobs: readonly Descriptor[]): number {
   return blobs.reduce((sum, { size }) => sum + size, 0);
-}
-
-function formatSize(bytes: number): string {
-  return bytes < 2 ** 30 ? `${(bytes / 2 ** 20).toFixed(1)} MiB` : `${(bytes / 2 ** 30).toFixed(1)} GiB`;
 }

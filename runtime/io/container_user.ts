@@ -1,3 +1,4 @@
+import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { RuntimeError } from "../errors.ts";
 import { type LayerAccess, needsUserFiles, readUserFiles, resolveUser } from "../oci/mod.ts";
@@ -10,9 +11,15 @@ import type { ContainerUser } from "./process_spec.ts";
 export async function resolveContainerUser(
   client: ContainerdClient,
   containerId: string,
-  options: { user: string; layerFiles: LayerAccess; signal?: AbortSignal },
+  options: {
+    user: string;
+    layerFiles: LayerAccess;
+    /** Returns the mounts of the container's root file system, if they can differ from those of its snapshot. */
+    rootOf?: (snapshot: Mount[]) => Mount[];
+    signal?: AbortSignal;
+  },
 ): Promise<ContainerUser> {
-  const { user, layerFiles, signal } = options;
+  const { user, layerFiles, rootOf, signal } = options;
   const { container } = await client.containers.get({ id: containerId }, { signal });
   if (!container) {
     throw new RuntimeError("not-found", `Cannot find user "${user}": no container "${containerId}"`);
@@ -21,7 +28,10 @@ export async function resolveContainerUser(
     snapshotter: container.snapshotter,
     key: container.snapshotKey,
   }, { signal });
-  const files = await readUserFiles(mounts, { isNeeded: needsUserFiles(user), layerFiles });
+  const files = await readUserFiles(rootOf?.(mounts) ?? mounts, {
+    isNeeded: needsUserFiles(user),
+    layerFiles,
+  });
   const { uid, gid, additionalGids } = resolveUser(user, files);
   return { uid, gid, groups: additionalGids };
 }

@@ -3,6 +3,7 @@ import { RuntimeError } from "../errors.ts";
 import { ExecStartError, execStartError } from "./exec_error.ts";
 import { FifoReader, FifoWriter, MAX_PENDING_WRITE_BYTES } from "./fifo.ts";
 import { Libc } from "./libc.ts";
+import { silentLog } from "../log.ts";
 import { LogFile } from "./log_file.ts";
 import { OUTPUT_HIGH_WATER_BYTES, OutputQueue } from "./output_queue.ts";
 import { execProcessSpec, MAX_EXEC_BYTES, mergeEnv } from "./process_spec.ts";
@@ -254,4 +255,16 @@ Deno.test("a log that cannot be trimmed is reported once and does not block othe
   } finally {
     await Deno.remove(directory, { recursive: true });
   }
+});
+
+Deno.test("a log that was just trimmed is checked again before the usual interval ends", async () => {
+  const stop = new AbortController();
+  let trims = 0;
+  const trim = () => {
+    if (++trims === 2) stop.abort();
+    return Promise.resolve(1);
+  };
+  const files = () => [{ path: "flood", removed: false, trim } as unknown as LogFile];
+  await new LogRotator({ files, log: silentLog, intervalMs: 3_600_000 }).run(stop.signal);
+  assert.equal(trims, 2);
 });

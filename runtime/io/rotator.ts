@@ -8,6 +8,8 @@ import { pause } from "./task_process.ts";
  * would wake the agent for every line. A log may exceed its limit by the data written during the interval.
  */
 export const ROTATION_INTERVAL_MS = 2_000;
+/** The interval shortly after a log was trimmed, milliseconds. A program can write gigabytes in the usual one. */
+const FLOOD_INTERVAL_MS = 100;
 
 /** Statistics of log trimming since the agent's start. */
 export interface RotationStats {
@@ -33,9 +35,15 @@ export class LogRotator {
 
   /** Checks all logs periodically until aborted. */
   async run(signal: AbortSignal): Promise<void> {
+    let trimmedAtMs = -Infinity;
     while (!signal.aborted) {
+      const { trims } = this.stats;
       await this.rotate(signal);
-      await pause(this.#intervalMs, signal).catch(() => {});
+      if (this.stats.trims > trims) trimmedAtMs = performance.now();
+      const isFlooded = performance.now() - trimmedAtMs < this.#intervalMs;
+      await pause(Math.min(this.#intervalMs, isFlooded ? FLOOD_INTERVAL_MS : Infinity), signal).catch(
+        () => {},
+      );
     }
   }
 

@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from "node:util";
 import type { ContainerSpec } from "../engine.ts";
 import { RuntimeError } from "../errors.ts";
 import { AppArmor } from "./apparmor.ts";
@@ -32,6 +33,8 @@ export interface SpecInput {
   mounts: readonly SnapshotMount[];
   /** Mounts in addition to the default ones, such as volumes. */
   ownMounts?: readonly SpecMount[];
+  /** Directory for the files that are mounted into the container, if the caller provides and removes it. */
+  filesDir?: string;
 }
 
 /** Result of {@linkcode HostSpecBuilder.build}. */
@@ -100,12 +103,12 @@ export class HostSpecBuilder {
       user,
       netnsPath,
       maxOpenFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
-      disk: container.diskBytesPerSecond === undefined ? undefined : await diskOf(input.mounts),
+      disks: container.diskBytesPerSecond === undefined ? undefined : await disksOf(input.mounts),
       appArmorProfile: await this.#appArmor.profile(container.security?.appArmor),
       kernel: Deno.osRelease(),
       initProgram: container.process?.hasInit ? await findInitProgram() : undefined,
     };
-    const dir = `${this.#dir}/${container.id}`;
+    const dir = input.filesDir ?? `${this.#dir}/${container.id}`;
     const spec = buildSpec(image, container, { ...facts, hostFiles: hostFilePaths(dir) });
     const { hostname, dns, extraHosts } = container;
     const { address, gateway, firstHostId } = input;
@@ -128,18 +131,23 @@ export class HostSpecBuilder {
   ): Promise<Record<string, unknown>> {
     const spec = await withDeviceRules(stored as unknown as RuntimeSpec);
     const { linux } = spec;
-    const disk = linux.resources.blockIO === undefined ? undefined : await diskOf(mounts);
-    const resources = renewedResources(linux.resources, { cgroup: await this.#cgroup(id), disk });
+    const disks = linux.resources.blockIO === undefined ? undefined : await disksOf(mounts);
+    const resources = renewedResources(linux.resources, { cgroup: await this.#cgroup(id), disks });
     return { ...spec, linux: { ...linux, resources } };
   }
 
   /**
    * Prepares the restart of a container. Rewrites its files, in case its address or the host's name servers have changed. Reloads
-   * the AppArmor profile if a reboot has removed it.
+   * the AppArmor profile if a reboot has removed it. `dir` is {@linkcode SpecInput.filesDir}.
    */
-  async refresh(id: string, options: Omit<HostFileOptions, "dir">): Promise<void> {
+  async refresh(id: string, options: Omit<HostFileOptions, "dir"> & { dir?: string }): Promise<void> {
     await this.#appArmor.profile();
     await this.#writeHostFiles({ dir: `${this.#dir}/${id}`, ...options });
+  }
+
+  /** Returns the paths of a container's files. They do not exist if it has a {@linkcode SpecInput.filesDir}. */
+  files(id: string): string[] {
+    return Object.values(hostFilePaths(`${this.#dir}/${id}`));
   }
 
   #writeHostFiles(options: HostFileOptions): Promise<void> {
@@ -185,11 +193,17 @@ export class HostSpecBuilder {
   }
 }
 
-/** Returns the disk with a snapshot's writable layer. Throws `precondition` if it cannot be determined. */
-async function diskOf(mounts: readonly SnapshotMount[]): Promise<BlockDevice> {
-  const [top] = snapshotLayers(mounts) ?? [];
-  if (top !== undefined) return await blockDeviceOf(top);
-  throw new RuntimeError("precondition", "Cannot limit I/O: containerd's snapshotter has no directories");
+/**
+ * Returns the disks with the layers of a root file system: two if the container has a file system of its own. Throws `precondition` if
+ * they cannot be determined.
+ */
+async function disksOf(mounts: readonly SnapshotMount[]): Promise<BlockDevice[]> {
+  const layers = snapshotLayers(mounts);
+  if (layers === undefined) {
+    throw new RuntimeError("precondition", "Cannot limit I/O: containerd's snapshotter has no directories");
+  }
+  const [top, bottom] = await Promise.all([layers[0], layers.at(-1)!].map(blockDeviceOf));
+  return isDeepStrictEqual(top, bottom) ? [top] : [top, bottom];
 }
 
 /**

@@ -67,7 +67,7 @@ Deno.test("a spec combines image, workload and machine", () => {
 Deno.test("a spec has the limits of open files and disk rate, and the AppArmor profile", () => {
   const disk = { major: 8, minor: 0 };
   const request = { ...REQUEST, openFilesLimit: 2000, diskBytesPerSecond: 1 << 20 };
-  const { process, linux } = buildSpec(IMAGE, request, { ...FACTS, disk, appArmorProfile: "p" });
+  const { process, linux } = buildSpec(IMAGE, request, { ...FACTS, disks: [disk], appArmorProfile: "p" });
   assert.deepEqual(process.rlimits, [{ type: "RLIMIT_NOFILE", soft: 2000, hard: 2000 }]);
   assert.equal(process.apparmorProfile, "p");
   const device = { ...disk, rate: 1 << 20 };
@@ -91,11 +91,11 @@ Deno.test("a spec depends on cgroup version, swap accounting and terminal", () =
 Deno.test("limits apply to the right disk after a reboot, and with another cgroup version", () => {
   const request = { ...REQUEST, diskBytesPerSecond: 1 << 20 };
   const v2 = { mode: "v2", hasSwapAccounting: true } as const;
-  const before = buildSpec(IMAGE, request, { ...FACTS, disk: { major: 8, minor: 0 } }).linux.resources;
-  const disk = { major: 8, minor: 16 };
-  const after = buildSpec(IMAGE, request, { ...FACTS, disk, cgroup: v2 }).linux.resources;
-  assert.deepEqual(renewedResources(before, { cgroup: v2, disk }), after);
-  assert.equal(renewedResources(after, { cgroup: FACTS.cgroup, disk }).unified, undefined);
+  const before = buildSpec(IMAGE, request, { ...FACTS, disks: [{ major: 8, minor: 0 }] }).linux.resources;
+  const disks = [{ major: 7, minor: 1 }, { major: 8, minor: 16 }];
+  const after = buildSpec(IMAGE, request, { ...FACTS, disks, cgroup: v2 }).linux.resources;
+  assert.deepEqual(renewedResources(before, { cgroup: v2, disks }), after);
+  assert.equal(renewedResources(after, { cgroup: FACTS.cgroup, disks }).unified, undefined);
 });
 
 Deno.test("invalid requests are rejected with the reason", () => {

@@ -36,11 +36,11 @@ export interface ResourceLimits {
 
 /**
  * Returns the cgroup settings for a container's limits. The CPU quota is the limit of its CPU time. The CPU shares are its weight
- * while containers compete for CPUs. `disk` is the disk with the container's files, which is required for a throughput limit.
+ * while containers compete for CPUs. `disks` have the container's files, and are required for a throughput limit.
  */
 export function resources(
   limits: ResourceLimits,
-  { cgroup, disk }: { cgroup: CgroupFacts; disk?: BlockDevice },
+  { cgroup, disks }: { cgroup: CgroupFacts; disks?: readonly BlockDevice[] },
 ): SpecResources {
   const shares = Math.min(
     Math.max(Math.round(limits.milliCpus * 1024 / 1000), MIN_CPU_SHARES),
@@ -60,8 +60,8 @@ export function resources(
       period: CPU_PERIOD_US,
     },
     pids: { limit: limits.pidsLimit },
-    ...(limits.diskBytesPerSecond !== undefined && disk &&
-      { blockIO: throttle(disk, limits.diskBytesPerSecond) }),
+    ...(limits.diskBytesPerSecond !== undefined && disks &&
+      { blockIO: throttle(disks, limits.diskBytesPerSecond) }),
     ...(cgroup.mode === "v2" && { unified: unifiedSettings(shares) }),
   };
 }
@@ -72,12 +72,12 @@ export function resources(
  */
 export function renewedResources(
   { unified: _, ...before }: SpecResources,
-  { cgroup, disk }: { cgroup: CgroupFacts; disk?: BlockDevice },
+  { cgroup, disks }: { cgroup: CgroupFacts; disks?: readonly BlockDevice[] },
 ): SpecResources {
   const [limit] = before.blockIO?.throttleReadBpsDevice ?? [];
   return {
     ...before,
-    ...(limit !== undefined && disk && { blockIO: throttle(disk, limit.rate) }),
+    ...(limit !== undefined && disks && { blockIO: throttle(disks, limit.rate) }),
     ...(cgroup.mode === "v2" && { unified: unifiedSettings(before.cpu.shares) }),
   };
 }
@@ -90,9 +90,9 @@ function unifiedSettings(shares: number): SpecResources["unified"] {
   return { "cpu.weight": `${Math.max(1, Math.round(shares * MAX_CPU_WEIGHT / MAX_CPU_SHARES))}` };
 }
 
-function throttle(disk: BlockDevice, rate: number): SpecResources["blockIO"] {
-  const device = { major: disk.major, minor: disk.minor, rate };
-  return { throttleReadBpsDevice: [device], throttleWriteBpsDevice: [{ ...device }] };
+function throttle(disks: readonly BlockDevice[], rate: number): SpecResources["blockIO"] {
+  const limits = () => disks.map(({ major, minor }) => ({ major, minor, rate }));
+  return { throttleReadBpsDevice: limits(), throttleWriteBpsDevice: limits() };
 }
 
 /**

@@ -64,8 +64,8 @@ export interface SpecFacts {
   /** Hard limit of open files per process. */
   maxOpenFiles: number;
   hostFiles: HostFiles;
-  /** Disk with the container's files; required for a throughput limit. */
-  disk?: BlockDevice;
+  /** Disks with the container's files; required for a throughput limit. */
+  disks?: readonly BlockDevice[];
   /** Name of a loaded AppArmor profile, or `unconfined`; absent without AppArmor. */
   appArmorProfile?: string;
   /** Release of the kernel, as in `uname -r`. */

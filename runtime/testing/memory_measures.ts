@@ -1,21 +1,35 @@
 import { isDeepStrictEqual } from "node:util";
+import { type DiskAmount, type DiskLevel, type DiskLevels, type DiskUsage, sumOf } from "../disk_level.ts";
 import type { ContainerInfo, ContainerMetrics, ContainerSpec, ContainerUsage } from "../engine.ts";
 import { MemoryFiles } from "./memory_files.ts";
 
 /** Base class of `MemoryEngine` that simulates the containers' resource usage, files, pausing and standbys. */
 export abstract class MemoryMeasures {
-  /** Disk usage of each container in bytes, by container id. */
-  readonly diskBytes = new Map<string, number>();
-  diskTotalBytes = 2 ** 40;
+  /** Disk usage of the containers, by id; none by default. */
+  readonly diskUsages = new Map<string, Partial<DiskUsage>>();
+  /** Levels of the containers' own file systems, by id. */
+  readonly ownDiskLevels = new Map<string, DiskLevel>();
+  diskTotal: DiskAmount = { bytes: 2 ** 40, inodes: 2 ** 26 };
   readonly files = new MemoryFiles();
 
-  diskUsage(id: string): Promise<number> {
-    return Promise.resolve(this.diskBytes.get(id) ?? 0);
+  diskUsage(id: string): Promise<DiskUsage> {
+    return Promise.resolve({ layer: sumOf(), volumes: sumOf(), other: sumOf(), ...this.diskUsages.get(id) });
   }
 
-  diskSpace(): Promise<{ freeBytes: number; totalBytes: number }> {
-    const usedBytes = this.diskBytes.values().reduce((sum, bytes) => sum + bytes, 0);
-    return Promise.resolve({ freeBytes: this.diskTotalBytes - usedBytes, totalBytes: this.diskTotalBytes });
+  diskLevels(): Promise<DiskLevels> {
+    const total = this.diskTotal;
+    const used = sumOf(...this.diskUsages.values().flatMap((usage) => Object.values(usage)));
+    const free = { bytes: total.bytes - used.bytes, inodes: total.inodes - used.inodes };
+    return Promise.resolve({ data: { free, total } });
+  }
+
+  ownDiskLevel(id: string): Promise<DiskLevel | undefined> {
+    return Promise.resolve(this.ownDiskLevels.get(id));
+  }
+
+  async diskSpace(): Promise<{ freeBytes: number; totalBytes: number }> {
+    const { free, total } = (await this.diskLevels()).data;
+    return { freeBytes: free.bytes, totalBytes: total.bytes };
   }
 
   abstract metrics(id: string): Promise<ContainerMetrics>;

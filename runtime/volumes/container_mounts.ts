@@ -7,7 +7,6 @@ import { fillVolume } from "./fill_volume.ts";
 import { anonymousName } from "./names.ts";
 import { TakenVolumes } from "./taken_volumes.ts";
 import { kernelDirectory, MAX_MOUNTS, targetProblem } from "./targets.ts";
-import { volumeSize } from "./volume_size.ts";
 import type { VolumeStore } from "./volume_store.ts";
 
 /** Flags of all mounts that a workload requests: device files and setuid bits have no effect there. */
@@ -89,15 +88,11 @@ export class ContainerMounts {
     return found;
   }
 
-  /** Returns the disk usage of the writable volumes among these mounts, bytes. */
-  async usage(mounts: readonly SpecMount[], signal?: AbortSignal): Promise<number> {
+  /** Returns the directories of the writable volumes among these mounts, each once. */
+  writableVolumes(mounts: readonly SpecMount[]): string[] {
     const writable = mounts.filter((mount) => isDirectoryMount(mount) && !mount.options.includes("ro"));
-    let bytes = 0;
-    // A volume can be mounted at several paths.
-    for (const source of new Set(writable.map((mount) => mount.source))) {
-      if (source.startsWith(`${this.#volumes.dir}/`)) bytes += await volumeSize(source, signal);
-    }
-    return bytes;
+    const sources = new Set(writable.map(({ source }) => source));
+    return [...sources].filter((source) => source.startsWith(`${this.#volumes.dir}/`));
   }
 
   #prepare(mount: ContainerMount, request: VolumeRequest): Promise<SpecMount> {

@@ -53,8 +53,14 @@ Deno.test("volumes keep the container's ids and outlive it", async () => {
     first,
     "for file in /data/big /big; do busybox dd if=/dev/zero of=$file bs=1M count=2; done",
   );
-  const added = await bench.engine.diskUsage(first) - used;
-  assert.equal(Math.round(added / 2 ** 20), 4, "both the volume and the container's own files count");
+  const after = await bench.engine.diskUsage(first);
+  for (const place of ["layer", "volumes"] as const) {
+    const added = [
+      (after[place].bytes - used[place].bytes) / 2 ** 20,
+      after[place].inodes - used[place].inodes,
+    ];
+    assert.deepEqual(added.map(Math.round), [2, 1], place);
+  }
   await bench.engine.remove(first, { graceMs: 0 });
   const next = bench.id();
   await bench.engine.create(bench.spec(next, { mounts: [volume("data", "/again", true)] }));

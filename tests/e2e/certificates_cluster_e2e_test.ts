@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import type { TestHost } from "../support/host.ts";
+import { HELD_SPACE_FILE } from "../../runtime/held_space.ts";
 import { busyboxImage } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { Pebble } from "../support/pebble.ts";
@@ -111,7 +112,9 @@ Deno.test("domains have valid certificates on every node, also when the ordering
       assert.ok(data.length > 0);
       assert.ok(!containsPrivateKey(data));
     }
-    const { stdout } = await survivor.host.run("find", survivor.dataDir, "-type", "f", "-printf", "%m %p\\n");
+    // The held space is large, and nothing is written to it.
+    const files = [survivor.dataDir, "-type", "f", "-not", "-path", `${survivor.dataDir}/${HELD_SPACE_FILE}`];
+    const { stdout } = await survivor.host.run("find", ...files, "-printf", "%m %p\\n");
     const modes = new Set<string>();
     for (const [, mode, file] of stdout.matchAll(/^(\d+) (.*)$/gm)) {
       if (containsPrivateKey(await Deno.readFile(file))) modes.add(mode);

@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { HELD_SPACE_FILE } from "../../runtime/held_space.ts";
+import { loopDevices } from "../support/disk.ts";
 import { TestHost } from "../support/host.ts";
 import { busyboxImage } from "../support/images.ts";
 import { until } from "../support/until.ts";
@@ -18,7 +20,15 @@ Deno.test("a workload that exhausts a resource meets its limit, and its neighbor
   await using agent = await LiveAgent.prepare({ flags: ["--disk-reserve", "25"] });
   await agent.host.connect(outside, { address: "10.9.0.1", peerAddress: "10.9.0.2" });
   await Deno.mkdir(agent.dataDir);
-  await agent.host.run("mount", "-t", "tmpfs", "-o", `size=${DISK_MIB}m`, "none", agent.dataDir);
+  await agent.host.run(
+    "mount",
+    "-t",
+    "tmpfs",
+    "-o",
+    `size=${DISK_MIB}m,nr_inodes=8000`,
+    "none",
+    agent.dataDir,
+  );
   await agent.run();
   await agent.load(busyboxImage(), IMAGE);
   const neighbor = await agent.spawn("--image-ref", IMAGE, "--mem", "64", "--ports", "8080:8080");
@@ -90,21 +100,68 @@ Deno.test("a workload that exhausts a resource meets its limit, and its neighbor
     await load.until(2);
   });
 
-  await t.step("disk, by its own limit", async () => {
-    const write = "dd if=/dev/zero of=/file bs=1M count=60; echo done $?";
-    const [id, larger] = await Promise.all(["50m", "100m"].map((limit) => spawn(write, "--disk", limit)));
-    const reason = await ended(id);
-    assert.match(reason, /its files take \d+\.\d MiB, more than its limit of 50\.0 MiB/);
-    assert.equal(await result(larger), 0);
-    assert.equal((await agent.ok("exec", larger, "stat", "-c", "%s", "/file")).trim(), String(60 << 20));
-    await agent.ok("stop", "--grace", "0", id, larger);
+  const neighborWrites = () =>
+    agent.ok("exec", neighbor, "sh", "-c", "dd if=/dev/zero of=/new bs=1M count=20 && rm /new");
+
+  await t.step("with --disk, a workload gets no more bytes or inodes, and its neighbor writes", async () => {
+    const inodes = "mkdir /d; n=0; while true >/d/$n; do n=$((n + 1)); done";
+    const bytes = "cat /dev/zero >/file; cat /dev/zero >>/etc/hosts";
+    const again = "while sleep 0.1; do cat /dev/zero >>/file; done";
+    const script = `{ ${inodes}; ${bytes}; } 2>&-; echo done $n; ${again} 2>&-`;
+    const id = await spawn(script, "--disk", "32m");
+    const files = await result(id);
+    assert.ok(files > 4_000 && files < 4_096, `${files} files`);
+    await neighborWrites();
+    await load.until(2);
+    const sizes = (await agent.ok("exec", id, "stat", "-c", "%s", "/etc/hosts")).trim();
+    assert.ok(Number(sizes) < 32 << 20 && Number(sizes) > 24 << 20, sizes);
+    await until(
+      "it has a warning",
+      async () => /beyond which writes fail/.test(await agent.ok("inspect", id)),
+    );
+    await agent.ok("restart", "--grace", "0", id);
+    await agent.ok("exec", id, "rm", "/d/0");
+    const { code, err } = await agent.cli(["spawn", IMAGE, "--disk", `${DISK_MIB}m`]);
+    assert.notEqual(code, 0);
+    assert.match(err, /Cannot create a disk of 400\.0 MiB: the node has .* free besides its reserve/);
+    await agent.ok("stop", "--grace", "0", id);
+    await until("its loop device is free", () => loopDevices(agent.dataDir).length === 0);
   });
 
-  await t.step("disk, without a limit, by deleted files", async () => {
-    const id = await spawn("exec 3>/file; rm /file; cat /dev/zero >&3");
-    assert.match(await ended(id), /it was filling the disk of its node: its files take/);
-    // Its neighbor can write at once, since the space of deleted files is free again.
-    await agent.ok("exec", neighbor, "sh", "-c", "dd if=/dev/zero of=/file bs=1M count=20");
+  await t.step("with --disk, a workload whose volume exceeds it is stopped", async () => {
+    const write = "dd if=/dev/zero of=/data/file bs=1M count=20; echo done $?";
+    const [id, larger] = await Promise.all(
+      ["16m", "24m"].map((limit) => spawn(write, "--disk", limit, "--volume", `v${limit}:/data`)),
+    );
+    assert.match(await ended(id), /its volumes take \d+\.\d MiB, more than its limit of 16\.0 MiB/);
+    assert.equal(await result(larger), 0);
+    await agent.ok("exec", larger, "true");
+    await agent.ok("stop", "--grace", "0", id, larger);
+    for (const name of ["v16m", "v24m"]) await agent.ok("volume", "remove", name);
+  });
+
+  for (
+    const [what, script] of Object.entries({
+      "deleted files": "exec 3>/file; rm /file; cat /dev/zero >&3",
+      "its /etc/hosts": "cat /dev/zero >>/etc/hosts",
+    })
+  ) {
+    await t.step(`without --disk, a workload that fills the disk with ${what} is stopped`, async () => {
+      await until(
+        "space is held",
+        () => Deno.stat(`${agent.dataDir}/${HELD_SPACE_FILE}`).then(({ size }) => size > 0, () => false),
+      );
+      const id = await spawn(`trap "" TERM; ${script}`, "--stop-timeout", "300");
+      assert.match(await ended(id), /it was filling the disk of its node: its files take/);
+      await neighborWrites();
+      await agent.ok("stop", id);
+    });
+  }
+
+  await t.step("without --disk, a workload that uses up the inodes is stopped", async () => {
+    const id = await spawn("mkdir /d; for i in $(seq 6000); do true >/d/$i; done 2>&-");
+    assert.match(await ended(id), /it was using up the inodes of its node's disk/);
+    await neighborWrites();
   });
 
   async function ended(id: string): Promise<string> {

@@ -21,6 +21,7 @@ Deno.test("a node with a full disk starts, serves, frees space and recovers", as
   await agent.load(busyboxImage({ text: "hello" }), "box:1");
   await agent.load(busyboxImage({ text: "other" }), "other:1");
   const web = await agent.spawn(...SMALL, "--ports", "8080:8080");
+  const own = await agent.spawn(...SMALL, "--disk", "16m", "--disk-rate", "1g", "--", "sleep", "9999");
   await agent.spawn(...SMALL, "--name", "hog", "--volume", "hog:/data", "--", ...HOG);
   await Deno.writeTextFile(`${agent.dir}/compose.yaml`, COMPOSE);
   const deploy = ["deploy", "--file", `${agent.dir}/compose.yaml`, "--project-name", "shop"];
@@ -59,15 +60,19 @@ Deno.test("a node with a full disk starts, serves, frees space and recovers", as
     await agent.ok("stop", "hog");
     await fill();
     await agent.ok("volume", "remove", "hog");
-    assert.deepEqual((await agent.list()).map(({ id }) => id), [web]);
+    assert.deepEqual((await agent.list()).map(({ id }) => id).sort(), [web, own].sort());
   });
 
-  await t.step("workloads start after a boot", async () => {
+  await t.step("workloads start after a boot, and one with --disk has what it has synced", async () => {
     await fill();
+    await agent.ok("exec", own, "dd", "if=/dev/zero", "of=/file", "bs=1M", "count=8", "conv=fsync");
     await node.powerCut();
     await fill();
     agent = await node.powerOn();
     await serves();
+    await until("it runs", async () => (await agent.cli(["exec", own, "true"])).code === 0);
+    const script = "wc -c </file; dd if=/dev/zero of=/more bs=1M count=9 2>&1 | grep -c 'No space'";
+    assert.equal((await agent.ok("exec", own, "sh", "-c", script)).trim(), `${8 << 20}\n1`);
   });
 
   await t.step("the node accepts workloads once space is free", async () => {

@@ -47,13 +47,19 @@ const STEPS: Record<string, Step> = {
   },
 
   async "the kernel enforces the limits of a workload"(machine) {
-    const spawned = await machine.run(`hypercore spawn busybox:1 --json --name limited --cpu 0.2 --mem 32`);
+    const spawned = await machine.run(
+      `hypercore spawn busybox:1 --json --name limited --cpu 0.2 --mem 32 --disk 64m`,
+    );
     const limits = await machine.run(`systemctl daemon-reload
       cd /sys/fs/cgroup/*/${JSON.parse(spawned).id}; cat cpu.max memory.max`);
     assert.deepEqual(limits.split("\n"), ["20000 100000", String(32 << 20)]);
     const hog = "dd if=/dev/zero of=/dev/null bs=64M count=1";
     await assert.rejects(machine.run(`hypercore exec limited ${hog}`), /ended with 137/);
+    const fill = "dd if=/dev/zero of=/file bs=1M count=100 2>&1";
+    assert.match(await machine.run(`hypercore exec limited ${fill} || true`), /No space left/);
+    await machine.run("hypercore restart --grace 0 limited; hypercore exec limited rm /file");
     await machine.run("hypercore stop --grace 0 limited");
+    await machine.run("while losetup --list | grep -q hypercore-disk; do sleep 1; done");
   },
 
   async "the guest book is deployed"(_machine, book) {

@@ -122,3 +122,14 @@ async function run(program: string, ...args: string[]): Promise<void> {
   const { code, stderr } = await runCommand({ program, args, timeoutMs: DEADLINE_MS });
   if (code !== 0) throw new Error(`${program} ended with ${code}: ${stderr}`);
 }
+
+/** Returns the names of the loop devices whose files are below a directory. */
+export function loopDevices(dir: string): string[] {
+  return [...Deno.readDirSync("/sys/block")].map(({ name }) => name).filter((name) => {
+    try {
+      return Deno.readTextFileSync(`/sys/block/${name}/loop/backing_file`).startsWith(`${dir}/`);
+    } catch {
+      return false; // it is no loop device, or a free one
+    }
+  });
+}

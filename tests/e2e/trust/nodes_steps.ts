@@ -71,7 +71,7 @@ export const steps: Steps = async (test, trust) => {
     assert.match((await clientWith(token).cli(n2, "list")).err, /wants a valid token/);
     /** Reports whether a file of a node contains a text. */
     const has = async ({ host, dataDir }: LiveAgent, text: string) => {
-      const args = ["-rqF", "--exclude-dir=containerd", "--", text, dataDir];
+      const args = ["-rqF", "--exclude-dir=containerd", "--exclude=reserve", "--", text, dataDir];
       return (await host.runCommand({ program: "grep", args, timeoutMs: 30_000 })).code === 0;
     };
     const [gossipKey] = (await n2.ok("keys", "show")).split(" ");

@@ -1,0 +1,254 @@
+import { existsSync } from "node:fs";
+import { statfs } from "node:fs/promises";
+import { create } from "@bufbuild/protobuf";
+import { type Mount, MountSchema } from "../../proto/gen/containerd/types/types_pb.ts";
+import { allocateFile } from "../allocate_file.ts";
+import { isDiskFull } from "../disk_full.ts";
+import { BYTES_PER_INODE, type DiskLevel, diskLevelOf, formatSize } from "../disk_level.ts";
+import { RuntimeError } from "../errors.ts";
+import type { Log } from "../log.ts";
+import { runCommand } from "../network/command.ts";
+import { snapshotLayers } from "../oci/mod.ts";
+import { reasonOf } from "../reason.ts";
+import { Semaphore } from "../semaphore.ts";
+import { syncDirectory } from "../sync_path.ts";
+import { directories } from "./directories.ts";
+
+/** Name of the file with a container's file system, in the top directory of its snapshot. */
+export const DISK_IMAGE = ".hypercore-disk.ext4";
+
+const TIMEOUT_MS = 5 * 60_000;
+/** Magic number by which statfs(2) identifies btrfs. */
+const BTRFS_MAGIC = 0x9123683e;
+/** A new image reads as zeros, so mke2fs need not write the inode tables and the journal. */
+const FORMAT = `-q -F -t ext4 -b 4096 -I 256 -i ${BYTES_PER_INODE} -m 0 -O ^resize_inode ` +
+  "-E nodiscard,lazy_itable_init=1,lazy_journal_init=1";
+/**
+ * With `loop`, mount(8) uses the device that the image already has, and the kernel frees the device after the last unmount. Without
+ * `noinit_itable`, ext4 zeroes the inode tables later, for which the device punches holes into the image.
+ */
+const MOUNT_OPTIONS = "loop,nosuid,nodev,noinit_itable,errors=remount-ro";
+/** Number and size in bytes of the files that {@linkcode OwnDisks.holdSpare} writes. */
+const [SPARE_FILES, SPARE_FILE_BYTES] = [8, 32 << 10];
+
+/** Result of {@linkcode OwnDisks.open}. */
+export interface OwnDisk {
+  /** Mounts of the container's root file system, which replace those of its snapshot. */
+  mounts: Mount[];
+  /** Whether the file system was created by this call. */
+  isNew: boolean;
+}
+
+/**
+ * File systems of the containers that have a disk limit: an ext4 image of that size each, on a loop device. The image is in the
+ * container's snapshot, so containerd removes or keeps it with that. It has the overlay's upper directory in `layer/fs`, and the
+ * container's files such as /etc/hosts in `etc`. See docs/decisions/own-disks.md.
+ */
+export class OwnDisks {
+  readonly #dir: string;
+  readonly #reserve: number;
+  readonly #log: Log;
+  /** Keeps two creations from counting on the same free space. */
+  readonly #creating = new Semaphore(1);
+
+  /** `reserve` is the fraction of the node's disk that a new file system must leave free. */
+  constructor(stateDir: string, { reserve, log }: { reserve: number; log: Log }) {
+    this.#dir = `${stateDir}/disks`;
+    this.#reserve = reserve;
+    this.#log = log;
+  }
+
+  /**
+   * Mounts a container's file system for a new task, after creating it if the snapshot has none. Throws `exhausted` if the node has no
+   * room for it, and `failed` if it is damaged. Call {@linkcode release} also after a failure.
+   */
+  async open(id: string, options: { snapshot: readonly Mount[]; bytes: number }): Promise<OwnDisk> {
+    const { snapshot, bytes } = options;
+    const [top] = snapshotLayers(snapshot) ?? [];
+    if (top === undefined) {
+      throw new RuntimeError(
+        "precondition",
+        "Cannot limit the disk: containerd's snapshotter has no directories",
+      );
+    }
+    const isNew = !existsSync(`${top}/${DISK_IMAGE}`);
+    if (isNew) {
+      await this.release(id);
+      await this.#creating.run(() => this.#create(top, bytes));
+    }
+    const dir = this.#path(id);
+    if (!this.#isMounted(id)) await mount(`${top}/${DISK_IMAGE}`, dir);
+    for (const path of sparePaths(dir)) await removeIfThere(path);
+    if (!existsSync(`${dir}/layer`)) {
+      await makeLayer(dir, { top, isTopVisible: snapshot[0].type !== "overlay" });
+    }
+    return { mounts: this.#overlay(id, snapshot), isNew };
+  }
+
+  /**
+   * Occupies a few blocks and inodes until the next {@linkcode open}, because overlayfs cannot be mounted on a full file system. Call it
+   * between the creation of a task and its start.
+   */
+  async holdSpare(id: string): Promise<void> {
+    try {
+      for (const path of sparePaths(this.#path(id))) {
+        await Deno.writeFile(path, new Uint8Array(SPARE_FILE_BYTES), { mode: 0o600 });
+      }
+    } catch (error) {
+      if (!isDiskFull(error)) throw error;
+      this.#log.warn("the disk of a container has little room for its next start", { id });
+    }
+  }
+
+  /** Returns the directory for a container's files such as /etc/hosts. */
+  filesDir(id: string): string {
+    return `${this.#path(id)}/etc`;
+  }
+
+  /** Returns the mounts of a running container's root file system: those of its snapshot, unless it has a file system of its own. */
+  rootOf(id: string, snapshot: Mount[]): Mount[] {
+    return this.#isMounted(id) ? this.#overlay(id, snapshot) : snapshot;
+  }
+
+  /** Returns the level of a container's file system; undefined if none is mounted. */
+  async level(id: string): Promise<DiskLevel | undefined> {
+    try {
+      return this.#isMounted(id) ? await diskLevelOf(this.#path(id)) : undefined;
+    } catch (error) {
+      if (existsSync(this.#path(id))) throw error;
+    }
+  }
+
+  /** Returns the unused space of a mounted file system to the node, for one that is only kept to be read. Logs a failure. */
+  async shrink(id: string): Promise<void> {
+    if (!this.#isMounted(id)) return;
+    try {
+      // ext4 trims freed blocks only after its journal has recorded them.
+      await run("sync", "--file-system", this.#path(id));
+      await run("fstrim", this.#path(id));
+    } catch (error) {
+      this.#log.warn("a kept disk keeps its whole size", { id, reason: reasonOf(error) });
+    }
+  }
+
+  /** Unmounts a container's file system, if it has one. Its loop device is freed once no task uses it. Idempotent. */
+  async release(id: string): Promise<void> {
+    if (!existsSync(this.#path(id))) return;
+    // A program, because the call blocks until all data is written.
+    while (this.#isMounted(id)) await run("umount", "--lazy", "--", this.#path(id));
+    await removeIfThere(this.#path(id));
+  }
+
+  /** Deletes the image in a snapshot. containerd would free its space only some time after the snapshot's removal. */
+  async deleteImage(snapshot: readonly Mount[]): Promise<void> {
+    const [top] = snapshotLayers(snapshot) ?? [];
+    if (top !== undefined) await removeIfThere(`${top}/${DISK_IMAGE}`);
+  }
+
+  /** Returns the ids of the containers whose file systems may be mounted. */
+  owners(): Promise<string[]> {
+    return directories(this.#dir);
+  }
+
+  /** Creates an image atomically and durably. All its space is allocated, so that writes succeed also when the node's disk is full. */
+  async #create(dir: string, bytes: number): Promise<void> {
+    const draft = `${dir}/${DISK_IMAGE}.new`;
+    await removeIfThere(draft);
+    const { free, total } = await diskLevelOf(dir);
+    const roomBytes = Math.max(0, free.bytes - this.#reserve * total.bytes);
+    if (bytes > roomBytes) {
+      throw new RuntimeError(
+        "exhausted",
+        `Cannot create a disk of ${formatSize(bytes)}: the node has ${formatSize(roomBytes)} free besides ` +
+          "its reserve; lower --disk, or free space",
+      );
+    }
+    try {
+      await Deno.writeFile(draft, new Uint8Array(), { mode: 0o600 });
+      // Otherwise, btrfs needs new space for each change.
+      if ((await statfs(dir)).type === BTRFS_MAGIC) await run("chattr", "+C", draft);
+      await Deno.truncate(draft, bytes);
+      await run("mke2fs", ...FORMAT.split(" "), draft);
+      if (!await allocateFile(draft, bytes)) {
+        this.#log.warn("the file system cannot set space aside for the disk of a container", { dir });
+      }
+      await Deno.rename(draft, `${dir}/${DISK_IMAGE}`);
+    } finally {
+      await removeIfThere(draft);
+    }
+    await syncDirectory(dir);
+  }
+
+  #overlay(id: string, snapshot: readonly Mount[]): Mount[] {
+    const [{ type, source, options }] = snapshot;
+    const dir = `${this.#path(id)}/layer`;
+    // Without overlayfs, the snapshot is a directory with a copy of the image.
+    const kept = type === "overlay"
+      ? options.filter((option) => !/^(upperdir|workdir)=/.test(option))
+      : ["index=off", `lowerdir=${source}`];
+    const own = [`upperdir=${dir}/fs`, `workdir=${dir}/work`];
+    return [create(MountSchema, { type: "overlay", source: "overlay", options: [...kept, ...own] })];
+  }
+
+  #isMounted(id: string): boolean {
+    try {
+      return Deno.statSync(this.#path(id)).dev !== Deno.statSync(this.#dir).dev;
+    } catch (error) {
+      if (error instanceof Deno.errors.NotFound) return false;
+      throw error;
+    }
+  }
+
+  #path(id: string): string {
+    return `${this.#dir}/${id}`;
+  }
+}
+
+async function mount(image: string, dir: string): Promise<void> {
+  // The runtime reaches the files in `etc` as the root of the container's user namespace.
+  await Deno.mkdir(dir, { recursive: true, mode: 0o711 });
+  try {
+    await run("mount", "-t", "ext4", "-o", MOUNT_OPTIONS, "--", image, dir);
+  } catch (error) {
+    throw new RuntimeError(
+      "failed",
+      `${
+        reasonOf(error)
+      }; --disk needs loop devices and ext4, and \`e2fsck ${image}\` repairs a damaged disk`,
+      { cause: error },
+    );
+  }
+}
+
+/** Creates the directories of the overlay atomically. Its root directory gets the owner and mode of `top`, the snapshot's directory. */
+async function makeLayer(dir: string, { top, isTopVisible }: { top: string; isTopVisible: boolean }) {
+  const draft = `${dir}/layer.new`;
+  await removeIfThere(draft, { recursive: true });
+  for (const name of ["fs", "work"]) await Deno.mkdir(`${draft}/${name}`, { recursive: true, mode: 0o700 });
+  const { uid, gid, mode } = await Deno.stat(top);
+  await Deno.chown(`${draft}/fs`, uid, gid);
+  await Deno.chmod(`${draft}/fs`, mode! & 0o7777);
+  // A whiteout, which hides the image from the container.
+  if (isTopVisible) await run("mknod", `${draft}/fs/${DISK_IMAGE}`, "c", "0", "0");
+  await Deno.rename(draft, `${dir}/layer`);
+}
+
+function sparePaths(dir: string): string[] {
+  return Array.from({ length: SPARE_FILES }, (_, index) => `${dir}/spare-${index}`);
+}
+
+async function removeIfThere(path: string, options?: Deno.RemoveOptions): Promise<void> {
+  try {
+    await Deno.remove(path, options);
+  } catch (error) {
+    if (!(error instanceof Deno.errors.NotFound)) throw error;
+  }
+}
+
+/** Runs a program. It cannot be canceled, because a mount could then complete after its rollback. */
+async function run(program: string, ...args: string[]): Promise<void> {
+  const { code, stderr } = await runCommand({ program, args, timeoutMs: TIMEOUT_MS });
+  if (code === 0) return;
+  const reason = stderr.trim().split("\n")[0] || `${program} exits with ${code}`;
+  throw new RuntimeError("failed", `Cannot use the disk of a container: ${reason}`);
+}

@@ -1,0 +1,53 @@
+import { statfs } from "node:fs/promises";
+
+/** The two resources of a file system. An inode is needed for each file, directory and symbolic link. */
+export interface DiskAmount {
+  bytes: number;
+  inodes: number;
+}
+
+/** Size and free part of a file system. One without a limit of inodes, such as btrfs, reports none. */
+export interface DiskLevel {
+  free: DiskAmount;
+  total: DiskAmount;
+}
+
+/**
+ * Levels of the node's file systems to which containers write. `layers` and `volumes` are absent if the writable layers and the volumes
+ * are on the file system of the data directory.
+ */
+export interface DiskLevels {
+  data: DiskLevel;
+  layers?: DiskLevel;
+  volumes?: DiskLevel;
+}
+
+/** What a container takes of the node's file systems. A container's own file system does not count, because its size is fixed. */
+export interface DiskUsage {
+  /** Its writable layer. */
+  layer: DiskAmount;
+  /** Its writable volumes. */
+  volumes: DiskAmount;
+  /** Its log, and its files in /etc, such as `hosts`. */
+  other: DiskAmount;
+}
+
+/** Bytes of a disk limit for each inode that it includes. */
+export const BYTES_PER_INODE = 8_192;
+
+/** Reads the level of the file system that contains a path. Blocks that are reserved for root do not count as free. */
+export async function diskLevelOf(path: string): Promise<DiskLevel> {
+  const { bavail, blocks, bsize, ffree, files } = await statfs(path);
+  return { free: { bytes: bavail * bsize, inodes: ffree }, total: { bytes: blocks * bsize, inodes: files } };
+}
+
+/** Returns the sum of amounts; zero for none. */
+export function sumOf(...amounts: DiskAmount[]): DiskAmount {
+  const sum = (resource: keyof DiskAmount) => amounts.reduce((total, each) => total + each[resource], 0);
+  return { bytes: sum("bytes"), inodes: sum("inodes") };
+}
+
+/** Formats a size for messages, such as `50.0 MiB`. */
+export function formatSize(bytes: number): string {
+  return bytes < 2 ** 30 ? `${(bytes / 2 ** 20).toFixed(1)} MiB` : `${(bytes / 2 ** 30).toFixed(1)} GiB`;
+}
