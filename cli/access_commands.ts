@@ -26,6 +26,14 @@ export function addAccessCommands(program: Command, io: Io, finish: Finish): voi
       const { certificatesRenew } = await import("./commands/certificates.ts");
       finish(await certificatesRenew(domain, options, io));
     });
+  clientCommand(certificates, "replace-key").description(
+    "replace the key of the account with the certificate authority",
+  )
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { certificatesReplaceKey } = await import("./commands/certificates.ts");
+      finish(await certificatesReplaceKey(options, io));
+    });
   clientCommand(program, "audit")
     .description("print who did what, on all nodes")
     .option("--node <node>", "only the entries of this node, by name or id")

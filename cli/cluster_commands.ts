@@ -31,9 +31,10 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
     .argument("<node>", "name or id")
     .addOption(jsonOption())
     .action(async (node, options) => {
-      const { revoke } = await import("./commands/join_leave.ts");
+      const { revoke } = await import("./commands/revoke.ts");
       finish(await revoke(node, options, io));
     });
+  addReviewCommands(members, io, finish);
   clientCommand(program, "join").description("make the agent join other members")
     .argument("<addresses...>", "host[:port] of members")
     .addOption(jsonOption())
@@ -80,6 +81,30 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
       const { reachability } = await import("./commands/diagnostics.ts");
       finish(await reachability(options, io));
     });
+}
+
+function addReviewCommands(members: Command, io: Io, finish: Finish): void {
+  clientCommand(members, "review").description("list what revoked nodes wrote, and nobody has confirmed")
+    .argument("[node]", "name or id of a revoked node; all by default")
+    .addOption(jsonOption())
+    .action(async (node, options) => {
+      const { review } = await import("./commands/revoke.ts");
+      finish(await review(node, options, io));
+    });
+  const descriptions = {
+    confirm: "accept what a revoked node wrote; what is suspended applies again",
+    discard: "remove what is suspended because a revoked node wrote it",
+  };
+  for (const verb of ["confirm", "discard"] as const) {
+    clientCommand(members, verb).description(descriptions[verb])
+      .argument("<node>", "name or id of the revoked node")
+      .argument("[subjects...]", "as listed by `members review`; all by default")
+      .addOption(jsonOption())
+      .action(async (node, subjects, options) => {
+        const { decide } = await import("./commands/revoke.ts");
+        finish(await decide({ verb, node, subjects }, options, io));
+      });
+  }
 }
 
 function addJoinTokenCommands(program: Command, io: Io, finish: Finish): void {

@@ -107,8 +107,17 @@ Deno.test("flags before a subcommand apply to it", async () => {
   assert.equal(JSON.parse(out).nodeId, "id-3");
 });
 
-Deno.test("members revoke prints what the node could read and whom it enrolled", async () => {
-  const answer = { nodeId: "id-3", exposed: ["secret/x"], enrolled: [{ id: "id-5", name: "n5\n" }] };
+Deno.test("members revoke prints what the node wrote and could read, and whom it enrolled", async () => {
+  const answer = {
+    nodeId: "id-3",
+    exposed: [{ subject: "secret/x", remedy: "hypercore secret set x" }],
+    enrolled: [{ id: "id-5", name: "n5\n" }],
+    unconfirmed: [
+      { node: "n3", subject: "api-token/ci", detail: "role admin\n", suspended: true },
+      { node: "n3", subject: "app/shop", detail: "", suspended: false },
+    ],
+    workloads: ["web"],
+  };
   await using api = await serveFakeApi({ admin: { revoke: () => answer } });
   const command = ["members", "revoke", "n3", "--api", api.address];
   const { code, out, err } = await runCli(command);
@@ -117,8 +126,14 @@ Deno.test("members revoke prints what the node could read and whom it enrolled",
     "revoked id-3; the other members have new keys",
     "it enrolled these members, revoke those that you do not know:",
     "  id-5 n5?",
+    'it wrote these, which are suspended until "hypercore members confirm n3":',
+    "  api-token/ci: role admin?",
+    "it wrote these, which stay in force; check them:",
+    "  app/shop",
+    "its workloads can start elsewhere, stop those that you do not know:",
+    "  web",
     "it could read these, replace them:",
-    "  secret/x",
+    "  secret/x: hypercore secret set x",
     "",
   ]);
   const json = await runCli([...command, "--json"]);

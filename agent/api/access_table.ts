@@ -87,6 +87,9 @@ export const ACCESS: Readonly<Record<string, AccessRule>> = {
   "ClusterAdminService/ListJoinTokens": { role: "admin" },
   "ClusterAdminService/RemoveJoinToken": changes("admin", "id"),
   "ClusterAdminService/Revoke": changes("admin", "node"),
+  "ClusterAdminService/Review": { role: "admin" },
+  "ClusterAdminService/Confirm": changes("admin", "node", "subjects"),
+  "ClusterAdminService/Discard": changes("admin", "node", "subjects"),
   "ClusterAdminService/Rtt": read,
   "ClusterAdminService/Reachability": read,
   "ClusterAdminService/Cordon": changes("admin", "node", "cordoned"),
@@ -118,6 +121,7 @@ export const ACCESS: Readonly<Record<string, AccessRule>> = {
   // Denied to tokens with a scope, because it lists the domains of all workloads.
   "CertificateService/List": read,
   "CertificateService/Renew": changes("operate", "name"),
+  "CertificateService/ReplaceKey": changes("admin"),
   // The service itself limits these calls to the token's scope.
   "DashboardService/CreateLogin": { role: "read", scope: "any" },
   "DashboardService/ReadHistory": { role: "read", scope: "any" },
@@ -198,7 +202,7 @@ export const OVERRIDABLE: ReadonlySet<string> = new Set([
   "OffsiteService/Remove",
   "TokenService/Create",
   "TokenService/Remove",
-  "ClusterAdminService/Revoke",
+  ...["Revoke", "Confirm", "Discard"].map((name) => `ClusterAdminService/${name}`),
 ]);
 
 /** Settings for recording calls from other nodes in the audit log, by method. Other methods are not recorded. */

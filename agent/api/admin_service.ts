@@ -37,7 +37,7 @@ export interface AdminParts {
   mover: Pick<Mover, "cordon" | "drain" | "move">;
   events: Pick<ClusterEvents, "watch">;
   enrolled: EnrolledNodes;
-  revocation: Pick<Revocation, "revoke" | "rotate">;
+  revocation: Pick<Revocation, "revoke" | "rotate" | "unconfirmed">;
   /** Stops the agent after it has left the cluster. */
   stop: () => void;
 }
@@ -79,7 +79,14 @@ export function adminService(parts: AdminParts): ServiceImpl<typeof ClusterAdmin
       return {};
     },
     ...joinTokenMethods(parts),
-    revoke: ({ node }) => parts.revocation.revoke(node),
+    revoke: ({ node }, context) => parts.revocation.revoke(node, { by: clientName(context) }),
+    review: ({ node }) => ({ unconfirmed: parts.revocation.unconfirmed.list(node || undefined) }),
+    confirm: async ({ node, subjects }) => ({
+      unconfirmed: await parts.revocation.unconfirmed.confirm(node, subjects),
+    }),
+    discard: async ({ node, subjects }) => ({
+      unconfirmed: await parts.revocation.unconfirmed.discard(node, subjects),
+    }),
     query: (request, context) => query(membership, request, context),
     manageKeys: (request) => manageKeys(parts, request),
     rtt({ from, to }) {

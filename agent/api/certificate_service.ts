@@ -7,10 +7,15 @@ import type { DomainStatus } from "../certificates/domain_statuses.ts";
  * keys.
  */
 export function certificateService(
-  certificates: { statuses: () => DomainStatus[]; renew: (name: string) => Promise<void> },
+  certificates: {
+    statuses: () => DomainStatus[];
+    renew: (name: string) => Promise<void>;
+    replaceKey: () => Promise<{ account: string; refusal: string }>;
+  },
 ): ServiceImpl<typeof CertificateService> {
   return {
     list: () => ({ domains: certificates.statuses() }),
+    replaceKey: () => certificates.replaceKey(),
     async renew({ name }) {
       await certificates.renew(name.toLowerCase());
       return {};

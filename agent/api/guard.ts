@@ -11,6 +11,8 @@ export interface GuardPolicy {
    * required. `agent/node/node_ports.ts` implements it with {@linkcode localToken} and `tokens/api_tokens.ts`.
    */
   principalOf?: (token: string) => Principal | undefined;
+  /** Reports whether a token is refused only because a revoked node created it. */
+  isSuspended?: (token: string) => boolean;
   /**
    * Returns the API token that a request's browser session contains (see `http/browser_sessions.ts`); undefined if the request has
    * no valid session.
@@ -57,7 +59,7 @@ export function requestFacts(
 
 /** Reason for refusing a request. */
 export interface AccessRefusal {
-  kind: "foreign" | "no-token" | "wrong-token" | "role" | "limit";
+  kind: "foreign" | "no-token" | "wrong-token" | "suspended" | "role" | "limit";
   reason: string;
 }
 
@@ -132,7 +134,7 @@ export function localToken(token: string): NonNullable<GuardPolicy["principalOf"
 
 function authenticate(
   facts: RequestFacts,
-  { principalOf, tokenOfSession }: GuardPolicy,
+  { principalOf, isSuspended, tokenOfSession }: GuardPolicy,
 ): Principal | AccessRefusal {
   const bearer = bearerOf(facts) ?? tokenOfSession?.(facts);
   if (bearer === undefined) {
@@ -141,8 +143,16 @@ function authenticate(
       reason: "Cannot answer without the API token: send Authorization: Bearer TOKEN",
     };
   }
-  return principalOf!(bearer) ??
-    { kind: "wrong-token", reason: "Cannot accept the API token: it is not this agent's" };
+  const principal = principalOf!(bearer);
+  if (principal !== undefined) return principal;
+  if (!isSuspended?.(bearer)) {
+    return { kind: "wrong-token", reason: "Cannot accept the API token: it is not this agent's" };
+  }
+  const remedy = 'on any node, root can run "hypercore members review" and confirm it';
+  return {
+    kind: "suspended",
+    reason: `Cannot accept the API token: it is suspended, because a revoked node created it; ${remedy}`,
+  };
 }
 
 /** Returns the token in a request's `Authorization` header. */

@@ -234,6 +234,7 @@ const REFUSAL_CODES: Readonly<Record<AccessRefusal["kind"], Code>> = {
   "foreign": Code.PermissionDenied,
   "no-token": Code.Unauthenticated,
   "wrong-token": Code.Unauthenticated,
+  "suspended": Code.PermissionDenied,
   "role": Code.PermissionDenied,
   "limit": Code.ResourceExhausted,
 };

@@ -92,7 +92,7 @@ export function peerService(parts: PeerServiceParts): ServiceImpl<typeof PeerSer
       if (parts.keyring === undefined || keys === undefined) {
         throw new RuntimeError("precondition", "Cannot install keys: this node runs without enrolment");
       }
-      await parts.records.merge(records);
+      await parts.records.merge(records, { isVouched: true });
       await parts.keyring.install(keys);
       return {};
     },

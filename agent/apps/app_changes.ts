@@ -47,7 +47,7 @@ export interface AppChangesParts {
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy">;
   uniqueness: Pick<Uniqueness, "claimAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
-  imageRecords: Pick<ImageRecords, "get">;
+  imageRecords: Pick<ImageRecords, "resolve">;
   nodeId: string;
   newId: () => string;
   /** Returns the current time, in milliseconds since the epoch. */
@@ -411,7 +411,7 @@ export class AppChanges {
   #withLoadedImage(service: Service): Service {
     const template = service.template!;
     if (template.imageDigest !== "" || template.imageRef.includes("@")) return service;
-    const imageDigest = this.#parts.imageRecords.get(template.imageRef)?.digest;
+    const imageDigest = this.#parts.imageRecords.resolve(template.imageRef);
     return imageDigest === undefined ? service : { ...service, template: { ...template, imageDigest } };
   }
 }

@@ -109,7 +109,7 @@ Deno.test("rule 8: the number of applications is limited", async () => {
   const changes = new AppChanges({
     store: { names, record: () => undefined } as unknown as AppStore,
     claims: { take: granted },
-    imageRecords: { get: () => undefined },
+    imageRecords: { resolve: () => undefined },
     workloadSecrets: { check: () => Promise.resolve() },
   } as unknown as AppChangesParts);
   const deploy = changes.deploy(application([{ name: "web", template }]));
@@ -124,7 +124,7 @@ function changesOf(store: AppStore): AppChanges {
     folders: { uses: () => [] },
     volumeRecords: { declaredBy: () => [] },
     uniqueness: { claimAll: async function* () {} },
-    imageRecords: { get: () => undefined },
+    imageRecords: { resolve: () => undefined },
     workloadSecrets: { check: () => Promise.resolve() },
     nodeId: "n1",
     newId: () => crypto.randomUUID().slice(0, 8),

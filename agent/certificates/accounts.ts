@@ -4,6 +4,7 @@ import type { Claims } from "../placement/claims.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import { AccountKey } from "./acme/account_key.ts";
 import type { Account, AcmeClient } from "./acme/acme_client.ts";
+import { AcmeError } from "./acme/acme_error.ts";
 import { accountId, type CertificateRecords } from "./certificate_records.ts";
 
 /**
@@ -15,10 +16,13 @@ const MAX_PAUSE_MS = 600_000;
 /** Timeout for another node to create the ACME account, in milliseconds. */
 const OTHER_NODE_MS = 30_000;
 
+/** Types of the errors with which authorities refuse a key that is not that of an account. */
+const WRONG_KEY = ["malformed", "unauthorized", "accountDoesNotExist"];
+
 /** Dependencies of {@linkcode Accounts}. */
 export interface AccountsParts {
   config: Pick<AcmeConfig, "directory" | "email" | "external">;
-  client: Pick<AcmeClient, "newAccount">;
+  client: Pick<AcmeClient, "newAccount" | "changeKey">;
   certificateRecords: CertificateRecords;
   claims: Pick<Claims, "take">;
   /** Waits until all reachable members have applied a record. */
@@ -55,6 +59,26 @@ export class Accounts {
   async restore(): Promise<void> {
     const known = this.#parts.certificateRecords.accounts().get(this.id);
     await this.#create(known?.key ?? await newKey());
+  }
+
+  /**
+   * Replaces the key of the account. If the authority refuses the old key, creates another account and returns the reason: somebody else
+   * has replaced that key, or an earlier call was interrupted. Throws {@linkcode AcmeError}.
+   */
+  async replaceKey(): Promise<{ account: string; refusal: string }> {
+    const { config: { directory }, client, certificateRecords, replicate } = this.#parts;
+    const [account, der] = [await this.open(), await newKey()];
+    try {
+      await client.changeKey(account, new AccountKey(der));
+    } catch (error) {
+      if (!(error instanceof AcmeError) || !WRONG_KEY.includes(error.type)) throw error;
+      return { account: (await this.#create(der)).url, refusal: error.message };
+    }
+    const { url } = account;
+    await replicate(
+      await certificateRecords.putAccount(this.id, { directory, key: new Uint8Array(der), url }),
+    );
+    return { account: url, refusal: "" };
   }
 
   /** Pauses all certificate orders after a rate limit, for at most {@linkcode MAX_PAUSE_MS}. */

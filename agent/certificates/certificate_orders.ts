@@ -74,7 +74,7 @@ export interface CertificateOrdersParts {
 export class CertificateOrders implements Disposable {
   readonly counters = { completed: 0, failed: 0 };
   readonly #parts: CertificateOrdersParts;
-  readonly #accounts: Accounts;
+  readonly accounts: Accounts;
   readonly #renewals: RenewalTimes;
   /** Domains that need certificates. */
   #domains: ReadonlySet<string> = new Set();
@@ -93,7 +93,7 @@ export class CertificateOrders implements Disposable {
   constructor(parts: CertificateOrdersParts) {
     this.#parts = parts;
     const replicate = (record: StoredRecord) => parts.replicate(record, { needsMajority: false });
-    this.#accounts = new Accounts({ ...parts, config: parts.acme, replicate });
+    this.accounts = new Accounts({ ...parts, config: parts.acme, replicate });
     this.#renewals = new RenewalTimes(parts);
     parts.certificateRecords.listen({
       orders: () => {
@@ -165,7 +165,7 @@ export class CertificateOrders implements Disposable {
     const dueMs = Math.max(
       order && isRequested(order, certificate) ? 0 : this.renewsAtMs(domain),
       Number(order?.nextAttemptMs ?? 0),
-      this.#accounts.pausedUntilMs,
+      this.accounts.pausedUntilMs,
     );
     if (dueMs > now) {
       this.#dueSince.delete(domain);
@@ -266,7 +266,7 @@ export class CertificateOrders implements Disposable {
     const needsMajority = core.hasMajority && config.quorum !== "any";
     const next = new CertificateOrder(domain, {
       ...this.#parts,
-      accounts: this.#accounts,
+      accounts: this.accounts,
       replicate: (record) => replicate(record, { needsMajority }),
       dnsCommand: acme.dnsCommand,
       signal,
@@ -301,10 +301,10 @@ export class CertificateOrders implements Disposable {
     options: { mustAnswer: boolean; signal: AbortSignal },
   ): Promise<string | undefined> {
     const { core, domainNetwork, log } = this.#parts;
-    const { key } = await this.#accounts.open();
+    const { key } = await this.accounts.open();
     const nodes = core.nodes().filter(({ life, member }) => life === "live" && member !== undefined)
       .slice(0, SUGGESTED_NODES).map(({ name, member }) => `${name}: ${member!.address.host}`);
-    const path = `/.well-known/acme-challenge/${markOf(this.#accounts.id)}`;
+    const path = `/.well-known/acme-challenge/${markOf(this.accounts.id)}`;
     try {
       return await checkDomain(domain, {
         path,
@@ -337,7 +337,7 @@ export class CertificateOrders implements Disposable {
       nextAttemptMs: BigInt(Math.ceil(nextAttemptMs)),
     });
     if (error instanceof AcmeError && error.type === "rateLimited" && retryAfterMs !== undefined) {
-      await this.#accounts.pause(retryAfterMs);
+      await this.accounts.pause(retryAfterMs);
     }
     if (kind === "unused") return;
     if (kind !== "dns") this.counters.failed++;

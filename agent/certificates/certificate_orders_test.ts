@@ -135,6 +135,22 @@ Deno.test("orders survive rejected nonces, an unreachable authority and a forgot
   assert.deepEqual(authority.issued, { "b.test": 1 });
 });
 
+Deno.test("the key of the account can be replaced, also if a thief was faster", async () => {
+  const lab = await Lab.start(1);
+  const [{ records, orders: { accounts } }] = lab.nodes;
+  await lab.settle();
+  const stolen = records.accounts().get(accounts.id)!;
+  assert.deepEqual(await accounts.replaceKey(), { account: stolen.url, refusal: "" });
+  await lab.after(DAY_MS, ["a.test", "b.test"]);
+  assert.deepEqual(lab.authority.issued, { "a.test": 1, "b.test": 1 });
+
+  await records.putAccount(accounts.id, stolen);
+  const { account, refusal } = await accounts.replaceKey();
+  assert.ok(account !== stolen.url && refusal !== "", "the authority refuses the old key");
+  await lab.after(DAY_MS, ["a.test", "b.test", "c.test"]);
+  assert.deepEqual(lab.authority.issued, { "a.test": 1, "b.test": 1, "c.test": 1 });
+});
+
 Deno.test("a malformed account is replaced, and does not affect other records", async () => {
   const lab = await Lab.start(1);
   const [{ records }] = lab.nodes;

@@ -8,8 +8,8 @@ import { type RequestRecord, RequestRecordSchema } from "../../proto/gen/hyperco
 import { KeyedLock } from "../../runtime/keyed_lock.ts";
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
-import { type EnrolledNodes, MEMBER_PREFIX } from "../members/enrolled_nodes.ts";
-import { REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
+import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
+import { MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { redactRequest } from "../workloads/convert.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";

@@ -11,7 +11,7 @@ const MAX_USERS_SHOWN = 16;
 export interface SharedImagesParts {
   /** Images of this node. */
   images: Images;
-  imageRecords: Pick<ImageRecords, "get" | "put" | "remove">;
+  imageRecords: Pick<ImageRecords, "get" | "resolve" | "put" | "remove">;
   node: { id: string; name: string };
   /** Returns the names of the cluster's workloads that run an image with this digest. */
   usersOf: (digest: string) => string[];
@@ -40,9 +40,11 @@ export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "re
       return image;
     } catch (error) {
       if (loaded === undefined || options.signal.aborted || !(error instanceof RuntimeError)) throw error;
-      return await images.pull(reference, { ...options, digest: loaded.digest }).catch(() => {
-        throw error;
-      });
+      return await images.pull(reference, { ...options, digest: imageRecords.resolve(reference) }).catch(
+        () => {
+          throw error;
+        },
+      );
     }
   }
 

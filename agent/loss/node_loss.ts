@@ -61,7 +61,12 @@ export interface NodeLossParts extends AbandonedVolumesParts, ReceivedMovesParts
   driver: Pick<CoreDriver, "tombstone">;
   membership: Pick<SerfMember, "participants" | "serf">;
   enrolled: Pick<EnrolledNodes, "isEnforced" | "isMember" | "isDenied">;
-  revocation: { revoke(id: string): Promise<{ missing: string[] }> };
+  revocation: {
+    revoke(
+      id: string,
+      options: OnBehalf,
+    ): Promise<{ missing: string[]; unconfirmed: { node: string; subject: string; suspended: boolean }[] }>;
+  };
   network: Pick<PeerNetwork, "peer" | "client">;
   registers: Pick<Registers, "records" | "read" | "change" | "force">;
   backupRecords: Pick<BackupRecords, "places" | "removePlace">;
@@ -206,7 +211,7 @@ export class NodeLoss {
   }
 
   /** Ends the membership of the lost nodes. */
-  async #exclude({ nodes, groups }: LossPlan, { report, signal }: DeclareOptions): Promise<void> {
+  async #exclude({ nodes, groups }: LossPlan, { report, signal, by }: DeclareOptions): Promise<void> {
     const { enrolled, revocation, membership, requestRecords, backupRecords } = this.#parts;
     const spawned = groups.flatMap(({ workloads }) => workloads)
       .filter(({ workload, obstacle }) => obstacle === undefined && workload.request.replica === undefined)
@@ -220,8 +225,14 @@ export class NodeLoss {
     }
     for (const { id, name } of nodes) {
       if (enrolled.isEnforced && (enrolled.isMember(id) || enrolled.isDenied(id))) {
-        const { missing } = await revocation.revoke(id);
+        const { missing, unconfirmed } = await revocation.revoke(id, { by });
         report({ text: `revoked ${name}` });
+        const suspended = unconfirmed.filter(({ suspended }) => suspended);
+        if (suspended.length > 0) {
+          const subjects = someOf(suspended.map(({ subject }) => subject));
+          const remedy = `unless it was compromised, run "hypercore members confirm ${suspended[0].node}"`;
+          report({ text: `suspended what ${name} wrote: ${subjects}; ${remedy}` });
+        }
         if (missing.length > 0) report({ text: `${someOf(missing)} will fetch the new keys later` });
       } else {
         const member = membership.participants().get(id);

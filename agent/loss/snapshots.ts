@@ -28,6 +28,7 @@ import type { FolderRecords } from "../placement/folder_records.ts";
 import { decidedValue } from "../volumes/core/joint_steps.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { pinnedFolders } from "../workloads/folders.ts";
+import type { Writers } from "../records/core/writers.ts";
 import { isOfGroup } from "../workloads/groups.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import { replicaName } from "../workloads/replica_name.ts";
@@ -46,6 +47,7 @@ export interface SnapshotsParts {
   backupRecords: Pick<BackupRecords, "places" | "key">;
   repositoryNodes: Pick<RepositoryNodes, "catalogs">;
   imageRecords: Pick<ImageRecords, "get">;
+  records: { writers: Pick<Writers, "suspendedKeys"> };
   folders: Pick<FolderRecords, "uses">;
   offsite: Pick<Offsite, "state">;
   log: Log;
@@ -106,7 +108,8 @@ export class Snapshots {
       if (core.isStopped(id)) continue;
       workloads.push(describe(create(WorkloadStateSchema, { id, sourceRequest: whole }), { whole }));
     }
-    return { nowMs: Date.now(), headcount: core.headcount, nodes, workloads, volumes, offsite };
+    const suspended = this.#parts.records.writers.suspendedKeys().size;
+    return { nowMs: Date.now(), headcount: core.headcount, nodes, workloads, volumes, offsite, suspended };
   }
 
   /** Asks the live nodes that store backups of these volumes for their times. Rejects only if `signal` aborts. */

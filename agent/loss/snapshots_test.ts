@@ -14,6 +14,7 @@ Deno.test("the volumes of a group share its fate also if no workload mounts them
     apps: { names: [], groupOf: () => ({ volumes: ["html", "joining", "logs"], slotIds: [] }) },
     volumeRecords: { registers: () => registers },
     backupRecords: { places: () => [] },
+    records: { writers: { suspendedKeys: () => new Set() } },
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },

@@ -9,22 +9,16 @@ import {
 } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
 import { KeyedLock } from "../../runtime/keyed_lock.ts";
-import { DENIED_PREFIX, type StoredRecord } from "../records/core/record.ts";
-import { NO_VERSION, type Records } from "../records/records.ts";
+import { DENIED_PREFIX, MEMBER_PREFIX, type StoredRecord } from "../records/core/record.ts";
+import { NO_VERSION, type Records, type RecordStore } from "../records/records.ts";
 import type { ClusterSecrets } from "./cluster_secrets.ts";
 import { type JoinToken, joinTokenKey, newJoinToken } from "./join_token.ts";
 
-export const MEMBER_PREFIX = "member/";
 export const TOKEN_PREFIX = "join-token/";
 /** Maximum number of valid join tokens. */
 export const MAX_JOIN_TOKENS = 256;
 /** Maximum time to wait for the member record of a node that another member has just enrolled, in milliseconds. */
 export const ENROLLED_WAIT_MS = 2_000;
-
-/** Reports whether a record with this key describes a member or a revoked node. */
-export function isMemberKey(key: string): boolean {
-  return key.startsWith(MEMBER_PREFIX) || key.startsWith(DENIED_PREFIX);
-}
 
 /** Id and name of a node that is a member, was revoked, or requests to join. */
 export interface Joiner {
@@ -41,7 +35,7 @@ export interface JoinTokenInfo extends Pick<JoinTokenRecord, "uses" | "expiresAt
 
 /** Dependencies of {@linkcode EnrolledNodes}. */
 export interface EnrolledNodesParts {
-  records: Records;
+  records: Records & Pick<RecordStore, "table">;
   /** The cluster's secrets. Absent in a cluster without enrolment, where every node that takes part in gossip is a member. */
   secrets: Pick<ClusterSecrets, "exist"> | undefined;
   /** Whether nodes that run the original Go implementation can start and stop workloads without enrolment. */
@@ -102,6 +96,11 @@ export class EnrolledNodes {
   /** All members and revoked nodes. */
   get everyone(): Joiner[] {
     return [MEMBER_PREFIX, DENIED_PREFIX].flatMap((prefix) => this.#named(prefix));
+  }
+
+  /** All revoked nodes. */
+  get revoked(): Joiner[] {
+    return this.#named(DENIED_PREFIX);
   }
 
   /** Ids of all revoked nodes. */
@@ -186,7 +185,8 @@ export class EnrolledNodes {
       await records.put(`${DENIED_PREFIX}${id}`, denial);
     }
     await records.remove(`${MEMBER_PREFIX}${id}`);
-    for (const { key } of records.list(TOKEN_PREFIX)) await records.remove(key);
+    // Those that the node has created are suspended by now, so `list` omits them.
+    for (const { key } of records.table.withPrefix(TOKEN_PREFIX)) await records.remove(key);
   }
 
   /** Calls `changed` whenever a node becomes a member or is revoked. Returns a function that removes the listener. */

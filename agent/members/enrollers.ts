@@ -3,9 +3,9 @@ import { type EnrolResponse_Member, MemberRecordSchema } from "../../proto/gen/h
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { writeAtomically } from "../../runtime/write_atomically.ts";
-import { DENIED_PREFIX, type SignedRecord } from "../records/core/record.ts";
+import { DENIED_PREFIX, MEMBER_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
-import { MEMBER_PREFIX, TOKEN_PREFIX } from "./enrolled_nodes.ts";
+import { TOKEN_PREFIX } from "./enrolled_nodes.ts";
 
 /** Maximum number of members whose enrollers a node remembers. Members beyond it count as suspicious when a node is revoked. */
 export const MAX_ENROLLED = 16_384;

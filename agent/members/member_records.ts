@@ -1,9 +1,8 @@
 import { create } from "@bufbuild/protobuf";
 import { type Record, RecordSchema } from "../../proto/gen/hypercore/v1/record_pb.ts";
-import { digestOf, type SignedRecord } from "../records/core/record.ts";
+import { digestOf, isMemberKey, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { toWire } from "../records/wire.ts";
-import { isMemberKey } from "./enrolled_nodes.ts";
 
 /** Returns the records of members and revoked nodes, which are sent to nodes that join or were offline. */
 export function memberRecords(store: Pick<RecordStore, "table">): Record[] {

@@ -1,4 +1,5 @@
 import { RuntimeError, type RuntimeErrorCode } from "../../runtime/errors.ts";
+import { reasonOf } from "../../runtime/reason.ts";
 import { CertificateOrders } from "../certificates/certificate_orders.ts";
 import { AcmeClient } from "../certificates/acme/acme_client.ts";
 import { type DomainStatus, domainStatuses } from "../certificates/domain_statuses.ts";
@@ -72,6 +73,20 @@ export class ClusterCertificates implements Disposable {
       core.nodes().some(({ life, member }) => life === "live" && member?.tags[TAG.certificates] === "1");
     if (!isPossible) throw refuse("precondition", "no agent has a certificate authority, see --acme");
     await certificateRecords.requestOrder(domain, scheduleClock());
+  }
+
+  /** Replaces the key of the ACME account. Throws `precondition` without a certificate authority, and `failed` if it refuses. */
+  async replaceKey(): Promise<{ account: string; refusal: string }> {
+    const action = "Cannot replace the key of the account";
+    if (this.orders === undefined) {
+      throw new RuntimeError(
+        "precondition",
+        `${action}: this agent has no certificate authority; run it on one with --acme`,
+      );
+    }
+    return await this.orders.accounts.replaceKey().catch((cause) => {
+      throw new RuntimeError("failed", `${action}: ${reasonOf(cause)}`, { cause });
+    });
   }
 
   [Symbol.dispose](): void {

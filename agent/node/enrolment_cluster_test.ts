@@ -9,6 +9,7 @@ import { RecordSchema, RecordService } from "../../proto/gen/hypercore/v1/record
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { silentLog } from "../../runtime/log.ts";
 import { AUDIT_FILE } from "../api/audit/audit_log.ts";
+import type { Revoked } from "../api/revocation.ts";
 import { PINS_FILE } from "../beacon/identity_pins_file.ts";
 import { recordAuthor } from "../beacon/record_signature.ts";
 import { COMMAND_HEADER, isSignedCommand, signCommand } from "../beacon/signed_command.ts";
@@ -173,7 +174,7 @@ async function hideMembers(records: RecordStore, other: TestNode): Promise<void>
   const [itself, again] = await Promise.all(hidden.map((identity) => {
     return memoryStore({ author: recordAuthor(identity) });
   }));
-  await records.merge([await put(itself, hidden[0].nodeId, "enrolled-by-itself")]);
+  await records.merge([await put(itself, hidden[0].nodeId, "enrolled-by-itself")], { isVouched: true });
   await put(records, hidden[1].nodeId, "signed-again");
   await until("it is enrolled", () => other.running.cluster.records.get(`member/${hidden[1].nodeId}`));
   again.table.apply({ kind: "progress", syncedAtMs: 0, counter: records.table.counter });
@@ -267,11 +268,14 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
       () => records.list("member/").length === names.length + 4,
     );
     const answer = await n1.call("hypercore.v1.ClusterAdminService/Revoke", { node: "n3" });
-    const { enrolled, ...rest } = answer as { enrolled: { id: string; name: string }[] };
-    assert.deepEqual(rest, {
-      nodeId: idOf(n3),
-      exposed: ["api-token/ann", "certificate/api-key", "secret/x"],
-    });
+    const { nodeId, exposed, enrolled, missing } = answer as unknown as Revoked;
+    assert.deepEqual([nodeId, missing], [idOf(n3), undefined]);
+    assert.deepEqual(exposed.map(({ subject }) => subject), [
+      "api-token/ann",
+      "app/x",
+      "certificate/api-key",
+      "secret/x",
+    ]);
     assert.deepEqual(enrolled.map(({ name }) => name).sort(), [
       "enrolled-by-itself",
       "signed-again",
@@ -345,6 +349,7 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
       dir,
       identity: n3.identity,
       secrets: () => oldSecrets,
+      isEnforced: () => true,
       log: silentLog,
     });
     await stored.put("member/smuggled", new Uint8Array());

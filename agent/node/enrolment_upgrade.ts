@@ -7,6 +7,7 @@ import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import { HANDSHAKE_VERSION } from "../peer/handshake/messages.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { RecordStore } from "../records/records.ts";
+import { takeOver } from "../records/take_over.ts";
 
 /** Key for the rendezvous hashing that selects the node to perform the migration. */
 const TASK = "enrolment";
@@ -46,11 +47,13 @@ export async function introduceEnrolment(parts: EnrolmentUpgradeParts): Promise<
     );
   if (!isReady || core.arbiters(TASK, 1)[0] !== selfId) return false;
   const names = new Map([...others.map(({ id, name }) => [id, name] as const), [selfId, selfName]]);
-  await Promise.all(
-    [...new Set([...names.keys(), ...pinned()])].map((id) =>
-      enrolled.enrol({ id, name: names.get(id) ?? id })
-    ),
-  );
+  const members = new Set([...names.keys(), ...pinned()]);
+  await Promise.all([...members].map((id) => enrolled.enrol({ id, name: names.get(id) ?? id })));
+  await takeOver(parts.records, {
+    isAffected: ({ version }) => !members.has(version.writer),
+    isTrusted: () => true,
+    log,
+  });
   const missing = await distributeKeys(parts);
   log.info("enrolled all nodes: from now on new ones need a join token", { nodes: names.size, missing });
   return true;

@@ -271,4 +271,17 @@ Deno.test("node lost restores the volume of one of two nodes after the other has
   await until("both run", () => running(alone) === "db,files");
   assert.equal(await read({ ...alone, dataDir }, "shop_db"), "saved");
   assert.equal(await read({ ...alone, dataDir }, "shop_files"), "offsite");
+
+  // The lost node has set the target. It was read and marked, but gets no backups until an operator confirms it.
+  assert(
+    steps.some(({ text }) =>
+      /^suspended what n2 wrote: offsite\/settings; .*"hypercore members confirm n2"$/.test(text)
+    ),
+  );
+  const offsite = clientOf(alone, OffsiteService);
+  await assert.rejects(offsite.backUp({}), /the offsite target is suspended/);
+  await assert.rejects(offsite.set({ keep: 3 }), /the offsite target is suspended/);
+  assert.match((await offsite.status({})).problem, /the offsite target is suspended/);
+  await alone.call("hypercore.v1.ClusterAdminService/Confirm", { node: "n2" });
+  assert.equal((await offsite.set({ keep: 3 })).status!.problem, "");
 });

@@ -6,13 +6,15 @@ import { writeGossipKeys } from "../cluster/gossip_keys.ts";
 import { catchUp, type CaughtUp } from "../members/catch_up.ts";
 import { ClusterKeyring, isLater } from "../members/cluster_keyring.ts";
 import { EnrolServer } from "../members/enrol_server.ts";
-import { EnrolledNodes, isMemberKey } from "../members/enrolled_nodes.ts";
+import { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import { Enrollers } from "../members/enrollers.ts";
+import { formerWriters } from "../members/former_writers.ts";
 import { KnownAddresses } from "../members/known_addresses.ts";
 import { memberDigest } from "../members/member_records.ts";
 import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
-import { DENIED_PREFIX } from "../records/core/record.ts";
+import { DENIED_PREFIX, isMemberKey, MEMBER_PREFIX } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
+import { takeOver } from "../records/take_over.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { Cluster } from "./cluster.ts";
 import { introduceEnrolment } from "./enrolment_upgrade.ts";
@@ -136,9 +138,17 @@ export class NodeEnrolment {
     const addresses = await KnownAddresses.open(`${dir}/${ADDRESSES_FILE}`, log);
     const enrollers = await Enrollers.open(`${dir}/${ENROLLERS_FILE}`, { nodeId: node.id, records, log });
     const own = new NodeEnrolment(options, { addresses, enrollers });
+    if ((enrolment !== undefined || own.enrolled.isEnforced) && records.list(MEMBER_PREFIX).length === 0) {
+      // These records are from a time without enrolment, and no member would accept their writers.
+      await takeOver(records, {
+        isAffected: ({ version }) => version.writer !== node.id,
+        isTrusted: () => true,
+        log,
+      });
+    }
     if (enrolment !== undefined) {
       enrollers.adopt(enrolment.members);
-      await records.merge(enrolment.records);
+      await records.merge(enrolment.records, { isVouched: true });
       // The secrets are stored last. If this start fails before, the next one enrols the node again. With secrets, but without the
       // records of the members, it would ignore all of them.
       await own.#replaceGossipKeys(enrolment.keys.gossipKeys);
@@ -205,6 +215,8 @@ export class NodeEnrolment {
     const stopDropping = this.#options.records.listen(DENIED_PREFIX, ({ key }) => {
       dropping.add(this.#drop(key.slice(DENIED_PREFIX.length)));
     });
+    // This node may have learned of a revocation at its start.
+    if (this.enrolled.denied.length > 0) dropping.add(this.#dropLater(this.enrolled.denied));
     const stop = membership.listen({ members: note });
     note();
     const check = () =>
@@ -266,7 +278,7 @@ export class NodeEnrolment {
         this.enrolled.isMember(nodeId) ||
         (this.#addresses.all.has(nodeId) && !this.enrolled.isDenied(nodeId)),
       isDenied: (nodeId) => this.enrolled.isDenied(nodeId),
-      merge: (received) => records.merge(received),
+      merge: (received) => records.merge(received, { isVouched: true }),
       signal: AbortSignal.timeout(timeoutMs),
     });
     for (const { keys, nodeId, address: { host, port } } of answers) {
@@ -282,13 +294,20 @@ export class NodeEnrolment {
    * {@linkcode TAKEN_OVER_MS}. By then, another member should have signed and replicated them again.
    */
   #drop(nodeId: string): ReturnType<typeof setTimeout> {
+    this.#dropOf(nodeId, isMemberKey);
+    return this.#dropLater([nodeId]);
+  }
+
+  #dropLater(revoked: readonly string[]): ReturnType<typeof setTimeout> {
+    const parts = { records: this.#options.records, enrollers: this.#enrollers };
+    return setTimeout(() => formerWriters(revoked, parts).forEach((id) => this.#dropOf(id)), TAKEN_OVER_MS);
+  }
+
+  #dropOf(nodeId: string, isAffected?: (key: string) => boolean): void {
     const { records, log } = this.#options;
-    const drop = (isAffected?: (key: string) => boolean) =>
-      records.dropOf(nodeId, isAffected).then(() => this.onChange(), (error) => {
-        log.error("cannot drop the records of a revoked node", { node: nodeId, reason: reasonOf(error) });
-      });
-    void drop(isMemberKey);
-    return setTimeout(() => void drop(), TAKEN_OVER_MS);
+    records.dropOf(nodeId, isAffected).then(() => this.onChange(), (error) => {
+      log.error("cannot drop the records of a revoked node", { node: nodeId, reason: reasonOf(error) });
+    });
   }
 
   async #replaceGossipKeys(keys: readonly Uint8Array[]): Promise<void> {

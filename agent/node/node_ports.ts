@@ -152,6 +152,7 @@ function guardPolicy(
   return {
     ...(isLocal && {
       principalOf: (given: string) => isLocal(given) ?? tokens.principalOf(given),
+      isSuspended: tokens.isSuspended,
       tokenOfSession: sessions?.tokenOf,
       limits: new CallLimits(openCalls),
       openCalls,

@@ -20,13 +20,15 @@ export interface NodeRecordsOptions {
   identity: NodeIdentity;
   /** Returns the secrets that all members share, the current one first. */
   secrets: () => readonly Uint8Array[];
+  /** Reports whether the cluster has enrolment. */
+  isEnforced: () => boolean;
   ballast?: Pick<Ballast, "makeRoom">;
   log: Log;
 }
 
 /** Opens this node's copy of the cluster's records. Throws an Error if its file cannot be read or written. */
 export async function openRecords(
-  { dir, identity, secrets, ballast, log }: NodeRecordsOptions,
+  { dir, identity, secrets, isEnforced, ballast, log }: NodeRecordsOptions,
 ): Promise<RecordStore> {
   const file = new RecordFile(`${dir}/${RECORD_FILE}`, () => ballast?.makeRoom("routine"));
   try {
@@ -35,6 +37,7 @@ export async function openRecords(
       author: recordAuthor(identity),
       verify: verifyRecord,
       keys: derivedKeys(secrets),
+      isEnforced,
       nowMs: Date.now,
       log,
     });

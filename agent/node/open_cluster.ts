@@ -90,7 +90,8 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
   stack.use(pins);
   const dir = `${dataDir}/${CLUSTER_DIR}`;
   const clusterKeys = () => own.enrolment?.clusterKeys ?? (secrets?.exist ? secrets.all : ring.keys);
-  const records = await openRecords({ ...options, dir, secrets: clusterKeys });
+  const isEnforced = () => secrets?.exist === true;
+  const records = await openRecords({ ...options, dir, secrets: clusterKeys, isEnforced });
   options.workloadSecrets.join(records);
   const identity = pins.handshakeIdentity(options.identity);
   const enrolment = own.enrolment = await NodeEnrolment.open({

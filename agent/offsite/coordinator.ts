@@ -73,7 +73,7 @@ export class Coordinator implements AsyncDisposable {
         const settings = offsiteRecords.settings();
         if (
           settings !== undefined && this.nodeId === nodeId && !recordSync.isBehind &&
-          !this.#lock.isBusy("") &&
+          !this.#lock.isBusy("") && !offsiteRecords.isSuspended &&
           isDue(settings, { progress: offsiteRecords.progress(settings.target), nowMs: scheduleClock() })
         ) await this.backUp();
       } catch (error) {
@@ -87,6 +87,7 @@ export class Coordinator implements AsyncDisposable {
 
   async #attempt(signal: AbortSignal): Promise<SavedCluster> {
     const { dir, offsiteRecords, scheduleClock } = this.#parts;
+    offsiteRecords.requireConfirmed("back up the cluster");
     const settings = offsiteRecords.required("back up the cluster");
     const known = offsiteRecords.progress(settings.target);
     const beganMs = scheduleClock();

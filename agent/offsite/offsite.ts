@@ -10,7 +10,7 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { MAX_BACKUP_SECONDS, MAX_KEPT_BACKUPS, MIN_BACKUP_SECONDS } from "../workloads/backup_plan.ts";
 import { inRange } from "../workloads/invalid.ts";
 import { DEFAULT_OFFSITE, MIN_KEY_LENGTH } from "./limits.ts";
-import type { OffsiteRecords, Settings } from "./offsite_records.ts";
+import { type OffsiteRecords, type Settings, SUSPENDED } from "./offsite_records.ts";
 import { claimTarget, mayWrite, newOwnership } from "./ownership.ts";
 import { backupsIn, type ClusterSnapshot, isPartOf, newestMark, type Snapshot, tagOf } from "./snapshots.ts";
 import { newRecoveryKey, parseTargetAddress, type Target, targetError } from "./target.ts";
@@ -67,7 +67,8 @@ export class Offsite {
     const { offsiteRecords, scheduleClock } = this.#parts;
     const settings = offsiteRecords.settings();
     if (settings === undefined) return undefined;
-    const { url, problem, volumesAtMs, ...progress } = offsiteRecords.progress(settings.target);
+    const { url, volumesAtMs, ...progress } = offsiteRecords.progress(settings.target);
+    const problem = offsiteRecords.isSuspended ? SUSPENDED : progress.problem;
     const [everyMs, setAtMs] = [settings.everySeconds * 1000, Number(settings.setAtMs)];
     const completeAtMs = Number(progress.completeAtMs) || undefined;
     const isLate = scheduleClock() - (completeAtMs ?? setAtMs) > 2 * everyMs;
@@ -82,6 +83,7 @@ export class Offsite {
   set(request: SetOffsiteRequest, signal: AbortSignal): Promise<string | undefined> {
     return this.#changes.run("", async () => {
       const { offsiteRecords, scheduleClock } = this.#parts;
+      offsiteRecords.requireConfirmed("change the offsite backups");
       const given = request.target?.url ? request.target : undefined;
       const before = given
         ? offsiteRecords.settings()

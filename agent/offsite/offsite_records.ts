@@ -6,28 +6,52 @@ import {
   OffsiteSettingsSchema,
 } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
-import type { Records } from "../records/records.ts";
+import type { RecordStore } from "../records/records.ts";
 import type { Target } from "./target.ts";
 
 const SETTINGS = "offsite/settings";
 const PROGRESS = "offsite/progress";
 const RECOVERY = "offsite/recovery";
 
+/** Why nothing is backed up while {@linkcode OffsiteRecords.isSuspended}. */
+export const SUSPENDED =
+  'the offsite target is suspended, because a revoked node set it; see "hypercore members review"';
+
 /** The target of a cluster, and how it is used. */
 export type Settings = Omit<OffsiteSettings, "$typeName" | "$unknown" | "target"> & { target: Target };
 
 /** Typed access to the records of offsite backups, which all members store. */
 export class OffsiteRecords {
-  readonly #records: Pick<Records, "get" | "open" | "put" | "remove" | "listen">;
+  readonly #records: Pick<RecordStore, "table" | "writers" | "get" | "open" | "put" | "remove" | "listen">;
 
-  constructor(records: Pick<Records, "get" | "open" | "put" | "remove" | "listen">) {
+  constructor(
+    records: Pick<RecordStore, "table" | "writers" | "get" | "open" | "put" | "remove" | "listen">,
+  ) {
     this.#records = records;
   }
 
-  /** Returns the settings; undefined without a target. Throws `unavailable` if they cannot be decrypted. */
+  /**
+   * Returns the settings; undefined without a target. Also returns suspended ones, with which backups can still be read.
+   * Throws `unavailable` if they cannot be decrypted.
+   */
   settings(): Settings | undefined {
-    const record = this.#records.get(SETTINGS);
-    return record && fromBinary(OffsiteSettingsSchema, this.#records.open(record)) as Settings;
+    const record = this.#records.table.get(SETTINGS);
+    return record?.value && fromBinary(OffsiteSettingsSchema, this.#records.open(record)) as Settings;
+  }
+
+  /** Whether a revoked node wrote the settings. Nothing is backed up then: the target may be an attacker's. */
+  get isSuspended(): boolean {
+    return this.#revokedWriter !== undefined;
+  }
+
+  get #revokedWriter(): string | undefined {
+    const record = this.#records.table.get(SETTINGS);
+    return record && this.#records.writers.unconfirmedWriter(record);
+  }
+
+  /** Throws `precondition` if the settings are suspended. `action` follows "Cannot" in the message. */
+  requireConfirmed(action: string): void {
+    if (this.isSuspended) throw new RuntimeError("precondition", `Cannot ${action}: ${SUSPENDED}`);
   }
 
   /** Like {@linkcode settings}, but throws `not-found` without a target. `action` follows "Cannot" in the message. */
@@ -40,9 +64,10 @@ export class OffsiteRecords {
     );
   }
 
+  /** Stores the settings. Suspended ones stay so. */
   async putSettings(settings: Settings): Promise<void> {
     const value = toBinary(OffsiteSettingsSchema, create(OffsiteSettingsSchema, settings));
-    await this.#records.put(SETTINGS, value, { isSecret: true });
+    await this.#records.put(SETTINGS, value, { isSecret: true, revokedWriter: this.#revokedWriter });
   }
 
   async removeSettings(): Promise<void> {

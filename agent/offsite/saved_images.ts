@@ -39,7 +39,10 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
     if (!versions.has(digest)) versions.set(digest, { digest, reference, names: [], isNeeded: false });
     return versions.get(digest)!;
   };
-  for (const { name, digest } of imageRecords.list()) versionOf(digest, name).names.push(name);
+  // A recovery would put a suspended name in force.
+  for (const { name, digest, isSuspended } of imageRecords.list()) {
+    if (!isSuspended) versionOf(digest, name).names.push(name);
+  }
   const use = ({ imageRef, imageDigest }: VmSpawnRequest, isNeeded: boolean) => {
     const loaded = imageRecords.get(imageRef);
     if (loaded === undefined) return;
@@ -47,7 +50,8 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
     version.isNeeded ||= isNeeded;
     // Several repositories can have the same version, such as those of two services with one Dockerfile.
     const name = versionName(imageRef, version.digest);
-    if (version.digest !== loaded.digest && !version.names.includes(name)) version.names.push(name);
+    const isNamed = version.digest === loaded.digest && !loaded.isSuspended;
+    if (!isNamed && !version.names.includes(name)) version.names.push(name);
   };
   for (const { workload, workload: { sourceRequest } } of core.list()) {
     if (sourceRequest?.imageDigest && !hasEnded(workload)) use(sourceRequest, true);

@@ -34,7 +34,7 @@ export interface UploaderParts extends StagingOptions {
   volumes: Pick<NodeVolumes, "confirm">;
   volumeRecords: Pick<VolumeRecords, "get">;
   apps: Pick<AppStore, "adopted">;
-  offsiteRecords: Pick<OffsiteRecords, "required" | "settings" | "listen">;
+  offsiteRecords: Pick<OffsiteRecords, "required" | "requireConfirmed" | "settings" | "listen">;
   nowMs: () => number;
   log: Log;
 }
@@ -138,6 +138,7 @@ export class Uploader implements AsyncDisposable {
     const { dir, offsiteRecords } = this.#parts;
     using scope = new AbortScope([signal, this.#closing.signal]);
     return await this.#lock.run("", async () => {
+      offsiteRecords.requireConfirmed("take part in the backup");
       const { target } = offsiteRecords.required("take part in the backup");
       await using repository = await TargetRepository.open(target, { dir, signal: scope.signal });
       const staging = await Staging.open(repository, this.#parts);

@@ -63,7 +63,7 @@ export interface PlacerParts {
   /** Keeps request ids, names, domains, volumes and ports unique in the cluster. */
   uniqueness: Uniqueness;
   policies: Pick<ClusterPolicies, "judge">;
-  imageRecords: Pick<ImageRecords, "get">;
+  imageRecords: Pick<ImageRecords, "resolve">;
   records: Pick<Records, "get">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   spreading: Pick<Spreading, "begin">;
@@ -148,7 +148,7 @@ export class Placer {
   /** Pins the request to the image's digest if the image was loaded onto a node instead of pulled from a registry. */
   #withLoadedImage(request: VmSpawnRequest): VmSpawnRequest {
     if (request.imageDigest !== "" || request.imageRef.includes("@")) return request;
-    const imageDigest = this.#parts.imageRecords.get(request.imageRef)?.digest;
+    const imageDigest = this.#parts.imageRecords.resolve(request.imageRef);
     return imageDigest === undefined ? request : create(VmSpawnRequestSchema, { ...request, imageDigest });
   }
 

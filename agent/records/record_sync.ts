@@ -4,6 +4,7 @@ import type { Record, RecordService, RecordVersion } from "../../proto/gen/hyper
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { bucketsOf, compareWith, freshnessOf, versionsFor } from "./core/comparison.ts";
+import { isMemberKey, MEMBER_PREFIX } from "./core/record.ts";
 import { SyncPlan } from "./core/sync_plan.ts";
 import { readRecordMessage, recordMessage } from "./record_message.ts";
 import type { RecordStore } from "./records.ts";
@@ -112,15 +113,14 @@ export class RecordSync implements Disposable {
 
   /** Ensures that this node has the given versions of records, or newer ones. Fetches missing records from the member `nodeId`. */
   async require(nodeId: string, versions: readonly RecordVersion[], signal?: AbortSignal): Promise<void> {
-    const { store, client } = this.#parts;
+    const { store } = this.#parts;
     const missing = versions.filter(({ key, counter, writer }) => {
       const { version } = store.table.get(key) ?? {};
       if (version === undefined) return true;
       return version.counter < counter || (version.counter === Number(counter) && version.writer < writer);
     });
     if (missing.length === 0) return;
-    const keys = missing.map(({ key }) => key);
-    await this.#merge(client(nodeId).fetchRecords({ keys }, { signal }));
+    await this.#transfer(nodeId, missing.map(({ key }) => key), signal);
   }
 
   /**
@@ -128,11 +128,10 @@ export class RecordSync implements Disposable {
    * gossip delivers the records later.
    */
   async catchUp(nodeId: string, keys: readonly string[]): Promise<void> {
-    const { client, signal } = this.#parts;
+    const { signal } = this.#parts;
     if (keys.length === 0) return;
     try {
-      const options = { signal: AbortSignal.any([signal, AbortSignal.timeout(CATCH_UP_MS)]) };
-      await this.#merge(client(nodeId).fetchRecords({ keys: [...keys] }, options));
+      await this.#transfer(nodeId, keys, AbortSignal.any([signal, AbortSignal.timeout(CATCH_UP_MS)]));
     } catch {
       this.counters.failed++;
     }
@@ -191,9 +190,8 @@ export class RecordSync implements Disposable {
   /** Fetches missing records from another member. Returns the digest of that member's records. */
   async #fetch(nodeId: string, signal: AbortSignal): Promise<bigint> {
     const { store, client, nowMs } = this.#parts;
-    const peer = client(nodeId);
     const buckets = bucketsOf(store.table, nowMs());
-    const answer = await peer.listVersions({ buckets }, { signal });
+    const answer = await client(nodeId).listVersions({ buckets }, { signal });
     const { wanted, extra, isCurrent, inheritedMs } = compareWith(store.table, {
       entries: answer.entries.map(({ key, counter, writer, digest }) => ({
         key,
@@ -205,33 +203,48 @@ export class RecordSync implements Disposable {
       isComplete: buckets.length === 0,
     }, nowMs());
     if (inheritedMs !== undefined) store.synced(inheritedMs);
-    if (wanted.length > 0) await this.#merge(peer.fetchRecords({ keys: wanted }, { signal }));
+    if (wanted.length > 0) await this.#transfer(nodeId, membersFirst(wanted), signal);
     if (extra.length > 0) await store.demote(extra);
     if (isCurrent) store.synced();
     this.#hasCompared = true;
     return answer.digest;
   }
 
-  async #take(records: readonly Record[]): Promise<void> {
-    const { taken, refused } = await this.#parts.store.merge(records);
+  async #take(records: readonly Record[], options?: { isVouched: boolean }): Promise<void> {
+    const { taken, refused } = await this.#parts.store.merge(records, options);
     this.counters.taken += taken;
     this.counters.refused += refused;
   }
 
-  async #merge(records: AsyncIterable<Record>): Promise<void> {
+  /** Fetches records from a member, with the member records of their writers if this node lacks them. */
+  async #transfer(nodeId: string, keys: readonly string[], signal: AbortSignal | undefined): Promise<void> {
+    const { store: { writers }, client } = this.#parts;
+    const fetch = (keys: Iterable<string>) => client(nodeId).fetchRecords({ keys: [...keys] }, { signal });
     let received: Record[] = [];
     let bytes = 0;
     const flush = async () => {
-      await this.#take(received);
+      const unknown = received.filter(({ key, writer }) =>
+        !isMemberKey(key) && !writers.mayWrite(writer) && !writers.isRevoked(writer)
+      );
+      const missing = new Set(unknown.map(({ writer }) => MEMBER_PREFIX + writer));
+      if (missing.size > 0) {
+        for await (const record of fetch(missing)) if (missing.delete(record.key)) received.push(record);
+      }
+      await this.#take(received, { isVouched: true });
       [received, bytes] = [[], 0];
     };
-    for await (const record of records) {
+    for await (const record of fetch(keys)) {
       received.push(record);
       bytes += record.value?.length ?? 0;
       if (bytes >= MERGE_BYTES || received.length >= MERGE_RECORDS) await flush();
     }
     await flush();
   }
+}
+
+/** Orders keys so that revocations arrive first, then members, then what those have written. */
+function membersFirst(keys: readonly string[]): string[] {
+  return [...keys.filter(isMemberKey).sort(), ...keys.filter((key) => !isMemberKey(key))];
 }
 
 /** Returns the service from which other members fetch records. */

@@ -3,21 +3,26 @@ import { RuntimeError } from "../../runtime/errors.ts";
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import { Batch } from "./core/batch.ts";
-import { journalBytes, readJournal } from "./core/journal.ts";
+import { journalBytes } from "./core/journal.ts";
 import { MAX_VALUE_BYTES, SYNCED_STEP_MS } from "./core/limits.ts";
 import {
   compareRecords,
   DENIED_PREFIX,
   descend,
+  isMemberKey,
+  MEMBER_PREFIX,
   type RecordVersion,
   type SignedRecord,
   type StoredRecord,
 } from "./core/record.ts";
-import { type LostRecord, RecordTable, type TableEntry } from "./core/table.ts";
+import { type LostRecord, type RecordTable, type TableEntry } from "./core/table.ts";
+import { Writers } from "./core/writers.ts";
+import { RecordListeners } from "./listeners.ts";
+import { loadTable } from "./load_table.ts";
 import type { RecordDisk } from "./record_file.ts";
 import { reseal, seal, type SealingKeys, unseal } from "./sealing.ts";
 import { checkSignature, type RecordAuthor, signedBytes, type VerifyRecord } from "./signing.ts";
-import { decodeEntry, encodeEntry, fromWire, keyProblem } from "./wire.ts";
+import { encodeEntry, fromWire, keyProblem } from "./wire.ts";
 
 /**
  * Minimum growth of the record file before it is compacted, in bytes. If the file is larger than this after a compaction, its size
@@ -36,12 +41,17 @@ export interface PutOptions {
    * is checked, so another member can still change the record concurrently.
    */
   replaces?: RecordVersion;
+  /** Id of a revoked node from whose unconfirmed record the value is derived. The new record is then unconfirmed too. */
+  revokedWriter?: string;
 }
 
 /** Value of {@linkcode PutOptions.replaces} for a record that must not exist yet. */
 export const NO_VERSION: RecordVersion = { counter: 0, writer: "" };
 
-/** Key-value records that are replicated to all members of the cluster, such as `member/ID` or `api-token/ID`. */
+/**
+ * Key-value records that are replicated to all members of the cluster, such as `member/ID` or `api-token/ID`.
+ * A suspended record (see {@linkcode Writers}) appears as removed, but can be replaced or removed.
+ */
 export interface Records {
   /** Returns a record; undefined if there is none. */
   get(key: string): StoredRecord | undefined;
@@ -69,6 +79,8 @@ export interface RecordStoreParts {
   author: RecordAuthor;
   verify: VerifyRecord;
   keys: SealingKeys;
+  /** Reports whether the cluster has enrolment, so that only members may write. */
+  isEnforced: () => boolean;
   /** Returns the current time, milliseconds since the epoch. */
   nowMs: () => number;
   log: Log;
@@ -90,8 +102,9 @@ export interface MergeResult {
 /** This node's copy of the records, in memory and on disk. Changes take effect once they are on disk. */
 export class RecordStore implements Records, AsyncDisposable {
   readonly table: RecordTable;
+  readonly writers: Writers;
   readonly #parts: RecordStoreParts;
-  readonly #listeners = new Set<{ prefix: string; changed: (record: StoredRecord) => void }>();
+  readonly #listeners: RecordListeners;
   readonly #changes: Change[] = [];
   #isWriting = false;
   #writing: Promise<void> | undefined;
@@ -108,6 +121,8 @@ export class RecordStore implements Records, AsyncDisposable {
   private constructor(parts: RecordStoreParts, table: RecordTable) {
     this.#parts = parts;
     this.table = table;
+    this.writers = new Writers(table, { selfId: parts.author.nodeId, isEnforced: parts.isEnforced });
+    this.#listeners = new RecordListeners(parts.log);
     this.#syncedOnDiskMs = table.syncedAtMs;
   }
 
@@ -116,36 +131,12 @@ export class RecordStore implements Records, AsyncDisposable {
    * the damaged file is kept. Throws an Error if the file cannot be read or written.
    */
   static async open(parts: RecordStoreParts): Promise<RecordStore> {
-    const { disk, log, nowMs } = parts;
-    const table = new RecordTable();
-    const bytes = await disk.read();
-    const { entries, damaged, tornBytes } = readJournal(bytes ?? new Uint8Array());
-    let invalid = damaged;
-    for (const entry of entries) {
-      try {
-        const decoded = decodeEntry(entry);
-        // If the file is damaged, bytes within a value can be mistaken for an entry. Verifying the signatures rejects such entries.
-        if (damaged > 0 && decoded?.kind === "record") checkSignature(decoded.record, parts.verify);
-        if (decoded !== undefined) table.apply(decoded);
-      } catch {
-        invalid++;
-      }
-    }
-    if (invalid > 0 || (tornBytes > 0 && entries.length === 0)) {
-      log.error(
-        "the file with the records is damaged; keeping a copy, and fetching what is missing from others",
-        {
-          damaged: invalid,
-          readable: entries.length,
-        },
-      );
-      await disk.setAside();
-    }
-    table.expire(nowMs());
+    const { table, fileBytes, isDamaged } = await loadTable(parts);
+    table.expire(parts.nowMs());
     const store = new RecordStore(parts, table);
-    if (bytes === undefined) await store.#rewrite();
-    else store.#rewritten = bytes.length;
-    await store.#rewriteIf(invalid > 0 || tornBytes > 0);
+    if (fileBytes === undefined) await store.#rewrite();
+    else store.#rewritten = fileBytes;
+    await store.#rewriteIf(isDamaged);
     return store;
   }
 
@@ -156,11 +147,11 @@ export class RecordStore implements Records, AsyncDisposable {
 
   get(key: string): StoredRecord | undefined {
     const record = this.table.get(key);
-    return record?.value === undefined ? undefined : record;
+    return this.#isInForce(record) ? record : undefined;
   }
 
   list(prefix: string): StoredRecord[] {
-    return this.table.withPrefix(prefix).filter(({ value }) => value !== undefined)
+    return this.table.withPrefix(prefix).filter((record) => this.#isInForce(record))
       .sort((a, b) => a.key < b.key ? -1 : 1);
   }
 
@@ -170,14 +161,14 @@ export class RecordStore implements Records, AsyncDisposable {
         ? `it has ${value.length} bytes, the limit is ${MAX_VALUE_BYTES}`
         : undefined);
     if (problem !== undefined) throw refusal("invalid", { key, reason: problem });
-    return await this.#write(key, { value: value.slice(), ...options });
+    return (await this.#write(key, { value: value.slice(), ...options }))!;
   }
 
   async remove(key: string): Promise<void> {
     if (key.startsWith(DENIED_PREFIX)) {
       throw new RuntimeError("invalid", `Cannot remove record "${key}": an exclusion is permanent`);
     }
-    if (this.get(key) !== undefined) await this.#write(key, {});
+    if (this.table.get(key)?.value !== undefined) await this.#write(key, {});
   }
 
   open(record: StoredRecord): Uint8Array {
@@ -187,18 +178,32 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   listen(prefix: string, changed: (record: StoredRecord) => void): () => void {
-    const listener = { prefix, changed };
-    this.#listeners.add(listener);
-    return () => this.#listeners.delete(listener);
+    return this.#listeners.add(prefix, changed);
   }
 
   /**
-   * Merges records that were received from another member. The latest revision of each record wins. Invalid records and records
-   * beyond the limits are refused and logged.
+   * Merges records that were received from another member. The latest revision of each record wins. Invalid records, those beyond
+   * the limits, and those whose writer is no member are refused and logged.
+   *
+   * `isVouched` means that an authenticated member has sent them. Its records of members and revoked nodes then need no known writer:
+   * after a revocation, a node that this one has never seen may have signed its own record again.
    */
-  async merge(records: readonly Record[]): Promise<MergeResult> {
-    const { nowMs, keys, log } = this.#parts;
+  async merge(records: readonly Record[], { isVouched = false } = {}): Promise<MergeResult> {
     const result: MergeResult = { taken: 0, refused: 0 };
+    // These first, because they decide about the writers of the others.
+    const members = [DENIED_PREFIX, MEMBER_PREFIX].flatMap((prefix) =>
+      records.filter(({ key }) => key.startsWith(prefix))
+    );
+    if (members.length > 0) await this.#merge(members, { isVouched, result });
+    await this.#merge(records.filter(({ key }) => !isMemberKey(key)), { isVouched: false, result });
+    return result;
+  }
+
+  async #merge(
+    records: readonly Record[],
+    { isVouched, result }: { isVouched: boolean; result: MergeResult },
+  ): Promise<void> {
+    const { nowMs, keys, log } = this.#parts;
     const refuse = (key: string, reason: string) => {
       result.refused++;
       log.warn("refused a record of another member", { key: key.slice(0, 256), reason });
@@ -208,9 +213,8 @@ export class RecordStore implements Records, AsyncDisposable {
         const record = fromWire(received);
         const known = this.table.get(record.key);
         if (known !== undefined && compareRecords(record, known) <= 0) return [];
-        if (this.get(`${DENIED_PREFIX}${record.version.writer}`) !== undefined) {
-          throw new Error("its writer was revoked");
-        }
+        if (this.writers.isRevoked(received.writer)) throw new Error("its writer was revoked");
+        if (!isVouched && !this.writers.mayWrite(received.writer)) throw new Error("its writer is no member");
         checkSignature(record, this.#parts.verify);
         // Refuses a value that cannot be decrypted with its key: no member could read it, or re-encrypt it after a key rotation.
         if (record.isSealed && keys.find(record.sealedWith) !== undefined) unseal(record, keys);
@@ -220,7 +224,7 @@ export class RecordStore implements Records, AsyncDisposable {
         return [];
       }
     });
-    if (valid.length === 0) return result;
+    if (valid.length === 0) return;
     await this.#submit((batch) => {
       for (const record of valid) {
         const outcome = batch.merge(record, nowMs());
@@ -228,24 +232,15 @@ export class RecordStore implements Records, AsyncDisposable {
         if (outcome.kind === "refused") refuse(record.key, outcome.reason);
       }
     });
-    return result;
   }
 
   /**
-   * Re-signs another member's records with this node's key. Call this before that member is revoked, because its signatures are
-   * refused afterwards. Skips unreadable records, so that they do not prevent the revocation.
+   * Writes the content of a record in this node's name, unless the record has changed in the meantime. Without a `revokedWriter`, this
+   * confirms it. Throws `unavailable` without the sealing key.
    */
-  async takeOver(writer: string): Promise<void> {
-    const written = [...this.table.records].filter(({ version }) => version.writer === writer);
-    await Promise.all(written.map((record) => {
-      let value: Uint8Array | undefined;
-      try {
-        value = record.value && this.open(record);
-      } catch (error) {
-        return this.#parts.log.error("cannot keep a record of a revoked node", { reason: reasonOf(error) });
-      }
-      return this.#write(record.key, { value, isSecret: record.isSealed });
-    }));
+  async signAgain(record: SignedRecord, { revokedWriter = "" } = {}): Promise<void> {
+    const value = record.value && this.open(record);
+    await this.#write(record.key, { value, isSecret: record.isSealed, revokedWriter, basis: record.version });
   }
 
   /**
@@ -323,15 +318,18 @@ export class RecordStore implements Records, AsyncDisposable {
     await this.#writing;
   }
 
+  /** Writes a record, or without `value` a tombstone. With `basis`, does nothing if the record has another version. */
   async #write(
     key: string,
-    { value, isSecret = false, replaces }: PutOptions & { value?: Uint8Array },
-  ): Promise<StoredRecord> {
+    options: PutOptions & { value?: Uint8Array; basis?: RecordVersion },
+  ): Promise<StoredRecord | undefined> {
+    const { value, isSecret = false, replaces, revokedWriter = "", basis } = options;
     const { author, keys, nowMs } = this.#parts;
-    let written!: SignedRecord;
+    let written: SignedRecord | undefined;
     await this.#submit((batch) => {
       const before = batch.get(key);
-      const current = before?.value === undefined ? NO_VERSION : before.version;
+      if (basis !== undefined && !isSameVersion(basis, before?.version ?? NO_VERSION)) return;
+      const current = this.#isInForce(before) ? before.version : NO_VERSION;
       if (replaces !== undefined && !isSameVersion(replaces, current)) {
         throw refusal("precondition", { key, reason: "it was changed in the meantime" });
       }
@@ -349,13 +347,14 @@ export class RecordStore implements Records, AsyncDisposable {
         isSealed: content.sealedWith !== "",
         ...content,
         ancestors: descend(before),
+        revokedWriter,
         publicKey: author.publicKey,
         rotations: author.rotations,
       };
       written = { ...record, signature: author.sign(signedBytes(record)) };
       batch.write(written);
     });
-    this.onWritten(written);
+    if (written !== undefined) this.onWritten(written);
     return written;
   }
 
@@ -391,9 +390,13 @@ export class RecordStore implements Records, AsyncDisposable {
       for (const { reject } of decided) reject(error);
       return;
     }
-    for (const entry of batch.entries) this.table.apply(entry);
+    const changed = this.#apply(batch);
     for (const { resolve } of decided) resolve();
-    this.#notify(batch);
+    for (const lost of batch.lost) this.#listeners.call(lost.record.key, () => this.onLost(lost));
+    for (const key of changed) {
+      const record = this.table.get(key);
+      if (record !== undefined) this.#listeners.notify(this.get(key) ?? { ...record, value: undefined });
+    }
     await this.#rewriteIf(this.#appended > Math.max(REWRITE_BYTES, this.#rewritten));
   }
 
@@ -421,20 +424,17 @@ export class RecordStore implements Records, AsyncDisposable {
     }
   }
 
-  #notify(batch: Batch): void {
-    const call = (key: string, listener: () => void) => {
-      try {
-        listener();
-      } catch (error) {
-        this.#parts.log.error("a listener of records failed", { key, reason: reasonOf(error) });
-      }
-    };
-    for (const lost of batch.lost) call(lost.record.key, () => this.onLost(lost));
-    for (const record of batch.records) {
-      for (const { prefix, changed } of this.#listeners) {
-        if (record.key.startsWith(prefix)) call(record.key, () => changed(record));
-      }
-    }
+  /** Applies a batch that is on disk. Returns the keys of the records that it has changed, suspended or put in force again. */
+  #apply(batch: Batch): Set<string> {
+    const changesWriters = batch.keys.some(isMemberKey);
+    const suspended = () => changesWriters ? this.writers.suspendedKeys() : new Set<string>();
+    const before = suspended();
+    for (const entry of batch.entries) this.table.apply(entry);
+    return new Set([...batch.records.map(({ key }) => key), ...before.symmetricDifference(suspended())]);
+  }
+
+  #isInForce(record: SignedRecord | undefined): record is SignedRecord {
+    return record?.value !== undefined && !this.writers.isSuspended(record);
   }
 }
 

@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { RecordSchema } from "../../proto/gen/hypercore/v1/record_pb.ts";
+import { silentLog } from "../../runtime/log.ts";
 import type { SignedRecord } from "./core/record.ts";
 import { derivedKeys } from "./sealing.ts";
+import { takeOver } from "./take_over.ts";
 import { memoryStore } from "./testing.ts";
 import { toWire } from "./wire.ts";
 
@@ -14,7 +16,7 @@ Deno.test("records of a revoked member are refused, unless another member took t
   const put = async (key: string, isSecret = false) => wire(await revoked.put(key, bytes(key), { isSecret }));
   await one.merge([await put("app/early"), await put("secret/early", true)]);
   const { writer } = revoked.get("secret/early")!.version;
-  await one.takeOver(writer);
+  await takeOver(one, { isAffected: ({ version }) => version.writer === writer, log: silentLog });
   await one.put(`denied/${writer}`, new Uint8Array());
   assert.deepEqual(await one.merge([await put("member/late"), await put("app/early")]), {
     taken: 0,
@@ -41,7 +43,7 @@ Deno.test("a record that no member can read does not prevent the revocation of i
     wire(await revoked.put("app/x", bytes("1"))),
   ]);
   const { writer } = revoked.get("app/x")!.version;
-  await one.takeOver(writer);
+  await takeOver(one, { isAffected: ({ version }) => version.writer === writer, log: silentLog });
   assert.notEqual(one.get("app/x")!.version.writer, writer);
   assert.equal(one.get("secret/unreadable")!.version.writer, writer);
 });

@@ -10,7 +10,15 @@ const EMPTY = new Uint8Array();
 function sealed(keys = derivedKeys(() => [old])): SignedRecord {
   const key = "secret/a";
   const version = { counter: 3, writer: "n1" };
-  const rest = { atMs: 0, isSealed: true, ancestors: "", publicKey: EMPTY, rotations: [], signature: EMPTY };
+  const rest = {
+    atMs: 0,
+    isSealed: true,
+    ancestors: "",
+    revokedWriter: "",
+    publicKey: EMPTY,
+    rotations: [],
+    signature: EMPTY,
+  };
   return { key, version, ...rest, ...seal(value, { key, version, keys }) };
 }
 

@@ -25,8 +25,9 @@ export function checkSignature(record: SignedRecord, verify: VerifyRecord): void
 
 /** Returns the bytes that a record's signature covers, as defined in record.proto (`Record`). */
 export function signedBytes(record: Omit<SignedRecord, "signature">): Uint8Array {
-  const { key, version: { counter, writer }, atMs, ancestors, isSealed } = record;
+  const { key, version: { counter, writer }, atMs, ancestors, isSealed, revokedWriter } = record;
   const fields = [key, counter, writer, atMs, ancestors, isSealed, contentHash(record).toHex()];
+  if (revokedWriter !== "") fields.push(revokedWriter);
   return new TextEncoder().encode(JSON.stringify(fields));
 }
 

@@ -52,6 +52,7 @@ export function memoryStore(parts: Partial<RecordStoreParts> = {}): Promise<Reco
     author: recordAuthor(memoryIdentity()),
     verify: verifyRecord,
     keys: derivedKeys(() => []),
+    isEnforced: () => false,
     nowMs: Date.now,
     log: silentLog,
     ...parts,

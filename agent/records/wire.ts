@@ -44,7 +44,7 @@ export function fromWire(record: Record): SignedRecord {
     throw new Error(`its value has ${value.length} bytes`);
   }
   if (counter < 1n || counter > BigInt(Number.MAX_SAFE_INTEGER)) throw new Error("its counter is no number");
-  const texts = [writer, sealedWith, ancestors];
+  const texts = [writer, sealedWith, ancestors, record.revokedWriter];
   if (texts.some((text) => text.length > MAX_TEXT) || rotations.some((text) => text.length > MAX_TEXT)) {
     throw new Error("one of its fields is too long");
   }
@@ -60,6 +60,7 @@ export function fromWire(record: Record): SignedRecord {
     sealedWith,
     contentHash: contentHash.length === 0 ? EMPTY : contentHash.slice(),
     ancestors,
+    revokedWriter: record.revokedWriter,
     publicKey: record.publicKey.slice(),
     rotations,
     signature: record.signature.slice(),

@@ -3,6 +3,7 @@ import { apiError, CALL_TIMEOUT_MS, connectApi } from "../api_client.ts";
 import { exitCode } from "../exit.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options.ts";
+import { printable } from "../parse/printable.ts";
 import { formatAge, formatTable } from "../table.ts";
 
 /** Runs `hypercore certificates`. Prints the domains of workloads and the state of their certificates. */
@@ -46,6 +47,25 @@ export async function certificatesRenew(domain: string, options: ClientOptions, 
     },
   );
   await io.out(`${domain}\n`);
+  return exitCode.ok;
+}
+
+/** Runs `hypercore certificates replace-key`. Replaces the key of the cluster's account with the certificate authority. */
+export async function certificatesReplaceKey(
+  options: ClientOptions & { json?: true },
+  io: Io,
+): Promise<number> {
+  const api = connectApi(options, io);
+  const { account, refusal } = await api.client(CertificateService).replaceKey({}, {
+    timeoutMs: CALL_TIMEOUT_MS,
+  })
+    .catch((error) => {
+      throw apiError("Cannot replace the key of the account", api, error);
+    });
+  const text = refusal === ""
+    ? `replaced the key of ${printable(account)}`
+    : `created ${printable(account)}, because the authority refuses the old key: ${printable(refusal)}`;
+  await io.out(`${options.json ? JSON.stringify({ account, refusal }) : text}\n`);
   return exitCode.ok;
 }
 

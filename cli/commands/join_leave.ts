@@ -1,10 +1,9 @@
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { parseJoin } from "../../agent/cluster/join_address.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../api_client.ts";
-import { CommandError, exitCode, UsageError } from "../exit.ts";
+import { exitCode, UsageError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options.ts";
-import { printable } from "../parse/printable.ts";
 
 type Options = ClientOptions & { json?: true };
 
@@ -54,31 +53,4 @@ export async function forceLeave(node: string, options: Options & { prune?: true
   });
   await io.out(options.json ? `${JSON.stringify({ node })}\n` : `${node}\n`);
   return exitCode.ok;
-}
-
-/**
- * Runs `hypercore members revoke NODE`. Excludes a node from the cluster permanently, and rotates the cluster's keys. Exits with 1
- * if a member has not received the new keys yet.
- */
-export async function revoke(node: string, options: Options, io: Io): Promise<number> {
-  const api = connectApi(options, io);
-  const answer = await api.client(ClusterAdminService).revoke({ node }, { timeoutMs: CALL_TIMEOUT_MS })
-    .catch((error) => {
-      throw apiError(`Cannot revoke "${node}"`, api, error);
-    });
-  const { nodeId, missing, exposed } = answer;
-  const enrolled = answer.enrolled.map(({ id, name }) => ({ id, name }));
-  if (options.json) await io.out(`${JSON.stringify({ nodeId, missing, exposed, enrolled }, null, 2)}\n`);
-  else {
-    await io.out(`revoked ${nodeId}; the other members have new keys\n`);
-    if (enrolled.length > 0) {
-      const lines = enrolled.map(({ id, name }) => `  ${printable(id)} ${printable(name)}\n`);
-      await io.out(`it enrolled these members, revoke those that you do not know:\n${lines.join("")}`);
-    }
-    if (exposed.length > 0) {
-      await io.out(`it could read these, replace them:\n${exposed.map((each) => `  ${each}\n`).join("")}`);
-    }
-  }
-  if (missing.length === 0) return exitCode.ok;
-  throw new CommandError(`${missing.join(", ")} did not get the new keys; they ask for them when they can`);
 }

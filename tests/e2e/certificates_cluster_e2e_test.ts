@@ -58,6 +58,7 @@ Deno.test("domains have valid certificates on every node, also when the ordering
     const client = connectAlways(outside, "all.test", rootFile);
     await cluster.until("the client has seen the certificate", () => client.certificates() >= 1);
     const before = await expiryOf(n1, "all.test");
+    assert.match(await n1.ok("certificates", "replace-key"), /^replaced the key of https:\S+\n$/);
     await n2.ok("certificates", "renew", "all.test");
     await isRenewed(cluster, agents, before);
     const serialAt = (address: string) =>

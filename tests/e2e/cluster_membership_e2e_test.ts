@@ -427,6 +427,8 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
         missing: [],
         exposed: [],
         enrolled: [],
+        unconfirmed: [],
+        workloads: [],
       });
       await isWhole(agents);
       await n4.end("SIGTERM");

@@ -304,6 +304,7 @@ export class Lab implements AsyncDisposable {
     const machines = this.#machines;
     const revoke = async () => {
       await machines.insist(via, ["members", "revoke", nodeName(node)]);
+      await machines.insist(via, ["members", "confirm", nodeName(node)]); // it may have loaded the image last
       this.#log(`${nodeName(node)} is revoked`);
     };
     this.#destroyed = nodeName(node);
@@ -322,6 +323,7 @@ export class Lab implements AsyncDisposable {
   async #declareLost(via: number, node: string): Promise<void> {
     const text = await this.#machines.insist(via, ["node", "lost", node, "--yes"]);
     this.#log(text.trim().replaceAll("\n", "; "));
+    await this.#machines.insist(via, ["members", "confirm", node]);
   }
 
   async #cut({ nodes, way, forMs }: Action & { kind: "cut" }): Promise<string> {

@@ -69,6 +69,7 @@ export class RecordCluster {
       author: this.#authors.get(member.name)!,
       verify: verifyRecord,
       keys: derivedKeys(() => []),
+      isEnforced: () => false,
       nowMs,
       log: silentLog,
     });

@@ -8,7 +8,7 @@ export function recordRefusal(
   { principal, refusal }: Access,
   { host: from, call }: { host: string; call: string | undefined },
 ): void {
-  if (refusal?.kind === "wrong-token") {
+  if (refusal?.kind === "wrong-token" || refusal?.kind === "suspended") {
     audit.refused({ who: NOBODY, from, call: "token", result: REFUSED.token });
   }
   if (principal === undefined || call === undefined) return;

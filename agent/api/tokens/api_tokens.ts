@@ -8,7 +8,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { RuntimeError } from "../../../runtime/errors.ts";
 import { reasonOf } from "../../../runtime/reason.ts";
-import { NO_VERSION, type Records } from "../../records/records.ts";
+import { NO_VERSION, type RecordStore } from "../../records/records.ts";
 import { isWorkloadName } from "../../workloads/parse_spawn.ts";
 import { type Grants, parseGrants } from "../grants.ts";
 import { isRole, type Principal } from "../principal.ts";
@@ -36,10 +36,13 @@ export interface NewToken extends Partial<Grants> {
 
 /** API tokens of the cluster. Their records contain only a hash of the secret. */
 export class ApiTokens {
-  readonly #records: Pick<Records, "get" | "list" | "put" | "remove" | "listen">;
+  readonly #records: Pick<RecordStore, "table" | "get" | "list" | "put" | "remove" | "listen">;
   readonly #nowMs: () => number;
 
-  constructor(records: Pick<Records, "get" | "list" | "put" | "remove" | "listen">, nowMs = Date.now) {
+  constructor(
+    records: Pick<RecordStore, "table" | "get" | "list" | "put" | "remove" | "listen">,
+    nowMs = Date.now,
+  ) {
     this.#records = records;
     this.#nowMs = nowMs;
   }
@@ -50,6 +53,8 @@ export class ApiTokens {
     const known = given && this.#read(given.name);
     if (known?.token === undefined || known.secretHash.length !== HASH_BYTES) return undefined;
     const { name, role, scope, domains, ports, images } = known.token;
+    // A modified agent could otherwise make one token pass for another, such as the one that a revocation keeps.
+    if (name !== given!.name || RESERVED.includes(name)) return undefined;
     const isSame = timingSafeEqual(hashOf(given!.secret), known.secretHash);
     if (!isSame || this.#isExpired(known.token) || !isRole(role)) return undefined;
     return scope === "" ? { name, role } : { name, role, scope, grants: { domains, ports, images } };
@@ -59,6 +64,15 @@ export class ApiTokens {
   listen(changed: () => void): () => void {
     return this.#records.listen(PREFIX, changed);
   }
+
+  /** Reports whether a token would be valid if a revoked node had not created it. */
+  readonly isSuspended = (text: string): boolean => {
+    const given = parseToken(text);
+    if (given === undefined || this.#records.get(PREFIX + given.name) !== undefined) return false;
+    const value = this.#records.table.get(PREFIX + given.name)?.value;
+    const { secretHash } = fromBinary(TokenRecordSchema, value ?? new Uint8Array());
+    return secretHash.length === HASH_BYTES && timingSafeEqual(hashOf(given.secret), secretHash);
+  };
 
   /**
    * Creates a token and returns its text. Throws `invalid` for invalid properties, and `already-exists` if an unexpired token has
@@ -95,9 +109,9 @@ export class ApiTokens {
     return this.#records.list(PREFIX).flatMap(({ key }) => this.#read(key.slice(PREFIX.length))?.token ?? []);
   }
 
-  /** Removes a token. Throws `not-found`. */
+  /** Removes a token, also a suspended one. Throws `not-found`. */
   async remove(name: string): Promise<void> {
-    if (!NAME.test(name) || this.#records.get(PREFIX + name) === undefined) {
+    if (!NAME.test(name) || this.#records.table.get(PREFIX + name)?.value === undefined) {
       throw new RuntimeError("not-found", `Cannot remove token "${name.slice(0, 64)}": there is none`);
     }
     await this.#records.remove(PREFIX + name);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { memoryStore } from "../../records/testing.ts";
 import { MAX_GRANTS } from "../grants.ts";
 import { ApiTokens, MAX_TOKEN_TTL_MS, type NewToken } from "./api_tokens.ts";
-import { parseToken } from "./token_text.ts";
+import { formatToken, parseToken } from "./token_text.ts";
 
 const PIN = `sha256//${"A".repeat(42)}E=`;
 const ANN = { name: "ann", role: "operate", scope: "shop", ttlMs: 1_000, createdBy: "local", pin: PIN };
@@ -80,4 +80,13 @@ Deno.test("invalid tokens are refused with the reason", async () => {
     await assert.rejects(tokens.create({ ...ANN, ...change }), reason);
   }
   assert.deepEqual(tokens.list(), []);
+});
+
+Deno.test("a token that is stored under another name than its own is refused", async () => {
+  await using records = await memoryStore();
+  const tokens = new ApiTokens(records);
+  const text = await tokens.create({ ...ANN, ttlMs: 0 });
+  assert.equal(tokens.principalOf(text)?.name, "ann");
+  await records.put("api-token/bob", records.get("api-token/ann")!.value!);
+  assert.equal(tokens.principalOf(formatToken({ ...parseToken(text)!, name: "bob" })), undefined);
 });

@@ -39,7 +39,7 @@ export class AccountKey {
    */
   sign(
     payload: unknown,
-    { url, nonce, accountUrl }: { url: string; nonce: string; accountUrl?: string },
+    { url, nonce, accountUrl }: { url: string; nonce?: string; accountUrl?: string },
   ): SignedRequest {
     const signer = accountUrl === undefined ? { jwk: this.#jwk } : { kid: accountUrl };
     const header = base64url({ alg: "ES256", ...signer, nonce, url });
@@ -47,6 +47,11 @@ export class AccountKey {
     const data = Buffer.from(`${header}.${content}`);
     const signature = sign("sha256", data, { key: this.#key, dsaEncoding: "ieee-p1363" });
     return { protected: header, payload: content, signature: signature.toString("base64url") };
+  }
+
+  /** Returns the payload of a request that makes this key the successor of an account's key (RFC 8555 §7.3.5). */
+  succeed(account: { key: AccountKey; url: string }, url: string): SignedRequest {
+    return this.sign({ account: account.url, oldKey: account.key.#jwk }, { url });
   }
 
   /**

@@ -69,6 +69,13 @@ export class AcmeClient {
     return httpsUrl((await this.#post<unknown>({ key }, url, request)).location);
   }
 
+  /** Replaces the key of an account (RFC 8555 §7.3.5). The authority refuses the old key afterwards. */
+  async changeKey(account: Account, key: AccountKey): Promise<void> {
+    const { keyChange: url } = await this.directory();
+    if (url === undefined) throw new AcmeError("the authority cannot replace the key of an account");
+    await this.#post(account, url, key.succeed(account, url));
+  }
+
   /** Creates an order for a certificate. `replaces` is the ARI identifier of the certificate that is renewed (RFC 9773 §4.1). */
   async newOrder(
     account: Account,

@@ -5,6 +5,7 @@ export interface Directory {
   newNonce: string;
   newAccount: string;
   newOrder: string;
+  keyChange?: string;
   /** Base URL for ARI (RFC 9773); absent if the certificate authority does not support it. */
   renewalInfo?: string;
   meta?: { externalAccountRequired?: boolean };

@@ -112,7 +112,7 @@ export class FakeAuthority {
     const path = url.slice(ROOT.length);
     if (path === "/directory") {
       const urls = Object.fromEntries(
-        ["newNonce", "newAccount", "newOrder"].map((name) => [name, `${ROOT}/${name}`]),
+        ["newNonce", "newAccount", "newOrder", "keyChange"].map((name) => [name, `${ROOT}/${name}`]),
       );
       return { body: { ...urls, ...(this.window && { renewalInfo: `${ROOT}/renewal` }) } };
     }
@@ -124,6 +124,13 @@ export class FakeAuthority {
     const { account, payload } = this.#open(url, String(init.body));
     const [, kind, id] = path.split("/");
     if (kind === "newAccount") return { body: {}, location: account };
+    if (kind === "keyChange") {
+      const { jwk } = JSON.parse(
+        String(Buffer.from((payload as { protected: string }).protected, "base64url")),
+      );
+      this.#accounts.set(account, createPublicKey({ key: jwk, format: "jwk" }));
+      return { body: {} };
+    }
     if (kind === "newOrder") {
       return this.#newOrder(account, payload as { identifiers: { value: string }[]; replaces?: string });
     }

@@ -29,6 +29,8 @@ export interface Snapshot {
   volumes: readonly VolumeFacts[];
   /** The backups outside the cluster; absent if no target is set. */
   offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
+  /** Number of records that are suspended, because a revoked node wrote them; none if absent. */
+  suspended?: number;
 }
 
 /** A node of a {@linkcode Snapshot}. */

@@ -3,6 +3,7 @@ import {
   compareRecords,
   DENIED_PREFIX,
   isConcurrent,
+  MEMBER_PREFIX,
   type Quota,
   quotaOf,
   type SignedRecord,
@@ -46,6 +47,11 @@ export class Batch {
     return [...this.#changed.values()].filter((record) => record !== undefined);
   }
 
+  /** Keys of the records that the batch has changed or moved to the history. */
+  get keys(): string[] {
+    return [...this.#changed.keys()];
+  }
+
   get lost(): LostRecord[] {
     return this.entries.flatMap((entry) => entry.kind === "lost" ? entry.lost : []);
   }
@@ -74,6 +80,10 @@ export class Batch {
     if (value === undefined && key.startsWith(DENIED_PREFIX)) {
       return { kind: "refused", reason: "an exclusion cannot be removed" };
     }
+    // Otherwise a member could hide a writer that it has enrolled, whose records would stay in force where they have arrived.
+    const isMember = key.startsWith(MEMBER_PREFIX) &&
+      !this.get(DENIED_PREFIX + key.slice(MEMBER_PREFIX.length));
+    if (value === undefined && isMember) return { kind: "refused", reason: "its node was not revoked" };
     if (counter > this.#counter + MAX_COUNTER_STEP) {
       return { kind: "refused", reason: `its counter ${counter} is implausible` };
     }

@@ -24,6 +24,7 @@ function record(key: string, counter: number, fields: Partial<SignedRecord> & { 
   return {
     ...made,
     ancestors: "",
+    revokedWriter: "",
     publicKey: EMPTY,
     rotations: [],
     signature,

@@ -31,6 +31,8 @@ export interface SignedRecord extends StoredRecord {
    * `counter@writer`, separated by spaces. See {@linkcode descend}.
    */
   ancestors: string;
+  /** Id of a revoked node that wrote the value, which the writer has only signed again; empty for none, and after a confirmation. */
+  revokedWriter: string;
   /** The writer's current public key. */
   publicKey: Uint8Array;
   /** Key rotations from the writer's first public key to the current one, each as canonical JSON. */
@@ -41,6 +43,14 @@ export interface SignedRecord extends StoredRecord {
 
 /** Key prefix of the records that revoke nodes. They cannot be removed and do not expire. */
 export const DENIED_PREFIX = "denied/";
+
+/** Key prefix of the records of enrolled nodes. They can be removed only after the revocation of their node. */
+export const MEMBER_PREFIX = "member/";
+
+/** Reports whether a record with this key describes a member or a revoked node. */
+export function isMemberKey(key: string): boolean {
+  return key.startsWith(MEMBER_PREFIX) || key.startsWith(DENIED_PREFIX);
+}
 
 /** Key prefix of the records with the spawn requests of workloads that can fail over. */
 export const REQUEST_PREFIX = "request/";

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/certificate.proto.
  */
 export const file_hypercore_v1_certificate: GenFile = /*@__PURE__*/
-  fileDesc("Ch5oeXBlcmNvcmUvdjEvY2VydGlmaWNhdGUucHJvdG8SDGh5cGVyY29yZS52MSIZChdMaXN0Q2VydGlmaWNhdGVzUmVxdWVzdCJHChhMaXN0Q2VydGlmaWNhdGVzUmVzcG9uc2USKwoHZG9tYWlucxgBIAMoCzIaLmh5cGVyY29yZS52MS5Eb21haW5TdGF0dXMipwEKDERvbWFpblN0YXR1cxIMCgRuYW1lGAEgASgJEg4KBmlzc3VlchgCIAEoCRIVCg1ub3RfYmVmb3JlX21zGAMgASgDEhQKDG5vdF9hZnRlcl9tcxgEIAEoAxIUCgxyZW5ld3NfYXRfbXMYBSABKAMSDwoHcHJvYmxlbRgGIAEoCRIXCg9uZXh0X2F0dGVtcHRfbXMYByABKAMSDAoEdXNlZBgIIAEoCCInChdSZW5ld0NlcnRpZmljYXRlUmVxdWVzdBIMCgRuYW1lGAEgASgJIhoKGFJlbmV3Q2VydGlmaWNhdGVSZXNwb25zZSI0ChRDb25maXJtUmVjb3JkUmVxdWVzdBILCgNrZXkYASABKAkSDwoHY291bnRlchgCIAEoBCIXChVDb25maXJtUmVjb3JkUmVzcG9uc2UiNQoXRG9tYWluQ2VydGlmaWNhdGVSZWNvcmQSDQoFY2hhaW4YASABKAkSCwoDa2V5GAIgASgMIqgCChZDZXJ0aWZpY2F0ZU9yZGVyUmVjb3JkEg8KB2FjY291bnQYASABKAkSCwoDdXJsGAIgASgJEgsKA2tleRgDIAEoDBJICgpjaGFsbGVuZ2VzGAQgAygLMjQuaHlwZXJjb3JlLnYxLkNlcnRpZmljYXRlT3JkZXJSZWNvcmQuQ2hhbGxlbmdlc0VudHJ5EhAKCGZhaWx1cmVzGAUgASgNEhQKDGZhaWx1cmVfa2luZBgGIAEoCRIPCgdwcm9ibGVtGAcgASgJEhcKD25leHRfYXR0ZW1wdF9tcxgIIAEoAxIUCgxyZXF1ZXN0ZWRfbXMYCSABKAMaMQoPQ2hhbGxlbmdlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiWQoRQWNtZUFjY291bnRSZWNvcmQSEQoJZGlyZWN0b3J5GAEgASgJEgsKA2tleRgCIAEoDBILCgN1cmwYAyABKAkSFwoPcGF1c2VkX3VudGlsX21zGAQgASgDMsMBChJDZXJ0aWZpY2F0ZVNlcnZpY2USVQoETGlzdBIlLmh5cGVyY29yZS52MS5MaXN0Q2VydGlmaWNhdGVzUmVxdWVzdBomLmh5cGVyY29yZS52MS5MaXN0Q2VydGlmaWNhdGVzUmVzcG9uc2USVgoFUmVuZXcSJS5oeXBlcmNvcmUudjEuUmVuZXdDZXJ0aWZpY2F0ZVJlcXVlc3QaJi5oeXBlcmNvcmUudjEuUmVuZXdDZXJ0aWZpY2F0ZVJlc3BvbnNlMm0KF0NlcnRpZmljYXRlT3JkZXJTZXJ2aWNlElIKB0NvbmZpcm0SIi5oeXBlcmNvcmUudjEuQ29uZmlybVJlY29yZFJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29uZmlybVJlY29yZFJlc3BvbnNlYgZwcm90bzM");
+  fileDesc("Ch5oeXBlcmNvcmUvdjEvY2VydGlmaWNhdGUucHJvdG8SDGh5cGVyY29yZS52MSIZChdMaXN0Q2VydGlmaWNhdGVzUmVxdWVzdCJHChhMaXN0Q2VydGlmaWNhdGVzUmVzcG9uc2USKwoHZG9tYWlucxgBIAMoCzIaLmh5cGVyY29yZS52MS5Eb21haW5TdGF0dXMipwEKDERvbWFpblN0YXR1cxIMCgRuYW1lGAEgASgJEg4KBmlzc3VlchgCIAEoCRIVCg1ub3RfYmVmb3JlX21zGAMgASgDEhQKDG5vdF9hZnRlcl9tcxgEIAEoAxIUCgxyZW5ld3NfYXRfbXMYBSABKAMSDwoHcHJvYmxlbRgGIAEoCRIXCg9uZXh0X2F0dGVtcHRfbXMYByABKAMSDAoEdXNlZBgIIAEoCCInChdSZW5ld0NlcnRpZmljYXRlUmVxdWVzdBIMCgRuYW1lGAEgASgJIhoKGFJlbmV3Q2VydGlmaWNhdGVSZXNwb25zZSIaChhSZXBsYWNlQWNjb3VudEtleVJlcXVlc3QiPQoZUmVwbGFjZUFjY291bnRLZXlSZXNwb25zZRIPCgdhY2NvdW50GAEgASgJEg8KB3JlZnVzYWwYAiABKAkiNAoUQ29uZmlybVJlY29yZFJlcXVlc3QSCwoDa2V5GAEgASgJEg8KB2NvdW50ZXIYAiABKAQiFwoVQ29uZmlybVJlY29yZFJlc3BvbnNlIjUKF0RvbWFpbkNlcnRpZmljYXRlUmVjb3JkEg0KBWNoYWluGAEgASgJEgsKA2tleRgCIAEoDCKoAgoWQ2VydGlmaWNhdGVPcmRlclJlY29yZBIPCgdhY2NvdW50GAEgASgJEgsKA3VybBgCIAEoCRILCgNrZXkYAyABKAwSSAoKY2hhbGxlbmdlcxgEIAMoCzI0Lmh5cGVyY29yZS52MS5DZXJ0aWZpY2F0ZU9yZGVyUmVjb3JkLkNoYWxsZW5nZXNFbnRyeRIQCghmYWlsdXJlcxgFIAEoDRIUCgxmYWlsdXJlX2tpbmQYBiABKAkSDwoHcHJvYmxlbRgHIAEoCRIXCg9uZXh0X2F0dGVtcHRfbXMYCCABKAMSFAoMcmVxdWVzdGVkX21zGAkgASgDGjEKD0NoYWxsZW5nZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIlkKEUFjbWVBY2NvdW50UmVjb3JkEhEKCWRpcmVjdG9yeRgBIAEoCRILCgNrZXkYAiABKAwSCwoDdXJsGAMgASgJEhcKD3BhdXNlZF91bnRpbF9tcxgEIAEoAzKiAgoSQ2VydGlmaWNhdGVTZXJ2aWNlElUKBExpc3QSJS5oeXBlcmNvcmUudjEuTGlzdENlcnRpZmljYXRlc1JlcXVlc3QaJi5oeXBlcmNvcmUudjEuTGlzdENlcnRpZmljYXRlc1Jlc3BvbnNlElYKBVJlbmV3EiUuaHlwZXJjb3JlLnYxLlJlbmV3Q2VydGlmaWNhdGVSZXF1ZXN0GiYuaHlwZXJjb3JlLnYxLlJlbmV3Q2VydGlmaWNhdGVSZXNwb25zZRJdCgpSZXBsYWNlS2V5EiYuaHlwZXJjb3JlLnYxLlJlcGxhY2VBY2NvdW50S2V5UmVxdWVzdBonLmh5cGVyY29yZS52MS5SZXBsYWNlQWNjb3VudEtleVJlc3BvbnNlMm0KF0NlcnRpZmljYXRlT3JkZXJTZXJ2aWNlElIKB0NvbmZpcm0SIi5oeXBlcmNvcmUudjEuQ29uZmlybVJlY29yZFJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29uZmlybVJlY29yZFJlc3BvbnNlYgZwcm90bzM");
 
 /**
  * @generated from message hypercore.v1.ListCertificatesRequest
@@ -141,6 +141,45 @@ export const RenewCertificateResponseSchema: GenMessage<RenewCertificateResponse
   messageDesc(file_hypercore_v1_certificate, 4);
 
 /**
+ * @generated from message hypercore.v1.ReplaceAccountKeyRequest
+ */
+export type ReplaceAccountKeyRequest = Message<"hypercore.v1.ReplaceAccountKeyRequest"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.ReplaceAccountKeyRequest.
+ * Use `create(ReplaceAccountKeyRequestSchema)` to create a new message.
+ */
+export const ReplaceAccountKeyRequestSchema: GenMessage<ReplaceAccountKeyRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_certificate, 5);
+
+/**
+ * @generated from message hypercore.v1.ReplaceAccountKeyResponse
+ */
+export type ReplaceAccountKeyResponse = Message<"hypercore.v1.ReplaceAccountKeyResponse"> & {
+  /**
+   * URL of the account.
+   *
+   * @generated from field: string account = 1;
+   */
+  account: string;
+
+  /**
+   * Why the authority refused the old key, so that the account is a new one; empty if it accepted it.
+   *
+   * @generated from field: string refusal = 2;
+   */
+  refusal: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ReplaceAccountKeyResponse.
+ * Use `create(ReplaceAccountKeyResponseSchema)` to create a new message.
+ */
+export const ReplaceAccountKeyResponseSchema: GenMessage<ReplaceAccountKeyResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_certificate, 6);
+
+/**
  * @generated from message hypercore.v1.ConfirmRecordRequest
  */
 export type ConfirmRecordRequest = Message<"hypercore.v1.ConfirmRecordRequest"> & {
@@ -160,7 +199,7 @@ export type ConfirmRecordRequest = Message<"hypercore.v1.ConfirmRecordRequest"> 
  * Use `create(ConfirmRecordRequestSchema)` to create a new message.
  */
 export const ConfirmRecordRequestSchema: GenMessage<ConfirmRecordRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_certificate, 5);
+  messageDesc(file_hypercore_v1_certificate, 7);
 
 /**
  * @generated from message hypercore.v1.ConfirmRecordResponse
@@ -173,7 +212,7 @@ export type ConfirmRecordResponse = Message<"hypercore.v1.ConfirmRecordResponse"
  * Use `create(ConfirmRecordResponseSchema)` to create a new message.
  */
 export const ConfirmRecordResponseSchema: GenMessage<ConfirmRecordResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_certificate, 6);
+  messageDesc(file_hypercore_v1_certificate, 8);
 
 /**
  * Sealed value of the record domain-certificate/NAME.
@@ -201,7 +240,7 @@ export type DomainCertificateRecord = Message<"hypercore.v1.DomainCertificateRec
  * Use `create(DomainCertificateRecordSchema)` to create a new message.
  */
 export const DomainCertificateRecordSchema: GenMessage<DomainCertificateRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_certificate, 7);
+  messageDesc(file_hypercore_v1_certificate, 9);
 
 /**
  * Sealed value of the record certificate-order/NAME: an order that is not complete.
@@ -277,7 +316,7 @@ export type CertificateOrderRecord = Message<"hypercore.v1.CertificateOrderRecor
  * Use `create(CertificateOrderRecordSchema)` to create a new message.
  */
 export const CertificateOrderRecordSchema: GenMessage<CertificateOrderRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_certificate, 8);
+  messageDesc(file_hypercore_v1_certificate, 10);
 
 /**
  * Sealed value of the record acme-account/ID.
@@ -317,7 +356,7 @@ export type AcmeAccountRecord = Message<"hypercore.v1.AcmeAccountRecord"> & {
  * Use `create(AcmeAccountRecordSchema)` to create a new message.
  */
 export const AcmeAccountRecordSchema: GenMessage<AcmeAccountRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_certificate, 9);
+  messageDesc(file_hypercore_v1_certificate, 11);
 
 /**
  * Certificates for the domains of workloads. Implemented in agent/api/certificate_service.ts.
@@ -342,6 +381,16 @@ export const CertificateService: GenService<{
     methodKind: "unary";
     input: typeof RenewCertificateRequestSchema;
     output: typeof RenewCertificateResponseSchema;
+  },
+  /**
+   * Replaces the key of the cluster's account with the certificate authority of the called node.
+   *
+   * @generated from rpc hypercore.v1.CertificateService.ReplaceKey
+   */
+  replaceKey: {
+    methodKind: "unary";
+    input: typeof ReplaceAccountKeyRequestSchema;
+    output: typeof ReplaceAccountKeyResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_certificate, 0);

@@ -13,7 +13,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/cluster.proto.
  */
 export const file_hypercore_v1_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvY2x1c3Rlci5wcm90bxIMaHlwZXJjb3JlLnYxIhAKDk1lbWJlcnNSZXF1ZXN0IqsCCgZNZW1iZXISDAoEbmFtZRgBIAEoCRIKCgJpZBgCIAEoCRIPCgdhZGRyZXNzGAMgASgJEg4KBnN0YXR1cxgEIAEoCRIsCgR0YWdzGAUgAygLMh4uaHlwZXJjb3JlLnYxLk1lbWJlci5UYWdzRW50cnkSDAoEa2luZBgGIAEoCRIVCg1hZ2VudF92ZXJzaW9uGAcgASgJEhAKCGNvcmRvbmVkGAggASgIEhEKCXdvcmtsb2FkcxgJIAEoDRITCgZydHRfbXMYCiABKAFIAIgBARIPCgdpc19zZWxmGAsgASgIEhAKCHZlcmlmaWVkGAwgASgIGisKCVRhZ3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBQgkKB19ydHRfbXMiSwoPTWVtYmVyc1Jlc3BvbnNlEiUKB21lbWJlcnMYASADKAsyFC5oeXBlcmNvcmUudjEuTWVtYmVyEhEKCWVuY3J5cHRlZBgCIAEoCCIgCgtKb2luUmVxdWVzdBIRCglhZGRyZXNzZXMYASADKAkiHgoMSm9pblJlc3BvbnNlEg4KBmpvaW5lZBgBIAEoDSIOCgxMZWF2ZVJlcXVlc3QiDwoNTGVhdmVSZXNwb25zZSIwChFGb3JjZUxlYXZlUmVxdWVzdBIMCgRub2RlGAEgASgJEg0KBXBydW5lGAIgASgIIhQKEkZvcmNlTGVhdmVSZXNwb25zZSJDChBTZW5kRXZlbnRSZXF1ZXN0EgwKBG5hbWUYASABKAkSDwoHcGF5bG9hZBgCIAEoDBIQCghjb2FsZXNjZRgDIAEoCCITChFTZW5kRXZlbnRSZXNwb25zZSLcAQoMUXVlcnlSZXF1ZXN0EgwKBG5hbWUYASABKAkSDwoHcGF5bG9hZBgCIAEoDBINCgVub2RlcxgDIAMoCRIyCgR0YWdzGAQgAygLMiQuaHlwZXJjb3JlLnYxLlF1ZXJ5UmVxdWVzdC5UYWdzRW50cnkSEwoLcmVxdWVzdF9hY2sYBSABKAgSFAoMcmVsYXlfZmFjdG9yGAYgASgNEhIKCnRpbWVvdXRfbXMYByABKA0aKwoJVGFnc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiUQoKUXVlcnlFdmVudBINCgNhY2sYASABKAlIABIrCgZhbnN3ZXIYAiABKAsyGS5oeXBlcmNvcmUudjEuUXVlcnlBbnN3ZXJIAEIHCgVldmVudCIsCgtRdWVyeUFuc3dlchIMCgRmcm9tGAEgASgJEg8KB3BheWxvYWQYAiABKAwiMwoRTWFuYWdlS2V5c1JlcXVlc3QSEQoJb3BlcmF0aW9uGAEgASgJEgsKA2tleRgCIAEoCSLYAQoSTWFuYWdlS2V5c1Jlc3BvbnNlEg8KB21lbWJlcnMYASABKA0SDwoHYW5zd2VycxgCIAEoDRI8CgZlcnJvcnMYAyADKAsyLC5oeXBlcmNvcmUudjEuTWFuYWdlS2V5c1Jlc3BvbnNlLkVycm9yc0VudHJ5EiUKBGtleXMYBCADKAsyFy5oeXBlcmNvcmUudjEuR29zc2lwS2V5EgwKBHN0ZXAYBSABKAkaLQoLRXJyb3JzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI7CglHb3NzaXBLZXkSCwoDa2V5GAEgASgJEg0KBW5vZGVzGAIgASgNEhIKCnByaW1hcnlfb24YAyABKA0iNgoWQ3JlYXRlSm9pblRva2VuUmVxdWVzdBIOCgZ0dGxfbXMYASABKAMSDAoEdXNlcxgCIAEoDSJFChdDcmVhdGVKb2luVG9rZW5SZXNwb25zZRIKCgJpZBgBIAEoCRINCgV0b2tlbhgCIAEoCRIPCgdhZGRyZXNzGAMgASgJIhcKFUxpc3RKb2luVG9rZW5zUmVxdWVzdCJBChZMaXN0Sm9pblRva2Vuc1Jlc3BvbnNlEicKBnRva2VucxgBIAMoCzIXLmh5cGVyY29yZS52MS5Kb2luVG9rZW4iTQoJSm9pblRva2VuEgoKAmlkGAEgASgJEgwKBHVzZXMYAiABKA0SDwoHdXNlZF9ieRgDIAMoCRIVCg1leHBpcmVzX2F0X21zGAQgASgDIiQKFlJlbW92ZUpvaW5Ub2tlblJlcXVlc3QSCgoCaWQYASABKAkiGQoXUmVtb3ZlSm9pblRva2VuUmVzcG9uc2UiHQoNUmV2b2tlUmVxdWVzdBIMCgRub2RlGAEgASgJInEKDlJldm9rZVJlc3BvbnNlEg8KB25vZGVfaWQYASABKAkSDwoHbWlzc2luZxgCIAMoCRIPCgdleHBvc2VkGAMgAygJEiwKCGVucm9sbGVkGAQgAygLMhouaHlwZXJjb3JlLnYxLkVucm9sbGVkTm9kZSIoCgxFbnJvbGxlZE5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSImCgpSdHRSZXF1ZXN0EgwKBGZyb20YASABKAkSCgoCdG8YAiABKAkiHQoLUnR0UmVzcG9uc2USDgoGcnR0X21zGAEgASgBIhUKE1JlYWNoYWJpbGl0eVJlcXVlc3QiRwoUUmVhY2hhYmlsaXR5UmVzcG9uc2USDwoHbWVtYmVycxgBIAEoDRINCgVhY2tlZBgCIAMoCRIPCgdtaXNzaW5nGAMgAygJIjMKEUNvcmRvbk5vZGVSZXF1ZXN0EgwKBG5vZGUYASABKAkSEAoIY29yZG9uZWQYAiABKAgiFAoSQ29yZG9uTm9kZVJlc3BvbnNlIkoKDERyYWluUmVxdWVzdBIMCgRub2RlGAEgASgJEhoKDW1pbl91cHRpbWVfbXMYAiABKA1IAIgBAUIQCg5fbWluX3VwdGltZV9tcyJTCgtNb3ZlUmVxdWVzdBIKCgJpZBgBIAEoCRIKCgJ0bxgCIAEoCRIaCg1taW5fdXB0aW1lX21zGAMgASgNSACIAQFCEAoOX21pbl91cHRpbWVfbXMigQEKCU1vdmVFdmVudBIKCgJpZBgBIAEoCRIMCgRzdGVwGAIgASgJEgwKBG5vZGUYAyABKAkSDgoGZGV0YWlsGAQgASgJEg0KBWJ5dGVzGAUgASgEEhMKC3RvdGFsX2J5dGVzGAYgASgEEhgKEGJ5dGVzX3Blcl9zZWNvbmQYByABKAQiFQoTV2F0Y2hDbHVzdGVyUmVxdWVzdCKwAQoMQ2x1c3RlckV2ZW50Eg0KBWF0X21zGAEgASgDEgwKBG5vZGUYAiABKAkSEAoGbWVtYmVyGAMgASgJSAASLwoId29ya2xvYWQYBCABKAsyGy5oeXBlcmNvcmUudjEuV29ya2xvYWRFdmVudEgAEicKBHVzZXIYBSABKAsyFy5oeXBlcmNvcmUudjEuVXNlckV2ZW50SAASDgoEbm90ZRgGIAEoCUgAQgcKBWV2ZW50IioKCVVzZXJFdmVudBIMCgRuYW1lGAEgASgJEg8KB3BheWxvYWQYAiABKAwyoAoKE0NsdXN0ZXJBZG1pblNlcnZpY2USRgoHTWVtYmVycxIcLmh5cGVyY29yZS52MS5NZW1iZXJzUmVxdWVzdBodLmh5cGVyY29yZS52MS5NZW1iZXJzUmVzcG9uc2USPQoESm9pbhIZLmh5cGVyY29yZS52MS5Kb2luUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Kb2luUmVzcG9uc2USQAoFTGVhdmUSGi5oeXBlcmNvcmUudjEuTGVhdmVSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkxlYXZlUmVzcG9uc2USTwoKRm9yY2VMZWF2ZRIfLmh5cGVyY29yZS52MS5Gb3JjZUxlYXZlUmVxdWVzdBogLmh5cGVyY29yZS52MS5Gb3JjZUxlYXZlUmVzcG9uc2USTAoJU2VuZEV2ZW50Eh4uaHlwZXJjb3JlLnYxLlNlbmRFdmVudFJlcXVlc3QaHy5oeXBlcmNvcmUudjEuU2VuZEV2ZW50UmVzcG9uc2USPwoFUXVlcnkSGi5oeXBlcmNvcmUudjEuUXVlcnlSZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlF1ZXJ5RXZlbnQwARJPCgpNYW5hZ2VLZXlzEh8uaHlwZXJjb3JlLnYxLk1hbmFnZUtleXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLk1hbmFnZUtleXNSZXNwb25zZRJeCg9DcmVhdGVKb2luVG9rZW4SJC5oeXBlcmNvcmUudjEuQ3JlYXRlSm9pblRva2VuUmVxdWVzdBolLmh5cGVyY29yZS52MS5DcmVhdGVKb2luVG9rZW5SZXNwb25zZRJbCg5MaXN0Sm9pblRva2VucxIjLmh5cGVyY29yZS52MS5MaXN0Sm9pblRva2Vuc1JlcXVlc3QaJC5oeXBlcmNvcmUudjEuTGlzdEpvaW5Ub2tlbnNSZXNwb25zZRJeCg9SZW1vdmVKb2luVG9rZW4SJC5oeXBlcmNvcmUudjEuUmVtb3ZlSm9pblRva2VuUmVxdWVzdBolLmh5cGVyY29yZS52MS5SZW1vdmVKb2luVG9rZW5SZXNwb25zZRJDCgZSZXZva2USGy5oeXBlcmNvcmUudjEuUmV2b2tlUmVxdWVzdBocLmh5cGVyY29yZS52MS5SZXZva2VSZXNwb25zZRI6CgNSdHQSGC5oeXBlcmNvcmUudjEuUnR0UmVxdWVzdBoZLmh5cGVyY29yZS52MS5SdHRSZXNwb25zZRJVCgxSZWFjaGFiaWxpdHkSIS5oeXBlcmNvcmUudjEuUmVhY2hhYmlsaXR5UmVxdWVzdBoiLmh5cGVyY29yZS52MS5SZWFjaGFiaWxpdHlSZXNwb25zZRJLCgZDb3Jkb24SHy5oeXBlcmNvcmUudjEuQ29yZG9uTm9kZVJlcXVlc3QaIC5oeXBlcmNvcmUudjEuQ29yZG9uTm9kZVJlc3BvbnNlEj4KBURyYWluEhouaHlwZXJjb3JlLnYxLkRyYWluUmVxdWVzdBoXLmh5cGVyY29yZS52MS5Nb3ZlRXZlbnQwARI8CgRNb3ZlEhkuaHlwZXJjb3JlLnYxLk1vdmVSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLk1vdmVFdmVudDABEk8KDFdhdGNoQ2x1c3RlchIhLmh5cGVyY29yZS52MS5XYXRjaENsdXN0ZXJSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkNsdXN0ZXJFdmVudDABYgZwcm90bzM", [file_cluster_services_api_cluster, file_hypercore_v1_workload]);
+  fileDesc("ChpoeXBlcmNvcmUvdjEvY2x1c3Rlci5wcm90bxIMaHlwZXJjb3JlLnYxIhAKDk1lbWJlcnNSZXF1ZXN0IqsCCgZNZW1iZXISDAoEbmFtZRgBIAEoCRIKCgJpZBgCIAEoCRIPCgdhZGRyZXNzGAMgASgJEg4KBnN0YXR1cxgEIAEoCRIsCgR0YWdzGAUgAygLMh4uaHlwZXJjb3JlLnYxLk1lbWJlci5UYWdzRW50cnkSDAoEa2luZBgGIAEoCRIVCg1hZ2VudF92ZXJzaW9uGAcgASgJEhAKCGNvcmRvbmVkGAggASgIEhEKCXdvcmtsb2FkcxgJIAEoDRITCgZydHRfbXMYCiABKAFIAIgBARIPCgdpc19zZWxmGAsgASgIEhAKCHZlcmlmaWVkGAwgASgIGisKCVRhZ3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBQgkKB19ydHRfbXMiSwoPTWVtYmVyc1Jlc3BvbnNlEiUKB21lbWJlcnMYASADKAsyFC5oeXBlcmNvcmUudjEuTWVtYmVyEhEKCWVuY3J5cHRlZBgCIAEoCCIgCgtKb2luUmVxdWVzdBIRCglhZGRyZXNzZXMYASADKAkiHgoMSm9pblJlc3BvbnNlEg4KBmpvaW5lZBgBIAEoDSIOCgxMZWF2ZVJlcXVlc3QiDwoNTGVhdmVSZXNwb25zZSIwChFGb3JjZUxlYXZlUmVxdWVzdBIMCgRub2RlGAEgASgJEg0KBXBydW5lGAIgASgIIhQKEkZvcmNlTGVhdmVSZXNwb25zZSJDChBTZW5kRXZlbnRSZXF1ZXN0EgwKBG5hbWUYASABKAkSDwoHcGF5bG9hZBgCIAEoDBIQCghjb2FsZXNjZRgDIAEoCCITChFTZW5kRXZlbnRSZXNwb25zZSLcAQoMUXVlcnlSZXF1ZXN0EgwKBG5hbWUYASABKAkSDwoHcGF5bG9hZBgCIAEoDBINCgVub2RlcxgDIAMoCRIyCgR0YWdzGAQgAygLMiQuaHlwZXJjb3JlLnYxLlF1ZXJ5UmVxdWVzdC5UYWdzRW50cnkSEwoLcmVxdWVzdF9hY2sYBSABKAgSFAoMcmVsYXlfZmFjdG9yGAYgASgNEhIKCnRpbWVvdXRfbXMYByABKA0aKwoJVGFnc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiUQoKUXVlcnlFdmVudBINCgNhY2sYASABKAlIABIrCgZhbnN3ZXIYAiABKAsyGS5oeXBlcmNvcmUudjEuUXVlcnlBbnN3ZXJIAEIHCgVldmVudCIsCgtRdWVyeUFuc3dlchIMCgRmcm9tGAEgASgJEg8KB3BheWxvYWQYAiABKAwiMwoRTWFuYWdlS2V5c1JlcXVlc3QSEQoJb3BlcmF0aW9uGAEgASgJEgsKA2tleRgCIAEoCSLYAQoSTWFuYWdlS2V5c1Jlc3BvbnNlEg8KB21lbWJlcnMYASABKA0SDwoHYW5zd2VycxgCIAEoDRI8CgZlcnJvcnMYAyADKAsyLC5oeXBlcmNvcmUudjEuTWFuYWdlS2V5c1Jlc3BvbnNlLkVycm9yc0VudHJ5EiUKBGtleXMYBCADKAsyFy5oeXBlcmNvcmUudjEuR29zc2lwS2V5EgwKBHN0ZXAYBSABKAkaLQoLRXJyb3JzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI7CglHb3NzaXBLZXkSCwoDa2V5GAEgASgJEg0KBW5vZGVzGAIgASgNEhIKCnByaW1hcnlfb24YAyABKA0iNgoWQ3JlYXRlSm9pblRva2VuUmVxdWVzdBIOCgZ0dGxfbXMYASABKAMSDAoEdXNlcxgCIAEoDSJFChdDcmVhdGVKb2luVG9rZW5SZXNwb25zZRIKCgJpZBgBIAEoCRINCgV0b2tlbhgCIAEoCRIPCgdhZGRyZXNzGAMgASgJIhcKFUxpc3RKb2luVG9rZW5zUmVxdWVzdCJBChZMaXN0Sm9pblRva2Vuc1Jlc3BvbnNlEicKBnRva2VucxgBIAMoCzIXLmh5cGVyY29yZS52MS5Kb2luVG9rZW4iTQoJSm9pblRva2VuEgoKAmlkGAEgASgJEgwKBHVzZXMYAiABKA0SDwoHdXNlZF9ieRgDIAMoCRIVCg1leHBpcmVzX2F0X21zGAQgASgDIiQKFlJlbW92ZUpvaW5Ub2tlblJlcXVlc3QSCgoCaWQYASABKAkiGQoXUmVtb3ZlSm9pblRva2VuUmVzcG9uc2UiHQoNUmV2b2tlUmVxdWVzdBIMCgRub2RlGAEgASgJItEBCg5SZXZva2VSZXNwb25zZRIPCgdub2RlX2lkGAEgASgJEg8KB21pc3NpbmcYAiADKAkSLAoHZXhwb3NlZBgDIAMoCzIbLmh5cGVyY29yZS52MS5FeHBvc2VkU2VjcmV0EiwKCGVucm9sbGVkGAQgAygLMhouaHlwZXJjb3JlLnYxLkVucm9sbGVkTm9kZRIuCgt1bmNvbmZpcm1lZBgFIAMoCzIZLmh5cGVyY29yZS52MS5VbmNvbmZpcm1lZBIRCgl3b3JrbG9hZHMYBiADKAkiMAoNRXhwb3NlZFNlY3JldBIPCgdzdWJqZWN0GAEgASgJEg4KBnJlbWVkeRgCIAEoCSJPCgtVbmNvbmZpcm1lZBIMCgRub2RlGAEgASgJEg8KB3N1YmplY3QYAiABKAkSDgoGZGV0YWlsGAMgASgJEhEKCXN1c3BlbmRlZBgEIAEoCCIdCg1SZXZpZXdSZXF1ZXN0EgwKBG5vZGUYASABKAkiLwoNRGVjaWRlUmVxdWVzdBIMCgRub2RlGAEgASgJEhAKCHN1YmplY3RzGAIgAygJIkAKDlJldmlld1Jlc3BvbnNlEi4KC3VuY29uZmlybWVkGAEgAygLMhkuaHlwZXJjb3JlLnYxLlVuY29uZmlybWVkIigKDEVucm9sbGVkTm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJIiYKClJ0dFJlcXVlc3QSDAoEZnJvbRgBIAEoCRIKCgJ0bxgCIAEoCSIdCgtSdHRSZXNwb25zZRIOCgZydHRfbXMYASABKAEiFQoTUmVhY2hhYmlsaXR5UmVxdWVzdCJHChRSZWFjaGFiaWxpdHlSZXNwb25zZRIPCgdtZW1iZXJzGAEgASgNEg0KBWFja2VkGAIgAygJEg8KB21pc3NpbmcYAyADKAkiMwoRQ29yZG9uTm9kZVJlcXVlc3QSDAoEbm9kZRgBIAEoCRIQCghjb3Jkb25lZBgCIAEoCCIUChJDb3Jkb25Ob2RlUmVzcG9uc2UiSgoMRHJhaW5SZXF1ZXN0EgwKBG5vZGUYASABKAkSGgoNbWluX3VwdGltZV9tcxgCIAEoDUgAiAEBQhAKDl9taW5fdXB0aW1lX21zIlMKC01vdmVSZXF1ZXN0EgoKAmlkGAEgASgJEgoKAnRvGAIgASgJEhoKDW1pbl91cHRpbWVfbXMYAyABKA1IAIgBAUIQCg5fbWluX3VwdGltZV9tcyKBAQoJTW92ZUV2ZW50EgoKAmlkGAEgASgJEgwKBHN0ZXAYAiABKAkSDAoEbm9kZRgDIAEoCRIOCgZkZXRhaWwYBCABKAkSDQoFYnl0ZXMYBSABKAQSEwoLdG90YWxfYnl0ZXMYBiABKAQSGAoQYnl0ZXNfcGVyX3NlY29uZBgHIAEoBCIVChNXYXRjaENsdXN0ZXJSZXF1ZXN0IrABCgxDbHVzdGVyRXZlbnQSDQoFYXRfbXMYASABKAMSDAoEbm9kZRgCIAEoCRIQCgZtZW1iZXIYAyABKAlIABIvCgh3b3JrbG9hZBgEIAEoCzIbLmh5cGVyY29yZS52MS5Xb3JrbG9hZEV2ZW50SAASJwoEdXNlchgFIAEoCzIXLmh5cGVyY29yZS52MS5Vc2VyRXZlbnRIABIOCgRub3RlGAYgASgJSABCBwoFZXZlbnQiKgoJVXNlckV2ZW50EgwKBG5hbWUYASABKAkSDwoHcGF5bG9hZBgCIAEoDDLxCwoTQ2x1c3RlckFkbWluU2VydmljZRJGCgdNZW1iZXJzEhwuaHlwZXJjb3JlLnYxLk1lbWJlcnNSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLk1lbWJlcnNSZXNwb25zZRI9CgRKb2luEhkuaHlwZXJjb3JlLnYxLkpvaW5SZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkpvaW5SZXNwb25zZRJACgVMZWF2ZRIaLmh5cGVyY29yZS52MS5MZWF2ZVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuTGVhdmVSZXNwb25zZRJPCgpGb3JjZUxlYXZlEh8uaHlwZXJjb3JlLnYxLkZvcmNlTGVhdmVSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkZvcmNlTGVhdmVSZXNwb25zZRJMCglTZW5kRXZlbnQSHi5oeXBlcmNvcmUudjEuU2VuZEV2ZW50UmVxdWVzdBofLmh5cGVyY29yZS52MS5TZW5kRXZlbnRSZXNwb25zZRI/CgVRdWVyeRIaLmh5cGVyY29yZS52MS5RdWVyeVJlcXVlc3QaGC5oeXBlcmNvcmUudjEuUXVlcnlFdmVudDABEk8KCk1hbmFnZUtleXMSHy5oeXBlcmNvcmUudjEuTWFuYWdlS2V5c1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTWFuYWdlS2V5c1Jlc3BvbnNlEl4KD0NyZWF0ZUpvaW5Ub2tlbhIkLmh5cGVyY29yZS52MS5DcmVhdGVKb2luVG9rZW5SZXF1ZXN0GiUuaHlwZXJjb3JlLnYxLkNyZWF0ZUpvaW5Ub2tlblJlc3BvbnNlElsKDkxpc3RKb2luVG9rZW5zEiMuaHlwZXJjb3JlLnYxLkxpc3RKb2luVG9rZW5zUmVxdWVzdBokLmh5cGVyY29yZS52MS5MaXN0Sm9pblRva2Vuc1Jlc3BvbnNlEl4KD1JlbW92ZUpvaW5Ub2tlbhIkLmh5cGVyY29yZS52MS5SZW1vdmVKb2luVG9rZW5SZXF1ZXN0GiUuaHlwZXJjb3JlLnYxLlJlbW92ZUpvaW5Ub2tlblJlc3BvbnNlEkMKBlJldm9rZRIbLmh5cGVyY29yZS52MS5SZXZva2VSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLlJldm9rZVJlc3BvbnNlEkMKBlJldmlldxIbLmh5cGVyY29yZS52MS5SZXZpZXdSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLlJldmlld1Jlc3BvbnNlEkQKB0NvbmZpcm0SGy5oeXBlcmNvcmUudjEuRGVjaWRlUmVxdWVzdBocLmh5cGVyY29yZS52MS5SZXZpZXdSZXNwb25zZRJECgdEaXNjYXJkEhsuaHlwZXJjb3JlLnYxLkRlY2lkZVJlcXVlc3QaHC5oeXBlcmNvcmUudjEuUmV2aWV3UmVzcG9uc2USOgoDUnR0EhguaHlwZXJjb3JlLnYxLlJ0dFJlcXVlc3QaGS5oeXBlcmNvcmUudjEuUnR0UmVzcG9uc2USVQoMUmVhY2hhYmlsaXR5EiEuaHlwZXJjb3JlLnYxLlJlYWNoYWJpbGl0eVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuUmVhY2hhYmlsaXR5UmVzcG9uc2USSwoGQ29yZG9uEh8uaHlwZXJjb3JlLnYxLkNvcmRvbk5vZGVSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkNvcmRvbk5vZGVSZXNwb25zZRI+CgVEcmFpbhIaLmh5cGVyY29yZS52MS5EcmFpblJlcXVlc3QaFy5oeXBlcmNvcmUudjEuTW92ZUV2ZW50MAESPAoETW92ZRIZLmh5cGVyY29yZS52MS5Nb3ZlUmVxdWVzdBoXLmh5cGVyY29yZS52MS5Nb3ZlRXZlbnQwARJPCgxXYXRjaENsdXN0ZXISIS5oeXBlcmNvcmUudjEuV2F0Y2hDbHVzdGVyUmVxdWVzdBoaLmh5cGVyY29yZS52MS5DbHVzdGVyRXZlbnQwAWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.MembersRequest
@@ -647,11 +647,11 @@ export type RevokeResponse = Message<"hypercore.v1.RevokeResponse"> & {
   missing: string[];
 
   /**
-   * What the node could read, in words: to be replaced.
+   * The secrets that the node could read.
    *
-   * @generated from field: repeated string exposed = 3;
+   * @generated from field: repeated hypercore.v1.ExposedSecret exposed = 3;
    */
-  exposed: string[];
+  exposed: ExposedSecret[];
 
   /**
    * Members that the node enrolled or that joined with a token created on it, and those that no known node enrolled.
@@ -659,6 +659,18 @@ export type RevokeResponse = Message<"hypercore.v1.RevokeResponse"> & {
    * @generated from field: repeated hypercore.v1.EnrolledNode enrolled = 4;
    */
   enrolled: EnrolledNode[];
+
+  /**
+   * @generated from field: repeated hypercore.v1.Unconfirmed unconfirmed = 5;
+   */
+  unconfirmed: Unconfirmed[];
+
+  /**
+   * Names or ids of the node's workloads that can start again elsewhere, without the replicas of applications.
+   *
+   * @generated from field: repeated string workloads = 6;
+   */
+  workloads: string[];
 };
 
 /**
@@ -667,6 +679,138 @@ export type RevokeResponse = Message<"hypercore.v1.RevokeResponse"> & {
  */
 export const RevokeResponseSchema: GenMessage<RevokeResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_cluster, 25);
+
+/**
+ * @generated from message hypercore.v1.ExposedSecret
+ */
+export type ExposedSecret = Message<"hypercore.v1.ExposedSecret"> & {
+  /**
+   * As in Unconfirmed, or "workload/NAME" for its variables.
+   *
+   * @generated from field: string subject = 1;
+   */
+  subject: string;
+
+  /**
+   * How to replace it.
+   *
+   * @generated from field: string remedy = 2;
+   */
+  remedy: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ExposedSecret.
+ * Use `create(ExposedSecretSchema)` to create a new message.
+ */
+export const ExposedSecretSchema: GenMessage<ExposedSecret> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_cluster, 26);
+
+/**
+ * Something that a revoked node was the last to write.
+ *
+ * @generated from message hypercore.v1.Unconfirmed
+ */
+export type Unconfirmed = Message<"hypercore.v1.Unconfirmed"> & {
+  /**
+   * Name of the node; its id if the name is ambiguous.
+   *
+   * @generated from field: string node = 1;
+   */
+  node: string;
+
+  /**
+   * Kind and name, such as "api-token/ci", "image/docker.io/library/web:1", "schedule/ID" or "app/shop".
+   *
+   * @generated from field: string subject = 2;
+   */
+  subject: string;
+
+  /**
+   * What it does, in words. Never a secret.
+   *
+   * @generated from field: string detail = 3;
+   */
+  detail: string;
+
+  /**
+   * Whether it has no effect until it is confirmed.
+   *
+   * @generated from field: bool suspended = 4;
+   */
+  suspended: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.Unconfirmed.
+ * Use `create(UnconfirmedSchema)` to create a new message.
+ */
+export const UnconfirmedSchema: GenMessage<Unconfirmed> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_cluster, 27);
+
+/**
+ * @generated from message hypercore.v1.ReviewRequest
+ */
+export type ReviewRequest = Message<"hypercore.v1.ReviewRequest"> & {
+  /**
+   * Name or id of a revoked node; empty for all.
+   *
+   * @generated from field: string node = 1;
+   */
+  node: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ReviewRequest.
+ * Use `create(ReviewRequestSchema)` to create a new message.
+ */
+export const ReviewRequestSchema: GenMessage<ReviewRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_cluster, 28);
+
+/**
+ * @generated from message hypercore.v1.DecideRequest
+ */
+export type DecideRequest = Message<"hypercore.v1.DecideRequest"> & {
+  /**
+   * Name or id of a revoked node.
+   *
+   * @generated from field: string node = 1;
+   */
+  node: string;
+
+  /**
+   * Empty for all; with Discard, for all that are suspended.
+   *
+   * @generated from field: repeated string subjects = 2;
+   */
+  subjects: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.DecideRequest.
+ * Use `create(DecideRequestSchema)` to create a new message.
+ */
+export const DecideRequestSchema: GenMessage<DecideRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_cluster, 29);
+
+/**
+ * @generated from message hypercore.v1.ReviewResponse
+ */
+export type ReviewResponse = Message<"hypercore.v1.ReviewResponse"> & {
+  /**
+   * Suspended ones first. From Confirm and Discard: those that the call has affected.
+   *
+   * @generated from field: repeated hypercore.v1.Unconfirmed unconfirmed = 1;
+   */
+  unconfirmed: Unconfirmed[];
+};
+
+/**
+ * Describes the message hypercore.v1.ReviewResponse.
+ * Use `create(ReviewResponseSchema)` to create a new message.
+ */
+export const ReviewResponseSchema: GenMessage<ReviewResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_cluster, 30);
 
 /**
  * @generated from message hypercore.v1.EnrolledNode
@@ -688,7 +832,7 @@ export type EnrolledNode = Message<"hypercore.v1.EnrolledNode"> & {
  * Use `create(EnrolledNodeSchema)` to create a new message.
  */
 export const EnrolledNodeSchema: GenMessage<EnrolledNode> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 26);
+  messageDesc(file_hypercore_v1_cluster, 31);
 
 /**
  * @generated from message hypercore.v1.RttRequest
@@ -712,7 +856,7 @@ export type RttRequest = Message<"hypercore.v1.RttRequest"> & {
  * Use `create(RttRequestSchema)` to create a new message.
  */
 export const RttRequestSchema: GenMessage<RttRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 27);
+  messageDesc(file_hypercore_v1_cluster, 32);
 
 /**
  * @generated from message hypercore.v1.RttResponse
@@ -729,7 +873,7 @@ export type RttResponse = Message<"hypercore.v1.RttResponse"> & {
  * Use `create(RttResponseSchema)` to create a new message.
  */
 export const RttResponseSchema: GenMessage<RttResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 28);
+  messageDesc(file_hypercore_v1_cluster, 33);
 
 /**
  * @generated from message hypercore.v1.ReachabilityRequest
@@ -742,7 +886,7 @@ export type ReachabilityRequest = Message<"hypercore.v1.ReachabilityRequest"> & 
  * Use `create(ReachabilityRequestSchema)` to create a new message.
  */
 export const ReachabilityRequestSchema: GenMessage<ReachabilityRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 29);
+  messageDesc(file_hypercore_v1_cluster, 34);
 
 /**
  * @generated from message hypercore.v1.ReachabilityResponse
@@ -769,7 +913,7 @@ export type ReachabilityResponse = Message<"hypercore.v1.ReachabilityResponse"> 
  * Use `create(ReachabilityResponseSchema)` to create a new message.
  */
 export const ReachabilityResponseSchema: GenMessage<ReachabilityResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 30);
+  messageDesc(file_hypercore_v1_cluster, 35);
 
 /**
  * @generated from message hypercore.v1.CordonNodeRequest
@@ -791,7 +935,7 @@ export type CordonNodeRequest = Message<"hypercore.v1.CordonNodeRequest"> & {
  * Use `create(CordonNodeRequestSchema)` to create a new message.
  */
 export const CordonNodeRequestSchema: GenMessage<CordonNodeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 31);
+  messageDesc(file_hypercore_v1_cluster, 36);
 
 /**
  * @generated from message hypercore.v1.CordonNodeResponse
@@ -804,7 +948,7 @@ export type CordonNodeResponse = Message<"hypercore.v1.CordonNodeResponse"> & {
  * Use `create(CordonNodeResponseSchema)` to create a new message.
  */
 export const CordonNodeResponseSchema: GenMessage<CordonNodeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 32);
+  messageDesc(file_hypercore_v1_cluster, 37);
 
 /**
  * @generated from message hypercore.v1.DrainRequest
@@ -828,7 +972,7 @@ export type DrainRequest = Message<"hypercore.v1.DrainRequest"> & {
  * Use `create(DrainRequestSchema)` to create a new message.
  */
 export const DrainRequestSchema: GenMessage<DrainRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 33);
+  messageDesc(file_hypercore_v1_cluster, 38);
 
 /**
  * @generated from message hypercore.v1.MoveRequest
@@ -859,7 +1003,7 @@ export type MoveRequest = Message<"hypercore.v1.MoveRequest"> & {
  * Use `create(MoveRequestSchema)` to create a new message.
  */
 export const MoveRequestSchema: GenMessage<MoveRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 34);
+  messageDesc(file_hypercore_v1_cluster, 39);
 
 /**
  * @generated from message hypercore.v1.MoveEvent
@@ -912,7 +1056,7 @@ export type MoveEvent = Message<"hypercore.v1.MoveEvent"> & {
  * Use `create(MoveEventSchema)` to create a new message.
  */
 export const MoveEventSchema: GenMessage<MoveEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 35);
+  messageDesc(file_hypercore_v1_cluster, 40);
 
 /**
  * @generated from message hypercore.v1.WatchClusterRequest
@@ -925,7 +1069,7 @@ export type WatchClusterRequest = Message<"hypercore.v1.WatchClusterRequest"> & 
  * Use `create(WatchClusterRequestSchema)` to create a new message.
  */
 export const WatchClusterRequestSchema: GenMessage<WatchClusterRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 36);
+  messageDesc(file_hypercore_v1_cluster, 41);
 
 /**
  * @generated from message hypercore.v1.ClusterEvent
@@ -980,7 +1124,7 @@ export type ClusterEvent = Message<"hypercore.v1.ClusterEvent"> & {
  * Use `create(ClusterEventSchema)` to create a new message.
  */
 export const ClusterEventSchema: GenMessage<ClusterEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 37);
+  messageDesc(file_hypercore_v1_cluster, 42);
 
 /**
  * @generated from message hypercore.v1.UserEvent
@@ -1002,7 +1146,7 @@ export type UserEvent = Message<"hypercore.v1.UserEvent"> & {
  * Use `create(UserEventSchema)` to create a new message.
  */
 export const UserEventSchema: GenMessage<UserEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 38);
+  messageDesc(file_hypercore_v1_cluster, 43);
 
 /**
  * Membership and administration of the cluster. Implemented in agent/api/admin_service.ts.
@@ -1103,6 +1247,36 @@ export const ClusterAdminService: GenService<{
     methodKind: "unary";
     input: typeof RevokeRequestSchema;
     output: typeof RevokeResponseSchema;
+  },
+  /**
+   * Lists what revoked nodes wrote, until an operator has decided about it.
+   *
+   * @generated from rpc hypercore.v1.ClusterAdminService.Review
+   */
+  review: {
+    methodKind: "unary";
+    input: typeof ReviewRequestSchema;
+    output: typeof ReviewResponseSchema;
+  },
+  /**
+   * Accepts what a revoked node wrote. What is suspended applies again.
+   *
+   * @generated from rpc hypercore.v1.ClusterAdminService.Confirm
+   */
+  confirm: {
+    methodKind: "unary";
+    input: typeof DecideRequestSchema;
+    output: typeof ReviewResponseSchema;
+  },
+  /**
+   * Removes suspended records of a revoked node.
+   *
+   * @generated from rpc hypercore.v1.ClusterAdminService.Discard
+   */
+  discard: {
+    methodKind: "unary";
+    input: typeof DecideRequestSchema;
+    output: typeof ReviewResponseSchema;
   },
   /**
    * @generated from rpc hypercore.v1.ClusterAdminService.Rtt

@@ -63,7 +63,7 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
 
   /**
    * "node", "application" or "workload" for what happens if a node dies. Otherwise "majority", "unreachable", "runtime", "disk",
-   * "clock", "version", "port", "backup", "offsite", "restore", "volume" or "policy".
+   * "clock", "version", "port", "backup", "offsite", "restore", "volume", "suspended" or "policy".
    *
    * @generated from field: string topic = 2;
    */
