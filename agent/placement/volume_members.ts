@@ -24,7 +24,7 @@ export interface VolumeMembersParts {
   config: Pick<ClusterConfig, "quorum">;
   core: Pick<ClusterCore, "arbiters" | "hasMajority" | "headcount" | "nodes">;
   network: Pick<PeerNetwork, "client">;
-  recordSync: Pick<RecordSync, "isBehind">;
+  recordSync: Pick<RecordSync, "isBehind" | "catchUpIfBehind">;
   nodeName: string;
   enrolled: Pick<EnrolledNodes, "isDenied">;
   events: Pick<ClusterEvents, "emit">;
@@ -74,6 +74,10 @@ export class VolumeMembers implements VolumeCluster {
 
   isLive(nodeId: string): boolean {
     return this.#parts.core.nodes().some(({ id, life }) => id === nodeId && life === "live");
+  }
+
+  catchUp(): Promise<void> {
+    return this.#parts.recordSync.catchUpIfBehind();
   }
 
   uncertainty(): string | undefined {

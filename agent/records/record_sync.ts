@@ -146,6 +146,14 @@ export class RecordSync implements Disposable {
     }
   }
 
+  /**
+   * Tries to end {@linkcode isBehind}, like {@linkcode catchUpAll}. A node that gossip has kept up to date is behind for a moment at its
+   * first difference, which can be long after its start.
+   */
+  async catchUpIfBehind(): Promise<void> {
+    if (this.isBehind) await this.catchUpAll(this.#plan.latest!);
+  }
+
   /** Removes expired tombstones and runs all transfers that are due. Resolves when the transfers have ended. */
   async tick(): Promise<void> {
     const { store, steadyMs } = this.#parts;

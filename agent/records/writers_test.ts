@@ -69,6 +69,17 @@ async function revoke(revoked: Node, by: Node): Promise<void> {
   await by.records.remove(`member/${revoked.id}`);
 }
 
+Deno.test("a node fetches the records on demand only until its first sync", async () => {
+  const [one, other] = await cluster(2);
+  const sync = syncOf(other, one);
+  for (const key of ["secret/first", "secret/second"]) {
+    await one.put(key);
+    sync.heard(one.id, one.records.table.digest);
+    await sync.catchUpIfBehind();
+    assert.deepEqual([sync.isBehind, other.keys()], [false, ["secret/first"]]);
+  }
+});
+
 Deno.test("records are accepted from members, also after a rotation, but from no other writer", async () => {
   const [[one, other], stranger] = [await cluster(2), await node()];
   await other.identity.rotate(1_000);

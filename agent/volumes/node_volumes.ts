@@ -356,6 +356,7 @@ export class NodeVolumes implements AsyncDisposable {
   /** Throws `precondition` if a member has, or may have, a volume with this name. */
   async #requireUnused(name: string): Promise<void> {
     const { cluster } = this.#copies;
+    await cluster.catchUp();
     const holders = cluster.registers.records.holders(name);
     if (holders.length > 0) {
       const nodes = holders.map(({ nodeName }) => `"${nodeName}"`).join(" and ");
@@ -380,6 +381,7 @@ export class NodeVolumes implements AsyncDisposable {
     if (isAnonymous(name)) throw refusal(name, "this node does not have it");
     if (!this.#copies.hasJoined) throw refusal(name, "this node is joining the cluster");
     const { cluster } = this.#copies;
+    await cluster.catchUp();
     const holders = cluster.registers.records.holders(name);
     if (holders.some((holder) => holder.nodeId === nodeId)) {
       throw refusal(name, "its data is missing on this node; `volume remove --lost` allows a new, empty one");

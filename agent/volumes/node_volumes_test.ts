@@ -47,6 +47,18 @@ Deno.test("no node creates a volume that others have, or could have", async () =
   assert.equal((await n1.list()).length, 1, "only new volumes are removed after a failure");
 });
 
+Deno.test("a node that is behind fetches the records, instead of refusing a new volume", async () => {
+  await using at = await scene();
+  const { volumes, cluster } = await at.open("n1");
+  let doubt: string | undefined = "it is behind";
+  await volumes.join({
+    ...cluster,
+    uncertainty: () => doubt,
+    catchUp: () => Promise.resolve(doubt = undefined),
+  });
+  await volumes.acquire(PG);
+});
+
 Deno.test("a failed start keeps a new volume that another service of the application uses", async () => {
   await using at = await scene();
   const { volumes } = await at.start("n1");

@@ -109,6 +109,7 @@ export async function volumeScene() {
       registers,
       isBehind: false,
       hasMajority: true,
+      catchUp: () => Promise.resolve(),
       uncertainty: () => undefined,
       objection: () => Promise.resolve(undefined),
       isLive: (id) => reaches(nodeId, id),

@@ -8,6 +8,8 @@ export interface VolumeCluster {
   readonly isBehind: boolean;
   /** Whether this node reaches a majority of the members. */
   readonly hasMajority: boolean;
+  /** Tries to fetch the cluster's records if this node is behind. */
+  catchUp(): Promise<void>;
   /** Returns the reason why this node may not know all volumes of the cluster; undefined if it knows them all. */
   uncertainty(): string | undefined;
   /** Asks other members whether a volume with this name can be created. Returns the reason if it cannot. */

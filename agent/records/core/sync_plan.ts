@@ -40,6 +40,11 @@ export class SyncPlan {
     return this.#differing.size;
   }
 
+  /** Id of the member that has last announced different records; undefined if there is none. */
+  get latest(): string | undefined {
+    return [...this.#differing.keys()].at(-1);
+  }
+
   /**
    * Schedules a transfer from a member whose records differ from this node's. `digest` is the digest of the member's records.
    * `nodes` is the number of members, which determines the jitter.
