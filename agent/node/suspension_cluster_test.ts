@@ -159,3 +159,20 @@ Deno.test("what a revoked founder wrote waits for an operator, but its applicati
     assert.deepEqual(subjects(await clientOf(n2, ClusterAdminService).review({})), []);
   });
 });
+
+Deno.test("what a node writes during its revocation is signed again, and so not dropped", async () => {
+  const options = { isEnrolled: true, cluster: { key: new Uint8Array(32) } };
+  await using cluster = await startNodes(["n1", "n2"], () => options);
+  const [n1, n2] = cluster.nodes;
+  const { records } = n1.running.cluster;
+  const put = records.put.bind(records);
+  records.put = async (key, ...rest) => {
+    if (key.startsWith("denied/")) {
+      await n2.running.cluster.records.put("secret/late", Uint8Array.of(1), { isSecret: true });
+      await until("n1 has the record", () => records.get("secret/late"));
+    }
+    return await put(key, ...rest);
+  };
+  await n1.call("hypercore.v1.ClusterAdminService/Revoke", { node: "n2" });
+  assert.equal(records.get("secret/late")?.version.writer, n1.identity.nodeId);
+});

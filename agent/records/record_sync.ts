@@ -60,6 +60,11 @@ export class RecordSync implements Disposable {
     this.#plan = new SyncPlan(parts.random);
     this.#expireMs = parts.steadyMs() + EXPIRE_MS;
     parts.store.onWritten = (record) => parts.send(recordMessage(record, parts.store.keys));
+    // Members that have refused the dropped revisions still have the earlier ones, which this node did not want until now.
+    parts.store.onDropped = () => {
+      this.#plan.repeat(parts.steadyMs());
+      this.#arm();
+    };
   }
 
   /** Starts the timer that calls {@linkcode tick}. Simulations call `tick` themselves instead. */

@@ -115,6 +115,8 @@ export class RecordStore implements Records, AsyncDisposable {
   #syncedOnDiskMs: number;
   /** Called after this node has written or removed a record. */
   onWritten: (record: SignedRecord) => void = () => {};
+  /** Called after {@linkcode dropOf} has dropped records. */
+  onDropped: () => void = () => {};
   /** Called with each revision that is moved to the history, for example because a concurrent one has won. */
   onLost: (lost: LostRecord) => void = () => {};
 
@@ -251,7 +253,9 @@ export class RecordStore implements Records, AsyncDisposable {
     const left = [...this.table.records].filter(({ key, version }) =>
       version.writer === writer && isAffected(key)
     );
-    if (left.length > 0) await this.demote(left, "its writer was revoked");
+    if (left.length === 0) return;
+    await this.demote(left, "its writer was revoked");
+    this.onDropped();
   }
 
   /**

@@ -80,6 +80,24 @@ Deno.test("a node fetches the records on demand only until its first sync", asyn
   }
 });
 
+Deno.test("a node that drops a revoked node's last write fetches the revision before it", async () => {
+  const [one, other, revoked] = await cluster(3);
+  await one.put("app/shop");
+  await pull(revoked, one);
+  await revoke(revoked, one);
+  // The late write must be the newer one.
+  for (let i = 0; i < 9; i++) await revoked.put("app/shop");
+  await other.records.merge([revoked.wire("app/shop")]);
+  const sync = syncOf(other, one);
+  sync.heard(one.id, one.records.table.digest);
+  await sync.tick();
+  assert.equal(other.records.get("app/shop")?.version.writer, revoked.id);
+
+  await other.records.dropOf(revoked.id);
+  await sync.tick();
+  assert.equal(other.records.get("app/shop")?.version.writer, one.id);
+});
+
 Deno.test("records are accepted from members, also after a rotation, but from no other writer", async () => {
   const [[one, other], stranger] = [await cluster(2), await node()];
   await other.identity.rotate(1_000);

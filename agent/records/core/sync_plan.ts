@@ -61,6 +61,13 @@ export class SyncPlan {
     this.#differing.delete(oldest);
   }
 
+  /** Schedules a transfer from each member whose records differ, also if they have been fetched before. */
+  repeat(nowMs: number): void {
+    for (const [nodeId, { digest }] of this.#differing) {
+      this.#differing.set(nodeId, { digest, isPending: true, dueMs: nowMs, failures: 0 });
+    }
+  }
+
   /** Cancels the scheduled transfer from a member whose records are now the same as this node's. */
   agrees(nodeId: string): void {
     this.#differing.delete(nodeId);
