@@ -40,14 +40,16 @@ Deno.test("a moved workload keeps its image version", async () => {
   );
 });
 
-Deno.test("a spawn falls back to a node that has the image", async () => {
+Deno.test("a spawn falls back to a node that has the image, also if its offer is late", async () => {
+  let delay = Promise.resolve();
   const images = (present: boolean) => ({
     pull: () => Promise.reject(new RuntimeError("not-found", "Cannot pull image: not found")),
     load: () => Promise.resolve([]),
     ensure: () => Promise.resolve(),
     remove: () => Promise.resolve(),
     list: () => Promise.reject(new Error("an offer must not read the manifests of images")),
-    names: () => Promise.resolve(present ? [{ name: "docker.io/library/web:1", digest: OLD }] : []),
+    names: async () =>
+      present ? await delay.then(() => [{ name: "docker.io/library/web:1", digest: OLD }]) : [],
   });
   await using cluster = await startNodes(["n1", "n2", "n3"], (name) => ({
     parts: { images: images(name === "n3") },
@@ -56,6 +58,12 @@ Deno.test("a spawn falls back to a node that has the image", async () => {
   for (const { engine } of [n1, n2]) engine.images = new Set();
   // With a workload of the same image, n3 is the last candidate for spreading.
   await n3.running.cluster.calls.spawn({ ...REQUEST, node: "n3" });
+  delay = new Promise((resolve) => {
+    for (const { engine } of [n1, n2]) {
+      const create = engine.create.bind(engine);
+      engine.create = (...args) => create(...args).finally(resolve);
+    }
+  });
   const { node } = await n1.running.cluster.calls.spawn({ ...REQUEST, spread: "node" });
   assert.equal(node, "n3");
   n3.engine.images = new Set();

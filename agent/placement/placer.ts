@@ -219,7 +219,7 @@ export class Placer {
         const isOnce = request.job !== undefined || use !== undefined;
         if (isOnce && nodeId !== this.#parts.nodeId && isUncertain(error)) throw error;
         await use?.undo();
-        if (round.isAlone || (isFinal(error) && !round.onlyWithImage(error))) throw error;
+        if (round.isAlone || (isFinal(error) && !await round.onlyWithImage(error))) throw error;
         // An offer neither reserves resources nor guarantees that the image can be pulled, so these failures do not reduce the
         // node's reputation.
         const isExcused = error instanceof RuntimeError && ["exhausted", ...NO_IMAGE].includes(error.code);

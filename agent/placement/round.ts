@@ -122,11 +122,15 @@ export class Round {
    * Handles a failed start. If the registry rejected the pull, excludes all nodes without the image, because their pulls would be
    * rejected as well. Returns false for other errors, or if no untried node has the image.
    */
-  onlyWithImage(error: unknown): boolean {
+  async onlyWithImage(error: unknown): Promise<boolean> {
     if (!(error instanceof RuntimeError && NO_IMAGE.includes(error.code))) return false;
-    const untried = [...this.offers].filter(([nodeId]) => !this.#tried.has(nodeId));
-    if (!untried.some(([, offer]) => offer?.imagePresent)) return false;
-    for (const [nodeId, offer] of untried) if (!offer?.imagePresent) this.failed(nodeId, error);
+    const untried = () => [...this.offers].filter(([nodeId]) => !this.#tried.has(nodeId));
+    while (!untried().some(([, offer]) => offer?.imagePresent)) {
+      const silent = this.#ranking.silent();
+      if (!this.#mayAskAgain(silent)) return false;
+      await this.#askAgain(silent);
+    }
+    for (const [nodeId, offer] of untried()) if (!offer?.imagePresent) this.failed(nodeId, error);
     return true;
   }
 
@@ -148,8 +152,8 @@ export class Round {
     for (;;) {
       if (this.#spread !== undefined && this.offers.size > 0) await this.#spread.turn;
       const better = this.#ranking.silentWithFewerSiblings();
-      if (better.length > 0 && this.#timesAgain < ASK_AGAIN_MS.length) {
-        await this.#ask(new Set(better), ASK_AGAIN_MS[this.#timesAgain++]);
+      if (this.#mayAskAgain(better)) {
+        await this.#askAgain(better);
         continue;
       }
       const nodeId = this.#ranking.next();
@@ -160,8 +164,8 @@ export class Round {
       }
       const asked = this.#ranking.ask();
       const silent = asked.length === 0 ? this.#ranking.silent() : [];
-      if (silent.length > 0 && this.#timesAgain < ASK_AGAIN_MS.length) {
-        await this.#ask(new Set(silent), ASK_AGAIN_MS[this.#timesAgain++]);
+      if (this.#mayAskAgain(silent)) {
+        await this.#askAgain(silent);
         continue;
       }
       if (asked.length === 0) {
@@ -174,6 +178,14 @@ export class Round {
       }
       await this.#ask(new Set(asked), OFFER_WAIT_MS);
     }
+  }
+
+  #mayAskAgain(silent: readonly string[]): boolean {
+    return silent.length > 0 && this.#timesAgain < ASK_AGAIN_MS.length;
+  }
+
+  #askAgain(silent: readonly string[]): Promise<void> {
+    return this.#ask(new Set(silent), ASK_AGAIN_MS[this.#timesAgain++]);
   }
 
   async #ask(asked: ReadonlySet<string>, timeoutMs: number): Promise<void> {
