@@ -9,9 +9,10 @@ import { KEEP_DISK_LABEL, KEPT_DISK_MS } from "../engine.ts";
 import { silentLog } from "../log.ts";
 import { runCommand } from "../network/command.ts";
 import { snapshotLayers } from "../oci/mod.ts";
+import type { EngineContext } from "./context.ts";
 import { removeKeptDisks } from "./kept_disks.ts";
 import { DISK_IMAGE, OwnDisks } from "./own_disks.ts";
-import { findSnapshot } from "./snapshot.ts";
+import { findSnapshot, prepareSnapshot } from "./snapshot.ts";
 import { assertClean, EngineBench } from "./testing.ts";
 
 const MIB = 1 << 20;
@@ -136,7 +137,14 @@ Deno.test("an own disk works on a full btrfs, with a snapshot that is a plain di
   const disks = new OwnDisks(dir, { reserve: 0, log: silentLog });
   undo.defer(() => disks.release("a"));
   const snapshot = [create(MountSchema, { type: "bind", source: `${host}/snapshot`, options: ["rbind"] })];
+  // The container's image can have a file of this name, even a link to a file system of the node.
+  await run("mkfs.ext4", "-q", "-d", `${host}/snapshot`, `${dir}/other`, "1M");
+  await Deno.symlink(`${dir}/other`, `${host}/snapshot/${DISK_IMAGE}`);
+  const client = { snapshots: { prepare: () => Promise.resolve({ mounts: snapshot }) } };
+  const context = { client, ownDisks: disks } as unknown as EngineContext;
+  await prepareSnapshot(context, { id: "a", chainId: "", signal: new AbortController().signal });
   const { mounts: [{ options }] } = await disks.open("a", { snapshot, bytes: diskBytes });
+  assert(!existsSync(`${dir}/disks/a/bin`), "a file system that the image names is mounted");
   await run("mount", "--mkdir", "-t", "overlay", "-o", options.join(), "overlay", root);
   undo.defer(async () => void await run("umount", "--lazy", root));
   assert.deepEqual([...Deno.readDirSync(root)].map(({ name }) => name), ["bin"]);

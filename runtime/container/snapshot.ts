@@ -78,6 +78,8 @@ export async function prepareSnapshot(
       { snapshotter, key: snapshotKey(id), parent: chainId, labels: { [SNAPSHOT_OWNER_LABEL]: id } },
       leaseId === undefined ? {} : inLease(leaseId),
     );
+    // Without overlayfs, the snapshot is a copy of the image, whose file of that name must never be mounted.
+    await context.ownDisks.deleteImage(mounts);
     return mounts;
   };
   try {
