@@ -322,3 +322,11 @@ Deno.test("a restarted worker serves the hop port", async () => {
     async () => /^HTTP\/1\.1 200 /.test(await exchangeRaw(nodes.port, LAST_GET)),
   );
 });
+
+Deno.test("an open session with one node carries no requests for another", async () => {
+  await using upstream = new TestUpstream(echo);
+  await using nodes = await pair(upstream);
+  assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 200 /);
+  await nodes.a.serve({ ...nodes.b.asUpstream(), node: "c" });
+  assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 503 /);
+});

@@ -93,9 +93,9 @@ export class HopSessions {
   }
 }
 
-/** Returns the connection-pool key of a node's proxy. */
-export function keyOfPeer({ hostname, port, fingerprint }: PeerUpstream): string {
-  return `peer ${hostname} ${port} ${fingerprint}`;
+/** Returns the connection-pool key of a node's proxy. It has the node's id, because a session proves only one. */
+export function keyOfPeer({ node, hostname, port, fingerprint }: PeerUpstream): string {
+  return `peer ${node} ${hostname} ${port} ${fingerprint}`;
 }
 
 /** The sessions with one node. */
