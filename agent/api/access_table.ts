@@ -222,6 +222,7 @@ export const RECORDED_PEER_CALLS: Readonly<Record<string, Recorded>> = {
   "BackupService/Create": { fields: ["volume"] },
   "BackupService/Restore": { fields: ["volume", "newName"] },
   "BackupService/RemoveAll": { fields: ["volume"] },
+  "JointService/TakePart": { fields: [], isSession: true },
   "LossPeerService/RestoreAbandoned": { fields: [] },
   "LossPeerService/EndMove": { fields: ["id", "isKept"] },
   "RepositoryService/RemoveRepository": { fields: ["repository"] },

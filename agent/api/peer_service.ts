@@ -94,6 +94,10 @@ export function peerService(parts: PeerServiceParts): ServiceImpl<typeof PeerSer
       }
       await parts.records.merge(records, { isVouched: true });
       await parts.keyring.install(keys);
+      // A revoked node may know them.
+      if (parts.keyring.supersedes(keys)) {
+        throw new RuntimeError("precondition", "Cannot install keys: this node has later ones");
+      }
       return {};
     },
     checkNodes: ({ nodeIds }) => ({ unreachableNodeIds: core.unreachable(nodeIds) }),

@@ -1,3 +1,4 @@
+import { removeKeyringExtras } from "../../gossip/net/keyring_file.ts";
 import { equalBytes } from "../../gossip/codec/text.ts";
 import { parseGossipKey } from "./join_address.ts";
 import { reasonOf } from "../../runtime/reason.ts";
@@ -63,8 +64,12 @@ export async function hasGossipKeys(dataDir: string): Promise<boolean> {
   return await readRing(`${dataDir}/${KEYRING_FILE}`) !== undefined;
 }
 
-/** Stores the gossip keys of the cluster that this node joins, and returns them as a key ring. */
+/**
+ * Stores gossip keys that a member has sent, and returns them as a key ring. Forgets removed keys and absent nodes, with which a
+ * revoked node could ask for the new keys.
+ */
 export async function writeGossipKeys(dataDir: string, keys: Uint8Array[]): Promise<GossipKeys> {
+  await removeKeyringExtras(`${dataDir}/${KEYRING_FILE}`);
   await writeRing(dataDir, keys);
   return { keys, file: `${dataDir}/${KEYRING_FILE}`, isNew: false };
 }

@@ -26,6 +26,11 @@ import { reasonOf } from "../../runtime/reason.ts";
 
 /** Maximum total size of a user event's name and payload, bytes, as in the Go original. */
 export const USER_EVENT_LIMIT = 2_048;
+/**
+ * Time after the start in which this node gives up its name after any lost vote, milliseconds. It stops a copy of a running node,
+ * which has the same identity.
+ */
+export const NAME_DISPUTE_MS = 60_000;
 
 /** Options of {@linkcode SerfMember.open}. */
 export interface SerfMemberOptions {
@@ -44,6 +49,11 @@ export interface SerfMemberOptions {
   knownAddresses?: readonly HostPort[];
   /** Reports whether a participant in gossip is an admitted member of the cluster; by default all participants are. */
   isMember?: (participant: ClusterMember) => boolean;
+  /**
+   * Reports whether another member may have this node's name; true by default. If not, a lost vote on the name is ignored after
+   * {@linkcode NAME_DISPUTE_MS}, because everyone with the gossip key can forge it.
+   */
+  mayShareName?: () => boolean;
   /** Transport for gossip packets and streams; by default UDP and TCP sockets on `bind`. */
   transport?: Transport;
   metrics?: MetricsRegistry;
@@ -79,6 +89,8 @@ const EVENT_NAMES = {
  * members as Serf tags.
  */
 export class SerfMember implements AsyncDisposable {
+  /** Time of the start on the monotonic clock, milliseconds. */
+  readonly startedMs = performance.now();
   readonly #serf: Serf;
   readonly #options: SerfMemberOptions;
   readonly #closing = new AbortController();
@@ -334,8 +346,15 @@ export class SerfMember implements AsyncDisposable {
 
   #loseName({ votes, answers }: { votes: number; answers: number }): void {
     if (!this.#hasName) return;
+    const { name, log, mayShareName = () => true } = this.#options;
+    if (performance.now() - this.startedMs >= NAME_DISPUTE_MS && !mayShareName()) {
+      return log.warn("ignored a vote against this node's name: no other member has it", {
+        name,
+        votes,
+        answers,
+      });
+    }
     this.#hasName = false;
-    const { name, log } = this.#options;
     log.error(
       "the cluster gave this node's name to another node: stopping; start it with another --node-name",
       {

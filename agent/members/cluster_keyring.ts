@@ -64,6 +64,11 @@ export class ClusterKeyring {
     return idOf({ version, secrets: [...all] });
   }
 
+  /** Reports whether the current keys supersede `keys`. */
+  supersedes(keys: Pick<ClusterKeys, "version" | "secrets">): boolean {
+    return isLater(this.id, idOf(keys));
+  }
+
   /**
    * Installs `keys` if they supersede the current keys. Returns whether they were installed. If `keys` contains no `gossipKeys`,
    * the gossip keys remain unchanged.

@@ -89,6 +89,12 @@ export class EnrolledNodes {
     return this.isEnforced && members.every(({ key }) => key === `${MEMBER_PREFIX}${nodeId}`);
   }
 
+  /** Reports whether another member may have a node's name. Always true if nodes can join without enrolment. */
+  mayShareName(node: Joiner): boolean {
+    return this.isOpen ||
+      this.#named(MEMBER_PREFIX).some(({ id, name }) => name === node.name && id !== node.id);
+  }
+
   isDenied(nodeId: string): boolean {
     return this.#parts.records.get(`${DENIED_PREFIX}${nodeId}`) !== undefined;
   }

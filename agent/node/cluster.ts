@@ -137,7 +137,9 @@ export class Cluster implements ClusterServices, AsyncDisposable {
         ...(parts.acme && { [TAG.certificates]: "1" }),
       },
       ...gossip,
-      isMember: (each) => parts.enrolled.isMember(each.id) || (config.allowsOriginals && isForeign(each)),
+      // The original proves no id, so that of a member must not admit it.
+      isMember: (each) => isForeign(each) ? parts.enrolled.isOpen : parts.enrolled.isMember(each.id),
+      mayShareName: () => parts.enrolled.mayShareName({ id: nodeId, name: nodeName }),
       transport: network.transport,
       metrics: parts.metrics,
       log: parts.log,

@@ -2,7 +2,12 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import tls from "node:tls";
 import { create, toBinary } from "@bufbuild/protobuf";
+import { createAsyncIterable } from "@connectrpc/connect/protocol";
+import { publicOf } from "../../gossip/codec/sealed_ring.ts";
+import { createSerf } from "../../gossip/mod.ts";
+import { readKeyringExtras, writeKeyring } from "../../gossip/net/keyring_file.ts";
 import type { Resolver } from "../../gossip/net/resolve.ts";
+import { JointService } from "../../proto/gen/hypercore/v1/joint_pb.ts";
 import { MemberRecordSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { RecordSchema, RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
@@ -14,6 +19,7 @@ import { PINS_FILE } from "../beacon/identity_pins_file.ts";
 import { recordAuthor } from "../beacon/record_signature.ts";
 import { COMMAND_HEADER, isSignedCommand, signCommand } from "../beacon/signed_command.ts";
 import { memoryHandshakeIdentity, memoryIdentity } from "../beacon/testing.ts";
+import { KEYRING_FILE } from "../cluster/gossip_keys.ts";
 import { ClusterSecrets } from "../members/cluster_secrets.ts";
 import { joinTokenText, newJoinToken as createJoinToken, parseJoinToken } from "../members/join_token.ts";
 import { EnrolError, requestEnrolment } from "../members/enrol_client.ts";
@@ -113,6 +119,18 @@ Deno.test("the gossip key alone opens no node of a cluster with enrolment", asyn
     const headers = new Headers({ [COMMAND_HEADER]: entry.signed });
     const { nodeId: from, publicKey } = n2.identity;
     assert(isSignedCommand(headers, { ...command, id: entry.object, from, publicKey }));
+  });
+
+  await t.step("the audit log names a member that leads a restore, which stops workloads", async () => {
+    await using calls = clientsWith((await ClusterSecrets.open(n1.dataDir)).all, n2, n1.identity);
+    const orders = createAsyncIterable([{ order: { case: "restore" as const, value: {} } }]);
+    await Array.fromAsync(calls.client(JointService, n2.identity.nodeId).takePart(orders)).catch(() => {}); // incomplete
+    await until("the call is recorded", async () => {
+      const lines = (await Deno.readTextFile(`${n2.dataDir}/${AUDIT_FILE}`)).split("\n");
+      return lines.some((line) =>
+        line.includes("JointService/TakePart") && line.includes(n1.identity.nodeId)
+      );
+    });
   });
 
   await t.step("a request to join is limited in size", async () => {
@@ -353,7 +371,21 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
       log: silentLog,
     });
     await stored.put("member/smuggled", new Uint8Array());
+    // And by gossip of a removed key and of an absent node, with which that node could ask for the current keys.
+    const [removed, secret] = [2, 3].map((byte) => new Uint8Array(32).fill(byte));
+    const [ofN4, ofGhost] = ["n4", "n3"].map((name) => `${kept.get(name)!.config!.dataDir}/${KEYRING_FILE}`);
+    const told = { retired: [removed], absentKeys: new Map([["ghost", publicOf(secret)]]) };
+    writeKeyring(ofN4, { keys: [KEY], extras: { ...(await readKeyringExtras(ofN4))!, ...told } }, silentLog);
+    const extras = { version: 0, secret, retired: [], absentKeys: new Map() };
+    writeKeyring(ofGhost, { keys: [removed], extras }, silentLog);
     const again = await restart("n4");
+    await using ghost = await createSerf({
+      name: "ghost",
+      bind: TEST_CONFIG.cluster.bind,
+      keyringFile: ofGhost,
+    });
+    await ghost.join([`127.0.0.1:${locate(again).port}`]).catch(() => {}); // refused
+    assert.deepEqual(ghost.keys(), [removed]);
     assert.equal(again.running.cluster.records.get("member/smuggled"), undefined);
     await until("they see each other", () => [n1, n2, again].every((node) => alive(node) === "n1,n2,n4"));
     assert(again.running.cluster.records.get(`denied/${idOf(n3)}`) !== undefined);
@@ -404,4 +436,18 @@ Deno.test("a cluster from before enrolment gets it once all nodes support it", a
   };
   const joined = await join(n3, await newJoinToken(n3), { name: "members.test", resolver });
   assert.equal(joined, "joined", "through the second address of a name");
+});
+
+Deno.test("a revocation names the members that keep keys which the revoked node gave them", async () => {
+  await using cluster = await startNodes(
+    ["n1", "n2", "n3"],
+    () => ({ isEnrolled: true, cluster: { key: KEY } }),
+  );
+  const [n1, n2, n3] = cluster.nodes;
+  const { all: secrets } = await ClusterSecrets.open(n3.dataDir);
+  await using calls = clientsWith(secrets, n2, n3.identity);
+  const keys = { version: 1_000n, secrets: [...secrets] };
+  await calls.client(PeerService, n2.identity.nodeId).installKeys({ keys });
+  const { missing } = await n1.call("hypercore.v1.ClusterAdminService/Revoke", { node: "n3" });
+  assert.deepEqual(missing, ["n2"]);
 });

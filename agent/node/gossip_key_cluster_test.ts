@@ -5,8 +5,10 @@ import {
   ClusterEvent,
   TombstoneSchema,
   VmSpawnRequestSchema,
+  VmSpawnResponseSchema,
   VmStopRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { MemberRecordSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import { PeerService, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { IdentitySigner } from "../beacon/state_signature.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
@@ -14,7 +16,7 @@ import { encodeFragments } from "../cluster/core/original_fragments.ts";
 import { OwnState } from "../cluster/core/own_state.ts";
 import { GOSSIP, PROTOCOL_VERSION, TAG } from "../cluster/core/tags.ts";
 import { local, workload } from "../cluster/core/testing.ts";
-import { USER_EVENT_LIMIT } from "../cluster/serf_member.ts";
+import { NAME_DISPUTE_MS, USER_EVENT_LIMIT } from "../cluster/serf_member.ts";
 import { decodeClusterMessage, encodeClusterMessage } from "../rpc/cluster_messages.ts";
 import { clientsWith, hopsWith, realProxy } from "./test_intruder.ts";
 import { startNodes, type TestNode, type TestNodeOptions } from "./testing.ts";
@@ -177,4 +179,62 @@ Deno.test("rule 9c: gossip of nodes that are not enrolled has no effect unless a
     assert.deepEqual(await intrude(n1), expected);
     assert.equal(n1.running.cluster.facts().allowsOriginals, expected.length > 0);
   }));
+});
+
+Deno.test("the gossip key does not make a node that runs the original out of a member", async () => {
+  await using cluster = await startNodes(["n1"], () => ({ isEnrolled: true, cluster: { key: KEY } }));
+  const [n1] = cluster.nodes;
+  const { membership, records } = n1.running.cluster;
+  const { nodeId } = memoryIdentity();
+  await records.put(`member/${nodeId}`, new Uint8Array());
+  await using poser = await joinWithKey(n1, "poser", { [TAG.id]: nodeId });
+  let heard = "";
+  poser.listen((event) => {
+    if (event.kind !== "query") return;
+    heard += new TextDecoder().decode(event.payload);
+    poser.respond(
+      event,
+      encodeClusterMessage(ClusterEvent.SPAWN, VmSpawnResponseSchema, create(VmSpawnResponseSchema)),
+    );
+  });
+  const request = { imageRef: "web:1", node: "poser", env: [`PASSWORD=${PASSWORD}`] };
+  await n1.call(SPAWN, request).catch(() => {}); // refused
+  assert(!heard.includes(PASSWORD));
+  // Requests for the member's workloads would go to it without a handshake.
+  assert.equal(membership.members().has(nodeId), false);
+});
+
+Deno.test("the gossip key cannot stop a running member by a vote on its name", async (t) => {
+  await using cluster = await startNodes(["n1"], () => ({ isEnrolled: true, cluster: { key: KEY } }));
+  const [n1] = cluster.nodes;
+  const { membership, records } = n1.running.cluster;
+  await using stack = new AsyncDisposableStack();
+  const open = async (name: string) =>
+    stack.use(
+      await createSerf({ name, bind: { host: "127.0.0.1", port: 0 }, profile: "local", keys: [KEY] }),
+    );
+  const [rival, voter] = [await open("n1"), await open("voter")];
+  await voter.retryJoin([`127.0.0.1:${rival.local.port}`], { firstPauseMs: 20 });
+  let votes = 0, losses = 0;
+  stack.defer(membership.listen({ nameLost: () => void losses++ }));
+  stack.defer(membership.serf.listen(({ kind }) => void (votes += Number(kind === "name-lost"))));
+  /** Lets the node meet its rival until it has lost a vote. Returns whether it gives up its name. */
+  const givesUp = async () => {
+    const before = votes;
+    await until("the vote is lost", async () => {
+      await membership.join([`127.0.0.1:${voter.local.port}`]).catch(() => {}); // repeated
+      return votes > before;
+    });
+    return losses > 0;
+  };
+  const { startedMs } = membership;
+  await t.step("after its start", async () => {
+    Object.assign(membership, { startedMs: startedMs - NAME_DISPUTE_MS });
+    assert.equal(await givesUp(), false);
+  });
+  await t.step("unless another member has the name", async () => {
+    const record = toBinary(MemberRecordSchema, create(MemberRecordSchema, { name: "n1" }));
+    await records.put(`member/${memoryIdentity().nodeId}`, record);
+    assert.equal(await givesUp(), true);
+  });
 });

@@ -1,3 +1,4 @@
+import { rm } from "node:fs/promises";
 import { dirname } from "node:path";
 import { X25519_BYTES } from "../codec/serf_push_pull.ts";
 import type { Log } from "../log.ts";
@@ -89,6 +90,11 @@ export function writeKeyring(
   // The rejoin data is written first: a crash between the two writes must not lose a removed key.
   writeFile(extrasPath(keyringFile), extras, log);
   writeFile(keyringFile, ring.keys.map((key) => key.toBase64()), log);
+}
+
+/** Deletes the {@linkcode KeyringExtras} of a key ring file, if there are any. Nodes that have only old keys then cannot rejoin. */
+export async function removeKeyringExtras(keyringFile: string): Promise<void> {
+  await rm(extrasPath(keyringFile), { force: true });
 }
 
 function extrasPath(keyringFile: string): string {
