@@ -76,17 +76,19 @@ export class Revocation {
     }
     const node = enrolled.find(nameOrId);
     if (node.id === membership.self.id) throw refuse("it is this node; run the command on another member");
+    const hasToken = by !== undefined && by !== LOCAL.name && by !== ANYONE.name;
+    // Only this revision: the node can learn of its revocation from the claim, and replace the token.
+    const token = hasToken ? records.table.get(`api-token/${by}`) : undefined;
     return await this.#alone(refuse, async () => {
       const exposed = this.#exposed();
       // Looked up by id, because another node may have taken the name.
       const member = membership.participants().get(node.id);
       const workloads = [...requestRecords.ofNode(node.id)?.copies.values() ?? []]
         .flatMap(({ state: { id }, request }) => request.replica === undefined ? request.name || id : []);
-      const hasToken = by !== undefined && by !== LOCAL.name && by !== ANYONE.name;
       const isAffected = ({ version }: SignedRecord) => version.writer === node.id;
       await takeOver(records, {
         isAffected,
-        isTrusted: ({ key }) => hasToken && key === `api-token/${by}`,
+        isTrusted: (record) => record === token,
         log,
       });
       // When members learn of the revocation, they drop the records of members that the node has signed. If they had no others yet,

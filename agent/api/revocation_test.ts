@@ -63,9 +63,16 @@ Deno.test("members do not lose sight of those that a revoked node has enrolled",
     membership,
     core: { list: () => [] },
     network: { peer },
-    claims: { take: () => Promise.resolve({ kind: "granted", release: () => Promise.resolve() }) },
+    claims: {
+      async take() {
+        // The node can be asked for the claim, and so learn of its revocation. It replaces the operator's token.
+        await records.merge([wire(await revoked.put("api-token/ann", Uint8Array.of(1)))]);
+        return { kind: "granted", release: () => Promise.resolve() };
+      },
+    },
     log: silentLog,
   } as unknown as RevocationParts);
-  await revocation.revoke(revokedId);
+  await revocation.revoke(revokedId, { by: "ann" });
+  assert.equal(records.get("api-token/ann"), undefined, "a token that replaces the operator's is suspended");
   assert.deepEqual(writers, [records.get("member/other")!.version.writer, "other"]);
 });

@@ -302,6 +302,9 @@ export class EnrolledNodes {
     const { records, nowMs } = this.#parts;
     const record = id.includes("/") ? undefined : records.get(`${TOKEN_PREFIX}${id}`);
     if (record === undefined) return undefined;
+    // A revoked node may know the token, and its removal can arrive later than the revocation and the new keys.
+    const { counter } = record.version;
+    if (records.list(DENIED_PREFIX).some(({ version }) => version.counter >= counter)) return undefined;
     const token = fromBinary(JoinTokenRecordSchema, records.open(record));
     return Number(token.expiresAtMs) > nowMs() ? token : undefined;
   }

@@ -43,6 +43,16 @@ Deno.test("a join token enrols its number of nodes, and a node that repeats its 
   assert.equal(await enrolled.redeem(token.id, joiner("b")), undefined, "a revocation removes the tokens");
 });
 
+Deno.test("a member that has learned only of a revocation refuses the join tokens from before it", async () => {
+  const records = await memoryStore();
+  const enrolled = await nodes({ records });
+  const before = await enrolled.createToken({ ttlMs: 10, uses: 1 });
+  await records.put("denied/a", new Uint8Array());
+  assert.equal(await enrolled.redeem(before.id, joiner("b")), undefined);
+  const after = await enrolled.createToken({ ttlMs: 10, uses: 1 });
+  assert.deepEqual(await enrolled.redeem(after.id, joiner("b")), joinTokenKey(after));
+});
+
 Deno.test("a use of a token that another member has reserved does not count here", async () => {
   const reserved: string[] = [];
   const enrolled = await nodes({
