@@ -10,6 +10,7 @@ import {
   DENIED_PREFIX,
   descend,
   isMemberKey,
+  isSameVersion,
   MEMBER_PREFIX,
   type RecordVersion,
   type SignedRecord,
@@ -253,9 +254,7 @@ export class RecordStore implements Records, AsyncDisposable {
     const left = [...this.table.records].filter(({ key, version }) =>
       version.writer === writer && isAffected(key)
     );
-    if (left.length === 0) return;
-    await this.demote(left, "its writer was revoked");
-    this.onDropped();
+    if (left.length > 0) await this.demote(left, "its writer was revoked").then(this.onDropped);
   }
 
   /**
@@ -447,8 +446,4 @@ function refusal(
   { key, reason }: { key: string; reason: string },
 ): RuntimeError {
   return new RuntimeError(code, `Cannot store record "${key.slice(0, 256)}": ${reason}`);
-}
-
-function isSameVersion(a: RecordVersion, b: RecordVersion): boolean {
-  return a.counter === b.counter && a.writer === b.writer;
 }

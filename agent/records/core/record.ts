@@ -114,3 +114,7 @@ function shortened(writer: string): string {
 function compareText(a: string, b: string): number {
   return a === b ? 0 : a > b ? 1 : -1;
 }
+
+export function isSameVersion(a: RecordVersion, b: RecordVersion): boolean {
+  return a.counter === b.counter && a.writer === b.writer;
+}
