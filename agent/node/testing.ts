@@ -100,7 +100,7 @@ export function clientOf<S extends DescService>({ running }: TestNode, service: 
 
 /** Returns a handler context with which a test can call a service's methods directly. */
 export function callContext(signal: AbortSignal): HandlerContext {
-  return { signal, values: createContextValues() } as HandlerContext;
+  return { signal, values: createContextValues(), requestHeader: new Headers() } as HandlerContext;
 }
 
 /** Creates a join token on a node, as `hypercore join-token create` does. */

@@ -24,11 +24,11 @@ const REFILL_MS = 2_000;
 
 /**
  * Program of each workload: serves its key and two random values, one that stays with the disk and one per
- * start.
+ * start. It waits while the disk is full.
  */
 const SERVE = `#!/bin/sh
-[ -s /www/disk ] || cat /proc/sys/kernel/random/uuid >/www/disk
-echo "$KEY $(cat /www/disk) $(cat /proc/sys/kernel/random/uuid)" >/www/index.html
+until [ -s /www/disk ] || cat /proc/sys/kernel/random/uuid >/www/disk; do sleep 1; done
+until echo "$KEY $(cat /www/disk) $(cat /proc/sys/kernel/random/uuid)" >/www/index.html; do sleep 1; done
 exec /bin/start
 `;
 
