@@ -38,8 +38,12 @@ export function parseSecurity(request: VmSpawnRequest): SecurityOptions {
     throw invalid("cap_add", refused.name.slice("CAP_".length), refused.reason);
   }
   const need = userNamespaceNeed(options);
-  if (hasHostUsers && need !== undefined) {
-    throw invalid("userns", userns, `the host's root would control the machine with ${need}`);
+  if (need === undefined) return options;
+  const danger = `the host's root would control the machine with ${need}`;
+  if (hasHostUsers) throw invalid("userns", userns, danger);
+  // containerd finds the shim by the last two parts of such a name, so any of them may be runc.
+  if (runtime?.name.includes(".")) {
+    throw invalid("runtime", runtime.name, `it may have no user namespace, and ${danger}`);
   }
   return options;
 }

@@ -263,6 +263,11 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
     /userns "host": .* with a seccomp profile of its own/,
   ],
   [
+    "a capability for the root of a runtime that may have no user namespace",
+    { capAdd: ["SYS_ADMIN"], runtime: { name: "any.runc.v2" } },
+    /runtime "any.runc.v2": it may have no user namespace, .* with capability SYS_ADMIN/,
+  ],
+  [
     "a seccomp profile that is none",
     { seccomp: "strict" },
     /seccomp "strict": it is neither unconfined nor JSON/,

@@ -110,3 +110,11 @@ Deno.test("a CPU without virtualization is detected by its flags", () => {
   assert.equal(hasVirtualization("Features\t: fp asimd\n"), true);
   assert.deepEqual(searchPath("/x:rel:/usr/bin").slice(0, 2), ["/x", "/usr/bin"]);
 });
+
+Deno.test("a shim reads its configuration only from the node's settings", () => {
+  const plan = (path: string) => planRuntime(select("a.b", { type_url: "t", config_path: path }));
+  plan("/etc/containerd/a.toml");
+  for (const path of ["/srv/a.toml", "/etc/../srv/a.toml", "/etcetera/a.toml"]) {
+    assert.throws(() => plan(path), /config_path .* is not below \/etc/, path);
+  }
+});

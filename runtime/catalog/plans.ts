@@ -229,6 +229,13 @@ function other(selection: RuntimeSelection): RuntimePlan {
   if (!typeUrl || !path?.startsWith("/") || path.includes("\0")) {
     throw invalidRuntime(name, "type_url and config_path (an absolute path) go together");
   }
+  // A configuration names programs that run as root, so it must not be a file that a workload has written.
+  if (!["/etc", ...KATA_CONFIG_DIRS].some((dir) => path.startsWith(`${dir}/`)) || path.includes("/../")) {
+    throw invalidRuntime(
+      name,
+      `config_path "${path.slice(0, 128)}" is not below /etc or a directory of Kata`,
+    );
+  }
   return shim(name, {
     files: [{ path, what: "configuration" }],
     options: { kind: "config-file", typeUrl, path },
