@@ -46,6 +46,8 @@ export interface PlacementRequest {
   usesFreeMemory?: boolean;
   /** Environment variables as `KEY=value`; only the keys are evaluated. */
   env: readonly string[];
+  /** The keys of `secretEnv` are environment variables too. */
+  secrets?: { secretEnv: Readonly<Record<string, string>> };
   ports: readonly { hostPort: number; containerPort: number }[];
   published?: readonly { hostPort: number; containerPort: number }[];
   runtime: { name: string };

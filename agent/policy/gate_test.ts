@@ -73,6 +73,15 @@ Deno.test("the result of a signature check is logged and counted", () => {
   assert.equal(gate.admit(undefined, placement({ image: "other:1" })).signatures, undefined);
 });
 
+Deno.test("signatures are required in every spelling of a registry", () => {
+  const { gate } = gateOf({
+    permissions: { required_signatures: { "a.example/**": { a: newSigner().pem } } },
+  });
+  for (const image of ["a.example/web", "A.example/web", "a.example:443/web"]) {
+    assert.equal(gate.admit(undefined, placement({ image })).signatures?.length, 1, image);
+  }
+});
+
 Deno.test("without a policy every spawn is admitted and nothing is counted", () => {
   const { gate, observed } = gateOf(undefined);
   assert.deepEqual(gate.admit(undefined, placement()), {});

@@ -1,5 +1,14 @@
-import { parseReference, type Reference } from "../../runtime/image/reference.ts";
+import { parseReference, type Reference, repositoryOf } from "../../runtime/image/reference.ts";
 import { glob, type Match, pathGlob } from "./pattern.ts";
+
+/** Further host names of Docker Hub. */
+const DOCKER_HUB = ["index.docker.io", "registry-1.docker.io", "registry.hub.docker.com"];
+
+/** Options of image patterns. */
+export interface PatternOptions {
+  /** Also matches other spellings of the registry, such as `Registry.example:443`. For rules that restrict the images that they match. */
+  anySpelling?: boolean;
+}
 
 /** Parses an image reference. Returns undefined if it is invalid. */
 export function parseImageName(text: string): Reference | undefined {
@@ -18,15 +27,15 @@ export function parseImageName(text: string): Reference | undefined {
  * - `repository` and `repository:*` match every tag and digest.
  * - `repository:tag` matches only references without a digest, because a digest overrides the tag.
  */
-export function imagePattern(pattern: string): (image: Reference) => boolean {
+export function imagePattern(pattern: string, options: PatternOptions = {}): (image: Reference) => boolean {
   const [named, digest] = split(pattern, pattern.indexOf("@"));
   const colon = named.lastIndexOf(":");
   const [path, tag] = split(named, colon > named.lastIndexOf("/") ? colon : -1);
-  const matchPath = pathGlob(canonicalPath(path));
+  const matchRepository = repositoryPattern(path, options);
   const matchTag: Match | undefined = tag === undefined ? undefined : glob(tag);
   const matchDigest: Match | undefined = digest === undefined ? undefined : glob(digest);
   return (image) => {
-    if (!matchPath(`${image.registry}/${image.repository}`)) return false;
+    if (!matchRepository(image)) return false;
     if (matchDigest !== undefined && (image.digest === undefined || !matchDigest(image.digest))) return false;
     if (matchTag === undefined || tag === "*") return true;
     if (matchDigest === undefined && image.digest !== undefined) return false;
@@ -35,9 +44,23 @@ export function imagePattern(pattern: string): (image: Reference) => boolean {
 }
 
 /** Compiles a repository pattern, which matches any tag and digest. */
-export function repositoryPattern(pattern: string): (image: Reference) => boolean {
-  const matchPath = pathGlob(canonicalPath(pattern));
-  return (image) => matchPath(`${image.registry}/${image.repository}`);
+export function repositoryPattern(
+  pattern: string,
+  { anySpelling }: PatternOptions = {},
+): (image: Reference) => boolean {
+  const path = canonicalPath(pattern);
+  const matchPath = pathGlob(path);
+  const matchUsual = anySpelling ? pathGlob(withUsualRegistry(path)) : undefined;
+  return (image) =>
+    matchPath(repositoryOf(image)) || matchUsual?.(withUsualRegistry(repositoryOf(image))) === true;
+}
+
+/** Spells the registry of `REGISTRY/REPOSITORY` in lower case and without the port of HTTPS, and Docker Hub as `docker.io`. */
+function withUsualRegistry(path: string): string {
+  return path.replace(/^[^/]+/, (registry) => {
+    const host = registry.toLowerCase().replace(/:0+(?=[0-9]+$)/, ":").replace(/:443$/, "");
+    return DOCKER_HUB.includes(host) ? "docker.io" : host;
+  });
 }
 
 function split(text: string, at: number): [string, string | undefined] {

@@ -38,7 +38,11 @@ export function requestFindings(
   const { cores, memoryMib } = demandOf(request);
   atMost("max_cores", "vCPUs", cores, permissions.maxCores);
   atMost("max_memory_mib", "MiB of memory", memoryMib, permissions.maxMemoryMib);
-  atMost("max_env", "environment variables", request.env.length, permissions.maxEnv);
+  const envKeys = [
+    ...request.env.map((entry) => entry.split("=", 1)[0]),
+    ...Object.keys(request.secrets?.secretEnv ?? {}),
+  ];
+  atMost("max_env", "environment variables", envKeys.length, permissions.maxEnv);
   const ports = [...request.ports, ...request.published ?? []];
   atMost("max_ports", "ports", ports.length, permissions.maxPorts);
   const hostPorts = ports.map(({ hostPort }) => hostPort);
@@ -86,8 +90,7 @@ export function requestFindings(
   }
   for (const keys of permissions.allowedEnvKeys) {
     const isAllowed = anyOf(keys.map(glob));
-    for (const entry of request.env) {
-      const key = entry.split("=", 1)[0];
+    for (const key of envKeys) {
       if (!isAllowed(key)) add("allowed_env_keys", `environment variable "${shown(key)}" is not allowed`);
     }
   }
@@ -121,7 +124,7 @@ function imageFindings(permissions: Permissions, text: string, add: Add): void {
     }
   }
   for (const pattern of deniedImages) {
-    if (imagePattern(pattern)(image)) {
+    if (imagePattern(pattern, { anySpelling: true })(image)) {
       add("denied_images", `image "${shown(image.name)}" is one of ${pattern}`);
     }
   }
@@ -137,7 +140,7 @@ function imageFindings(permissions: Permissions, text: string, add: Add): void {
     add("require_image_digest", `image "${shown(image.name)}" is not given by its digest (…@sha256:…)`);
   }
   for (const { image: pattern, digests } of requiredImageDigests) {
-    if (!repositoryPattern(pattern)(image)) continue;
+    if (!repositoryPattern(pattern, { anySpelling: true })(image)) continue;
     if (image.digest === undefined || !digests.includes(image.digest)) {
       add(
         "required_image_digests",

@@ -114,6 +114,27 @@ const rows: Record<
       /allowed_devices: device "\/dev\/kvm" is none of nvidia/,
     ]],
   },
+  "other spellings of a denied registry": {
+    rule: { denied_images: ["miner", "a.example/x:1", "B.example:443/*"] },
+    admits: [{ image: "a.example:5000/x:1" }, { image: "A.example/x:2" }],
+    refuses: [
+      ...["Docker.io", "docker.io:443", "registry-1.docker.io"].map((host) => `${host}/library/miner`),
+      ...["A.example/x:1", "a.example:443/x:1", "a.example:0443/x:1", "b.example/y"],
+    ].map((image) => [{ image }, /denied_images/]),
+  },
+  "other spellings of a registry with required digests": {
+    rule: { required_image_digests: { "a.example/x": DIGEST } },
+    admits: [{ image: `A.example/x@${DIGEST}` }],
+    refuses: [[{ image: "A.example:443/x:1" }, /required_image_digests/]],
+  },
+  "variables with secrets": {
+    rule: { allowed_env_keys: ["TZ"] },
+    admits: [{ secrets: { secretEnv: { TZ: "zone" } } }],
+    refuses: [[
+      { secrets: { secretEnv: { MARKER: "zone" } } },
+      /environment variable "MARKER" is not allowed/,
+    ]],
+  },
   "one digest of an image": {
     rule: { required_image_digests: { web: DIGEST } },
     admits: [{ image: `web@${DIGEST}` }, { image: `web:1@${DIGEST}` }, { image: "other:1" }],

@@ -20,7 +20,9 @@ export interface SignatureReports {
 export function requiredKeys({ permissions }: Policy, image: string): Readonly<Record<string, string>>[] {
   const reference = permissions.requiredSignatures.length > 0 ? parseImageName(image) : undefined;
   if (reference === undefined) return [];
-  return permissions.requiredSignatures.filter((required) => repositoryPattern(required.image)(reference))
+  return permissions.requiredSignatures.filter((required) =>
+    repositoryPattern(required.image, { anySpelling: true })(reference)
+  )
     .map(({ keys }) => keys);
 }
 
