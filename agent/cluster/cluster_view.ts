@@ -82,7 +82,10 @@ export class ClusterView {
   find(idOrName: string): ListedCopy {
     const service = parseServiceName(idOrName);
     const found = service ? { kind: "none" } as const : this.#core.find(parseIdOrName(idOrName));
-    const replica = found.kind === "none"
+    // An application goes before the beginning of an id, which clients can choose by their request ids.
+    const isExact = found.kind === "found" &&
+      (found.id === idOrName || found.copies[0].workload.sourceRequest?.name === idOrName);
+    const replica = !isExact
       ? findReplica(
         this.#core.list(),
         idOrName,

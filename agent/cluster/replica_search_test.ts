@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ReplicaSchema, type WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ClusterView } from "./cluster_view.ts";
 import type { ListedCopy } from "./core/reads.ts";
 import { spawnRequest, workload } from "./core/testing.ts";
 import { findReplica, suggestedNames } from "./replica_search.ts";
@@ -56,4 +57,18 @@ Deno.test("the name of a service means a replica that receives requests", () => 
     );
     assert.equal(found?.workload.id, serving);
   }
+});
+
+Deno.test("the name of an application goes before the beginning of another workload's id", () => {
+  const own = replica("db/main.1");
+  const other = {
+    ...own,
+    workload: workload("db0123456789", { sourceRequest: spawnRequest({ name: "shop" }) }),
+  };
+  const find = (text: string, found: object) =>
+    new ClusterView({ find: () => found, list: () => [other, own] } as never).find(text);
+  const found = { kind: "found", id: other.workload.id, copies: [other] };
+  assert.equal(find("db", found), own);
+  assert.equal(find("db", { kind: "ambiguous", ids: [] }), own);
+  assert.equal(find("db0", found), other);
 });
