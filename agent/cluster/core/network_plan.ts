@@ -88,8 +88,19 @@ export class NetworkPlan {
     for (const [, replicas] of Map.groupBy(this.#members.values(), ({ owner }) => owner)) {
       for (const each of this.#serving.choose(replicas[0].application, replicas)) receivers.add(each);
     }
+    const present = new Set(
+      this.#members.values().flatMap(({ application, networks }) =>
+        networks.map((each) => `${application}.${each}`)
+      ),
+    );
     return Array.from(this.#members.values(), (member) => {
-      const { id, names, owner, canSleep, networks, createdAtMs, nodeIds } = member;
+      const { id, owner, canSleep, networks, createdAtMs, nodeIds } = member;
+      // The services of an application look up `NAME.APPLICATION` first, so such a name would get their connections to `NAME`.
+      const names = member.names.filter((name) => {
+        const last = name.slice(name.lastIndexOf(".") + 1);
+        return last === name || last === member.application ||
+          !networks.some((each) => present.has(`${last}.${each}`));
+      });
       return { id, names, owner, canSleep, networks, createdAtMs, nodeIds, isServing: receivers.has(member) };
     });
   }

@@ -80,3 +80,20 @@ Deno.test("replicas have the names of their service, and only serving ones get n
   assert.equal(plan.update(), true);
   assert.deepEqual(receivers(), ["old"]);
 });
+
+Deno.test("in a shared network, nobody takes the names that end with another application", () => {
+  const { copies, plan } = planned();
+  const add = (application: string, networks: string[], aliases: string[] = []) => {
+    const replica = create(ReplicaSchema, { application, service: "web" });
+    const sourceRequest = spawnRequest({ replica, networks, aliases });
+    copies.set(application, "n1", workload(application, { sourceRequest }));
+    plan.touch(application);
+  };
+  add("blog", ["edge"], ["db.shop", "db.blog", "db.org"]);
+  add("shop", ["edge", "shop_default"]);
+  add("org", ["org_default"]);
+  plan.update();
+  const namesOf = (id: string) => plan.list().find((each) => each.id === id)!.names;
+  assert.deepEqual(namesOf("blog"), ["web", "web.blog", "db.blog", "db.org"]);
+  assert.deepEqual(namesOf("shop"), ["web", "web.shop"]);
+});
