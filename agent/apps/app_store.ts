@@ -19,6 +19,7 @@ import { type Address, type AddressOwners, applicationId, conflicts } from "../p
 import type { StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records } from "../records/records.ts";
 import type { ServiceGroup, ServiceGroups } from "../workloads/groups.ts";
+import { applicationAddresses } from "./app_addresses.ts";
 import type { Origin } from "./core/apps_core.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
 import { allDependencies } from "./core/releases.ts";
@@ -72,15 +73,24 @@ export class AppStore implements AddressOwners, ServiceGroups {
 
   /**
    * Returns the application that owns an address, such as a domain or port; undefined if it is free or owned by `claimant`.
-   * `isEnding` is set while the application is being removed.
+   * `isEnding` is set while the application is being removed. It owns those of its desired and of its serving revision.
    */
   owner(wanted: Address, claimant: string): { name: string; isEnding: boolean } | undefined {
     for (const name of this.#names) {
       const record = applicationId(name) === claimant ? undefined : this.record(name);
-      if (record?.addresses.some((address) => conflicts(wanted, address))) {
-        return { name, isEnding: record.isRemoving };
-      }
+      if (record === undefined) continue;
+      const held = [...record.addresses, ...this.#stillServed(name, record)];
+      if (held.some((address) => conflicts(wanted, address))) return { name, isEnding: record.isRemoving };
     }
+  }
+
+  /** Returns the addresses of an earlier revision that serves during a rollout or after its failure, as `KIND/VALUE`. */
+  #stillServed(name: string, { revision: desired }: AppRecord): string[] {
+    const serving = this.rollout(name)?.value.serving ?? desired;
+    const revision = serving === desired ? undefined : this.revision(name, serving);
+    if (revision === undefined) return [];
+    return applicationAddresses(name, revision.services.map(({ service }) => service!))
+      .map(({ kind, value }) => `${kind}/${value}`);
   }
 
   /**

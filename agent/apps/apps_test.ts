@@ -158,6 +158,28 @@ Deno.test("names of contents depend on a secret key, and stay the same for equal
   assert.equal((await deploy(records, "changed")).action, "update");
 });
 
+Deno.test("an application keeps a domain until no serving revision has it", async () => {
+  const store = new AppStore(await memoryStore());
+  const deploy = async (domain: string) => {
+    const web = { name: "web", template: { ...template, ports: { 80: 80 }, domains: [domain] } };
+    return (await changesOf(store).deploy(application([web]))).revision;
+  };
+  const end = (revision: string, phase: string, serving: string) =>
+    store.putRollout(
+      "shop",
+      create(AppRolloutSchema, { revision, phase, serving }),
+      store.rollout("shop")?.value,
+    );
+  const owner = () => store.owner({ kind: "domain", value: "a.example" }, applicationId("blog"))?.name;
+  const first = await deploy("a.example");
+  await end(first, "done", first);
+  await end(await deploy("b.example"), "failed", first);
+  assert.equal(owner(), "shop");
+  const third = await deploy("c.example");
+  await end(third, "done", third);
+  assert.equal(owner(), undefined);
+});
+
 Deno.test("a rollback returns to the last settings that have worked", async () => {
   const store = new AppStore(await memoryStore());
   const changes = changesOf(store);
