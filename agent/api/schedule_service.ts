@@ -12,7 +12,7 @@ import type { ScheduleRecords } from "../schedules/schedule_records.ts";
 import { runRequest } from "../schedules/scheduler.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { invalid } from "../workloads/invalid.ts";
-import { parseSpawn } from "../workloads/parse_spawn.ts";
+import { checkClientDigest, parseSpawn } from "../workloads/parse_spawn.ts";
 import { clientName } from "./principal.ts";
 
 /** Maximum number of schedules in the cluster. */
@@ -43,6 +43,7 @@ async function createSchedule(
   if (nextMs === undefined) throw invalid("cron", cron, "it is never due");
   const request = create(VmSpawnRequestSchema, { ...given, restart: given.restart || "no" });
   checkRequest(request);
+  checkClientDigest(request);
   const schedule = { id: newId(), times, createdAtMs, createdBy: clientName(context) ?? "", request };
   const spec = parseSpawn(runRequest(schedule, nextMs), {
     nodeName: request.node,

@@ -22,6 +22,7 @@ import { type Address, applicationId, type Uniqueness } from "../placement/uniqu
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { parseBackup } from "../workloads/backup_plan.ts";
+import { checkClientDigest } from "../workloads/parse_spawn.ts";
 import { applicationAddresses } from "./app_addresses.ts";
 import type { AppClaims } from "./app_claims.ts";
 import type { AppStore } from "./app_store.ts";
@@ -119,6 +120,7 @@ export class AppChanges {
       this.#withLoadedImage({ ...service, declaredBackup: service.template!.backup })
     );
     checkImageOwners(application, action);
+    for (const { template } of application.services) checkClientDigest(template!);
     parseBackup(backup);
     await checkSecrets(application, { ...this.#parts, action, ...options });
     return await this.#change(

@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
-import { startNodes, type TestNode } from "./testing.ts";
+import { clientOf, startNodes, type TestNode } from "./testing.ts";
 import { until } from "../../tests/support/until.ts";
 
 const [OLD, NEW] = ["a", "b"].map((digit) => `sha256:${digit.repeat(64)}`);
@@ -13,7 +15,7 @@ const listed = ({ running }: TestNode) =>
     workloads.map((each) => each.sourceRequest!)
   );
 
-Deno.test("a moved workload keeps its image version", async () => {
+Deno.test("a moved workload keeps its image version, which clients give only in the image's name", async () => {
   await using cluster = await startNodes(["n1", "n2"]);
   const [n1, n2] = cluster.nodes;
   for (const { engine } of cluster.nodes) engine.digests.set("web:1", OLD);
@@ -38,6 +40,19 @@ Deno.test("a moved workload keeps its image version", async () => {
     NEW,
     "a new workload runs what the tag stands for",
   );
+
+  // Policies would see only the tag.
+  const request = { ...REQUEST, imageDigest: OLD };
+  const refusal = /image_digest .*: give it in image_ref/;
+  await assert.rejects(n1.running.cluster.calls.spawn(request), refusal);
+  await assert.rejects(clientOf(n1, ScheduleService).create({ cron: "0 3 * * *", request }), refusal);
+  const deploy = (template: typeof request) => {
+    const application = { name: "shop", services: [{ name: "web", template }] };
+    return Array.fromAsync(clientOf(n1, AppService).deploy({ application, dryRun: true }));
+  };
+  await assert.rejects(deploy(request), refusal);
+  await deploy({ ...request, imageRef: `web@${OLD}` });
+  await deploy({ ...request, imageRef: "hypercore.internal/shop/web" });
 });
 
 Deno.test("a spawn falls back to a node that has the image, also if its offer is late", async () => {

@@ -28,7 +28,7 @@ import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { pinnedFolders } from "../workloads/folders.ts";
 import type { ServiceGroups } from "../workloads/groups.ts";
 import { invalid } from "../workloads/invalid.ts";
-import { parseSpawn } from "../workloads/parse_spawn.ts";
+import { checkClientDigest, parseSpawn } from "../workloads/parse_spawn.ts";
 import { placementCandidates } from "./candidates.ts";
 import type { Claim } from "./claims.ts";
 import type { ClusterPolicies } from "./cluster_policies.ts";
@@ -119,6 +119,7 @@ export class Placer {
     if (given.replica !== undefined) throw invalid("replica", "", "only applications have replicas");
     // Errors of the request itself are reported immediately.
     const spec = parseSpawn(given, { nodeName: given.node, reservedPorts: new Set() });
+    checkClientDigest(given);
     await this.#parts.workloadSecrets.check(spec.secrets, options.signal);
     const request = this.#withLoadedImage(given);
     if (dryRun) {

@@ -2,6 +2,7 @@ import { isIPv4 } from "node:net";
 import type { Job, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DEFAULT_CONNECTIONS } from "../../runtime/network/connection_limits.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
+import { BUILT_REGISTRY } from "../../runtime/image/reference.ts";
 import { parseBackup } from "./backup_plan.ts";
 import { parseDomain } from "./domain.ts";
 import { parseDevices } from "./parse_devices.ts";
@@ -194,6 +195,15 @@ export function parseImage(text: string): string {
     throw invalid("image_ref", text, "an image reference is [registry/]repository[:tag][@digest]");
   }
   return text;
+}
+
+/**
+ * Throws `invalid` if a client has chosen the version of an image by `image_digest` alone: policies judge `image_ref`, and would take it
+ * for the version of its tag. Built images have no other versions than those that clients send.
+ */
+export function checkClientDigest({ imageRef, imageDigest }: VmSpawnRequest): void {
+  if (imageDigest === "" || imageRef.includes("@") || imageRef.startsWith(`${BUILT_REGISTRY}/`)) return;
+  throw invalid("image_digest", imageDigest, "give it in image_ref, as NAME@DIGEST");
 }
 
 function parseImageDigest({ imageRef, imageDigest }: VmSpawnRequest): string | undefined {

@@ -272,8 +272,8 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   userns: string;
 
   /**
-   * Digest of the image's index or manifest. Resolved from image_ref at the spawn by default, and then used for
-   * restarts, moves and reschedules.
+   * Digest of the image's index or manifest. Resolved from image_ref at the spawn, and then used for
+   * restarts, moves and reschedules. Clients set it only for built images, and otherwise give a digest in image_ref.
    *
    * @generated from field: string image_digest = 130;
    */
