@@ -11,7 +11,10 @@ import {
   type RolloutMessage,
   type RolloutStreamParts,
 } from "../apps/rollout_stream.ts";
-import { clientName } from "./principal.ts";
+import type { ClusterView } from "../cluster/cluster_view.ts";
+import { CLIENT, clientName } from "./principal.ts";
+import { Scope } from "./scope.ts";
+import { limitRollback } from "./scope_fields.ts";
 
 /** Dependencies of {@linkcode appService}. */
 export interface AppServiceParts {
@@ -20,6 +23,7 @@ export interface AppServiceParts {
   states: Pick<AppStates, "list">;
   backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge">;
   rollouts: RolloutStreamParts;
+  view: Pick<ClusterView, "find">;
 }
 
 /**
@@ -27,7 +31,7 @@ export interface AppServiceParts {
  * nodes.
  */
 export function appService(parts: AppServiceParts): ServiceImpl<typeof AppService> {
-  const { changes, adoption, states, backups, rollouts } = parts;
+  const { changes, adoption, states, backups, rollouts, view } = parts;
   const follow = (name: string, change: Change, { signal }: HandlerContext) =>
     followRollout(name, change, { parts: rollouts, signal });
   return {
@@ -40,7 +44,11 @@ export function appService(parts: AppServiceParts): ServiceImpl<typeof AppServic
       else yield* follow(application.name, change, context);
     },
     async *rollback({ application, revision }, context) {
-      const change = await changes.rollback(application, Number(revision), optionsOf(context));
+      const scope = new Scope(context.values.get(CLIENT)?.principal, view);
+      const change = await changes.rollback(application, Number(revision), {
+        ...optionsOf(context),
+        check: (restored, present) => limitRollback(restored, { present, scope }),
+      });
       yield* follow(application, change, context);
     },
     async *scale({ application, replicas }, context) {

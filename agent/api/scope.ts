@@ -67,8 +67,9 @@ export class Scope {
 
   /** Checks the name of a volume, network or secret. Those of an application begin with its name and `_` or `.`. */
   requireResource(kind: keyof typeof RESOURCE_ACTIONS, name: string): void {
-    // The volumes of all slots have a name that the scope "slot" would include.
-    if (this.#covers(name.split(/[_.]/)[0]) && !isOfSlot(name)) return;
+    const [owner] = name.split(/[_.]/);
+    // The volumes of all slots, and their copies, have a name that the scope "slot" would include.
+    if (this.#covers(owner) && !isOfSlot(owner)) return;
     throw denied(RESOURCE_ACTIONS[kind], name, `a ${kind} ${this.#rule}`);
   }
 

@@ -1,4 +1,4 @@
-import { isIPv4 } from "node:net";
+import { isDeepStrictEqual } from "node:util";
 import {
   type DescField,
   type DescMessage,
@@ -16,7 +16,7 @@ import * as proofs from "../../proto/gen/hypercore/v1/proof_pb.ts";
 import { ReadStatsRequestSchema } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import * as workloads from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/errors.ts";
-import { isPrivateAddress } from "../../runtime/network/private_address.ts";
+import type { PolicyFile } from "../policy/wire.ts";
 import { denied, type Scope } from "./scope.ts";
 import { type Privileges, weakerContainment } from "./weaker_containment.ts";
 
@@ -60,12 +60,7 @@ export const SCOPE_FIELDS: ReadonlyMap<string, Rules<never>> = new Map([
     devices({ devices }) {
       if (devices.length > 0) throw denied("use device", devices[0], "no devices can be used");
     },
-    // The agent forwards the queries of a workload, and reaches servers that the workload cannot.
-    dns({ dns }) {
-      const server = dns.find((address) => isIPv4(address) && isPrivateAddress(address));
-      if (server !== undefined) throw denied("use name server", server, "it must have a public address");
-    },
-    ...contained("userns", "seccomp", "apparmor", "newPrivileges", "capAdd", "ulimits", "runtime"),
+    ...contained("userns", "seccomp", "apparmor", "newPrivileges", "capAdd", "ulimits", "runtime", "dns"),
     ...all("nested", "health mounts publish job backup files"),
     // Set by nodes, and after builds.
     ...all("refused", "imageDigest workloadId replica"),
@@ -77,8 +72,14 @@ export const SCOPE_FIELDS: ReadonlyMap<string, Rules<never>> = new Map([
     ...all("free", "env args entrypoint user workingDir init tty stdin stopSignal stopGraceMs restart"),
     ...all("free", "dryRun node constraints spread onePerNode labels"),
     ...all("free", "responseTimeoutMs idleTimeoutMs sleepAfterMs http2Ports"),
+    policyJson({ policyJson }) {
+      const key = policyJson === "" ? undefined : keyAboutOthers(policyJson);
+      if (key !== undefined) {
+        throw denied("use policy key", key, "a policy can have no rules about other workloads");
+      }
+    },
     // These only restrict the workload further.
-    ...all("free", "policy policyJson capDrop readOnly"),
+    ...all("free", "policy capDrop readOnly"),
     // These apply within its own namespaces and private networks.
     ...all("free", "sysctls hostname extraHosts aliases"),
   }),
@@ -171,11 +172,16 @@ export const SCOPE_FIELDS: ReadonlyMap<string, Rules<never>> = new Map([
 
 /**
  * Applies {@linkcode SCOPE_FIELDS} to a request, in which names of workloads become ids. Throws `denied` or `not-found` if it exceeds
- * the scope. Does nothing for a client without a scope.
+ * the scope. Does nothing for a client without a scope. Fields that have the same value in `present` are not checked.
  */
 export function limitRequest(
   message: Message,
-  { schema, scope, isNested = false }: { schema: DescMessage; scope: Scope; isNested?: boolean },
+  { schema, scope, isNested = false, present }: {
+    schema: DescMessage;
+    scope: Scope;
+    isNested?: boolean;
+    present?: Message;
+  },
 ): void {
   if (scope.name === undefined) return;
   // A node of a later version would act on a field that this one only passes on.
@@ -184,6 +190,8 @@ export function limitRequest(
     throw denied("set field", `${schema.name}.${unknown.no}`, "it must be known to the agent");
   }
   for (const field of schema.fields) {
+    const valueIn = (each: Message) => Reflect.get(each, field.oneof?.localName ?? field.localName);
+    if (present !== undefined && isDeepStrictEqual(valueIn(message), valueIn(present))) continue;
     const rule = SCOPE_FIELDS.get(schema.typeName)?.[field.localName] ?? "refused";
     if (typeof rule === "function") rule(message as never, scope, isNested);
     if (rule === "free" || !isFieldSet(message, field)) continue;
@@ -191,6 +199,22 @@ export function limitRequest(
     for (const inner of messagesIn(message, field)) {
       limitRequest(inner, { schema: field.message!, scope, isNested: true });
     }
+  }
+}
+
+/**
+ * Throws `denied` if a rollback would give a service a setting that exceeds the scope and that it does not have at present. Another
+ * token may have deployed it, and withdrawn it since.
+ */
+export function limitRollback(
+  restored: readonly apps.Service[],
+  { present, scope }: { present: readonly apps.Service[]; scope: Scope },
+): void {
+  for (const { name, template } of restored) {
+    // The digest was set by nodes, or after a build.
+    const request: api.VmSpawnRequest = { ...template!, imageDigest: "" };
+    const kept = present.find((each) => each.name === name)?.template;
+    limitRequest(request, { schema: api.VmSpawnRequestSchema, scope, isNested: true, present: kept });
   }
 }
 
@@ -222,6 +246,22 @@ function contained(...fields: (keyof Privileges)[]): Rules<Privileges> {
       `Cannot use ${option}: with this token workloads must keep their containment; use a token without a scope`,
     );
   }]));
+}
+
+/**
+ * Returns the first key of a policy whose evaluation tells the names, images, labels or resources of other workloads. Throws `invalid`
+ * if the text is no JSON.
+ */
+function keyAboutOthers(policyJson: string): string | undefined {
+  let file: Partial<PolicyFile> | null;
+  try {
+    file = JSON.parse(policyJson);
+  } catch (cause) {
+    throw new RuntimeError("invalid", "Cannot accept policy_json: it is no JSON", { cause });
+  }
+  const keys = ["beside", "not_beside", "prefer_beside", "prefer_not_beside", "spread"] as const;
+  return keys.find((key) => file?.rules?.[key] !== undefined) ??
+    (file?.permissions?.quotas === undefined ? undefined : "quotas");
 }
 
 function id(request: { id: string }, scope: Scope): void {

@@ -113,7 +113,16 @@ const CASES: [Fields, Fields[], RegExp][] = [
   [
     { dns: ["203.0.113.53"] },
     ["127.0.0.53", "0.0.0.0", "169.254.169.253", "10.0.0.2"].map((server) => ({ dns: [server] })),
-    /must have a public address/,
+    /Cannot use private name server/,
+  ],
+  [
+    { policyJson: '{"rules": {"nodes": ["n1"]}, "permissions": {"max_cores": 1}}' },
+    [
+      ...["beside", "not_beside", "prefer_beside", "prefer_not_beside", "spread"]
+        .map((key) => `{"rules": {"${key}": []}}`),
+      '{"permissions": {"quot\\u0061s": []}}',
+    ].map((policyJson) => ({ policyJson })),
+    /no rules about other workloads/,
   ],
   [
     { runtime: { name: "runsc" }, job: { attached: true } },
@@ -142,7 +151,9 @@ Deno.test("a scope limits the fields of a spawn and of a service in the same way
 
 Deno.test("no scope includes the volumes of all slots", () => {
   spawn(volume("slot-data"), "slot");
-  assert.throws(() => spawn(volume("slot-0123456789ab-01234567"), "slot"), { code: "denied" });
+  for (const name of ["slot-0123456789ab-01234567", "slot-0123456789ab-01234567.copy"]) {
+    assert.throws(() => spawn(volume(name), "slot"), { code: "denied" });
+  }
 });
 
 Deno.test("an update is limited to the workloads and images of the scope", () => {

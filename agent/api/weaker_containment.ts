@@ -1,10 +1,12 @@
+import { isIPv4 } from "node:net";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { isPrivateAddress } from "../../runtime/network/private_address.ts";
 import { affectsOnlyContainer } from "../../runtime/oci/capabilities.ts";
 
 /** Fields of a spawn request that determine how a workload is separated from its node. */
 export type Privileges = Pick<
   VmSpawnRequest,
-  "userns" | "seccomp" | "apparmor" | "newPrivileges" | "capAdd" | "ulimits" | "runtime"
+  "userns" | "seccomp" | "apparmor" | "newPrivileges" | "capAdd" | "ulimits" | "runtime" | "dns"
 >;
 
 /**
@@ -12,7 +14,7 @@ export type Privileges = Pick<
  * undefined if there is none.
  */
 export function weakerContainment(request: Partial<Privileges>): string | undefined {
-  const { userns, seccomp, apparmor, newPrivileges, capAdd = [], ulimits = [], runtime } = request;
+  const { userns, seccomp, apparmor, newPrivileges, capAdd = [], ulimits = [], runtime, dns = [] } = request;
   if (userns) return named("user namespace", userns);
   if (seccomp) return named("seccomp profile", seccomp);
   if (apparmor) return named("AppArmor profile", apparmor);
@@ -23,7 +25,9 @@ export function weakerContainment(request: Partial<Privileges>): string | undefi
   if (ulimits.some(({ name, hard }) => name === "rtprio" && hard !== 0n)) return named("ulimit", "rtprio");
   // A runtime that is selected by its name in containerd may have no user namespace, and its options name files of the node.
   if (runtime?.name.includes(".")) return named("runtime", runtime.name);
-  return undefined;
+  // The agent forwards the queries of a workload, and reaches servers that the workload cannot.
+  const server = dns.find((address) => isIPv4(address) && isPrivateAddress(address));
+  return server === undefined ? undefined : named("private name server", server);
 }
 
 function named(kind: string, name: string): string {

@@ -132,13 +132,18 @@ export class AppChanges {
 
   /**
    * Rolls back to revision `number`, by creating a new revision with the same settings. If `number` is 0, rolls back to the
-   * previous revision that received requests.
+   * previous revision that received requests. `check` throws if the client may not replace the present services by these.
    */
-  async rollback(name: string, number: number, options: ChangeOptions = {}): Promise<Change> {
+  async rollback(
+    name: string,
+    number: number,
+    { check, ...options }: ChangeOptions & { check?: (restored: Service[], present: Service[]) => void } = {},
+  ): Promise<Change> {
     const action = `roll back "${name}"`;
     return await this.#change(name, { action, ...options }, (current) => {
       const earlier = this.#earlier(required(current, name), { name, number, action });
       const services = earlier.services.map(({ service }) => service!);
+      check?.(services, servicesOf(current!));
       return { services, cause: `rollback to ${earlier.number}` };
     });
   }

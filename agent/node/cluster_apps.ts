@@ -71,6 +71,7 @@ export function startApps(
     states,
     backups: appBackups,
     rollouts: { ...parts, urls },
+    view: shared.view,
   });
   return { controller, service };
 }

@@ -258,6 +258,26 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     assert.deepEqual((await ci.apps.list({})).applications, []);
   });
 
+  await t.step("a rollback with a scope brings back nothing that exceeds it", async () => {
+    using ci = clientsOf(n2, shop);
+    using bob = clientsOf(n2, tokens.operate);
+    const application = "shop-back";
+    const deploy = (fields: object) => {
+      const template = { imageRef: "other:1", memory: 64, networks: ["edge"], ...fields };
+      return messages(
+        bob.apps.deploy({ application: { name: application, services: [{ name: "web", template }] } }),
+      );
+    };
+    await deploy({ userns: "host" });
+    await deploy({ env: ["A=1"] });
+    await deploy({ env: ["A=2"] });
+    const rollback = (revision: bigint) => messages(ci.apps.rollback({ application, revision }));
+    await assert.rejects(rollback(1n), { code: 7, message: /Cannot use user namespace "host"/ });
+    // It keeps the image and the network, which the token could not have chosen.
+    await rollback(2n);
+    await messages(ci.apps.remove({ application }));
+  });
+
   await t.step("a scope does not permit weaker containment", async () => {
     using ci = clientsOf(n2, shop);
     using bob = clientsOf(n2, tokens.operate);

@@ -49,7 +49,7 @@ export const steps: Steps = async (test, trust) => {
       [[IMAGE, "--domain", "blog.example"], /Cannot use domain "blog.example"/],
       [[IMAGE, "--ports", "9010:80"], /Cannot use host port "9010"/],
       [[IMAGE, "--publish", "443:80"], /it can only be shared/],
-      [[IMAGE, "--dns", "127.0.0.53"], /it must have a public address/],
+      [[IMAGE, "--dns", "127.0.0.53"], /Cannot use private name server "127.0.0.53"/],
       [["private/web:1"], /images are limited to test\/\*/],
     ];
     for (const [args, reason] of refusals) {
