@@ -22,15 +22,14 @@ import { type Address, applicationId, type Uniqueness } from "../placement/uniqu
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { parseBackup } from "../workloads/backup_plan.ts";
-import { checkClientDigest } from "../workloads/parse_spawn.ts";
 import { applicationAddresses } from "./app_addresses.ts";
 import type { AppClaims } from "./app_claims.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
-import { checkApplication, checkImageOwners, checkSecrets } from "./check_application.ts";
+import { checkApplication, checkImages, checkSecrets } from "./check_application.ts";
 import { contentKeyAfter, withKeyedNames } from "./content_names.ts";
 import { isSameBackups, withBackups } from "./core/backup_policies.ts";
-import { earlierRevision } from "./core/earlier_revision.ts";
+import { earlierRevision, type Restoring } from "./core/earlier_revision.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { changesBetween, isNoChange } from "./core/plan.ts";
 import { releasesOf, survivorsOf } from "./core/releases.ts";
@@ -119,8 +118,7 @@ export class AppChanges {
     const services = checkApplication(application, action).map((service) =>
       this.#withLoadedImage({ ...service, declaredBackup: service.template!.backup })
     );
-    checkImageOwners(application, action);
-    for (const { template } of application.services) checkClientDigest(template!);
+    checkImages(application, action);
     parseBackup(backup);
     await checkSecrets(application, { ...this.#parts, action, ...options });
     return await this.#change(
@@ -132,18 +130,14 @@ export class AppChanges {
 
   /**
    * Rolls back to revision `number`, by creating a new revision with the same settings. If `number` is 0, rolls back to the
-   * previous revision that received requests. `check` throws if the client may not replace the present services by these.
+   * previous revision that received requests.
    */
-  async rollback(
-    name: string,
-    number: number,
-    { check, ...options }: ChangeOptions & { check?: (restored: Service[], present: Service[]) => void } = {},
-  ): Promise<Change> {
+  async rollback(name: string, number: number, options: ChangeOptions & Restoring = {}): Promise<Change> {
     const action = `roll back "${name}"`;
     return await this.#change(name, { action, ...options }, (current) => {
       const earlier = this.#earlier(required(current, name), { name, number, action });
       const services = earlier.services.map(({ service }) => service!);
-      check?.(services, servicesOf(current!));
+      options.check?.(services, servicesOf(current!));
       return { services, cause: `rollback to ${earlier.number}` };
     });
   }

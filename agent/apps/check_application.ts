@@ -6,7 +6,7 @@ import { reasonOf } from "../../runtime/reason.ts";
 import { ownerOfImage } from "../images/built_images.ts";
 import { MAX_VALUE_BYTES } from "../records/core/limits.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
-import { isWorkloadName, parseSpawn } from "../workloads/parse_spawn.ts";
+import { checkClientDigest, isWorkloadName, parseSpawn } from "../workloads/parse_spawn.ts";
 import type { WorkloadSpec } from "../workloads/spec.ts";
 import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_SERVICES } from "./core/limits.ts";
 import { inOrder, replicasOf } from "./core/releases.ts";
@@ -62,9 +62,10 @@ export function checkApplication(
   return [...services];
 }
 
-/** Throws `denied` if a service has an image that another application has built. */
-export function checkImageOwners({ name, services }: Application, action: string): void {
+/** Throws `denied` if a service has an image that another application has built, and like {@linkcode checkClientDigest}. */
+export function checkImages({ name, services }: Application, action: string): void {
   for (const { name: service, template } of services) {
+    checkClientDigest(template!);
     const owner = ownerOfImage(parseReference(template!.imageRef)) ?? name;
     if (owner === name) continue;
     throw new RuntimeError(

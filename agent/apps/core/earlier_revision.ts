@@ -1,6 +1,17 @@
-import type { AppRevision, AppRollout, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type {
+  AppRevision,
+  AppRollout,
+  Service,
+  ServiceRelease,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
 import { changesBetween } from "./plan.ts";
+
+/** Options of a rollback. */
+export interface Restoring {
+  /** Throws if the client may not replace the present services by those of the earlier revision. */
+  check?: (restored: readonly Service[], present: readonly Service[]) => void;
+}
 
 /**
  * Returns the revision to which a rollback without a number leads; undefined if there is none. `revisions` are ordered newest first.
