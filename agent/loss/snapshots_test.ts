@@ -18,6 +18,7 @@ Deno.test("the volumes of a group share its fate also if no workload mounts them
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
+    records: { writers: { suspendedKeys: () => new Set() } },
   } as unknown as SnapshotsParts).take();
   assert.deepEqual(workloads[0].volumes.map(({ register }) => register.name), ["html", "logs"]);
 });
@@ -38,6 +39,7 @@ Deno.test("a snapshot has the outcome of an interrupted move, and its copy on th
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
+    records: { writers: { suspendedKeys: () => new Set() } },
   } as unknown as SnapshotsParts).take();
   assert.deepEqual([volumes[0].register.holder, workloads.map(({ nodeId }) => nodeId)], ["n2", ["n2"]]);
 });
