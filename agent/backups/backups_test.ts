@@ -55,6 +55,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
   const repositories = new VolumeRepositories({
     ...parts,
     nodeId: "n1",
+    enrolled: { isDenied: () => false },
     core: {
       nodes: () =>
         ["n1", "n2", "n3", "n4"].map((id) => ({

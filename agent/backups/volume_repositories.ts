@@ -8,6 +8,7 @@ import { RuntimeError } from "../../runtime/errors.ts";
 import type { Log } from "../../runtime/log.ts";
 import { reasonOf } from "../../runtime/reason.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { ListedVolume } from "../volumes/node_volumes.ts";
 import type { BackupPlan } from "../workloads/backup_plan.ts";
 import type { BackedUpVolume } from "./backed_up_volume.ts";
@@ -30,6 +31,7 @@ const FULL_MS = 3_600_000;
 export interface VolumeRepositoriesParts {
   nodeId: string;
   core: Pick<ClusterCore, "arbiters" | "nodes">;
+  enrolled: Pick<EnrolledNodes, "isDenied">;
   repositoryNodes: RepositoryNodes;
   backupRecords: BackupRecords;
   restic: Pick<Restic, "run">;
@@ -89,7 +91,7 @@ export class VolumeRepositories {
     { copies, keep }: Pick<BackupPlan, "copies" | "keep">,
     signal: AbortSignal,
   ): Promise<OpenRepository> {
-    const { core, repositoryNodes, backupRecords, nodeId, nowMs, restic } = this.#parts;
+    const { core, enrolled, repositoryNodes, backupRecords, nodeId, nowMs, restic } = this.#parts;
     const { id: volumeId, name } = volume;
     if (backupRecords.key(volumeId) === undefined) {
       if (this.#liveNodes().size < 2) {
@@ -98,6 +100,10 @@ export class VolumeRepositories {
       await backupRecords.createKey(volumeId);
     }
     const key = backupRecords.key(volumeId)!;
+    // A revoked node never returns, so it must not be awaited like an unreachable one.
+    for (const place of backupRecords.places(volumeId)) {
+      if (enrolled.isDenied(place.nodeId)) await backupRecords.removePlace(place);
+    }
     const catalogs = await this.catalogs(volumeId, signal);
     const known = backupRecords.places(volumeId);
     const newestMs = ({ catalog }: StoredCatalog) => Number(newestBackup(catalog)?.atMs ?? 0);

@@ -52,6 +52,30 @@ Deno.test("a node loses its backups to another one only if its disk is full", as
   }
 });
 
+Deno.test("the next backup waits for an unreachable node, but not for a revoked one", async () => {
+  const places = new Set(["n2"]);
+  let isRevoked = false;
+  const repositories = new VolumeRepositories({
+    nodeId: "n1",
+    core: { arbiters: () => ["n3"], nodes: () => ["n1", "n3"].map((id) => ({ id, name: id, life: "live" })) },
+    enrolled: { isDenied: () => isRevoked },
+    repositoryNodes: { files: () => ({ list: async function* () {} }) },
+    backupRecords: {
+      key: () => ({ repository: REPOSITORY, password: "" }),
+      places: () => Array.from(places, (nodeId) => ({ volume: "pg", nodeId, nodeName: nodeId })),
+      removePlace: ({ nodeId }: { nodeId: string }) => Promise.resolve(void places.delete(nodeId)),
+    },
+    restic: { run: () => Promise.resolve({ isComplete: true, snapshots: [] }) },
+    nowMs: () => 10,
+    log: silentLog,
+  } as unknown as VolumeRepositoriesParts);
+  const volume = { id: "pg", name: "pg", createdAtMs: 1, workload: "", target: "" };
+  const open = () => repositories.open(volume, DEFAULT_BACKUPS, new AbortController().signal);
+  await assert.rejects(open(), /its backups are on "n2", which cannot be reached/);
+  isRevoked = true;
+  assert.deepEqual((await open()).places.map(({ nodeId }) => nodeId), ["n3"]);
+});
+
 Deno.test("backups on a node that was replaced while it was away are kept until they expire", async () => {
   const backup = (atMs: number) => {
     return create(BackupSchema, { snapshot: `${atMs}`, atMs: BigInt(atMs) });
