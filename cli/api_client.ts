@@ -58,7 +58,13 @@ export function connectApi(options: ClientOptions, io: Io): Api {
   const hasTls = ownPin !== undefined || (token !== undefined && !isLocal);
   if (hasTls && !namesScheme(options)) url.protocol = "https:";
   const usesPin = pin !== undefined && options.apiCa === undefined && url.protocol === "https:";
-  const interceptors = [printWarnings(io), ...token === undefined ? [] : [bearer(token)]];
+  // The agent locks its token while it has its port. Each call checks that, because it may open a new connection.
+  const needsLock = options.token === undefined && url.protocol === "http:";
+  const authorization = (): Record<string, string> =>
+    token === undefined || (needsLock && !io.isLocked(`${options.dataDir}/${TOKEN_FILE}`))
+      ? {}
+      : { authorization: `Bearer ${token}` };
+  const interceptors = [printWarnings(io), addHeaders(authorization)];
   const http2Options = {
     interceptors,
     pin: usesPin ? pin : undefined,
@@ -73,12 +79,9 @@ export function connectApi(options: ClientOptions, io: Io): Api {
     unary: async (...call) => await (local ?? (await http2()).transport).unary(...call),
     stream: async (...call) => await (await http2()).transport.stream(...call),
   };
-  const authorization: Record<string, string> = token === undefined
-    ? {}
-    : { authorization: `Bearer ${token}` };
   return {
     client: (service) => createClient(service, transport),
-    forward: async (path, headers) => (await http2()).request(path, { ...headers, ...authorization }),
+    forward: async (path, headers) => (await http2()).request(path, { ...headers, ...authorization() }),
     address: url.host,
   };
 }
@@ -200,9 +203,9 @@ function printWarnings(io: Io): Interceptor {
   };
 }
 
-function bearer(token: string): Interceptor {
+function addHeaders(headers: () => Record<string, string>): Interceptor {
   return (next) => (request) => {
-    request.header.set("authorization", `Bearer ${token}`);
+    for (const [name, value] of Object.entries(headers())) request.header.set(name, value);
     return next(request);
   };
 }

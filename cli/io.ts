@@ -24,6 +24,8 @@ export interface Io {
   /** Calls `listener` on a signal. Returns a function that removes it. */
   onSignal(signal: Deno.Signal, listener: () => void): () => void;
   readTextFile(path: string): string;
+  /** Reports whether another open file has an exclusive lock on a file, see flock(2). */
+  isLocked(path: string): boolean;
   /** Atomically writes a file that only this user can read. Creates the parent directory if it is missing. */
   writePrivateFile(path: string, text: string): Promise<void>;
   /**
@@ -59,6 +61,10 @@ export function denoIo(): Io {
       return () => Deno.removeSignalListener(signal, listener);
     },
     readTextFile: (path) => new TextDecoder("utf-8", { fatal: true }).decode(Deno.readFileSync(path)),
+    isLocked(path) {
+      using file = Deno.openSync(path);
+      return !file.tryLockSync(false);
+    },
     async writePrivateFile(path, text) {
       await makeDirectory(dirname(path), { mode: 0o700 });
       await writeAtomically(path, text);

@@ -24,6 +24,21 @@ export async function loadToken(dataDir: string): Promise<string> {
   }
 }
 
+/**
+ * Locks the token file until the result is disposed; undefined if there is no such file. This tells commands that the API's port is the
+ * agent's: at other times, any local user could listen there to get the token.
+ */
+export async function lockToken(dataDir: string): Promise<Disposable | undefined> {
+  using stack = new DisposableStack();
+  try {
+    await stack.use(await Deno.open(`${dataDir}/${TOKEN_FILE}`)).lock(true);
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) return undefined;
+    throw error;
+  }
+  return stack.move();
+}
+
 /** Compares two tokens in constant time, even if their lengths differ. */
 export function isSameToken(given: string, wanted: string): boolean {
   const digest = (text: string) => createHash("sha256").update(text).digest();

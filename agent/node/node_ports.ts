@@ -9,6 +9,7 @@ import { OpenCalls } from "../api/open_calls.ts";
 import { clientName } from "../api/principal.ts";
 import { ApiKey } from "../api/tls/api_key.ts";
 import { type ApiCertificate, apiCertificate } from "../api/tls/own_certificate.ts";
+import { lockToken } from "../api/token.ts";
 import { ApiTokens } from "../api/tokens/api_tokens.ts";
 import { tokenService } from "../api/tokens/token_service.ts";
 import { httpApp } from "../api/http/app.ts";
@@ -84,6 +85,7 @@ export async function openPorts(
     shutdown: options.shutdown,
   });
   const api = stack.use(await listenApi({ ...common, address: config.grpcBindAddr, handler }));
+  stack.use(await lockToken(config.dataDir));
   const app = httpApp({
     api: cluster.calls,
     view: cluster.view,

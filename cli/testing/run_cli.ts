@@ -53,6 +53,7 @@ export async function runCli(args: readonly string[], world: CliWorld = {}): Pro
       if (file === undefined) throw new Deno.errors.NotFound(`no such file: ${path}`);
       return file;
     },
+    isLocked: () => true,
     writePrivateFile(path, text) {
       world.files = { ...world.files, [path]: text };
       return Promise.resolve();

@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import { POLL_INTERVAL_VARIABLE } from "../../runtime/deno/socket_polling.ts";
 import { busyboxImage } from "../support/images.ts";
+import { until } from "../support/until.ts";
 import { IMAGE } from "./api_by_curl.ts";
 import { LiveAgent } from "./live_agent.ts";
+import { isListening } from "./processes.ts";
 
 const CLI_AS_NOBODY = new URL("./cli_as_nobody.ts", import.meta.url).pathname;
 const CONFIG = new URL("../../deno.json", import.meta.url).pathname;
@@ -100,5 +102,16 @@ Deno.test("the keys and data of an agent stay with root", async (t) => {
     );
     assert.ok(environment.includes(`${POLL_INTERVAL_VARIABLE}=1`));
     assert.equal(line[line.indexOf("--encrypt") + 1], "*".repeat(KEY.length));
+  });
+
+  await t.step("a program on the port of a stopped agent does not get its token", async () => {
+    await agent.ok("list");
+    await agent.end("SIGKILL");
+    const server = `Deno.serve({ port: 8000, onListen() {} }, ({ headers }) =>
+      Response.json({ code: "internal", message: "it got " + headers.get("authorization") }, { status: 500 }))`;
+    const other = agent.host.spawn(Deno.execPath(), ["eval", "--no-config", server], { stdin: "null" });
+    await until("it listens", () => isListening(other.pid, 8000));
+    assert.match((await agent.cli(["list", "--token", "given"])).err, /it got Bearer given/);
+    assert.match((await agent.cli(["list"])).err, /it got null/);
   });
 });
