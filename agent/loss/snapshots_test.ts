@@ -18,7 +18,6 @@ Deno.test("the volumes of a group share its fate also if no workload mounts them
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
-    records: { writers: { suspendedKeys: () => new Set() } },
   } as unknown as SnapshotsParts).take();
   assert.deepEqual(workloads[0].volumes.map(({ register }) => register.name), ["html", "logs"]);
 });
