@@ -14,7 +14,7 @@ import { listenHttp } from "../agent/api/http/server.ts";
 import { SessionList } from "../agent/api/http/session_list.ts";
 import { OpenCalls } from "../agent/api/open_calls.ts";
 import { LOCAL, type Principal } from "../agent/api/principal.ts";
-import { silentLog } from "../runtime/log.ts";
+import { silentLog } from "../runtime/lib/log.ts";
 import type { Api } from "./api_client.ts";
 
 /** Matches the names of the request and response headers that the tunnel forwards. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { type AdminParts, adminService } from "../agent/api/admin_service.ts";
 import { SerfMember } from "../agent/cluster/serf_member.ts";
-import { silentLog } from "../runtime/log.ts";
+import { silentLog } from "../runtime/lib/log.ts";
 import { serveFakeApi } from "./testing/fake_api.ts";
 import { runCli } from "./testing/run_cli.ts";
 

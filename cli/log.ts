@@ -1,4 +1,4 @@
-import type { Log } from "../runtime/log.ts";
+import type { Log } from "../runtime/lib/log.ts";
 
 const LEVELS = ["debug", "info", "warn", "error"] as const;
 

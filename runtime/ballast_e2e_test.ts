@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { TestDisk } from "../tests/support/disk.ts";
 import { Ballast, BALLAST_DIR } from "./ballast.ts";
-import { silentLog } from "./log.ts";
+import { silentLog } from "./lib/log.ts";
 
 Deno.test("a ballast is released in parts, and routine writes leave half of it", async () => {
   await using disk = await TestDisk.create({ sizeBytes: 64 << 20 });

@@ -1,8 +1,8 @@
 import { existsSync } from "node:fs";
-import { allocateFile } from "./allocate_file.ts";
-import type { Log } from "./log.ts";
-import { reasonOf } from "./reason.ts";
-import { syncDirectory } from "./sync_path.ts";
+import { allocateFile } from "./lib/allocate_file.ts";
+import type { Log } from "./lib/log.ts";
+import { reasonOf } from "./lib/reason.ts";
+import { syncDirectory } from "./lib/sync_path.ts";
 
 /** Name of the file in the data directory that holds space. */
 export const HELD_SPACE_FILE = "reserve";

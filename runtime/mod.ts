@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { allDone } from "./all_done.ts";
+import { allDone } from "./lib/all_done.ts";
 import { RuntimeCatalog, searchPath } from "./catalog/mod.ts";
 import type { EngineContext } from "./container/context.ts";
 import { ContainerdEngine } from "./container/engine.ts";
@@ -17,7 +17,7 @@ import type { ContainerEngine } from "./engine.ts";
 import { ContainerIo, type LogLimits, resolveContainerUser } from "./io/mod.ts";
 import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
 import { RamFiles } from "./files/ram_files.ts";
-import type { Log } from "./log.ts";
+import type { Log } from "./lib/log.ts";
 import { GuestNetworks, type GuestNetworksOptions } from "./network/mod.ts";
 import { HostSpecBuilder, LayerFiles } from "./oci/mod.ts";
 import { ContainerMounts } from "./volumes/container_mounts.ts";

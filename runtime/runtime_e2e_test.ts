@@ -4,7 +4,7 @@ import { TestHost } from "../tests/support/host.ts";
 import { makeStateDir } from "../tests/support/state_dir.ts";
 import { TEST_IMAGE, testImages } from "./container/testing.ts";
 import type { ContainerSpec, LogPart } from "./engine.ts";
-import { silentLog } from "./log.ts";
+import { silentLog } from "./lib/log.ts";
 import { openRuntime } from "./mod.ts";
 
 /**

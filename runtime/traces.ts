@@ -6,9 +6,9 @@
 import { existsSync } from "node:fs";
 import { cgroupHierarchies, cgroupTree, readIfThere, removeCgroup } from "./container/lost_processes.ts";
 import { shimCgroup } from "./containerd/shim_cgroup.ts";
-import { RuntimeError } from "./errors.ts";
-import { silentLog } from "./log.ts";
-import { type RunCommand, runCommand } from "./network/command.ts";
+import { RuntimeError } from "./lib/errors.ts";
+import { silentLog } from "./lib/log.ts";
+import { type RunCommand, runCommand } from "./lib/command.ts";
 import { Forwarding } from "./network/forwarding.ts";
 import { NETNS_DIR, NETNS_PREFIX } from "./network/netns.ts";
 import { GuestRecords } from "./network/records.ts";

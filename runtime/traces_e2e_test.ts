@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { until } from "../tests/support/until.ts";
-import { runCommand } from "./network/command.ts";
+import { runCommand } from "./lib/command.ts";
 import { Site, SUBNET } from "./network/testing.ts";
 import { findTraces, hasContainers } from "./traces.ts";
 

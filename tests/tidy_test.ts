@@ -17,11 +17,11 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/deno",
     "agent",
     "proto",
-    "runtime/log.ts",
-    "runtime/reason.ts",
+    "runtime/lib/log.ts",
+    "runtime/lib/reason.ts",
     "runtime/image/archive.ts",
-    "runtime/sync_path.ts",
-    "runtime/write_atomically.ts",
+    "runtime/lib/sync_path.ts",
+    "runtime/lib/write_atomically.ts",
     "runtime/network/interface_names.ts",
     "runtime/traces.ts",
   ],
@@ -29,8 +29,8 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
   "agent/proxy": [
     "agent/lib",
     "runtime/deno",
-    "runtime/log.ts",
-    "runtime/reason.ts",
+    "runtime/lib/log.ts",
+    "runtime/lib/reason.ts",
     "gossip/net/unauthenticated_connections.ts",
   ],
   "agent/dashboard": ["proto"],
@@ -118,7 +118,7 @@ Deno.test("imports inside agent/ follow the order of its folders", () => {
   assert.deepEqual(wrong, []);
   assert.equal(isUpward("agent/proxy/mod.ts", "agent/cluster/serf_member.ts"), true);
   assert.equal(isUpward("agent/cluster/serf_member.ts", "agent/proxy/mod.ts"), false);
-  assert.throws(() => isUpward("agent/misc/a.ts", "agent/lib/slots.ts"), /misc/);
+  assert.throws(() => isUpward("agent/misc/a.ts", "runtime/lib/slots.ts"), /misc/);
 });
 
 Deno.test("no files import each other in a cycle, types included", () => {

@@ -7,14 +7,14 @@ import type {
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { MemberSchema, QueryEventSchema } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import type { KeyResult } from "../../gossip/mod.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
 import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../cluster/join_address.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
-import { Channel } from "../lib/channel.ts";
+import { Channel } from "../../runtime/lib/channel.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { Mover } from "../placement/mover.ts";
 import { clientName } from "./principal.ts";

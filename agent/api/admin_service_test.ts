@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { createClient, createRouterTransport } from "@connectrpc/connect";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { translateErrors } from "../rpc/errors.ts";
 import { MAX_JOIN_ADDRESSES } from "../cluster/join_address.ts";
 import { type AdminParts, adminService, MAX_QUERY_MS } from "./admin_service.ts";

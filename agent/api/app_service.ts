@@ -1,6 +1,6 @@
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Adoption } from "../apps/adoption.ts";
 import type { AppBackups } from "../apps/app_backups.ts";
 import type { AppChanges, Change } from "../apps/app_changes.ts";

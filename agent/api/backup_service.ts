@@ -1,6 +1,6 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import { BackupService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { findBackedUp } from "../backups/backed_up_volume.ts";
 import type { BackupRecords } from "../backups/backup_records.ts";
 import type { Backups } from "../backups/backups.ts";

@@ -8,7 +8,7 @@ import {
   type VmSpawnResponse,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isForeign } from "../cluster/core/tags.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";

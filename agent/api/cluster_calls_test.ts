@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { CallOptions } from "@connectrpc/connect";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import { member, workload } from "../cluster/core/testing.ts";
 import { NO_TIMEOUT } from "../peer/client.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
 import type net from "node:net";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { writeCertificate } from "../proxy/test_certificate.ts";
 import { Connections } from "./connections.ts";
 import { apiHandler } from "./handler.ts";

@@ -13,7 +13,7 @@ import {
   universalRequestFromNodeRequest,
   universalResponseToNodeResponse,
 } from "@connectrpc/connect-node";
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { ACCESS, callName } from "./access_table.ts";
 import type { Audit } from "./audit/audit_log.ts";
 import { recordClientCalls } from "./audit/record_calls.ts";
@@ -34,7 +34,7 @@ import { type CallOutcome, codeName, countCalls } from "../rpc/count_calls.ts";
 import { encodeGrpcMessage } from "../rpc/grpc_message.ts";
 import { translateErrors } from "../rpc/errors.ts";
 import { ConnectionRoom } from "../../runtime/deno/connection_room.ts";
-import { parseStrictJson } from "../lib/strict_json.ts";
+import { parseStrictJson } from "../../runtime/lib/strict_json.ts";
 
 /**
  * Maximum size of a request message, bytes. Large enough for an image chunk, and for a spawn request with environment variables of

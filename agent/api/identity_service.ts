@@ -1,6 +1,6 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { IdentityService } from "../../proto/gen/hypercore/v1/identity_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { RotatableIdentity } from "../beacon/identity_live.ts";
 import { rotationText } from "../beacon/identity_rotation.ts";
 

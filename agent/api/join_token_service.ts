@@ -1,6 +1,6 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import { joinTokenText } from "../members/join_token.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { member } from "../cluster/core/testing.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import { ClusterKeyring } from "../members/cluster_keyring.ts";

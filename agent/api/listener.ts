@@ -4,7 +4,7 @@ import https from "node:https";
 import net from "node:net";
 import http2 from "../../runtime/deno/http2.ts";
 import { keepAccepting } from "../../runtime/deno/keep_accepting.ts";
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { HostPort, TlsFiles } from "../config.ts";
 import { CertificateFiles } from "../proxy/certificate.ts";
 import { Connections } from "./connections.ts";

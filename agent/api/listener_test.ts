@@ -4,7 +4,7 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import net from "node:net";
 import tls from "node:tls";
 import http2 from "../../runtime/deno/http2.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { writeCertificate } from "../proxy/test_certificate.ts";
 import {
   type ApiListener,

@@ -1,5 +1,5 @@
 import { setTimeout as delay } from "node:timers/promises";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ContainerEngine, FoundLog } from "../../runtime/engine.ts";
 import type { Query } from "../../gossip/mod.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";

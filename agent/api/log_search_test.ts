@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { AskOptions, Query } from "../../gossip/mod.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { FakeTime } from "../../tests/support/fake_time.ts";
 import { member } from "../cluster/core/testing.ts";
 import { LOG_SEARCH_MS, LogSearch, type LogSearchParts } from "./log_search.ts";

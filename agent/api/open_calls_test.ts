@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { until } from "../../tests/support/until.ts";
 import { writeCertificate } from "../proxy/test_certificate.ts";
 import { ACCESS_LOST } from "./guard.ts";

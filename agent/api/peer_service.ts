@@ -2,7 +2,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { PeerService, PlaceRequest } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { SpawnEventSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { pullProgress } from "../workloads/convert.ts";
 import type { Images } from "../images/images.ts";
 import { parseImage } from "../workloads/parse_spawn.ts";

@@ -2,7 +2,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ExplainResponseSchema, PolicyService } from "../../proto/gen/hypercore/v1/policy_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { evaluate, type RankedNode } from "../policy/evaluate.ts";
 import type { Candidate, PlacementRequest, Violation } from "../policy/facts.ts";
 import type { PolicyGate } from "../policy/gate.ts";

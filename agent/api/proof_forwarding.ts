@@ -1,6 +1,6 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { IdentityClaim } from "../beacon/identity.ts";
 import type { Location } from "../cluster/cluster_view.ts";
 import type { ForwardingParts } from "./workload_forwarding.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { DescService } from "@bufbuild/protobuf";
 import { type Client, createClient, createRouterTransport } from "@connectrpc/connect";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { IdentityClaim } from "../beacon/identity.ts";
 import { peekLine } from "../proof/entry.ts";

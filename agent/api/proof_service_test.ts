@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { createClient, createRouterTransport } from "@connectrpc/connect";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { translateErrors } from "../rpc/errors.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { Workload } from "../workloads/workload.ts";

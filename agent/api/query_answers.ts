@@ -11,7 +11,7 @@ import {
   VmSpawnResponseSchema,
   VmStopRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { GOSSIP } from "../cluster/core/tags.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
@@ -28,7 +28,7 @@ import {
   encodeRefusal,
   unwrap,
 } from "../rpc/cluster_messages.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /** Maximum number of gossip queries that are answered concurrently. Further queries are dropped. */
 export const MAX_QUERIES_IN_WORK = 64;

@@ -8,7 +8,7 @@ import {
   VmSpawnResponseSchema,
   VmStopRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { decodeClusterMessage, encodeClusterMessage } from "../rpc/cluster_messages.ts";
 import { MAX_QUERIES_IN_WORK, type QueryAnswerParts, QueryAnswers } from "./query_answers.ts";
 

@@ -1,5 +1,5 @@
-import { RuntimeError } from "../../runtime/errors.ts";
-import type { Log } from "../../runtime/log.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { StoredRequests } from "../cluster/core/stored_requests.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { RecordSchema } from "../../proto/gen/hypercore/v1/record_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { member } from "../cluster/core/testing.ts";
 import { ClusterKeyring } from "../members/cluster_keyring.ts";
 import { ClusterSecrets, newSecret } from "../members/cluster_secrets.ts";

@@ -5,7 +5,7 @@ import {
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CreateScheduleRequest, ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Uniqueness } from "../placement/uniqueness.ts";
 import { CronTimes } from "../schedules/cron_times.ts";
 import type { ScheduleRecords } from "../schedules/schedule_records.ts";

@@ -1,7 +1,7 @@
 import type { NodesStateResponse, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ListAppsResponse } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ReadStatsResponse } from "../../proto/gen/hypercore/v1/stats_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { parseReference } from "../../runtime/image/reference.ts";
 import { isOfSlot } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";

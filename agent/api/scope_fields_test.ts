@@ -3,7 +3,7 @@ import { create, type DescMessage, fromBinary, type MessageInitShape, toBinary }
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DeployRequestSchema, UpdateImageRequestSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ExecRequestSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import { ACCESS, callName } from "./access_table.ts";
 import { Scope } from "./scope.ts";

@@ -12,7 +12,7 @@ import {
   RemoveSecretRequestSchema,
   SetSecretRequestSchema,
 } from "../../proto/gen/hypercore/v1/secret_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { AppStore } from "../apps/app_store.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import { callContext } from "../node/testing.ts";

@@ -1,5 +1,5 @@
 import type { HandlerContext } from "@connectrpc/connect";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { type Command, isSignedCommand } from "../beacon/signed_command.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import { callerOf } from "../peer/mod.ts";

@@ -1,11 +1,11 @@
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { TransferService } from "../../proto/gen/hypercore/v1/transfer_pb.ts";
 import { isDirectory } from "../../runtime/container/directories.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { requireRsync, sendFiles } from "../../runtime/volumes/rsync.ts";
 import { volumeSize } from "../../runtime/volumes/volume_size.ts";
 import type { Command } from "../beacon/signed_command.ts";
-import { Slots } from "../lib/slots.ts";
+import { Slots } from "../../runtime/lib/slots.ts";
 import { callerOf, type PeerNetwork } from "../peer/mod.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import { isOfGroup, type ServiceGroups } from "../workloads/groups.ts";

@@ -1,5 +1,5 @@
 import type { Unconfirmed } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";

@@ -4,12 +4,12 @@ import {
   type ImportVolumeStart,
   VolumeService,
 } from "../../proto/gen/hypercore/v1/volume_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import { packFiles, unpackFiles } from "../../runtime/volumes/archive.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
-import { Slots } from "../lib/slots.ts";
+import { Slots } from "../../runtime/lib/slots.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { onBehalfOf } from "../peer/on_behalf.ts";
 import type { Claims } from "../placement/claims.ts";

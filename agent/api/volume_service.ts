@@ -8,7 +8,7 @@ import {
   VolumeSchema,
   VolumeService,
 } from "../../proto/gen/hypercore/v1/volume_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { volumeSize } from "../../runtime/volumes/volume_size.ts";
 import { isAnonymous, isOfSlot } from "../../runtime/volumes/names.ts";
 import { listBackups, type ListedBackup } from "../backups/backup_list.ts";

@@ -8,7 +8,7 @@ import type {
   WorkloadService,
 } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { logOwner, type WorkloadManager } from "../workloads/manager.ts";
 import { MAX_GRACE_MS } from "../workloads/limits.ts";
 import { parseArgs, parseEnv } from "../workloads/parse_process.ts";
@@ -16,8 +16,8 @@ import type { Workload } from "../workloads/workload.ts";
 import type { LocalCalls } from "./local_calls.ts";
 import { redactSpec, workloadState } from "../workloads/convert.ts";
 import { bridge, takeStart, windowSize } from "./session.ts";
-import { MAX_EVENT_READERS } from "../lib/event_fanout.ts";
-import { Slots } from "../lib/slots.ts";
+import { MAX_EVENT_READERS } from "../../runtime/lib/event_fanout.ts";
+import { Slots } from "../../runtime/lib/slots.ts";
 import { slotHolder } from "./principal.ts";
 
 /** Maximum number of concurrent exec and attach sessions. */

@@ -1,4 +1,4 @@
-import { RuntimeError, type RuntimeErrorCode } from "../../runtime/errors.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import type { BackupRecords } from "../backups/backup_records.ts";
 import type { Backups } from "../backups/backups.ts";
 import type { InPlaceRestores } from "../backups/in_place_restores.ts";

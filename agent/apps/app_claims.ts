@@ -1,5 +1,5 @@
 import { setTimeout } from "node:timers/promises";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import type { Claim, Claims } from "../placement/claims.ts";
 import type { RecordSync } from "../records/record_sync.ts";

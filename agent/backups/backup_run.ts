@@ -1,7 +1,7 @@
 import type { BackupTask, JointReport } from "../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope } from "../../runtime/abort_scope.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { untilAborted } from "../../runtime/until_aborted.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { untilAborted } from "../../runtime/lib/until_aborted.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { MAX_BACKUP_COPIES } from "../workloads/backup_plan.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { until } from "../../tests/support/until.ts";
 import { DEFAULT_BACKUPS } from "../workloads/backup_plan.ts";
 import type { PauseWork } from "../workloads/pause.ts";

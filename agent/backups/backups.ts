@@ -1,11 +1,11 @@
 import { setTimeout } from "node:timers/promises";
 import type { BackupTask } from "../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope } from "../../runtime/abort_scope.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { KeyedLock } from "../../runtime/keyed_lock.ts";
-import type { Log } from "../../runtime/log.ts";
-import { reasonOf } from "../../runtime/reason.ts";
-import { untilAborted } from "../../runtime/until_aborted.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
+import { untilAborted } from "../../runtime/lib/until_aborted.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { volumeNames } from "../workloads/mounts.ts";
 import type { Workload } from "../workloads/workload.ts";

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { BackupCatalogSchema } from "../../proto/gen/hypercore/v1/backup_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import type { BackupPlace } from "./backup_records.ts";
 import { Backups, type BackupsParts } from "./backups.ts";
 import { type Connect, takePart } from "./joint_run.ts";

@@ -1,9 +1,9 @@
 import { setTimeout } from "node:timers/promises";
-import { AbortScope } from "../../runtime/abort_scope.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { syncFileSystem } from "../../runtime/sync_tree.ts";
-import { untilAborted } from "../../runtime/until_aborted.ts";
-import { runCommand } from "../../runtime/network/command.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { syncFileSystem } from "../../runtime/lib/sync_tree.ts";
+import { untilAborted } from "../../runtime/lib/until_aborted.ts";
+import { runCommand } from "../../runtime/lib/command.ts";
 import { sandboxed } from "../../runtime/volumes/sandbox.ts";
 import { MAX_PAUSED_SILENCE_MS, RESTIC_TIMEOUT_MS } from "./limits.ts";
 import type { RepositoryFiles } from "./repository.ts";

@@ -11,10 +11,10 @@ import {
   type JointReport,
   JointReportSchema,
 } from "../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope } from "../../runtime/abort_scope.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { untilAborted } from "../../runtime/until_aborted.ts";
-import { Channel } from "../lib/channel.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { untilAborted } from "../../runtime/lib/until_aborted.ts";
+import { Channel } from "../../runtime/lib/channel.ts";
 
 /** What a party tells the others. */
 export type Report = MessageInitShape<typeof JointReportSchema>;

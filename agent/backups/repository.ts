@@ -1,5 +1,5 @@
 import { isVolumeName } from "../../runtime/volumes/names.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 
 /** File types of a restic repository, in the order in which they must be copied: a file refers only to files of earlier types. */
 export const FILE_TYPES = ["config", "keys", "data", "index", "snapshots", "locks"] as const;

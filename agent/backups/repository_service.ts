@@ -7,7 +7,7 @@ import {
   RepositoryService,
   type WriteFileRequest,
 } from "../../proto/gen/hypercore/v1/backup_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { type FileName, parseFileName, type RepositoryFiles } from "./repository.ts";
 import { mirrorRepository, type RepositoryStore } from "./repository_store.ts";

@@ -7,10 +7,10 @@ import {
   type BackupCatalog,
   BackupCatalogSchema,
 } from "../../proto/gen/hypercore/v1/backup_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { KeyedLock } from "../../runtime/keyed_lock.ts";
-import { makeDirectory, syncDirectory } from "../../runtime/sync_path.ts";
-import { writeAtomically } from "../../runtime/write_atomically.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import { makeDirectory, syncDirectory } from "../../runtime/lib/sync_path.ts";
+import { writeAtomically } from "../../runtime/lib/write_atomically.ts";
 import { MAX_REPOSITORY_FILE_BYTES } from "./limits.ts";
 import {
   type ByteRange,

@@ -1,8 +1,8 @@
-import { AbortScope } from "../../runtime/abort_scope.ts";
-import { isDiskFull } from "../../runtime/disk_full.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { type RunCommand, runCommand } from "../../runtime/network/command.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { isDiskFull } from "../../runtime/lib/disk_full.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { type RunCommand, runCommand } from "../../runtime/lib/command.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import { digHoles } from "../../runtime/volumes/dig_holes.ts";
 import { type Access, type Command, sandboxed } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "./limits.ts";

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isReplaced } from "../volumes/core/epochs.ts";
 import type { Register } from "../volumes/core/register.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";

@@ -1,4 +1,9 @@
-import { canonicalBytes, canonicalJson, type CanonicalValue, parseCanonical } from "../lib/canonical.ts";
+import {
+  canonicalBytes,
+  canonicalJson,
+  type CanonicalValue,
+  parseCanonical,
+} from "../../runtime/lib/canonical.ts";
 import {
   type IdentityClaim,
   type NodeIdentity,

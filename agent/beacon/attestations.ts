@@ -7,8 +7,8 @@ import {
   ErrorResponseSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AttestRequest, AttestResponseSchema } from "../../proto/gen/hypercore/v1/beacon_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { Slots } from "../lib/slots.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { Slots } from "../../runtime/lib/slots.ts";
 import {
   attest,
   ATTESTATION_TYPES,

@@ -1,7 +1,7 @@
-import { canonicalJson } from "../lib/canonical.ts";
-import type { Log } from "../../runtime/log.ts";
+import { canonicalJson } from "../../runtime/lib/canonical.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { MAX_PINNED_PEERS, PinnedPeers } from "./identity_pins.ts";
-import { writeAtomically } from "../../runtime/write_atomically.ts";
+import { writeAtomically } from "../../runtime/lib/write_atomically.ts";
 
 /** Name of the file with the pinned keys of peers, in the data directory. */
 export const PINS_FILE = "peers.json";

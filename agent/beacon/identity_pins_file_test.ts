@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { PinnedPeers } from "./identity_pins.ts";
 import { loadPins, MAX_PINS_BYTES, PINS_FILE, savePins } from "./identity_pins_file.ts";
 import { memoryIdentity } from "./testing.ts";

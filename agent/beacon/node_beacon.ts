@@ -4,7 +4,7 @@ import {
   type PeerObservation,
   PeerObservationSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
 import type { LocalFacts } from "../policy/local_candidate.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { create } from "@bufbuild/protobuf";
 import { NodeStateResponseSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";

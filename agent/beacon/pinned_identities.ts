@@ -1,4 +1,4 @@
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { HandshakeIdentity } from "./handshake_identity.ts";
 import type { NodeIdentity } from "./identity.ts";
 import type { PinnedPeers } from "./identity_pins.ts";

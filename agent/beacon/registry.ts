@@ -1,10 +1,10 @@
 import { systemRandom } from "../../gossip/mod.ts";
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { type RegistryClient, registryClient } from "./registry_client.ts";
 import type { RegistryEndpoint } from "../config.ts";
 import { endpointText } from "./registry_endpoint.ts";
 import { RegistryLink, type RegistryState } from "./registry_link.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /** Options for {@linkcode Registry}. */
 export interface RegistryOptions {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../gossip/mod.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { verify } from "./identity.ts";
 import { BeaconPublisher } from "./metadata.ts";
 import { registrationText } from "./registration.ts";

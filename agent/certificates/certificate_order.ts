@@ -1,6 +1,6 @@
 import { setTimeout } from "node:timers/promises";
-import { reasonOf } from "../../runtime/reason.ts";
-import type { Log } from "../../runtime/log.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { Accounts } from "./accounts.ts";
 import type { Account, AcmeClient } from "./acme/acme_client.ts";

@@ -1,6 +1,6 @@
-import { AbortScope } from "../../runtime/abort_scope.ts";
-import type { Log } from "../../runtime/log.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";

@@ -8,7 +8,7 @@ import {
   CertificateOrderRecordSchema,
   DomainCertificateRecordSchema,
 } from "../../proto/gen/hypercore/v1/certificate_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
 import { AccountKey } from "./acme/account_key.ts";

@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { type RunCommand, runCommand } from "../../runtime/network/command.ts";
+import { type RunCommand, runCommand } from "../../runtime/lib/command.ts";
 import { AcmeError } from "./acme/acme_error.ts";
 
 /** Timeout of the operator's program, milliseconds. Long, because the program may wait for DNS propagation. */

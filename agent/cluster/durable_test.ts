@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { DurableFacts } from "./durable.ts";
 
 Deno.test("tombstones that a power failure has damaged do not prevent a start", async () => {

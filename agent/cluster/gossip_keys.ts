@@ -1,9 +1,9 @@
 import { removeKeyringExtras } from "../../gossip/net/keyring_file.ts";
 import { equalBytes } from "../../gossip/codec/text.ts";
 import { parseGossipKey } from "./join_address.ts";
-import { reasonOf } from "../../runtime/reason.ts";
-import { makeDirectory } from "../../runtime/sync_path.ts";
-import { writeAtomically } from "../../runtime/write_atomically.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
+import { makeDirectory } from "../../runtime/lib/sync_path.ts";
+import { writeAtomically } from "../../runtime/lib/write_atomically.ts";
 
 /** Name of the gossip key ring file in the data directory. The file has Serf's format. */
 export const KEYRING_FILE = "gossip.keyring";

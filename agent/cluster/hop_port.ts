@@ -1,11 +1,11 @@
 import { createHash } from "node:crypto";
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { HostPort } from "../config.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
 import { hopProver, type PeerCertificate, PeerKeys } from "../peer/mod.ts";
 import type { HopEnd, HopProver, HopSettings } from "../proxy/mod.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /** Number of random ports to try if the default port is in use. */
 const OTHER_PORTS = 4;

@@ -1,5 +1,5 @@
 import type { WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { parseServiceName, replicaName, type ServiceName } from "../workloads/replica_name.ts";
 import { hasEnded } from "./core/copies.ts";
 import type { ListedCopy } from "./core/reads.ts";

@@ -5,9 +5,9 @@ import {
   WorkloadStateSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type RequestRecord, RequestRecordSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import { KeyedLock } from "../../runtime/keyed_lock.ts";
-import type { Log } from "../../runtime/log.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import { MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create, toJsonString } from "@bufbuild/protobuf";
 import { MountSchema, WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { memoryStore } from "../records/testing.ts";
 import { spawnRequest, workload } from "./core/testing.ts";
 import { RequestRecords } from "./request_records.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { createSerf, type Serf } from "../../gossip/mod.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { SerfMember } from "./serf_member.ts";
 
 Deno.test("a node that lost its name stops without a leave message", async () => {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import type { Workload } from "../workloads/workload.ts";
 import { PrivateNetworks, type PrivateNetworksOptions } from "./private_networks.ts";
 

@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { type ImageRecord, ImageRecordSchema } from "../../proto/gen/hypercore/v1/image_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { parseReference, repositoryOf } from "../../runtime/image/mod.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { BlobService } from "../../proto/gen/hypercore/v1/blob_pb.ts";
 import { missingBlobs } from "../../cli/copy/missing_blobs.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { ImageBench } from "../../runtime/image/testing.ts";
 import type { PeerAddress } from "../peer/mod.ts";
 import { startPeer, type TestPeer } from "../peer/testing.ts";

@@ -5,7 +5,7 @@ import {
   type FindBlobsRequest,
   type ReadBlobRequest,
 } from "../../proto/gen/hypercore/v1/blob_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { startPeer } from "../peer/testing.ts";
 import { blobService, type BlobServiceParts, MAX_ASKED_BLOBS, MAX_SENT_BLOBS } from "./blob_service.ts";
 import { Fetchers, MAX_FETCHED_IMAGES, MAX_FETCHERS } from "./fetchers.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Image } from "../../runtime/image/mod.ts";
 import { memoryStore } from "../records/testing.ts";
 import { ImageRecords, MAX_LOADED_IMAGES } from "./image_records.ts";

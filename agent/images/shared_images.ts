@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { type Image, isDigest } from "../../runtime/image/mod.ts";
 import { MAX_ASKED_BLOBS } from "./blob_service.ts";
 import type { ImageRecords } from "./image_records.ts";

@@ -1,5 +1,5 @@
 import type { RestoreAbandonedRequest } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Restorer } from "../backups/restorer.ts";
 import type { Offsite } from "../offsite/offsite.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";

@@ -1,8 +1,8 @@
 import { setImmediate } from "node:timers/promises";
 import { LossPeerService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { reasonOf } from "../../runtime/reason.ts";
-import { Semaphore } from "../../runtime/semaphore.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
+import { Semaphore } from "../../runtime/lib/semaphore.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import { TAG } from "../cluster/core/tags.ts";

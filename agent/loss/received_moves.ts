@@ -4,7 +4,7 @@
  * @module
  */
 import type { EndMoveRequest } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { KnownAddresses } from "./known_addresses.ts";
 
 Deno.test("a node keeps the addresses of members whose records a revoked node signed", async () => {

@@ -3,7 +3,7 @@ import type { AddressInfo } from "node:net";
 import tls from "node:tls";
 import { create } from "@bufbuild/protobuf";
 import { type Record, RecordSchema } from "../../proto/gen/hypercore/v1/record_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { recordAuthor } from "../beacon/record_signature.ts";
 import { memoryHandshakeIdentity, memoryIdentity } from "../beacon/testing.ts";
 import type { HostPort } from "../config.ts";

@@ -1,6 +1,6 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import { type JointOrder, JointService } from "../../proto/gen/hypercore/v1/joint_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { AppVolumes } from "../apps/app_volumes.ts";
 import { ReplicaBackups } from "../apps/replica_backups.ts";
 import { BackupCustody } from "../backups/backup_custody.ts";

@@ -1,5 +1,5 @@
-import { RuntimeError, type RuntimeErrorCode } from "../../runtime/errors.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import { CertificateOrders } from "../certificates/certificate_orders.ts";
 import { AcmeClient } from "../certificates/acme/acme_client.ts";
 import { type DomainStatus, domainStatuses } from "../certificates/domain_statuses.ts";

@@ -1,4 +1,4 @@
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { Audit } from "../api/audit/audit_log.ts";
 import { GOSSIP } from "../api/audit/entry.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
@@ -19,7 +19,7 @@ import type { RecordSync } from "../records/record_sync.ts";
 import { groupKey, type ServiceGroups } from "../workloads/groups.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import type { StopOptions } from "../workloads/stopper.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { ClusterConfig } from "../config.ts";
 import type { ClusterBeacon } from "./cluster_beacon.ts";
 

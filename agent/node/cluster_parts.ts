@@ -1,7 +1,7 @@
 import type { MetricsRegistry, Random } from "../../gossip/mod.ts";
 import type { PolicyContext } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { AuditLog } from "../api/audit/audit_log.ts";
 import type { LocalFigures } from "../api/dashboard/local_figures.ts";
 import type { AppStore } from "../apps/app_store.ts";

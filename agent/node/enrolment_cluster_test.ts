@@ -12,7 +12,7 @@ import { MemberRecordSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { RecordSchema, RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { AUDIT_FILE } from "../api/audit/audit_log.ts";
 import type { Revoked } from "../api/revocation.ts";
 import { PINS_FILE } from "../beacon/identity_pins_file.ts";

@@ -1,4 +1,4 @@
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { distributeKeys } from "../api/key_distribution.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";

@@ -1,6 +1,6 @@
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import type { Log } from "../../runtime/log.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /** Interval of garbage collections, milliseconds. */
 export const GARBAGE_INTERVAL_MS = 600_000;

@@ -1,4 +1,4 @@
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { Network } from "../../runtime/network/mod.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import { TAG } from "../cluster/core/tags.ts";

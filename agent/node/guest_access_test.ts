@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { GuestAccess, MAX_NODE_PORTS, nodePorts } from "./guest_access.ts";
 
 const member = (port: number, hopPort?: number) => ({

@@ -3,7 +3,7 @@ import { buildImage, ociLayoutTar, type TestImage } from "../../tests/support/im
 import { startRegistry } from "../../tests/support/registry.ts";
 import { KEPT_IMAGE_MS } from "../../runtime/image/unused_images.ts";
 import { ImageBench } from "../../runtime/image/testing.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { ImageGarbage, type ImageGarbageParts } from "../images/image_garbage.ts";
 import { requiredImages } from "./cluster_images.ts";
 

@@ -1,5 +1,5 @@
-import type { Log } from "../../runtime/log.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { HostPort } from "../config.ts";
 import type { GossipKeys } from "../cluster/gossip_keys.ts";
 import { writeGossipKeys } from "../cluster/gossip_keys.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { ClusterSecrets, newSecret } from "../members/cluster_secrets.ts";
 import { TestMember } from "../members/test_member.ts";
 import { NodeEnrolment } from "./node_enrolment.ts";

@@ -3,7 +3,7 @@ import type { RuntimeCheck } from "../../runtime/container/runtime_check.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
 import type { HeldSpace } from "../../runtime/held_space.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { GuestNetworks } from "../../runtime/network/mod.ts";
 import type { DomainNetwork } from "../certificates/domain_check.ts";
 import type { NameServer } from "../discovery/name_server.ts";

@@ -1,6 +1,6 @@
 import type { Ballast } from "../../runtime/ballast.ts";
 import type { Registry } from "prom-client";
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { AppStore } from "../apps/app_store.ts";
 import { BackupRecords } from "../backups/backup_records.ts";
 import { CertificateRecords } from "../certificates/certificate_records.ts";
@@ -13,7 +13,7 @@ import { loadPeerCertificate, PeerMetrics, PeerNetwork } from "../peer/mod.ts";
 import { RequestRecords } from "../cluster/request_records.ts";
 import { HopPort } from "../cluster/hop_port.ts";
 import type { HopEnd } from "../proxy/mod.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { AddressedCluster, NodeAddresses } from "./node_addresses.ts";
 import { NodeEnrolment } from "./node_enrolment.ts";
 import type { NodeKeys } from "./node_keys.ts";

@@ -1,4 +1,4 @@
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { AgentConfig } from "../config.ts";
 import type { Candidate } from "../policy/facts.ts";
 import { PolicyGate } from "../policy/gate.ts";

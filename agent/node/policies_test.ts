@@ -5,7 +5,7 @@ import {
   type ClusterMessage,
   PolicyQuerySchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { ClusterPolicies } from "../placement/cluster_policies.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../rpc/cluster_messages.ts";
 import { openPolicies } from "./policies.ts";

@@ -2,7 +2,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import type { Registry } from "prom-client";
 import type { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import type { AgentConfig } from "../config.ts";
 import { ProofMetrics } from "./metrics/proof_metrics.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { RotatableIdentity } from "../beacon/identity_live.ts";
 import { KEYRING_FILE } from "../cluster/gossip_keys.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { openKeys } from "./node_keys.ts";
 import { newJoinToken, startNodes, TEST_CONFIG, type TestNode, type TestNodeOptions } from "./testing.ts";
 import { until } from "../../tests/support/until.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { DEADLINE_MS } from "../../tests/support/until.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { memoryHandshakeIdentity, memoryIdentity } from "../beacon/testing.ts";

@@ -1,7 +1,7 @@
 import type { SetOffsiteRequest } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { KeyedLock } from "../../runtime/keyed_lock.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { BackedUpVolume } from "../backups/backed_up_volume.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Restore } from "../volumes/restores.ts";

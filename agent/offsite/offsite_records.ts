@@ -5,7 +5,7 @@ import {
   type OffsiteSettings,
   OffsiteSettingsSchema,
 } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { RecordStore } from "../records/records.ts";
 import type { Target } from "./target.ts";
 

@@ -7,10 +7,10 @@ import {
   type SavedCluster,
   type SavedVolume,
 } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { AbortScope } from "../../runtime/abort_scope.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { KeyedLock } from "../../runtime/keyed_lock.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import type { AppUrls } from "../apps/app_urls.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";

@@ -1,4 +1,4 @@
-import type { RuntimeError } from "../../runtime/errors.ts";
+import type { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MAX_TARGET_RETRIES } from "./limits.ts";
 import { type Target, targetError } from "./target.ts";
 

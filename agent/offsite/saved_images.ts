@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SavedImage } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { hasEnded } from "../cluster/core/copies.ts";

@@ -1,7 +1,7 @@
 import { randomBytes } from "node:crypto";
 import { posix } from "node:path";
 import type { OffsiteTarget } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MAX_CREDENTIAL_BYTES } from "./limits.ts";
 
 /** A restic repository outside the cluster, and what it takes to use it. */

@@ -1,8 +1,8 @@
 import { fromJsonString, toJsonString } from "@bufbuild/protobuf";
 import { type SavedCluster, SavedClusterSchema } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { AbortScope } from "../../runtime/abort_scope.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { type CommandRequest, runCommand } from "../../runtime/network/command.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { type CommandRequest, runCommand } from "../../runtime/lib/command.ts";
 import { digHoles } from "../../runtime/volumes/dig_holes.ts";
 import type { Command } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "../backups/limits.ts";

@@ -7,12 +7,12 @@ import {
   SavedWorkloadSchema,
   type UploadVolumesResponse,
 } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { AbortScope } from "../../runtime/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
 import { isDirectory } from "../../runtime/container/directories.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { KeyedLock } from "../../runtime/keyed_lock.ts";
-import type { Log } from "../../runtime/log.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { inTime } from "../backups/backup_run.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import type { PauseWork } from "../workloads/pause.ts";
 import { newRecoveryKey } from "./target.ts";
 import { TargetRepository } from "./target_repository.ts";

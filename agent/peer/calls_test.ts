@@ -4,7 +4,7 @@ import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.
 import { ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../../runtime/errors.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
 import { freePort } from "../../tests/support/free_port.ts";
 import { callerOf } from "./caller.ts";

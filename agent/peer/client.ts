@@ -1,7 +1,7 @@
 import type { DescService } from "@bufbuild/protobuf";
 import { type Client, ConnectError, createClient, type Transport } from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { errorOfCall, unreachable } from "./errors.ts";
 import type { PeerAddress } from "./handshake/dial.ts";
 import type { IdentityProver } from "./handshake/identity_proof.ts";

@@ -1,7 +1,7 @@
 import type { DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ExecStartFailureSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../../runtime/errors.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
 import { HandshakeError } from "./handshake/refusal.ts";
 

@@ -4,7 +4,7 @@ import { once } from "node:events";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../../runtime/errors.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import { startPeer, type TestPeer, type TestPeerOptions } from "./testing.ts";
 import { until } from "../../tests/support/until.ts";
 

@@ -2,7 +2,7 @@ import type { DescService } from "@bufbuild/protobuf";
 import type { Client, ConnectRouter, Interceptor } from "@connectrpc/connect";
 import type { Transport } from "../../gossip/mod.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { HostPort } from "../config.ts";
 import { ByteStreams } from "./byte_streams.ts";
 import type { PeerCertificate } from "./certificate.ts";

@@ -6,7 +6,7 @@ import type { ConnectRouter } from "@connectrpc/connect";
 import http2 from "../../runtime/deno/http2.ts";
 import type { ByteStream } from "../../gossip/mod.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { freePort } from "../../tests/support/free_port.ts";
 import { dialPeer, PROTOCOL } from "./handshake/dial.ts";
 import { encodeMessage } from "./handshake/messages.ts";

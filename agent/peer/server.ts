@@ -7,7 +7,7 @@ import {
 } from "@connectrpc/connect";
 import { universalRequestFromNodeRequest, universalResponseToNodeResponse } from "@connectrpc/connect-node";
 import http2 from "../../runtime/deno/http2.ts";
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { countCalls } from "../rpc/count_calls.ts";
 import { translateErrors } from "../rpc/errors.ts";
 import { CALLER, type Caller } from "./caller.ts";

@@ -3,7 +3,7 @@ import { once } from "node:events";
 import tls from "node:tls";
 import type { ConnectRouter } from "@connectrpc/connect";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { ByteStreams } from "./byte_streams.ts";
 import type { PeerCertificate } from "./certificate.ts";
 import { loadPeerCertificate } from "./certificate.ts";

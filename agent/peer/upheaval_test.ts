@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { seededRandom } from "../../gossip/mod.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { startPeer, type TestPeer } from "./testing.ts";
 
 const ROUNDS = 12;

@@ -5,8 +5,8 @@ import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Log } from "../../runtime/log.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import { evaluate } from "../policy/evaluate.ts";
 import type { Candidate, PlacementRequest } from "../policy/facts.ts";
 import type { PolicyGate } from "../policy/gate.ts";

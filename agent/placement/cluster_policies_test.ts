@@ -5,7 +5,7 @@ import {
   PolicyQuerySchema,
   type VmSpawnRequest,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { spawnRequest } from "../cluster/core/testing.ts";
 import type { Candidate } from "../policy/facts.ts";
 import { PolicyGate } from "../policy/gate.ts";

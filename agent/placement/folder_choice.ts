@@ -1,6 +1,6 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { FolderRecord } from "../../proto/gen/hypercore/v1/volume_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { commonFolder, howToLeave, namedNode, pinnedFolders } from "../workloads/folders.ts";
 import { requestedVolumes } from "../workloads/mounts.ts";
 import { brokenConstraint, type ConstraintFacts, parseConstraints } from "./constraints.ts";

@@ -1,6 +1,6 @@
 import type { Offer, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { ServiceGroups } from "../workloads/groups.ts";
 import { parseSpawn } from "../workloads/parse_spawn.ts";
 import type { Round } from "./round.ts";

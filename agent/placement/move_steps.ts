@@ -1,6 +1,6 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { MoveEventSchema } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../../runtime/errors.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import { streamProgress } from "../lib/progress.ts";
 
 /** Event that reports a step of a move. */

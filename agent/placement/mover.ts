@@ -1,5 +1,5 @@
-import { RuntimeError } from "../../runtime/errors.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import { MIN_UPTIME_MS } from "../workloads/limits.ts";
 import { type Claim, patiently } from "./claims.ts";

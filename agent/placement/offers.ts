@@ -8,13 +8,13 @@ import {
   type VmSpawnResponse,
   VmSpawnResponseSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { AbortScope } from "../../runtime/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
 import { LATECOMER_MS } from "./offer_ranking.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import { GOSSIP, isForeign } from "../cluster/core/tags.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../rpc/cluster_messages.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /** Timeout of a call that requests an offer from one node, milliseconds, including the connection setup. */
 export const CALL_WAIT_MS = 5_000;

@@ -10,7 +10,7 @@ import {
   VmSpawnResponseSchema,
   VmStopRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import { askOne, type SerfMember } from "../cluster/serf_member.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../rpc/cluster_messages.ts";

@@ -9,7 +9,7 @@ import {
 import { type PlaceRequest, PlaceRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { Random } from "../../gossip/mod.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { PullProgress } from "../../runtime/image/mod.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { spawnRequest, workload } from "../cluster/core/testing.ts";
 import { RequestFinder, type RequestFinderParts } from "./request_finder.ts";
 

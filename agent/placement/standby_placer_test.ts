@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import { request } from "../workloads/testing.ts";
 import type { PlaceOptions } from "./placer.ts";

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Candidate, PlacementRequest, Violation } from "./facts.ts";
 import { MAX_CANDIDATES } from "./limits.ts";
 import { type NodeCheck, nodeChecks, spreadChecks } from "./node_rules.ts";

@@ -1,5 +1,5 @@
-import { RuntimeError } from "../../runtime/errors.ts";
-import type { Log } from "../../runtime/log.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { NetworkRules } from "../../runtime/network/rules.ts";
 import { CAPACITY_RULE, CORDON_RULE, evaluate, type Evaluation } from "./evaluate.ts";
 import type { Candidate, PlacementRequest, Violation } from "./facts.ts";
@@ -11,7 +11,7 @@ import type { Policy } from "./policy.ts";
 import { requiredSignatures } from "./signatures.ts";
 import type { PolicyStore } from "./store.ts";
 import { tighten } from "./tighten.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /** Options for {@linkcode PolicyGate}. */
 export interface PolicyGateOptions {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { type Log, silentLog } from "../../runtime/log.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { type Log, silentLog } from "../../runtime/lib/log.ts";
 import { newSigner } from "../../tests/support/signatures.ts";
 import { MAX_SPAWN_POLICY_BYTES } from "../workloads/limits.ts";
 import type { Candidate } from "./facts.ts";

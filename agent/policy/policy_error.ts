@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Problem } from "./source_text.ts";
 
 /** Thrown for an invalid policy. The message contains the first problem; {@linkcode problems} contains all, ordered by line. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { type Log, silentLog } from "../../runtime/log.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { type Log, silentLog } from "../../runtime/lib/log.ts";
 import { FakeClock } from "../workloads/testing.ts";
 import { MAX_CACHED_POLICIES, MAX_POLICY_BYTES } from "./limits.ts";
 import type { PolicyObservation } from "./observation.ts";

@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import {
   type EgressRule,
   formatCidr,

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Evaluation } from "./evaluate.ts";
 import type { Violation } from "./facts.ts";
 import { MAX_REASONS } from "./limits.ts";

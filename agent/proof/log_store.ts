@@ -1,8 +1,8 @@
 import { MAX_LOG_BYTES } from "./compact.ts";
 import { DAMAGED_SUFFIX, DRAFT_SUFFIX, ProofLog, readLines } from "./log_file.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import type { Log } from "../../runtime/log.ts";
-import { makeDirectory } from "../../runtime/sync_path.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { makeDirectory } from "../../runtime/lib/sync_path.ts";
 
 /** Name of the directory with the proof logs, in the data directory. */
 export const PROOFS_DIR = "proofs";

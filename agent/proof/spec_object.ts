@@ -1,4 +1,4 @@
-import { canonicalJson, type CanonicalValue } from "../lib/canonical.ts";
+import { canonicalJson, type CanonicalValue } from "../../runtime/lib/canonical.ts";
 import type { WorkloadSpec } from "../workloads/spec.ts";
 import { hashOf } from "./entry.ts";
 

@@ -1,4 +1,4 @@
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { unlessAborted } from "./unless_aborted.ts";
 import { isWithin } from "./within.ts";
 

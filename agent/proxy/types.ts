@@ -1,4 +1,4 @@
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { HopEnd, PeerUpstream, StaleRoute } from "./hop/contract.ts";
 import type { AccessLogOptions } from "./access_log.ts";
 import type { ProxyLimits } from "./limits.ts";

@@ -1,4 +1,4 @@
-import type { Log } from "../../runtime/log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { readJournal } from "./core/journal.ts";
 import { RecordTable } from "./core/table.ts";
 import type { RecordDisk } from "./record_file.ts";

@@ -1,7 +1,7 @@
 import type { Record } from "../../proto/gen/hypercore/v1/record_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import type { Log } from "../../runtime/log.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import { Batch } from "./core/batch.ts";
 import { journalBytes } from "./core/journal.ts";
 import { MAX_VALUE_BYTES, SYNCED_STEP_MS } from "./core/limits.ts";

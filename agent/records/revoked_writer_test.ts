@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { RecordSchema } from "../../proto/gen/hypercore/v1/record_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import type { SignedRecord } from "./core/record.ts";
 import { derivedKeys } from "./sealing.ts";
 import { takeOver } from "./take_over.ts";

@@ -1,4 +1,4 @@
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { recordAuthor, verifyRecord } from "../beacon/record_signature.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { RecordDisk } from "./record_file.ts";

@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { createClient, createRouterTransport } from "@connectrpc/connect";
 import { systemRandom } from "../../gossip/mod.ts";
 import { RecordSchema, RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { recordAuthor } from "../beacon/record_signature.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import { recordMessage } from "./record_message.ts";

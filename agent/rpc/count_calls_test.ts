@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { Code, ConnectError, createClient, createRouterTransport } from "@connectrpc/connect";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { type CallOutcome, codeName, countCalls } from "./count_calls.ts";
 import { translateErrors } from "./errors.ts";
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { Code } from "@connectrpc/connect";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { toConnectError } from "./errors.ts";
 
 Deno.test("a caller that goes away in the middle of its request is not logged as a bug", () => {

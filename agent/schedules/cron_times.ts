@@ -1,5 +1,5 @@
 import { Cron } from "croner";
-import { reasonOf } from "../../runtime/reason.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import { invalid } from "../workloads/invalid.ts";
 
 /**

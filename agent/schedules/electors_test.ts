@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { NodeSummary } from "../cluster/core/reads.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { Electors, type ElectorsParts, MAX_ELECTORS } from "./electors.ts";
 import { RunVotes } from "./run_votes.ts";
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import { memoryStore } from "../records/testing.ts";
 import { CronTimes } from "./cron_times.ts";

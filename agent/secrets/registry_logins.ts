@@ -1,6 +1,6 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { RegistryCredentialsSchema } from "../../proto/gen/hypercore/v1/secret_pb.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { type Credentials, parseRegistry } from "../../runtime/image/mod.ts";
 import type { Records } from "../records/records.ts";
 

@@ -1,10 +1,10 @@
 import { directories } from "../../runtime/container/directories.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import type { Log } from "../../runtime/log.ts";
-import { reasonOf } from "../../runtime/reason.ts";
-import { syncDirectory } from "../../runtime/sync_path.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
+import { syncDirectory } from "../../runtime/lib/sync_path.ts";
 import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
-import { writeAtomically } from "../../runtime/write_atomically.ts";
+import { writeAtomically } from "../../runtime/lib/write_atomically.ts";
 import { nextCopy, replaceCopy, rewind } from "./core/epochs.ts";
 import { type Restore, wentBack } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { StoredVolume, VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import { failOver, nextCopy, rewind, takeOver } from "./core/epochs.ts";
 import type { Update } from "./core/proposer.ts";

@@ -2,8 +2,8 @@ import { create, type DescMessage, fromBinary, toBinary } from "@bufbuild/protob
 import type { ServiceImpl } from "@connectrpc/connect";
 import { RegisterService } from "../../proto/gen/hypercore/v1/register_pb.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { MemoryMeasures, memoryStore } from "../records/testing.ts";

@@ -1,10 +1,10 @@
 import { setTimeout } from "node:timers/promises";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { KeyedLock } from "../../runtime/keyed_lock.ts";
-import type { Log } from "../../runtime/log.ts";
-import { reasonOf } from "../../runtime/reason.ts";
-import { Semaphore } from "../../runtime/semaphore.ts";
-import { untilAborted } from "../../runtime/until_aborted.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
+import { Semaphore } from "../../runtime/lib/semaphore.ts";
+import { untilAborted } from "../../runtime/lib/until_aborted.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import {

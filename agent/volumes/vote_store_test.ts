@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryMeasures } from "../records/testing.ts";
 import { firstValue } from "./core/epochs.ts";
 import { VoteStore } from "./vote_store.ts";

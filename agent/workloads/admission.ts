@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { commonFolder } from "./folders.ts";
 import { MAX_HOST_PORTS, MAX_WORKLOADS } from "./limits.ts";
 import { volumeNames } from "./mounts.ts";

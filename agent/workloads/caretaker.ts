@@ -1,10 +1,10 @@
 import type { ContainerEvent, ContainerInfo } from "../../runtime/engine.ts";
-import { AbortScope } from "../../runtime/abort_scope.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { planRestart } from "./backoff.ts";
 import { pendingDependency } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "./limits.ts";
 import { volumeNames } from "./mounts.ts";

@@ -1,16 +1,16 @@
-import { AbortScope } from "../../runtime/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import type { Log } from "../../runtime/log.ts";
-import { untilAborted } from "../../runtime/until_aborted.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { untilAborted } from "../../runtime/lib/until_aborted.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { OpenedSecrets, WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import { AdmissionLedger, type Capacity } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
-import { EventFanout } from "../lib/event_fanout.ts";
-import { KeyedLock } from "../../runtime/keyed_lock.ts";
+import { EventFanout } from "../../runtime/lib/event_fanout.ts";
+import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
 import type { ServiceGroup } from "./groups.ts";
 import { HealthChecks } from "./health/health_checks.ts";
 import { encodeState } from "./labels.ts";
@@ -20,12 +20,12 @@ import type { ParseContext } from "./parse_spawn.ts";
 import type { AdmissionPolicies } from "./admission_policies.ts";
 import { planGuests, planRoutes } from "./routes.ts";
 import { type RouteSet, RouteSync } from "./route_sync.ts";
-import { Semaphore } from "../../runtime/semaphore.ts";
+import { Semaphore } from "../../runtime/lib/semaphore.ts";
 import type { ReplicaSpec } from "./spec.ts";
 import type { TransferPeers } from "./transfer/peers.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
 import type { UrlOptions } from "./routes.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /** Options of {@linkcode WorkloadManager}. */
 export interface WorkloadManagerOptions {

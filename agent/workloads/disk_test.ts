@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { workloadState } from "./convert.ts";
 import { DISK_POLL_MS, FAST_POLL_MS, LIMITED_INTERVAL_MS, MAX_HELD_BYTES } from "./disk_watch.ts";

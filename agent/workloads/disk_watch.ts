@@ -7,10 +7,10 @@ import {
   formatSize,
   sumOf,
 } from "../../runtime/disk_level.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { HeldSpace } from "../../runtime/held_space.ts";
-import { reasonOf } from "../../runtime/reason.ts";
-import { Semaphore } from "../../runtime/semaphore.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
+import { Semaphore } from "../../runtime/lib/semaphore.ts";
 import type { Caretaker } from "./caretaker.ts";
 import type { WorkloadContext } from "./context.ts";
 import { DiskGuard } from "./disk_guard.ts";

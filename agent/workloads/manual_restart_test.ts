@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { drain, request, settle, startManager } from "./testing.ts";
 
 Deno.test("a restart on request starts a new process, whatever the restart policy", async () => {

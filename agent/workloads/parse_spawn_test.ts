@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MAX_SECCOMP_BYTES } from "../../runtime/oci/seccomp_profile.ts";
 import { MAX_MOUNTS } from "../../runtime/volumes/targets.ts";
 import {

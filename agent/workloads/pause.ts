@@ -1,6 +1,6 @@
-import { AbortScope } from "../../runtime/abort_scope.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { WorkloadContext } from "./context.ts";
 import { MAX_PAUSE_MS } from "./limits.ts";
 

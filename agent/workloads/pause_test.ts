@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { MAX_PAUSE_MS } from "./limits.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { request, settle, startManager } from "./testing.ts";
 
 Deno.test("rule 8: a workload is paused for a limited time, and then continues", async () => {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { PolicyGate } from "../policy/gate.ts";
 import { placedWorkload } from "../policy/local_candidate.ts";

@@ -1,7 +1,7 @@
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
-import type { Log } from "../../runtime/log.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 import { stopInOrder } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
 import { decodeLabels } from "./labels.ts";

@@ -4,8 +4,8 @@ import {
   type CreateOptions,
   HOST_GATEWAY,
 } from "../../runtime/engine.ts";
-import { AbortScope } from "../../runtime/abort_scope.ts";
-import { RuntimeError } from "../../runtime/errors.ts";
+import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { create } from "@bufbuild/protobuf";
 import {
   type VmSpawnRequest,
@@ -27,7 +27,7 @@ import { requireStaying, withdrawVolumes } from "./transfer/moved_volumes.ts";
 import { takeOver, UndecidedMove } from "./transfer/takeover.ts";
 import { isExposed } from "./routes.ts";
 import { Workload } from "./workload.ts";
-import { reasonOf } from "../../runtime/reason.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /**
  * Validates a spawn request and checks whether this node would admit it. Creates nothing. Throws like {@linkcode spawnWorkload}.

@@ -4,8 +4,8 @@ import { create } from "@bufbuild/protobuf";
 import { OptionsSchema as RuncOptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts";
 import { OptionsSchema as FileOptionsSchema } from "../../proto/gen/containerd/runtimeoptions/v1/options_pb.ts";
 import { anyJson, anyMessage } from "../containerd/any.ts";
-import { RuntimeError } from "../errors.ts";
-import { type RunCommand, runCommand } from "../network/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { type RunCommand, runCommand } from "../lib/command.ts";
 import { cgroupMode } from "../oci/cgroup.ts";
 import { parsePlatforms, planGvisor } from "./gvisor.ts";
 import type { RuntimeSelection } from "./types.ts";
@@ -19,7 +19,7 @@ import {
   type ShimOptions,
   shimProgram,
 } from "./plans.ts";
-import { writeAtomically } from "../write_atomically.ts";
+import { writeAtomically } from "../lib/write_atomically.ts";
 
 /** An OCI runtime that this machine can use, with its name and options for containerd. */
 export interface ResolvedRuntime {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { hasVirtualization, RuntimeCatalog, searchPath } from "./catalog.ts";
 import { parsePlatforms, planGvisor } from "./gvisor.ts";
 import type { MicroVmSpec } from "./mod.ts";

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { MicroVmSpec, RuntimeSelection } from "./types.ts";
 
 /** A requirement of a runtime. */

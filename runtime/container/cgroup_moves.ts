@@ -1,5 +1,5 @@
-import { reasonOf } from "../reason.ts";
-import type { Log } from "../log.ts";
+import { reasonOf } from "../lib/reason.ts";
+import type { Log } from "../lib/log.ts";
 
 /** Interval between cgroup moves, in milliseconds. Each move speeds up other cgroup moves for about 20 ms. */
 const INTERVAL_MS = 8;

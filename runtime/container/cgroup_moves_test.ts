@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../log.ts";
+import { silentLog } from "../lib/log.ts";
 import { CgroupMoves, ownCgroupFile } from "./cgroup_moves.ts";
 
 Deno.test("a process moves within its own cgroup while containers are created", async () => {

@@ -3,7 +3,7 @@ import type { Container } from "../../proto/gen/containerd/services/containers/v
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { type ContainerdClient, DEFAULT_CALL_TIMEOUT_MS } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
-import type { Log } from "../log.ts";
+import type { Log } from "../lib/log.ts";
 import type { CgroupMoves } from "./cgroup_moves.ts";
 import type { EngineParts } from "./contract.ts";
 import { findInitProcess } from "./init_process.ts";

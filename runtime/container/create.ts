@@ -3,9 +3,9 @@ import type { Container } from "../../proto/gen/containerd/services/containers/v
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
 import type { ContainerInfo, ContainerSpec, CreateOptions, StandbyOptions } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { MountedFiles } from "../files/ram_files.ts";
-import { allDone } from "../all_done.ts";
+import { allDone } from "../lib/all_done.ts";
 import { type EngineContext, findContainer, snapshotKey } from "./context.ts";
 import { createTask, TASK_TIMEOUT_MS } from "./create_task.ts";
 import { EarlyMounts } from "./early_mounts.ts";

@@ -1,8 +1,8 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { CreateTaskRequestSchema } from "../../proto/gen/containerd/services/tasks/v1/tasks_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
-import { RuntimeError } from "../errors.ts";
-import { runCommand } from "../network/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { runCommand } from "../lib/command.ts";
 import type { EngineContext } from "./context.ts";
 import { setCpuWeight } from "./cpu_weight.ts";
 import { endLostProcesses } from "./lost_processes.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { containerdVersions } from "../../tests/support/containerd_versions.ts";
 import { snapshotKey } from "./context.ts";
 import { KEEP_DISK_LABEL, KEPT_DISK_MS } from "../engine.ts";
-import { silentLog } from "../log.ts";
+import { silentLog } from "../lib/log.ts";
 import { keepDisk, MAX_KEPT_DISKS, removeKeptDisks } from "./kept_disks.ts";
 import { assertClean, EngineBench } from "./testing.ts";
 

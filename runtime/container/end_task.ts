@@ -2,7 +2,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, findTask, isAlive } from "./context.ts";
 import { endLostProcesses } from "./lost_processes.ts";
 import { isProcessOf } from "../process_of.ts";

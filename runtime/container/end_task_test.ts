@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
-import { RuntimeError } from "../errors.ts";
-import { silentLog } from "../log.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { silentLog } from "../lib/log.ts";
 import type { EngineContext } from "./context.ts";
 import { endTask } from "./end_task.ts";
 

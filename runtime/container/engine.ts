@@ -1,5 +1,5 @@
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
-import { AbortScope } from "../abort_scope.ts";
+import { AbortScope } from "../lib/abort_scope.ts";
 import { taskEvents } from "../containerd/events.ts";
 import type { DiskLevel, DiskLevels, DiskUsage } from "../disk_level.ts";
 import type {
@@ -22,7 +22,7 @@ import type {
   RestartOptions,
   StandbyOptions,
 } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { ContainerFiles } from "../files/container_files.ts";
 import type { NetworkRules } from "../network/mod.ts";
 import { inUserNamespace } from "../oci/mod.ts";
@@ -40,7 +40,7 @@ import { diskUsage, NodeDisks } from "./disk_usage.ts";
 import { endTask } from "./end_task.ts";
 import { collectGarbage } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
-import { KeyedLock } from "../keyed_lock.ts";
+import { KeyedLock } from "../lib/keyed_lock.ts";
 import { Leftovers } from "./leftovers.ts";
 import { updateLabels } from "./labels.ts";
 import { processAgeMs } from "./process_age.ts";
@@ -51,7 +51,7 @@ import { retireContainer } from "./retire.ts";
 import { Standbys } from "./standbys.ts";
 import { KeptFiles } from "./kept_files.ts";
 import { measureContainers } from "./usage.ts";
-import { reasonOf } from "../reason.ts";
+import { reasonOf } from "../lib/reason.ts";
 
 /** Maximum length of a container id in containerd. */
 export const MAX_ID_LENGTH = 76;

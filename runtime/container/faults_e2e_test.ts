@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { BinaryWriter, WireType } from "@bufbuild/protobuf/wire";
 import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { until } from "../../tests/support/until.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { Operation } from "./context.ts";
 import { shimSocket } from "./lost_processes.ts";
 import { assertClean, EngineBench } from "./testing.ts";

@@ -1,11 +1,11 @@
 import { spawn } from "node:child_process";
 import { existsSync } from "node:fs";
 import { moveToCgroup } from "../containerd/shim_cgroup.ts";
-import { isDiskFull } from "../disk_full.ts";
-import { RuntimeError } from "../errors.ts";
-import { overwriteFile } from "../overwrite_file.ts";
-import { reasonOf } from "../reason.ts";
-import { writeAtomically } from "../write_atomically.ts";
+import { isDiskFull } from "../lib/disk_full.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { overwriteFile } from "../lib/overwrite_file.ts";
+import { reasonOf } from "../lib/reason.ts";
+import { writeAtomically } from "../lib/write_atomically.ts";
 import { readIfThere } from "./lost_processes.ts";
 
 /**

@@ -1,6 +1,6 @@
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, findContainer } from "./context.ts";
 import { decodeLabels, encodeLabels } from "./record.ts";
 

@@ -2,8 +2,8 @@ import { setTimeout as delay } from "node:timers/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { probe } from "../containerd/ready.ts";
 import type { GarbageReport } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
-import type { Log } from "../log.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
 
 /** Exponential backoff for polling an unreachable containerd, milliseconds. */
 const LOOK_MS = { first: 50, last: 1_000 };

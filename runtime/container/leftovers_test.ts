@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { GarbageReport } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
-import { silentLog } from "../log.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { silentLog } from "../lib/log.ts";
 import { Leftovers } from "./leftovers.ts";
 
 const NOTHING: GarbageReport = { netns: 0, addresses: 0, veths: 0, rules: 0, snapshots: 0, logs: 0 };

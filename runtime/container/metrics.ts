@@ -5,7 +5,7 @@ import * as v2 from "../../proto/gen/containerd/cgroups/v2/metrics_pb.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { ProcessSchema, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import type { ContainerMetrics, MetricsOptions } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { CRUN_RUNTIME, DEFAULT_RUNTIME } from "../catalog/mod.ts";
 import { CgroupFigures, type Figures } from "./cgroup_figures.ts";
 import { type EngineContext, findTask } from "./context.ts";

@@ -5,8 +5,8 @@ import * as v1 from "../../proto/gen/containerd/cgroups/v1/metrics_pb.ts";
 import * as v2 from "../../proto/gen/containerd/cgroups/v2/metrics_pb.ts";
 import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { RuntimeError } from "../errors.ts";
-import { silentLog } from "../log.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { silentLog } from "../lib/log.ts";
 import { MAX_LAST_METRICS, parseFigures, TaskMetrics } from "./metrics.ts";
 import { parseAgeMs } from "./process_age.ts";
 

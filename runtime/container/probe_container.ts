@@ -1,7 +1,7 @@
 import { existsSync } from "node:fs";
 import { DEFAULT_RUNTIME } from "../catalog/plans.ts";
 import type { ContainerSpec } from "../engine.ts";
-import { runCommand } from "../network/command.ts";
+import { runCommand } from "../lib/command.ts";
 import { HostSpecBuilder, type HostSpecBuilderOptions, inUserNamespace } from "../oci/mod.ts";
 import { FIRST_HOST_ID, IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";

@@ -8,7 +8,7 @@ import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_p
 import type { RuntimeSelection } from "../catalog/mod.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerInfo, ContainerStatus, ExtraHost } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
 import type { LogLimits } from "../io/mod.ts";
 import type { NetworkRules } from "../network/mod.ts";

@@ -2,12 +2,12 @@ import type { Container } from "../../proto/gen/containerd/services/containers/v
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import type { RestartOptions } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { MountedFiles } from "../files/ram_files.ts";
 import { mergeEnv } from "../io/process_spec.ts";
 import type { GuestNetwork } from "../network/mod.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
-import { allDone } from "../all_done.ts";
+import { allDone } from "../lib/all_done.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
 import { createTask, TASK_TIMEOUT_MS } from "./create_task.ts";
 import { endTask } from "./end_task.ts";

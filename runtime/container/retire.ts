@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, findTask, isAlive } from "./context.ts";
 import { endTask } from "./end_task.ts";
 import { updateLabels } from "./labels.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
 import type { ContainerMount, ContainerSpec } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { TakenVolumes } from "../volumes/taken_volumes.ts";
 import { assertClean, EngineBench } from "./testing.ts";
 

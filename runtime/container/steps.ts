@@ -1,5 +1,5 @@
-import { RuntimeError } from "../errors.ts";
-import type { Log } from "../log.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
 
 /** A step of an operation, with its rollback. */
 export interface Step {

@@ -4,7 +4,7 @@ import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { OptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { anyMessage } from "../containerd/any.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { GuestNetwork } from "../network/mod.ts";
 import { inUserNamespace, type SpecMount } from "../oci/mod.ts";
 import { planDirectoryMounts, planLayerMounts } from "../userns/second_mounts.ts";

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ContainerSchema } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
-import { RuntimeError } from "../errors.ts";
-import { silentLog } from "../log.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { silentLog } from "../lib/log.ts";
 import { leftoverBundle } from "./create_task.ts";
 import { cgroupHierarchies, parseShim } from "./lost_processes.ts";
 import { decodeLabels, decodeRecord, encodeLabels, MAX_LABELS_BYTES, recordLabels } from "./record.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import net from "node:net";
 import { startContainerd } from "../../tests/support/containerd.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "./any.ts";
 import { ContainerdClient, inLease, NO_TIMEOUT } from "./client.ts";
 

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { ContainerdClient, NO_TIMEOUT } from "./client.ts";
 
 /** Timeout for the end of a call, milliseconds; far longer than any call takes. */

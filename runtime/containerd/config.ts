@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /** Maximum length of a unix socket path on Linux, bytes (`sun_path` without its NUL). */
 export const MAX_SOCKET_PATH_BYTES = 107;

@@ -8,8 +8,8 @@ import {
   TaskOOMSchema,
 } from "../../proto/gen/containerd/events/events_pb.ts";
 import type { Envelope } from "../../proto/gen/containerd/services/events/v1/events_pb.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../errors.ts";
-import type { Log } from "../log.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
 import { anyMessage } from "./any.ts";
 import type { ContainerdClient } from "./client.ts";
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { startContainerd } from "../../tests/support/containerd.ts";
-import { silentLog } from "../log.ts";
+import { silentLog } from "../lib/log.ts";
 import { taskEvents } from "./events.ts";
 
 Deno.test("task events start with resync, also after a restart of containerd", async () => {

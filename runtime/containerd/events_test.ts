@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { TaskExitSchema } from "../../proto/gen/containerd/events/events_pb.ts";
 import { EnvelopeSchema } from "../../proto/gen/containerd/services/events/v1/events_pb.ts";
-import { silentLog } from "../log.ts";
+import { silentLog } from "../lib/log.ts";
 import { anyMessage } from "./any.ts";
 import { type EventSource, MAX_EARLY_EVENTS, type TaskEvent, taskEvents } from "./events.ts";
 

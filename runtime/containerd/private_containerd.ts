@@ -2,12 +2,12 @@ import { spawn } from "node:child_process";
 import { closeSync, openSync, readdirSync } from "node:fs";
 import process from "node:process";
 import { setTimeout as delay } from "node:timers/promises";
-import { isDiskFull } from "../disk_full.ts";
-import { RuntimeError } from "../errors.ts";
+import { isDiskFull } from "../lib/disk_full.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { containerdConfig } from "./config.ts";
-import { overwriteFile } from "../overwrite_file.ts";
-import { reasonOf } from "../reason.ts";
-import { makeDirectory } from "../sync_path.ts";
+import { overwriteFile } from "../lib/overwrite_file.ts";
+import { reasonOf } from "../lib/reason.ts";
+import { makeDirectory } from "../lib/sync_path.ts";
 
 /** Options for {@linkcode PrivateContainerd}. */
 export interface PrivateContainerdOptions {

@@ -1,6 +1,6 @@
 import { existsSync } from "node:fs";
 import { setTimeout as delay } from "node:timers/promises";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerdClient } from "./client.ts";
 
 /** Timeout of a readiness probe of containerd, in milliseconds. */

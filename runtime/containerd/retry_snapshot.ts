@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /**
  * Calls `prepare` to create a snapshot, and retries once if the snapshot's directory already exists. Such a directory is left over

@@ -1,10 +1,10 @@
 import { setTimeout as delay } from "node:timers/promises";
-import { RuntimeError } from "../errors.ts";
-import type { Log } from "../log.ts";
-import { reasonOf } from "../reason.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
+import { reasonOf } from "../lib/reason.ts";
 import { ContainerdClient } from "./client.ts";
-import { makeDirectory } from "../sync_path.ts";
-import { writeAtomically } from "../write_atomically.ts";
+import { makeDirectory } from "../lib/sync_path.ts";
+import { writeAtomically } from "../lib/write_atomically.ts";
 import { type ContainerdProcess, PrivateContainerd, readIfThere } from "./private_containerd.ts";
 import { moveToCgroup, removeIfEmpty } from "./shim_cgroup.ts";
 import { probe, waitUntilReady } from "./ready.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { startContainerd, sweepContainerd } from "../../tests/support/containerd.ts";
-import { RuntimeError } from "../errors.ts";
-import { silentLog } from "../log.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { silentLog } from "../lib/log.ts";
 import { ContainerdClient } from "./client.ts";
 import { waitUntilReady } from "./ready.ts";
 import { ContainerdSupervisor, type ContainerdSupervisorOptions, isSupported } from "./supervisor.ts";

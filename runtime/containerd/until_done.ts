@@ -1,5 +1,5 @@
 import { setTimeout as delay } from "node:timers/promises";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /** Default time limit for retries while containerd is unreachable, milliseconds. */
 export const CONTAINERD_ABSENCE_MS = 30_000;

@@ -1,5 +1,5 @@
-import { RuntimeError } from "../errors.ts";
-import { reasonOf } from "../reason.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { reasonOf } from "../lib/reason.ts";
 
 /** File names of glibc and musl. */
 const C_LIBRARIES = ["libc.so.6", "libc.so"];

@@ -1,5 +1,5 @@
 import { openCLibrary } from "./c_library.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /** Constants of netlink (linux/netlink.h, linux/netfilter/nfnetlink.h and nfnetlink_conntrack.h). */
 const AF_INET = 2, AF_NETLINK = 16;

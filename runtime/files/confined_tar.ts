@@ -1,6 +1,6 @@
-import { AbortScope } from "../abort_scope.ts";
-import { helperEnvironment } from "../network/command.ts";
-import { RuntimeError } from "../errors.ts";
+import { AbortScope } from "../lib/abort_scope.ts";
+import { helperEnvironment } from "../lib/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /**
  * Shell script that runs a command in a directory of a container, without access to the host's files except /usr. The command's

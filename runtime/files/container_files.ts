@@ -1,12 +1,12 @@
 import { type EngineContext, findContainer, findTask, isAlive } from "../container/context.ts";
 import { decodeJson, decodeRecord } from "../container/record.ts";
 import { originalSpec } from "../container/task_namespace.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { isProcessOf } from "../process_of.ts";
 import { ConfinedTar, requireTar, type TarPlace } from "./confined_tar.ts";
 import type { FileAccess } from "./file_access.ts";
 import { type FileReference, FileReferences, PathError } from "./file_references.ts";
-import { syncFileSystem } from "../sync_tree.ts";
+import { syncFileSystem } from "../lib/sync_tree.ts";
 
 /** Maximum length of a path, as in the kernel. */
 const MAX_PATH_LENGTH = 4095;

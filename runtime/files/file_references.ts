@@ -1,5 +1,5 @@
 import { openCLibrary } from "../deno/c_library.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 const SYMBOLS = {
   syscall: { parameters: ["i64", "i64", "buffer", "buffer", "i64"], result: "i64" },

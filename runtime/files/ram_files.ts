@@ -1,6 +1,6 @@
 import { directories } from "../container/directories.ts";
 import type { RamFile } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { SpecMount } from "../oci/mod.ts";
 import { IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";

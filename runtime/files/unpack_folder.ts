@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 // @ts-types="@types/tar-stream"
 import { extract } from "tar-stream";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /** Permissions of parent directories that the archive does not list. */
 const DIRECTORY_MODE = 0o755;

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { Descriptor } from "./manifest.ts";
 import { parseReference } from "./reference.ts";
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { compress, type Compression, type TarEntry, writeTar } from "../../tests/support/images.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { MAX_ARCHIVE_ENTRIES, readArchive } from "./archive.ts";
 
 /** Splits bytes into chunks of `size` bytes. */

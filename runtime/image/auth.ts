@@ -1,5 +1,5 @@
 import { Buffer } from "node:buffer";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { boundedText } from "./body.ts";
 
 /** Timeout of a credential helper, milliseconds. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { basicAuthorization, type Challenge, dockerConfigCredentials, parseChallenges } from "./auth.ts";
 
 Deno.test("challenges are parsed, bearer first", async (t) => {

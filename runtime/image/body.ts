@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /** Reads a response body as text. Throws `invalid` once it exceeds the limit. */
 export async function boundedText(response: Response, maxBytes: number): Promise<string> {

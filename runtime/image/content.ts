@@ -7,8 +7,8 @@ import {
 } from "../../proto/gen/containerd/services/content/v1/content_pb.ts";
 import { type ContainerdClient, inLease, NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
-import { RuntimeError } from "../errors.ts";
-import { reasonOf } from "../reason.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { reasonOf } from "../lib/reason.ts";
 import { BackgroundFlush } from "./background_flush.ts";
 import { ingestFile } from "./ingest_file.ts";
 import type { Wait } from "./retry.ts";

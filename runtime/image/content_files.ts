@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { syncDirectory } from "../sync_path.ts";
+import { syncDirectory } from "../lib/sync_path.ts";
 import { contentRoot } from "./content_root.ts";
 
 /** Number of bytes per read from a blob's file. */

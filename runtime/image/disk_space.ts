@@ -1,7 +1,7 @@
 import { statfs } from "node:fs/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { formatSize } from "../disk_level.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { hasContent } from "./content.ts";
 import { contentRoot } from "./content_root.ts";
 import type { Descriptor } from "./manifest.ts";

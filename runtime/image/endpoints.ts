@@ -1,5 +1,5 @@
 import { lookup } from "node:dns/promises";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { isPrivateAddress } from "../network/private_address.ts";
 import { BUILT_REGISTRY, type Reference } from "./reference.ts";
 

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { endpointsOf, mayBePlain, requireAllowedScheme } from "./endpoints.ts";
 import { parseReference } from "./reference.ts";
 

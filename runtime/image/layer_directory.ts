@@ -1,10 +1,10 @@
 import { dirname } from "node:path";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
-import { RuntimeError } from "../errors.ts";
-import { runCommand } from "../network/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { runCommand } from "../lib/command.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";
-import { syncDirectory } from "../sync_path.ts";
-import { syncTree } from "../sync_tree.ts";
+import { syncDirectory } from "../lib/sync_path.ts";
+import { syncTree } from "../lib/sync_tree.ts";
 
 const TIMEOUT_MS = 30 * 60_000;
 /** Shell script that hashes the names of everything in the directory $1, and the sizes and times of regular files. */

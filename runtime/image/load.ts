@@ -1,6 +1,6 @@
-import type { KeyedLock } from "../keyed_lock.ts";
+import type { KeyedLock } from "../lib/keyed_lock.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { readArchive } from "./archive.ts";
 import { type ArchivedName, archivedName, imageNames } from "./archive_name.ts";
 import { addLabels, hasContent, ingest, ingestKey, readContent } from "./content.ts";

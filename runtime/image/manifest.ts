@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { HOST_ARCHITECTURE, type Platform } from "./platform.ts";
 import type { ImageHealthcheck } from "./types.ts";
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { buildImage, buildIndex } from "../../tests/support/images.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import {
   chainIds,
   digestOf,

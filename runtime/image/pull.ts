@@ -1,7 +1,7 @@
-import type { KeyedLock } from "../keyed_lock.ts";
+import type { KeyedLock } from "../lib/keyed_lock.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { RuntimeError } from "../errors.ts";
-import { Semaphore } from "../semaphore.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { Semaphore } from "../lib/semaphore.ts";
 import { addLabels, ingest, ingestKey, readContent } from "./content.ts";
 import type { Downloads } from "./downloads.ts";
 import { ImageSource } from "./image_source.ts";

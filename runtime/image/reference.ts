@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /**
  * Maximum length of an image reference, including tag and digest, in characters. The specification limits only the name, to 255

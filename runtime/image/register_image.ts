@@ -1,7 +1,7 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ImageSchema } from "../../proto/gen/containerd/services/images/v1/images_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { ingest, ingestKey } from "./content.ts";
 import {
   chainIds,

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { startFaultRegistry } from "../../tests/support/fault_registry.ts";
-import type { RuntimeErrorCode } from "../errors.ts";
+import type { RuntimeErrorCode } from "../lib/errors.ts";
 import type { Credentials } from "./auth.ts";
 import { parseReference } from "./reference.ts";
 import { MAX_CACHED_TOKENS } from "./registry.ts";

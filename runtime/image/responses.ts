@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { Reference } from "./reference.ts";
 import { parseRetryAfter, TransientError } from "./retry.ts";
 import type { Authorization } from "./tokens.ts";

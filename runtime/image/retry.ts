@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /** Maximum number of attempts to fetch a manifest. It is low, so that an unreachable host is reported quickly. */
 export const MAX_ATTEMPTS = 3;

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { MAX_ATTEMPTS, parseRetryAfter, retryDelayMs, TransientError, waitMs, withRetries } from "./retry.ts";
 
 Deno.test("the backoff doubles up to its limit, with jitter", () => {

@@ -4,7 +4,7 @@ import { Readable } from "node:stream";
 import { pipeline } from "node:stream/promises";
 // @ts-types="@types/tar-stream"
 import { type Pack, pack } from "tar-stream";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { LocalBlobs } from "./local_blobs.ts";
 import {
   type Descriptor,

@@ -8,7 +8,7 @@ import {
   signatureBundle,
   simpleSignatures,
 } from "../../tests/support/signatures.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { parseReference } from "./reference.ts";
 import { checkSignatures } from "./signature_check.ts";
 import { MAX_SIGNATURE_BYTES, MAX_SIGNATURE_DOCUMENTS } from "./signature_search.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { startFaultRegistry } from "../../tests/support/fault_registry.ts";
 import { buildImage, buildIndex } from "../../tests/support/images.ts";
 import { newSigner, putReferrers, signatureBundle } from "../../tests/support/signatures.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { ImageBench, refusal } from "./testing.ts";
 import type { SignatureRule } from "./types.ts";
 

@@ -1,5 +1,5 @@
 import { Buffer } from "node:buffer";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { type Descriptor, parseIndex, parseLayers } from "./manifest.ts";
 import type { Endpoint } from "./endpoints.ts";
 import type { Reference } from "./reference.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { SingleFlight } from "./single_flight.ts";
 
 /** An operation that ends when the test completes it; counts its starts. */

@@ -3,7 +3,7 @@ import { buildImage, concat, type TestBlob } from "../../tests/support/images.ts
 import { randomBytes } from "../../tests/support/random.ts";
 import { startContainerd, type TestContainerd } from "../../tests/support/containerd.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../errors.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import type { Credentials } from "./auth.ts";
 import { parseReference } from "./reference.ts";
 import { RegistryClient, type RegistryClientOptions } from "./registry.ts";

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { boundedText } from "./body.ts";
 import { basicAuthorization, type Challenge, type Credentials } from "./auth.ts";
 

@@ -1,5 +1,5 @@
 import type { ProcessSession, WindowSize } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { FifoWriter } from "./fifo.ts";
 import type { LogFile } from "./log_file.ts";
 import { readLog } from "./log_reader.ts";

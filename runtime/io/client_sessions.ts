@@ -1,6 +1,6 @@
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { AttachOptions } from "../engine.ts";
-import type { Log } from "../log.ts";
+import type { Log } from "../lib/log.ts";
 import { ClientSession } from "./client_session.ts";
 import { FifoReader, FifoWriter } from "./fifo.ts";
 import { errorFromIo } from "./io_error.ts";

@@ -1,6 +1,6 @@
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { type LayerAccess, needsUserFiles, readUserFiles, resolveUser } from "../oci/mod.ts";
 import type { ContainerUser } from "./process_spec.ts";
 

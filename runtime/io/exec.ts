@@ -1,13 +1,13 @@
 import { anyJson } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { ExecOptions } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
-import type { Log } from "../log.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
 import { execStartError } from "./exec_error.ts";
 import { ExecSession } from "./exec_session.ts";
 import { FifoReader, FifoWriter } from "./fifo.ts";
 import { errorFromIo } from "./io_error.ts";
-import type { KeyedLock } from "../keyed_lock.ts";
+import type { KeyedLock } from "../lib/keyed_lock.ts";
 import type { Libc } from "./libc.ts";
 import { type ContainerUser, execProcessSpec, PROCESS_TYPE_URL, type ProcessSpec } from "./process_spec.ts";
 import { TaskProcess } from "./task_process.ts";

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /** Exit code for a command that exists but cannot be run, as in shells and Docker. */
 export const EXIT_NOT_EXECUTABLE = 126;

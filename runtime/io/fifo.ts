@@ -1,5 +1,5 @@
 import net from "node:net";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { Libc } from "./libc.ts";
 
 /** Maximum number of pending bytes per writer. */

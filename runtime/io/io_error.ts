@@ -1,5 +1,5 @@
-import { RuntimeError, type RuntimeErrorCode } from "../errors.ts";
-import { reasonOf } from "../reason.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
+import { reasonOf } from "../lib/reason.ts";
 
 /**
  * Converts a file system error to a RuntimeError `Cannot <action>: <reason>`; RuntimeErrors are returned

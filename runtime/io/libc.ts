@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { openCLibrary } from "../deno/c_library.ts";
 
 /** Flags for opening FIFOs: non-blocking, and not inherited by child processes. */

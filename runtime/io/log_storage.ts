@@ -1,6 +1,6 @@
-import { isDiskFull } from "../disk_full.ts";
-import { RuntimeError } from "../errors.ts";
-import type { Log } from "../log.ts";
+import { isDiskFull } from "../lib/disk_full.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
 import { errorFromIo } from "./io_error.ts";
 import { decodeBase, encodeBase } from "./log_window.ts";
 

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { LogFile } from "./log_file.ts";
 import { READ_BUFFER_BYTES, readLog } from "./log_reader.ts";
 import { FileLogStorage, type LogStorage } from "./log_storage.ts";

@@ -1,5 +1,5 @@
 import type { ProcessSession, WindowSize } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { FifoReader, FifoWriter } from "./fifo.ts";
 import { OutputQueue } from "./output_queue.ts";
 import { pause, type TaskProcess } from "./task_process.ts";

@@ -1,5 +1,5 @@
 import { Buffer } from "node:buffer";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { ExecOptions } from "../engine.ts";
 
 /** Numeric ids of a container's user. */

@@ -1,5 +1,5 @@
-import { RuntimeError } from "../errors.ts";
-import type { Log } from "../log.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
 import type { LogFile } from "./log_file.ts";
 import { pause } from "./task_process.ts";
 

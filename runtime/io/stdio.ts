@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { LogLimits } from "./log_window.ts";
 
 /** Configuration of a container's streams for containerd's method `Tasks.Create`. */

@@ -2,7 +2,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import type { WindowSize } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /** Delay between retries of a failed containerd call, in milliseconds. */
 const RETRY_MS = 200;

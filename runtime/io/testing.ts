@@ -5,8 +5,8 @@ import { OptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts"
 import { startContainerd, type TestContainerd } from "../../tests/support/containerd.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { LogPart, ProcessSession } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
-import type { Log } from "../log.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
 import { LayerFiles } from "../oci/mod.ts";
 import { ContainerIo } from "./container_io.ts";
 import { resolveContainerUser } from "./container_user.ts";

@@ -1,5 +1,5 @@
-import { RuntimeError } from "../errors.ts";
-import type { RunCommand } from "./command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { RunCommand } from "../lib/command.ts";
 
 /** Version of the CNI specification; the newest that all plugins of Debian 12 support. */
 export const CNI_VERSION = "1.0.0";

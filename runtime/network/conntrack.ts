@@ -1,5 +1,5 @@
-import { RuntimeError } from "../errors.ts";
-import type { RunCommand } from "./command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { RunCommand } from "../lib/command.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 
 const TIMEOUT_MS = 30_000;

@@ -1,5 +1,5 @@
-import { RuntimeError } from "../errors.ts";
-import type { CommandRequest, RunCommand } from "./command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { CommandRequest, RunCommand } from "../lib/command.ts";
 import { conntrack } from "./conntrack.ts";
 import type { Subnet } from "./subnet.ts";
 import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /** Reports whether a container id can be a file name, a namespace name and a CNI container id (specification 1.0.0, section 2). */
 export function isValidId(id: string): boolean {

@@ -1,4 +1,4 @@
-import type { Log } from "../log.ts";
+import type { Log } from "../lib/log.ts";
 import { BLIND_CHECK_MS, CheckSchedule, IDLE_CHECK_MS } from "./check_schedule.ts";
 import { type LinkEvent, LinkEvents } from "./link_events.ts";
 import { type RuleEvent, RuleEvents } from "./rule_events.ts";

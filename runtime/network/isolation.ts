@@ -1,5 +1,5 @@
 import { isDeepStrictEqual } from "node:util";
-import type { RunCommand } from "./command.ts";
+import type { RunCommand } from "../lib/command.ts";
 import { connectionElement } from "./connection_limits.ts";
 import { GroupCommit } from "./group_commit.ts";
 import { chainNames, guestChains } from "./guest_rules.ts";

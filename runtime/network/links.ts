@@ -1,6 +1,6 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { GuestLink } from "./chain.ts";
-import type { RunCommand } from "./command.ts";
+import type { RunCommand } from "../lib/command.ts";
 import { GUEST_INTERFACE } from "./interface_names.ts";
 import type { LinkEvent } from "./link_events.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";

@@ -8,7 +8,7 @@ function watchInside(site: Site): AsyncDisposable {
   const module = (path: string) => JSON.stringify(new URL(path, import.meta.url));
   const script = `import { GuestNetworks } from ${module("./network.ts")};
     import { MountCalls } from ${module("../userns/mount_calls.ts")};
-    import { silentLog } from ${module("../log.ts")};
+    import { silentLog } from ${module("../lib/log.ts")};
     const networks = new GuestNetworks({
       dataDir: "${site.dir}", subnet: "${SUBNET}", cniPath: [], mounts: new MountCalls(), log: silentLog,
     });

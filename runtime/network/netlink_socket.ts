@@ -1,5 +1,5 @@
 import { openCLibrary } from "../deno/c_library.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 const AF_NETLINK = 16;
 const SOCK_RAW = 3;

@@ -1,9 +1,9 @@
-import { RuntimeError } from "../errors.ts";
-import { KeyedLock } from "../keyed_lock.ts";
-import type { Log } from "../log.ts";
-import { reasonOf } from "../reason.ts";
-import { Semaphore } from "../semaphore.ts";
-import { SharedLock } from "../shared_lock.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { KeyedLock } from "../lib/keyed_lock.ts";
+import type { Log } from "../lib/log.ts";
+import { reasonOf } from "../lib/reason.ts";
+import { Semaphore } from "../lib/semaphore.ts";
+import { SharedLock } from "../lib/shared_lock.ts";
 import {
   type GuestLink,
   guestLink,
@@ -13,7 +13,7 @@ import {
   withInterfaces,
 } from "./chain.ts";
 import { type CniCall, CniDriver, type CniResult, inNetns } from "./cni.ts";
-import { type RunCommand, runCommand } from "./command.ts";
+import { type RunCommand, runCommand } from "../lib/command.ts";
 import { conntrack } from "./conntrack.ts";
 import type { GuestNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
 import { Forwarding } from "./forwarding.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { TestHost } from "../../tests/support/host.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../errors.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import { assertCutOff, assertReaches, METADATA, NOTHING, OUTSIDE, serve, Site, SUBNET } from "./testing.ts";
 import { until } from "../../tests/support/until.ts";
 

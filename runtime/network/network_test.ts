@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { guestLink, pluginChain } from "./chain.ts";
 import { CniDriver } from "./cni.ts";
-import { type CommandRequest, MAX_COMMAND_OUTPUT_BYTES, runCommand } from "./command.ts";
+import { type CommandRequest, MAX_COMMAND_OUTPUT_BYTES, runCommand } from "../lib/command.ts";
 import { Nft } from "./nft.ts";
 import { parseListing, ruleset } from "./ruleset.ts";
 import { parseSubnet } from "./subnet.ts";

@@ -1,5 +1,5 @@
-import { RuntimeError } from "../errors.ts";
-import type { CommandResult, RunCommand } from "./command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { CommandResult, RunCommand } from "../lib/command.ts";
 
 const NFT_TIMEOUT_MS = 30_000;
 /** Maximum size of a listing by nft or conntrack, bytes; sufficient for thousands of containers with their own rules. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
-import { silentLog } from "../log.ts";
+import { silentLog } from "../lib/log.ts";
 import { PreparedNetworks } from "./prepared_networks.ts";
 
 Deno.test("disposal waits for all removals, even if one of them fails", async () => {

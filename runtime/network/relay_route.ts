@@ -1,6 +1,6 @@
-import { RuntimeError } from "../errors.ts";
-import type { Log } from "../log.ts";
-import type { RunCommand } from "./command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
+import type { RunCommand } from "../lib/command.ts";
 import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";
 
 const TIMEOUT_MS = 30_000;

@@ -1,9 +1,9 @@
 import { existsSync } from "node:fs";
-import { RuntimeError } from "../errors.ts";
-import type { Log } from "../log.ts";
-import { reasonOf } from "../reason.ts";
-import { writeAtomically } from "../write_atomically.ts";
-import type { RunCommand } from "./command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
+import { reasonOf } from "../lib/reason.ts";
+import { writeAtomically } from "../lib/write_atomically.ts";
+import type { RunCommand } from "../lib/command.ts";
 import { INTERFACE_PREFIX } from "./interface_names.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import type { WriteSysctl } from "./sysctl.ts";

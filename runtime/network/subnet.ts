@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /**
  * Maximum prefix length of the containers' subnet. It leaves 13 addresses for containers, besides the network, gateway and

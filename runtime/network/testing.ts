@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { TestHost } from "../../tests/support/host.ts";
-import { silentLog } from "../log.ts";
+import { silentLog } from "../lib/log.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 import { GuestNetworks, type GuestNetworksOptions } from "./network.ts";
 

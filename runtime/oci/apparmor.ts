@@ -1,5 +1,5 @@
-import { RuntimeError } from "../errors.ts";
-import { type RunCommand, runCommand } from "../network/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { type RunCommand, runCommand } from "../lib/command.ts";
 
 /** Name of the containers' AppArmor profile. */
 const PROFILE_NAME = "hypercore-container";

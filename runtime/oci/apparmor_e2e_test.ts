@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { type CommandRequest, runCommand } from "../network/command.ts";
+import { type CommandRequest, runCommand } from "../lib/command.ts";
 import { AppArmor } from "./apparmor.ts";
 
 Deno.test("the AppArmor profile is valid and loaded once, where the kernel has AppArmor", async () => {

@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import type { ContainerSpec } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { AppArmor } from "./apparmor.ts";
 import { type BlockDevice, blockDeviceOf } from "./block_device.ts";
 import { type CgroupFacts, readCgroupFacts } from "./cgroup.ts";

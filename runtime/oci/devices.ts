@@ -1,6 +1,6 @@
 import { posix } from "node:path";
 import type { DeviceRequest } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { SpecMount, SpecResources } from "./spec_types.ts";
 
 /** Maximum number of device files of a container. */

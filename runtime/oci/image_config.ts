@@ -1,5 +1,5 @@
 import type { ProcessOptions } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /** Process settings in an image configuration. */
 export interface ImageProcess {

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /**
  * Path at which the init program is mounted in containers. /dev is a tmpfs, so the mount point adds no file to the container's

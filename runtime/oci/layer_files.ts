@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { openCLibrary } from "../deno/c_library.ts";
 
 const SYMBOLS = {

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { LayerFile, LayerFiles } from "./layer_files.ts";
 
 /** Maximum number of path components to resolve, including the components of symbolic links' targets. */

@@ -1,5 +1,5 @@
-import { allDone } from "../all_done.ts";
-import { RuntimeError } from "../errors.ts";
+import { allDone } from "../lib/all_done.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { type LayerAccess, readLayeredFile } from "./layered_fs.ts";
 import type { UserFiles } from "./user.ts";
 

@@ -1,5 +1,5 @@
 import type { SecurityOptions, Ulimit } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { mergeEnv } from "../io/process_spec.ts";
 import { addedCapabilities, CONTAINER_CAPABILITIES } from "./capabilities.ts";
 import type { BlockDevice } from "./block_device.ts";

@@ -5,7 +5,7 @@ import { TestHost } from "../../tests/support/host.ts";
 import { RuntimeCatalog, searchPath } from "../catalog/mod.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerSpec } from "../engine.ts";
-import { silentLog } from "../log.ts";
+import { silentLog } from "../lib/log.ts";
 import { GuestNetworks } from "../network/mod.ts";
 import { HostSpecBuilder } from "./builder.ts";
 import { LayerFiles } from "./layer_files.ts";

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { SpecUser } from "./spec_types.ts";
 
 /** Maximum number of supplementary groups of a user; the kernel permits 65536. */

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
 import { ALL_GROUPS } from "./sysctls.ts";
 import type { SpecUser } from "./spec_types.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { ContainerEngine, ContainerEvent, ContainerSpec } from "../engine.ts";
 import { LOG_NAME_LABEL } from "../engine.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../errors.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 
 /** An engine under test, with operations that {@linkcode ContainerEngine} does not have. */
 export interface EngineUnderTest extends AsyncDisposable {

@@ -1,5 +1,5 @@
 import type { ContainerEvent } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /** Events of the containers of a `MemoryEngine`. */
 export class MemoryEvents {

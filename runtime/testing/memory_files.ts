@@ -1,5 +1,5 @@
 import type { FileAccess } from "../files/file_access.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /** Simulates the files of `MemoryEngine`'s containers. Stores archives by container id and path, without unpacking them. */
 export class MemoryFiles implements FileAccess {

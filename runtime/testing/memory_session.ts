@@ -1,5 +1,5 @@
 import type { ExecOptions, ProcessSession } from "../engine.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { ExecStartError, EXIT_NOT_FOUND } from "../io/exec_error.ts";
 
 /** Simulates a process for `exec` of a `MemoryEngine`. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { IdRanges, IDS_PER_CONTAINER, MAX_ID_RANGES } from "./id_ranges.ts";
 
 Deno.test("each container has an id range of its own, and usually the same again", () => {

@@ -1,5 +1,5 @@
 import { openCLibrary } from "../deno/c_library.ts";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { SecondMount } from "./second_mounts.ts";
 
 const SYMBOLS = {

@@ -1,5 +1,5 @@
 import { posix } from "node:path";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 
 /** The source of a bind mount, and the folder of `agent --allow-mount` that contains it. Both are normalized. */
 export interface AllowedSource {

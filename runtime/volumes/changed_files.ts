@@ -1,5 +1,5 @@
 import { Buffer } from "node:buffer";
-import { RuntimeError } from "../errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { FileHelper } from "./file_helper.ts";
 
 /** Maximum number of entries that a receiver keeps of a list of changes. With a longer list, it compares all files. */

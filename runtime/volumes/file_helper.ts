@@ -1,6 +1,6 @@
-import { isDiskFull } from "../disk_full.ts";
-import { RuntimeError } from "../errors.ts";
-import { helperEnvironment } from "../network/command.ts";
+import { isDiskFull } from "../lib/disk_full.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { helperEnvironment } from "../lib/command.ts";
 import { type Access, sandboxed } from "./sandbox.ts";
 
 /** Maximum number of characters to keep of a process's error output. Earlier output is discarded. */

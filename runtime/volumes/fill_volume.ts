@@ -1,9 +1,9 @@
 import { dirname } from "node:path";
-import { RuntimeError } from "../errors.ts";
-import { runCommand } from "../network/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { runCommand } from "../lib/command.ts";
 import { findLayeredDirectory, type LayerAccess } from "../oci/mod.ts";
-import { syncDirectory } from "../sync_path.ts";
-import { syncTree } from "../sync_tree.ts";
+import { syncDirectory } from "../lib/sync_path.ts";
+import { syncTree } from "../lib/sync_tree.ts";
 
 const COPY_TIMEOUT_MS = 10 * 60_000;
 /**

@@ -1,6 +1,6 @@
-import { AbortScope } from "../abort_scope.ts";
-import { runCommand } from "../network/command.ts";
-import { syncFileSystem } from "../sync_tree.ts";
+import { AbortScope } from "../lib/abort_scope.ts";
+import { runCommand } from "../lib/command.ts";
+import { syncFileSystem } from "../lib/sync_tree.ts";
 import { ChangedFiles, listChanges } from "./changed_files.ts";
 import { FileHelper } from "./file_helper.ts";
 

@@ -1,5 +1,5 @@
 import { resolve } from "node:path";
-import { helperEnvironment } from "../network/command.ts";
+import { helperEnvironment } from "../lib/command.ts";
 
 /** Size of the sandbox's own root directory, in which restic keeps its temporary files. It is memory, taken only when it is used. */
 const ROOT_SIZE = "512m";

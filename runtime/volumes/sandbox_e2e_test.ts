@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { runCommand } from "../network/command.ts";
+import { runCommand } from "../lib/command.ts";
 import { type Access, sandboxed } from "./sandbox.ts";
 
 Deno.test("a sandboxed program reaches only its own files, whatever their links say", async () => {

@@ -1,8 +1,8 @@
 import { basename } from "node:path";
-import { allDone } from "../all_done.ts";
+import { allDone } from "../lib/all_done.ts";
 import { directories, isDirectory } from "../container/directories.ts";
-import { syncDirectory } from "../sync_path.ts";
-import { writeAtomically } from "../write_atomically.ts";
+import { syncDirectory } from "../lib/sync_path.ts";
+import { writeAtomically } from "../lib/write_atomically.ts";
 import { type StoredVolume, TAKEN_FROM_FILE, type VolumeStore } from "./volume_store.ts";
 
 /** Prefix of the directories of incomplete copies; no valid volume name begins with it. */

@@ -1,7 +1,7 @@
-import { allDone } from "../all_done.ts";
+import { allDone } from "../lib/all_done.ts";
 import { type DiskAmount, sumOf } from "../disk_level.ts";
-import { RuntimeError } from "../errors.ts";
-import { runCommand } from "../network/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { runCommand } from "../lib/command.ts";
 
 /** Timeout of `du`, milliseconds; long, because it visits each file. */
 const TIMEOUT_MS = 5 * 60_000;

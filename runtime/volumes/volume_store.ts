@@ -1,9 +1,9 @@
-import { allDone } from "../all_done.ts";
+import { allDone } from "../lib/all_done.ts";
 import { directories, isDirectory } from "../container/directories.ts";
-import { RuntimeError } from "../errors.ts";
-import { makeDirectory, syncDirectory } from "../sync_path.ts";
-import { syncTree } from "../sync_tree.ts";
-import { writeAtomically } from "../write_atomically.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { makeDirectory, syncDirectory } from "../lib/sync_path.ts";
+import { syncTree } from "../lib/sync_tree.ts";
+import { writeAtomically } from "../lib/write_atomically.ts";
 import { isVolumeName, VOLUME_NAME_RULE } from "./names.ts";
 
 /** Directory of the volumes in the agent's data directory. */

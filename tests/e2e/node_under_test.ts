@@ -3,7 +3,7 @@ import { startNode } from "../../agent/node/node.ts";
 import { TEST_CONFIG } from "../../agent/node/testing.ts";
 import { MemoryFence } from "../../agent/volumes/testing.ts";
 import { FakeProxy } from "../../agent/workloads/testing.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { imageStore, openRuntime } from "../../runtime/mod.ts";
 import { sweepContainerd } from "../support/containerd.ts";
 import { TestHost } from "../support/host.ts";

@@ -15,7 +15,7 @@ import {
   VmSpawnResponseSchema,
   VmStopRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { freePort } from "../support/free_port.ts";
 import { GoNode, listed } from "./go_node.ts";
 import { until } from "../support/until.ts";

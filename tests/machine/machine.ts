@@ -1,5 +1,5 @@
 import { fileURLToPath } from "node:url";
-import { type CommandRequest, runCommand } from "../../runtime/network/command.ts";
+import { type CommandRequest, runCommand } from "../../runtime/lib/command.ts";
 import { until } from "../support/until.ts";
 
 /** Root directory of the repository. */

@@ -8,7 +8,7 @@ import { derivedKeys } from "../../agent/records/sealing.ts";
 import { MemoryMeasures } from "../../agent/records/testing.ts";
 import { type Random } from "../../gossip/random.ts";
 import { RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
-import { silentLog } from "../../runtime/log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 
 /** Interval of heartbeats, milliseconds of virtual time. */
 const HEARTBEAT_MS = 5_000;

@@ -1,5 +1,5 @@
 import { openCLibrary } from "../../runtime/deno/c_library.ts";
-import { runCommand } from "../../runtime/network/command.ts";
+import { runCommand } from "../../runtime/lib/command.ts";
 import { makeStateDir } from "./state_dir.ts";
 import { DEADLINE_MS } from "./until.ts";
 

@@ -1,4 +1,4 @@
-import { type CommandResult, type RunCommand, runCommand } from "../../runtime/network/command.ts";
+import { type CommandResult, type RunCommand, runCommand } from "../../runtime/lib/command.ts";
 import type { WriteSysctl } from "../../runtime/network/sysctl.ts";
 
 const COMMAND_TIMEOUT_MS = 60_000;

@@ -1,5 +1,5 @@
 import { userInfo } from "node:os";
-import { runCommand } from "../../runtime/network/command.ts";
+import { runCommand } from "../../runtime/lib/command.ts";
 import { freePort } from "./free_port.ts";
 import type { TestHost } from "./host.ts";
 import { DEADLINE_MS, until } from "./until.ts";

@@ -1,9 +1,9 @@
 import { Buffer } from "node:buffer";
 import { dirname } from "node:path";
-import { reasonOf } from "../../../runtime/reason.ts";
-import type { Log } from "../../../runtime/log.ts";
-import { syncDirectory, syncFile } from "../../../runtime/sync_path.ts";
-import { writeAtomically } from "../../../runtime/write_atomically.ts";
+import { reasonOf } from "../../../runtime/lib/reason.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { syncDirectory, syncFile } from "../../../runtime/lib/sync_path.ts";
+import { writeAtomically } from "../../../runtime/lib/write_atomically.ts";
 import {
   accountOf,
   type AuditEntry,

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../../runtime/log.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
 import { AUDIT_FILE, AuditLog, type AuditLogOptions, MAX_QUEUED_AUDIT_BYTES } from "./audit_log.ts";
 import { MAX_AUDIT_TEXT } from "./entry.ts";
 import { fairShare } from "./fair_share.ts";

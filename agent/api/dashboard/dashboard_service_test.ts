@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { createContextValues, type HandlerContext } from "@connectrpc/connect";
-import { RuntimeError } from "../../../runtime/errors.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { CLIENT, type Principal } from "../principal.ts";
 import { type DashboardParts, dashboardService } from "./dashboard_service.ts";
 

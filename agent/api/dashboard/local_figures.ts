@@ -1,8 +1,8 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { FigureService } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
-import type { Log } from "../../../runtime/log.ts";
-import { reasonOf } from "../../../runtime/reason.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { reasonOf } from "../../../runtime/lib/reason.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { Proxy, WorkloadRequests } from "../../proxy/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";

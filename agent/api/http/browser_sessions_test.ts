@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../../runtime/log.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
 import { bearerOf, type RequestFacts } from "../guard.ts";
 import { BrowserSessions, MAX_SESSION_MS } from "./browser_sessions.ts";
 import { LoginCodes, MAX_CODE_MS, MAX_CODES } from "./login_codes.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { Hono } from "hono";
-import { silentLog } from "../../../runtime/log.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
 import { writeCertificate } from "../../proxy/test_certificate.ts";
 import type { Bindings } from "./app.ts";
 import { listenHttp } from "./server.ts";

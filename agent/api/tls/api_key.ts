@@ -1,6 +1,6 @@
 import { Buffer } from "node:buffer";
 import { createPrivateKey } from "node:crypto";
-import { RuntimeError } from "../../../runtime/errors.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { RecordVersion } from "../../records/core/record.ts";
 import { NO_VERSION, type Records } from "../../records/records.ts";
 import { pinOf } from "./key_pin.ts";

@@ -1,6 +1,6 @@
 import { X509Certificate } from "node:crypto";
 import type { Record } from "../../../proto/gen/hypercore/v1/record_pb.ts";
-import { silentLog } from "../../../runtime/log.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
 import { ClaimLedger } from "../../cluster/core/claims.ts";
 import type { NodeSummary } from "../../cluster/core/reads.ts";
 import type { AcmeConfig } from "../../config.ts";

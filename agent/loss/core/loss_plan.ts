@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../../runtime/errors.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../../runtime/volumes/names.ts";
 import { commonTimes } from "../../backups/moments.ts";
 import { isMajority } from "../../cluster/core/standing.ts";

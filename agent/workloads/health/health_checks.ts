@@ -1,6 +1,6 @@
 import type { ContainerInfo } from "../../../runtime/engine.ts";
-import { Semaphore } from "../../../runtime/semaphore.ts";
-import { Slots } from "../../lib/slots.ts";
+import { Semaphore } from "../../../runtime/lib/semaphore.ts";
+import { Slots } from "../../../runtime/lib/slots.ts";
 import { MAX_CHECK_SHELLS, MAX_CONCURRENT_CHECKS } from "../limits.ts";
 import type { Workload } from "../workload.ts";
 import { healthCheck } from "./health_check.ts";

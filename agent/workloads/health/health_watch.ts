@@ -1,6 +1,6 @@
-import { AbortScope } from "../../../runtime/abort_scope.ts";
+import { AbortScope } from "../../../runtime/lib/abort_scope.ts";
 import type { ContainerInfo } from "../../../runtime/engine.ts";
-import type { Semaphore } from "../../../runtime/semaphore.ts";
+import type { Semaphore } from "../../../runtime/lib/semaphore.ts";
 import type { Workload } from "../workload.ts";
 import { CommandProbe, type CommandProbeParts } from "./command_probe.ts";
 import type { HealthCheck } from "./health_check.ts";

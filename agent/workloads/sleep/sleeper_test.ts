@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../../runtime/errors.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { HELD_LABELS } from "../labels.ts";
 import { drain, request, settle, startManager } from "../testing.ts";
 import { msUntilSleep, SLEEPING_BYTES } from "./sleep_plan.ts";

@@ -1,5 +1,5 @@
-import { allDone } from "../../../runtime/all_done.ts";
-import { RuntimeError } from "../../../runtime/errors.ts";
+import { allDone } from "../../../runtime/lib/all_done.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { WorkloadContext } from "../context.ts";
 import { givenLabels } from "../labels.ts";
 import { endRun } from "../manual_restart.ts";

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../../runtime/errors.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { WorkloadContext } from "../context.ts";
 import { volumeNames } from "../mounts.ts";
 import type { Workload } from "../workload.ts";

@@ -4,7 +4,7 @@ import { OptionsSchema } from "../../../proto/gen/containerd/runc/v1/options_pb.
 import type { ContainerdClient } from "../../../runtime/containerd/client.ts";
 import { CniDriver, type CniPlugin, type CniResult } from "../../../runtime/network/cni.ts";
 import { guestLink, pluginChain } from "../../../runtime/network/chain.ts";
-import { type RunCommand, runCommand } from "../../../runtime/network/command.ts";
+import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
 import { parseSubnet } from "../../../runtime/network/subnet.ts";
 
 const SNAPSHOTTER = "overlayfs";

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "./errors.ts";
 
 /** Maximum number of pending items in a {@linkcode Channel}. A reader that falls further behind is evicted. */
 export const MAX_CHANNEL_ITEMS = 8_192;

@@ -1,6 +1,6 @@
-import { AbortScope } from "../abort_scope.ts";
-import { RuntimeError } from "../errors.ts";
-import { reasonOf } from "../reason.ts";
+import { AbortScope } from "./abort_scope.ts";
+import { RuntimeError } from "./errors.ts";
+import { reasonOf } from "./reason.ts";
 
 /** Default maximum size of each output stream of a program (stdout and stderr), in bytes. A program that exceeds it is killed. */
 export const MAX_COMMAND_OUTPUT_BYTES = 4 << 20;

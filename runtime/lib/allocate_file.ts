@@ -1,5 +1,5 @@
 import { RuntimeError } from "./errors.ts";
-import { runCommand } from "./network/command.ts";
+import { runCommand } from "./command.ts";
 
 const TIMEOUT_MS = 5 * 60_000;
 

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "./errors.ts";
 
 /** A holder gets another slot only while it has fewer than this many for each free one. */
 const HELD_PER_FREE = 4;

@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import { allDone } from "./all_done.ts";
 import { RuntimeError } from "./errors.ts";
-import { runCommand } from "./network/command.ts";
+import { runCommand } from "./command.ts";
 import { reasonOf } from "./reason.ts";
 import { Semaphore } from "./semaphore.ts";
 import { syncDirectory, syncFile } from "./sync_path.ts";

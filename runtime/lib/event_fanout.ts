@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/errors.ts";
+import { RuntimeError } from "./errors.ts";
 import { Channel } from "./channel.ts";
 
 /** Maximum number of concurrent readers of an {@linkcode EventFanout}. */

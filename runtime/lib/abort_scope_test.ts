@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { FakeTime } from "../tests/support/fake_time.ts";
+import { FakeTime } from "../../tests/support/fake_time.ts";
 import { AbortScope } from "./abort_scope.ts";
 
 /** Creates a signal that counts its listeners. */
