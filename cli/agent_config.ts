@@ -1,7 +1,7 @@
 import { TAG } from "../agent/cluster/core/tags.ts";
 import type { AcmeConfig, AgentConfig, ClusterConfig } from "../agent/config.ts";
 import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../agent/cluster/join_address.ts";
-import { MAX_DNS_SERVERS } from "../agent/workloads/limits.ts";
+import { MAX_DNS_SERVERS } from "../agent/spec/limits.ts";
 import { type AgentOptions, DEFAULT_BASE_URL } from "./agent_options.ts";
 import { UsageError } from "./exit.ts";
 

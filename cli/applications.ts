@@ -1,5 +1,5 @@
 import { Code, ConnectError } from "@connectrpc/connect";
-import { parseServiceName, replicaName } from "../agent/workloads/replica_name.ts";
+import { parseServiceName, replicaName } from "../agent/spec/replica_name.ts";
 import { AppService, type AppState } from "../proto/gen/hypercore/v1/app_pb.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS } from "./api_client.ts";
 

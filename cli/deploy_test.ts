@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { serveFakeApi } from "./testing/fake_api.ts";
 import { runCli } from "./testing/run_cli.ts";
-import { reservedMemoryMib } from "../agent/workloads/memory_limit.ts";
+import { reservedMemoryMib } from "../agent/spec/memory_limit.ts";
 
 const COMPOSE = `
 services:

@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { groupWith } from "../agent/workloads/groups.ts";
-import { requestedVolumes } from "../agent/workloads/mounts.ts";
+import { requestedVolumes } from "../agent/spec/mounts.ts";
 import { VolumeService } from "../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../proto/gen/hypercore/v1/workload_pb.ts";
 import type { VmSpawnRequest } from "../proto/gen/cluster/services/api/cluster_pb.ts";

@@ -4,7 +4,7 @@ import type {
   WorkloadProof,
   WorkloadState,
 } from "../proto/gen/cluster/services/api/cluster_pb.ts";
-import { listedName } from "../agent/workloads/replica_name.ts";
+import { listedName } from "../agent/spec/replica_name.ts";
 import type { Member } from "../proto/gen/hypercore/v1/cluster_pb.ts";
 import type { Image } from "../proto/gen/hypercore/v1/image_pb.ts";
 

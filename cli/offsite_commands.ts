@@ -1,5 +1,5 @@
 import { type Command, Option } from "@commander-js/extra-typings";
-import { MAX_BACKUP_SECONDS, MAX_KEPT_BACKUPS, MIN_BACKUP_SECONDS } from "../agent/workloads/backup_plan.ts";
+import { MAX_BACKUP_SECONDS, MAX_KEPT_BACKUPS, MIN_BACKUP_SECONDS } from "../agent/spec/backup_plan.ts";
 import type { Finish } from "./exit.ts";
 import type { Io } from "./io.ts";
 import { clientCommand, jsonOption, parsed } from "./options.ts";

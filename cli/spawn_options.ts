@@ -1,5 +1,5 @@
 import { type Command, Option } from "@commander-js/extra-typings";
-import { MAX_HEALTH_RETRIES } from "../agent/workloads/limits.ts";
+import { MAX_HEALTH_RETRIES } from "../agent/spec/limits.ts";
 import { accumulated, collected, jsonOption, type OptionsOf, parsed } from "./options.ts";
 import { parseBackupPolicy } from "./parse/backup.ts";
 import { parseMount, parseVolume } from "./parse/mounts.ts";

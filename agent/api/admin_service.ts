@@ -16,7 +16,7 @@ import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../cluster/join_a
 import type { SerfMember } from "../cluster/serf_member.ts";
 import { Channel } from "../../runtime/lib/channel.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
-import type { Mover } from "../placement/mover.ts";
+import type { Mover } from "../moves/mover.ts";
 import { clientName } from "./principal.ts";
 import type { Revocation } from "./revocation.ts";
 import { joinTokenMethods } from "./join_token_service.ts";

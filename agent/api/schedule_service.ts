@@ -11,8 +11,8 @@ import { CronTimes } from "../schedules/cron_times.ts";
 import type { ScheduleRecords } from "../schedules/schedule_records.ts";
 import { runRequest } from "../schedules/scheduler.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
-import { invalid } from "../workloads/invalid.ts";
-import { checkClientDigest, parseSpawn } from "../workloads/parse_spawn.ts";
+import { invalid } from "../spec/invalid.ts";
+import { checkClientDigest, parseSpawn } from "../spec/parse_spawn.ts";
 import { clientName } from "./principal.ts";
 
 /** Maximum number of schedules in the cluster. */

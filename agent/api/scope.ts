@@ -6,7 +6,7 @@ import { parseReference } from "../../runtime/image/reference.ts";
 import { isOfSlot } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { ownerOfImage } from "../images/built_images.ts";
-import { publishedDomains } from "../workloads/domain.ts";
+import { publishedDomains } from "../spec/domain.ts";
 import { isWebPort } from "../workloads/web_ports.ts";
 import { type Grants, grantsDomain, grantsImage, grantsPort } from "./grants.ts";
 import type { Principal } from "./principal.ts";

@@ -11,8 +11,8 @@ import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { memoryLimit } from "../workloads/memory_limit.ts";
-import { listedName } from "../workloads/replica_name.ts";
+import { memoryLimit } from "../spec/memory_limit.ts";
+import { listedName } from "../spec/replica_name.ts";
 import { askNodes } from "./ask_nodes.ts";
 
 type Stats = ServiceImpl<typeof StatsService>;

@@ -10,7 +10,7 @@ import { callerOf, type PeerNetwork } from "../peer/mod.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import { isOfGroup, type ServiceGroups } from "../workloads/groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { listedName } from "../workloads/replica_name.ts";
+import { listedName } from "../spec/replica_name.ts";
 import type { Successor } from "../workloads/transfer/successor.ts";
 import { requireSigned, type SignedCallParts } from "./signed_calls.ts";
 

@@ -21,7 +21,7 @@ import type { FolderRecords } from "../placement/folder_records.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import { parseBackup } from "../workloads/backup_plan.ts";
+import { parseBackup } from "../spec/backup_plan.ts";
 import { applicationAddresses } from "./app_addresses.ts";
 import type { AppClaims } from "./app_claims.ts";
 import type { AppStore } from "./app_store.ts";

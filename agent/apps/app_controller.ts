@@ -5,7 +5,7 @@ import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
-import type { ClusterMoves } from "../placement/cluster_moves.ts";
+import type { ClusterMoves } from "../moves/cluster_moves.ts";
 import type { StandbyPlacer } from "../placement/standby_placer.ts";
 import type { AppChanges } from "./app_changes.ts";
 import type { AppGarbage } from "./app_garbage.ts";

@@ -2,8 +2,8 @@ import type { Plan, Service, ServiceRelease } from "../../proto/gen/hypercore/v1
 import { isOfSlot, slotPrefix } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { applicationId } from "../placement/uniqueness.ts";
-import { type BackupPlan, parseBackup } from "../workloads/backup_plan.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
+import { type BackupPlan, parseBackup } from "../spec/backup_plan.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
 import type { VolumeHolder, VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
 import { slotId } from "./core/slot_id.ts";

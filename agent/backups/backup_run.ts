@@ -4,7 +4,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { untilAborted } from "../../runtime/lib/until_aborted.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import { MAX_BACKUP_COPIES } from "../workloads/backup_plan.ts";
+import { MAX_BACKUP_COPIES } from "../spec/backup_plan.ts";
 import type { NodeVolume, WorkloadManager } from "../workloads/manager.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { MAX_DATE_MS, newestBackup } from "./catalog.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { until } from "../../tests/support/until.ts";
-import { DEFAULT_BACKUPS } from "../workloads/backup_plan.ts";
+import { DEFAULT_BACKUPS } from "../spec/backup_plan.ts";
 import type { PauseWork } from "../workloads/pause.ts";
 import type { WorkloadBackup } from "../workloads/workload.ts";
 import { Backups, type BackupsParts } from "./backups.ts";

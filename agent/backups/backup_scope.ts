@@ -1,4 +1,4 @@
-import { type BackupPlan, DEFAULT_BACKUPS, MAX_KEPT_BACKUPS } from "../workloads/backup_plan.ts";
+import { type BackupPlan, DEFAULT_BACKUPS, MAX_KEPT_BACKUPS } from "../spec/backup_plan.ts";
 
 /** A volume that is to be backed up. */
 export interface PlannedVolume {

@@ -7,7 +7,7 @@ import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import { untilAborted } from "../../runtime/lib/until_aborted.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { volumeNames } from "../workloads/mounts.ts";
+import { volumeNames } from "../spec/mounts.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { BackupRuns, type BackupRunsParts, type CompletedBackup } from "./backup_run.ts";

@@ -8,7 +8,7 @@ import { noMajority, type Registers } from "../volumes/registers.ts";
 import type { Restore, Restores } from "../volumes/restores.ts";
 import { isOfGroup, type ServiceGroups } from "../workloads/groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
 import type { Restorer } from "./restorer.ts";
 
 /** Dependencies of {@linkcode LostVolumes}. */

@@ -10,7 +10,7 @@ import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { ListedVolume } from "../volumes/node_volumes.ts";
-import type { BackupPlan } from "../workloads/backup_plan.ts";
+import type { BackupPlan } from "../spec/backup_plan.ts";
 import type { BackedUpVolume } from "./backed_up_volume.ts";
 import type { BackupPlace, BackupRecords, RepositoryKey } from "./backup_records.ts";
 import { hasMoreBackups, newestBackup, wouldLoseBackups } from "./catalog.ts";

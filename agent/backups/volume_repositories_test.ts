@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { type Backup, BackupCatalogSchema, BackupSchema } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { DEFAULT_BACKUPS } from "../workloads/backup_plan.ts";
+import { DEFAULT_BACKUPS } from "../spec/backup_plan.ts";
 import type { RepositoryFiles } from "./repository.ts";
 import { type CatalogChange, RepositoryStore } from "./repository_store.ts";
 import {

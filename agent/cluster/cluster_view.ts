@@ -15,11 +15,11 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import { hasEnded } from "./core/copies.ts";
 import type { ListedCopy, NodeSummary } from "./core/reads.ts";
-import { domainsOverlap, publishedDomains } from "../workloads/domain.ts";
+import { domainsOverlap, publishedDomains } from "../spec/domain.ts";
 import { isPinned } from "../workloads/folders.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
-import { parseIdOrName } from "../workloads/parse_spawn.ts";
-import { parseServiceName, replicaName } from "../workloads/replica_name.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
+import { parseIdOrName } from "../spec/parse_spawn.ts";
+import { parseServiceName, replicaName } from "../spec/replica_name.ts";
 import { claimedPort } from "../workloads/web_ports.ts";
 import { findReplica, suggestedNames } from "./replica_search.ts";
 

@@ -1,6 +1,6 @@
 import type { WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { parseServiceName, replicaName, type ServiceName } from "../workloads/replica_name.ts";
+import { parseServiceName, replicaName, type ServiceName } from "../spec/replica_name.ts";
 import { hasEnded } from "./core/copies.ts";
 import type { ListedCopy } from "./core/reads.ts";
 

@@ -12,7 +12,7 @@ import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import { MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { redactRequest } from "../workloads/convert.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
 import type { RequestPlan } from "./core/contract.ts";
 import { publishedWorkload } from "./core/published_workload.ts";
 import type { StoredCopy, StoredNode, StoredRequests } from "./core/stored_requests.ts";

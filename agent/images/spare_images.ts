@@ -6,7 +6,7 @@ import { hasEnded } from "../cluster/core/copies.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import { TAG } from "../cluster/core/tags.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
 import { isPortable } from "../workloads/portable.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";

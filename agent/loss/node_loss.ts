@@ -20,7 +20,7 @@ import type { PeerNetwork } from "../peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import type { Claims } from "../placement/claims.ts";
 import type { Placer } from "../placement/placer.ts";
-import { withoutVolumes } from "../placement/volume_taker.ts";
+import { withoutVolumes } from "../moves/volume_taker.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { abandon, remove } from "../volumes/core/epochs.ts";
 import type { Register } from "../volumes/core/register.ts";

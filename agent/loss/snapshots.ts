@@ -30,8 +30,8 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { pinnedFolders } from "../workloads/folders.ts";
 import type { Writers } from "../records/core/writers.ts";
 import { isOfGroup } from "../workloads/groups.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
-import { replicaName } from "../workloads/replica_name.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
+import { replicaName } from "../spec/replica_name.ts";
 import type { NodeFacts, ReceivedMove, Snapshot, VolumeFacts, WorkloadFacts } from "./core/snapshot.ts";
 
 /** Maximum number of nodes that are asked for their backups at once. */

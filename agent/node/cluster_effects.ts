@@ -17,7 +17,7 @@ import { type Claim, type Claims, patiently } from "../placement/claims.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { groupKey, type ServiceGroups } from "../workloads/groups.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
 import type { StopOptions } from "../workloads/stopper.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { ClusterConfig } from "../config.ts";

@@ -10,7 +10,7 @@ import type { Candidate } from "../policy/facts.ts";
 import { localCandidate } from "../policy/local_candidate.ts";
 import { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { decodeLabels } from "../workloads/labels.ts";
-import { reservedMemoryMib } from "../workloads/memory_limit.ts";
+import { reservedMemoryMib } from "../spec/memory_limit.ts";
 import { WorkloadManager } from "../workloads/manager.ts";
 import { SLEEPING_BYTES } from "../workloads/sleep/sleep_plan.ts";
 import { NodeDevices } from "../workloads/node_devices.ts";

@@ -22,7 +22,7 @@ import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { groupWith } from "../workloads/groups.ts";
 import type { NodeVolume, WorkloadManager } from "../workloads/manager.ts";
-import { volumeNames } from "../workloads/mounts.ts";
+import { volumeNames } from "../spec/mounts.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import { isLabel } from "./snapshots.ts";
 import { Staging, type StagingOptions } from "./staging.ts";

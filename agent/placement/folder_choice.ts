@@ -2,7 +2,7 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import type { FolderRecord } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { commonFolder, howToLeave, namedNode, pinnedFolders } from "../workloads/folders.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
 import { brokenConstraint, type ConstraintFacts, parseConstraints } from "./constraints.ts";
 
 /** The service or workload that uses pinned folders. It is the same for all revisions, and after a removal. */

@@ -3,7 +3,7 @@ import type { Random } from "../../gossip/random.ts";
 import type { Judgement } from "../policy/verdicts.ts";
 import { brokenConstraint, type Constraint, type ConstraintFacts, parseConstraints } from "./constraints.ts";
 import { MAX_ASKED, MAX_REASONS } from "../cluster/core/limits.ts";
-import { reservedMemoryMib } from "../workloads/memory_limit.ts";
+import { reservedMemoryMib } from "../spec/memory_limit.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
 export interface PlacementCandidate extends ConstraintFacts {

@@ -6,7 +6,7 @@ import { signCommand } from "../beacon/signed_command.ts";
 import { isUnimplemented } from "../peer/errors.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import { requiredRecords } from "../secrets/requested_secrets.ts";
-import { STANDBY_MS } from "../workloads/limits.ts";
+import { STANDBY_MS } from "../spec/limits.ts";
 import type { LocalNode } from "./local_node.ts";
 import type { Placed, PlaceOptions, Placer, PlacerParts } from "./placer.ts";
 

@@ -5,9 +5,9 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { ScheduleRecords } from "../schedules/schedule_records.ts";
-import { coversDomain, domainsOverlap, withoutWww } from "../workloads/domain.ts";
-import { volumeNames } from "../workloads/mounts.ts";
-import type { WorkloadSpec } from "../workloads/spec.ts";
+import { coversDomain, domainsOverlap, withoutWww } from "../spec/domain.ts";
+import { volumeNames } from "../spec/mounts.ts";
+import type { WorkloadSpec } from "../spec/spec.ts";
 import { claimedPort, isWebPort } from "../workloads/web_ports.ts";
 import type { Claim, Claims } from "./claims.ts";
 

@@ -3,7 +3,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isOfSlot } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { isOfGroup, type ServiceGroups } from "../workloads/groups.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
 import { dataIsOn } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 

@@ -1,5 +1,5 @@
 import type { Candidate, PlacedWorkload } from "./facts.ts";
-import type { WorkloadSpec } from "../workloads/spec.ts";
+import type { WorkloadSpec } from "../spec/spec.ts";
 
 /** Properties of this node that its beacon provides. */
 export type LocalFacts = Pick<

@@ -1,5 +1,5 @@
 import type { NodeStateResponse, WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { DEFAULT_CORES, DEFAULT_MEMORY_MIB } from "../workloads/limits.ts";
+import { DEFAULT_CORES, DEFAULT_MEMORY_MIB } from "../spec/limits.ts";
 import type { Candidate, PlacedWorkload } from "./facts.ts";
 
 /** Another node's properties as measured by this node. */

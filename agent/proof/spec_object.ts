@@ -1,5 +1,5 @@
 import { canonicalJson, type CanonicalValue } from "../../runtime/lib/canonical.ts";
-import type { WorkloadSpec } from "../workloads/spec.ts";
+import type { WorkloadSpec } from "../spec/spec.ts";
 import { hashOf } from "./entry.ts";
 
 /** Maximum length of a list's canonical JSON in {@linkcode specObject}; longer lists are replaced by their hash. */

@@ -1,6 +1,6 @@
 import { Cron } from "croner";
 import { reasonOf } from "../../runtime/lib/reason.ts";
-import { invalid } from "../workloads/invalid.ts";
+import { invalid } from "../spec/invalid.ts";
 
 /**
  * Pattern of a cron expression with five fields. The constructor also rejects `?`: it stands for the time of parsing, so the due

@@ -1,8 +1,8 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { commonFolder } from "./folders.ts";
-import { MAX_HOST_PORTS, MAX_WORKLOADS } from "./limits.ts";
-import { volumeNames } from "./mounts.ts";
-import type { ReplicaSpec, WorkloadSpec } from "./spec.ts";
+import { MAX_HOST_PORTS, MAX_WORKLOADS } from "../spec/limits.ts";
+import { volumeNames } from "../spec/mounts.ts";
+import type { ReplicaSpec, WorkloadSpec } from "../spec/spec.ts";
 
 /** CPU and memory of a node that are available to workloads. */
 export interface Capacity {

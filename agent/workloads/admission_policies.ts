@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SignatureRule } from "../../runtime/image/mod.ts";
 import type { NetworkRules } from "../../runtime/network/mod.ts";
-import type { WorkloadSpec } from "./spec.ts";
+import type { WorkloadSpec } from "../spec/spec.ts";
 
 /** Restrictions that the policies impose on an admitted workload. */
 export interface Admission {

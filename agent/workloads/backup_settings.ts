@@ -1,5 +1,5 @@
 import type { BackupPolicy } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { parseBackup } from "./backup_plan.ts";
+import { parseBackup } from "../spec/backup_plan.ts";
 import type { WorkloadContext } from "./context.ts";
 import { backupLabels } from "./labels.ts";
 import type { Workload } from "./workload.ts";

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { workloadState } from "./convert.ts";
-import { TEMPORARY_MS } from "./limits.ts";
-import { outcomeOf } from "./restart_policy.ts";
+import { TEMPORARY_MS } from "../spec/limits.ts";
+import { outcomeOf } from "../spec/restart_policy.ts";
 import { drain, FakeClock, request, settle, startManager } from "./testing.ts";
 
 Deno.test("rule 5c: the restart policy depends on exit code and consecutive failures", () => {

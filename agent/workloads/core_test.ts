@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import type { ContainerInfo } from "../../runtime/engine.ts";
-import { MAX_WORKLOADS } from "./limits.ts";
+import { MAX_WORKLOADS } from "../spec/limits.ts";
 import { AdmissionLedger } from "./admission.ts";
 import { BACKOFF_MAX_MS, BACKOFF_RESET_MS, planRestart } from "./backoff.ts";
 import { decodeLabels, encodeLabels, LABEL_PREFIX, MAX_LABEL_BYTES, PAYLOAD_LABEL } from "./labels.ts";
 import { type Belief, reconcile } from "./reconcile.ts";
 import { planRoutes, workloadUrl } from "./routes.ts";
 import { request } from "./testing.ts";
-import type { ReplicaSpec } from "./spec.ts";
+import type { ReplicaSpec } from "../spec/spec.ts";
 
 const claim = {
   milliCpus: 1000,

@@ -6,8 +6,8 @@ import {
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerInfo } from "../../runtime/engine.ts";
-import type { HealthStatus } from "./health/health_check.ts";
-import type { Outcome } from "./restart_policy.ts";
+import type { HealthStatus } from "../spec/health_check.ts";
+import type { Outcome } from "../spec/restart_policy.ts";
 
 /** Key of the container label that contains the spawn request as JSON. The original agent (written in Go) uses the same key. */
 export const PAYLOAD_LABEL = "hypercore-request-payload";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { workloadState } from "./convert.ts";
-import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS } from "./limits.ts";
+import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS } from "../spec/limits.ts";
 import { PORT_RETRY_MAX_MS } from "./route_sync.ts";
 import { drain, DRAIN_MS, FakeClock, FakeProxy, request, settle, startManager } from "./testing.ts";
 import type { Workload } from "./workload.ts";

@@ -1,7 +1,7 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { cdiChanges, isCdiName } from "../../runtime/oci/cdi.ts";
 import { deviceMounts } from "../../runtime/oci/devices.ts";
-import type { WorkloadSpec } from "./spec.ts";
+import type { WorkloadSpec } from "../spec/spec.ts";
 
 /** Allowlist of the devices that workloads can use on this node. */
 export class NodeDevices {

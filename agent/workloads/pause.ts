@@ -2,7 +2,7 @@ import { AbortScope } from "../../runtime/lib/abort_scope.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { WorkloadContext } from "./context.ts";
-import { MAX_PAUSE_MS } from "./limits.ts";
+import { MAX_PAUSE_MS } from "../spec/limits.ts";
 
 /** Delay before a failed resume is retried, milliseconds. */
 const RESUME_RETRY_MS = 1_000;

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { MAX_PAUSE_MS } from "./limits.ts";
+import { MAX_PAUSE_MS } from "../spec/limits.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { request, settle, startManager } from "./testing.ts";
 

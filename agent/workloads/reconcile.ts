@@ -1,6 +1,6 @@
 import type { ContainerInfo } from "../../runtime/engine.ts";
 import { decodeLabels, pinImage, type WorkloadRecord } from "./labels.ts";
-import type { Outcome } from "./restart_policy.ts";
+import type { Outcome } from "../spec/restart_policy.ts";
 
 /** The agent's view of a workload. */
 export interface Belief {

@@ -1,5 +1,5 @@
 import { HTTPS_PORT, PLAIN_HTTP_PORT, type RelayTable, type Route } from "../proxy/mod.ts";
-import type { WorkloadSpec } from "./spec.ts";
+import type { WorkloadSpec } from "../spec/spec.ts";
 
 /** The properties of a workload that determine its routes. */
 export interface Routable {

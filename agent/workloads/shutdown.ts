@@ -5,7 +5,7 @@ import { reasonOf } from "../../runtime/lib/reason.ts";
 import { stopInOrder } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
 import { decodeLabels } from "./labels.ts";
-import { parseStored } from "./parse_spawn.ts";
+import { parseStored } from "../spec/parse_spawn.ts";
 import { isExposed } from "./routes.ts";
 import type { Workload } from "./workload.ts";
 

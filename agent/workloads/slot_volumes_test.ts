@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
-import { volumeNames } from "./mounts.ts";
+import { volumeNames } from "../spec/mounts.ts";
 import { request, startManager } from "./testing.ts";
 
 const SLOT = "0123456789ab";

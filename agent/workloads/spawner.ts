@@ -14,13 +14,13 @@ import {
 import type { OpenedSecrets } from "../secrets/workload_secrets.ts";
 import type { WorkloadContext } from "./context.ts";
 import { encodeLabels, encodeState, pinImage, type WorkloadRecord } from "./labels.ts";
-import { volumeNames } from "./mounts.ts";
-import { listedName } from "./replica_name.ts";
-import { parseSpawn } from "./parse_spawn.ts";
+import { volumeNames } from "../spec/mounts.ts";
+import { listedName } from "../spec/replica_name.ts";
+import { parseSpawn } from "../spec/parse_spawn.ts";
 import { canShareData, type Capacity } from "./admission.ts";
 import type { Admission } from "./admission_policies.ts";
-import { memoryLimit } from "./memory_limit.ts";
-import type { WorkloadSpec } from "./spec.ts";
+import { memoryLimit } from "../spec/memory_limit.ts";
+import type { WorkloadSpec } from "../spec/spec.ts";
 import { SlotVolumes } from "./slot_volumes.ts";
 import { stopWorkload } from "./stopper.ts";
 import { requireStaying, withdrawVolumes } from "./transfer/moved_volumes.ts";

@@ -3,12 +3,12 @@ import { AbortScope } from "../../runtime/lib/abort_scope.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { Allocation } from "./admission.ts";
 import type { WorkloadContext } from "./context.ts";
-import { MAX_STANDBYS, STANDBY_MS } from "./limits.ts";
-import { parseSpawn } from "./parse_spawn.ts";
+import { MAX_STANDBYS, STANDBY_MS } from "../spec/limits.ts";
+import { parseSpawn } from "../spec/parse_spawn.ts";
 import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
 import { slotMounts } from "./slot_volumes.ts";
 import { containerSpec } from "./spawner.ts";
-import type { WorkloadSpec } from "./spec.ts";
+import type { WorkloadSpec } from "../spec/spec.ts";
 
 /** Options of {@linkcode Standbys.create}. */
 export interface StandbyStart {

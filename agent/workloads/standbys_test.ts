@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { MAX_STANDBYS, STANDBY_MS } from "./limits.ts";
+import { MAX_STANDBYS, STANDBY_MS } from "../spec/limits.ts";
 import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
 import { drain, request, settle, startManager } from "./testing.ts";
 

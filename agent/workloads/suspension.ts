@@ -1,8 +1,8 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { WorkloadContext } from "./context.ts";
 import { endRun } from "./manual_restart.ts";
-import { volumeNames } from "./mounts.ts";
-import { listedName } from "./replica_name.ts";
+import { volumeNames } from "../spec/mounts.ts";
+import { listedName } from "../spec/replica_name.ts";
 import { stopWorkload } from "./stopper.ts";
 import type { Workload } from "./workload.ts";
 

@@ -1,11 +1,11 @@
 import type { BackupPolicy, WorkloadProof } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerInfo } from "../../runtime/engine.ts";
-import type { BackupPlan } from "./backup_plan.ts";
-import type { HealthStatus } from "./health/health_check.ts";
+import type { BackupPlan } from "../spec/backup_plan.ts";
+import type { HealthStatus } from "../spec/health_check.ts";
 import type { WorkloadRecord } from "./labels.ts";
 import type { Belief, Phase } from "./reconcile.ts";
 import type { Routable } from "./routes.ts";
-import type { WorkloadSpec } from "./spec.ts";
+import type { WorkloadSpec } from "../spec/spec.ts";
 import type { Hold } from "./transfer/successor.ts";
 
 /** A workload event. `hypercore.v1.WorkloadEvent` lists the types. */

@@ -1,4 +1,4 @@
-import { parseServiceName } from "../../agent/workloads/replica_name.ts";
+import { parseServiceName } from "../../agent/spec/replica_name.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../api_client.ts";
 import { UsageError } from "../exit.ts";

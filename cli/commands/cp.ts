@@ -1,5 +1,5 @@
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
-import { parseServiceName } from "../../agent/workloads/replica_name.ts";
+import { parseServiceName } from "../../agent/spec/replica_name.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../api_client.ts";
 import { fileProblem } from "../compose/local_files.ts";
 import { extract, pack } from "../copy/local_tar.ts";

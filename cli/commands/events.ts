@@ -1,4 +1,4 @@
-import { parseServiceName } from "../../agent/workloads/replica_name.ts";
+import { parseServiceName } from "../../agent/spec/replica_name.ts";
 import { ClusterAdminService, type ClusterEvent } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { apiError, connectApi } from "../api_client.ts";
 import { CommandError, exitCode } from "../exit.ts";

@@ -1,7 +1,7 @@
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { MAX_GRACE_MS } from "../../agent/workloads/limits.ts";
-import { parseServiceName } from "../../agent/workloads/replica_name.ts";
+import { MAX_GRACE_MS } from "../../agent/spec/limits.ts";
+import { parseServiceName } from "../../agent/spec/replica_name.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../api_client.ts";
 import { findApplication } from "../applications.ts";
 import { exitCode, UsageError } from "../exit.ts";

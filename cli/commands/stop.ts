@@ -1,5 +1,5 @@
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { MAX_GRACE_MS } from "../../agent/workloads/limits.ts";
+import { MAX_GRACE_MS } from "../../agent/spec/limits.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../api_client.ts";
 import { exitCode } from "../exit.ts";
 import type { Io } from "../io.ts";

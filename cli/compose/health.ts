@@ -1,5 +1,5 @@
 import { create } from "@bufbuild/protobuf";
-import { MAX_HEALTH_MS, MAX_HEALTH_RETRIES, MIN_HEALTH_MS } from "../../agent/workloads/limits.ts";
+import { MAX_HEALTH_MS, MAX_HEALTH_RETRIES, MIN_HEALTH_MS } from "../../agent/spec/limits.ts";
 import { type HealthCheck, HealthCheckSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseDuration } from "../parse/duration.ts";
 import { parseInteger } from "../parse/values.ts";

@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { MAX_SERVICES } from "../../agent/apps/core/limits.ts";
 import { builtImage } from "../../agent/images/built_images.ts";
-import { DEFAULT_MEMORY_MIB } from "../../agent/workloads/limits.ts";
+import { DEFAULT_MEMORY_MIB } from "../../agent/spec/limits.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { UsageError } from "../exit.ts";

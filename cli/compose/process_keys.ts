@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
-import { MAX_GRACE_MS } from "../../agent/workloads/limits.ts";
-import { parseLabels } from "../../agent/workloads/parse_spawn.ts";
+import { MAX_GRACE_MS } from "../../agent/spec/limits.ts";
+import { parseLabels } from "../../agent/spec/parse_spawn.ts";
 import { UsageError } from "../exit.ts";
 import { parseDuration } from "../parse/duration.ts";
 import { printable } from "../parse/printable.ts";

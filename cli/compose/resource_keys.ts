@@ -1,4 +1,4 @@
-import { MAX_PIDS, MIN_MEMORY_MIB } from "../../agent/workloads/limits.ts";
+import { MAX_PIDS, MIN_MEMORY_MIB } from "../../agent/spec/limits.ts";
 import { logLimits } from "../container_request.ts";
 import { printable } from "../parse/printable.ts";
 import { parseBytes, parseInteger, parseMilliCpus } from "../parse/values.ts";

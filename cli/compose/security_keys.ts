@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
-import { parseSecurity } from "../../agent/workloads/parse_security.ts";
+import { parseSecurity } from "../../agent/spec/parse_security.ts";
 import {
   RuntimeSelectionSchema,
   UlimitSchema,

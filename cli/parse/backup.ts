@@ -4,7 +4,7 @@ import {
   MAX_BACKUP_SECONDS,
   MAX_KEPT_BACKUPS,
   MIN_BACKUP_SECONDS,
-} from "../../agent/workloads/backup_plan.ts";
+} from "../../agent/spec/backup_plan.ts";
 import { parseDuration } from "./duration.ts";
 import { printable } from "./printable.ts";
 import { parseInteger } from "./values.ts";

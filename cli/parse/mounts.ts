@@ -1,4 +1,4 @@
-import { type MountFields, parseMounts } from "../../agent/workloads/mounts.ts";
+import { type MountFields, parseMounts } from "../../agent/spec/mounts.ts";
 import { printable } from "./printable.ts";
 import { parseBytes } from "./values.ts";
 

@@ -1,4 +1,4 @@
-import { parseServiceName } from "../../agent/workloads/replica_name.ts";
+import { parseServiceName } from "../../agent/spec/replica_name.ts";
 import { printable } from "./printable.ts";
 import { parseInteger } from "./values.ts";
 

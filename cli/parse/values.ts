@@ -1,6 +1,6 @@
 import { isIPv4 } from "node:net";
 import { domainToASCII } from "node:url";
-import { parseDomain } from "../../agent/workloads/domain.ts";
+import { parseDomain } from "../../agent/spec/domain.ts";
 import {
   MAX_GRACE_MS,
   MAX_HEALTH_MS,
@@ -9,8 +9,8 @@ import {
   MIN_HEALTH_MS,
   MIN_PROXY_TIMEOUT_MS,
   MIN_SLEEP_AFTER_MS,
-} from "../../agent/workloads/limits.ts";
-import { parseServiceName } from "../../agent/workloads/replica_name.ts";
+} from "../../agent/spec/limits.ts";
+import { parseServiceName } from "../../agent/spec/replica_name.ts";
 import { parseDuration } from "./duration.ts";
 import { printable } from "./printable.ts";
 import { isIpv4, parsePort } from "./host_port.ts";

@@ -1,6 +1,6 @@
 import { fromJson, type JsonValue } from "@bufbuild/protobuf";
 import { type Service, ServiceSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { requestedVolumes } from "../../agent/workloads/mounts.ts";
+import { requestedVolumes } from "../../agent/spec/mounts.ts";
 import { AppNode } from "./app_node.ts";
 import { SimRecords } from "./app_records.ts";
 import { Violation } from "./checks.ts";

@@ -21,7 +21,7 @@ import {
 } from "../../agent/placement/folder_choice.ts";
 import { canShareData } from "../../agent/workloads/admission.ts";
 import { commonFolder, pinnedFolders, writtenFolders } from "../../agent/workloads/folders.ts";
-import { requestedVolumes } from "../../agent/workloads/mounts.ts";
+import { requestedVolumes } from "../../agent/spec/mounts.ts";
 import type { AppCluster } from "./app_cluster.ts";
 import type { SimRecords } from "./app_records.ts";
 import { EPOCH_MS, type SimAgent } from "./cluster_agent.ts";

@@ -9,7 +9,7 @@ import {
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { reasonOf } from "../../../runtime/lib/reason.ts";
 import { NO_VERSION, type RecordStore } from "../../records/records.ts";
-import { isWorkloadName } from "../../workloads/parse_spawn.ts";
+import { isWorkloadName } from "../../spec/parse_spawn.ts";
 import { type Grants, parseGrants } from "../grants.ts";
 import { isRole, type Principal } from "../principal.ts";
 import { formatToken, parseToken } from "./token_text.ts";

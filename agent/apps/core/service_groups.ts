@@ -1,7 +1,7 @@
 import type { AppRevision, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { pinnedFolders } from "../../workloads/folders.ts";
 import { groupsOf, type ServiceGroup } from "../../workloads/groups.ts";
-import { requestedVolumes } from "../../workloads/mounts.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
 import { inOrder } from "./releases.ts";
 import { slotId } from "./slot_id.ts";
 

@@ -20,7 +20,7 @@ import {
   writtenFolders,
 } from "../../workloads/folders.ts";
 import { groupWith } from "../../workloads/groups.ts";
-import { requestedVolumes } from "../../workloads/mounts.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
 import { slotId } from "./slot_id.ts";
 import { type AppStep, type Replica, replicasIn, type Situation } from "./situation.ts";

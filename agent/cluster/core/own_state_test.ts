@@ -10,7 +10,7 @@ import {
   WorkloadProofSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { redactRequest } from "../../workloads/convert.ts";
-import { requestedVolumes } from "../../workloads/mounts.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
 import {
   HISTORY_VERSIONS,
   MAX_CACHED_UPDATES,

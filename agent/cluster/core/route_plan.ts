@@ -1,5 +1,5 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { publishedDomains } from "../../workloads/domain.ts";
+import { publishedDomains } from "../../spec/domain.ts";
 import { type Copy, type CopyIndex, isServing } from "./copies.ts";
 import { type PlannedReplica, type PlannedService, planServices, type ServicePlan } from "./service_plan.ts";
 import type { Serving } from "./serving.ts";

@@ -4,7 +4,7 @@ import { isMajority } from "../../cluster/core/standing.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 import { brokenConstraint, parseConstraints } from "../../placement/constraints.ts";
 import { majorityOf } from "../../volumes/core/register.ts";
-import { DEFAULT_BACKUPS } from "../../workloads/backup_plan.ts";
+import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
 import { namedNode, pinnedFolders, writtenFolders } from "../../workloads/folders.ts";
 import {
   backupCommand,

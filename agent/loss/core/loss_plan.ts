@@ -5,7 +5,7 @@ import { isMajority } from "../../cluster/core/standing.ts";
 import { isReplaced } from "../../volumes/core/epochs.ts";
 import { majorityOf, type Register } from "../../volumes/core/register.ts";
 import { howToLeave, namedNode, pinnedFolders } from "../../workloads/folders.ts";
-import { requestedVolumes } from "../../workloads/mounts.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
 import {
   backupTimes,
   groupsAmong,

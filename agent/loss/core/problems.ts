@@ -1,5 +1,5 @@
 import { isMajority } from "../../cluster/core/standing.ts";
-import { DEFAULT_BACKUPS } from "../../workloads/backup_plan.ts";
+import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
 import type { Finding } from "./findings.ts";
 import {
   backupCommand,

@@ -10,8 +10,8 @@ import { TAG } from "../../cluster/core/tags.ts";
 import { isReplaced } from "../../volumes/core/epochs.ts";
 import type { Register, Voter } from "../../volumes/core/register.ts";
 import { groupsOf } from "../../workloads/groups.ts";
-import { DEFAULT_CORES } from "../../workloads/limits.ts";
-import { reservedMemoryMib } from "../../workloads/memory_limit.ts";
+import { DEFAULT_CORES } from "../../spec/limits.ts";
+import { reservedMemoryMib } from "../../spec/memory_limit.ts";
 
 /** Maximum number of names in a message; the others are only counted. */
 const MAX_NAMES = 3;

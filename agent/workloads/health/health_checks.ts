@@ -1,9 +1,9 @@
 import type { ContainerInfo } from "../../../runtime/engine.ts";
 import { Semaphore } from "../../../runtime/lib/semaphore.ts";
 import { Slots } from "../../../runtime/lib/slots.ts";
-import { MAX_CHECK_SHELLS, MAX_CONCURRENT_CHECKS } from "../limits.ts";
+import { MAX_CHECK_SHELLS, MAX_CONCURRENT_CHECKS } from "../../spec/limits.ts";
 import type { Workload } from "../workload.ts";
-import { healthCheck } from "./health_check.ts";
+import { healthCheck } from "../../spec/health_check.ts";
 import { HealthWatch, type HealthWatchParts } from "./health_watch.ts";
 
 /** Options of {@linkcode HealthChecks}. */

@@ -4,7 +4,7 @@ import { MemoryEngine } from "../../../runtime/testing/memory_engine.ts";
 import { withoutShell } from "../../../runtime/testing/memory_session.ts";
 import { Slots } from "../../../runtime/lib/slots.ts";
 import { workloadState } from "../convert.ts";
-import { MAX_CONCURRENT_CHECKS } from "../limits.ts";
+import { MAX_CONCURRENT_CHECKS } from "../../spec/limits.ts";
 import { FakeClock, request, settle, startManager } from "../testing.ts";
 import { CommandProbe } from "./command_probe.ts";
 

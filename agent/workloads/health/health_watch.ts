@@ -3,7 +3,7 @@ import type { ContainerInfo } from "../../../runtime/engine.ts";
 import type { Semaphore } from "../../../runtime/lib/semaphore.ts";
 import type { Workload } from "../workload.ts";
 import { CommandProbe, type CommandProbeParts } from "./command_probe.ts";
-import type { HealthCheck } from "./health_check.ts";
+import type { HealthCheck } from "../../spec/health_check.ts";
 import { httpCheck } from "./http_probe.ts";
 import { type CheckResult, HealthSchedule, type HealthScheduleOptions } from "./schedule.ts";
 

@@ -1,4 +1,4 @@
-import type { HealthStatus, HealthTiming } from "./health_check.ts";
+import type { HealthStatus, HealthTiming } from "../../spec/health_check.ts";
 
 /** Delay before the first health check after a start, milliseconds. Doubles with each check, up to the start interval. */
 export const FIRST_CHECK_MS = 250;

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { healthCheck, type HealthStatus } from "./health_check.ts";
+import { healthCheck, type HealthStatus } from "../../spec/health_check.ts";
 import { type CheckResult, FIRST_CHECK_MS, HealthSchedule } from "./schedule.ts";
 
 const S = 1_000;

@@ -2,8 +2,8 @@ import type { Offer, VmSpawnRequest } from "../../proto/gen/cluster/services/api
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { ServiceGroups } from "../workloads/groups.ts";
-import { parseSpawn } from "../workloads/parse_spawn.ts";
-import type { Round } from "./round.ts";
+import { parseSpawn } from "../spec/parse_spawn.ts";
+import type { Round } from "../placement/round.ts";
 
 /** Options of {@linkcode GroupRoom}. */
 export interface GroupRoomOptions {

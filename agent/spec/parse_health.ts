@@ -1,6 +1,6 @@
-import type { HealthCheck as HealthRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { inRange, invalid } from "../invalid.ts";
-import * as limits from "../limits.ts";
+import type { HealthCheck as HealthRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { inRange, invalid } from "./invalid.ts";
+import * as limits from "./limits.ts";
 import type { HealthSpec } from "./health_check.ts";
 
 /** Path of an HTTP check: printable ASCII except spaces and `#`. */

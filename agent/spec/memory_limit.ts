@@ -1,5 +1,5 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Capacity } from "./admission.ts";
+import type { Capacity } from "../workloads/admission.ts";
 import { DEFAULT_MEMORY_MIB, MIN_MEMORY_MIB } from "./limits.ts";
 import type { WorkloadSpec } from "./spec.ts";
 

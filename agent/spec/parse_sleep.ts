@@ -1,7 +1,7 @@
-import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { inRange, invalid } from "../invalid.ts";
-import { MAX_SLEEP_AFTER_MS, MIN_SLEEP_AFTER_MS } from "../limits.ts";
-import type { WorkloadSpec } from "../spec.ts";
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { inRange, invalid } from "./invalid.ts";
+import { MAX_SLEEP_AFTER_MS, MIN_SLEEP_AFTER_MS } from "./limits.ts";
+import type { WorkloadSpec } from "./spec.ts";
 
 /**
  * Validates the idle time after which a workload sleeps. Throws `invalid` for jobs, and for workloads that no request could wake.

@@ -5,10 +5,10 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { requestedVolumes } from "../workloads/mounts.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
 import { isPortable } from "../workloads/portable.ts";
-import { couldTake } from "./candidates.ts";
-import type { Adopters, LocalNode } from "./local_node.ts";
+import { couldTake } from "../placement/candidates.ts";
+import type { Adopters, LocalNode } from "../placement/local_node.ts";
 import type { Mover } from "./mover.ts";
 
 /** Maximum time by which a hand-over delays the shutdown of a machine, milliseconds. */

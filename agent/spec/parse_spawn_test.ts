@@ -12,7 +12,7 @@ import {
 import * as limits from "./limits.ts";
 import { type MountFields, volumeNames } from "./mounts.ts";
 import { parseSpawn } from "./parse_spawn.ts";
-import { request } from "./testing.ts";
+import { request } from "../workloads/testing.ts";
 
 const context = { nodeName: "n1", reservedPorts: new Set([8000]) };
 const parse = (fields: Parameters<typeof request>[0]) => parseSpawn(request(fields), context);

@@ -1,5 +1,5 @@
 import type { RuntimeSelection } from "../../runtime/catalog/mod.ts";
-import type { HealthSpec } from "./health/health_check.ts";
+import type { HealthSpec } from "./health_check.ts";
 import type { SecretSources } from "../secrets/workload_secrets.ts";
 import type { BackupPlan } from "./backup_plan.ts";
 import type {

@@ -3,7 +3,7 @@ import * as limits from "./limits.ts";
 import { parseEnv } from "./parse_process.ts";
 import { memoryLimit } from "./memory_limit.ts";
 import { parseIdOrName, parseSpawn } from "./parse_spawn.ts";
-import { request } from "./testing.ts";
+import { request } from "../workloads/testing.ts";
 
 const context = { nodeName: "n1", reservedPorts: new Set([8000]) };
 const parse = (fields: Parameters<typeof request>[0]) => parseSpawn(request(fields), context);

@@ -8,15 +8,15 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import { howToLeave, pinnedFolders } from "../workloads/folders.ts";
 import { groupKey, type ServiceGroups } from "../workloads/groups.ts";
-import { MAX_GRACE_MS } from "../workloads/limits.ts";
+import { MAX_GRACE_MS } from "../spec/limits.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { replicaName } from "../workloads/replica_name.ts";
-import type { Claims } from "./claims.ts";
+import { replicaName } from "../spec/replica_name.ts";
+import type { Claims } from "../placement/claims.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
-import type { LocalNode } from "./local_node.ts";
+import type { LocalNode } from "../placement/local_node.ts";
 import type {
   Member,
   Movable,
@@ -27,7 +27,7 @@ import type {
   WatchOptions,
 } from "./move_parts.ts";
 import { refusal } from "./move_steps.ts";
-import type { Placer } from "./placer.ts";
+import type { Placer } from "../placement/placer.ts";
 import type { Companion } from "./volume_taker.ts";
 
 /** Maximum wait for the first successful health check of a moved workload, milliseconds. */

@@ -1,5 +1,5 @@
-import type { ImageHealthcheck } from "../../../runtime/image/mod.ts";
-import * as limits from "../limits.ts";
+import type { ImageHealthcheck } from "../../runtime/image/mod.ts";
+import * as limits from "./limits.ts";
 
 /** Health status of a workload, as in Docker: "starting" until the first check passes or the failure threshold is reached. */
 export type HealthStatus = "starting" | "healthy" | "unhealthy";

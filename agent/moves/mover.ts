@@ -1,8 +1,8 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
-import { MIN_UPTIME_MS } from "../workloads/limits.ts";
-import { type Claim, patiently } from "./claims.ts";
+import { MIN_UPTIME_MS } from "../spec/limits.ts";
+import { type Claim, patiently } from "../placement/claims.ts";
 import { GroupMove } from "./group_move.ts";
 import type { Movable, MoveOptions, MoverParts, Target } from "./move_parts.ts";
 import { type MoveStep, refusal, withCopySteps } from "./move_steps.ts";
