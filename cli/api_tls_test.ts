@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import net, { type Socket } from "node:net";
 import tls from "node:tls";
-import { startNodes } from "../agent/node/testing.ts";
+import { startNodes } from "../tests/cluster/nodes.ts";
 import { pem } from "../agent/peer/certificate.ts";
 import { makeCertificate, makeKey } from "../agent/peer/make_certificate.ts";
 import { API_CERT_FILE } from "../agent/api/tls/key_pin.ts";

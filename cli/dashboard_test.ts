@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { Code, createClient } from "@connectrpc/connect";
 import { createConnectTransport } from "@connectrpc/connect-node";
-import { startNodes } from "../agent/node/testing.ts";
+import { startNodes } from "../tests/cluster/nodes.ts";
 import { DashboardService } from "../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { connectApi } from "./api_client.ts";
 import { openTunnel } from "./dashboard_tunnel.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { CreateScheduleRequestSchema } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
-import { callContext } from "../node/testing.ts";
+import { callContext } from "../../tests/cluster/nodes.ts";
 import type { Schedule } from "../schedules/schedule_records.ts";
 import { MAX_SCHEDULES, scheduleService } from "./schedule_service.ts";
 

@@ -15,7 +15,7 @@ import {
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { AppStore } from "../apps/app_store.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
-import { callContext } from "../node/testing.ts";
+import { callContext } from "../../tests/cluster/nodes.ts";
 import { memoryStore } from "../records/testing.ts";
 import type { Schedule } from "../schedules/schedule_records.ts";
 import { MAX_REGISTRIES, RegistryLogins } from "../secrets/registry_logins.ts";

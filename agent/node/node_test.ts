@@ -21,7 +21,7 @@ import { verifyBeacon } from "../beacon/testing.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { Images } from "../images/images.ts";
 import { startNode } from "./node.ts";
-import { TEST_CONFIG } from "./testing.ts";
+import { TEST_CONFIG } from "../../tests/cluster/nodes.ts";
 import { MemoryFence } from "../volumes/testing.ts";
 import { FakeProxy } from "../workloads/testing.ts";
 

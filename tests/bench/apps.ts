@@ -4,7 +4,7 @@ import { AppStore } from "../../agent/apps/app_store.ts";
 import { AppsCore } from "../../agent/apps/core/apps_core.ts";
 import { SWEEP_MS } from "../../agent/apps/core/limits.ts";
 import { TAG } from "../../agent/cluster/core/tags.ts";
-import { clientOf, startNodes, type TestNode } from "../../agent/node/testing.ts";
+import { clientOf, startNodes, type TestNode } from "../cluster/nodes.ts";
 import { memoryStore } from "../../agent/records/testing.ts";
 import {
   ApplicationSchema,

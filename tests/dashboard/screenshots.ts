@@ -1,6 +1,6 @@
 /** Takes the screenshots in docs/images/ of a cluster with simulated load: `deno task screenshots`. */
 import { create, fromJson, type JsonValue } from "@bufbuild/protobuf";
-import { clientOf, startNodes, type TestNode } from "../../agent/node/testing.ts";
+import { clientOf, startNodes, type TestNode } from "../cluster/nodes.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema, AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Appearance, Browser, type Page } from "../support/browser.ts";

@@ -1,6 +1,6 @@
 import { FigureHistory, HISTORY_MINUTES } from "../../agent/api/dashboard/figure_history.ts";
 import { LocalFigures } from "../../agent/api/dashboard/local_figures.ts";
-import type { TestNode } from "../../agent/node/testing.ts";
+import type { TestNode } from "../cluster/nodes.ts";
 import { FakeProxy } from "../../agent/workloads/testing.ts";
 
 const MEBIBYTE = 2 ** 20;

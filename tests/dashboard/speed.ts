@@ -5,7 +5,7 @@
  */
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import type { ListedCopy, NodeSummary } from "../../agent/cluster/core/reads.ts";
-import { startNodes } from "../../agent/node/testing.ts";
+import { startNodes } from "../cluster/nodes.ts";
 import { PeerNetwork } from "../../agent/peer/mod.ts";
 import {
   NodeStateResponseSchema,

@@ -1,6 +1,6 @@
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
 import { startNode } from "../../agent/node/node.ts";
-import { TEST_CONFIG } from "../../agent/node/testing.ts";
+import { TEST_CONFIG } from "../cluster/nodes.ts";
 import { MemoryFence } from "../../agent/volumes/testing.ts";
 import { FakeProxy } from "../../agent/workloads/testing.ts";
 import { silentLog } from "../../runtime/lib/log.ts";

@@ -3,7 +3,7 @@ import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../agent/
 import { encodeFragments } from "../../agent/cluster/core/original_fragments.ts";
 import { GOSSIP } from "../../agent/cluster/core/tags.ts";
 import { HeartbeatSchema, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import { joinAs, type TestNode } from "../../agent/node/testing.ts";
+import { joinAs, type TestNode } from "../cluster/nodes.ts";
 import type { Query, Serf } from "../../gossip/mod.ts";
 import {
   ClusterEvent,

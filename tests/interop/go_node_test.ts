@@ -4,7 +4,7 @@ import { get } from "node:http";
 import { text } from "node:stream/consumers";
 import { create, type DescMessage, type MessageInitShape } from "@bufbuild/protobuf";
 import { encodeClusterMessage, unwrap } from "../../agent/rpc/cluster_messages.ts";
-import { startNodes } from "../../agent/node/testing.ts";
+import { startNodes } from "../cluster/nodes.ts";
 import { openProxy } from "../../agent/proxy/mod.ts";
 import vectors from "../../gossip/testdata/vectors.json" with { type: "json" };
 import {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { encodeClusterMessage } from "../../agent/rpc/cluster_messages.ts";
-import { startNodes } from "../../agent/node/testing.ts";
+import { startNodes } from "../cluster/nodes.ts";
 import {
   ClusterEvent,
   VmSpawnRequestSchema,

@@ -4,7 +4,7 @@ import { IDENTITY_FILE, readIdentity } from "../../../agent/beacon/identity_file
 import { GOSSIP } from "../../../agent/cluster/core/tags.ts";
 import { USER_EVENT_LIMIT } from "../../../agent/cluster/serf_member.ts";
 import { ClusterSecrets } from "../../../agent/members/cluster_secrets.ts";
-import { callWith, hopsWith } from "../../../agent/node/test_intruder.ts";
+import { callWith, hopsWith } from "../../cluster/intruder.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../../agent/rpc/cluster_messages.ts";
 import { createSerf } from "../../../gossip/mod.ts";
 import {

@@ -1,0 +1,341 @@
+import assert from "node:assert/strict";
+import { setTimeout } from "node:timers/promises";
+import { fromJson, type JsonValue } from "@bufbuild/protobuf";
+import {
+  type Application,
+  ApplicationSchema,
+  AppService,
+  type RolloutEvent,
+  type RolloutOutcome,
+} from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
+import { withoutShell } from "../../runtime/testing/memory_session.ts";
+import { until } from "../support/until.ts";
+import { clientOf, isolate, startNodes, type TestNode } from "./nodes.ts";
+
+const SPAWN = "cluster.services.api.ClusterService/Spawn";
+const STOP = "cluster.services.api.ClusterService/Stop";
+
+/** Returns an application from its services in JSON. Each has an HTTP health check that the test engine answers. */
+function application(
+  name: string,
+  services: Record<string, { image: string; [key: string]: unknown }>,
+): Application {
+  return fromJson(ApplicationSchema, {
+    name,
+    services: Object.entries(services).map(([service, { image, template = {}, ...rest }]) => ({
+      name: service,
+      template: { imageRef: image, memory: 64, health: { test: ["CMD", "true"] }, ...template as object },
+      ...rest,
+    })) as JsonValue,
+  });
+}
+
+/** Reads a stream of events. Returns the actions by service, and the outcome. */
+async function follow(events: AsyncIterable<RolloutEvent>) {
+  const changes: string[] = [];
+  const steps: string[] = [];
+  let outcome: RolloutOutcome | undefined;
+  for await (const { event } of events) {
+    if (event.case === "plan") {
+      changes.push(...event.value.changes.map(({ service, action }) => `${service} ${action}`));
+    }
+    if (event.case === "step") steps.push(`${event.value.service}.${event.value.slot} ${event.value.text}`);
+    if (event.case === "outcome") outcome = event.value;
+  }
+  return { changes, steps, problem: outcome?.problem, outcome };
+}
+
+Deno.test("an application is deployed, updated and removed through any node", async (t) => {
+  await using cluster = await startNodes(["n1", "n2", "n3"]);
+  const { nodes } = cluster;
+  const [n1] = nodes;
+  const [first, second, third] = nodes.map((node) => clientOf(node, AppService));
+  for (const { engine } of nodes) engine.onExec = withoutShell();
+  const running = () => runningOn(nodes);
+  const settled = (images: string[]) =>
+    until(`${images} run`, async () => JSON.stringify(await running()) === JSON.stringify(images));
+
+  await t.step("services start after those that they depend on", async () => {
+    const shop = application("shop", {
+      web: { image: "web:1", replicas: 2, dependsOn: [{ service: "db", condition: "healthy" }] },
+      db: { image: "db:1" },
+    });
+    const { changes, steps, problem, outcome } = await follow(first.deploy({ application: shop }));
+    assert.deepEqual([changes, problem], [["web create", "db create"], ""]);
+    assert.match(steps[0], /^db\.1 /);
+    assert.equal(outcome?.revision, 1n);
+    assert.deepEqual(await running(), ["db:1", "web:1", "web:1"]);
+    const again = await follow(second.deploy({ application: shop }));
+    assert.deepEqual([again.changes, again.problem, again.outcome?.revision], [
+      ["web keep", "db keep"],
+      "",
+      1n,
+    ]);
+  });
+  await t.step("a replica cannot be stopped by its id", async () => {
+    const [{ id }] = (await Promise.all(nodes.map(({ engine }) => engine.list()))).flat();
+    await assert.rejects(n1.call(STOP, { id }), /it belongs to application "shop"/);
+  });
+  await t.step("the use of replicas is listed by their names", async () => {
+    const { workloads } = await clientOf(n1, StatsService).read({});
+    assert.deepEqual(workloads.map(({ name }) => name).sort(), ["shop/db.1", "shop/web.1", "shop/web.2"]);
+  });
+
+  await t.step("an update replaces only what has changed, and a failed one nothing", async () => {
+    const updated = application("shop", {
+      web: { image: "web:2", replicas: 2 },
+      db: { image: "db:1", template: { mounts: [{ type: "volume", source: "shop_data", target: "/data" }] } },
+    });
+    const before = await running();
+    const { changes, problem } = await follow(third.deploy({ application: updated }));
+    assert.deepEqual([changes, problem], [["web update", "db update"], ""]);
+    assert.deepEqual(before, ["db:1", "web:1", "web:1"]);
+    await settled(["db:1", "web:2", "web:2"]);
+    for (const { engine } of nodes) engine.images = new Set(["db:1", "web:1", "web:2"]);
+    const broken = application("shop", { web: { image: "web:3" }, db: { image: "db:1" } });
+    const failed = await follow(second.deploy({ application: broken }));
+    assert.match(failed.problem!, /^replica 1 of "web": Cannot pull image "web:3": not found/);
+    await settled(["db:1", "web:2", "web:2"]);
+    const shop = async () => (await first.list({ application: "shop" })).applications[0];
+    await until("the first node knows the result", async () => (await shop()).status === "failed");
+    const { revision, revisions } = await shop();
+    assert.equal(revision, 2n);
+    assert.deepEqual(revisions.map((each) => each.status), ["failed", "serving", "replaced"]);
+  });
+
+  await t.step("replicas are scaled, restarted and rolled back", async () => {
+    const scaled = await follow(first.scale({ application: "shop", replicas: { web: 1 } }));
+    assert.deepEqual([scaled.changes, scaled.problem], [["web scale", "db keep"], ""]);
+    await settled(["db:1", "web:2"]);
+    const ids = async () =>
+      (await first.list({})).applications[0].services.map(({ workloadIds }) => workloadIds[0]);
+    const [web, db] = await ids();
+    const restarted = await follow(second.restart({ application: "shop", service: "web" }));
+    assert.deepEqual(restarted.changes, ["web restart", "db keep"]);
+    await until("only web is replaced", async () => {
+      const now = await ids();
+      return now[0] !== web && now[1] === db;
+    });
+    // The tag has another version now, but a rollback runs the one that ran.
+    for (const { engine } of nodes) engine.digests.set("web:1", `sha256:${"1".repeat(64)}`);
+    const back = await follow(third.rollback({ application: "shop", revision: 1n }));
+    const listed = (await Promise.all(nodes.map(({ engine }) => engine.list()))).flat();
+    const digests = listed.filter(({ image }) => image === "web:1").map(({ imageDigest }) => imageDigest);
+    assert.deepEqual(new Set(digests), new Set([`sha256:${"0".repeat(64)}`]));
+    assert.deepEqual([back.changes, back.problem], [["web update", "db update"], ""]);
+    await settled(["db:1", "web:1", "web:1"]);
+    await assert.rejects(
+      follow(third.rollback({ application: "shop", revision: 99n })),
+      /no revision 99, only 6, 5/,
+    );
+  });
+
+  await t.step("an application with an unknown secret changes nothing", async () => {
+    const template = { secretEnv: { KEY: "none" } };
+    const shop = application("shop", { web: { image: "web:1", template } });
+    await assert.rejects(
+      follow(first.deploy({ application: shop })),
+      /Cannot deploy "shop": service "web": there is no secret "none"/,
+    );
+  });
+
+  await t.step("names, domains and volumes of an application belong to it alone", async () => {
+    const other = (fields: Record<string, unknown>) =>
+      application("blog", { web: { image: "web:1", template: fields } });
+    const web = { image: "web:1", template: { ports: { 80: 80 }, domains: ["shop.example.org"] } };
+    const shop = application("shop", { web, db: { image: "db:1" } });
+    assert.deepEqual((await follow(first.deploy({ application: shop }))).problem, "");
+    const deploy = (fields: Record<string, unknown>) =>
+      follow(second.deploy({ application: other(fields), dryRun: true }));
+    await assert.rejects(
+      deploy({ ports: { 80: 80 }, domains: ["shop.example.org"] }),
+      /Cannot deploy "blog": the domain "shop.example.org" belongs to application "shop"/,
+    );
+    await assert.rejects(
+      deploy({ publish: [{ hostPort: 80, port: 80 }] }),
+      /the host port "80" belongs to application "shop"/,
+    );
+    await deploy({
+      ports: { 443: 80 },
+      domains: ["blog.example.org", "www.blog.example.org", "*.blog.example.org"],
+    });
+    for (
+      const [fields, reason] of [
+        [{ domains: ["*.example.org"] }, /the domain "\*.example.org" belongs to application "shop"/],
+        [{ domains: ["www.shop.example.org"] }, /belongs to application "shop" \(a domain includes its www/],
+        [{ domains: ["example.com"] }, /belongs to the cluster/],
+        [{ domains: ["*.example.com"] }, /belongs to the cluster/],
+        [{ domains: ["bank.example.com"] }, /belongs to the cluster/],
+        [{ ports: { 443: 80 }, ownPorts: [443] }, /belongs to application "shop" \(80 and 443 count as one/],
+      ] as const
+    ) {
+      await assert.rejects(deploy(fields), reason);
+      await assert.rejects(n1.call(SPAWN, { imageRef: "web:1", dryRun: true, ...fields }), reason);
+    }
+    for (const name of ["web-shop", "shop-web"]) {
+      await n1.call(SPAWN, { imageRef: "web:1", name, dryRun: true });
+    }
+    await deploy({ imageRef: "hypercore.internal/blog/web" });
+    await assert.rejects(
+      deploy({ imageRef: "hypercore.internal/shop/web" }),
+      /the image of service "web" belongs to application "shop"/,
+    );
+    await assert.rejects(
+      n1.call(SPAWN, { imageRef: "web:1", name: "shop" }),
+      /the name "shop" belongs to application "shop"/,
+    );
+    await assert.rejects(
+      n1.call(SPAWN, { imageRef: "web:1", name: "shop--web" }),
+      /only host names of services contain --/,
+    );
+  });
+
+  await t.step(
+    "a slot keeps the volumes that its images declare, and services share others on one node",
+    async () => {
+      for (const { engine } of nodes) {
+        for (const image of ["pg:1", "pg:2"]) {
+          engine.images!.add(image);
+          engine.declared.set(image, ["/data"]);
+        }
+      }
+      const template = { mounts: [{ type: "volume", source: "shop_files", target: "/files" }] };
+      const shop = (image: string) =>
+        application("shop", {
+          web: { image: "web:1", template },
+          worker: { image: "web:2", template },
+          db: { image },
+        });
+      /** Returns the names of the nodes that run the images, and those that have the volumes. */
+      const places = async () => {
+        const { volumes = [] } = await n1.call("hypercore.v1.VolumeService/List", {});
+        const having = (volumes as { name: string; node: string }[]).map(({ name, node }) => [name, node]);
+        const listed = await Promise.all(nodes.map(async ({ name, engine }) => {
+          return (await engine.list()).map(({ image }) => [image, name]);
+        }));
+        return Object.fromEntries([...having, ...listed.flat()]) as Record<string, string>;
+      };
+      assert.equal((await follow(first.deploy({ application: shop("pg:1") }))).problem, "");
+      await settled(["pg:1", "web:1", "web:2"]);
+      const before = await places();
+      const [data, ...others] = Object.keys(before).filter((name) => name.startsWith("slot-"));
+      assert.deepEqual(others, []);
+      assert.equal(before["pg:1"], before[data]);
+      assert.deepEqual([before["web:1"], before["web:2"]], [before.shop_files, before.shop_files]);
+      await assert.rejects(
+        n1.call(SPAWN, { imageRef: "web:1", ...template }),
+        /the volume "shop_files" belongs to application "shop"/,
+      );
+
+      assert.equal((await follow(second.deploy({ application: shop("pg:2") }))).problem, "");
+      await settled(["pg:2", "web:1", "web:2"]);
+      const { "pg:1": _old, ...same } = before;
+      assert.deepEqual(await places(), { ...same, "pg:2": before[data] });
+      const host = nodes.find(({ name }) => name === before[data])!.engine;
+      assert.equal((await host.get(host.fromStandby.at(-1)!)).image, "pg:2");
+
+      const db = nodes.find(({ name }) => name === before[data])!.engine;
+      const pid = async () => (await db.list()).find(({ image }) => image === "pg:2")?.pid;
+      const was = await pid();
+      const { problem } = await follow(third.deploy({ application: shop("pg:3") }));
+      assert.match(problem!, /^replica 1 of "db": .*Cannot pull image "pg:3": not found/);
+      assert.equal(await pid(), was, "it ran on");
+    },
+  );
+
+  await t.step("a removal stops all replicas", async () => {
+    const { changes, problem } = await follow(third.remove({ application: "shop", removeVolumes: true }));
+    assert.deepEqual([changes, problem], [["web remove", "worker remove", "db remove"], ""]);
+    assert.deepEqual(await running(), []);
+    const { volumes = [] } = await n1.call("hypercore.v1.VolumeService/List", {});
+    // No service has used this one since the rollback.
+    assert.deepEqual((volumes as { name: string }[]).map(({ name }) => name), ["shop_data"]);
+    await assert.rejects(follow(first.restart({ application: "shop" })), /none has this name/);
+  });
+});
+
+Deno.test("of two revisions deployed on both sides of a partition, one runs everywhere", async () => {
+  const key = new Uint8Array(32).fill(1);
+  await using cluster = await startNodes(["n1", "n2", "n3"], () => ({ isEnrolled: true, cluster: { key } }));
+  const { nodes } = cluster;
+  const [n1, n2, n3] = nodes;
+  for (const { engine } of nodes) engine.onExec = withoutShell();
+  const deploy = (node: TestNode, image: string) =>
+    follow(
+      clientOf(node, AppService).deploy({
+        application: application("shop", { web: { image, replicas: 2 } }),
+      }),
+    );
+  const alive = ({ running }: TestNode) =>
+    running.cluster.core.nodes().filter(({ life }) => life === "live").length;
+  assert.equal((await deploy(n1, "web:1")).problem, "");
+  const notes: string[] = [];
+  for (const { running } of nodes) {
+    const { events } = running.cluster;
+    events.emit = (_node, event) => void (event?.case === "note" && notes.push(event.value!));
+  }
+  await until("all have the same records", () => {
+    return new Set(nodes.map(({ running }) => running.cluster.records.table.digest)).size === 1;
+  });
+  const heal = isolate(n3, [n1, n2]);
+  await until("they miss each other", () => nodes.map(alive).join() === "2,2,1");
+  const both = [await deploy(n1, "web:2"), await deploy(n3, "web:3")];
+  assert.deepEqual(both.map(({ problem, outcome }) => [problem, outcome!.revision]), [["", 2n], ["", 2n]]);
+  heal();
+  await until("they find each other", () => nodes.map(alive).join() === "3,3,3");
+  await until("one revision runs everywhere", async () => {
+    const images = await runningOn(nodes);
+    return images.length === 2 && new Set(images).size === 1;
+  });
+  await until(
+    "the lost revision is reported",
+    () => /revision 2 of application "shop" by node "n[13]" was lost/.test(notes.join("\n")),
+  );
+  for (const node of nodes) {
+    await until(`${node.name} has the history`, async () => {
+      const [{ revisions }] = (await clientOf(node, AppService).list({ application: "shop" })).applications;
+      return revisions.map(({ status }) => status).sort().join() === "lost,replaced,serving";
+    });
+  }
+});
+
+/** Returns the images of the running containers on all nodes. */
+async function runningOn(nodes: readonly TestNode[]): Promise<string[]> {
+  const all = (await Promise.all(nodes.map(({ engine }) => engine.list()))).flat();
+  return all.filter(({ status }) => status === "running").map(({ image }) => image).sort();
+}
+
+Deno.test("a service that stops first waits for the standbys of all replicas, and starts from them", async () => {
+  await using cluster = await startNodes(["n1", "n2"], () => ({ isEnrolled: true }));
+  const { nodes } = cluster;
+  for (const { engine } of nodes) {
+    engine.onExec = withoutShell();
+    // Each replica has a volume, which keeps it on its node.
+    for (const image of ["web:1", "web:2"]) engine.declared.set(image, ["/data"]);
+  }
+  const deploy = async (image: string) => {
+    const shop = application("shop", { web: { image, replicas: 2, stopFirst: true } });
+    assert.equal((await follow(clientOf(nodes[0], AppService).deploy({ application: shop }))).problem, "");
+    return await Promise.all(
+      nodes.map(async ({ engine }) => (await engine.list()).map(({ id }) => id).sort()),
+    );
+  };
+  const before = await deploy("web:1");
+  /** Images of the running containers at the end of each creation of a standby. */
+  const running: string[][] = [];
+  let created = 0;
+  for (const { engine } of nodes) {
+    const { createStandby } = engine;
+    engine.createStandby = async (...args) => {
+      // The second standby is slow.
+      if (++created === 2) await setTimeout(1_000);
+      await createStandby.apply(engine, args);
+      running.push(await runningOn(nodes));
+    };
+  }
+  const after = await deploy("web:2");
+  assert.deepEqual(running, [["web:1", "web:1"], ["web:1", "web:1"]]);
+  assert.deepEqual(after.map((ids) => ids.length), before.map((ids) => ids.length));
+  assert.deepEqual(nodes.map(({ engine }) => engine.fromStandby.toSorted()), after);
+});

@@ -1,0 +1,109 @@
+import assert from "node:assert/strict";
+import { silentLog } from "../../runtime/lib/log.ts";
+import { DEADLINE_MS } from "../support/until.ts";
+import type { NodeIdentity } from "../../agent/beacon/identity.ts";
+import { memoryHandshakeIdentity, memoryIdentity } from "../../agent/beacon/testing.ts";
+import { TAG } from "../../agent/cluster/core/tags.ts";
+import { PeerClients } from "../../agent/peer/client.ts";
+import { dialPeer, PROTOCOL } from "../../agent/peer/handshake/dial.ts";
+import { PeerKeys } from "../../agent/peer/handshake/peer_keys.ts";
+import { HandshakeError } from "../../agent/peer/handshake/refusal.ts";
+import { hopProver } from "../../agent/peer/hop_prover.ts";
+import { HopDialer, MembershipRefused } from "../../agent/proxy/hop/dialer.ts";
+import { openProxy, type Proxy } from "../../agent/proxy/mod.ts";
+import { closeQuietly } from "../../agent/proxy/sink.ts";
+import type { TestNode } from "./nodes.ts";
+
+/** A node in this process, or a member of any cluster as gossip shows it. */
+type Target = TestNode | {
+  id: string;
+  address: { host: string; port: number };
+  tags: Readonly<Record<string, string>>;
+};
+
+function memberOf(node: Target) {
+  return "running" in node ? node.running.cluster.membership.self : node;
+}
+
+/** Returns the address at which a node serves others. */
+export function locate(node: Target) {
+  const self = memberOf(node);
+  return { nodeId: self.id, ...self.address, fingerprint: self.tags.fp };
+}
+
+/** Connects to a node for calls with these cluster secrets, by default as an outsider. Returns "accepted" or the refusal. */
+export async function callWith(
+  secrets: readonly Uint8Array[],
+  node: Target,
+  identity: NodeIdentity = memoryIdentity(),
+): Promise<string> {
+  try {
+    const socket = await dialPeer(locate(node), {
+      nodeId: identity.nodeId,
+      identity: memoryHandshakeIdentity(identity),
+      keys: new PeerKeys(() => secrets).current(),
+      protocol: PROTOCOL.calls,
+    });
+    socket.destroy();
+    return "accepted";
+  } catch (error) {
+    assert(error instanceof HandshakeError, String(error));
+    return error.refusal;
+  }
+}
+
+/** Returns clients for calls to a node with these cluster secrets, by default as an outsider. */
+export function clientsWith(
+  secrets: readonly Uint8Array[],
+  node: Target,
+  identity: NodeIdentity = memoryIdentity(),
+): PeerClients {
+  return new PeerClients({
+    nodeId: identity.nodeId,
+    keys: new PeerKeys(() => secrets),
+    identity: memoryHandshakeIdentity(identity),
+    resolve: () => locate(node),
+  });
+}
+
+/** Opens a real proxy for a test node, so that the node has a hop port. */
+export function realProxy(): Promise<Proxy> {
+  const limits = { shutdownGraceMs: 200 };
+  return openProxy({ bindHosts: ["127.0.0.1"], workers: 1, log: silentLog, limits });
+}
+
+/** The identity with which a client signs, and the id that it claims. By default an outsider with its own id. */
+interface Claimant {
+  identity?: NodeIdentity;
+  claimed?: string;
+}
+
+/** Connects to the hop port of a node with a cluster secret. Returns undefined if the node refuses that. */
+export async function dialHop(
+  secret: Uint8Array,
+  node: Target,
+  { identity = memoryIdentity(), claimed = identity.nodeId }: Claimant = {},
+): Promise<Deno.Conn | undefined> {
+  const { nodeId, host: hostname, fingerprint } = locate(node);
+  const port = Number(memberOf(node).tags[TAG.hopPort]);
+  const prover = hopProver({
+    nodeId: claimed,
+    keys: new PeerKeys(() => [secret]),
+    identity: memoryHandshakeIdentity(identity),
+    admit: () => Promise.resolve(true),
+  });
+  const dialer = new HopDialer({ end: closeQuietly });
+  dialer.beginHandshake = (side) => Object.assign(prover(side), { [Symbol.dispose]() {} });
+  try {
+    const peer = { kind: "peer", node: nodeId, hostname, port, fingerprint } as const;
+    return await dialer.dial(peer, AbortSignal.timeout(DEADLINE_MS));
+  } catch (error) {
+    assert(error instanceof MembershipRefused, String(error));
+  }
+}
+
+/** Reports whether a node accepts a connection of {@linkcode dialHop}. */
+export async function hopsWith(secret: Uint8Array, node: Target, claimant?: Claimant): Promise<boolean> {
+  using conn = await dialHop(secret, node, claimant);
+  return conn !== undefined;
+}

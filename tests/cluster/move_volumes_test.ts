@@ -1,0 +1,285 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { MoveEvent } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
+import { until } from "../support/until.ts";
+import { memoryIdentity } from "../../agent/beacon/testing.ts";
+import { callContext, startNodes, type TestNode } from "./nodes.ts";
+
+const STOP = "cluster.services.api.ClusterService/Stop";
+const NAMES = ["n1", "n2", "n3"] as const;
+type Name = typeof NAMES[number];
+
+/** An engine whose workloads write to their volume when they end, and with a hook for faults. */
+class WritingEngine extends MemoryEngine {
+  /** Called at each step that a fault can follow. */
+  onMoment: (moment: "ended" | "created" | "deciding" | "decided") => Promise<void> | void = () => {};
+  readonly written: string[] = [];
+
+  constructor(readonly name: Name, readonly data: string) {
+    super();
+    this.onStep = async (_id, step) => {
+      if (step === "starting") await this.onMoment("created");
+    };
+  }
+
+  override exit(id: string, exitCode: number): void {
+    const line = `${this.name}-${String(this.written.length).padStart(4, "0")}`;
+    this.written.push(line);
+    Deno.writeTextFileSync(`${this.data}/log`, `${line}\n`, { append: true });
+    // Through a mapped page: neither the size nor the modification time shows this change.
+    const { mtime } = Deno.statSync(`${this.data}/mapped`);
+    Deno.writeTextFileSync(`${this.data}/mapped`, line);
+    Deno.utimeSync(`${this.data}/mapped`, mtime!, mtime!);
+    super.exit(id, exitCode);
+  }
+
+  override async end(id: string, options: { graceMs: number; signal?: AbortSignal }): Promise<void> {
+    await super.end(id, options);
+    await this.onMoment("ended");
+  }
+
+  override async setLabels(id: string, labels: Record<string, string>): Promise<void> {
+    const isDecision = (labels["hypercore.agent/given-to"] ?? "") !== "";
+    if (isDecision) await this.onMoment("deciding");
+    await super.setLabels(id, labels);
+    if (isDecision) await this.onMoment("decided");
+  }
+}
+
+/** Three nodes that keep their data and containers when their agents restart. */
+async function startScene() {
+  await using stack = new AsyncDisposableStack();
+  const dirs = new Map<Name, string>();
+  const engines = new Map<Name, WritingEngine>();
+  const nodes = new Map<Name, TestNode>();
+  const identities = new Map(NAMES.map((name) => [name, memoryIdentity()]));
+  for (const name of NAMES) {
+    const dir = await Deno.makeTempDir({ prefix: "hc-move-" });
+    stack.defer(() => Deno.remove(dir, { recursive: true }));
+    dirs.set(name, dir);
+    engines.set(name, new WritingEngine(name, `${dir}/volumes/pg/data`));
+  }
+  const optionsOf = (name: string) => ({
+    config: { dataDir: dirs.get(name as Name)! },
+    parts: { identity: identities.get(name as Name)!, engine: engines.get(name as Name)! },
+  });
+  const cluster = stack.use(await startNodes(NAMES, optionsOf));
+  for (const node of cluster.nodes) nodes.set(node.name as Name, node);
+  const owned = stack.move();
+  const running = async (id: string) => {
+    const found: Name[] = [];
+    for (const [name, engine] of engines) {
+      const container = (await engine.list()).find((each) => each.id === id);
+      if (container?.status === "running") found.push(name);
+    }
+    return found;
+  };
+  const holders = () => NAMES.filter((name) => isVolume(`${dirs.get(name)}/volumes/pg`));
+  return {
+    dirs,
+    engines,
+    nodes,
+    running,
+    holders,
+    async move(id: string, to: Name, signal = new AbortController().signal): Promise<MoveEvent[]> {
+      const { admin } = nodes.get("n1")!.running.cluster;
+      return await Array.fromAsync(
+        admin.move({ id, to, minUptimeMs: 0 } as never, callContext(signal)) as AsyncIterable<MoveEvent>,
+      );
+    },
+    /** Starts an agent again after it was disposed of. */
+    async restart(name: Name): Promise<void> {
+      await nodes.get(name)![Symbol.asyncDispose]();
+      const { host, port } = nodes.get("n1")!.running.cluster.membership.self.address;
+      const joins = [`${host}:${port}`];
+      const again = owned.use(
+        await startNodes([name], (each) => ({ ...optionsOf(each), cluster: { joins } })),
+      );
+      nodes.set(name, again.nodes[0]);
+    },
+    [Symbol.asyncDispose]: () => owned.disposeAsync(),
+  };
+}
+
+function isVolume(dir: string): boolean {
+  try {
+    const files = [...Deno.readDirSync(dir)].map(({ name }) => name);
+    return files.includes("data") && !files.includes("taken-from");
+  } catch {
+    return false;
+  }
+}
+
+/** Writes the files of a volume as a program would. */
+async function fill(data: string): Promise<void> {
+  await Deno.mkdir(`${data}/table`, { recursive: true });
+  await Deno.writeFile(`${data}/table/1`, crypto.getRandomValues(new Uint8Array(60_000)), { mode: 0o640 });
+  await Deno.link(`${data}/table/1`, `${data}/table/2`);
+  await Deno.symlink("/etc/passwd", `${data}/link`);
+  await Deno.writeTextFile(`${data}/log`, "");
+  await Deno.writeTextFile(`${data}/mapped`, "n0-0000");
+  const later = new Date(Date.now() + 3_600_000);
+  await Deno.utime(`${data}/mapped`, later, later);
+}
+
+const DB = { imageRef: "db:1", mounts: [{ type: "volume", source: "pg", target: "/data" }] };
+
+Deno.test("a move takes all volumes of a workload along, whatever fails on the way", async (test) => {
+  await using at = await startScene();
+  const { engines, nodes, dirs } = at;
+  const spawned = await nodes.get("n1")!.running.cluster.calls.spawn(
+    create(VmSpawnRequestSchema, { ...DB, node: "n2" } as never),
+  );
+  const { id } = spawned;
+  await fill(`${dirs.get("n2")}/volumes/pg/data`);
+  const anonymous = `${id}-0123abcd`;
+  await Deno.mkdir(`${dirs.get("n2")}/volumes/${anonymous}/data`, { recursive: true });
+  await Deno.writeTextFile(`${dirs.get("n2")}/volumes/${anonymous}/data/cache`, "warm");
+  const table = await Deno.readFile(`${dirs.get("n2")}/volumes/pg/data/table/1`);
+  const agree = (node: Name) =>
+    until(`n1 knows that it runs on ${node}`, () => {
+      const { core } = nodes.get("n1")!.running.cluster;
+      const found = core.find(id);
+      const [copy] = found.kind === "found" ? found.copies : [];
+      return copy?.nodeName === node && copy.workload.status === "running";
+    });
+  /** Waits until one node has the workload and its data, and checks the data. */
+  const isOn = async (node: Name, written: readonly string[]) => {
+    await until(
+      () => `${id} runs only on ${node}: ${at.holders()}`,
+      async () => `${await at.running(id)} ${at.holders()}` === `${node} ${node}`,
+    );
+    const data = `${dirs.get(node)}/volumes/pg/data`;
+    const log = (await Deno.readTextFile(`${data}/log`)).trim().split("\n");
+    for (const line of written) assert(log.includes(line), `${line} is lost: ${log}`);
+    assert.equal(await Deno.readTextFile(`${data}/mapped`), log.at(-1));
+    assert.deepEqual(await Deno.readFile(`${data}/table/2`), table);
+    assert.equal((await Deno.stat(`${data}/table/1`)).nlink, 2);
+    assert.equal(await Deno.readLink(`${data}/link`), "/etc/passwd");
+    assert.equal(await Deno.readTextFile(`${dirs.get(node)}/volumes/${anonymous}/data/cache`), "warm");
+    await agree(node);
+    await until("no standby is left", () => engines.values().every(({ standbys }) => standbys.size === 0));
+  };
+
+  /** What fails: hooks for the source and the target node, and which node has the workload in the end. */
+  const faults: Record<string, {
+    arm?: (from: Name, to: Name) => void;
+    after?: (from: Name, to: Name) => Promise<void>;
+    error?: RegExp;
+    ends: "there" | "here";
+  }> = {
+    "nothing fails": {
+      arm(from, to) {
+        engines.get(from)!.onMoment = (moment) => {
+          if (moment === "ended") assert.deepEqual([...engines.get(to)!.standbys.keys()], [id]);
+        };
+      },
+      after: (_from, to) => Promise.resolve(assert.deepEqual(engines.get(to)!.fromStandby, [id])),
+      ends: "there",
+    },
+    "the new node cannot create a standby": {
+      arm(_from, to) {
+        engines.get(to)!.failNext("createStandby", new RuntimeError("failed", "Cannot create it"));
+      },
+      after: (_from, to) => Promise.resolve(assert.deepEqual(engines.get(to)!.fromStandby, [])),
+      ends: "there",
+    },
+    "the client goes away after the process has ended": {
+      arm(from) {
+        engines.get(from)!.onMoment = (moment) => moment === "ended" ? client.abort() : undefined;
+      },
+      error: /./,
+      ends: "here",
+    },
+    "the new node cannot create the container": {
+      arm(_from, to) {
+        engines.get(to)!.failNext(
+          "create",
+          new RuntimeError("exhausted", "Cannot create it: the disk is full"),
+        );
+      },
+      error: /the disk is full/,
+      ends: "here",
+    },
+    "containerd is away when the old node decides": {
+      arm(from) {
+        let failures = 1;
+        engines.get(from)!.onMoment = (moment) => {
+          if (moment === "decided" && failures-- > 0) {
+            throw new RuntimeError("unavailable", "Cannot label it");
+          }
+        };
+      },
+      ends: "there",
+    },
+    "the old node's agent ends before it decides": {
+      arm(from, to) {
+        engines.get(to)!.onMoment = async (moment) => {
+          if (moment === "created") await nodes.get(from)![Symbol.asyncDispose]();
+        };
+      },
+      after: (from) => at.restart(from),
+      error: /Cannot complete the move yet|taken it back/,
+      ends: "here",
+    },
+    "the old node's agent ends after it has decided": {
+      arm(from) {
+        engines.get(from)!.onMoment = (moment) => {
+          if (moment !== "decided") return;
+          void nodes.get(from)![Symbol.asyncDispose]();
+          throw new RuntimeError("unavailable", "Cannot label it");
+        };
+      },
+      after: (from) => at.restart(from),
+      error: /Cannot complete the move yet/,
+      ends: "there",
+    },
+    "the new node's agent ends after the old one has decided": {
+      arm(from, to) {
+        engines.get(from)!.onMoment = (moment) => {
+          if (moment === "decided") void nodes.get(to)![Symbol.asyncDispose]();
+        };
+      },
+      after: (_from, to) => at.restart(to),
+      error: /./,
+      ends: "there",
+    },
+  };
+  let client = new AbortController();
+  let [from, to]: Name[] = ["n2", "n3"];
+  for (const [name, { arm, after, error, ends }] of Object.entries(faults)) {
+    const isDone = await test.step(name, async () => {
+      client = new AbortController();
+      await agree(from);
+      const before = engines.get(from)!.written.length;
+      arm?.(from, to);
+      const moving = at.move(id, to, client.signal);
+      if (error === undefined) {
+        assert.deepEqual((await moving).slice(-3).map(({ step }) => step), ["stopping", "started", "moved"]);
+      } else await moving.then(() => {}, (reason) => assert.match(String(reason), error));
+      for (const engine of engines.values()) engine.onMoment = () => {};
+      await after?.(from, to);
+      const written = engines.get(from)!.written.slice(before);
+      if (ends === "there") [from, to] = [to, from];
+      await isOn(from, written);
+    });
+    if (!isDone) return;
+  }
+
+  await test.step("it is stopped after its process has ended", async () => {
+    const stopped = Promise.withResolvers<unknown>();
+    engines.get(from)!.onMoment = (moment) => {
+      if (moment === "ended") stopped.resolve(nodes.get("n1")!.call(STOP, { id }));
+    };
+    await assert.rejects(at.move(id, to));
+    await stopped.promise;
+    await until("no copy is left", async () => {
+      const lists = await Promise.all([...engines.values()].map((engine) => engine.list()));
+      return lists.flat().length === 0;
+    });
+    assert.deepEqual(at.holders(), [from]);
+  });
+});

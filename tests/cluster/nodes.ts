@@ -1,0 +1,240 @@
+import type { DescService } from "@bufbuild/protobuf";
+import { type Client, createClient, createContextValues, type HandlerContext } from "@connectrpc/connect";
+import { createConnectTransport } from "@connectrpc/connect-node";
+import { createSerf, type Serf } from "../../gossip/mod.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
+import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
+import type { Images } from "../../agent/images/images.ts";
+import type { RotatableIdentity } from "../../agent/beacon/identity_live.ts";
+import { memoryIdentity } from "../../agent/beacon/testing.ts";
+import type { AgentConfig, ClusterConfig } from "../../agent/config.ts";
+import { USER_EVENT_LIMIT } from "../../agent/cluster/serf_member.ts";
+import { ClusterSecrets, newSecret } from "../../agent/members/cluster_secrets.ts";
+import { type RunningNode, startNode } from "../../agent/node/node.ts";
+import { openKeys } from "../../agent/node/node_keys.ts";
+import type { NodeParts } from "../../agent/node/node_parts.ts";
+import { MemoryFence } from "../../agent/volumes/testing.ts";
+import { FakeProxy } from "../../agent/workloads/testing.ts";
+import { until } from "../support/until.ts";
+
+const POLL_MS = 20;
+
+/** Options of a test node. */
+export interface TestNodeOptions {
+  config?: Partial<Omit<AgentConfig, "cluster">>;
+  cluster?: Partial<ClusterConfig>;
+  parts?: Partial<NodeParts>;
+  /** Whether the cluster uses enrolment: it has a gossip key and a secret, and nodes join with tokens. */
+  isEnrolled?: boolean;
+}
+
+/** A node for tests. Its container engine and proxy are fakes; all other components are real. */
+export interface TestNode extends AsyncDisposable {
+  readonly name: string;
+  readonly engine: MemoryEngine;
+  readonly identity: RotatableIdentity;
+  readonly running: RunningNode;
+  readonly dataDir: string;
+  /**
+   * Calls the API method `Service/Method` of the node with a JSON body. Throws an Error with the code and message if the call
+   * fails.
+   */
+  call(method: string, body: unknown): Promise<Record<string, unknown>>;
+}
+
+/** Starts a cluster of test nodes on loopback. Resolves once each node has received the states of all others. */
+export async function startNodes(
+  names: readonly string[],
+  optionsOf: (name: string) => TestNodeOptions = () => ({}),
+): Promise<AsyncDisposable & { nodes: TestNode[] }> {
+  await using stack = new AsyncDisposableStack();
+  const nodes: TestNode[] = [];
+  for (const name of names) {
+    const joins = nodes.slice(0, 1).map(({ running }) => {
+      const { host, port } = running.cluster.membership.self.address;
+      return `${host}:${port}`;
+    });
+    const options = optionsOf(name);
+    const joinToken = options.isEnrolled && nodes.length > 0 ? await newJoinToken(nodes[0]) : undefined;
+    nodes.push(stack.use(
+      await startTestNode(name, joins, { ...options, cluster: { joinToken, ...options.cluster } }),
+    ));
+  }
+  await until("all nodes know all states", () =>
+    nodes.every(({ running }) => {
+      const known = running.cluster.core.nodes().filter(({ life, header }) => life === "live" && header);
+      return known.length >= nodes.length;
+    }));
+  const owned = stack.move();
+  return { nodes, [Symbol.asyncDispose]: () => owned.disposeAsync() };
+}
+
+/**
+ * Cuts off `node` from `others`: gossip and calls between the two sides fail. The cluster must have a gossip key. Returns a function
+ * that ends the partition.
+ */
+export function isolate(node: TestNode, others: readonly TestNode[]): () => void {
+  const membershipOf = ({ running }: TestNode) => running.cluster.membership;
+  const sides = [[node, others], ...others.map((other) => [other, [node]] as const)] as const;
+  const restorers = sides.map(([near, far]) => {
+    const membership = membershipOf(near), { locate } = membership;
+    const unreachable = new Set(far.map((each) => membershipOf(each).self.id));
+    membership.locate = (id) => unreachable.has(id) ? undefined : locate.call(membership, id);
+    membership.membersChanged();
+    return () => membership.locate = locate;
+  });
+  const { serf, keys } = membershipOf(node);
+  serf.replaceKeys([crypto.getRandomValues(new Uint8Array(32))]);
+  return () => {
+    restorers.forEach((restore) => restore());
+    serf.replaceKeys(keys);
+  };
+}
+
+/** Returns a client for a service of a node's API. */
+export function clientOf<S extends DescService>({ running }: TestNode, service: S): Client<S> {
+  const baseUrl = `http://127.0.0.1:${running.apiAddress.port}`;
+  return createClient(service, createConnectTransport({ baseUrl, httpVersion: "2" }));
+}
+
+/** Returns a handler context with which a test can call a service's methods directly. */
+export function callContext(signal: AbortSignal): HandlerContext {
+  return { signal, values: createContextValues(), requestHeader: new Headers() } as HandlerContext;
+}
+
+/** Creates a join token on a node, as `hypercore join-token create` does. */
+export async function newJoinToken(node: TestNode, { uses = 1, ttlMs = 60_000 } = {}): Promise<string> {
+  const request = { uses, ttlMs: String(ttlMs) };
+  const { token } = await node.call("hypercore.v1.ClusterAdminService/CreateJoinToken", request);
+  return String(token);
+}
+
+/** Joins the cluster as a plain gossip member, to send arbitrary messages without running an agent. */
+export async function joinAs(node: TestNode, name: string, tags: Record<string, string>): Promise<Serf> {
+  const serf = await createSerf({
+    name,
+    bind: { host: "127.0.0.1", port: 0 },
+    profile: "local",
+    tags,
+    serf: { userEventSizeLimit: USER_EVENT_LIMIT },
+  });
+  const { host, port } = node.running.cluster.membership.self.address;
+  // Retried, because a busy machine may exceed this profile's timeout of one second.
+  await serf.retryJoin([`${host}:${port}`], { firstPauseMs: POLL_MS });
+  await until(`${name} is a member`, () => {
+    return node.running.cluster.core.nodes().some((each) => each.name === name && each.life === "live");
+  });
+  return serf;
+}
+
+async function startTestNode(
+  name: string,
+  joins: readonly string[],
+  options: TestNodeOptions,
+): Promise<TestNode> {
+  await using stack = new AsyncDisposableStack();
+  const dataDir = await Deno.makeTempDir({ prefix: "hc-node-" });
+  stack.defer(() => Deno.remove(dataDir, { recursive: true }));
+  const engine = new MemoryEngine();
+  const identity = options.parts?.identity ?? memoryIdentity();
+  const config: AgentConfig = {
+    ...TEST_CONFIG,
+    nodeName: name,
+    dataDir,
+    insecure: options.isEnrolled !== true,
+    ...options.config,
+    cluster: { ...TEST_CONFIG.cluster, joins: [...joins], ...options.cluster },
+  };
+  const signal = new AbortController().signal;
+  if (options.isEnrolled && config.cluster.joinToken === undefined) {
+    const secrets = await ClusterSecrets.open(config.dataDir);
+    if (!secrets.exist) await secrets.replace({ version: 1n, secrets: [newSecret()] });
+  }
+  const keys = options.isEnrolled
+    ? await openKeys(config, { identity, log: silentLog, signal })
+    : { ring: { keys: [], isNew: false } };
+  const running = stack.use(
+    await startNode(config, {
+      engine,
+      images: {
+        ...NO_IMAGES,
+        ensure: (ref) =>
+          engine.images?.has(ref) === false ? Promise.reject(notFound(ref)) : Promise.resolve(),
+      },
+      proxy: new FakeProxy(),
+      fence: new MemoryFence(),
+      identity,
+      ...keys,
+      version: "test",
+      log: silentLog,
+      ...options.parts,
+    }, signal),
+  );
+  const owned = stack.move();
+  return {
+    name,
+    engine,
+    identity,
+    running,
+    dataDir,
+    async call(method, body) {
+      const response = await fetch(`http://127.0.0.1:${running.apiAddress.port}/${method}`, {
+        method: "POST",
+        headers: { "content-type": "application/json" },
+        body: JSON.stringify(body),
+      });
+      const answer = await response.json();
+      if (!response.ok) throw new Error(`${answer.code}: ${answer.message}`);
+      return answer;
+    },
+    [Symbol.asyncDispose]: () => owned.disposeAsync(),
+  };
+}
+
+/** Configuration of a test agent: loopback, free ports, no token. */
+export const TEST_CONFIG: AgentConfig = {
+  nodeName: "n1",
+  cluster: {
+    bind: { host: "127.0.0.1", port: 0 },
+    joins: [],
+    profile: "local",
+    tags: {},
+    respawn: false,
+    quorum: "majority",
+    allowsOriginals: false,
+    requireSigned: false,
+  },
+  dataDir: "/nonexistent",
+  stateDir: "/nonexistent",
+  containerdSocket: "/nonexistent/c.sock",
+  containerdNamespace: "test",
+  grpcBindAddr: { host: "127.0.0.1", port: 0 },
+  httpBindAddr: { host: "127.0.0.1", port: 0 },
+  baseUrl: "example.com",
+  proxyBindHosts: ["127.0.0.1"],
+  proxyWorkers: 1,
+  insecure: true,
+  cniPath: [],
+  subnet: "192.168.127.0/24",
+  registryMirrors: {},
+  insecureRegistries: [],
+  proofIntervalMs: 60_000,
+  logMaxBytes: 1,
+  diskReserve: 0.05,
+  imageDiskLimit: 0.85,
+  logMaxFiles: 1,
+  logLevel: "info",
+  logFormat: "text",
+};
+
+const notFound = (ref: string) => new RuntimeError("not-found", `Cannot pull image "${ref}": not found`);
+
+const NO_IMAGES: Images = {
+  pull: (ref) => Promise.reject(notFound(ref)),
+  load: () => Promise.resolve([]),
+  ensure: () => Promise.resolve(),
+  list: () => Promise.resolve([]),
+  names: () => Promise.resolve([]),
+  remove: (ref) => Promise.reject(new RuntimeError("not-found", `Cannot remove image "${ref}": not found`)),
+};
