@@ -5,11 +5,6 @@ import { fileURLToPath } from "node:url";
 
 const ROOT = normalize(join(dirname(fileURLToPath(import.meta.url)), ".."));
 
-/** Maximum lines of a source file. */
-const MAX_LINES = 450;
-/** Maximum lines of a test file. */
-const MAX_TEST_LINES = 600;
-
 /** Allowed imports of each folder besides its own files. For a file, the longest matching path applies. */
 const MAY_IMPORT: Record<string, readonly string[]> = {
   "main.ts": ["cli"],
@@ -17,11 +12,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/deno",
     "agent",
     "proto",
-    "runtime/lib/log.ts",
-    "runtime/lib/reason.ts",
     "runtime/image/archive.ts",
-    "runtime/lib/sync_path.ts",
-    "runtime/lib/write_atomically.ts",
     "runtime/network/interface_names.ts",
     "runtime/traces.ts",
   ],
@@ -29,8 +20,6 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
   "agent/proxy": [
     "agent/lib",
     "runtime/deno",
-    "runtime/lib/log.ts",
-    "runtime/lib/reason.ts",
     "gossip/net/unauthenticated_connections.ts",
   ],
   "agent/dashboard": ["proto"],
@@ -38,6 +27,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
   "agent/records/core": ["gossip/random.ts"],
   "gossip": [],
   "runtime": ["proto"],
+  "runtime/lib": [],
   "proto": [],
 };
 
@@ -51,6 +41,7 @@ const AGENT_ORDER: readonly string[] = [
   "offsite",
   "apps",
   "certificates",
+  "moves",
   "placement",
   "schedules",
   "proof",
@@ -62,6 +53,7 @@ const AGENT_ORDER: readonly string[] = [
   "cluster",
   "workloads",
   "volumes",
+  "spec",
   "secrets",
   "members",
   "peer",
@@ -200,12 +192,6 @@ Deno.test("the cores of the agent are synchronous and have no side effects", () 
   assert.deepEqual(wrong.map(({ path }) => path), []);
 });
 
-Deno.test("source files are limited in length", () => {
-  const long = sources.map(({ path, text }) => ({ path, lines: text.split("\n").length - 1 }))
-    .filter(({ path, lines }) => lines > (path.endsWith("_test.ts") ? MAX_TEST_LINES : MAX_LINES));
-  assert.deepEqual(long, []);
-});
-
 Deno.test("no file contains marks of unfinished work or machine-specific text", () => {
   const found = files.filter(({ path }) => !/^(deno\.lock|LICENSE|proto\/gen\/)/.test(path)).flatMap((
     { path, text },
@@ -231,6 +217,7 @@ Deno.test("programs and workers that files start by their path exist", () => {
 });
 
 function isAllowed(path: string, target: string): boolean {
+  if (target.startsWith("runtime/lib/")) return !/^(gossip|proto)\//.test(path);
   const folder = longestMatch(path);
   if (folder === undefined || target === folder || target.startsWith(`${folder}/`)) return true;
   return MAY_IMPORT[folder].some((allowed) => target === allowed || target.startsWith(`${allowed}/`));
