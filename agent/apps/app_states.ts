@@ -13,7 +13,7 @@ import {
 import { isServing } from "../cluster/core/copies.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
-import { pinnedFolders } from "../workloads/folders.ts";
+import { pinnedFolders } from "../spec/folders.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";

@@ -1,6 +1,6 @@
 import type { Plan, Service, ServiceChange } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { FolderUse } from "../placement/folder_choice.ts";
-import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../workloads/folders.ts";
+import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../spec/folders.ts";
 import { replicasOf } from "./core/releases.ts";
 import { tiedGroups } from "./core/service_groups.ts";
 

@@ -16,7 +16,7 @@ import type { ClusterCore } from "./core/cluster_core.ts";
 import { hasEnded } from "./core/copies.ts";
 import type { ListedCopy, NodeSummary } from "./core/reads.ts";
 import { domainsOverlap, publishedDomains } from "../spec/domain.ts";
-import { isPinned } from "../workloads/folders.ts";
+import { isPinned } from "../spec/folders.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import { parseIdOrName } from "../spec/parse_spawn.ts";
 import { parseServiceName, replicaName } from "../spec/replica_name.ts";

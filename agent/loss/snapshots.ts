@@ -27,7 +27,7 @@ import { folderUser, isSameUser } from "../placement/folder_choice.ts";
 import type { FolderRecords } from "../placement/folder_records.ts";
 import { decidedValue } from "../volumes/core/joint_steps.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import { pinnedFolders } from "../workloads/folders.ts";
+import { pinnedFolders } from "../spec/folders.ts";
 import type { Writers } from "../records/core/writers.ts";
 import { isOfGroup } from "../workloads/groups.ts";
 import { requestedVolumes } from "../spec/mounts.ts";

@@ -6,7 +6,7 @@ import { signCommand } from "../beacon/signed_command.ts";
 import { hasEnded, isServing } from "../cluster/core/copies.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
-import { howToLeave, pinnedFolders } from "../workloads/folders.ts";
+import { howToLeave, pinnedFolders } from "../spec/folders.ts";
 import { groupKey, type ServiceGroups } from "../workloads/groups.ts";
 import { MAX_GRACE_MS } from "../spec/limits.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";

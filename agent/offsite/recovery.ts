@@ -20,7 +20,7 @@ import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { RecoveredVolume } from "../volumes/recovered_volumes.ts";
 import { nameWithTime } from "../volumes/volume_copies.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import { pinnedFolders } from "../workloads/folders.ts";
+import { pinnedFolders } from "../spec/folders.ts";
 import { withBackup } from "./coordinator.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import { claimTarget, newOwnership } from "./ownership.ts";

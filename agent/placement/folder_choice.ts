@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { FolderRecord } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { commonFolder, howToLeave, namedNode, pinnedFolders } from "../workloads/folders.ts";
+import { commonFolder, howToLeave, namedNode, pinnedFolders } from "../spec/folders.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import { brokenConstraint, type ConstraintFacts, parseConstraints } from "./constraints.ts";
 

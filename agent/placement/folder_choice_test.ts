@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { fromJson, type JsonObject } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { memoryStore } from "../records/testing.ts";
-import { pinnedFolders } from "../workloads/folders.ts";
+import { pinnedFolders } from "../spec/folders.ts";
 import { chooseByFolders, type FolderUse } from "./folder_choice.ts";
 import { FolderRecords, type FolderRecordsParts, MAX_FORMER_USES } from "./folder_records.ts";
 

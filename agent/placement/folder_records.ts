@@ -6,7 +6,7 @@ import { FolderRecordSchema } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { Records } from "../records/records.ts";
-import { namedNode, pinnedFolders } from "../workloads/folders.ts";
+import { namedNode, pinnedFolders } from "../spec/folders.ts";
 import type { Claims } from "./claims.ts";
 import { type FolderUse, folderUser, isSameUser } from "./folder_choice.ts";
 

@@ -15,7 +15,7 @@ import type { CreateOptions } from "../../runtime/engine.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { Images } from "../images/images.ts";
 import { workloadState } from "../workloads/convert.ts";
-import { namedNode } from "../workloads/folders.ts";
+import { namedNode } from "../spec/folders.ts";
 import { spawnWarnings } from "../workloads/warnings.ts";
 import type { LostVolumes } from "../backups/lost_volumes.ts";
 import type { NodeBeacon } from "../beacon/node_beacon.ts";

@@ -25,7 +25,7 @@ import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import type { Records } from "../records/records.ts";
 import { requiredRecords } from "../secrets/requested_secrets.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
-import { pinnedFolders } from "../workloads/folders.ts";
+import { pinnedFolders } from "../spec/folders.ts";
 import type { ServiceGroups } from "../workloads/groups.ts";
 import { invalid } from "../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../spec/parse_spawn.ts";

@@ -1,5 +1,4 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Capacity } from "../workloads/admission.ts";
 import { DEFAULT_MEMORY_MIB, MIN_MEMORY_MIB } from "./limits.ts";
 import type { WorkloadSpec } from "./spec.ts";
 
@@ -26,7 +25,7 @@ export function reservedMemoryMib(
  */
 export function memoryLimit(
   { memoryBytes, usesFreeMemory }: Pick<WorkloadSpec, "memoryBytes" | "usesFreeMemory">,
-  capacity: Pick<Capacity, "memoryBytes">,
+  capacity: { memoryBytes: number },
 ): number {
   return usesFreeMemory ? Math.max(memoryBytes, Math.floor(capacity.memoryBytes / 2)) : memoryBytes;
 }

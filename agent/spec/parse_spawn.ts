@@ -10,7 +10,7 @@ import { parseHealth } from "./parse_health.ts";
 import { inRange, invalid } from "./invalid.ts";
 import * as limits from "./limits.ts";
 import { reservedMemoryMib } from "./memory_limit.ts";
-import { writtenFolders } from "../workloads/folders.ts";
+import { writtenFolders } from "./folders.ts";
 import { parseMounts } from "./mounts.ts";
 import { parseArgs, parseEnv, parseProcess } from "./parse_process.ts";
 import { parseKernel } from "./parse_kernel.ts";

@@ -1,5 +1,5 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { commonFolder } from "./folders.ts";
+import { commonFolder } from "../spec/folders.ts";
 import { MAX_HOST_PORTS, MAX_WORKLOADS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import type { ReplicaSpec, WorkloadSpec } from "../spec/spec.ts";

@@ -11,7 +11,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { HeldSpace } from "../../runtime/held_space.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import { Semaphore } from "../../runtime/lib/semaphore.ts";
-import type { Caretaker } from "./caretaker.ts";
+import type { Caretaker } from "./supervisor.ts";
 import type { WorkloadContext } from "./context.ts";
 import { DiskGuard } from "./disk_guard.ts";
 import type { Workload } from "./workload.ts";

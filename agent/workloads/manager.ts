@@ -6,7 +6,7 @@ import type { VolumeUser } from "../volumes/leases.ts";
 import type { ListedVolume } from "../volumes/node_volumes.ts";
 import type { Capacity, Usage } from "./admission.ts";
 import { changeBackups } from "./backup_settings.ts";
-import { Caretaker } from "./caretaker.ts";
+import { Caretaker } from "./supervisor.ts";
 import { DiskWatch, type DiskWatchOptions } from "./disk_watch.ts";
 import { WorkloadContext, type WorkloadManagerOptions } from "./context.ts";
 import { isOfGroup } from "./groups.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { pinnedFolders } from "../../agent/workloads/folders.ts";
+import { pinnedFolders } from "../../agent/spec/folders.ts";
 import { errorOf, readFiles, type TestFiles } from "./testing.ts";
 
 /** Returns a service with these volumes. */

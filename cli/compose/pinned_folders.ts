@@ -1,5 +1,5 @@
 import { posix } from "node:path";
-import { commonFolder, isPinned, writtenFolders } from "../../agent/workloads/folders.ts";
+import { commonFolder, isPinned, writtenFolders } from "../../agent/spec/folders.ts";
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../parse/printable.ts";
 import type { ServiceDraft } from "./service_draft.ts";

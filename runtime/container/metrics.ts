@@ -7,7 +7,7 @@ import { ProcessSchema, Status } from "../../proto/gen/containerd/v1/types/task_
 import type { ContainerMetrics, MetricsOptions } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { CRUN_RUNTIME, DEFAULT_RUNTIME } from "../catalog/mod.ts";
-import { CgroupFigures, type Figures } from "./cgroup_figures.ts";
+import { CgroupFigures, type Figures } from "./cgroup_metrics.ts";
 import { type EngineContext, findTask } from "./context.ts";
 import { processAgeMs } from "./process_age.ts";
 

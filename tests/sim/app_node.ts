@@ -20,7 +20,7 @@ import {
   isSameUser,
 } from "../../agent/placement/folder_choice.ts";
 import { canShareData } from "../../agent/workloads/admission.ts";
-import { commonFolder, pinnedFolders, writtenFolders } from "../../agent/workloads/folders.ts";
+import { commonFolder, pinnedFolders, writtenFolders } from "../../agent/spec/folders.ts";
 import { requestedVolumes } from "../../agent/spec/mounts.ts";
 import type { AppCluster } from "./app_cluster.ts";
 import type { SimRecords } from "./app_records.ts";

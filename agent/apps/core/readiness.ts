@@ -1,7 +1,7 @@
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isRunning } from "../../cluster/core/copies.ts";
-import { hasData } from "../../workloads/folders.ts";
+import { hasData } from "../../spec/folders.ts";
 import { MIN_UPTIME_MS } from "../../spec/limits.ts";
 import { INITIAL_DATA_MS, MAX_LONE_RESTARTS, MAX_RESTARTS, MAX_STARTS, READY_MS } from "./limits.ts";
 import { type Replica, replicasIn, type Situation } from "./situation.ts";

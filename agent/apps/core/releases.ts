@@ -8,7 +8,7 @@ import {
   ServiceReleaseSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
-import { hasData } from "../../workloads/folders.ts";
+import { hasData } from "../../spec/folders.ts";
 
 /** Options of {@linkcode releasesOf}. */
 export interface ReleaseOptions {

@@ -1,5 +1,5 @@
 import type { AppRevision, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { pinnedFolders } from "../../workloads/folders.ts";
+import { pinnedFolders } from "../../spec/folders.ts";
 import { groupsOf, type ServiceGroup } from "../../workloads/groups.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { inOrder } from "./releases.ts";

@@ -18,7 +18,7 @@ import {
   namedNode,
   pinnedFolders,
   writtenFolders,
-} from "../../workloads/folders.ts";
+} from "../../spec/folders.ts";
 import { groupWith } from "../../workloads/groups.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";

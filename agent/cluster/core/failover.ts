@@ -4,7 +4,7 @@ import {
   VmSpawnRequestSchema,
   type WorkloadState,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { isPinned } from "../../workloads/folders.ts";
+import { isPinned } from "../../spec/folders.ts";
 import type { CoreContext } from "./context.ts";
 import { type Copy, hasEnded } from "./copies.ts";
 import type { Rendezvous } from "./rendezvous.ts";

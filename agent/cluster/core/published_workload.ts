@@ -5,7 +5,7 @@ import {
   type WorkloadState,
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { isPinned } from "../../workloads/folders.ts";
+import { isPinned } from "../../spec/folders.ts";
 import { MAX_REASON_LENGTH, MAX_WORKLOAD_BYTES } from "./limits.ts";
 import { workloadDigest } from "./state_digest.ts";
 

@@ -5,7 +5,7 @@ import { TAG } from "../../cluster/core/tags.ts";
 import { brokenConstraint, parseConstraints } from "../../placement/constraints.ts";
 import { majorityOf } from "../../volumes/core/register.ts";
 import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
-import { namedNode, pinnedFolders, writtenFolders } from "../../workloads/folders.ts";
+import { namedNode, pinnedFolders, writtenFolders } from "../../spec/folders.ts";
 import {
   backupCommand,
   backupTimes,

@@ -4,7 +4,7 @@ import { commonTimes } from "../../backups/moments.ts";
 import { isMajority } from "../../cluster/core/standing.ts";
 import { isReplaced } from "../../volumes/core/epochs.ts";
 import { majorityOf, type Register } from "../../volumes/core/register.ts";
-import { howToLeave, namedNode, pinnedFolders } from "../../workloads/folders.ts";
+import { howToLeave, namedNode, pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import {
   backupTimes,

@@ -1,6 +1,6 @@
 import { posix } from "node:path";
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { requestedVolumes } from "../spec/mounts.ts";
+import { requestedVolumes } from "./mounts.ts";
 
 type Mounting = Pick<VmSpawnRequest, "mounts">;
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
-import { CgroupFigures } from "./cgroup_figures.ts";
+import { CgroupFigures } from "./cgroup_metrics.ts";
 
 /** Creates files below a temporary directory and reads the figures of container `a` in namespace `ns` from there. */
 async function figuresOf(files: Record<string, string>) {
