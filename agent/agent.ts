@@ -1,5 +1,5 @@
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
-import { imageStore, type ImageStoreParts, openRuntime } from "../runtime/mod.ts";
+import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.ts";
 import { Ballast } from "../runtime/ballast.ts";
 import { HeldSpace } from "../runtime/held_space.ts";
 import { hasContainers } from "../runtime/traces.ts";
@@ -45,7 +45,7 @@ export interface AgentOptions {
   /** For `openAgent`: called when the agent must stop, because the node has left the cluster or lost a name conflict. */
   stop?: () => void;
   /** Creates the image store; replaced in tests. */
-  openImages?: (parts: ImageStoreParts) => Promise<NodeImages>;
+  openImages?: (parts: OpenImagesOptions) => Promise<NodeImages>;
 }
 
 /**

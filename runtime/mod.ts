@@ -62,7 +62,7 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
    * Creates the image store for the containerd that the runtime uses; see {@linkcode imageStore}. The store is disposed with the
    * runtime.
    */
-  openImages: (parts: ImageStoreParts) => I | Promise<I>;
+  openImages: (parts: OpenImagesOptions) => I | Promise<I>;
   /** Search path for programs, in the format of PATH; this process's PATH by default. */
   path?: string;
   /** Replacements for the functions that change the host's network; for tests. */
@@ -72,7 +72,7 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
 }
 
 /** Dependencies of an image store. */
-export interface ImageStoreParts {
+export interface OpenImagesOptions {
   client: ContainerdClient;
   snapshotter: string;
   signal?: AbortSignal;
@@ -234,7 +234,7 @@ function runtimesAndSpecs(
  */
 export function imageStore(
   options: Omit<ImageStoreOptions, "client" | "snapshotter">,
-): (parts: ImageStoreParts) => Promise<ImageStore> {
+): (parts: OpenImagesOptions) => Promise<ImageStore> {
   return async ({ client, snapshotter, signal }) => {
     const store = new ImageStore({ ...options, client, snapshotter });
     try {

@@ -121,7 +121,7 @@ export class WorkloadContext {
   isShuttingDown = false;
   /** Puts idle workloads to sleep. Set by the manager. */
   sleeper: WorkloadSleeper = { follow() {}, adopt: () => Promise.resolve() };
-  /** Resumes a workload that the agent has stopped temporarily, regardless of its restart policy. Set by the caretaker. */
+  /** Resumes a workload that the agent has stopped temporarily, regardless of its restart policy. Set by the supervisor. */
   resume: (workload: Workload) => Promise<void> = () => Promise.resolve();
 
   constructor(readonly options: WorkloadManagerOptions) {

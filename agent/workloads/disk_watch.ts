@@ -11,7 +11,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { HeldSpace } from "../../runtime/held_space.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import { Semaphore } from "../../runtime/lib/semaphore.ts";
-import type { Caretaker } from "./supervisor.ts";
+import type { Supervisor } from "./supervisor.ts";
 import type { WorkloadContext } from "./context.ts";
 import { DiskGuard } from "./disk_guard.ts";
 import type { Workload } from "./workload.ts";
@@ -69,7 +69,7 @@ interface Measured {
 export class DiskWatch implements AsyncDisposable {
   readonly #context: WorkloadContext;
   readonly #options: DiskWatchOptions;
-  readonly #caretaker: Pick<Caretaker, "fail">;
+  readonly #supervisor: Pick<Supervisor, "fail">;
   readonly #closing = new AbortController();
   readonly #measurements = new Semaphore(CONCURRENT_MEASUREMENTS);
   readonly #pending = new Set<Promise<void>>();
@@ -81,10 +81,10 @@ export class DiskWatch implements AsyncDisposable {
   #hasFailed = false;
   #polling?: Promise<void>;
 
-  constructor(context: WorkloadContext, options: DiskWatchOptions, caretaker: Pick<Caretaker, "fail">) {
+  constructor(context: WorkloadContext, options: DiskWatchOptions, supervisor: Pick<Supervisor, "fail">) {
     this.#context = context;
     this.#options = options;
-    this.#caretaker = caretaker;
+    this.#supervisor = supervisor;
     this.#schedule(0);
   }
 
@@ -241,7 +241,7 @@ export class DiskWatch implements AsyncDisposable {
         await ballast?.makeRoom("routine");
       };
       this.#track(
-        this.#caretaker.fail(id, { reason, onEnded }).catch((error) => {
+        this.#supervisor.fail(id, { reason, onEnded }).catch((error) => {
           log.error("cannot stop a workload that takes too much of the disk", { id, error: reasonOf(error) });
         }).finally(resolve),
       );

@@ -6,7 +6,7 @@ import type { VolumeUser } from "../volumes/leases.ts";
 import type { ListedVolume } from "../volumes/node_volumes.ts";
 import type { Capacity, Usage } from "./admission.ts";
 import { changeBackups } from "./backup_settings.ts";
-import { Caretaker } from "./supervisor.ts";
+import { Supervisor } from "./supervisor.ts";
 import { DiskWatch, type DiskWatchOptions } from "./disk_watch.ts";
 import { WorkloadContext, type WorkloadManagerOptions } from "./context.ts";
 import { isOfGroup } from "./groups.ts";
@@ -44,14 +44,14 @@ export interface NodeVolume extends ListedVolume {
  */
 export class WorkloadManager implements AsyncDisposable {
   readonly #context: WorkloadContext;
-  readonly #caretaker: Caretaker;
+  readonly #supervisor: Supervisor;
   readonly #sleeper: Sleeper;
   readonly #standbys: Standbys;
-  #caring?: Promise<void>;
+  #supervising?: Promise<void>;
 
   constructor(options: WorkloadManagerOptions) {
     this.#context = new WorkloadContext(options);
-    this.#caretaker = new Caretaker(this.#context);
+    this.#supervisor = new Supervisor(this.#context);
     this.#sleeper = new Sleeper(this.#context);
     this.#standbys = new Standbys(this.#context);
   }
@@ -61,7 +61,7 @@ export class WorkloadManager implements AsyncDisposable {
     const ready = Promise.withResolvers<void>();
     const onAbort = () => ready.reject(signal.reason);
     signal.addEventListener("abort", onAbort, { once: true });
-    this.#caring = this.#caretaker.run(ready.resolve);
+    this.#supervising = this.#supervisor.run(ready.resolve);
     try {
       signal.throwIfAborted();
       await ready.promise;
@@ -107,7 +107,7 @@ export class WorkloadManager implements AsyncDisposable {
 
   /** Watches the disk until disposal, and stops workloads that take too much of it; see {@linkcode DiskWatch}. */
   watchDisk(options: DiskWatchOptions): AsyncDisposable {
-    return new DiskWatch(this.#context, options, this.#caretaker);
+    return new DiskWatch(this.#context, options, this.#supervisor);
   }
 
   /** Applies the network rules of the current policies to all workloads, in the background. */
@@ -366,7 +366,7 @@ export class WorkloadManager implements AsyncDisposable {
     this.#sleeper[Symbol.dispose]();
     await this.#standbys.removeAll();
     await this.#context.health[Symbol.asyncDispose]();
-    await this.#caring;
+    await this.#supervising;
     await queue.idle();
     await routes[Symbol.asyncDispose]();
     for (const workload of workloads.values()) workload.setTimer(undefined);

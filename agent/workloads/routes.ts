@@ -26,7 +26,7 @@ export interface Routable {
    */
   address?: string;
   /** IP address for TCP and UDP relays to the container; set while the workload runs or sleeps, even if it is unhealthy. */
-  guestAddress?: string;
+  containerAddress?: string;
 }
 
 /**
@@ -63,7 +63,7 @@ export function planRoutes(workloads: Iterable<Routable>): Route[] {
  * host ports or private networks, even if they are unhealthy.
  */
 export function planGuests(workloads: readonly Routable[]): RelayTable["guests"] {
-  return workloads.flatMap(({ id, spec: { published, ownPorts, networks }, guestAddress: address }) => {
+  return workloads.flatMap(({ id, spec: { published, ownPorts, networks }, containerAddress: address }) => {
     const isRelayed = published.length + ownPorts.length + networks.length > 0;
     return address !== undefined && isRelayed ? [{ id, address }] : [];
   });

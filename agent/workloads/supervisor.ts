@@ -36,7 +36,7 @@ interface Ending {
  * Keeps workloads in their desired state. Restarts them in response to containerd's exit events, and reconciles with containerd at
  * the agent's start and whenever events may have been missed.
  */
-export class Caretaker {
+export class Supervisor {
   readonly #context: WorkloadContext;
   #isFirstPass = true;
 

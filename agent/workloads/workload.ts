@@ -178,7 +178,7 @@ export class Workload {
   get routable(): Routable {
     const { id, spec, record, phase, health } = this;
     const { createdAtMs, startedAtMs } = record;
-    const guestAddress = (phase === "running" || phase === "sleeping") && record.takenFrom === undefined
+    const containerAddress = (phase === "running" || phase === "sleeping") && record.takenFrom === undefined
       ? this.container?.address
       : undefined;
     const isServing = health === undefined || health.status === "healthy";
@@ -187,8 +187,8 @@ export class Workload {
       createdAtMs,
       startedAtMs,
       spec,
-      address: isServing ? guestAddress : undefined,
-      guestAddress,
+      address: isServing ? containerAddress : undefined,
+      containerAddress,
     };
   }
 

@@ -7,10 +7,10 @@ const CGROUP_ROOT = "/sys/fs/cgroup";
 const TICK_US = 10_000;
 
 /** Resource usage of a container, as its cgroup reports it. */
-export type Figures = Omit<ContainerMetrics, "atMs" | "pid" | "exitCode" | "isLast" | "ageMs">;
+export type CgroupUsage = Omit<ContainerMetrics, "atMs" | "pid" | "exitCode" | "isLast" | "ageMs">;
 
 /** Reads the same counters of the kernel as the shim of runc and crun, which takes a tenth of the time of a call to containerd. */
-export class CgroupFigures {
+export class CgroupMetrics {
   readonly #root: string;
   readonly #namespace: string;
   readonly #isUnified: boolean;
@@ -21,14 +21,14 @@ export class CgroupFigures {
     this.#isUnified = existsSync(`${root}/cgroup.controllers`);
   }
 
-  /** Returns the figures of a container. Throws an error if its cgroup has been removed or lacks a controller. */
-  read(id: string): Figures {
+  /** Returns the metrics of a container. Throws an error if its cgroup has been removed or lacks a controller. */
+  read(id: string): CgroupUsage {
     const path = `${this.#namespace}/${id}`;
-    return this.#isUnified ? unifiedFigures(`${this.#root}/${path}`) : legacyFigures(this.#root, path);
+    return this.#isUnified ? unifiedUsage(`${this.#root}/${path}`) : legacyUsage(this.#root, path);
   }
 }
 
-function legacyFigures(root: string, path: string): Figures {
+function legacyUsage(root: string, path: string): CgroupUsage {
   const read = (controller: string, file: string) =>
     Deno.readTextFileSync(`${root}/${controller}/${path}/${controller}.${file}`);
   const cpu = read("cpuacct", "stat");
@@ -47,7 +47,7 @@ function legacyFigures(root: string, path: string): Figures {
   };
 }
 
-function unifiedFigures(path: string): Figures {
+function unifiedUsage(path: string): CgroupUsage {
   const read = (file: string) => Deno.readTextFileSync(`${path}/${file}`);
   const readOptional = (file: string) => existsSync(`${path}/${file}`) ? read(file) : "";
   const cpu = read("cpu.stat");

@@ -1,21 +1,21 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
-import { CgroupFigures } from "./cgroup_metrics.ts";
+import { CgroupMetrics } from "./cgroup_metrics.ts";
 
-/** Creates files below a temporary directory and reads the figures of container `a` in namespace `ns` from there. */
-async function figuresOf(files: Record<string, string>) {
-  const root = await Deno.makeTempDir({ prefix: "hc-figures-" });
+/** Creates files below a temporary directory and reads the metrics of container `a` in namespace `ns` from there. */
+async function metricsOf(files: Record<string, string>) {
+  const root = await Deno.makeTempDir({ prefix: "hc-metrics-" });
   await using _ = { [Symbol.asyncDispose]: () => Deno.remove(root, { recursive: true }) };
   for (const [path, text] of Object.entries(files)) {
     await Deno.mkdir(dirname(`${root}/${path}`), { recursive: true });
     await Deno.writeTextFile(`${root}/${path}`, text);
   }
-  const figures = new CgroupFigures({ namespace: "ns", root });
-  assert.throws(() => figures.read("gone"), Deno.errors.NotFound);
-  return figures.read("a");
+  const metrics = new CgroupMetrics({ namespace: "ns", root });
+  assert.throws(() => metrics.read("gone"), Deno.errors.NotFound);
+  return metrics.read("a");
 }
 
-Deno.test("figures are read from the unified cgroup hierarchy", async () => {
+Deno.test("metrics are read from the unified cgroup hierarchy", async () => {
   const files = {
     "cgroup.controllers": "cpu io memory pids\n",
     "ns/a/cpu.stat": "usage_usec 70\nuser_usec 60\nsystem_usec 10\n",
@@ -35,18 +35,18 @@ Deno.test("figures are read from the unified cgroup hierarchy", async () => {
     pids: 7,
     oomKills: 2,
   };
-  assert.deepEqual(await figuresOf(files), expected);
+  assert.deepEqual(await metricsOf(files), expected);
   const optional = {
     "ns/a/memory.peak": "9000\n",
     "ns/a/io.stat": "8:0 rbytes=1 wbytes=2 rios=9 wios=9 dbytes=0 dios=0\n9:0 rbytes=3 wbytes=4\n",
   };
   const more = { memoryPeakBytes: 9000, ioReadBytes: 4, ioWriteBytes: 6 };
-  assert.deepEqual(await figuresOf({ ...files, ...optional }), { ...expected, ...more });
+  assert.deepEqual(await metricsOf({ ...files, ...optional }), { ...expected, ...more });
 });
 
-Deno.test("figures are read from the legacy cgroup hierarchies", async () => {
+Deno.test("metrics are read from the legacy cgroup hierarchies", async () => {
   const disk = "8:0 Read 1\n8:0 Write 2\n8:0 Total 3\n9:0 Read 4\n9:0 Write 5\n9:0 Total 9\nTotal 12\n";
-  const figures = await figuresOf({
+  const metrics = await metricsOf({
     "cpuacct/ns/a/cpuacct.usage": "70999\n",
     "cpuacct/ns/a/cpuacct.stat": "user 3\nsystem 2\n",
     "memory/ns/a/memory.usage_in_bytes": "5000\n",
@@ -55,7 +55,7 @@ Deno.test("figures are read from the legacy cgroup hierarchies", async () => {
     "blkio/ns/a/blkio.throttle.io_service_bytes": disk,
     "pids/ns/a/pids.current": "7\n",
   });
-  assert.deepEqual(figures, {
+  assert.deepEqual(metrics, {
     cgroupVersion: 1,
     cpuUs: 70,
     cpuUserUs: 30_000,

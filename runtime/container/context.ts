@@ -5,11 +5,11 @@ import { type ContainerdClient, DEFAULT_CALL_TIMEOUT_MS } from "../containerd/cl
 import { isNotFound } from "../containerd/errors.ts";
 import type { Log } from "../lib/log.ts";
 import type { CgroupMoves } from "./cgroup_moves.ts";
-import type { EngineParts } from "./contract.ts";
+import type { EngineOptions } from "./contract.ts";
 import { findInitProcess } from "./init_process.ts";
 
 /** Shared dependencies of an engine's operations. */
-export interface EngineContext extends EngineParts {
+export interface EngineContext extends EngineOptions {
   client: ContainerdClient;
   snapshotter: string;
   /** State directory of the OCI runtimes, with a subdirectory per containerd namespace. */

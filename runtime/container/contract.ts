@@ -11,7 +11,7 @@ import type { TimeSlices } from "../deno/time_slices.ts";
 import type { UserNamespaces } from "../userns/user_namespaces.ts";
 
 /** Dependencies of an engine, as narrow interfaces. Implementations are provided by `runtime/mod.ts`. */
-export interface EngineParts {
+export interface EngineOptions {
   images: Images;
   network: EngineNetwork;
   specs: SpecBuilder;

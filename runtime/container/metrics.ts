@@ -7,7 +7,7 @@ import { ProcessSchema, Status } from "../../proto/gen/containerd/v1/types/task_
 import type { ContainerMetrics, MetricsOptions } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { CRUN_RUNTIME, DEFAULT_RUNTIME } from "../catalog/mod.ts";
-import { CgroupFigures, type Figures } from "./cgroup_metrics.ts";
+import { CgroupMetrics, type CgroupUsage } from "./cgroup_metrics.ts";
 import { type EngineContext, findTask } from "./context.ts";
 import { processAgeMs } from "./process_age.ts";
 
@@ -22,12 +22,12 @@ const CGROUP_RUNTIMES: readonly string[] = [DEFAULT_RUNTIME, CRUN_RUNTIME];
 /** Reads the resource usage of tasks from their cgroups or containerd, and keeps the last values of ended tasks. */
 export class TaskMetrics {
   readonly #context: Pick<EngineContext, "client" | "log">;
-  readonly #cgroups: CgroupFigures;
+  readonly #cgroups: CgroupMetrics;
   readonly #last = new Map<string, ContainerMetrics>();
 
   constructor(context: Pick<EngineContext, "client" | "log">, options: { cgroupRoot?: string } = {}) {
     this.#context = context;
-    this.#cgroups = new CgroupFigures({ namespace: context.client.namespace, root: options.cgroupRoot });
+    this.#cgroups = new CgroupMetrics({ namespace: context.client.namespace, root: options.cgroupRoot });
   }
 
   /** Returns the current metrics of a container's task, or the last known ones. Throws `not-found` if there are none. */
@@ -55,7 +55,7 @@ export class TaskMetrics {
     try {
       await this.#readFresh(id);
     } catch (error) {
-      this.#context.log.debug("cannot read the last figures of a task", { id, error: String(error) });
+      this.#context.log.debug("cannot read the last metrics of a task", { id, error: String(error) });
     }
     const last = this.#last.get(id);
     if (last !== undefined) this.#remember(id, { ...last, isLast: true });
@@ -64,16 +64,16 @@ export class TaskMetrics {
   /** Returns the metrics of a container without containerd; undefined if this is impossible or the process has ended. */
   #readCgroup(id: string, { pid = 0, runtime = "" }: MetricsOptions): ContainerMetrics | undefined {
     if (pid === 0 || !CGROUP_RUNTIMES.includes(runtime)) return undefined;
-    let figures: Figures;
+    let usage: CgroupUsage;
     try {
-      figures = this.#cgroups.read(id);
+      usage = this.#cgroups.read(id);
     } catch {
       return undefined;
     }
-    // Read afterwards: if the process still exists, the figures are not those of a later run.
+    // Read afterwards: if the process still exists, the metrics are not those of a later run.
     const ageMs = processAgeMs(pid);
     if (ageMs === undefined) return undefined;
-    const read: ContainerMetrics = { ...figures, atMs: Date.now(), pid, ageMs, isLast: false };
+    const read: ContainerMetrics = { ...usage, atMs: Date.now(), pid, ageMs, isLast: false };
     this.#remember(id, read);
     return read;
   }
@@ -98,11 +98,11 @@ export class TaskMetrics {
     const metric = metrics.find((each) => each.id === id);
     // A created task has used nothing yet, so the last metrics of the previous task are reported instead.
     if (task === undefined || task.status === Status.CREATED) return undefined;
-    const figures = metric?.data === undefined ? undefined : parseFigures(metric.data);
+    const usage = metric?.data === undefined ? undefined : parseUsage(metric.data);
     const isStopped = task.exitedAt !== undefined && timestampMs(task.exitedAt) > 0;
-    if (figures === undefined) return undefined;
+    if (usage === undefined) return undefined;
     const read: ContainerMetrics = {
-      ...figures,
+      ...usage,
       atMs: metric?.timestamp ? timestampMs(metric.timestamp) : 0,
       pid: task.pid,
       ...(isStopped ? { exitCode: task.exitStatus } : { ageMs: processAgeMs(task.pid) }),
@@ -120,18 +120,18 @@ export class TaskMetrics {
 }
 
 /** Parses containerd's metrics; undefined for an unknown type. Throws an error for malformed data. */
-export function parseFigures(data: Any): Figures | undefined {
+export function parseUsage(data: Any): CgroupUsage | undefined {
   switch (data.typeUrl.slice(data.typeUrl.lastIndexOf("/") + 1)) {
     case v1.MetricsSchema.typeName:
-      return figuresV1(fromBinary(v1.MetricsSchema, data.value));
+      return usageV1(fromBinary(v1.MetricsSchema, data.value));
     case v2.MetricsSchema.typeName:
-      return figuresV2(fromBinary(v2.MetricsSchema, data.value));
+      return usageV2(fromBinary(v2.MetricsSchema, data.value));
     default:
       return undefined;
   }
 }
 
-function figuresV1({ cpu, memory, blkio, pids, memoryOomControl }: v1.Metrics): Figures {
+function usageV1({ cpu, memory, blkio, pids, memoryOomControl }: v1.Metrics): CgroupUsage {
   const io = (op: string) =>
     sum((blkio?.ioServiceBytesRecursive ?? []).filter((entry) => entry.op === op).map(({ value }) => value));
   return {
@@ -148,7 +148,7 @@ function figuresV1({ cpu, memory, blkio, pids, memoryOomControl }: v1.Metrics): 
   };
 }
 
-function figuresV2({ cpu, memory, io, pids, memoryEvents }: v2.Metrics): Figures {
+function usageV2({ cpu, memory, io, pids, memoryEvents }: v2.Metrics): CgroupUsage {
   return {
     cgroupVersion: 2,
     cpuUs: toNumber(cpu?.usageUsec),

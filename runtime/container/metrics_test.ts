@@ -7,7 +7,7 @@ import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
-import { MAX_LAST_METRICS, parseFigures, TaskMetrics } from "./metrics.ts";
+import { MAX_LAST_METRICS, parseUsage, TaskMetrics } from "./metrics.ts";
 import { parseAgeMs } from "./process_age.ts";
 
 Deno.test("metrics of cgroups v1 are parsed", () => {
@@ -31,7 +31,7 @@ Deno.test("metrics of cgroups v1 are parsed", () => {
       typeUrl: `${prefix}io.containerd.cgroups.v1.Metrics`,
       value: toBinary(v1.MetricsSchema, metrics),
     });
-    assert.deepEqual(parseFigures(data), {
+    assert.deepEqual(parseUsage(data), {
       cgroupVersion: 1,
       cpuUs: 5_000,
       cpuUserUs: 3_000,
@@ -59,8 +59,8 @@ Deno.test("metrics of cgroups v2 are parsed, with and without the memory peak", 
       typeUrl: "io.containerd.cgroups.v2.Metrics",
       value: toBinary(v2.MetricsSchema, fields),
     });
-  const figures = parseFigures(data(metrics));
-  assert.deepEqual(figures, {
+  const usage = parseUsage(data(metrics));
+  assert.deepEqual(usage, {
     cgroupVersion: 2,
     cpuUs: 5,
     cpuUserUs: 3,
@@ -73,17 +73,17 @@ Deno.test("metrics of cgroups v2 are parsed, with and without the memory peak", 
     oomKills: 2,
   });
   metrics.memory!.maxUsage = 99n;
-  assert.equal(parseFigures(data(metrics))?.memoryPeakBytes, 99);
+  assert.equal(parseUsage(data(metrics))?.memoryPeakBytes, 99);
 });
 
 Deno.test("metrics of unknown types are ignored; huge counters stay numbers", () => {
-  assert.equal(parseFigures(create(AnySchema, { typeUrl: "io.containerd.other.Stats" })), undefined);
+  assert.equal(parseUsage(create(AnySchema, { typeUrl: "io.containerd.other.Stats" })), undefined);
   const huge = create(v2.MetricsSchema, { cpu: { usageUsec: 2n ** 64n - 1n } });
   const data = create(AnySchema, {
     typeUrl: "io.containerd.cgroups.v2.Metrics",
     value: toBinary(v2.MetricsSchema, huge),
   });
-  assert.equal(parseFigures(data)?.cpuUs, Number.MAX_SAFE_INTEGER);
+  assert.equal(parseUsage(data)?.cpuUs, Number.MAX_SAFE_INTEGER);
 });
 
 Deno.test("a process's age is parsed regardless of its name", () => {

@@ -3,7 +3,7 @@ import type { ContainerSpec } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { AppArmor } from "./apparmor.ts";
 import { type BlockDevice, blockDeviceOf } from "./block_device.ts";
-import { type CgroupFacts, readCgroupFacts } from "./cgroup.ts";
+import { type CgroupInfo, readCgroupInfo } from "./cgroup.ts";
 import { type HostFileOptions, hostFilePaths, writeHostFiles } from "./host_files.ts";
 import { withDeviceRules, withDevices } from "./container_devices.ts";
 import { parseImageConfig, withProcessOptions } from "./image_config.ts";
@@ -68,7 +68,7 @@ export class HostSpecBuilder {
   readonly #cdiDirs: readonly string[] | undefined;
   readonly #appArmor = new AppArmor();
   /** Known after the first container; the kernel cannot change them later. */
-  #cgroupFacts: CgroupFacts | undefined;
+  #cgroupInfo: CgroupInfo | undefined;
 
   constructor(options: HostSpecBuilderOptions) {
     this.#dir = options.dir;
@@ -186,8 +186,8 @@ export class HostSpecBuilder {
     );
   }
 
-  async #cgroup(id: string): Promise<CgroupFacts> {
-    const facts = this.#cgroupFacts ??= await readCgroupFacts();
+  async #cgroup(id: string): Promise<CgroupInfo> {
+    const facts = this.#cgroupInfo ??= await readCgroupInfo();
     if (facts) return facts;
     throw new RuntimeError("precondition", `Cannot build the spec of "${id}": no cgroups are mounted`);
   }

@@ -4,7 +4,7 @@
 export type CgroupMode = "v1" | "hybrid" | "v2";
 
 /** Cgroup features of this machine. */
-export interface CgroupFacts {
+export interface CgroupInfo {
   mode: CgroupMode;
   /** Whether swap can be limited. */
   hasSwapAccounting: boolean;
@@ -39,7 +39,7 @@ export function cgroupMode(mountinfo: string): { mode: CgroupMode; memoryRoot: s
 }
 
 /** Determines the cgroup features of this machine; undefined without cgroups. */
-export async function readCgroupFacts(): Promise<CgroupFacts | undefined> {
+export async function readCgroupInfo(): Promise<CgroupInfo | undefined> {
   const found = cgroupMode(await Deno.readTextFile("/proc/self/mountinfo"));
   if (found === undefined) return undefined;
   const { mode, memoryRoot } = found;

@@ -1,7 +1,7 @@
 import { allDone } from "../lib/all_done.ts";
 import { type ExtraHost, HOST_GATEWAY } from "../engine.ts";
 import type { HostFiles } from "./mounts.ts";
-import { guestResolvConf, UPSTREAM_RESOLV_CONF } from "./resolv_conf.ts";
+import { containerResolvConf, UPSTREAM_RESOLV_CONF } from "./resolv_conf.ts";
 
 /** Maximum size of a resolv.conf, bytes. */
 const MAX_RESOLV_CONF_BYTES = 64 << 10;
@@ -52,7 +52,7 @@ export async function writeHostFiles(options: HostFileOptions): Promise<void> {
   await Deno.mkdir(dir, { recursive: true, mode: 0o700 });
   const candidates = await Promise.all(["/etc/resolv.conf", UPSTREAM_RESOLV_CONF].map(readIfThere));
   const hostAddresses = Deno.networkInterfaces().map(({ address }) => address);
-  const text = guestResolvConf({ candidates, servers: dns, gateway, hostAddresses });
+  const text = containerResolvConf({ candidates, servers: dns, gateway, hostAddresses });
   const owner = options.firstHostId ?? 0;
   await allDone([
     write(files.resolvConf, { text, owner }),

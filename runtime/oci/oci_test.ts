@@ -9,11 +9,17 @@ import { type LayerFile, LayerFiles } from "./layer_files.ts";
 import { MAX_FILE_BYTES, readLayeredFile } from "./layered_fs.ts";
 import { openFilesLimit } from "./open_files.ts";
 import { HOST_GATEWAY } from "../engine.ts";
-import { guestResolvConf } from "./resolv_conf.ts";
+import { containerResolvConf } from "./resolv_conf.ts";
 import { renewedResources } from "./resources.ts";
 import { snapshotLayers } from "./rootfs.ts";
 import { type Architecture, defaultSeccomp } from "./seccomp.ts";
-import { buildSpec, MAX_ARGUMENT_BYTES, MIN_MEMORY_BYTES, type SpecFacts, type SpecRequest } from "./spec.ts";
+import {
+  buildSpec,
+  MAX_ARGUMENT_BYTES,
+  MIN_MEMORY_BYTES,
+  type SpecContext,
+  type SpecRequest,
+} from "./spec.ts";
 import { parseSeccompProfile, seccompFilter } from "./seccomp_profile.ts";
 import { resolveUser } from "./user.ts";
 
@@ -35,7 +41,7 @@ const REQUEST: SpecRequest = {
   hostname: "guest",
 };
 
-const FACTS: SpecFacts = {
+const CONTEXT: SpecContext = {
   architecture: "x86_64",
   cgroup: { mode: "hybrid", hasSwapAccounting: true },
   containerdNamespace: "ns",
@@ -47,7 +53,7 @@ const FACTS: SpecFacts = {
 };
 
 Deno.test("a spec combines image, workload and machine", () => {
-  const spec = buildSpec(IMAGE, REQUEST, FACTS);
+  const spec = buildSpec(IMAGE, REQUEST, CONTEXT);
   assert.deepEqual(spec.process.args, ["/start", "--serve"]);
   assert.deepEqual(spec.process.env, ["PATH=/opt/bin", "HOSTNAME=guest", "A=image", "B=mine"]);
   assert.equal(spec.process.cwd, "/srv");
@@ -55,7 +61,7 @@ Deno.test("a spec combines image, workload and machine", () => {
   assert.equal(spec.process.oomScoreAdj, 100);
   assert.deepEqual(spec.process.rlimits, [{ type: "RLIMIT_NOFILE", soft: 1024, hard: 4096 }]);
   assert.deepEqual(spec.linux.resources.cpu, { shares: 1536, quota: 150_000, period: 100_000 });
-  const free = buildSpec(IMAGE, { ...REQUEST, usesIdleCpus: true }, FACTS);
+  const free = buildSpec(IMAGE, { ...REQUEST, usesIdleCpus: true }, CONTEXT);
   assert.equal(free.linux.resources.cpu.quota, -1);
   assert.deepEqual(spec.linux.resources.memory, { limit: 512 << 20, swap: 512 << 20 });
   assert.deepEqual(spec.linux.resources.pids, { limit: 512 });
@@ -67,7 +73,7 @@ Deno.test("a spec combines image, workload and machine", () => {
 Deno.test("a spec has the limits of open files and disk rate, and the AppArmor profile", () => {
   const disk = { major: 8, minor: 0 };
   const request = { ...REQUEST, openFilesLimit: 2000, diskBytesPerSecond: 1 << 20 };
-  const { process, linux } = buildSpec(IMAGE, request, { ...FACTS, disks: [disk], appArmorProfile: "p" });
+  const { process, linux } = buildSpec(IMAGE, request, { ...CONTEXT, disks: [disk], appArmorProfile: "p" });
   assert.deepEqual(process.rlimits, [{ type: "RLIMIT_NOFILE", soft: 2000, hard: 2000 }]);
   assert.equal(process.apparmorProfile, "p");
   const device = { ...disk, rate: 1 << 20 };
@@ -75,12 +81,12 @@ Deno.test("a spec has the limits of open files and disk rate, and the AppArmor p
     throttleReadBpsDevice: [device],
     throttleWriteBpsDevice: [device],
   });
-  assert.equal("apparmorProfile" in buildSpec(IMAGE, REQUEST, FACTS).process, false);
+  assert.equal("apparmorProfile" in buildSpec(IMAGE, REQUEST, CONTEXT).process, false);
 });
 
 Deno.test("a spec depends on cgroup version, swap accounting and terminal", () => {
   const cgroup = { mode: "v2", hasSwapAccounting: false } as const;
-  const spec = buildSpec(IMAGE, { ...REQUEST, tty: true, args: ["x"] }, { ...FACTS, cgroup });
+  const spec = buildSpec(IMAGE, { ...REQUEST, tty: true, args: ["x"] }, { ...CONTEXT, cgroup });
   assert.deepEqual(spec.linux.namespaces.at(-1), { type: "cgroup" });
   assert.equal("swap" in spec.linux.resources.memory, false);
   assert.deepEqual(spec.linux.resources.unified, { "cpu.weight": "59" });
@@ -91,11 +97,11 @@ Deno.test("a spec depends on cgroup version, swap accounting and terminal", () =
 Deno.test("limits apply to the right disk after a reboot, and with another cgroup version", () => {
   const request = { ...REQUEST, diskBytesPerSecond: 1 << 20 };
   const v2 = { mode: "v2", hasSwapAccounting: true } as const;
-  const before = buildSpec(IMAGE, request, { ...FACTS, disks: [{ major: 8, minor: 0 }] }).linux.resources;
+  const before = buildSpec(IMAGE, request, { ...CONTEXT, disks: [{ major: 8, minor: 0 }] }).linux.resources;
   const disks = [{ major: 7, minor: 1 }, { major: 8, minor: 16 }];
-  const after = buildSpec(IMAGE, request, { ...FACTS, disks, cgroup: v2 }).linux.resources;
+  const after = buildSpec(IMAGE, request, { ...CONTEXT, disks, cgroup: v2 }).linux.resources;
   assert.deepEqual(renewedResources(before, { cgroup: v2, disks }), after);
-  assert.equal(renewedResources(after, { cgroup: FACTS.cgroup, disks }).unified, undefined);
+  assert.equal(renewedResources(after, { cgroup: CONTEXT.cgroup, disks }).unified, undefined);
 });
 
 Deno.test("invalid requests are rejected with the reason", () => {
@@ -113,13 +119,13 @@ Deno.test("invalid requests are rejected with the reason", () => {
     [{ args: ["x".repeat(MAX_ARGUMENT_BYTES)] }, /over 1048576 bytes/],
   ];
   for (const [over, reason] of cases) {
-    assert.throws(() => buildSpec(IMAGE, { ...REQUEST, ...over }, FACTS), reason);
+    assert.throws(() => buildSpec(IMAGE, { ...REQUEST, ...over }, CONTEXT), reason);
   }
-  assert.throws(() => buildSpec(parseImageConfig("x", {}), REQUEST, FACTS), /no command/);
+  assert.throws(() => buildSpec(parseImageConfig("x", {}), REQUEST, CONTEXT), /no command/);
 });
 
 Deno.test("a spec for a user namespace maps its ids, and can be converted back", () => {
-  const spec = { ...buildSpec(IMAGE, REQUEST, FACTS) };
+  const spec = { ...buildSpec(IMAGE, REQUEST, CONTEXT) };
   const inside = inUserNamespace(spec, { path: "/ns", firstHostId: 700_000 }) as unknown as RuntimeSpec;
   const map = [{ containerID: 0, hostID: 700_000, size: 65_536 }];
   assert.deepEqual(inside.linux, {
@@ -137,7 +143,7 @@ Deno.test("a spec for a user namespace maps its ids, and can be converted back",
 
 Deno.test("the error for an invalid environment entry does not reveal its value", () => {
   assert.throws(
-    () => buildSpec(IMAGE, { ...REQUEST, env: ["=secret"] }, FACTS),
+    () => buildSpec(IMAGE, { ...REQUEST, env: ["=secret"] }, CONTEXT),
     (error: Error) => !error.message.includes("secret"),
   );
 });
@@ -256,17 +262,17 @@ Deno.test("swap is limited if the kernel supports it", async () => {
 Deno.test("resolv.conf has servers that guests reach, otherwise the agent's", () => {
   const stub = "nameserver 127.0.0.53\noptions edns0\nsearch lan\n";
   const gateway = "10.1.0.1";
-  const conf = (...candidates: string[]) => guestResolvConf({ candidates, gateway });
+  const conf = (...candidates: string[]) => containerResolvConf({ candidates, gateway });
   assert.equal(conf(stub, "nameserver 10.0.0.2\nsearch up.lan\n"), "nameserver 10.0.0.2\nsearch up.lan\n");
   assert.equal(conf(stub, ""), "nameserver 10.1.0.1\nsearch lan\noptions edns0\n");
   assert.equal(conf("nameserver fe80::1\nnameserver ::1\nnameserver 1.1.1.1\n"), "nameserver 1.1.1.1\n");
   assert.equal(conf("nameserver 169.254.169.254\n"), "nameserver 169.254.169.254\n", "as clouds have it");
   assert.equal(conf(), "nameserver 10.1.0.1\n");
   const own = { candidates: ["nameserver 10.0.0.1\nsearch lan\n"], hostAddresses: ["10.0.0.1"], gateway };
-  assert.equal(guestResolvConf(own), "nameserver 10.1.0.1\nsearch lan\n");
-  assert.equal(guestResolvConf({ ...own, servers: ["9.9.9.9"] }), "nameserver 9.9.9.9\nsearch lan\n");
+  assert.equal(containerResolvConf(own), "nameserver 10.1.0.1\nsearch lan\n");
+  assert.equal(containerResolvConf({ ...own, servers: ["9.9.9.9"] }), "nameserver 9.9.9.9\nsearch lan\n");
   const servers = [HOST_GATEWAY];
-  assert.equal(guestResolvConf({ ...own, servers }), "nameserver 10.1.0.1\nsearch internal lan\n");
+  assert.equal(containerResolvConf({ ...own, servers }), "nameserver 10.1.0.1\nsearch internal lan\n");
 });
 
 Deno.test("the hosts file and the limit of open files are set", () => {

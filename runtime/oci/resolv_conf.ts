@@ -12,7 +12,7 @@ export const MAX_NAMESERVERS = 3;
 /** Search domain for the names of workloads, which the agent's name server resolves. */
 const WORKLOAD_DOMAIN = "internal";
 
-/** Options of {@linkcode guestResolvConf}. */
+/** Options of {@linkcode containerResolvConf}. */
 export interface ResolvConfOptions {
   /** Contents of the host's resolv.conf and of {@linkcode UPSTREAM_RESOLV_CONF}. */
   candidates: readonly string[];
@@ -34,7 +34,7 @@ export interface ResolvConfOptions {
  * The agent's name server forwards queries to the host's name servers. A name server is considered reachable if it has an IPv4
  * address that is neither a loopback address nor an address of the host.
  */
-export function guestResolvConf(options: ResolvConfOptions): string {
+export function containerResolvConf(options: ResolvConfOptions): string {
   const { candidates, gateway, hostAddresses = [] } = options;
   const parsed = candidates.map((text) => parse(text, hostAddresses));
   const chosen = parsed.find((conf) => conf.servers.length > 0) ?? parsed[0];

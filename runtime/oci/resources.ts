@@ -1,5 +1,5 @@
 import type { BlockDevice } from "./block_device.ts";
-import type { CgroupFacts } from "./cgroup.ts";
+import type { CgroupInfo } from "./cgroup.ts";
 import type { SpecResources } from "./spec_types.ts";
 
 /** Period of the CPU quota, microseconds; the kernel's default. */
@@ -40,7 +40,7 @@ export interface ResourceLimits {
  */
 export function resources(
   limits: ResourceLimits,
-  { cgroup, disks }: { cgroup: CgroupFacts; disks?: readonly BlockDevice[] },
+  { cgroup, disks }: { cgroup: CgroupInfo; disks?: readonly BlockDevice[] },
 ): SpecResources {
   const shares = Math.min(
     Math.max(Math.round(limits.milliCpus * 1024 / 1000), MIN_CPU_SHARES),
@@ -72,7 +72,7 @@ export function resources(
  */
 export function renewedResources(
   { unified: _, ...before }: SpecResources,
-  { cgroup, disks }: { cgroup: CgroupFacts; disks?: readonly BlockDevice[] },
+  { cgroup, disks }: { cgroup: CgroupInfo; disks?: readonly BlockDevice[] },
 ): SpecResources {
   const [limit] = before.blockIO?.throttleReadBpsDevice ?? [];
   return {

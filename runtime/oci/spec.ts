@@ -3,7 +3,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import { mergeEnv } from "../io/process_spec.ts";
 import { addedCapabilities, CONTAINER_CAPABILITIES } from "./capabilities.ts";
 import type { BlockDevice } from "./block_device.ts";
-import type { CgroupFacts } from "./cgroup.ts";
+import type { CgroupInfo } from "./cgroup.ts";
 import type { ImageProcess } from "./image_config.ts";
 import { INIT_PATH } from "./init_program.ts";
 import { containerMounts, type HostFiles, MASKED_PATHS, READONLY_PATHS } from "./mounts.ts";
@@ -35,7 +35,7 @@ export interface SpecRequest extends ResourceLimits {
   id: string;
   /**
    * Soft and hard limit of open files per process. By default, the soft limit is 1,024, and programs can raise it to
-   * `SpecFacts.maxOpenFiles`.
+   * `SpecContext.maxOpenFiles`.
    */
   openFilesLimit?: number;
   /** `KEY=value` entries that override the image's. */
@@ -54,9 +54,9 @@ export interface SpecRequest extends ResourceLimits {
 }
 
 /** Input of {@linkcode buildSpec} besides the image and the request: properties of the machine, and results of earlier steps. */
-export interface SpecFacts {
+export interface SpecContext {
   architecture: Architecture;
-  cgroup: CgroupFacts;
+  cgroup: CgroupInfo;
   containerdNamespace: string;
   /** Result of `resolveUser` for `ImageProcess.user`. */
   user: SpecUser;
@@ -78,8 +78,8 @@ export interface SpecFacts {
  * Builds the OCI runtime spec of a container from the image configuration, the workload's settings and the
  * machine's properties. Throws `invalid` if there is no command or a limit is invalid.
  */
-export function buildSpec(image: ImageProcess, request: SpecRequest, facts: SpecFacts): RuntimeSpec {
-  check(request, facts);
+export function buildSpec(image: ImageProcess, request: SpecRequest, context: SpecContext): RuntimeSpec {
+  check(request, context);
   const args = [...image.entrypoint, ...request.args.length > 0 ? request.args : image.cmd];
   if (args.length === 0 || args[0] === "") {
     throw invalid(request.id, "the image names no command, and none is given");
@@ -96,36 +96,36 @@ export function buildSpec(image: ImageProcess, request: SpecRequest, facts: Spec
   if (argumentBytes([...args, ...env]) > MAX_ARGUMENT_BYTES) {
     throw invalid(request.id, `arguments and environment are over ${MAX_ARGUMENT_BYTES} bytes`);
   }
-  const seccomp = seccompOf(request.security, facts);
+  const seccomp = seccompOf(request.security, context);
   return {
     ociVersion: "1.0.2",
     process: {
       terminal: request.tty,
-      user: facts.user,
-      args: facts.initProgram === undefined ? args : [INIT_PATH, "--", ...args],
+      user: context.user,
+      args: context.initProgram === undefined ? args : [INIT_PATH, "--", ...args],
       env,
       cwd: image.workingDir.startsWith("/") ? image.workingDir : `/${image.workingDir}`,
-      capabilities: capabilitySets(request.security?.capabilities, facts.user),
-      rlimits: ulimitsOf(request, facts).map(rlimit),
+      capabilities: capabilitySets(request.security?.capabilities, context.user),
+      rlimits: ulimitsOf(request, context).map(rlimit),
       noNewPrivileges: !request.security?.hasNewPrivileges,
       oomScoreAdj: OOM_SCORE_ADJ,
-      ...(facts.appArmorProfile !== undefined && { apparmorProfile: facts.appArmorProfile }),
+      ...(context.appArmorProfile !== undefined && { apparmorProfile: context.appArmorProfile }),
     },
     root: { path: "rootfs", readonly: request.security?.isReadOnly ?? false },
     hostname: request.hostname,
-    mounts: containerMounts(facts, request.shmBytes),
+    mounts: containerMounts(context, request.shmBytes),
     linux: {
-      resources: resources(request, facts),
-      cgroupsPath: `/${facts.containerdNamespace}/${request.id}`,
+      resources: resources(request, context),
+      cgroupsPath: `/${context.containerdNamespace}/${request.id}`,
       namespaces: [
         { type: "pid" },
         { type: "ipc" },
         { type: "uts" },
         { type: "mount" },
-        { type: "network", path: facts.netnsPath },
+        { type: "network", path: context.netnsPath },
         // With cgroup v1, a cgroup namespace would not hide the container's path, because the controllers'
         // mounts reveal it.
-        ...facts.cgroup.mode === "v2" ? [{ type: "cgroup" }] : [],
+        ...context.cgroup.mode === "v2" ? [{ type: "cgroup" }] : [],
       ],
       ...(seccomp !== undefined && { seccomp }),
       sysctl: { ...DEFAULT_SYSCTLS, ...request.sysctls },
@@ -141,7 +141,7 @@ export function buildSpec(image: ImageProcess, request: SpecRequest, facts: Spec
  */
 function ulimitsOf(
   { openFilesLimit, ulimits = [] }: SpecRequest,
-  { maxOpenFiles }: SpecFacts,
+  { maxOpenFiles }: SpecContext,
 ): readonly Ulimit[] {
   if (ulimits.some(({ name }) => name === "nofile")) return ulimits;
   const soft = openFilesLimit ?? Math.min(OPEN_FILES_SOFT, maxOpenFiles);
@@ -165,7 +165,7 @@ function capabilitySets(
 /** Returns the container's seccomp filter; undefined if the container is unconfined. */
 function seccompOf(
   { capabilities = CONTAINER_CAPABILITIES, seccomp }: SecurityOptions = {},
-  { architecture, appArmorProfile, kernel }: SpecFacts,
+  { architecture, appArmorProfile, kernel }: SpecContext,
 ): SpecSeccomp | undefined {
   if (seccomp === "unconfined") return undefined;
   if (seccomp !== undefined) {
@@ -175,7 +175,7 @@ function seccompOf(
   return defaultSeccomp({ architecture, capabilities, hasAppArmor });
 }
 
-function check(request: SpecRequest, { maxOpenFiles }: SpecFacts): void {
+function check(request: SpecRequest, { maxOpenFiles }: SpecContext): void {
   const refuse = (reason: string) => {
     throw invalid(request.id, reason);
   };

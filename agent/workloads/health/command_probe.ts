@@ -9,7 +9,7 @@ import type { CheckResult } from "./schedule.ts";
 const MAX_REASON_OUTPUT = 160;
 
 /** Dependencies of {@linkcode CommandProbe}. */
-export interface CommandProbeParts {
+export interface CommandProbeOptions {
   engine: Pick<ContainerEngine, "exec">;
   /** Id of the container. */
   id: string;
@@ -20,12 +20,12 @@ export interface CommandProbeParts {
 
 /** Checks a workload's health by running a command in its container. Runs one check at a time. */
 export class CommandProbe implements AsyncDisposable {
-  readonly #parts: CommandProbeParts;
+  readonly #parts: CommandProbeOptions;
   #shell?: CheckShell;
   #slot?: Disposable;
   #hasNoShell = false;
 
-  constructor(parts: CommandProbeParts) {
+  constructor(parts: CommandProbeOptions) {
     this.#parts = parts;
   }
 

@@ -4,10 +4,10 @@ import { Slots } from "../../../runtime/lib/slots.ts";
 import { MAX_CHECK_SHELLS, MAX_CONCURRENT_CHECKS } from "../../spec/limits.ts";
 import type { Workload } from "../workload.ts";
 import { healthCheck } from "../../spec/health_check.ts";
-import { HealthWatch, type HealthWatchParts } from "./health_watch.ts";
+import { HealthWatch, type HealthWatchOptions } from "./health_watch.ts";
 
 /** Options of {@linkcode HealthChecks}. */
-export interface HealthChecksOptions extends Omit<HealthWatchParts, "places" | "shells"> {
+export interface HealthChecksOptions extends Omit<HealthWatchOptions, "places" | "shells"> {
   /** Returns the current time, milliseconds since the epoch. */
   nowMs: () => number;
   /** Called when a workload has run for the time of its probation. */
@@ -16,7 +16,7 @@ export interface HealthChecksOptions extends Omit<HealthWatchParts, "places" | "
 
 /** Runs the health checks of all workloads of this node. */
 export class HealthChecks implements AsyncDisposable {
-  readonly #parts: HealthChecksOptions & HealthWatchParts;
+  readonly #parts: HealthChecksOptions & HealthWatchOptions;
   readonly #watches = new Map<string, HealthWatch>();
   /** Runs of workloads that are on probation, by workload id. */
   readonly #probations = new Map<string, { workload: Workload; container: ContainerInfo; cancel(): void }>();

@@ -2,13 +2,13 @@ import { AbortScope } from "../../../runtime/lib/abort_scope.ts";
 import type { ContainerInfo } from "../../../runtime/engine.ts";
 import type { Semaphore } from "../../../runtime/lib/semaphore.ts";
 import type { Workload } from "../workload.ts";
-import { CommandProbe, type CommandProbeParts } from "./command_probe.ts";
+import { CommandProbe, type CommandProbeOptions } from "./command_probe.ts";
 import type { HealthCheck } from "../../spec/health_check.ts";
 import { httpCheck } from "./http_probe.ts";
 import { type CheckResult, HealthSchedule, type HealthScheduleOptions } from "./schedule.ts";
 
 /** Dependencies of {@linkcode HealthWatch}. */
-export interface HealthWatchParts extends Pick<CommandProbeParts, "engine" | "shells"> {
+export interface HealthWatchOptions extends Pick<CommandProbeOptions, "engine" | "shells"> {
   /** Limits the concurrent checks of all workloads. */
   places: Semaphore;
   /** Returns the time of a monotonic clock, milliseconds. */
@@ -22,7 +22,7 @@ export interface HealthWatchParts extends Pick<CommandProbeParts, "engine" | "sh
 
 /** Runs the health checks of a container until disposal. A {@linkcode HealthSchedule} determines when they run. */
 export class HealthWatch implements AsyncDisposable {
-  readonly #parts: HealthWatchParts;
+  readonly #parts: HealthWatchOptions;
   readonly #schedule: HealthSchedule;
   readonly #probe: Probe;
   readonly #closing = new AbortController();
@@ -34,7 +34,7 @@ export class HealthWatch implements AsyncDisposable {
   constructor(
     readonly workload: Workload,
     readonly container: ContainerInfo,
-    options: HealthWatchParts & { check: HealthCheck } & Pick<HealthScheduleOptions, "ageMs" | "status">,
+    options: HealthWatchOptions & { check: HealthCheck } & Pick<HealthScheduleOptions, "ageMs" | "status">,
   ) {
     const { check, random, steadyMs, ageMs, status } = options;
     this.#parts = options;
@@ -109,7 +109,7 @@ interface Probe extends Partial<AsyncDisposable> {
   run(signal: AbortSignal): Promise<CheckResult>;
 }
 
-function openProbe({ test }: HealthCheck, container: ContainerInfo, parts: HealthWatchParts): Probe {
+function openProbe({ test }: HealthCheck, container: ContainerInfo, parts: HealthWatchOptions): Probe {
   const { id, address: hostname = "" } = container;
   if (test.kind === "command") return new CommandProbe({ ...parts, id, args: test.args });
   return { run: (signal) => httpCheck({ ...test, hostname }, signal) };
