@@ -4,7 +4,7 @@ export interface HostPort {
   port: number;
 }
 
-/** Configuration of an agent, parsed and validated by the CLI (cli/commands/agent.ts). */
+/** Configuration of an agent, parsed and validated by the CLI (cli/commands/agent/agent.ts). */
 export interface AgentConfig {
   nodeName: string;
   dataDir: string;

@@ -1,7 +1,7 @@
 import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";
 import { reasonOf } from "../runtime/lib/reason.ts";
 import { denoIo, type Io } from "./io.ts";
-import { run } from "./main.ts";
+import { run } from "./mod.ts";
 import { hideSecretArguments } from "./process_arguments.ts";
 
 /** Runs the command line of this process. Returns the exit code. */

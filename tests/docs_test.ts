@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { buildProgram } from "../cli/program.ts";
+import { buildProgram } from "../cli/commands/mod.ts";
 
 interface CommandTree {
   name(): string;

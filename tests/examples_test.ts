@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { parseHac } from "../cli/hac.ts";
+import { parseHac } from "../cli/commands/workloads/hac.ts";
 
 const ROOT = new URL("../", import.meta.url).pathname;
 const MONITORING = `${ROOT}examples/monitoring`;

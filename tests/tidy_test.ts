@@ -154,7 +154,7 @@ Deno.test("forbidden imports are detected", () => {
   assert.equal(isAllowed("gossip/serf.ts", "runtime/engine.ts"), false);
   assert.equal(isAllowed("runtime/engine.ts", "agent/config.ts"), false);
   assert.equal(isAllowed("agent/proxy/mod.ts", "runtime/containerd/mod.ts"), false);
-  assert.equal(isAllowed("cli/main.ts", "gossip/mod.ts"), false);
+  assert.equal(isAllowed("cli/mod.ts", "gossip/mod.ts"), false);
   assert.equal(isAllowed("agent/agent.ts", "agent/proxy/mod.ts"), true);
   assert.deepEqual(
     imports(

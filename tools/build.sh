@@ -61,7 +61,7 @@ bundle_modules() {
 bundle_programs() {
   deno bundle --frozen --quiet --platform deno -o "$1/main.js" cli/bundle_main.ts &&
     bundle_program "$1/agent.js" &&
-    bundle_program "$1/commands.js" --external ../../agent/agent.ts
+    bundle_program "$1/commands.js" --external ../../../agent/agent.ts
 }
 
 bundle_program() {

@@ -1,17 +1,17 @@
 import { useCallback, useEffect, useReducer, useState } from "preact/hooks";
-import { AppList } from "./app_list.tsx";
-import { AppPage } from "./app_page.tsx";
+import { AppList } from "./pages/app_list.tsx";
+import { AppPage } from "./pages/app_page.tsx";
 import type { Connection } from "./connection.ts";
-import { DomainList } from "./domain_list.tsx";
+import { DomainList } from "./pages/domain_list.tsx";
 import { Frame } from "./frame.tsx";
-import { Login } from "./login.tsx";
-import { NodePage } from "./node_page.tsx";
-import { Overview } from "./overview.tsx";
+import { Login } from "./pages/login.tsx";
+import { NodePage } from "./pages/node_page.tsx";
+import { Overview } from "./pages/overview.tsx";
 import { type Route, useRoute } from "./route.ts";
-import { Timeline } from "./timeline.tsx";
-import { VolumeList } from "./volume_list.tsx";
-import { WorkloadList } from "./workload_list.tsx";
-import { WorkloadPage } from "./workload_page.tsx";
+import { Timeline } from "./pages/timeline.tsx";
+import { VolumeList } from "./pages/volume_list.tsx";
+import { WorkloadList } from "./pages/workload_list.tsx";
+import { WorkloadPage } from "./pages/workload_page.tsx";
 
 /**
  * Root component of the dashboard: the login page, or the view of the current route. `problem` is the error message of a failed

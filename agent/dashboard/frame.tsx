@@ -1,8 +1,8 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef } from "preact/hooks";
 import type { Connection } from "./connection.ts";
-import { Icon, type IconName } from "./icon.tsx";
-import { Notices } from "./notices.tsx";
+import { Icon, type IconName } from "./components/icon.tsx";
+import { Notices } from "./components/notices.tsx";
 import { linkTo, type Route } from "./route.ts";
 import { logOut } from "./session.ts";
 

@@ -2,14 +2,14 @@ import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { apiError, connectApi } from "../api_client.ts";
-import type { NameKind } from "../completion.ts";
-import { readContexts } from "../contexts.ts";
+import { apiError, connectApi } from "../client/mod.ts";
+import type { NameKind } from "./completion.ts";
+import { readContexts } from "../options/contexts.ts";
 import { exitCode } from "../exit.ts";
 import type { Io } from "../io.ts";
-import { workloadsJson } from "../json.ts";
-import type { ClientOptions } from "../options.ts";
-import { printable } from "../parse/printable.ts";
+import { workloadsJson } from "../output/json.ts";
+import type { ClientOptions } from "../options/mod.ts";
+import { printable } from "../output/printable.ts";
 
 /** Timeout of the API call, milliseconds. Short, because the shell blocks during completion. */
 const TIMEOUT_MS = 2_000;

@@ -1,8 +1,8 @@
 import { resolve } from "node:path";
 import { isOwnVariable } from "../own_variables.ts";
-import { printable } from "../parse/printable.ts";
+import { printable } from "../output/printable.ts";
 import { isLink } from "./local_files.ts";
-import type { Project } from "./service_draft.ts";
+import type { Project } from "./service/service_draft.ts";
 import type { ImageBuild } from "./types.ts";
 import {
   booleanOf,

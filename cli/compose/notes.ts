@@ -1,4 +1,4 @@
-import { printable } from "../parse/printable.ts";
+import { printable } from "../output/printable.ts";
 import { positionOf, type Value } from "./value.ts";
 
 /** Maximum length of a note. */

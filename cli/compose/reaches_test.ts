@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { BUILD_FLAGS } from "./build.ts";
-import { EXTENSION_KEYS } from "./extension.ts";
+import { EXTENSION_KEYS } from "./service/extension.ts";
 import { ROOT_KEYS } from "./mod.ts";
-import { OTHER_KEYS } from "./other_keys.ts";
-import { DEPLOY_KEYS } from "./resource_keys.ts";
-import { SERVICE_KEYS } from "./service.ts";
+import { OTHER_KEYS } from "./service/other_keys.ts";
+import { DEPLOY_KEYS } from "./service/resource_keys.ts";
+import { SERVICE_KEYS } from "./service/mod.ts";
 import { errorOf, readFiles, type TestFiles } from "./testing.ts";
 import type { ComposeInput } from "./types.ts";
 

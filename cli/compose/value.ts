@@ -1,5 +1,5 @@
 import { UsageError } from "../exit.ts";
-import { printable } from "../parse/printable.ts";
+import { printable } from "../output/printable.ts";
 
 /** A Compose file. */
 export interface Source {

@@ -1,4 +1,4 @@
-import { printable } from "./printable.ts";
+import { printable } from "../output/printable.ts";
 
 /** Parsed value of `--security-opt`. */
 export type SecurityOpt =

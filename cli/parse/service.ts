@@ -1,5 +1,5 @@
 import { parseServiceName } from "../../agent/spec/replica_name.ts";
-import { printable } from "./printable.ts";
+import { printable } from "../output/printable.ts";
 import { parseInteger } from "./values.ts";
 
 /** Maximum number of replicas of a service. */

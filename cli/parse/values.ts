@@ -12,7 +12,7 @@ import {
 } from "../../agent/spec/limits.ts";
 import { parseServiceName } from "../../agent/spec/replica_name.ts";
 import { parseDuration } from "./duration.ts";
-import { printable } from "./printable.ts";
+import { printable } from "../output/printable.ts";
 import { isIpv4, parsePort } from "./host_port.ts";
 
 const MEBIBYTE = 1_048_576;

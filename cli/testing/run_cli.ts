@@ -1,5 +1,5 @@
 import type { Io } from "../io.ts";
-import { run } from "../main.ts";
+import { run } from "../mod.ts";
 
 /** Result of a command line. */
 export interface CliResult {

@@ -1,4 +1,4 @@
-import "../../cli/commands/list.ts";
+import "../../cli/commands/workloads/list.ts";
 import { main } from "../../cli/process.ts";
 import { openCLibrary } from "../../runtime/deno/c_library.ts";
 

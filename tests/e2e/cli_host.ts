@@ -1,7 +1,7 @@
 // Runs command lines of `hypercore` for `CliProcess`: reads requests from standard input and writes responses to standard
 // output, each as a line of JSON.
 import { denoIo, type Io } from "../../cli/io.ts";
-import { run } from "../../cli/main.ts";
+import { run } from "../../cli/mod.ts";
 import type { CliRequest, CliResponse } from "./cli_process.ts";
 
 async function answer({ id, args, env }: CliRequest): Promise<void> {

@@ -1,7 +1,7 @@
 // What `list --json` and `members --json` print, by calls of the API. Tests poll with these, because each start of the
 // command line takes half a second of CPU time.
 import { type DescMessage, fromJson, type MessageShape } from "@bufbuild/protobuf";
-import { memberJson, workloadsJson } from "../../cli/json.ts";
+import { memberJson, workloadsJson } from "../../cli/output/json.ts";
 import { NodesStateResponseSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MembersResponseSchema } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import type { LiveAgent } from "./live_agent.ts";

@@ -1,0 +1,135 @@
+import type { Cluster } from "../cluster.ts";
+import { ActionButton } from "../components/action.tsx";
+import { api } from "../api.ts";
+import { Chart } from "../components/chart.tsx";
+import { formatBytes, formatCpus, formatMib, formatMs, formatRate } from "../format.ts";
+import { linkTo } from "../route.ts";
+import { Status } from "../components/status.tsx";
+import { WorkloadTable } from "./workload_list.tsx";
+
+/** Page of a node: its load, its workloads, and the round-trip times to other nodes. */
+export function NodePage({ cluster, name }: { cluster: Cluster; name: string }) {
+  const node = cluster.nodes.values().find((each) => each.name === name);
+  if (node === undefined) return <h1>There is no node “{name}”</h1>;
+  const { id, status, cordoned } = node;
+  const figures = cluster.figures.of(id), history = cluster.figures.historyOf(id);
+  const measured = cluster.figures.nodes.get(id);
+  const cpus = measured?.cpus || 1;
+  const others = cluster.nodes.values().filter((other) => other.id !== id).toArray();
+  const workloads = cluster.workloads.values().filter(({ nodeId }) => nodeId === id).toArray();
+  return (
+    <>
+      <p class="trail">
+        <a href={linkTo()}>Cluster</a>
+      </p>
+      <div class="title">
+        <h1>{name}</h1>
+        <Status status={cordoned && status === "live" ? "cordoned" : status} />
+        {status === "live" && (
+          <div class="actions">
+            <NodeActions name={name} cordoned={cordoned} />
+          </div>
+        )}
+      </div>
+      <div class="charts">
+        <Chart
+          title="CPU"
+          values={history.cpus.map((busy) => busy / cpus)}
+          now={figures.cpus / cpus}
+          limit={1}
+          format={formatCpus}
+        />
+        <Chart
+          title="Memory"
+          values={history.memoryMib}
+          now={figures.memoryMib}
+          limit={Number(measured?.memoryBytes ?? 0) / 2 ** 20}
+          format={formatMib}
+        />
+        <Chart
+          title="Requests received"
+          values={history.requests}
+          now={figures.requests}
+          format={formatRate}
+        />
+      </div>
+      <dl class="facts">
+        <dt>Address</dt>
+        <dd>{node.address}</dd>
+        <dt>Id</dt>
+        <dd>
+          <code>{id}</code>
+        </dd>
+        <dt>Version</dt>
+        <dd>{node.agentVersion || "–"}</dd>
+        <dt>Allocated</dt>
+        <dd>
+          {node.usedMilliCpus / 1000} of {node.milliCpus / 1000} vCPUs, {formatBytes(node.usedMemoryBytes)} of
+          {" "}
+          {formatBytes(node.memoryBytes)}
+        </dd>
+        {others.length > 0 && cluster.links.length > 0 && (
+          <>
+            <dt>Round trips</dt>
+            <dd>
+              {others.map((other) => {
+                const rttMs = cluster.rttMs(id, other.id);
+                return `${other.name} ${rttMs === undefined ? other.status : formatMs(rttMs)}`;
+              }).join(", ")}
+            </dd>
+          </>
+        )}
+      </dl>
+      <h2>Workloads</h2>
+      <WorkloadTable cluster={cluster} workloads={workloads} empty={<p>This node runs nothing.</p>} />
+    </>
+  );
+}
+
+function NodeActions({ name, cordoned }: { name: string; cordoned: boolean }) {
+  if (cordoned) {
+    return (
+      <ActionButton
+        label="Uncordon"
+        title={`Accept workloads on ${name} again?`}
+        confirm="Uncordon"
+        run={async (_form, { signal }) => {
+          await api.admin.cordon({ node: name, cordoned: false }, { signal });
+          return `${name} accepts workloads`;
+        }}
+      />
+    );
+  }
+  return (
+    <>
+      <ActionButton
+        label="Cordon"
+        title={`Keep new workloads away from ${name}?`}
+        confirm="Cordon"
+        run={async (_form, { signal }) => {
+          await api.admin.cordon({ node: name, cordoned: true }, { signal });
+          return `${name} accepts no new workloads`;
+        }}
+      >
+        <p>Its workloads stay where they are.</p>
+      </ActionButton>
+      <ActionButton
+        label="Drain"
+        icon="move"
+        title={`Move all workloads away from ${name}?`}
+        confirm="Drain"
+        run={async (_form, { report, signal }) => {
+          let failed = 0;
+          for await (const { id, step, node, detail } of api.admin.drain({ node: name }, { signal })) {
+            report(`${id}: ${step} ${node} ${detail}`.trim());
+            if (step === "failed") failed++;
+          }
+          if (failed > 0) throw new Error(`${failed} workloads could not move`);
+          return `${name} is drained`;
+        }}
+      >
+        <p>No request fails. The node accepts no new workloads until you uncordon it.</p>
+      </ActionButton>
+    </>
+  );
+}

@@ -1,0 +1,65 @@
+import { Code, ConnectError } from "@connectrpc/connect";
+import { parseServiceName, replicaName } from "../../agent/spec/replica_name.ts";
+import { AppService, type AppState } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { type Api, apiError, CALL_TIMEOUT_MS } from "./mod.ts";
+
+/**
+ * Error codes that mean "no such application". Older agents that do not support applications return `Unimplemented`. Tokens whose
+ * scope excludes the application get `PermissionDenied`.
+ */
+const WITHOUT_APPLICATIONS = new Set([Code.Unimplemented, Code.NotFound, Code.PermissionDenied]);
+
+/** A workload selected by a command's arguments, directly or as a replica of an application. */
+export interface NamedWorkload {
+  id: string;
+  /** Name to print: the command's argument, or `APP/SERVICE.N` for a replica. */
+  name: string;
+}
+
+/** Returns the state of an application; undefined if there is none with this name. */
+export async function findApplication(
+  api: Api,
+  name: string,
+  signal?: AbortSignal,
+): Promise<AppState | undefined> {
+  try {
+    const { applications } = await api.client(AppService).list({ application: name }, {
+      signal,
+      timeoutMs: CALL_TIMEOUT_MS,
+    });
+    return applications[0];
+  } catch (error) {
+    if (WITHOUT_APPLICATIONS.has(ConnectError.from(error).code)) return undefined;
+    throw apiError(`Cannot find "${name}"`, api, error);
+  }
+}
+
+/**
+ * Resolves the arguments of a command to workloads. The name of an application or service resolves to all its replicas. `isGroup`
+ * is true if at least one argument was such a name.
+ */
+export async function expandNames(
+  api: Api,
+  given: readonly string[],
+  signal?: AbortSignal,
+): Promise<{ workloads: NamedWorkload[]; isGroup: boolean }> {
+  const found = await Promise.all(given.map(async (text) => {
+    const name = parseServiceName(text);
+    if (name?.slot !== undefined) return undefined;
+    const application = await findApplication(api, name?.application ?? text, signal);
+    return application && replicas(application, name?.service);
+  }));
+  const workloads = found.flatMap((group, i) => group ?? [{ id: given[i], name: given[i] }]);
+  const unique = new Map(workloads.map((workload) => [workload.id, workload]));
+  return { workloads: [...unique.values()], isGroup: found.some((group) => group !== undefined) };
+}
+
+function replicas({ name, services }: AppState, only?: string): NamedWorkload[] {
+  return services.filter((service) => only === undefined || service.name === only)
+    .flatMap((service) =>
+      service.workloadIds.map((id, i) => ({
+        id,
+        name: replicaName({ application: name, service: service.name, slot: i + 1 }),
+      }))
+    );
+}

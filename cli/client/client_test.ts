@@ -1,0 +1,115 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import net from "node:net";
+import { Code, ConnectError } from "@connectrpc/connect";
+import { type FakeApi } from "../testing/fake_api.ts";
+import { against } from "../testing/against.ts";
+import { runCli } from "../testing/run_cli.ts";
+
+Deno.test("the token comes from the flag, the environment or the data directory", async () => {
+  const fake: FakeApi = { token: "s3cret", cluster: { list: () => ({ states: [] }) } };
+  assert.equal((await against(fake, ["list", "--token", "s3cret"])).code, 0);
+  assert.equal((await against(fake, ["list"], { env: { HYPERCORE_TOKEN: "s3cret" } })).code, 0);
+  assert.equal(
+    (await against(fake, ["list"], { files: { "/var/lib/hypercore/token": "s3cret\n" } })).code,
+    0,
+  );
+  assert.equal(
+    (await against(fake, ["list", "--data-dir", "/d"], { files: { "/d/token": "s3cret" } })).code,
+    0,
+  );
+  const without = await against(fake, ["list"]);
+  assert.equal(without.code, 1);
+  assert.match(
+    without.err,
+    /^hypercore: Cannot list workloads: .* wants a valid token: --token, HYPERCORE_TOKEN/,
+  );
+});
+
+Deno.test("an unreachable agent gives one error line that says what to do", async () => {
+  const result = await runCli(["list", "--api", "127.0.0.1:1"]);
+  assert.equal(result.code, 1);
+  assert.match(
+    result.err,
+    /^hypercore: Cannot list workloads: no agent answers at 127\.0\.0\.1:1; start one with .*\n$/,
+  );
+});
+
+Deno.test("a local agent whose certificate cannot be read is reported to need TLS", async () => {
+  using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+  const alert = (async () => {
+    using connection = await listener.accept();
+    const buffer = new Uint8Array(1_024);
+    await connection.read(buffer);
+    await connection.write(new Uint8Array([21, 3, 3, 0, 2, 2, 70]));
+    // Closing the connection with unread data could discard the alert.
+    while (await connection.read(buffer).catch(() => null) !== null);
+  })();
+  const { err } = await runCli(["list", "--api", `127.0.0.1:${listener.addr.port}`]);
+  await alert;
+  assert.match(err, /: 127\.0\.0\.1:\d+ accepts only TLS: use sudo, or --api https:.* and --token\n$/);
+});
+
+Deno.test("a token is sent to another machine without TLS only on request", async () => {
+  using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+  const received = (async () => {
+    using connection = await listener.accept();
+    const buffer = new Uint8Array(1_024);
+    await connection.read(buffer);
+    await connection.write(new TextEncoder().encode("HTTP/1.1 400 Bad Request\r\n\r\n"));
+    while (await connection.read(buffer).catch(() => null) !== null);
+  })();
+  // An IPv4 address in IPv6 is not recognized as loopback, like the address of another machine.
+  const api = `[::ffff:127.0.0.1]:${listener.addr.port}`;
+  const { err } = await runCli(["list", "--api", api, "--token", "s3cret"]);
+  await received;
+  assert.match(err, /:\d+ does not use TLS; --api http:\S+ sends the token unencrypted\n$/);
+});
+
+Deno.test("an agent's error is one line with escaped control characters", async () => {
+  const cluster: FakeApi["cluster"] = {
+    stop() {
+      throw new ConnectError("no\x1b[2J such\nworkload", Code.NotFound);
+    },
+  };
+  const result = await against({ cluster }, ["stop", "w9"]);
+  assert.deepEqual(result, { code: 1, out: "", err: 'hypercore: Cannot stop "w9": no?[2J such?workload\n' });
+});
+
+Deno.test("an agent's own error message is printed unchanged", async () => {
+  const cluster: FakeApi["cluster"] = {
+    stop() {
+      throw new ConnectError('Cannot find workload "w9": no such id', Code.NotFound);
+    },
+  };
+  assert.equal(
+    (await against({ cluster }, ["stop", "w9"])).err,
+    'hypercore: Cannot find workload "w9": no such id\n',
+  );
+});
+
+Deno.test("an agent without containerd is not reported as unreachable", async () => {
+  const message =
+    'Cannot create task "w9": containerd does not answer (connect ECONNREFUSED /c.sock, stream closed)';
+  const cluster: FakeApi["cluster"] = {
+    stop() {
+      throw new ConnectError(message, Code.Unavailable);
+    },
+  };
+  assert.equal((await against({ cluster }, ["stop", "w9"])).err, `hypercore: ${message}\n`);
+});
+
+Deno.test("an agent that closes a new connection gives one error line", async () => {
+  for (const readsFirst of [false, true]) {
+    const server = net.createServer((socket) => {
+      if (readsFirst) socket.once("data", () => socket.destroy());
+      else socket.destroy();
+    });
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    await using _server = server;
+    const { port } = server.address() as net.AddressInfo;
+    const { code, err } = await runCli(["move", "web", "--api", `127.0.0.1:${port}`]);
+    assert.equal(code, 1);
+    assert.match(err, /^hypercore: Cannot move "web": [^\n]*\n$/);
+  }
+});

@@ -1,0 +1,33 @@
+import type { ClientHttp2Stream } from "node:http2";
+import type { Interceptor, Transport } from "@connectrpc/connect";
+import { createGrpcTransport } from "@connectrpc/connect-node";
+import { ApiSession, type ApiSessionOptions } from "../../agent/api/tls/api_session.ts";
+
+/** Interval of HTTP/2 keepalive pings during long calls, in milliseconds. */
+const PING_INTERVAL_MS = 30_000;
+
+/** Options of {@linkcode openHttp2Api}. */
+export interface Http2ApiOptions extends Pick<ApiSessionOptions, "pin" | "ca"> {
+  interceptors: Interceptor[];
+  /** Receives a function that closes the connection. */
+  onConnect?: (close: () => void) => void;
+}
+
+/** An HTTP/2 connection to an agent, which the first call opens. */
+export interface Http2Api {
+  transport: Transport;
+  request(path: string, headers: Record<string, string>): Promise<ClientHttp2Stream>;
+}
+
+/**
+ * Returns a gRPC client on `node:http2`. Supports everything, but loading it takes a third of a short command's CPU time. Import
+ * this module lazily.
+ */
+export function openHttp2Api(url: URL, { interceptors, pin, ca, onConnect }: Http2ApiOptions): Http2Api {
+  const sessionManager = new ApiSession(url, { pin, ca, pingIntervalMs: PING_INTERVAL_MS });
+  onConnect?.(() => sessionManager.close());
+  return {
+    transport: createGrpcTransport({ baseUrl: url.origin, interceptors, sessionManager }),
+    request: (path, headers) => sessionManager.request("POST", path, headers, {}),
+  };
+}

@@ -1,0 +1,252 @@
+import { X509Certificate } from "node:crypto";
+import type { ClientHttp2Stream } from "node:http2";
+import type { DescService } from "@bufbuild/protobuf";
+import {
+  type Client,
+  Code,
+  ConnectError,
+  createClient,
+  type Interceptor,
+  type Transport,
+} from "@connectrpc/connect";
+import { createConnectTransport } from "@connectrpc/connect-web";
+import { API_CERT_FILE, pinOf } from "../../agent/api/tls/key_pin.ts";
+import { parseToken } from "../../agent/api/tokens/token_text.ts";
+import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
+import { CommandError, exitCode, UsageError } from "../exit.ts";
+import type { Http2Api } from "./http2_api.ts";
+import type { Io } from "../io.ts";
+import { type ClientOptions, DEFAULT_API } from "../options/mod.ts";
+import { formatHostPort, isLoopback, parseHostPort } from "../parse/host_port.ts";
+import { printable } from "../output/printable.ts";
+
+/** Name of the API token file in the agent's data directory. */
+export const TOKEN_FILE = "token";
+/** Default timeout of a unary API call, in milliseconds. */
+export const CALL_TIMEOUT_MS = 60_000;
+
+/** Maximum length of an agent's error message in the output. */
+const MAX_MESSAGE = 4_000;
+
+/** Client for the API of an agent. */
+export interface Api {
+  /**
+   * Returns a client for a gRPC service of the agent. The service definition is a parameter, so that each command loads only the
+   * definitions that it uses.
+   */
+  client<Service extends DescService>(service: Service): Client<Service>;
+  /**
+   * Opens an HTTP/2 stream for the gRPC method at `path`, authenticated with the API token. The caller encodes and decodes the
+   * messages.
+   */
+  forward(path: string, headers: Record<string, string>): Promise<ClientHttp2Stream>;
+  /** Address of the agent, for error messages. */
+  address: string;
+}
+
+/**
+ * Returns a client for the API of the agent that the options select. The connection is opened by the first call. Throws
+ * {@linkcode UsageError} for invalid options.
+ */
+export function connectApi(options: ClientOptions, io: Io): Api {
+  const url = apiUrl(options);
+  const isLocal = isLoopback(bareHost(url));
+  const token = options.token ?? (isLocal ? tokenFromFile(options.dataDir, io) : undefined);
+  const ownPin = options.apiPin ?? (isLocal ? localPin(options.dataDir, io) : undefined);
+  const pin = ownPin ?? parseToken(token ?? "")?.pin;
+  // A token is never sent unencrypted to another machine. A local agent may listen only on loopback, where it uses no TLS.
+  const hasTls = ownPin !== undefined || (token !== undefined && !isLocal);
+  if (hasTls && !namesScheme(options)) url.protocol = "https:";
+  const usesPin = pin !== undefined && options.apiCa === undefined && url.protocol === "https:";
+  // The agent locks its token while it has its port. Each call checks that, because it may open a new connection.
+  const needsLock = options.token === undefined && url.protocol === "http:";
+  const authorization = (): Record<string, string> =>
+    token === undefined || (needsLock && !io.isLocked(`${options.dataDir}/${TOKEN_FILE}`))
+      ? {}
+      : { authorization: `Bearer ${token}` };
+  const interceptors = [printWarnings(io), addHeaders(authorization)];
+  const http2Options = {
+    interceptors,
+    pin: usesPin ? pin : undefined,
+    ca: options.apiCa === undefined ? undefined : readCa(options.apiCa, io),
+    onConnect: io.onConnect,
+  };
+  let opened: Promise<Http2Api> | undefined;
+  const http2 = () =>
+    opened ??= import("./http2_api.ts").then(({ openHttp2Api }) => openHttp2Api(url, http2Options));
+  const local = isLocal && url.protocol === "http:" ? localTransport(url, interceptors, io) : undefined;
+  const transport: Transport = {
+    unary: async (...call) => await (local ?? (await http2()).transport).unary(...call),
+    stream: async (...call) => await (await http2()).transport.stream(...call),
+  };
+  return {
+    client: (service) => createClient(service, transport),
+    forward: async (path, headers) => (await http2()).request(path, { ...headers, ...authorization() }),
+    address: url.host,
+  };
+}
+
+/**
+ * Returns a client for unary calls to an agent on this machine. It uses `fetch`, because loading `node:http2` takes a third of a
+ * short command's CPU time. Ignores the proxies in environment variables such as HTTP_PROXY.
+ */
+function localTransport(url: URL, interceptors: Interceptor[], io: Io): Transport {
+  const proxy = { transport: "tcp", hostname: bareHost(url), port: Number(url.port || 80) } as const;
+  const client = Deno.createHttpClient({ proxy, http1: false, http2: true });
+  io.onConnect?.(() => client.close());
+  return createConnectTransport({
+    baseUrl: `http://${url.hostname}`, // without the port, because `fetch` blocks some; the proxy above has it
+    useBinaryFormat: true,
+    interceptors,
+    fetch: (input, init) =>
+      fetch(input, { ...init, client }).catch((error) => {
+        throw error.cause ?? error; // the error itself only says "fetch failed"
+      }),
+  });
+}
+
+/** Returns the URL of the agent's API. Replaces a wildcard address such as `0.0.0.0` by the loopback address. */
+export function apiUrl(options: Pick<ClientOptions, "api" | "grpcBindAddr">): URL {
+  if (options.api !== undefined && namesScheme(options)) {
+    if (!URL.canParse(options.api)) throw new UsageError(`--api: "${printable(options.api)}" is not a URL`);
+    const url = new URL(options.api);
+    if (url.protocol !== "http:" && url.protocol !== "https:") {
+      throw new UsageError(`--api: "${printable(options.api)}" is not an http or https URL`);
+    }
+    if (url.pathname !== "/" || url.search !== "" || url.username !== "") {
+      throw new UsageError(`--api: "${printable(options.api)}" has more than scheme, host and port`);
+    }
+    return url;
+  }
+  try {
+    const { host, port } = parseHostPort(options.api ?? options.grpcBindAddr ?? DEFAULT_API);
+    const reachable = host === "0.0.0.0" ? "127.0.0.1" : host === "::" ? "::1" : host;
+    return new URL(`http://${formatHostPort({ host: reachable, port })}`);
+  } catch (error) {
+    throw new UsageError(`--api: ${(error as Error).message}`, { cause: error });
+  }
+}
+
+function namesScheme({ api }: Pick<ClientOptions, "api">): boolean {
+  return api?.includes("://") === true;
+}
+
+/**
+ * Converts the error of a call to the agent into a {@linkcode CommandError} with a one-line message and an exit code.
+ */
+export function apiError(
+  action: string,
+  api: Api,
+  error: unknown,
+  code: number = exitCode.failed,
+): CommandError {
+  if (error instanceof CommandError) return error;
+  const failure = ConnectError.from(error);
+  const reason = callReason(failure, api);
+  // The agent's message already names the failed action.
+  return new CommandError(reason.startsWith("Cannot ") ? reason : `${action}: ${reason}`, code, {
+    cause: error,
+  });
+}
+
+function callReason(error: ConnectError, api: Api): string {
+  const text = printable(error.rawMessage, MAX_MESSAGE);
+  // A message that begins with "Cannot" was written by the agent. "Connection refused" in it can refer to another server, such as a
+  // registry.
+  if (text.startsWith("Cannot ") && error.code !== Code.Unauthenticated) return text;
+  // The token was valid when the call began.
+  if (text.startsWith("Cannot go on")) return text;
+  if (/ECONNREFUSED|connection refused/i.test(text)) {
+    return `no agent answers at ${api.address}; start one with "hypercore agent" or name another with --api`;
+  }
+  if (/ENOTFOUND|EAI_AGAIN|failed to lookup/i.test(text)) return `the host of ${api.address} is not known`;
+  if (
+    /ECONNRESET|EPIPE|socket hang up|ended by the other|closed|GOAWAY/i.test(text) &&
+    error.code !== Code.InvalidArgument
+  ) {
+    return `the connection to ${api.address} broke: ${text}`;
+  }
+  // A TLS server answers plain HTTP/2 with an alert, which is no valid frame.
+  if (/frame with invalid size/i.test(text)) {
+    return `${api.address} accepts only TLS: use sudo, or --api https://${api.address} and --token`;
+  }
+  if (/wrong version number/i.test(text)) {
+    return `${api.address} does not use TLS; --api http://${api.address} sends the token unencrypted`;
+  }
+  if (/self-signed certificate|unable to verify/i.test(text)) {
+    return `the certificate of ${api.address} is not trusted; give --api-pin, which "hypercore info" prints there, ` +
+      "or --api-ca";
+  }
+  switch (error.code) {
+    case Code.Unauthenticated:
+      return `${api.address} wants a valid token: --token, HYPERCORE_TOKEN, or on its machine sudo`;
+    case Code.Unimplemented:
+      return `the agent at ${api.address} does not offer this call (another version?)`;
+    case Code.DeadlineExceeded:
+      return `${api.address} did not answer in time`;
+    default:
+      return text === "" ? `${api.address} answered "${Code[error.code]}"` : text;
+  }
+}
+
+/** Prints the warnings that responses carry, each once. */
+function printWarnings(io: Io): Interceptor {
+  const printed = new Set<string>();
+  return (next) => async (request) => {
+    const response = await next(request);
+    const warning = response.header.get(WARNING_HEADER);
+    if (warning !== null && !printed.has(warning)) {
+      printed.add(warning);
+      await io.err(`warning: ${printable(warning, MAX_MESSAGE)}\n`);
+    }
+    return response;
+  };
+}
+
+function addHeaders(headers: () => Record<string, string>): Interceptor {
+  return (next) => (request) => {
+    for (const [name, value] of Object.entries(headers())) request.header.set(name, value);
+    return next(request);
+  };
+}
+
+function tokenFromFile(dataDir: string, io: Io): string | undefined {
+  try {
+    const token = io.readTextFile(`${dataDir}/${TOKEN_FILE}`).trim();
+    return token === "" ? undefined : token;
+  } catch (error) {
+    // Proceed without a token. If the agent requires one, the error explains how to provide it.
+    if (error instanceof Deno.errors.NotFound || error instanceof Deno.errors.PermissionDenied) {
+      return undefined;
+    }
+    throw new CommandError(
+      `Cannot read the token "${dataDir}/${TOKEN_FILE}": ${(error as Error).message}`,
+      1,
+      {
+        cause: error,
+      },
+    );
+  }
+}
+
+/** Returns the public-key pin of the local agent's self-signed API certificate; undefined if it has none. */
+function localPin(dataDir: string, io: Io): string | undefined {
+  try {
+    const certificate = io.readTextFile(`${dataDir}/${API_CERT_FILE}`);
+    return pinOf(new X509Certificate(certificate).publicKey);
+  } catch {
+    return undefined; // the API uses no such certificate, or only root can read the directory
+  }
+}
+
+function readCa(path: string, io: Io): string {
+  try {
+    return io.readTextFile(path);
+  } catch (error) {
+    throw new UsageError(`--api-ca: cannot read "${path}": ${(error as Error).message}`, { cause: error });
+  }
+}
+
+function bareHost(url: URL): string {
+  return url.hostname.replace(/^\[(.*)\]$/, "$1");
+}

@@ -1,0 +1,78 @@
+import { CertificateService } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
+import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { exitCode } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { printable } from "../../output/printable.ts";
+import { formatAge, formatTable } from "../../output/table.ts";
+
+/** Runs `hypercore certificates`. Prints the domains of workloads and the state of their certificates. */
+export async function certificates(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  const answer = await api.client(CertificateService).list({}, { timeoutMs: CALL_TIMEOUT_MS }).catch(
+    (error) => {
+      throw apiError("Cannot list certificates", api, error);
+    },
+  );
+  const domains = answer.domains.map((domain) => ({
+    name: domain.name,
+    issuer: domain.issuer || undefined,
+    expiresAt: timeOf(domain.notAfterMs),
+    renewsAt: domain.used ? timeOf(domain.renewsAtMs) : undefined,
+    problem: domain.problem || undefined,
+    nextAttemptAt: timeOf(domain.nextAttemptMs),
+    isUsed: domain.used,
+  }));
+  if (options.json) await io.out(`${JSON.stringify(domains, null, 2)}\n`);
+  else {
+    const nowMs = Date.now();
+    const rows = domains.map(({ name, issuer = "", expiresAt, problem, isUsed }) => [
+      name,
+      issuer,
+      expiresAt === undefined ? "" : expiry(Date.parse(expiresAt) - nowMs),
+      problem ??
+        (isUsed ? issuer === "" ? "waiting for the certificate" : "ok" : "no workload has this domain"),
+    ]);
+    await io.out(formatTable(["DOMAIN", "ISSUER", "EXPIRES", "STATUS"], rows));
+  }
+  return exitCode.ok;
+}
+
+/** Runs `hypercore certificates renew DOMAIN`. Orders a new certificate immediately. */
+export async function certificatesRenew(domain: string, options: ClientOptions, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  await api.client(CertificateService).renew({ name: domain }, { timeoutMs: CALL_TIMEOUT_MS }).catch(
+    (error) => {
+      throw apiError(`Cannot renew the certificate of "${domain}"`, api, error);
+    },
+  );
+  await io.out(`${domain}\n`);
+  return exitCode.ok;
+}
+
+/** Runs `hypercore certificates replace-key`. Replaces the key of the cluster's account with the certificate authority. */
+export async function certificatesReplaceKey(
+  options: ClientOptions & { json?: true },
+  io: Io,
+): Promise<number> {
+  const api = connectApi(options, io);
+  const { account, refusal } = await api.client(CertificateService).replaceKey({}, {
+    timeoutMs: CALL_TIMEOUT_MS,
+  })
+    .catch((error) => {
+      throw apiError("Cannot replace the key of the account", api, error);
+    });
+  const text = refusal === ""
+    ? `replaced the key of ${printable(account)}`
+    : `created ${printable(account)}, because the authority refuses the old key: ${printable(refusal)}`;
+  await io.out(`${options.json ? JSON.stringify({ account, refusal }) : text}\n`);
+  return exitCode.ok;
+}
+
+function expiry(ms: number): string {
+  return ms > 0 ? `in ${formatAge(ms)}` : "expired";
+}
+
+function timeOf(ms: bigint): string | undefined {
+  return ms === 0n ? undefined : new Date(Number(ms)).toISOString();
+}

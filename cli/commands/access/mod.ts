@@ -1,0 +1,109 @@
+import { type Command, Option } from "@commander-js/extra-typings";
+import type { Finish } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { clientCommand, collected, jsonOption, parsed } from "../../options/mod.ts";
+import { parseDuration } from "../../parse/duration.ts";
+import { parseInteger } from "../../parse/values.ts";
+
+/** Maximum value of `--tail` in `hypercore audit`. */
+const MAX_AUDIT_ENTRIES = 5_000;
+/** Maximum value of `--since` in `hypercore audit` and of `--ttl` in `hypercore token create`, in milliseconds. */
+const MAX_AGE_MS = 10 * 365 * 86_400_000;
+
+/** Adds the commands for API tokens, the audit log and certificates. */
+export function addAccessCommands(program: Command, io: Io, finish: Finish): void {
+  addTokenCommands(program, io, finish);
+  const certificates = clientCommand(program, "certificates")
+    .description("list the domains of workloads and their certificates")
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { certificates } = await import("./certificates.ts");
+      finish(await certificates(options, io));
+    });
+  clientCommand(certificates, "renew").description("order the certificate of a domain now")
+    .argument("<domain>", "as listed by `certificates`")
+    .action(async (domain, options) => {
+      const { certificatesRenew } = await import("./certificates.ts");
+      finish(await certificatesRenew(domain, options, io));
+    });
+  clientCommand(certificates, "replace-key").description(
+    "replace the key of the account with the certificate authority",
+  )
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { certificatesReplaceKey } = await import("./certificates.ts");
+      finish(await certificatesReplaceKey(options, io));
+    });
+  clientCommand(program, "audit")
+    .description("print who did what, on all nodes")
+    .option("--node <node>", "only the entries of this node, by name or id")
+    .addOption(
+      parsed(
+        "--since <duration>",
+        "only newer entries, e.g. 30m, 12h or 7d",
+        (text) => parseDuration(text, { minMs: 0, maxMs: MAX_AGE_MS }),
+      ),
+    )
+    .addOption(
+      parsed(
+        "-n, --tail <entries>",
+        "number of entries (default: 1000)",
+        (text) => parseInteger(text, 1, MAX_AUDIT_ENTRIES),
+      ),
+    )
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { audit } = await import("./audit.ts");
+      finish(await audit(options, io));
+    });
+}
+
+function addTokenCommands(program: Command, io: Io, finish: Finish): void {
+  const token = program.command("token").description("create, list and remove API tokens");
+  clientCommand(token, "create").description("print a new API token, valid on every node")
+    .argument("<name>", "of the person or program that uses it")
+    .addOption(
+      new Option("--role <role>", "what it permits; each role includes those before it")
+        .choices(["read", "operate", "admin"] as const).makeOptionMandatory(),
+    )
+    .option("--scope <name>", "only for workloads with this name, or whose name begins with it and -")
+    .addOption(collected("--domain <name>", "with --scope: a domain or wildcard that they may have", String))
+    .addOption(
+      collected("--port <ports>", "with --scope: host ports besides 80 and 443, e.g. 9000-9099", String),
+    )
+    .addOption(
+      collected("--image <pattern>", "with --scope: images that they may run, e.g. 'ghcr.io/shop/*'", String),
+    )
+    .addOption(
+      parsed(
+        "--ttl <duration>",
+        "time until it expires, e.g. 12h or 30d (default: never)",
+        (text) => parseDuration(text, { minMs: 1_000, maxMs: MAX_AGE_MS }),
+      ),
+    )
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { tokenCreate } = await import("./token.ts");
+      finish(await tokenCreate(name, options, io));
+    });
+  clientCommand(token, "list").description("list the API tokens, without their secrets")
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { tokenList } = await import("./token.ts");
+      finish(await tokenList(options, io));
+    });
+  clientCommand(token, "remove").description("remove an API token, and end its open calls")
+    .argument("<name>", "of the token")
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { tokenRemove } = await import("./token.ts");
+      finish(await tokenRemove(name, options, io));
+    });
+  clientCommand(token, "replace-key")
+    .description("replace the key of the agents' own certificates, and print its pin for --api-pin")
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { replaceApiKey } = await import("./token.ts");
+      finish(await replaceApiKey(options, io));
+    });
+}

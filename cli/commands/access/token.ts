@@ -1,0 +1,107 @@
+import { TokenService } from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { exitCode } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { formatTable } from "../../output/table.ts";
+
+/** Runs `hypercore token create NAME`. Creates an API token and prints it. */
+export async function tokenCreate(
+  name: string,
+  options: ClientOptions & {
+    role: string;
+    scope?: string;
+    domain?: string[];
+    port?: string[];
+    image?: string[];
+    ttl?: number;
+    json?: true;
+  },
+  io: Io,
+): Promise<number> {
+  const api = connectApi(options, io);
+  const { role, scope, ttl, domain: domains, port: ports, image: images } = options;
+  const request = { name, role, scope, domains, ports, images, ttlMs: BigInt(ttl ?? 0) };
+  const { token } = await api.client(TokenService).create(request, { timeoutMs: CALL_TIMEOUT_MS }).catch(
+    (error) => {
+      throw apiError(`Cannot create token "${name}"`, api, error);
+    },
+  );
+  if (scope && role === "operate" && images === undefined) {
+    await io.err(
+      "note: without --image, this token can start only images that its applications have built\n",
+    );
+  }
+  await io.out(options.json ? `${JSON.stringify({ name, token })}\n` : `${token}\n`);
+  return exitCode.ok;
+}
+
+/** Runs `hypercore token list`. */
+export async function tokenList(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  const answer = await api.client(TokenService).list({}, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
+    throw apiError("Cannot list tokens", api, error);
+  });
+  const tokens = answer.tokens.map((
+    { name, role, scope, domains, ports, images, createdAtMs, createdBy, expiresAtMs },
+  ) => ({
+    name,
+    role,
+    scope: scope || undefined,
+    domains,
+    ports,
+    images,
+    createdAt: timeOf(createdAtMs),
+    createdBy,
+    expiresAt: expiresAtMs === 0n ? undefined : timeOf(expiresAtMs),
+    isExpired: expiresAtMs !== 0n && Number(expiresAtMs) <= Date.now(),
+  }));
+  if (options.json) await io.out(`${JSON.stringify(tokens, null, 2)}\n`);
+  else {
+    await io.out(formatTable(
+      ["NAME", "ROLE", "SCOPE", "DOMAINS", "PORTS", "IMAGES", "CREATED", "BY", "EXPIRES"],
+      tokens.map((
+        { name, role, scope = "", domains, ports, images, createdAt, createdBy, expiresAt = "", isExpired },
+      ) => [
+        name,
+        role,
+        scope,
+        ...[domains, ports, images].map((texts) => texts.join(",")),
+        createdAt,
+        createdBy,
+        isExpired ? `${expiresAt}, expired` : expiresAt,
+      ]),
+    ));
+  }
+  return exitCode.ok;
+}
+
+/** Runs `hypercore token remove NAME`. */
+export async function tokenRemove(
+  name: string,
+  options: ClientOptions & { json?: true },
+  io: Io,
+): Promise<number> {
+  const api = connectApi(options, io);
+  await api.client(TokenService).remove({ name }, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
+    throw apiError(`Cannot remove token "${name}"`, api, error);
+  });
+  await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
+  return exitCode.ok;
+}
+
+/** Runs `hypercore token replace-key`. Replaces the key of the agents' API certificates, and prints the new public-key pin. */
+export async function replaceApiKey(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  const { pin } = await api.client(TokenService).replaceKey({}, { timeoutMs: CALL_TIMEOUT_MS }).catch(
+    (error) => {
+      throw apiError("Cannot replace the key of the API's certificates", api, error);
+    },
+  );
+  await io.out(options.json ? `${JSON.stringify({ pin })}\n` : `${pin}\n`);
+  return exitCode.ok;
+}
+
+function timeOf(ms: bigint): string {
+  return new Date(Number(ms)).toISOString();
+}

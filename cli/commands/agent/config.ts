@@ -1,0 +1,189 @@
+import { TAG } from "../../../agent/cluster/core/tags.ts";
+import type { AcmeConfig, AgentConfig, ClusterConfig } from "../../../agent/config.ts";
+import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../../../agent/cluster/join_address.ts";
+import { MAX_DNS_SERVERS } from "../../../agent/spec/limits.ts";
+import { type AgentOptions, DEFAULT_BASE_URL } from "./options.ts";
+import { UsageError } from "../../exit.ts";
+
+/** Directories of CNI plugins: Debian's, then the upstream default. */
+const DEFAULT_CNI_PATH = ["/usr/lib/cni", "/opt/cni/bin"];
+
+/**
+ * Converts the flags of `hypercore agent` to the agent's configuration. Throws {@linkcode UsageError} for invalid
+ * combinations.
+ */
+export function agentConfig(
+  address: string | undefined,
+  options: AgentOptions,
+  hostName: string,
+  readTextFile: (path: string) => string,
+): AgentConfig {
+  for (const flag of ["dataDir", "stateDir", "containerdSocket", "identityKey"] as const) {
+    const path = options[flag];
+    if (path !== undefined && !path.startsWith("/")) {
+      throw new UsageError(`${flagOf(flag)}: "${path}" is not an absolute path`);
+    }
+  }
+  if (!/^[a-zA-Z0-9]([a-zA-Z0-9_.-]{0,74}[a-zA-Z0-9])?$/.test(options.containerdNs)) {
+    throw new UsageError(`--containerd-ns: "${options.containerdNs}" is not a containerd namespace`);
+  }
+  const apiTls = tlsFiles("--api-tls", options.apiTlsCert, options.apiTlsKey);
+  if (options.token !== undefined && !/^[\x21-\x7e]{16,512}$/.test(options.token)) {
+    throw new UsageError("--token: 16 to 512 printable characters without spaces");
+  }
+  if (options.dns !== undefined && options.dns.length > MAX_DNS_SERVERS) {
+    throw new UsageError(`--dns: at most ${MAX_DNS_SERVERS} name servers`);
+  }
+  return {
+    nodeName: options.nodeName ?? hostName,
+    dataDir: options.dataDir,
+    stateDir: options.stateDir,
+    containerdSocket: options.containerdSocket ?? `${options.dataDir}/containerd.sock`,
+    containerdNamespace: options.containerdNs,
+    grpcBindAddr: options.grpcBindAddr,
+    httpBindAddr: options.httpBindAddr,
+    apiTls,
+    baseUrl: options.clusterBaseUrl,
+    proxyTls: tlsFiles("--cluster-tls", options.clusterTlsCert, options.clusterTlsKey),
+    acme: acmeConfig(options, readTextFile),
+    hstsSeconds: options.hsts && Math.round(options.hsts / 1000),
+    proxyBindHosts: options.proxyBindAddr ?? ["::"],
+    proxyWorkers: options.proxyWorkers,
+    trustedProxies: options.trustedProxy ?? [],
+    accessLog: options.accessLog === undefined
+      ? undefined
+      : { file: options.accessLog, hasQueries: options.accessLogQueries === true },
+    insecure: options.insecure === true,
+    token: options.token,
+    identityFile: options.identityKey,
+    cniPath: options.cniPath ?? DEFAULT_CNI_PATH,
+    subnet: options.subnet,
+    dns: options.dns ?? [],
+    allowedMounts: options.allowMount ?? [],
+    allowedDevices: options.allowDevice ?? [],
+    cdiDirs: options.cdiDir,
+    hasUserNamespaces: options.userns !== "host",
+    registryMirrors: groupMirrors(options.registryMirror ?? []),
+    insecureRegistries: options.insecureRegistry ?? [],
+    vcpuLimit: options.vcpuLimit,
+    diskReserve: options.diskReserve / 100,
+    imageDiskLimit: options.imageDiskLimit / 100,
+    proofIntervalMs: options.proofInterval,
+    logMaxBytes: options.logMaxBytes,
+    logMaxFiles: options.logMaxFiles,
+    beacon: {
+      pricePerGb: options.beaconPrice,
+      reputation: options.beaconReputation,
+      endpoint: options.beaconEndpoint,
+    },
+    cluster: clusterConfig(address, options, readTextFile),
+    clusterPolicyFile: options.clusterPolicy,
+    policyDir: options.policyDir,
+    logLevel: options.logLevel,
+    logFormat: options.logFormat,
+  };
+}
+
+function clusterConfig(
+  address: string | undefined,
+  options: AgentOptions,
+  readTextFile: (path: string) => string,
+): ClusterConfig {
+  let joins = (options.join ?? []).flat();
+  if (address !== undefined) {
+    try {
+      joins = [...joins, ...parseJoin(address)];
+    } catch (error) {
+      throw new UsageError((error as Error).message, { cause: error });
+    }
+  }
+  if (joins.length > MAX_JOIN_ADDRESSES) {
+    throw new UsageError(`--join: at most ${MAX_JOIN_ADDRESSES} addresses`);
+  }
+  const keys = joins.flatMap(({ key }) => key ?? []);
+  if (options.encrypt !== undefined) keys.unshift(encryptKey(options.encrypt, readTextFile));
+  const key = keys.at(0);
+  if (keys.some((other) => other.toBase64() !== key?.toBase64())) {
+    throw new UsageError("--join and --encrypt: the gossip keys given differ; a cluster has one");
+  }
+  const tokens = new Set(joins.flatMap(({ token }) => token ?? []));
+  if (tokens.size > 1) throw new UsageError("--join: the join tokens given differ; one is enough");
+  const tags = Object.fromEntries(options.tag ?? []);
+  for (const name of Object.keys(tags)) {
+    if (Object.values<string>(TAG).includes(name)) {
+      throw new UsageError(`--tag: "${name}" is the agent's own`);
+    }
+  }
+  return {
+    bind: options.clusterBindAddr,
+    advertise: options.advertiseAddr,
+    joins: joins.map((join) => join.address),
+    joinToken: [...tokens].at(0),
+    key,
+    profile: options.profile,
+    tags,
+    allowsOriginals: options.allowOriginalNodes === true,
+    requireSigned: options.requireSigned === true,
+    respawn: options.respawnOnNodeFailure === true,
+    quorum: options.respawnQuorum,
+  };
+}
+
+function acmeConfig(
+  { acme, acmeEmail, acmeEab, acmeCa, acmeDnsCommand, clusterBaseUrl, clusterTlsCert }: AgentOptions,
+  readTextFile: (path: string) => string,
+): AcmeConfig | undefined {
+  if (acme === undefined) {
+    if ((acmeEmail ?? acmeEab ?? acmeCa ?? acmeDnsCommand) === undefined) return undefined;
+    throw new UsageError("--acme: needed by the other --acme options");
+  }
+  const read = (flag: string, path: string) => {
+    try {
+      return readTextFile(path);
+    } catch (error) {
+      throw new UsageError(`${flag}: ${(error as Error).message}`, { cause: error });
+    }
+  };
+  const account = acmeEab?.startsWith("@") ? read("--acme-eab", acmeEab.slice(1)).trim() : acmeEab;
+  const [, kid, key] = /^(.+):([\w-]+)=*$/.exec(account ?? "") ?? [];
+  if (account !== undefined && key === undefined) {
+    throw new UsageError("--acme-eab: must be KID:KEY as given by the authority, or @file");
+  }
+  return {
+    directory: acme,
+    email: acmeEmail,
+    external: key === undefined ? undefined : { kid, key },
+    caCerts: acmeCa && read("--acme-ca", acmeCa),
+    dnsCommand: acmeDnsCommand,
+    wildcard:
+      acmeDnsCommand === undefined || clusterTlsCert !== undefined || clusterBaseUrl === DEFAULT_BASE_URL
+        ? undefined
+        : `*.${clusterBaseUrl}`,
+  };
+}
+
+function encryptKey(text: string, readTextFile: (path: string) => string): Uint8Array {
+  try {
+    return parseGossipKey(text.startsWith("@") ? readTextFile(text.slice(1)) : text);
+  } catch (error) {
+    throw new UsageError(`--encrypt: ${(error as Error).message}`, { cause: error });
+  }
+}
+
+function tlsFiles(flags: string, certFile: string | undefined, keyFile: string | undefined) {
+  if (certFile === undefined && keyFile === undefined) return undefined;
+  if (certFile === undefined || keyFile === undefined) {
+    throw new UsageError(`${flags}-cert and ${flags}-key go together`);
+  }
+  return { certFile, keyFile };
+}
+
+function groupMirrors(mirrors: readonly [string, string][]): Record<string, string[]> {
+  const grouped: Record<string, string[]> = {};
+  for (const [host, url] of mirrors) (grouped[host] ??= []).push(url);
+  return grouped;
+}
+
+function flagOf(attribute: string): string {
+  return `--${attribute.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)}`;
+}

@@ -1,0 +1,159 @@
+import {
+  AppService,
+  type AppState,
+  type RevisionState,
+  type ServiceState,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { CommandError, exitCode } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { printable } from "../../output/printable.ts";
+import { changesJson } from "./plan_text.ts";
+import { formatAge, formatTable } from "../../output/table.ts";
+
+/** Runs `hypercore apps [APP]`. Prints all applications, or the services and revisions of one. */
+export async function apps(
+  application: string | undefined,
+  options: ClientOptions & { json?: true },
+  io: Io,
+): Promise<number> {
+  const api = connectApi(options, io);
+  const action = application === undefined ? "Cannot list applications" : `Cannot show "${application}"`;
+  const { applications } = await api.client(AppService).list({ application }, { timeoutMs: CALL_TIMEOUT_MS })
+    .catch((error) => {
+      throw apiError(action, api, error);
+    });
+  if (application === undefined) {
+    await io.out(
+      options.json ? `${JSON.stringify(applications.map(appJson), null, 2)}\n` : overview(applications),
+    );
+    return exitCode.ok;
+  }
+  const [found] = applications;
+  if (found === undefined) throw new CommandError(`${action}: there is no such application`);
+  await io.out(options.json ? `${JSON.stringify(appJson(found), null, 2)}\n` : details(found, Date.now()));
+  return exitCode.ok;
+}
+
+function overview(applications: readonly AppState[]): string {
+  const table = formatTable(
+    ["NAME", "REVISION", "STATUS", "READY", "URL"],
+    applications.map(({ name, revision, status, services, urls }) => {
+      const [ready, replicas] = [sum(services, "ready"), sum(services, "replicas")];
+      return [
+        name,
+        revisionText(revision),
+        statusText({ status, services }),
+        `${ready}/${replicas}`,
+        urls.join(" "),
+      ];
+    }),
+  );
+  return table + applications.flatMap(restoreLines).map((line) => `${printable(line, 2_000)}\n`).join("");
+}
+
+function statusText({ status, services }: Pick<AppState, "status" | "services">): string {
+  return services.some(({ restoredAtMs }) => Object.keys(restoredAtMs).length > 0)
+    ? `${status}, restored`
+    : status;
+}
+
+/** Returns a line for each volume of an application that went back to a backup. */
+function restoreLines({ name, services }: AppState): string[] {
+  const times = new Map(services.flatMap(({ restoredAtMs }) => Object.entries(restoredAtMs)));
+  return Array.from(
+    times,
+    ([volume, atMs]) =>
+      `volume ${volume} is restored as of ${timeText(atMs)}; acknowledge with: hypercore acknowledge ${name}`,
+  );
+}
+
+function timeText(ms: bigint): string {
+  return new Date(Number(ms)).toISOString();
+}
+
+function sum(services: readonly ServiceState[], field: "ready" | "replicas"): number {
+  return services.reduce((total, service) => total + service[field], 0);
+}
+
+function revisionText(revision: bigint): string {
+  return revision === 0n ? "" : String(revision);
+}
+
+function details(application: AppState, nowMs: number): string {
+  const { name, revision, status, problem, services, revisions, urls } = application;
+  const isServing = status === "failed" && revision !== 0n;
+  const head = [
+    isServing
+      ? `${name}: the last rollout failed, revision ${revision} still serves`
+      : `${name}: ${statusText(application)}`,
+    ...(problem === "" ? [] : [problem]),
+    ...restoreLines(application),
+    ...urls,
+  ];
+  return [
+    head.map((line) => `${printable(line, 2_000)}\n`).join(""),
+    formatTable(["SERVICE", "IMAGE", "READY", "REPLICAS", "DATA"], services.map(serviceRow)),
+    formatTable(
+      ["REVISION", "AGE", "BY", "CAUSE", "STATUS", "CHANGES"],
+      revisions.map((revision) => revisionRow(revision, nowMs)),
+    ),
+  ].join("\n");
+}
+
+function serviceRow({ name, image, replicas, ready, workloadIds, volumes }: ServiceState): string[] {
+  const data = Object.entries(volumes).map(([volume, node]) => `${volume} on ${node}`);
+  return [name, image, `${ready}/${replicas}`, workloadIds.join(" "), data.join(", ")];
+}
+
+function revisionRow(revision: RevisionState, nowMs: number): string[] {
+  const { number, createdAtMs, createdBy, cause, status, problem, changes } = revision;
+  const changed = changes.filter(({ action }) => action !== "keep").map(({ service, action }) =>
+    `${action} ${service}`
+  );
+  return [
+    String(number),
+    formatAge(nowMs - Number(createdAtMs)),
+    createdBy,
+    cause,
+    problem === "" ? status : `${status}: ${problem}`,
+    changed.join(", "),
+  ];
+}
+
+function appJson({ name, revision, status, problem, services, revisions, urls }: AppState) {
+  return {
+    name,
+    revision: Number(revision),
+    status,
+    problem: problem || undefined,
+    urls,
+    services: services.map(({ name, image, replicas, ready, workloadIds, volumes, restoredAtMs }) => ({
+      name,
+      image,
+      replicas,
+      ready,
+      workloadIds,
+      volumes,
+      ...(Object.keys(restoredAtMs).length > 0 && {
+        restoredAt: Object.fromEntries(
+          Object.entries(restoredAtMs).map(([name, atMs]) => [name, timeText(atMs)]),
+        ),
+      }),
+    })),
+    ...(revisions.length > 0 && { revisions: revisions.map(revisionJson) }),
+  };
+}
+
+function revisionJson({ number, createdAtMs, createdBy, cause, status, problem, changes }: RevisionState) {
+  return {
+    number: Number(number),
+    createdAt: new Date(Number(createdAtMs)).toISOString(),
+    createdBy,
+    cause,
+    status,
+    problem: problem || undefined,
+    changes: changesJson(changes),
+  };
+}

@@ -1,0 +1,121 @@
+import type { CallOptions, Client } from "@connectrpc/connect";
+import { type AppMoment, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { apiError, connectApi } from "../../client/mod.ts";
+import { exitCode } from "../../exit.ts";
+import { untilInterrupted } from "../../interrupt.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { printable } from "../../output/printable.ts";
+import { formatAge, formatTable } from "../../output/table.ts";
+
+type Options = ClientOptions & { json?: true };
+
+/** Runs `hypercore backup APP`. */
+export async function backup(application: string, options: Options, io: Io): Promise<number> {
+  const { moment, folders } = await call((apps, call) => apps.backup({ application }, call), {
+    action: `Cannot back up "${application}"`,
+    options,
+    io,
+  });
+  const { at, volumes, nodes } = momentJson(moment!);
+  await io.out(
+    options.json
+      ? `${JSON.stringify({ application, at, volumes, nodes, folders })}\n`
+      : lines([`${at}: ${volumes.join(", ")} on ${nodes.join(", ")}`]),
+  );
+  await io.err(lines(folders.map((path) => `note: ${path} is a folder of a node, and in no backup`)));
+  return exitCode.ok;
+}
+
+/** Runs `hypercore backups APP`. Prints the moments to which it can be restored, oldest first. */
+export async function backups(application: string, options: Options, io: Io): Promise<number> {
+  const { moments, unreachable } = await call((apps, call) => apps.listBackups({ application }, call), {
+    action: `Cannot list the backups of "${application}"`,
+    options,
+    io,
+  });
+  const rows = moments.map(({ atMs, volumes, nodes }) => [
+    timeText(atMs),
+    formatAge(Date.now() - Number(atMs)),
+    nodes.join(", "),
+    volumes.join(", "),
+  ]);
+  await io.out(
+    options.json
+      ? `${JSON.stringify(moments.map(momentJson), null, 2)}\n`
+      : formatTable(["TIME", "AGE", "STORED ON", "VOLUMES"], rows),
+  );
+  await io.err(lines(unreachable.map((reason) => `warning: moments may be missing: ${reason}`)));
+  return exitCode.ok;
+}
+
+/** Runs `hypercore restore APP`. Fails also if the data is restored, but a service does not serve with it. */
+export async function restore(
+  application: string,
+  options: Options & { at?: number },
+  io: Io,
+): Promise<number> {
+  const request = { application, atMs: BigInt(options.at ?? 0) };
+  const { atMs, unchanged, problems, ...response } = await call((apps, call) => apps.restore(request, call), {
+    // The agent's own errors name their action. This one is for a broken connection and Ctrl-C.
+    action: `Cannot follow the restore of "${application}", which is done for all volumes or for none`,
+    options,
+    io,
+  });
+  const at = timeText(atMs);
+  const volumes = response.volumes.map(({ name, node, keptAs }) => ({
+    name,
+    node,
+    keptAs: keptAs || undefined,
+  }));
+  const text = [
+    ...volumes.map(({ name, node, keptAs }) =>
+      `${name} on ${node} is restored${
+        keptAs === undefined ? "" : `; the replaced data is kept as ${keptAs}`
+      }`
+    ),
+    ...unchanged.map((name) => `${name} is not in this backup, and stays as it is`),
+    `${application} has its data of ${at}; acknowledge with: hypercore acknowledge ${application}`,
+  ];
+  await io.out(
+    options.json ? `${JSON.stringify({ application, at, volumes, unchanged, problems })}\n` : lines(text),
+  );
+  if (problems.length === 0) return exitCode.ok;
+  await io.err(lines([`The volumes are restored, but ${problems.join("; ")}`]));
+  return exitCode.failed;
+}
+
+/** Runs `hypercore acknowledge APP`. Prints the names of the volumes whose restore was announced. */
+export async function acknowledge(application: string, options: Options, io: Io): Promise<number> {
+  const { volumes } = await call((apps, call) => apps.acknowledge({ application }, call), {
+    action: `Cannot acknowledge the restore of "${application}"`,
+    options,
+    io,
+  });
+  await io.out(options.json ? `${JSON.stringify({ application, volumes })}\n` : lines(volumes));
+  return exitCode.ok;
+}
+
+/** Makes a call without a time limit. `action` begins the message of an error. */
+async function call<T>(
+  work: (apps: Client<typeof AppService>, call: CallOptions) => Promise<T>,
+  { action, options, io }: { action: string; options: Options; io: Io },
+): Promise<T> {
+  const api = connectApi(options, io);
+  using interrupt = untilInterrupted(io);
+  return await work(api.client(AppService), { signal: interrupt.signal, timeoutMs: 0 }).catch((error) => {
+    throw interrupt.error(action, () => apiError(action, api, error));
+  });
+}
+
+function momentJson({ atMs, volumes, nodes }: AppMoment) {
+  return { at: timeText(atMs), volumes, nodes };
+}
+
+function timeText(ms: bigint): string {
+  return new Date(Number(ms)).toISOString();
+}
+
+function lines(texts: readonly string[]): string {
+  return texts.map((text) => `${printable(text, 2_000)}\n`).join("");
+}

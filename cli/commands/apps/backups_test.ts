@@ -1,0 +1,59 @@
+import assert from "node:assert/strict";
+import { against } from "../../testing/against.ts";
+
+const AT = "2026-01-31T12:00:00.000Z", atMs = BigInt(Date.parse(AT));
+const moment = { atMs, volumes: ["shop_db", "shop_files"], nodes: ["n2"] };
+
+Deno.test("backup prints the moment and the folders that it lacks, and backups lists it", async () => {
+  const apps = {
+    backup: () => ({ moment, folders: ["/srv/x"] }),
+    listBackups: () => ({ moments: [moment], unreachable: ["n3 is down"] }),
+  };
+  const made = await against({ apps }, ["backup", "shop"]);
+  assert.deepEqual([made.code, made.out], [0, `${AT}: shop_db, shop_files on n2\n`]);
+  assert.match(made.err, /\/srv\/x is a folder of a node, and in no backup/);
+  assert.match(
+    (await against({ apps }, ["backups", "shop"])).out,
+    /\n2026-01-31T12:00:00.000Z .* n2 +shop_db, shop_files\n$/,
+  );
+  const listed = await against({ apps }, ["backups", "shop", "--json"]);
+  assert.deepEqual(JSON.parse(listed.out), [{ at: AT, volumes: moment.volumes, nodes: ["n2"] }]);
+  assert.deepEqual([listed.code, listed.err], [0, "warning: moments may be missing: n3 is down\n"]);
+});
+
+Deno.test("restore says where the replaced data is, and fails if a service does not serve", async () => {
+  const problems: string[] = [], asked: bigint[] = [];
+  const volumes = [{ name: "shop_db", node: "n1", keptAs: "shop_db-20260201-080000" }];
+  const apps = {
+    restore: (
+      request: { atMs: bigint },
+    ) => (asked.push(request.atMs), { atMs, volumes, unchanged: ["shop_new"], problems }),
+  };
+  const restored = await against({ apps }, ["restore", "shop", "--at", AT]);
+  assert.equal(restored.code, 0);
+  assert.deepEqual(restored.out.trimEnd().split("\n"), [
+    "shop_db on n1 is restored; the replaced data is kept as shop_db-20260201-080000",
+    "shop_new is not in this backup, and stays as it is",
+    `shop has its data of ${AT}; acknowledge with: hypercore acknowledge shop`,
+  ]);
+  problems.push("shop/db.1 is unhealthy");
+  const failed = await against({ apps }, ["restore", "shop"]);
+  assert.deepEqual([failed.code, failed.err], [1, "The volumes are restored, but shop/db.1 is unhealthy\n"]);
+  for (const time of ["yesterday", "2026-02-30", "2026-13-01T00:00:00Z"]) {
+    const refused = await against({ apps }, ["restore", "shop", "--at", time]);
+    assert.equal(refused.code, 2);
+    assert.match(refused.err, /is not a time such as/);
+  }
+  assert.deepEqual(asked, [atMs, 0n]);
+});
+
+Deno.test("apps shows that an application was restored", async () => {
+  const services = [{ name: "db", restoredAtMs: { shop_db: atMs } }];
+  const apps = { list: () => ({ applications: [{ name: "shop", status: "running", services }] }) };
+  for (const args of [["apps"], ["apps", "shop"]]) {
+    assert.match(
+      (await against({ apps }, args)).out,
+      /running, restored.*as of 2026.*: hypercore acknowledge shop\n/s,
+    );
+  }
+});

@@ -1,0 +1,83 @@
+import { parseServiceName } from "../../../agent/spec/replica_name.ts";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { connectApi } from "../../client/mod.ts";
+import { UsageError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import type { ServiceScale } from "../../parse/service.ts";
+import { followRollout } from "./rollout.ts";
+import { requireId } from "../../workload_id.ts";
+
+type Options = ClientOptions & { json?: true };
+
+/** Runs `hypercore rollback APP [REVISION]`. */
+export async function rollback(
+  application: string,
+  revision: number | undefined,
+  options: Options,
+  io: Io,
+): Promise<number> {
+  const api = connectApi(options, io);
+  const request = { application, revision: BigInt(revision ?? 0) };
+  return await followRollout({
+    api,
+    application,
+    action: `Cannot roll back "${application}"`,
+    call: (callOptions) => api.client(AppService).rollback(request, callOptions),
+    json: options.json,
+  }, io);
+}
+
+/** Runs `hypercore scale APP/SERVICE=N…`. */
+export async function scale(services: readonly ServiceScale[], options: Options, io: Io): Promise<number> {
+  const { application } = services[0];
+  const other = services.find((each) => each.application !== application);
+  if (other !== undefined) {
+    throw new UsageError(
+      `"${application}" and "${other.application}" are two applications; scale one at a time`,
+    );
+  }
+  const api = connectApi(options, io);
+  const replicas = Object.fromEntries(services.map(({ service, replicas }) => [service, replicas]));
+  return await followRollout({
+    api,
+    application,
+    action: `Cannot scale "${application}"`,
+    call: (callOptions) => api.client(AppService).scale({ application, replicas }, callOptions),
+    json: options.json,
+  }, io);
+}
+
+/** Runs `hypercore update ID --image REF`, which changes the image of a workload or service by a rollout. */
+export async function update(
+  given: string | undefined,
+  options: Options & { image: string },
+  io: Io,
+): Promise<number> {
+  const id = requireId(given);
+  const api = connectApi(options, io);
+  return await followRollout({
+    api,
+    application: parseServiceName(id)?.application ?? id,
+    action: `Cannot update "${id}"`,
+    call: (callOptions) => api.client(AppService).update({ id, imageRef: options.image }, callOptions),
+    json: options.json,
+  }, io);
+}
+
+/** Runs `hypercore remove APP`. Keeps the volumes unless `--volumes` is given. */
+export async function remove(
+  application: string,
+  options: Options & { volumes?: true },
+  io: Io,
+): Promise<number> {
+  const api = connectApi(options, io);
+  const request = { application, removeVolumes: options.volumes };
+  return await followRollout({
+    api,
+    application,
+    action: `Cannot remove "${application}"`,
+    call: (callOptions) => api.client(AppService).remove(request, callOptions),
+    json: options.json,
+  }, io);
+}

@@ -1,0 +1,123 @@
+import { createHash } from "node:crypto";
+import { Code, ConnectError } from "@connectrpc/connect";
+import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type Api, apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
+import { findApplication } from "../../client/applications.ts";
+import type { ComposeApplication, Reach } from "../../compose/types.ts";
+import { CommandError, UsageError } from "../../exit.ts";
+import { readLine } from "../../input.ts";
+import type { Io } from "../../io.ts";
+import { printable } from "../../output/printable.ts";
+import { type PlannedReach, reachesText } from "./plan_text.ts";
+
+/** The parts of an application that need consent, and those that identify its project. */
+type Project = Pick<ComposeApplication, "application" | "folder" | "reaches" | "claims">;
+
+/**
+ * The user's consent to what a project reaches outside itself or its application. It is stored on this machine, for the project's
+ * folder and the application's name: see docs/decisions/consent.md.
+ */
+export class Consent {
+  private constructor(
+    private readonly project: Project,
+    private readonly given: ReadonlySet<string>,
+    /** Everything that the project reaches. */
+    readonly reaches: readonly PlannedReach[],
+  ) {}
+
+  /** Compares what a project reaches with what the user has allowed before. Sends nothing of the project but its name. */
+  static async of(project: Project, { api, io }: { api: Api; io: Io }): Promise<Consent> {
+    const given = await readConsent(project, io);
+    const isNew = (reach: Reach) => !given.has(keyOf(reach));
+    const reaches = [...await existing(project.claims.filter(isNew), api), ...project.reaches];
+    return new Consent(project, given, reaches.map((reach) => ({ ...reach, isNew: isNew(reach) })));
+  }
+
+  get isNeeded(): boolean {
+    return this.reaches.some(({ isNew }) => isNew);
+  }
+
+  /** Asks the user. Throws {@linkcode CommandError} for a refusal, and {@linkcode UsageError} without a terminal. */
+  async ask(action: string, io: Io): Promise<void> {
+    await io.err(reachesText(this.reaches));
+    if (!io.stdinIsTerminal) {
+      const isTaken = this.reaches.some(({ kind }) => kind === "application");
+      throw new UsageError(
+        `${action}: it needs your consent to what is marked with !, and there is no terminal to ask; --yes gives it` +
+          (isTaken ? ", and -p NAME selects the application" : ""),
+      );
+    }
+    const answer = await readLine("Allow what is marked with !, now and for later deployments? [y/N] ", io);
+    if (!/^y(es)?$/i.test(answer.trim())) throw new CommandError(`${action}: nothing was changed`);
+  }
+
+  /** Stores the consent for later deployments. If that fails, prints a note. */
+  async remember(io: Io): Promise<void> {
+    const { folder, application, reaches, claims } = this.project;
+    const allowed = [...new Set([...this.given, ...[...reaches, ...claims].map(keyOf)])];
+    if (allowed.length === this.given.size) return;
+    try {
+      const path = pathOf(this.project, io);
+      if (path === undefined) throw new Error("HOME is not set");
+      await io.writePrivateFile(
+        path,
+        `${JSON.stringify({ folder, application: application.name, allowed }, null, 2)}\n`,
+      );
+    } catch (error) {
+      await io.err(`note: the next deploy may ask for consent: ${printable((error as Error).message)}\n`);
+    }
+  }
+}
+
+function keyOf({ kind, name }: Reach): string {
+  return `${kind} ${name}`;
+}
+
+function pathOf({ folder, application }: Project, io: Io): string | undefined {
+  const home = io.env("HOME");
+  const state = io.env("XDG_STATE_HOME") || (home && `${home}/.local/state`);
+  // A relative path could lead into the project.
+  if (!state?.startsWith("/")) return undefined;
+  const hash = createHash("sha256").update(folder).digest("hex").slice(0, 32);
+  return `${state}/hypercore/consent/${application.name}.${hash}.json`;
+}
+
+async function readConsent(project: Project, io: Io): Promise<Set<string>> {
+  const path = pathOf(project, io);
+  try {
+    return new Set(path === undefined ? [] : JSON.parse(io.readTextFile(path)).allowed);
+  } catch (error) {
+    if (!(error instanceof Deno.errors.NotFound)) {
+      await io.err(
+        `note: Cannot read your earlier consent "${path}": ${printable((error as Error).message)}\n`,
+      );
+    }
+    return new Set();
+  }
+}
+
+/** Returns the applications, volumes and networks among `claims` that the cluster has already. */
+async function existing(claims: readonly Reach[], api: Api): Promise<Reach[]> {
+  if (claims.length === 0) return [];
+  const { VolumeService } = await import("../../../proto/gen/hypercore/v1/volume_pb.ts");
+  const call = { timeoutMs: CALL_TIMEOUT_MS };
+  const fail = (error: unknown) => {
+    throw apiError("Cannot find out whether the application's name is in use", api, error);
+  };
+  const { states } = await api.client(ClusterService).list({}, call).catch(fail);
+  const networks = states.flatMap(({ workloads }) => workloads).flatMap(({ sourceRequest }) =>
+    sourceRequest?.networks ?? []
+  );
+  // A token with a scope cannot list volumes, and the agent keeps it from those of other scopes.
+  const { volumes } = await api.client(VolumeService).list({}, call).catch((error) =>
+    ConnectError.from(error).code === Code.PermissionDenied ? { volumes: [] } : fail(error)
+  );
+  const found: Reach[] = [];
+  for (const claim of claims) {
+    const exists = claim.kind === "application"
+      ? await findApplication(api, claim.name) !== undefined
+      : (claim.kind === "volume" ? volumes.map(({ name }) => name) : networks).includes(claim.name);
+    if (exists) found.push(claim);
+  }
+  return found;
+}

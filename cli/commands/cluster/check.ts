@@ -1,0 +1,85 @@
+import { Code, ConnectError } from "@connectrpc/connect";
+import { type Finding, LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { checkCode } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { printable } from "../../output/printable.ts";
+
+/** Maximum number of lines with the same status and topic, unless `--all` is given. */
+const MAX_SIMILAR = 10;
+/** Maximum length of the text of a finding, and of its remedy. */
+const MAX_TEXT_LENGTH = 2_000;
+
+/** Runs `hypercore check [APP]`. Returns the exit code of a monitoring plugin; see {@linkcode checkCode}. */
+export async function check(
+  application: string | undefined,
+  options: ClientOptions & { all?: true; json?: true },
+  io: Io,
+): Promise<number> {
+  const api = connectApi(options, io);
+  const { findings } = await api.client(LossService).check({ application }, { timeoutMs: CALL_TIMEOUT_MS })
+    .catch((error) => {
+      throw apiError("Cannot check the cluster", api, error);
+    });
+  const count = (wanted: string) => findings.filter(({ status }) => status === wanted).length;
+  const status = (["critical", "warning"] as const).find((each) => count(each) > 0) ?? "ok";
+  if (options.json) {
+    await io.out(`${JSON.stringify({ status, findings: findings.map(findingJson) }, null, 2)}\n`);
+  } else {
+    const summary = `${status.toUpperCase()}: ${count("critical")} critical, ${count("warning")} warning, ${
+      count("ok")
+    } ok`;
+    await io.out(`${summary}\n${linesOf(findings, options.all ? Infinity : MAX_SIMILAR)}`);
+  }
+  return checkCode[status];
+}
+
+/** Prints to standard error what happens to an application if a node dies. A failure is only a note: the deployment has succeeded. */
+export async function printFate(application: string, api: Api, io: Io): Promise<void> {
+  try {
+    const { findings } = await api.client(LossService).check({ application }, { timeoutMs: CALL_TIMEOUT_MS });
+    await io.err(
+      findings.map((finding) => `${finding.status === "ok" ? "note" : "warning"}: ${textOf(finding)}\n`).join(
+        "",
+      ),
+    );
+  } catch (error) {
+    if (ConnectError.from(error).code === Code.Unimplemented) return;
+    await io.err(`note: ${apiError(`Cannot check "${application}"`, api, error).message}\n`);
+  }
+}
+
+function linesOf(findings: readonly Finding[], most: number): string {
+  const kinds = Map.groupBy(findings, ({ status, topic }) => `${status} ${topic}`);
+  const rows = [...kinds.values()].flatMap((all) => {
+    const [{ status, topic }] = all;
+    const shown = all.slice(0, most).map((
+      finding,
+    ) => [status, `${topic} ${finding.subject}`, textOf(finding)]);
+    const more = all.length - shown.length;
+    return more === 0 ? shown : [...shown, [status, topic, `and ${more} more, which --all shows`]];
+  });
+  const [first, second] = [0, 1].map((at) => rows.reduce((width, row) => Math.max(width, row[at].length), 0));
+  return rows.map(([status, subject, text]) =>
+    `${printable(status).padEnd(first)}  ${printable(subject).padEnd(second)}  ${text}\n`
+  ).join("");
+}
+
+function textOf({ text, remedy }: Finding): string {
+  return [text, remedy].filter((part) => part !== "").map((part) => printable(part, MAX_TEXT_LENGTH)).join(
+    ". Remedy: ",
+  );
+}
+
+function findingJson({ status, topic, subject, text, remedy, outcome, maxLossMs }: Finding) {
+  return {
+    status,
+    topic,
+    subject,
+    outcome: outcome || undefined,
+    maxLossSeconds: Math.ceil(Number(maxLossMs) / 1000) || undefined,
+    text,
+    remedy: remedy || undefined,
+  };
+}

@@ -1,0 +1,89 @@
+import { ClusterAdminService, type MoveEvent } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { CommandError, exitCode } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { formatBytes } from "../../output/table.ts";
+import { requireId } from "../../workload_id.ts";
+import { WorkloadNames } from "../../client/workload_names.ts";
+
+type Options = ClientOptions & { json?: true };
+/** `minUptime` is in milliseconds. */
+type MoveOptions = Options & { minUptime?: number };
+
+/**
+ * Runs `hypercore cordon NODE`, which excludes a node from the placement of new workloads, or `uncordon NODE`, which includes it
+ * again.
+ */
+export async function cordon(
+  request: { node: string; cordoned: boolean },
+  options: Options,
+  io: Io,
+): Promise<number> {
+  const api = connectApi(options, io);
+  await api.client(ClusterAdminService).cordon(request, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
+    throw apiError(`Cannot ${request.cordoned ? "cordon" : "uncordon"} "${request.node}"`, api, error);
+  });
+  await io.out(options.json ? `${JSON.stringify(request)}\n` : `${request.node}\n`);
+  return exitCode.ok;
+}
+
+/** Runs `hypercore drain NODE`. Moves the node's workloads to other nodes, and exits with 1 if one could not be moved. */
+export function drain(node: string, options: MoveOptions, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  return follow(
+    api.client(ClusterAdminService).drain({ node, minUptimeMs: options.minUptime }, { timeoutMs: 0 }),
+    {
+      action: `Cannot drain "${node}"`,
+      api,
+      json: options.json,
+    },
+    io,
+  );
+}
+
+/** Runs `hypercore move ID [--to NODE]`. */
+export function move(given: string, options: MoveOptions & { to?: string }, io: Io): Promise<number> {
+  const id = requireId(given);
+  const api = connectApi(options, io);
+  const request = { id, to: options.to ?? "", minUptimeMs: options.minUptime };
+  const stream = api.client(ClusterAdminService).move(request, { timeoutMs: 0 });
+  return follow(stream, { action: `Cannot move "${id}"`, api, json: options.json }, io);
+}
+
+async function follow(
+  stream: AsyncIterable<MoveEvent>,
+  context: { action: string; api: Api; json?: true },
+  io: Io,
+): Promise<number> {
+  const { action, api } = context;
+  const names = new WorkloadNames(api);
+  const failed: string[] = [];
+  try {
+    for await (const event of stream) {
+      const { id, step, node, detail } = event;
+      const name = await names.of(id);
+      if (step === "failed") failed.push(`${name}: ${detail}`);
+      const text = context.json
+        ? JSON.stringify({ id, step, node, detail, ...copied(event) })
+        : [name, step, node, detail, progressText(event)].filter((word) => word !== "").join("  ");
+      await io.out(`${text}\n`);
+    }
+  } catch (error) {
+    throw apiError(action, api, error);
+  }
+  if (failed.length > 0) throw new CommandError(`${action}: ${failed.join("; ")}`);
+  return exitCode.ok;
+}
+
+/** Returns the progress of the volume copy from a move event; empty for events of other steps. */
+function copied({ step, bytes, totalBytes, bytesPerSecond }: MoveEvent) {
+  if (step !== "copying") return {};
+  return { bytes: Number(bytes), totalBytes: Number(totalBytes), bytesPerSecond: Number(bytesPerSecond) };
+}
+
+function progressText({ step, bytes, totalBytes, bytesPerSecond }: MoveEvent): string {
+  if (step !== "copying") return "";
+  const [done, total, rate] = [bytes, totalBytes, bytesPerSecond].map((value) => formatBytes(Number(value)));
+  return `${done} of ${total}, ${rate}/s`;
+}

@@ -1,0 +1,97 @@
+import assert from "node:assert/strict";
+import { WARNING_HEADER } from "../../../agent/rpc/warning_header.ts";
+import { against } from "../../testing/against.ts";
+import { serveFakeApi } from "../../testing/fake_api.ts";
+import { type CliWorld, runCli } from "../../testing/run_cli.ts";
+
+const OK = { status: "ok", topic: "node", subject: "n1", text: "fine" };
+const LOST = {
+  status: "critical",
+  topic: "application",
+  subject: "shop",
+  text: "bad",
+  remedy: "act",
+  outcome: "lost",
+};
+
+Deno.test("check exits as a monitoring plugin does, and shortens many similar lines", async () => {
+  const check = (findings: object[], ...args: string[]) =>
+    against({ loss: { check: () => ({ findings }) } }, ["check", ...args]);
+  assert.deepEqual(await check([LOST, OK]), {
+    code: 2,
+    out:
+      "CRITICAL: 1 critical, 0 warning, 1 ok\ncritical  application shop  bad. Remedy: act\nok        node n1           fine\n",
+    err: "",
+  });
+  assert.equal((await check([{ ...OK, status: "warning" }])).code, 1);
+  assert.deepEqual(JSON.parse((await check([LOST], "--json")).out), { status: "critical", findings: [LOST] });
+  const many = Array.from({ length: 1_000 }, () => OK);
+  const { code, out } = await check(many);
+  assert.deepEqual([code, out.trimEnd().split("\n").length], [0, 12]);
+  assert.match(out, /and 990 more, which --all shows/);
+  assert.equal((await check(many, "--all")).out.trimEnd().split("\n").length, 1_001);
+  assert.equal((await check([], "--wrong")).code, 3);
+  assert.equal((await against({}, ["check"])).code, 3);
+});
+
+Deno.test("node lost prints its plan, and changes nothing without a confirmation", async () => {
+  const declared: unknown[] = [];
+  let failed = false;
+  await using api = await serveFakeApi({
+    loss: {
+      planLoss: () => ({
+        nodes: [{ id: "id3", name: "n3" }],
+        overridesMajority: true,
+        volumes: [{ id: "a", name: "pg", restoreAtMs: 1_000n }, { id: "b", name: "tmp" }],
+        workloads: [{ name: "db", emptyVolumes: ["tmp"] }, { name: "old", obstacle: "why" }],
+      }),
+      async *declareLost({ nodes, goneVolumeIds }) {
+        declared.push([nodes, goneVolumeIds]);
+        yield { text: "a step", failed };
+      },
+    },
+  });
+  const lost = (flags: string[], world?: CliWorld) =>
+    runCli(["node", "lost", "n3", "--api", api.address, ...flags], world);
+  const typing = (text: string) => ({ terminal: true, stdin: new Blob([text]).stream() });
+  const planned = await lost(["--dry-run"]);
+  for (
+    const part of [
+      /pg is restored as of 1970-01-01T00:00:01/,
+      /tmp is GONE/,
+      /EMPTY tmp/,
+      /old does NOT start again: why/,
+      /switched off/,
+    ]
+  ) {
+    assert.match(planned.out, part);
+  }
+  const unasked = await lost([], { env: { HYPERCORE_YES: "true" } });
+  assert.deepEqual([unasked.code, /no terminal to ask; --yes/.test(unasked.err)], [2, true]);
+  assert.equal((await lost([], typing("\n"))).code, 1);
+  assert.deepEqual(declared, []);
+  assert.equal((await lost([], typing("y\n"))).out, `${planned.out}a step\n`);
+  assert.deepEqual(declared, [[["id3"], ["b"]]]);
+  failed = true;
+  const { code, err, out } = await lost(["--yes", "--json"]);
+  assert.deepEqual([code, JSON.parse(out).steps], [1, [{ text: "a step", failed }]]);
+  assert.match(err, /run the command again/);
+});
+
+Deno.test("deploy prints the agent's warning, and what the death of a node would do", async () => {
+  const file = await Deno.makeTempFile({ suffix: ".yaml" });
+  await using stack = new AsyncDisposableStack();
+  stack.defer(() => Deno.remove(file));
+  await Deno.writeTextFile(file, "services: {web: {image: nginx}}");
+  const { code, err } = await against({
+    apps: {
+      async *deploy(_request, { responseHeader }) {
+        responseHeader.set(WARNING_HEADER, "no majority");
+        yield { event: { case: "outcome", value: {} } };
+      },
+    },
+    loss: { check: ({ application }) => ({ findings: application === "shop" ? [LOST] : [] }) },
+  }, ["deploy", "-f", file, "-p", "shop"]);
+  assert.equal(code, 0);
+  assert.match(err, /^warning: no majority\nwarning: bad. Remedy: act\n$/m);
+});

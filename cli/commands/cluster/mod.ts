@@ -1,0 +1,272 @@
+import { Argument, type Command, Option } from "@commander-js/extra-typings";
+import type { Finish } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { clientCommand, collected, jsonOption, parsed } from "../../options/mod.ts";
+import { parseDuration } from "../../parse/duration.ts";
+import { parseInteger, parsePair } from "../../parse/values.ts";
+import { onlyFlag } from "../../options/settings.ts";
+
+/** Maximum value of `--timeout` in `hypercore query`, in milliseconds. */
+const MAX_QUERY_MS = 600_000;
+
+/** Adds the commands for members, join tokens, events, queries, gossip keys and nodes. */
+export function addClusterCommands(program: Command, io: Io, finish: Finish): void {
+  addMemberCommands(program, io, finish);
+  addJoinTokenCommands(program, io, finish);
+  addMessageCommands(program, io, finish);
+  addKeyCommands(program, io, finish);
+  addNodeCommands(program, io, finish);
+}
+
+function addMemberCommands(program: Command, io: Io, finish: Finish): void {
+  const members = clientCommand(program, "members").description("list the cluster's members")
+    .addOption(jsonOption())
+    .option("--status <status>", "only those: alive, leaving, left or failed")
+    .option("--detailed", "tags too")
+    .action(async (options) => {
+      const { members } = await import("./members.ts");
+      finish(await members(options, io));
+    });
+  clientCommand(members, "revoke").description("exclude a node for good, and give the others new keys")
+    .argument("<node>", "name or id")
+    .addOption(jsonOption())
+    .action(async (node, options) => {
+      const { revoke } = await import("./revoke.ts");
+      finish(await revoke(node, options, io));
+    });
+  addReviewCommands(members, io, finish);
+  clientCommand(program, "join").description("make the agent join other members")
+    .argument("<addresses...>", "host[:port] of members")
+    .addOption(jsonOption())
+    .action(async (addresses, options) => {
+      const { join } = await import("./join_leave.ts");
+      finish(await join(addresses, options, io));
+    });
+  clientCommand(program, "leave").description("leave the cluster and stop the agent; containers keep running")
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { leave } = await import("./join_leave.ts");
+      finish(await leave(options, io));
+    });
+  clientCommand(program, "force-leave").description("remove a failed member")
+    .argument("<node>", "its name")
+    .option("--prune", "remove it permanently")
+    .addOption(jsonOption())
+    .action(async (node, options) => {
+      const { forceLeave } = await import("./join_leave.ts");
+      finish(await forceLeave(node, options, io));
+    });
+  clientCommand(program, "info").description("print the state of the agent and its cluster")
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { info } = await import("./info.ts");
+      finish(await info(options, io));
+    });
+  clientCommand(program, "dashboard").description("print a link to the dashboard that logs a browser in once")
+    .action(async (options) => {
+      const { dashboard } = await import("./dashboard.ts");
+      finish(await dashboard(options, io));
+    });
+  clientCommand(program, "rtt").description("estimate the round-trip time between two members")
+    .argument("<node>", "name")
+    .argument("[other]", "name; this agent's node without it")
+    .addOption(jsonOption())
+    .action(async (node, other, options) => {
+      const { rtt } = await import("./diagnostics.ts");
+      finish(await rtt({ from: node, to: other }, options, io));
+    });
+  clientCommand(program, "reachability").description("check which members respond")
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { reachability } = await import("./diagnostics.ts");
+      finish(await reachability(options, io));
+    });
+}
+
+function addReviewCommands(members: Command, io: Io, finish: Finish): void {
+  clientCommand(members, "review").description("list what revoked nodes wrote, and nobody has confirmed")
+    .argument("[node]", "name or id of a revoked node; all by default")
+    .addOption(jsonOption())
+    .action(async (node, options) => {
+      const { review } = await import("./revoke.ts");
+      finish(await review(node, options, io));
+    });
+  const descriptions = {
+    confirm: "accept what a revoked node wrote; what is suspended applies again",
+    discard: "remove what is suspended because a revoked node wrote it",
+  };
+  for (const verb of ["confirm", "discard"] as const) {
+    clientCommand(members, verb).description(descriptions[verb])
+      .argument("<node>", "name or id of the revoked node")
+      .argument("[subjects...]", "as listed by `members review`; all by default")
+      .addOption(jsonOption())
+      .action(async (node, subjects, options) => {
+        const { decide } = await import("./revoke.ts");
+        finish(await decide({ verb, node, subjects }, options, io));
+      });
+  }
+}
+
+function addJoinTokenCommands(program: Command, io: Io, finish: Finish): void {
+  const tokens = program.command("join-token").description(
+    "create, list or remove tokens with which nodes join",
+  );
+  clientCommand(tokens, "create").description("print the command with which a node joins")
+    .addOption(
+      parsed(
+        "--ttl <duration>",
+        "how long it can be used, e.g. 10m or 24h",
+        (text) => parseDuration(text, { minMs: 1_000, maxMs: 30 * 86_400_000 }),
+      ).default(3_600_000, "1h"),
+    )
+    .addOption(
+      parsed(
+        "--uses <count>",
+        "number of nodes that can join with it",
+        (text) => parseInteger(text, 1, 1_000),
+      )
+        .default(1),
+    )
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { createJoinToken } = await import("./join_token.ts");
+      finish(await createJoinToken(options, io));
+    });
+  clientCommand(tokens, "list").description("list the join tokens that have not expired")
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { listJoinTokens } = await import("./join_token.ts");
+      finish(await listJoinTokens(options, io));
+    });
+  clientCommand(tokens, "remove").description("make a join token useless")
+    .argument("<token>", "its id")
+    .addOption(jsonOption())
+    .action(async (id, options) => {
+      const { removeJoinToken } = await import("./join_token.ts");
+      finish(await removeJoinToken(id, options, io));
+    });
+}
+
+function addMessageCommands(program: Command, io: Io, finish: Finish): void {
+  clientCommand(program, "event").description("send a user event to every member")
+    .argument("<name>", "of the event")
+    .argument("[payload]", "text; - reads standard input")
+    .option("--no-coalesce", "deliver it separately from other events with this name")
+    .addOption(jsonOption())
+    .action(async (name, payload, options) => {
+      const { event } = await import("./gossip_messages.ts");
+      finish(await event({ name, payload }, options, io));
+    });
+  clientCommand(program, "query").description("send a query to the members and print the responses")
+    .argument("<name>", "of the query")
+    .argument("[payload]", "text; - reads standard input")
+    .addOption(collected("--node <name>", "only this member", (text) => text))
+    .addOption(collected("--tag <K=regexp>", "only members with such a tag", parsePair))
+    .option("--no-ack", "request no acknowledgements")
+    .addOption(
+      parsed(
+        "--relay-factor <count>",
+        "members that relay each response",
+        (text) => parseInteger(text, 0, 255),
+      ),
+    )
+    .addOption(
+      parsed("--timeout <ms>", "maximum wait for responses", (text) => parseInteger(text, 1, MAX_QUERY_MS)),
+    )
+    .addOption(jsonOption())
+    .action(async (name, payload, options) => {
+      const { query } = await import("./gossip_messages.ts");
+      finish(await query({ name, payload }, options, io));
+    });
+  clientCommand(program, "events").description("follow the events of the cluster")
+    .argument("[ids...]", "ids or names, APP or APP/SERVICE; everything by default")
+    .addOption(jsonOption())
+    .action(async (ids, options) => {
+      const { events } = await import("./events.ts");
+      finish(await events(ids, options, io));
+    });
+}
+
+function addKeyCommands(program: Command, io: Io, finish: Finish): void {
+  program.command("keygen").description("print a new gossip key")
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { keygen } = await import("./keys.ts");
+      finish(await keygen({ json: options.json === true }, io));
+    });
+  clientCommand(program, "keys").description(
+    "show, list, install, use or remove gossip keys, or rotate them",
+  )
+    .addArgument(
+      new Argument("<operation>", "what to do").choices(
+        ["show", "list", "install", "use", "remove", "rotate"] as const,
+      ),
+    )
+    .argument("[key]", "base64, or @file; for install, use and remove; rotate makes one without it")
+    .addOption(jsonOption())
+    .action(async (operation, key, options) => {
+      const { keys } = await import("./keys.ts");
+      finish(await keys({ operation, key }, options, io));
+    });
+}
+
+function addNodeCommands(program: Command, io: Io, finish: Finish): void {
+  for (const verb of ["cordon", "uncordon"] as const) {
+    clientCommand(program, verb)
+      .description(
+        verb === "cordon" ? "keep new workloads away from a node" : "accept new workloads on a node again",
+      )
+      .argument("<node>", "name or id")
+      .addOption(jsonOption())
+      .action(async (node, options) => {
+        const { cordon } = await import("./drain.ts");
+        finish(await cordon({ node, cordoned: verb === "cordon" }, options, io));
+      });
+  }
+  clientCommand(program, "drain").description("cordon a node and move its workloads elsewhere")
+    .argument("<node>", "name or id")
+    .addOption(minUptimeOption())
+    .addOption(jsonOption())
+    .action(async (node, options) => {
+      const { drain } = await import("./drain.ts");
+      finish(await drain(node, options, io));
+    });
+  clientCommand(program, "check").description(
+    "show what happens if a node dies now, and what needs attention",
+  )
+    .argument("[app]", "only this application, or the workload with this name")
+    .option("--all", "all lines, also of many similar ones")
+    .addOption(jsonOption())
+    .action(async (app, options) => {
+      const { check } = await import("./check.ts");
+      finish(await check(app, options, io));
+    });
+  clientCommand(program.command("node").description("decide about nodes"), "lost")
+    .description("give up nodes that will not return, and continue their workloads from backups")
+    .argument("<node...>", "names or ids")
+    // Not set by a variable or a file, which would confirm every later loss too.
+    .addOption(onlyFlag(new Option("-y, --yes", "do not ask")))
+    .option("--dry-run", "print what would be restored and what is gone, and change nothing")
+    .addOption(jsonOption())
+    .action(async (nodes, options) => {
+      const { nodeLost } = await import("./node_lost.ts");
+      finish(await nodeLost(nodes, options, io));
+    });
+  clientCommand(program, "move").description("move a workload to another node; its id and URL stay")
+    .argument("<id>", "id or name")
+    .option("--to <node>", "name or id of the node; the best other one without it")
+    .addOption(minUptimeOption())
+    .addOption(jsonOption())
+    .action(async (id, options) => {
+      const { move } = await import("./drain.ts");
+      finish(await move(id, options, io));
+    });
+}
+
+function minUptimeOption() {
+  return parsed(
+    "--min-uptime <duration>",
+    "how long a workload without a health check must run on its new node (default: 10s)",
+    (text) => parseDuration(text, { minMs: 0, maxMs: 3_600_000 }),
+  );
+}

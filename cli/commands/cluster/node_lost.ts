@@ -1,0 +1,130 @@
+import { type LossPlan, LossService, type LostVolume } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { readLine } from "../../input.ts";
+import { untilInterrupted } from "../../interrupt.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { printable } from "../../output/printable.ts";
+import { formatAge } from "../../output/table.ts";
+
+/** Maximum length of a printed line. */
+const MAX_LINE_LENGTH = 2_000;
+
+/** Options of `hypercore node lost`. */
+export interface NodeLostOptions extends ClientOptions {
+  yes?: true;
+  dryRun?: true;
+  json?: true;
+}
+
+/** Runs `hypercore node lost NODE…`. Prints the plan, asks, and carries it out. Exits with 1 if a step has failed. */
+export async function nodeLost(nodes: string[], options: NodeLostOptions, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  const client = api.client(LossService);
+  const action = `Cannot declare "${printable(nodes.join(", "))}" lost`;
+  const plan = await client.planLoss({ nodes }, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
+    throw apiError(action, api, error);
+  });
+  const asks = !options.yes && !options.dryRun;
+  if (!options.json) await io.out(planText(plan));
+  else if (asks) await io.err(planText(plan));
+  if (asks) await confirm(action, io);
+  const steps: { text: string; failed: boolean }[] = [];
+  const again = "run the command again to complete it";
+  if (!options.dryRun) {
+    using interrupt = untilInterrupted(io);
+    const request = {
+      nodes: plan.nodes.map(({ id }) => id),
+      goneVolumeIds: plan.volumes.filter(isGone).map(({ id }) => id),
+    };
+    try {
+      for await (
+        const { text, failed } of client.declareLost(request, { signal: interrupt.signal, timeoutMs: 0 })
+      ) {
+        steps.push({ text, failed });
+        if (failed) await io.err(`hypercore: ${line(text)}`);
+        else if (!options.json) await io.out(line(text));
+      }
+    } catch (error) {
+      const failure = interrupt.error(action, () => apiError(action, api, error));
+      throw steps.length === 0
+        ? failure
+        : new CommandError(`${failure.message}; ${again}`, failure.code, { cause: error });
+    }
+  }
+  if (options.json) await io.out(`${JSON.stringify({ ...planJson(plan), steps }, null, 2)}\n`);
+  if (steps.some(({ failed }) => failed)) {
+    throw new CommandError(`not all was done; remove the cause, and ${again}`);
+  }
+  return exitCode.ok;
+}
+
+async function confirm(action: string, io: Io): Promise<void> {
+  if (!io.stdinIsTerminal) throw new UsageError(`${action}: there is no terminal to ask; --yes confirms it`);
+  const answer = await readLine("This cannot be undone. Continue? [y/N] ", io);
+  if (!/^y(es)?$/i.test(answer.trim())) throw new CommandError("nothing was changed");
+}
+
+function planText({ nodes, overridesMajority, volumes, workloads, lostBackups }: LossPlan): string {
+  const lines = [
+    ...nodes.map(({ id, name }) => `node ${name} (${id}) is excluded for good`),
+    ...volumes.map((volume) => `volume ${volume.name} ${fateOf(volume)}`),
+    ...lostBackups.map((name) => `volume ${name} keeps its data, but its backups in the cluster are GONE`),
+    ...workloads.map(({ name, obstacle, emptyVolumes }) => {
+      if (obstacle !== "") return `${name} does NOT start again: ${obstacle}`;
+      return `${name} starts again${
+        emptyVolumes.length > 0 ? `, with EMPTY ${emptyVolumes.join(", ")}` : ""
+      }`;
+    }),
+  ];
+  if (overridesMajority) {
+    lines.push(
+      "The remaining nodes are no majority. Make sure that the lost ones are switched off: " +
+        "if they are only cut off, they may be serving, and their changes will not count.",
+    );
+  }
+  return lines.map(line).join("");
+}
+
+function fateOf(volume: LostVolume): string {
+  if (volume.movedTo !== "") return `continues on ${volume.movedTo}, to which it was moving`;
+  if (isGone(volume)) return "is GONE: it has no backup";
+  const age = formatAge(Date.now() - Number(volume.restoreAtMs));
+  return `is restored${volume.isOffsite ? " from the offsite target" : ""} as of ${
+    timeOf(volume)
+  } (${age} ago); later changes are lost`;
+}
+
+function planJson({ nodes, overridesMajority, volumes, workloads, lostBackups }: LossPlan) {
+  return {
+    nodes: nodes.map(({ id, name }) => ({ id, name })),
+    overridesMajority,
+    volumes: volumes.map((volume) => ({
+      id: volume.id,
+      name: volume.name,
+      restoredAt: timeOf(volume),
+      isOffsite: volume.isOffsite || undefined,
+      movedTo: volume.movedTo || undefined,
+      isGone: isGone(volume),
+    })),
+    lostBackups,
+    workloads: workloads.map(({ name, obstacle, emptyVolumes }) => ({
+      name,
+      obstacle: obstacle || undefined,
+      emptyVolumes,
+    })),
+  };
+}
+
+function isGone({ restoreAtMs, movedTo }: LostVolume): boolean {
+  return restoreAtMs === 0n && movedTo === "";
+}
+
+function timeOf({ restoreAtMs }: LostVolume): string | undefined {
+  return restoreAtMs === 0n ? undefined : new Date(Number(restoreAtMs)).toISOString();
+}
+
+function line(text: string): string {
+  return `${printable(text, MAX_LINE_LENGTH)}\n`;
+}

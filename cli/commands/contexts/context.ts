@@ -1,0 +1,76 @@
+import { resolve } from "node:path";
+import { apiUrl } from "../../client/mod.ts";
+import {
+  type Context,
+  type Contexts,
+  contextsPath,
+  findContext,
+  LOCAL_CONTEXT,
+  readContexts,
+} from "../../options/contexts.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { DEFAULT_API } from "../../options/mod.ts";
+import { formatTable } from "../../output/table.ts";
+
+/** Runs `hypercore context add NAME`. Replaces an existing context with the same name. */
+export async function contextAdd(name: string, given: Partial<Context>, io: Io): Promise<number> {
+  const { api, apiCa, apiPin, token } = given;
+  if (api === undefined) {
+    throw new UsageError("which cluster? Give the address of one of its nodes with --api");
+  }
+  if (name === LOCAL_CONTEXT) throw new UsageError(`"${name}" is always the agent on this machine`);
+  apiUrl({ api, grpcBindAddr: DEFAULT_API });
+  const { current, contexts } = readContexts(io);
+  const context = { api, apiCa: apiCa && resolve(apiCa), apiPin, token };
+  await write({ current, contexts: { ...contexts, [name]: context } }, io);
+  await io.out(`${name}\n`);
+  return exitCode.ok;
+}
+
+/** Runs `hypercore context use NAME`. */
+export async function contextUse(name: string, io: Io): Promise<number> {
+  const stored = readContexts(io);
+  if (name !== LOCAL_CONTEXT) findContext(stored, name);
+  await write({ ...stored, current: name }, io);
+  await io.out(`${name}\n`);
+  return exitCode.ok;
+}
+
+/** Runs `hypercore context remove NAME`. */
+export async function contextRemove(name: string, io: Io): Promise<number> {
+  const stored = readContexts(io);
+  findContext(stored, name);
+  const { [name]: _removed, ...contexts } = stored.contexts;
+  await write({ current: stored.current === name ? undefined : stored.current, contexts }, io);
+  await io.out(`${name}\n`);
+  return exitCode.ok;
+}
+
+/** Runs `hypercore context list`. Marks the current context, and prints no tokens. */
+export async function contextList(options: { json?: true }, io: Io): Promise<number> {
+  const { current = LOCAL_CONTEXT, contexts } = readContexts(io);
+  const all = Object.entries({ [LOCAL_CONTEXT]: { api: DEFAULT_API }, ...contexts }).map((
+    [name, { api }],
+  ) => ({
+    name,
+    api,
+    isCurrent: name === current,
+  }));
+  await io.out(
+    options.json ? `${JSON.stringify(all, null, 2)}\n` : formatTable(
+      ["NAME", "API"],
+      all.map(({ name, api, isCurrent }) => [isCurrent ? `${name}*` : name, api]),
+    ),
+  );
+  return exitCode.ok;
+}
+
+async function write(contexts: Contexts, io: Io): Promise<void> {
+  const path = contextsPath(io);
+  try {
+    await io.writePrivateFile(path, `${JSON.stringify(contexts, null, 2)}\n`);
+  } catch (error) {
+    throw new CommandError(`Cannot write "${path}": ${(error as Error).message}`, 1, { cause: error });
+  }
+}

@@ -1,0 +1,48 @@
+import assert from "node:assert/strict";
+import { type CliWorld, runCli } from "../../testing/run_cli.ts";
+
+Deno.test("a context selects address and credentials, and its flags take precedence", async () => {
+  const world: CliWorld = { env: { HOME: "/home/ann" } };
+  const add = async (name: string, ...args: string[]) =>
+    assert.equal((await runCli(["context", "add", name, ...args], world)).out, `${name}\n`);
+  const asked = async (args: string[], env = {}) => {
+    const { err } = await runCli(["list", ...args], { ...world, env: { ...world.env, ...env } });
+    return /answers at ([^;]*);/.exec(err)?.[1] ?? err;
+  };
+  await add("home", "--api", "127.0.0.1:1", "--token", "s3cret");
+  await add("work", "--api", "127.0.0.1:2");
+  assert.equal(await asked([]), "127.0.0.1:8000");
+  assert.equal(await asked(["--context", "work"]), "127.0.0.1:2");
+  assert.equal((await runCli(["context", "use", "home"], world)).code, 0);
+  assert.equal(await asked([]), "127.0.0.1:1");
+  assert.equal(await asked([], { HYPERCORE_CONTEXT: "work" }), "127.0.0.1:2");
+  assert.equal(await asked([], { HYPERCORE_API: "127.0.0.1:3" }), "127.0.0.1:3");
+  assert.equal(await asked(["--api", "127.0.0.1:4"]), "127.0.0.1:4");
+  assert.equal(await asked(["--context", "local"]), "127.0.0.1:8000");
+  const list = (await runCli(["context", "list"], world)).out;
+  assert.match(list, /^home\* +127\.0\.0\.1:1$/m);
+  assert.ok(!list.includes("s3cret"));
+  assert.equal((await runCli(["context", "rm", "home"], world)).code, 0);
+  assert.equal(await asked([]), "127.0.0.1:8000");
+  assert.match(await asked(["--context", "home"]), /Cannot find context "home": there are work/);
+});
+
+Deno.test("invalid contexts are refused and change nothing", async () => {
+  const world: CliWorld = { env: { HOME: "/home/ann" } };
+  for (
+    const [args, message] of [
+      [["add", "home"], /which cluster\?/],
+      [["add", "local", "--api", "n1:8000"], /"local" is always the agent on this machine/],
+      [["add", "home", "--api", "ftp://n1"], /--api: "ftp:\/\/n1" is not an http or https URL/],
+      [["add", "a b", "--api", "n1:8000"], /"a b" is not a name/],
+      [["use", "home"], /Cannot find context "home": there is none/],
+    ] as [string[], RegExp][]
+  ) {
+    const { code, err } = await runCli(["context", ...args], world);
+    assert.match(err, message);
+    assert.notEqual(code, 0);
+  }
+  assert.equal(world.files, undefined);
+  const both = await runCli(["list", "--context", "home", "--api", "n1:8000"], world);
+  assert.match(both.err, /--context and an address exclude each other/);
+});

@@ -1,0 +1,47 @@
+import type { Command } from "@commander-js/extra-typings";
+import type { Finish } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import {
+  apiCaOption,
+  apiOption,
+  apiPinOption,
+  argument,
+  jsonOption,
+  tokenOption,
+} from "../../options/mod.ts";
+import { parseName } from "../../parse/values.ts";
+
+/**
+ * Adds the `context` commands, which store addresses and credentials of clusters, and select the cluster that other commands use.
+ */
+export function addContextCommands(program: Command, io: Io, finish: Finish): void {
+  const context = program.command("context").description("choose the cluster that commands talk to");
+  context.command("add").description("store the address and credentials of a cluster")
+    .addArgument(argument("<name>", "name for the cluster", parseName))
+    .addOption(apiOption())
+    .addOption(apiCaOption())
+    .addOption(apiPinOption())
+    .addOption(tokenOption())
+    .action(async (name, options) => {
+      const { contextAdd } = await import("./context.ts");
+      finish(await contextAdd(name, options, io));
+    });
+  context.command("list").alias("ls").description("list the contexts; * marks the current one")
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { contextList } = await import("./context.ts");
+      finish(await contextList(options, io));
+    });
+  context.command("use").description("make commands use a context; local is the agent on this machine")
+    .argument("<context>", "its name")
+    .action(async (name) => {
+      const { contextUse } = await import("./context.ts");
+      finish(await contextUse(name, io));
+    });
+  context.command("remove").alias("rm").description("forget a context")
+    .argument("<context>", "its name")
+    .action(async (name) => {
+      const { contextRemove } = await import("./context.ts");
+      finish(await contextRemove(name, io));
+    });
+}

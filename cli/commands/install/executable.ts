@@ -1,0 +1,89 @@
+import { Buffer } from "node:buffer";
+import { createHash } from "node:crypto";
+import { existsSync } from "node:fs";
+import { join } from "node:path";
+import { CommandError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { VersionInfo } from "../../version.ts";
+
+/** Timeout of `version --json`, in milliseconds. Long, because a self-extracting executable unpacks itself at its first start. */
+const START_TIMEOUT_MS = 60_000;
+
+/**
+ * Returns version and commit of an executable. Throws {@linkcode CommandError} if it is not Hypercore or does not run on this
+ * machine. It runs the executable. `shown` is its path in error messages.
+ */
+export async function versionOf(path: string, shown = path): Promise<string> {
+  let reason = 'it does not answer to "version --json"';
+  try {
+    const command = new Deno.Command(path, {
+      args: ["version", "--json"],
+      stdin: "null",
+      signal: AbortSignal.timeout(START_TIMEOUT_MS),
+    });
+    const { success, stdout, stderr } = await command.output();
+    if (success) {
+      const { version, commit } = JSON.parse(new TextDecoder().decode(stdout)) as VersionInfo;
+      if (typeof version === "string") return `${version} (${commit})`;
+    }
+    reason = new TextDecoder().decode(stderr).split("\n")[0] || reason;
+  } catch (error) {
+    if (!(error instanceof SyntaxError)) reason = (error as Error).message;
+  }
+  throw new CommandError(`Cannot use "${shown}": ${reason}`);
+}
+
+/** Content of an executable. It is read once, so that a later change of the file cannot affect what is run and installed. */
+export interface Candidate {
+  bytes: Uint8Array;
+  /** SHA-256 of the bytes, in lower-case hex. */
+  sha256: string;
+}
+
+/** Reads an executable without running it. Throws {@linkcode CommandError} if its SHA-256 is not `expected`. */
+export async function readCandidate(path: string, expected?: string): Promise<Candidate> {
+  try {
+    if (!(await Deno.stat(path)).isFile) throw new Error("it is not a file");
+    const bytes = await Deno.readFile(path);
+    const sha256 = createHash("sha256").update(bytes).digest("hex");
+    if (expected === undefined || sha256 === expected) return { bytes, sha256 };
+    throw new Error(`its SHA-256 is ${sha256}, not ${expected}; get the file again`);
+  } catch (cause) {
+    throw new CommandError(`Cannot use "${path}": ${(cause as Error).message}`, 1, { cause });
+  }
+}
+
+/** Writes an executable to a new private folder in `parent`, which exists until it is disposed of. Throws {@linkcode CommandError}. */
+export async function stage(
+  { bytes }: Candidate,
+  parent: string,
+): Promise<{ path: string } & AsyncDisposable> {
+  await using undo = new AsyncDisposableStack();
+  try {
+    const folder = await Deno.makeTempDir({ dir: parent, prefix: ".hypercore-" });
+    undo.defer(() => Deno.remove(folder, { recursive: true }));
+    const path = join(folder, "hypercore");
+    await Deno.writeFile(path, bytes, { mode: 0o700 });
+    return Object.assign(undo.move(), { path });
+  } catch (cause) {
+    throw new CommandError(`Cannot write to "${parent}": ${(cause as Error).message}`, 1, { cause });
+  }
+}
+
+/** Returns the path of this program's executable. Throws {@linkcode CommandError} if the program runs from a source checkout. */
+export function ownExecutable(io: Pick<Io, "env">, build: string): string {
+  if (build === "compiled") return Deno.execPath();
+  // Set by the launcher of the self-extracting build.
+  const path = io.env("HYPERCORE_EXECUTABLE");
+  if (path !== undefined) return Deno.realPathSync(path);
+  throw new CommandError(
+    'Cannot install from a checkout: run "make build", or name an executable with --binary',
+  );
+}
+
+/** Reports whether two files have the same content. */
+export async function isSameFile(path: string, other: string): Promise<boolean> {
+  if (!existsSync(other) || Deno.statSync(path).size !== Deno.statSync(other).size) return false;
+  const [a, b] = await Promise.all([Deno.readFile(path), Deno.readFile(other)]);
+  return Buffer.compare(a, b) === 0;
+}

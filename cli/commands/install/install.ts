@@ -1,0 +1,191 @@
+import { existsSync } from "node:fs";
+import { dirname, resolve } from "node:path";
+import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
+import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { readAgentSettings } from "./agent_settings.ts";
+import { isSameFile, ownExecutable, readCandidate, stage, versionOf } from "./executable.ts";
+import { networkAdvice, networkManagerFiles } from "./host_network.ts";
+import { executablePath, installedFiles, type Layout } from "./layout.ts";
+import { agentFailure, execute, type Machine, serviceState, systemctl } from "./machine.ts";
+import { planInstall, planUninstall, type Step, stepText } from "./plan.ts";
+import { removeTraces } from "./remove_traces.ts";
+import { missingPackages } from "./requirements.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { SETTINGS_PATH } from "../../options/settings.ts";
+import { versionInfo } from "../../version.ts";
+
+const NO_CHANGE = "nothing to change\n";
+
+/** Options of `install`, `uninstall` and `upgrade`. */
+export interface InstallOptions extends Layout {
+  root?: string;
+  dryRun?: true;
+}
+
+/**
+ * Runs `hypercore install`: copies the executable, creates the systemd service and starts it. Changes only what is missing or
+ * outdated.
+ */
+export async function install(
+  options: InstallOptions & { binary?: string; join?: string },
+  io: Io,
+  machine = thisMachine(options),
+): Promise<number> {
+  checkRoot(machine, options);
+  const missing = machine.root === "" ? missingPackages(existsSync) : [];
+  if (missing.length > 0) {
+    const names = missing.join(" ");
+    throw new CommandError(
+      `Cannot install: this machine lacks ${missing.join(", ")}; run: ` +
+        `apt-get update && apt-get install --no-install-recommends ${names}`,
+    );
+  }
+  const read = reader(machine);
+  const settings = read(SETTINGS_PATH);
+  if (options.join !== undefined && settings?.includes(`HYPERCORE_JOIN=${options.join}\n`) === false) {
+    throw new UsageError(`--join: ${SETTINGS_PATH} exists already; set HYPERCORE_JOIN there`);
+  }
+  const binary = options.binary === undefined
+    ? ownExecutable(io, versionInfo().build)
+    : resolve(options.binary);
+  await (options.dryRun ? readCandidate(binary) : versionOf(binary));
+  const isCurrent = await isSameFile(binary, machine.root + executablePath(options));
+  const advice = await networkAdvice(machine, { read, settings: await readAgentSettings(read) });
+  const files = [...installedFiles(options, options), ...await networkManagerFiles(machine)];
+  const steps = planInstall(files, options, {
+    read,
+    executable: isCurrent ? undefined : binary,
+    service: await serviceState(machine),
+  });
+  await run(steps, { options, io, machine });
+  if (steps.length === 0) await io.out(NO_CHANGE);
+  if (advice !== "") await io.out(advice);
+  if (options.dryRun) return exitCode.ok;
+  if (await serviceState(machine) === undefined) {
+    await io.out("installed; systemd does not run here, so start the agent with: hypercore agent\n");
+    return exitCode.ok;
+  }
+  await checkAgent(machine);
+  await io.out(`the agent is ready; its settings are in ${SETTINGS_PATH}\n`);
+  return exitCode.ok;
+}
+
+/** Runs `hypercore uninstall`: removes the installed files, and what the agent has changed in the kernel. Keeps settings and data. */
+export async function uninstall(
+  options: InstallOptions & ClientOptions & { force?: true },
+  io: Io,
+  machine = thisMachine(options),
+): Promise<number> {
+  checkRoot(machine, options);
+  const service = await serviceState(machine);
+  if (service?.isActive && !options.force) {
+    const api = connectApi(options, io);
+    const { workloads, nodeName } = await api.client(NodeService).info({}, { timeoutMs: CALL_TIMEOUT_MS })
+      .catch(
+        (error) => {
+          throw apiError("Cannot find out whether workloads run here", api, error);
+        },
+      );
+    if (workloads > 0) {
+      throw new CommandError(
+        `Cannot uninstall: this node has ${workloads} workload(s); run "hypercore drain ${nodeName}" or stop them. ` +
+          "With --force they continue without an agent",
+      );
+    }
+  }
+  const steps = planUninstall([...installedFiles(options), ...await networkManagerFiles(machine)], options, {
+    exists: (path) => existsSync(machine.root + path),
+    service,
+  });
+  // The traces are removed once the agent has stopped, and before the executable, so that a failed command can be repeated.
+  const last = steps.findIndex((step) => step.kind === "remove" && step.path === executablePath(options));
+  const split = last === -1 ? steps.findLastIndex(({ kind }) => kind === "systemctl") + 1 : last;
+  const mayInspect = machine.root === "" && Deno.uid() === 0;
+  const settings = mayInspect ? await readAgentSettings(reader(machine)) : undefined;
+  await run(steps.slice(0, split), { options, io, machine });
+  const hadTraces = settings !== undefined &&
+    await removeTraces(settings, { io, dryRun: options.dryRun, stopsAgent: service?.isActive === true });
+  await run(steps.slice(split), { options, io, machine });
+  if (steps.length === 0 && !hadTraces) await io.out(NO_CHANGE);
+  if (!options.dryRun && steps.length > 0) {
+    await io.out(`settings and data remain in ${SETTINGS_PATH} and ${options.dataDir}\n`);
+  }
+  return exitCode.ok;
+}
+
+/**
+ * Runs `hypercore upgrade --binary FILE`: replaces the executable and restarts the agent, while containers keep running. Rolls back
+ * to the previous executable if the new agent does not become ready. A dry run does not run the file.
+ */
+export async function upgrade(
+  options: InstallOptions & { binary: string; sha256?: string },
+  io: Io,
+  machine = thisMachine(options),
+): Promise<number> {
+  checkRoot(machine, options);
+  const [binary, to] = [resolve(options.binary), executablePath(options)];
+  if (!existsSync(machine.root + to)) {
+    throw new CommandError(`Cannot upgrade "${to}": there is no such file; see "hypercore install"`);
+  }
+  const installed = machine.root + to;
+  const candidate = await readCandidate(binary, options.sha256);
+  if (candidate.sha256 === (await readCandidate(installed)).sha256) {
+    await io.out(`hypercore ${await versionOf(installed)} is installed already\n`);
+    return exitCode.ok;
+  }
+  const isRunning = (await serviceState(machine))?.isActive === true;
+  if (options.dryRun) {
+    await run([{ kind: "executable", from: binary, to, isRunning }], { options, io, machine });
+    await io.out(`the SHA-256 of ${binary} is ${candidate.sha256}\n`);
+    return exitCode.ok;
+  }
+  // Beside the installed file, because the folder for temporary files may forbid running programs.
+  await using copy = await stage(candidate, dirname(installed));
+  const [next, present] = [await versionOf(copy.path, binary), await versionOf(installed)];
+  await run([{ kind: "executable", from: copy.path, to, isRunning }], { options, io, machine });
+  await io.out(`upgraded from ${present} to ${next}\n`);
+  if (isRunning) await checkAgent(machine);
+  return exitCode.ok;
+}
+
+/** Throws {@linkcode CommandError} if the running agent cannot start containers. */
+async function checkAgent(machine: Machine): Promise<void> {
+  const failure = await agentFailure(machine);
+  if (failure !== "") {
+    throw new CommandError(`the agent is installed and runs, but takes no workloads: ${failure}`);
+  }
+}
+
+function thisMachine({ root = "" }: InstallOptions): Machine {
+  return { root, systemctl };
+}
+
+function checkRoot({ root }: Machine, { dryRun }: InstallOptions): void {
+  if (root === "" && !dryRun && Deno.uid() !== 0) {
+    throw new CommandError("this changes the system; run it as root (sudo)");
+  }
+}
+
+function reader({ root }: Machine): (path: string) => string | undefined {
+  return (path) => {
+    try {
+      return Deno.readTextFileSync(root + path);
+    } catch (error) {
+      if (error instanceof Deno.errors.NotFound) return undefined;
+      throw new CommandError(`Cannot read "${path}": ${(error as Error).message}`);
+    }
+  };
+}
+
+/** Executes the steps and prints each one. With `--dry-run`, only prints them. */
+async function run(
+  steps: readonly Step[],
+  { options, io, machine }: { options: InstallOptions; io: Io; machine: Machine },
+): Promise<void> {
+  for (const step of steps) {
+    if (!options.dryRun) await execute(step, machine);
+    await io.out(`${stepText(step)}\n`);
+  }
+}

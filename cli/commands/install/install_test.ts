@@ -1,0 +1,289 @@
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { existsSync } from "node:fs";
+import { CommandError } from "../../exit.ts";
+import { install, type InstallOptions, uninstall, upgrade } from "./install.ts";
+import type { Machine } from "./machine.ts";
+import { missingPackages } from "./requirements.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { notifyReady } from "../agent/systemd.ts";
+
+const EXECUTABLE = "/usr/local/bin/hypercore";
+
+/** A machine in a temporary directory, with systemd but without processes. */
+class FakeMachine implements Machine {
+  readonly root = Deno.makeTempDirSync({ prefix: "hc-install-" });
+  readonly calls: string[] = [];
+  isActive = false;
+  /** Status line of the agent. */
+  status = "";
+  /** Services of other programs that run. */
+  readonly running = new Set<string>();
+  /** Versions whose agents do not start. */
+  readonly broken = new Set<string>();
+
+  constructor({ hasSystemd = true } = {}) {
+    if (hasSystemd) Deno.mkdirSync(`${this.root}/run/systemd/system`, { recursive: true });
+  }
+
+  systemctl = (args: readonly string[]): Promise<string> => {
+    if (args[0] === "show" && !args.at(-1)!.startsWith("hypercore")) {
+      return Promise.resolve(`ActiveState=${this.running.has(args.at(-1)!) ? "active" : "inactive"}`);
+    }
+    if (args[0] === "show") {
+      const state = this.isActive ? "ActiveState=active\nUnitFileState=enabled" : "ActiveState=inactive";
+      return Promise.resolve(`${state}\nStatusText=${this.status}`);
+    }
+    this.calls.push(args.join(" "));
+    if (args[0] === "enable") this.isActive = true;
+    if (args[0] === "disable") this.isActive = false;
+    if (args[0] === "restart") {
+      const version = [...this.broken].find((each) => this.read(EXECUTABLE).includes(each));
+      if (version !== undefined) return Promise.reject(new CommandError(`${version} does not start`));
+    }
+    return Promise.resolve("");
+  };
+
+  /** Creates an executable that prints a version. */
+  build(version: string): string {
+    const path = `${this.root}/${version}`;
+    Deno.writeTextFileSync(path, `#!/bin/sh\necho '{ "version": "${version}", "commit": "c" }'\n`, {
+      mode: 0o755,
+    });
+    return path;
+  }
+
+  read(path: string): string {
+    return Deno.readTextFileSync(this.root + path);
+  }
+
+  /** Runs a command and returns its output. */
+  async run<T>(
+    command: (options: InstallOptions & ClientOptions & T, io: Io, machine: Machine) => Promise<number>,
+    given: T,
+  ) {
+    const out: string[] = [];
+    const io = { out: (text: string) => Promise.resolve(void out.push(text)) } as unknown as Io;
+    const layout = { prefix: "/usr/local", unitDir: "/etc/systemd/system" };
+    const client = { dataDir: "/var/lib/hypercore", grpcBindAddr: "127.0.0.1:8000" };
+    assert.equal(await command({ ...layout, ...client, ...given }, io, this), 0);
+    return out.join("");
+  }
+
+  [Symbol.dispose](): void {
+    Deno.removeSync(this.root, { recursive: true });
+  }
+}
+
+Deno.test("install starts the service once, and keeps the user's settings", async () => {
+  using machine = new FakeMachine();
+  const binary = machine.build("1.0.0");
+  assert.match(await machine.run(install, { binary, dryRun: true }), /^write \/etc\/default\/hypercore$/m);
+  assert.throws(() => machine.read("/etc/default/hypercore"), Deno.errors.NotFound);
+  await machine.run(install, { binary, join: "n1:7946" });
+  assert.match(machine.read("/etc/default/hypercore"), /^HYPERCORE_JOIN=n1:7946$/m);
+  assert.match(machine.read("/etc/default/hypercore"), /^HYPERCORE_RESPAWN_ON_NODE_FAILURE=true$/m);
+  const { mode } = Deno.statSync(`${machine.root}/etc/default/hypercore`);
+  assert.equal(mode! & 0o777, 0o600, "it can contain tokens and keys");
+  assert.match(
+    machine.read("/etc/systemd/system/hypercore.service"),
+    /^ExecStart=\/usr\/local\/bin\/hypercore agent$/m,
+  );
+  assert.equal(Deno.statSync(machine.root + EXECUTABLE).mode! & 0o777, 0o755);
+  assert.deepEqual(machine.calls, ["daemon-reload", "enable --now hypercore.service"]);
+  Deno.writeTextFileSync(`${machine.root}/etc/default/hypercore`, "HYPERCORE_LOG_LEVEL=debug\n");
+  assert.match(await machine.run(install, { binary }), /^nothing to change\n/);
+  await assert.rejects(
+    machine.run(install, { binary, join: "n2" }),
+    /exists already; set HYPERCORE_JOIN there/,
+  );
+  assert.equal(machine.read("/etc/default/hypercore"), "HYPERCORE_LOG_LEVEL=debug\n");
+  assert.equal(machine.calls.length, 2);
+});
+
+Deno.test("systemd starts a failed agent again without a limit", async () => {
+  using machine = new FakeMachine();
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  const [unit] = machine.read("/etc/systemd/system/hypercore.service").split("[Service]");
+  assert.match(unit, /^StartLimitIntervalSec=0$/m);
+});
+
+Deno.test("an executable that cannot be written is named in the error", async () => {
+  using machine = new FakeMachine();
+  Deno.mkdirSync(`${machine.root}/usr/local`, { recursive: true });
+  Deno.writeTextFileSync(`${machine.root}/usr/local/bin`, "not a directory");
+  await assert.rejects(
+    machine.run(install, { binary: machine.build("1.0.0") }),
+    /^CommandError: Cannot write "\/usr\/local\/bin\/hypercore": /,
+  );
+});
+
+Deno.test("install without systemd only writes files", async () => {
+  using machine = new FakeMachine({ hasSystemd: false });
+  assert.match(await machine.run(install, { binary: machine.build("1.0.0") }), /systemd does not run here/);
+  assert.deepEqual(machine.calls, []);
+});
+
+Deno.test("uninstall removes everything but settings, and can be repeated", async () => {
+  using machine = new FakeMachine();
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  machine.calls.length = 0;
+  await machine.run(uninstall, { force: true as const });
+  assert.deepEqual(machine.calls, [
+    "disable --now hypercore.service",
+    "stop hypercore-shutdown.service",
+    "daemon-reload",
+  ]);
+  const left = [...Deno.readDirSync(`${machine.root}/etc/default`)].map(({ name }) => name);
+  assert.deepEqual(left, ["hypercore"]);
+  assert.throws(() => machine.read(EXECUTABLE), Deno.errors.NotFound);
+  assert.match(await machine.run(uninstall, {}), /^nothing to change\n/);
+});
+
+Deno.test("network managers are told to leave our interfaces alone, until uninstall", async () => {
+  using machine = new FakeMachine();
+  for (const dir of ["NetworkManager", "systemd/network"]) {
+    Deno.mkdirSync(`${machine.root}/etc/${dir}`, { recursive: true });
+  }
+  machine.running.add("NetworkManager.service");
+  const files = ["/etc/NetworkManager/conf.d/hypercore.conf", "/etc/systemd/network/00-hypercore.network"];
+  const reloads = () => machine.calls.splice(0).filter((call) => call.startsWith("reload"));
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  assert.match(machine.read(files[0]), /^match-device=interface-name:hc-\*\nmanaged=0$/m);
+  assert.match(machine.read(files[1]), /^Name=hc-\*\n\n\[Link\]\nUnmanaged=yes$/m);
+  assert.deepEqual(reloads(), ["reload NetworkManager.service"]);
+  await machine.run(uninstall, { force: true as const });
+  for (const file of files) assert.throws(() => machine.read(file), Deno.errors.NotFound);
+  assert.deepEqual(reloads(), ["reload NetworkManager.service"]);
+});
+
+Deno.test("install names the commands that open an active firewall", async () => {
+  using machine = new FakeMachine();
+  const binary = machine.build("1.0.0");
+  assert.doesNotMatch(await machine.run(install, { binary }), /ufw|firewall|dhcpcd/);
+  Deno.mkdirSync(`${machine.root}/etc/ufw`);
+  Deno.writeTextFileSync(`${machine.root}/etc/ufw/ufw.conf`, "ENABLED=yes\n");
+  assert.match(await machine.run(install, { binary }), /ufw allow 7946\/udp && ufw allow 7947\/tcp$/m);
+  machine.running.add("firewalld.service").add("dhcpcd.service");
+  Deno.writeTextFileSync(`${machine.root}/etc/h.toml`, 'subnet = "10.5.0.0/24"\n');
+  Deno.writeTextFileSync(
+    `${machine.root}/etc/default/hypercore`,
+    "HYPERCORE_CLUSTER_BIND_ADDR=:9000\nHYPERCORE_CONFIG=/etc/h.toml\n",
+  );
+  const out = await machine.run(install, { binary });
+  assert.match(out, /--zone=trusted --add-source=10\.5\.0\.0\/24 /);
+  assert.match(out, /--add-port=9000\/tcp --add-port=9000\/udp --add-port=9001\/tcp /);
+  assert.match(out, /denyinterfaces hc-\*/);
+});
+
+Deno.test("upgrade restarts the agent, and returns to the previous executable if the new one fails", async () => {
+  using machine = new FakeMachine();
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  machine.calls.length = 0;
+  machine.broken.add("2.0.0");
+  await assert.rejects(
+    machine.run(upgrade, { binary: machine.build("2.0.0") }),
+    /2\.0\.0 does not start; the previous agent runs again/,
+  );
+  assert.match(machine.read(EXECUTABLE), /1\.0\.0/);
+  assert.deepEqual(machine.calls, ["restart hypercore.service", "restart hypercore.service"]);
+  assert.match(
+    await machine.run(upgrade, { binary: machine.build("3.0.0") }),
+    /upgraded from 1\.0\.0 \(c\) to 3\.0\.0 \(c\)/,
+  );
+  assert.match(machine.read(EXECUTABLE), /3\.0\.0/);
+  assert.deepEqual([...Deno.readDirSync(`${machine.root}/usr/local/bin`)].map(({ name }) => name), [
+    "hypercore",
+  ]);
+});
+
+Deno.test("upgrade refuses a file that is no hypercore, and changes nothing", async () => {
+  using machine = new FakeMachine();
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  for (
+    const [binary, reason] of [["/bin/true", /does not answer/], ["/absent", /No such file/], [
+      "/bin/false",
+      /Cannot use/,
+    ]] as const
+  ) {
+    await assert.rejects(machine.run(upgrade, { binary }), reason);
+  }
+  assert.match(machine.read(EXECUTABLE), /1\.0\.0/);
+});
+
+/** Creates an executable that leaves a marker when it runs, and then overwrites the file that it was given as. */
+function marking(machine: FakeMachine) {
+  const [binary, marker] = [machine.build("2.0.0"), `${machine.root}/marker`];
+  const text = `${Deno.readTextFileSync(binary)}touch ${marker}; echo other >${binary}; exit\n`;
+  Deno.writeTextFileSync(binary, text);
+  const sha256 = createHash("sha256").update(text).digest("hex");
+  return { binary, text, sha256, hasRun: () => existsSync(marker) };
+}
+
+Deno.test("a dry run of upgrade or install does not run the new executable", async () => {
+  using machine = new FakeMachine();
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  const { binary, sha256, hasRun } = marking(machine);
+  assert.match(
+    await machine.run(upgrade, { binary, dryRun: true }),
+    new RegExp(`^write .*\\n.* is ${sha256}\\n$`),
+  );
+  assert.match(await machine.run(install, { binary, dryRun: true }), /^write \/usr\/local\/bin\/hypercore/);
+  assert.equal(hasRun(), false);
+  await machine.run(upgrade, { binary });
+  assert.equal(hasRun(), true);
+});
+
+Deno.test("upgrade --sha256 runs and installs only the bytes with that checksum", async () => {
+  using machine = new FakeMachine();
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  const { binary, text, sha256, hasRun } = marking(machine);
+  for (const dryRun of [true, undefined] as const) {
+    await assert.rejects(
+      machine.run(upgrade, { binary, dryRun, sha256: "0".repeat(64) }),
+      new RegExp(`Cannot use ".*2.0.0": its SHA-256 is ${sha256}, not 0{64}`),
+    );
+  }
+  assert.deepEqual([hasRun(), /1\.0\.0/.test(machine.read(EXECUTABLE))], [false, true]);
+  await machine.run(upgrade, { binary, sha256 });
+  assert.deepEqual([Deno.readTextFileSync(binary), machine.read(EXECUTABLE)], ["other\n", text]);
+});
+
+Deno.test("missing programs are reported by their Debian packages", () => {
+  const present = [
+    "/usr/bin/containerd",
+    "/usr/sbin/runc",
+    "/opt/cni/bin/host-local",
+    "/sbin/ip",
+    "/usr/sbin/iptables",
+    "/bin/mount",
+  ];
+  assert.deepEqual(missingPackages((path) => present.includes(path)), [
+    "nftables",
+    "conntrack",
+    "rsync",
+    "e2fsprogs",
+  ]);
+});
+
+Deno.test("install and upgrade fail if the agent cannot start containers", async () => {
+  using machine = new FakeMachine();
+  machine.status = "runc cannot start a container";
+  const expected = /installed and runs, but takes no workloads: runc cannot start a container$/;
+  await assert.rejects(machine.run(install, { binary: machine.build("1.0") }), expected);
+  await assert.rejects(machine.run(upgrade, { binary: machine.build("1.1") }), expected);
+  machine.status = "";
+  assert.match(await machine.run(install, { binary: machine.build("1.1") }), /the agent is ready/);
+});
+
+Deno.test("systemd is told when the agent is ready, also at an abstract address", async () => {
+  for (const prefix of ["@", Deno.makeTempDirSync()]) {
+    const address = `${prefix}/hypercore-${crypto.randomUUID()}`;
+    const socket = Deno.listenDatagram({ transport: "unixpacket", path: address.replace("@", "\0") });
+    await notifyReady(address);
+    assert.equal(new TextDecoder().decode((await socket.receive())[0]), "READY=1");
+    socket.close();
+    if (prefix !== "@") Deno.removeSync(prefix, { recursive: true });
+  }
+});

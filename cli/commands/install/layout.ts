@@ -1,0 +1,131 @@
+import { DEFAULT_DATA_DIR } from "../../options/mod.ts";
+import { SETTINGS_PATH } from "../../options/settings.ts";
+
+/** Name of the systemd service. */
+export const SERVICE = "hypercore.service";
+
+/** Name of the systemd service that stops the workloads at a shutdown if the agent has not done so. */
+export const SHUTDOWN_SERVICE = "hypercore-shutdown.service";
+
+/** Time in which all workloads must stop at a shutdown, seconds. systemd forces a shutdown that takes longer. */
+export const SHUTDOWN_TIMEOUT_SECONDS = 1_800;
+
+/** Directories of the installation. */
+export interface Layout {
+  /** Parent directory of `bin` and `share`. */
+  prefix: string;
+  /** Directory of the systemd unit. */
+  unitDir: string;
+}
+
+/** A text file of the installation. */
+export interface InstalledFile {
+  path: string;
+  text: string;
+  /** Whether the file contains the user's settings. Such a file is never replaced or removed. */
+  isSettings?: true;
+  /** Running service of another program that must be reloaded after a change of the file. */
+  reloads?: string;
+}
+
+export function executablePath({ prefix }: Layout): string {
+  return `${prefix}/bin/hypercore`;
+}
+
+/**
+ * Returns the text files of the installation. The shell completion files call the installed executable, so they always match its
+ * version.
+ */
+export function installedFiles(layout: Layout, { join }: { join?: string } = {}): InstalledFile[] {
+  const share = `${layout.prefix}/share`;
+  return [
+    { path: SETTINGS_PATH, text: settings(join), isSettings: true },
+    { path: `${layout.unitDir}/${SERVICE}`, text: unit(executablePath(layout)) },
+    { path: `${layout.unitDir}/${SHUTDOWN_SERVICE}`, text: shutdownUnit(executablePath(layout)) },
+    { path: `${share}/bash-completion/completions/hypercore`, text: "source <(hypercore completion bash)\n" },
+    {
+      path: `${share}/zsh/site-functions/_hypercore`,
+      text: "#compdef hypercore\nsource <(hypercore completion zsh)\n",
+    },
+    {
+      path: `${share}/fish/vendor_completions.d/hypercore.fish`,
+      text: "hypercore completion fish | source\n",
+    },
+  ];
+}
+
+function settings(join: string | undefined): string {
+  return `# Settings of the Hypercore agent, also used by commands on this machine. After a change: systemctl restart hypercore
+# "hypercore agent --help" lists all of them; --log-level is HYPERCORE_LOG_LEVEL. Several values are separated by commas.
+
+# DNS zone of the workloads. "localhost" is only for browsers on this machine. With apps.example.org, point
+# *.apps.example.org at this machine.
+HYPERCORE_CLUSTER_BASE_URL=localhost
+
+# Cluster to join. "hypercore join-token create" on one of its nodes prints TOKEN@ADDRESS.
+${join === undefined ? "#HYPERCORE_JOIN=TOKEN@10.0.0.1:7946" : `HYPERCORE_JOIN=${join}`}
+
+# Start a failed node's workloads of "hypercore spawn" on others, like the replicas of applications. Use the same value on all nodes.
+HYPERCORE_RESPAWN_ON_NODE_FAILURE=true
+`;
+}
+
+function unit(executable: string): string {
+  return `[Unit]
+Description=Hypercore node agent
+Wants=network-online.target ${SHUTDOWN_SERVICE}
+After=network-online.target ${SHUTDOWN_SERVICE}
+# Otherwise systemd gives up after five failed starts within ten seconds, for example while the node's address is missing.
+StartLimitIntervalSec=0
+
+[Service]
+# The agent reports when it is ready.
+Type=notify
+TimeoutStartSec=300
+ExecStart=${executable} agent
+ExecReload=/bin/kill -HUP $MAINPID
+EnvironmentFile=-${SETTINGS_PATH}
+# Not after "hypercore leave", which ends the agent successfully.
+Restart=on-failure
+RestartSec=1
+# When the machine shuts down, the agent extends this time and stops the workloads.
+TimeoutStopSec=30
+# Otherwise the containers keep running. They and their shims are not in this service's cgroup.
+KillMode=process
+Delegate=yes
+OOMScoreAdjust=-999
+LimitNOFILE=1048576
+TasksMax=infinity
+
+StateDirectory=${DEFAULT_DATA_DIR.replace("/var/lib/", "")}
+StateDirectoryMode=0700
+RuntimeDirectory=hypercore
+RuntimeDirectoryMode=0711
+RuntimeDirectoryPreserve=yes
+CacheDirectory=hypercore
+CacheDirectoryMode=0700
+
+# Most of systemd's sandboxing is not used: containers would inherit its seccomp filters, capability bounds, device rules and
+# umask, and mounts would not reach the host.
+KeyringMode=private
+
+[Install]
+WantedBy=multi-user.target
+`;
+}
+
+function shutdownUnit(executable: string): string {
+  return `[Unit]
+Description=Hypercore workloads at shutdown
+# Units stop in the reverse order: first the agent, then this one, then what the workloads need.
+After=network-online.target remote-fs.target containerd.service
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+EnvironmentFile=-${SETTINGS_PATH}
+# Finds workloads only if the agent was not running when the shutdown began.
+ExecStop=/bin/sh -c '[ "$$(systemctl is-system-running)" != stopping ] || exec ${executable} agent --stop-workloads'
+TimeoutStopSec=${SHUTDOWN_TIMEOUT_SECONDS}
+`;
+}

@@ -1,0 +1,133 @@
+import { existsSync } from "node:fs";
+import { dirname } from "node:path";
+import { CommandError } from "../../exit.ts";
+import { SERVICE } from "./layout.ts";
+import type { ServiceState, Step } from "./plan.ts";
+import { makeDirectory, syncDirectory, syncFile } from "../../../runtime/lib/sync_path.ts";
+
+/** The machine on which the agent is installed. */
+export interface Machine {
+  /** Prefix of all paths, for an installation into another root directory. Empty for `/`. */
+  root: string;
+  /**
+   * Runs systemctl and returns its output. A start or restart waits until the agent is ready. Throws {@linkcode CommandError} on
+   * failure.
+   */
+  systemctl(args: readonly string[]): Promise<string>;
+}
+
+const RESTART = ["restart", SERVICE];
+const ENABLED_DIR = "/etc/systemd/system/multi-user.target.wants";
+
+/** Runs `systemctl` on this machine. Returns its output. Throws {@linkcode CommandError} if it fails. */
+export async function systemctl(args: readonly string[]): Promise<string> {
+  const output = await new Deno.Command("systemctl", { args: [...args], stdin: "null" }).output();
+  const text = (bytes: Uint8Array) => new TextDecoder().decode(bytes).trim();
+  if (output.success) return text(output.stdout);
+  const reason = text(output.stderr).split("\n")[0];
+  throw new CommandError(
+    `Cannot run "systemctl ${args.join(" ")}": ${reason} ("journalctl -u hypercore" says why)`,
+  );
+}
+
+/** Returns the state of the service; undefined if systemd does not run on the machine. */
+export async function serviceState({ root, systemctl }: Machine): Promise<ServiceState> {
+  if (!existsSync(`${root}/run/systemd/system`)) return undefined;
+  const shown = await systemctl(["show", "--property", "ActiveState,UnitFileState", SERVICE]);
+  return {
+    isActive: /^ActiveState=(active|activating|reloading)$/m.test(shown),
+    isEnabled: /^UnitFileState=enabled$/m.test(shown),
+  };
+}
+
+/** Returns the reason why the running agent takes no workloads, which is its status line. Empty if there is none. */
+export async function agentFailure({ systemctl }: Machine): Promise<string> {
+  return /^StatusText=(.*)$/m.exec(await systemctl(["show", "--property", "StatusText", SERVICE]))?.[1] ?? "";
+}
+
+/** Reports whether a service of another program runs; false without systemd. */
+export async function isActive({ root, systemctl }: Machine, service: string): Promise<boolean> {
+  if (!existsSync(`${root}/run/systemd/system`)) return false;
+  return /^ActiveState=(active|reloading)$/m.test(
+    await systemctl(["show", "--property", "ActiveState", service]),
+  );
+}
+
+/** Executes a step. Throws {@linkcode CommandError} if it fails. Files are replaced atomically, and synced to the disk. */
+export async function execute(step: Step, machine: Machine): Promise<void> {
+  const at = (path: string) => `${machine.root}${path}`;
+  try {
+    switch (step.kind) {
+      case "write": {
+        const mode = step.isPrivate ? 0o600 : 0o644;
+        return await writeWhole(at(step.path), (path) => Deno.writeTextFile(path, step.text, { mode }), mode);
+      }
+      case "remove":
+        await Deno.remove(at(step.path), { recursive: true });
+        return await syncDirectory(dirname(at(step.path)));
+      case "executable":
+        return await replaceExecutable(
+          { from: step.from, to: at(step.to), isRunning: step.isRunning },
+          machine,
+        );
+      case "systemctl":
+        await machine.systemctl(step.args);
+        // systemctl does not sync the links by which it enables services.
+        if (existsSync(at(ENABLED_DIR))) await syncDirectory(at(ENABLED_DIR));
+        return;
+    }
+  } catch (error) {
+    if (error instanceof CommandError) throw error;
+    const [action, object] = step.kind === "executable"
+      ? ["write", step.to]
+      : step.kind === "systemctl"
+      ? ["run", "systemctl"]
+      : [step.kind, step.path];
+    throw new CommandError(`Cannot ${action} "${object}": ${(error as Error).message}`, 1, { cause: error });
+  }
+}
+
+/**
+ * Replaces the executable. Restarts a running agent, and rolls back to the previous executable if the new agent does not become
+ * ready. Containers keep running.
+ */
+async function replaceExecutable(
+  { from, to, isRunning }: { from: string; to: string; isRunning: boolean },
+  machine: Machine,
+): Promise<void> {
+  const previous = `${to}.previous`;
+  const hasPrevious = existsSync(to);
+  if (hasPrevious) await writeWhole(previous, (path) => Deno.copyFile(to, path), 0o755);
+  await writeWhole(to, (path) => Deno.copyFile(from, path), 0o755);
+  if (isRunning) {
+    try {
+      await machine.systemctl(RESTART);
+    } catch (error) {
+      const reason = (error as Error).message;
+      if (!hasPrevious) throw error;
+      await Deno.rename(previous, to);
+      await syncDirectory(dirname(to));
+      await machine.systemctl(RESTART).catch((again) => {
+        throw new CommandError(`${reason}; the previous agent is back, but does not start: ${again.message}`);
+      });
+      throw new CommandError(`${reason}; the previous agent runs again`);
+    }
+  }
+  if (hasPrevious) await Deno.remove(previous);
+}
+
+/** Creates or replaces a file atomically. Creates missing parent directories. */
+async function writeWhole(path: string, write: (path: string) => Promise<void>, mode: number): Promise<void> {
+  await makeDirectory(dirname(path));
+  const unfinished = `${path}.new`;
+  try {
+    await write(unfinished);
+    await Deno.chmod(unfinished, mode);
+    await syncFile(unfinished);
+    await Deno.rename(unfinished, path);
+    await syncDirectory(dirname(path));
+  } catch (error) {
+    await Deno.remove(unfinished).catch(() => {});
+    throw error;
+  }
+}

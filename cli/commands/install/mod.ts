@@ -1,0 +1,61 @@
+import { type Command, Option } from "@commander-js/extra-typings";
+import { parseJoin } from "../../../agent/cluster/join_address.ts";
+import type { Finish } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { addLocalOptions, parsed } from "../../options/mod.ts";
+import { onlyFlag } from "../../options/settings.ts";
+
+function joinAddress(text: string): string {
+  parseJoin(text);
+  return text;
+}
+
+function checksum(text: string): string {
+  if (!/^[0-9a-f]{64}$/i.test(text)) throw new Error("it must be 64 hexadecimal digits, as sha256sum prints");
+  return text.toLowerCase();
+}
+
+/** Adds the commands that install, upgrade and remove the agent on this machine. */
+export function addInstallCommands(program: Command, io: Io, finish: Finish): void {
+  addLayoutOptions(program.command("install")).description(
+    "install this executable as a service, and start it",
+  )
+    .addOption(
+      onlyFlag(parsed("--join <address>", "cluster to join, as printed by join-token create", joinAddress)),
+    )
+    .addOption(onlyFlag(new Option("--binary <file>", "another executable than this one")))
+    .action(async (options) => {
+      const { install } = await import("./install.ts");
+      finish(await install(options, io));
+    });
+  const removal = program.command("uninstall").description(
+    "remove the service and the executable; data stays",
+  );
+  const layout = addLayoutOptions(removal);
+  addLocalOptions(removal).option("--force", "also while workloads run, which then continue without an agent")
+    .action(async (options) => {
+      const { uninstall } = await import("./install.ts");
+      finish(await uninstall({ ...options, ...layout.opts() }, io));
+    });
+  addLayoutOptions(program.command("upgrade")).description(
+    "replace the executable; returns to the old one if the agent fails",
+  )
+    .addOption(onlyFlag(new Option("--binary <file>", "the new executable").makeOptionMandatory()))
+    .addOption(onlyFlag(parsed("--sha256 <hex>", "its checksum, which is checked before it runs", checksum)))
+    .action(async (options) => {
+      const { upgrade } = await import("./install.ts");
+      finish(await upgrade(options, io));
+    });
+}
+
+function addLayoutOptions(command: Command) {
+  return command
+    .option("--dry-run", "print the changes, and change nothing")
+    .addOption(onlyFlag(new Option("--prefix <dir>", "directory of bin and share").default("/usr/local")))
+    .addOption(
+      onlyFlag(
+        new Option("--unit-dir <dir>", "directory of the systemd unit").default("/etc/systemd/system"),
+      ),
+    )
+    .addOption(onlyFlag(new Option("--root <dir>", "directory that stands for /, to build packages")));
+}

@@ -1,0 +1,88 @@
+import { SecretService } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
+import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { exitCode, UsageError } from "../../exit.ts";
+import { readAll, readHidden, readLine } from "../../input.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { formatAge, formatTable } from "../../output/table.ts";
+
+/** Maximum size of a password from standard input, bytes. */
+const MAX_PASSWORD_BYTES = 16_384;
+
+/** Options of `hypercore login`. */
+type LoginOptions = ClientOptions & { username?: string; passwordStdin?: true; json?: true };
+
+/**
+ * Runs `hypercore login [REGISTRY]`. Stores credentials for an image registry in the cluster, so that all nodes can pull from it.
+ */
+export async function login(registry = "", options: LoginOptions, io: Io): Promise<number> {
+  const credentials = await readCredentials(options, io);
+  const api = connectApi(options, io);
+  const answer = await api.client(SecretService).login({ registry, ...credentials }, {
+    timeoutMs: CALL_TIMEOUT_MS,
+  })
+    .catch((error) => {
+      throw apiError(`Cannot log in to registry "${registry || "docker.io"}"`, api, error);
+    });
+  await io.out(options.json ? `${JSON.stringify({ registry: answer.registry })}\n` : `${answer.registry}\n`);
+  return exitCode.ok;
+}
+
+/** Runs `hypercore login --list`. Prints the image registries with stored credentials. */
+export async function loginList(options: LoginOptions, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  const { registries } = await api.client(SecretService).list({}, { timeoutMs: CALL_TIMEOUT_MS }).catch(
+    (error) => {
+      throw apiError("Cannot list registries", api, error);
+    },
+  );
+  if (options.json) {
+    const list = registries.map(({ registry, username, changedAtMs }) => ({
+      registry,
+      username,
+      changedAt: new Date(Number(changedAtMs)).toISOString(),
+    }));
+    await io.out(`${JSON.stringify(list, null, 2)}\n`);
+  } else {
+    await io.out(formatTable(
+      ["REGISTRY", "USER", "CHANGED"],
+      registries.map(({ registry, username, changedAtMs }) => [
+        registry,
+        username,
+        formatAge(Date.now() - Number(changedAtMs)),
+      ]),
+    ));
+  }
+  return exitCode.ok;
+}
+
+/** Runs `hypercore logout [REGISTRY]`. Removes the credentials for an image registry. */
+export async function logout(registry = "", options: LoginOptions, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  const answer = await api.client(SecretService).logout({ registry }, { timeoutMs: CALL_TIMEOUT_MS }).catch(
+    (error) => {
+      throw apiError(`Cannot log out of registry "${registry || "docker.io"}"`, api, error);
+    },
+  );
+  await io.out(options.json ? `${JSON.stringify({ registry: answer.registry })}\n` : `${answer.registry}\n`);
+  return exitCode.ok;
+}
+
+/** Reads the user name and password as Docker does: from options, standard input or the terminal. */
+async function readCredentials(
+  { username, passwordStdin }: LoginOptions,
+  io: Io,
+): Promise<{ username: string; password: string }> {
+  if (passwordStdin) {
+    if (username === undefined) throw new UsageError("--password-stdin needs --username");
+    const input = await readAll(io, { what: "the password", maxBytes: MAX_PASSWORD_BYTES });
+    return { username, password: new TextDecoder().decode(input).replace(/\r?\n$/, "") };
+  }
+  if (!io.stdinIsTerminal) {
+    throw new UsageError("standard input is no terminal: give --username and --password-stdin");
+  }
+  return {
+    username: username ?? await readLine("Username: ", io),
+    password: await readHidden("Password: ", io),
+  };
+}

@@ -1,0 +1,47 @@
+import type { Command } from "@commander-js/extra-typings";
+import type { Finish } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { clientCommand, jsonOption } from "../../options/mod.ts";
+
+/** Adds the commands for secrets and registry credentials. */
+export function addSecretCommands(program: Command, io: Io, finish: Finish): void {
+  const secret = program.command("secret").description("manage the secrets of workloads");
+  clientCommand(secret, "set").description("create a secret or replace its value, from standard input")
+    .argument("<name>", "of the secret")
+    .option("--from-file <file>", "read the value from a file, byte by byte")
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { secretSet } = await import("./secret.ts");
+      finish(await secretSet(name, options, io));
+    });
+  clientCommand(secret, "list").alias("ls").description("list the secrets and their users, without values")
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { secretList } = await import("./secret.ts");
+      finish(await secretList(options, io));
+    });
+  clientCommand(secret, "remove").alias("rm").description("remove a secret that nothing uses")
+    .argument("<name>", "of the secret")
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { secretRemove } = await import("./secret.ts");
+      finish(await secretRemove(name, options, io));
+    });
+  clientCommand(program, "login").description("store credentials with which all nodes pull from a registry")
+    .argument("[registry]", "its host (default: docker.io)")
+    .option("-u, --username <name>", "user name; asked for on a terminal")
+    .option("--password-stdin", "read the password or token from standard input")
+    .option("--list", "list the registries with stored credentials")
+    .addOption(jsonOption())
+    .action(async (registry, options) => {
+      const { login, loginList } = await import("./login.ts");
+      finish(await (options.list ? loginList(options, io) : login(registry, options, io)));
+    });
+  clientCommand(program, "logout").description("remove the credentials for a registry")
+    .argument("[registry]", "its host (default: docker.io)")
+    .addOption(jsonOption())
+    .action(async (registry, options) => {
+      const { logout } = await import("./login.ts");
+      finish(await logout(registry, options, io));
+    });
+}

@@ -1,0 +1,84 @@
+import type { Command } from "@commander-js/extra-typings";
+import type { Finish } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
+import { parseTime } from "../../parse/backup.ts";
+
+/** Adds the commands for volumes and their backups. */
+export function addVolumeCommands(program: Command, io: Io, finish: Finish): void {
+  const volume = program.command("volume").description("manage volumes, their archives and backups");
+  clientCommand(volume, "list").alias("ls").description("list the volumes of all nodes")
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { volumeList } = await import("./volume.ts");
+      finish(await volumeList(options, io));
+    });
+  clientCommand(volume, "inspect").description("print everything known about a volume, as JSON")
+    .argument("<name>", "of the volume")
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { volumeInspect } = await import("./volume.ts");
+      finish(await volumeInspect(name, options, io));
+    });
+  clientCommand(volume, "backup").description("back up a volume to another node now")
+    .argument("<name>", "of the volume")
+    .option("--node <node>", "its node, if several have a volume with this name")
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { volumeBackup } = await import("./backup.ts");
+      finish(await volumeBackup(name, options, io));
+    });
+  clientCommand(volume, "restore").description("create a new volume from a backup")
+    .argument("<name>", "or id of the volume that was backed up")
+    .addOption(parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseTime))
+    .option(
+      "--as <name>",
+      "name of the new volume (default: the same, or with the backup's time if it exists)",
+    )
+    .option("--node <node>", "node of the new volume (default: this agent's)")
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { volumeRestore } = await import("./backup.ts");
+      finish(await volumeRestore(name, options, io));
+    });
+  clientCommand(volume, "acknowledge").description("end the announcement that a volume was restored")
+    .argument("<name>", "of the volume")
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { volumeAcknowledge } = await import("./volume.ts");
+      finish(await volumeAcknowledge(name, options, io));
+    });
+  clientCommand(volume, "remove").alias("rm").description("delete a volume and its data")
+    .argument("<name>", "of the volume")
+    .option("--node <node>", "its node, if several have a volume with this name")
+    .option("--lost", "give it up although its data is missing on its node, so that the name is free")
+    .option("--backups", "delete its backups, and not the volume")
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      if (options.backups) {
+        const { removeBackups } = await import("./backup.ts");
+        return finish(await removeBackups(name, options, io));
+      }
+      const { volumeRemove } = await import("./volume.ts");
+      finish(await volumeRemove(name, options, io));
+    });
+  clientCommand(volume, "export").description(
+    "write the files of a volume to standard output, as a tar archive",
+  )
+    .argument("<name>", "of the volume")
+    .option("--node <node>", "its node, if several have a volume with this name")
+    .action(async (name, options) => {
+      const { volumeExport } = await import("./archive.ts");
+      finish(await volumeExport(name, options, io));
+    });
+  clientCommand(volume, "import").description(
+    "create a volume with the files of a tar archive from standard input",
+  )
+    .argument("<name>", "of the new volume")
+    .option("--node <node>", "node for it; the agent's own by default")
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { volumeImport } = await import("./archive.ts");
+      finish(await volumeImport(name, options, io));
+    });
+}

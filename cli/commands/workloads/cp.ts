@@ -1,0 +1,151 @@
+import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
+import { parseServiceName } from "../../../agent/spec/replica_name.ts";
+import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { fileProblem } from "../../compose/local_files.ts";
+import { extract, pack } from "../../copy/local_tar.ts";
+import { localTarget, makeWritable, placeFiles } from "../../copy/place_files.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { untilInterrupted } from "../../interrupt.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { printable } from "../../output/printable.ts";
+
+/** Maximum size of an archive chunk in an upload, bytes. */
+const MESSAGE_BYTES = 128 << 10;
+
+/** Options of `hypercore cp`. */
+export interface CopyOptions extends ClientOptions {
+  /** Whether to keep the owners and permissions of files. */
+  archive?: true;
+}
+
+/** A file or directory in a workload. */
+interface Place {
+  id: string;
+  path: string;
+}
+
+/** Parameters of a transfer by `hypercore cp`. */
+interface Copy {
+  api: Api;
+  io: Io;
+  keepsOwners: boolean;
+  signal: AbortSignal;
+}
+
+/**
+ * Runs `hypercore cp SOURCE TARGET`. Copies files between a workload (`ID:/path`) and this machine. The local side is a path, or
+ * `-` for a tar archive on standard input or output.
+ */
+export async function cp(source: string, target: string, options: CopyOptions, io: Io): Promise<number> {
+  const [from, to] = [parsePlace(source), parsePlace(target)];
+  if ((from === undefined) === (to === undefined)) {
+    throw new UsageError("one of the two must be in a workload, such as web:/etc/hosts");
+  }
+  using interrupt = untilInterrupted(io);
+  const { signal } = interrupt;
+  const copy = { api: connectApi(options, io), io, keepsOwners: options.archive === true, signal };
+  try {
+    if (from !== undefined) await download(from, target, copy);
+    else await upload(source, to!, copy);
+    return exitCode.ok;
+  } catch (error) {
+    if (signal.aborted) return exitCode.interrupted;
+    const action = `Cannot copy "${printable(source)}" to "${printable(target)}"`;
+    if (error instanceof LocalError) {
+      throw new CommandError(`${action}: ${error.message}`, exitCode.failed, { cause: error });
+    }
+    throw apiError(action, copy.api, error);
+  }
+}
+
+/** Failure of a local file operation, in contrast to an error of the agent. */
+class LocalError extends Error {}
+
+async function download(
+  { id, path }: Place,
+  target: string,
+  { api, io, keepsOwners, signal }: Copy,
+): Promise<void> {
+  const archive = () => api.client(FileService).read({ id, path }, { signal, timeoutMs: 0 });
+  if (target === "-") {
+    for await (const { data } of archive()) await io.out(data);
+    return;
+  }
+  const place = await local(localTarget(target));
+  const draft = await local(Deno.makeTempDir({ dir: place.directory, prefix: ".hypercore-cp-" }));
+  try {
+    await extract(archive(), draft, { keepsOwners, signal }).finally(() =>
+      Deno.uid() === 0 ? undefined : local(makeWritable(draft))
+    );
+    const name = lastPart(path);
+    const isFile = name !== "." && !(await local(Deno.lstat(`${draft}/${name}`))).isDirectory;
+    if (isFile && place.type === "nothing" && target.endsWith("/")) {
+      throw new LocalError(`there is no directory "${target}"`);
+    }
+    await local(placeFiles(draft, name, place));
+  } finally {
+    await Deno.remove(draft, { recursive: true }).catch(() => {}); // fails if the directory was renamed to the target
+  }
+}
+
+async function upload(
+  source: string,
+  { id, path }: Place,
+  { api, io, keepsOwners, signal }: Copy,
+): Promise<void> {
+  const write = (directory: string, archive: AsyncIterable<Uint8Array<ArrayBuffer>>) =>
+    api.client(FileService).write(messages({ id, path: directory }, archive), { signal, timeoutMs: 0 });
+  if (source === "-") {
+    await write(path, io.stdin() as ReadableStream<Uint8Array<ArrayBuffer>>);
+    return;
+  }
+  // A symbolic link is copied as a link, unless the path ends with a slash.
+  const { isDirectory } = await local(source.endsWith("/") ? Deno.stat(source) : Deno.lstat(source));
+  const { type } = await api.client(FileService).stat({ id, path }, { signal, timeoutMs: CALL_TIMEOUT_MS });
+  if (type === "file" && isDirectory) throw new LocalError("the target is a file");
+  if (type === "" && !isDirectory && path.endsWith("/")) {
+    throw new LocalError(`there is no directory "${path}"`);
+  }
+  const [, parent, last] = /^(.*\/)([^/]+)\/*$/s.exec(path) ?? ["", "/", "."];
+  const [directory, name] = type === "directory" ? [path, lastPart(source)] : [parent, last];
+  await write(directory, pack(source, { name, isDirectory, keepsOwners, signal }));
+}
+
+/** Yields the request messages of an upload: first the target, then the archive in chunks. */
+async function* messages(start: Place, archive: AsyncIterable<Uint8Array<ArrayBuffer>>) {
+  yield { request: { case: "start" as const, value: start } };
+  for await (const data of archive) {
+    for (let at = 0; at < data.length; at += MESSAGE_BYTES) {
+      yield { request: { case: "data" as const, value: data.subarray(at, at + MESSAGE_BYTES) } };
+    }
+  }
+}
+
+/**
+ * Parses `ID:/path` or `APP/SERVICE:/path`. Returns undefined for a local path. A local file name with a colon needs a prefix, as
+ * in `./a:b`.
+ */
+function parsePlace(text: string): Place | undefined {
+  const [, id, path] = /^([a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}|[^/:]+\/[^/:]+(?=:\/)):(.*)$/s.exec(text) ?? [];
+  if (id === undefined || (id.includes("/") && parseServiceName(id) === undefined)) return undefined;
+  if (path === "") throw new UsageError(`"${printable(text)}" names no file; the root directory is ${id}:/`);
+  return { id, path: path.startsWith("/") ? path : `/${path}` };
+}
+
+/**
+ * Returns the last component of a path. For paths without a name, such as `/` and `../..`, returns ".", which selects the directory's
+ * content.
+ */
+function lastPart(path: string): string {
+  const name = path.split("/").filter((part) => part !== "").at(-1);
+  return name === undefined || name === "../.." ? "." : name;
+}
+
+async function local<T>(work: Promise<T>): Promise<T> {
+  try {
+    return await work;
+  } catch (error) {
+    throw new LocalError(fileProblem(error), { cause: error });
+  }
+}

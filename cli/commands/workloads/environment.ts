@@ -1,0 +1,61 @@
+import { UsageError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { parseEnvEntry } from "../../parse/values.ts";
+
+/** Flags for the environment variables of a workload or of a command in it. */
+export interface EnvironmentOptions {
+  /** Entries `KEY=value`, or `KEY` to copy the variable from this process. */
+  env?: readonly string[];
+  /** Files in the format of Docker's `--env-file`. */
+  envFile?: readonly string[];
+}
+
+/**
+ * Returns the environment variables as `KEY=value`. Flags override files, later files override earlier ones. A `KEY`
+ * that is not set in this process is skipped with a warning, as in Docker. Throws {@linkcode UsageError} with file and
+ * line.
+ */
+export async function readEnvironment(
+  { env = [], envFile = [] }: EnvironmentOptions,
+  io: Pick<Io, "env" | "err" | "readTextFile">,
+): Promise<string[]> {
+  const fromFiles = new Map<string, string>();
+  for (const path of envFile) {
+    for (const entry of readEnvFile(path, io)) fromFiles.set(keyOf(entry), entry);
+  }
+  for (const entry of env) fromFiles.delete(keyOf(entry));
+  const entries: string[] = [];
+  for (const entry of [...fromFiles.values(), ...env]) {
+    const value = entry.includes("=") ? undefined : io.env(entry);
+    if (entry.includes("=")) entries.push(entry);
+    else if (value !== undefined) entries.push(`${entry}=${value}`);
+    else await io.err(`hypercore: ${entry} is not set here, so it is not passed on\n`);
+  }
+  return entries;
+}
+
+/**
+ * Reads `KEY=value` lines. As in Docker, quotes are part of the value, and `#` starts a comment only at the
+ * start of a line.
+ */
+function readEnvFile(path: string, io: Pick<Io, "readTextFile">): string[] {
+  let text: string;
+  try {
+    text = io.readTextFile(path);
+  } catch (error) {
+    throw new UsageError(`--env-file: Cannot read "${path}": ${(error as Error).message}`, { cause: error });
+  }
+  return text.split(/\r?\n/).flatMap((line, index) => {
+    const entry = line.trimStart();
+    if (entry === "" || entry.startsWith("#")) return [];
+    try {
+      return [parseEnvEntry(entry)];
+    } catch (error) {
+      throw new UsageError(`--env-file: ${path}:${index + 1}: ${(error as Error).message}`, { cause: error });
+    }
+  });
+}
+
+function keyOf(entry: string): string {
+  return entry.split("=", 1)[0];
+}

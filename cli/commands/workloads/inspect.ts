@@ -1,0 +1,81 @@
+import { type InspectResponse, WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { CommandError, exitCode } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { type WorkloadJson, workloadJson } from "../../output/json.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { printable } from "../../output/printable.ts";
+import { formatAge, formatFacts } from "../../output/table.ts";
+import { portsText, restartsText, statusText } from "./workload_text.ts";
+import { requireId } from "../../workload_id.ts";
+
+/** Maximum length of a value in the output without `--json`. */
+const MAX_FACT_LENGTH = 2_000;
+
+/** Runs `hypercore inspect ID`. With `--json`, prints all data about the workload. */
+export async function inspect(
+  given: string | undefined,
+  options: ClientOptions & { json?: true },
+  io: Io,
+): Promise<number> {
+  const id = requireId(given);
+  const api = connectApi(options, io);
+  const answer = await api.client(WorkloadService).inspect({ id }, { timeoutMs: CALL_TIMEOUT_MS }).catch(
+    (error) => {
+      throw apiError(`Cannot inspect "${id}"`, api, error);
+    },
+  );
+  if (answer.workload === undefined) {
+    throw new CommandError(`Cannot inspect "${id}": the agent's answer is empty`);
+  }
+  const workload = workloadJson(answer.workload, answer.node?.name || answer.node?.id || "");
+  if (!options.json) {
+    await io.out(formatFacts(factsOf(workload, answer)));
+    return exitCode.ok;
+  }
+  const { address, pid, imageDigest, runtime, logPath } = answer;
+  const spec = answer.specJson === "" ? null : JSON.parse(answer.specJson);
+  const limits = limitsOf(answer.workload.sourceRequest);
+  const all = { ...workload, limits, runtime, address, pid, imageDigest, logPath, spec };
+  await io.out(`${JSON.stringify(all, null, 2)}\n`);
+  return exitCode.ok;
+}
+
+/** Returns the label and value of each row that is printed without `--json`. Missing values are empty strings. */
+function factsOf(workload: WorkloadJson, { address, imageDigest }: InspectResponse): [string, string][] {
+  const { createdAt, startedAt, backupAt, reason } = workload;
+  const age = (time: string | undefined) => time && `${formatAge(Date.now() - Date.parse(time))} ago`;
+  const facts: [string, string | undefined][] = [
+    ["id", workload.id],
+    ["name", workload.name],
+    ["status", statusText(workload)],
+    ["reason", reason || workload.healthReason],
+    ["notice", workload.notice],
+    ["URL", workload.url],
+    ["ports", portsText(workload)],
+    ["node", workload.node],
+    ["image", workload.image],
+    ["digest", imageDigest],
+    ["created", age(createdAt)],
+    ["started", age(startedAt)],
+    ["restarts", restartsText(workload)],
+    ["limits", `${workload.cpus} vCPU, ${workload.memoryMib} MiB`],
+    ["address", address],
+    ["networks", workload.networks.join(", ")],
+    ["labels", Object.entries(workload.labels).map(([key, value]) => `${key}=${value}`).join(", ")],
+    ["backup", workload.backupProblem ?? age(backupAt)],
+  ];
+  return facts.map(([name, value = ""]) => [name, printable(value, MAX_FACT_LENGTH)]);
+}
+
+/** Returns the limits that `inspect --json` prints in addition to the fields of `list --json`. Unset limits are null. */
+function limitsOf(request: VmSpawnRequest | undefined) {
+  return {
+    processes: request?.pidsLimit ?? null,
+    connections: request?.connectionsLimit ?? null,
+    openFilesPerProcess: request?.openFilesLimit || null,
+    diskBytes: Number(request?.diskBytes) || null,
+    diskBytesPerSecond: Number(request?.diskBytesPerSecond) || null,
+  };
+}

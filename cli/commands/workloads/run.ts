@@ -1,0 +1,68 @@
+import { create } from "@bufbuild/protobuf";
+import { ClusterService, JobSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { securityRequest } from "./container_request.ts";
+import { readEnvironment } from "./environment.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { readPolicy } from "../policy/policy_file.ts";
+import { runSession, type SessionEnd } from "./session.ts";
+import type { RunOptions } from "./spawn_options.ts";
+import { attachCall } from "./attach.ts";
+import { detachKeysOf, failureCode } from "./exec.ts";
+import { imageArgument, spawnRequest, startWorkload } from "./spawn.ts";
+
+/** Runs `hypercore run IMAGE [ARG…]`. Exits with the exit code of the container's process. */
+export async function run(
+  words: readonly string[],
+  options: RunOptions & ClientOptions,
+  io: Io,
+): Promise<number> {
+  const [image, ...rest] = words;
+  if (image === undefined) throw new UsageError("which image? hypercore run IMAGE [ARGUMENT…]");
+  const args = rest[0] === "--" ? rest.slice(1) : rest; // `--` is optional, as for exec
+  const stdin = options.stdin === true;
+  const tty = options.tty === true;
+  if (tty && stdin && !io.stdinIsTerminal) throw new UsageError("--tty: standard input is not a terminal");
+  const detachKeys = detachKeysOf(options.detachKeys);
+  const request = {
+    ...spawnRequest(args, { ...options, imageRef: imageArgument(image), restart: "no" }, {}),
+    env: await readEnvironment(options, io),
+    ...securityRequest(options.securityOpt, io),
+    ...await readPolicy(options.policy, io),
+    job: create(JobSchema, { attached: true, temporary: options.rm === true }),
+  };
+  const api = connectApi(options, io);
+  let end: SessionEnd;
+  let id = "";
+  try {
+    id = (await startWorkload(api, request, io)).id;
+    const start = { id, stdin, window: tty ? io.windowSize() : undefined };
+    end = await runSession({
+      io,
+      stdin,
+      tty,
+      proxySignals: true,
+      detachKeys,
+      connect: (input, signal) => attachCall(api, { start, input }, io, signal),
+    });
+  } catch (error) {
+    if (error instanceof CommandError) {
+      throw new CommandError(error.message, runCode(error), { cause: error });
+    }
+    throw apiError(`Cannot follow workload "${id}"`, api, error, exitCode.clientError);
+  }
+  if (end.type === "detached") return exitCode.ok;
+  if (options.rm) {
+    await api.client(ClusterService).stop({ id }, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
+      throw apiError(`Cannot remove workload "${id}"`, api, error, exitCode.clientError);
+    });
+  }
+  return end.code;
+}
+
+/** Returns the exit code of `hypercore run` for a workload that failed to start. */
+function runCode({ code, cause }: CommandError): number {
+  return code === exitCode.failed ? failureCode(cause) : code;
+}

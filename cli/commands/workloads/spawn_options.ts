@@ -1,0 +1,409 @@
+import { type Command, Option } from "@commander-js/extra-typings";
+import { MAX_HEALTH_RETRIES } from "../../../agent/spec/limits.ts";
+import { accumulated, collected, jsonOption, type OptionsOf, parsed } from "../../options/mod.ts";
+import { parseBackupPolicy } from "../../parse/backup.ts";
+import { parseMount, parseVolume } from "../../parse/mounts.ts";
+import { parseSecret } from "../../parse/secrets.ts";
+import { parseSecurityOpt, parseUlimit } from "../../parse/container_options.ts";
+import {
+  parseBytes,
+  parseDomainName,
+  parseEnvEntry,
+  parseHealthTime,
+  parseImageRef,
+  parseInteger,
+  parseIpv4Address,
+  parseMemoryMib,
+  parseMilliCpus,
+  parseName,
+  parseNetworkName,
+  parsePair,
+  parsePorts,
+  parseProxyTimeout,
+  parsePublished,
+  parseRestart,
+  parseSleepAfter,
+  parseStopTimeout,
+  type PortTarget,
+} from "../../parse/values.ts";
+
+/** Options of `hypercore spawn`. */
+export type SpawnOptions = Partial<
+  & OptionsOf<typeof addImageOptions>
+  & OptionsOf<typeof addProgramOptions>
+  & OptionsOf<typeof addProcessOptions>
+  & OptionsOf<typeof addSecurityOptions>
+  & OptionsOf<typeof addKernelOptions>
+  & OptionsOf<typeof addPlacementOptions>
+  & OptionsOf<typeof addCallOptions>
+  & OptionsOf<typeof addResourceOptions>
+  & OptionsOf<typeof addRequestOptions>
+  & OptionsOf<typeof addHealthOptions>
+>;
+
+/** Options of `hypercore run`. */
+export type RunOptions =
+  & Partial<
+    & OptionsOf<typeof addProgramOptions>
+    & OptionsOf<typeof addProcessOptions>
+    & OptionsOf<typeof addSecurityOptions>
+    & OptionsOf<typeof addKernelOptions>
+    & OptionsOf<typeof addPlacementOptions>
+    & OptionsOf<typeof addResourceOptions>
+  >
+  & { rm?: true; detachKeys: string };
+
+/** Adds the options of `hypercore run`. Returns a function that reads their values after parsing. */
+export function addRunOptions(command: Command): () => RunOptions {
+  const program = addProgramOptions(command);
+  const process = addProcessOptions(command);
+  const security = addSecurityOptions(command);
+  const kernel = addKernelOptions(command);
+  const placement = addPlacementOptions(command);
+  const resource = addResourceOptions(command);
+  const session = command.option("--rm", "remove the container after its end")
+    .option("--detach-keys <keys>", "key sequence that detaches", "ctrl-p,ctrl-q");
+  return () => ({
+    ...program.opts(),
+    ...process.opts(),
+    ...security.opts(),
+    ...kernel.opts(),
+    ...placement.opts(),
+    ...resource.opts(),
+    ...session.opts(),
+  });
+}
+
+/** Adds the options of `hypercore spawn`. Returns a function that reads their values after parsing. */
+export function addSpawnOptions(command: Command): () => SpawnOptions {
+  const image = addImageOptions(command);
+  const program = addProgramOptions(command);
+  const process = addProcessOptions(command);
+  const security = addSecurityOptions(command);
+  const kernel = addKernelOptions(command);
+  const placement = addPlacementOptions(command);
+  const call = addCallOptions(command);
+  const resource = addResourceOptions(command);
+  const request = addRequestOptions(command);
+  const health = addHealthOptions(command);
+  return () => ({
+    ...image.opts(),
+    ...program.opts(),
+    ...process.opts(),
+    ...security.opts(),
+    ...kernel.opts(),
+    ...placement.opts(),
+    ...call.opts(),
+    ...resource.opts(),
+    ...request.opts(),
+    ...health.opts(),
+  });
+}
+
+/** Adds the options for the workload's image. */
+function addImageOptions(command: Command) {
+  return command
+    .addOption(
+      parsed("--image-ref <ref>", "image, e.g. nginx:1 or registry.example/web@sha256:…", parseImageRef),
+    )
+    .addOption(parsed("--image <ref>", "the same as --image-ref", parseImageRef))
+    .addOption(new Option("--hac <file>", "read a hac.toml; flags override it"));
+}
+
+/** Adds the options for the environment, runtime and standard streams. */
+function addProgramOptions(command: Command) {
+  return command
+    .addOption(
+      collected("--env <K=V|K>", "environment variable; K alone takes its value from here", parseEnvEntry),
+    )
+    .addOption(
+      collected("--env-file <file>", "environment variables as in Docker's env files", (path) => path),
+    )
+    .addOption(
+      collected(
+        "--secret <name[:/path|=VAR]>",
+        "secret as a file, by default /run/secrets/NAME, or as the variable VAR",
+        parseSecret,
+      ),
+    )
+    .addOption(
+      new Option(
+        "--runtime <name>",
+        "runc, crun, runsc, kata, firecracker, cloud-hypervisor or a containerd runtime",
+      ),
+    )
+    .addOption(collected("--runtime-option <K=V>", "option of the runtime", parsePair))
+    .addOption(
+      new Option("--provider <name>", "VM provider of the original: runc, firecracker, cloudhypervisor"),
+    )
+    .addOption(
+      new Option("--userns <mode>", "host: root in the workload is the host's, for images that need it")
+        .choices(["host"] as const),
+    )
+    .addOption(new Option("-t, --tty", "allocate a terminal"))
+    .addOption(new Option("-i, --stdin", "keep standard input open for attach"));
+}
+
+/** Adds the options for the main process, which override the image's configuration. */
+function addProcessOptions(command: Command) {
+  return command
+    .option("--entrypoint <program>", "replaces the image's entrypoint and command; empty for none")
+    .option("--user <user[:group]>", "user of the main process, by name in the image or by number")
+    .option("--workdir <path>", "working directory of the main process")
+    .option("--init", "run an init process that forwards signals and reaps zombies")
+    .option("--stop-signal <signal>", "signal that asks the workload to end, e.g. SIGQUIT")
+    .addOption(
+      parsed("--stop-timeout <duration>", "wait before SIGKILL, e.g. 30s (default: 5s)", parseStopTimeout),
+    );
+}
+
+/** Adds the options for the privileges of the main process. */
+function addSecurityOptions(command: Command) {
+  return command
+    .addOption(collected("--cap-add <capability>", "adds a capability, e.g. NET_ADMIN", (name) => name))
+    .addOption(collected("--cap-drop <capability>", "removes a capability, or ALL", (name) => name))
+    .option("--read-only", "make its root file system read-only; volumes stay writable")
+    .addOption(
+      collected(
+        "--security-opt <key=value>",
+        "no-new-privileges=false, seccomp=FILE, apparmor=PROFILE, or unconfined for the last two",
+        parseSecurityOpt,
+      ),
+    );
+}
+
+/** Adds the options for namespaces, devices, kernel limits and the log. */
+function addKernelOptions(command: Command) {
+  return command
+    .addOption(
+      collected("--ulimit <name=soft[:hard]>", "limit of each process, e.g. memlock=-1", parseUlimit),
+    )
+    .addOption(
+      collected("--sysctl <K=V>", "kernel parameter of its own network or IPC namespace", parsePair),
+    )
+    .option("--hostname <name>", "host name (default: its name or id)")
+    .addOption(
+      collected(
+        "--network <name>",
+        "private network, whose members reach each other by name",
+        parseNetworkName,
+      ),
+    )
+    .addOption(
+      collected(
+        "--add-host <name=address>",
+        "entry in /etc/hosts; the address host-gateway is the node's",
+        (entry) => entry,
+      ),
+    )
+    .addOption(
+      collected(
+        "--device <path[:path][:rw]|name>",
+        "device or directory of devices of the node, or CDI name, e.g. nvidia.com/gpu=all",
+        (text) => text,
+      ),
+    )
+    .addOption(collected("--log-opt <K=V>", "max-size=10m and max-file=3 limit its log", parsePair))
+    .addOption(
+      parsed(
+        "--memory-reservation <bytes>",
+        "memory that it keeps when the node runs out, e.g. 256m (default: none)",
+        parseBytes,
+      ),
+    );
+}
+
+/** Adds the options for placement, name and labels. */
+function addPlacementOptions(command: Command) {
+  return command
+    .addOption(parsed("--name <name>", "name, usable wherever an id is", parseName))
+    .addOption(collected("--label <K=V>", "label that policies select by", parsePair))
+    .addOption(
+      new Option(
+        "--policy <file|name>",
+        "policy that tightens the cluster's: a file, or a name on the agent",
+      ),
+    )
+    .addOption(new Option("--node <name>", "run on this node only, by name or id"))
+    .addOption(
+      collected(
+        "--constraint <rule>",
+        "key=value, key!=value, key=~regexp or key, over a node's tags",
+        (text) => text,
+      ),
+    )
+    .addOption(
+      new Option(
+        "--spread <tag>",
+        'prefer values of this tag (or "node") with the fewest workloads of the image',
+      ),
+    );
+}
+
+/** Adds the options of the spawn call: schedule, request id, dry run, JSON output. */
+function addCallOptions(command: Command) {
+  return command
+    .addOption(
+      new Option("--schedule <cron>", 'start a new workload at each due time, e.g. "0 3 * * *" or @daily'),
+    )
+    .addOption(new Option("--time-zone <name>", "time zone of --schedule, e.g. Europe/Berlin (default: UTC)"))
+    .addOption(
+      new Option("--request-id <text>", "a repeated request with the same id returns the first workload"),
+    )
+    .addOption(new Option("--dry-run", "print the node that would run it; start nothing"))
+    .addOption(jsonOption());
+}
+
+/** Adds the options for resource limits, volumes and backups. */
+function addResourceOptions(command: Command) {
+  return command
+    .addOption(parsed("--cpu <count>", "vCPUs, e.g. 2 or 0.5 (default: 1)", parseMilliCpus))
+    .addOption(
+      parsed("--mem <MiB>", "memory in MiB or with unit, e.g. 512 or 2g (default: 512)", parseMemoryMib),
+    )
+    .addOption(
+      parsed(
+        "--pids-limit <count>",
+        "maximum number of processes (default: 512)",
+        (text) => parseInteger(text, 1, 4_194_304),
+      ),
+    )
+    .addOption(
+      parsed(
+        "--connections-limit <count>",
+        "maximum number of open connections to others (default: 4096)",
+        (text) => parseInteger(text, 1, 32_768),
+      ),
+    )
+    .addOption(
+      parsed(
+        "--open-files-limit <count>",
+        "maximum number of open files per process (default: 1024, which programs may raise)",
+        (text) => parseInteger(text, 1, 1_048_576),
+      ),
+    )
+    .addOption(
+      parsed(
+        "--disk <bytes>",
+        "size of its own file system, and limit of its volumes, e.g. 10g (default: what the node has free)",
+        parseBytes,
+      ),
+    )
+    .addOption(
+      parsed(
+        "--disk-rate <bytes>",
+        "maximum bytes read from disk, and written, per second, e.g. 50m (default: unlimited)",
+        parseBytes,
+      ),
+    )
+    .addOption(parsed("--shm-size <bytes>", "size of /dev/shm, e.g. 256m (default: 64m)", parseBytes))
+    .addOption(collected("--volume <name:path[:ro]>", "volume, which keeps its data", parseVolume))
+    .addOption(
+      collected(
+        "--mount <type=…,source=…,target=…>",
+        "volume, directory of the node (bind) or tmpfs; also readonly and size=…",
+        parseMount,
+      ),
+    )
+    .addOption(
+      parsed(
+        "--backup <every=…,copies=…,keep=…,restore-after=…>",
+        "back up its volumes to other nodes, e.g. every=15m (copies=1, keep=24)",
+        parseBackupPolicy,
+      ),
+    );
+}
+
+/** Adds the options for ports, domains, proxy timeouts and DNS. */
+function addRequestOptions(command: Command) {
+  return command
+    .addOption(
+      accumulated(
+        "--ports <host:container[/h2c],…>",
+        "host ports to serve the workload's URL on: HTTP and WebSocket only; /h2c for gRPC",
+        (text, previous: Map<number, PortTarget> | undefined) => parsePorts(text, previous),
+      ),
+    )
+    .addOption(
+      collected(
+        "-p, --publish <host:port[/udp]>",
+        "TCP or UDP port on every node that leads to a port of the workload, for any protocol",
+        parsePublished,
+      ),
+    )
+    .addOption(
+      collected(
+        "--domain <name>",
+        "additional host name, outside the cluster's base URL",
+        parseDomainName,
+      ),
+    )
+    .addOption(
+      parsed(
+        "--response-timeout <duration>",
+        "maximum time until a response begins, e.g. 5m (default: 60s)",
+        parseProxyTimeout,
+      ),
+    )
+    .addOption(
+      parsed(
+        "--idle-timeout <duration>",
+        "maximum pause within a response (default: 60s), except for event streams and WebSockets",
+        parseProxyTimeout,
+      ),
+    )
+    .addOption(
+      parsed(
+        "--sleep-after <duration>",
+        "stops it after this time without requests, until the next one (default: never)",
+        parseSleepAfter,
+      ),
+    )
+    .addOption(
+      collected("--dns <address>", "name server of the workload, instead of the node's", parseIpv4Address),
+    );
+}
+
+/** Adds the options for restarts and health checks. */
+function addHealthOptions(command: Command) {
+  return command
+    .addOption(
+      parsed(
+        "--restart <policy>",
+        "no, on-failure[:N] or always; exit code 0 completes it unless always (default: on-failure)",
+        parseRestart,
+      ),
+    )
+    .option("--health-cmd <command>", "checks the workload with this shell command; exit code 0 is healthy")
+    .option("--health-http <path>", "checks it with a GET request to its first port; 200 to 399 is healthy")
+    .addOption(parsed("--health-interval <duration>", "time between checks (default: 30s)", parseHealthTime))
+    .addOption(
+      parsed("--health-timeout <duration>", "maximum time of a check (default: 30s)", parseHealthTime),
+    )
+    .addOption(
+      parsed(
+        "--health-retries <count>",
+        "failures in a row that make it unhealthy (default: 3)",
+        (text) => parseInteger(text, 1, MAX_HEALTH_RETRIES),
+      ),
+    )
+    .addOption(
+      parsed(
+        "--health-start-period <duration>",
+        "time after the start in which failures do not count (default: one interval)",
+        parseHealthTime,
+      ),
+    )
+    .addOption(
+      parsed(
+        "--health-start-interval <duration>",
+        "maximum time between checks until the first success (default: 5s)",
+        parseHealthTime,
+      ),
+    )
+    .addOption(
+      new Option("--health-on-failure <action>", "restart: restarts it when it is unhealthy (default: none)")
+        .choices(["none", "restart"] as const),
+    )
+    .option("--no-healthcheck", "disable the image's health check");
+}

@@ -1,0 +1,129 @@
+import { entryOf, invalid, isNull, type List, type Mapping, plain, textOf, type Value } from "../value.ts";
+import { targetOf } from "../volume_syntax.ts";
+
+/**
+ * Key patterns of values that are never merged: a later file replaces them as a whole, also by an empty value. For example, an
+ * empty `command` selects that of the image, and an environment variable without a value gets that of the user's environment.
+ */
+const REPLACED: ReadonlySet<string> = new Set([
+  "services.*.build.args.*",
+  "services.*.command",
+  "services.*.entrypoint",
+  "services.*.environment.*",
+  "services.*.healthcheck.test",
+  "services.*.labels.*",
+  "services.*.ulimits.*",
+]);
+
+/**
+ * Functions that return the mount path of a list item, by the key pattern of the list. Items with the same mount path are
+ * duplicates, and only the last one is kept. In other lists, only equal items are duplicates.
+ */
+const IDENTITIES: Readonly<Record<string, (item: Value) => string>> = {
+  "services.*.volumes": targetOf,
+  "services.*.secrets": (item) => contentTarget(item, "/run/secrets/"),
+  "services.*.configs": (item) => contentTarget(item, "/"),
+};
+
+/** Mappings with user-defined keys, such as `services`. Key patterns contain `*` in place of these keys: `services.*.volumes`. */
+const SECTIONS: ReadonlySet<string> = new Set([
+  "services",
+  "networks",
+  "volumes",
+  "secrets",
+  "configs",
+  "services.*.build.args",
+  "services.*.environment",
+  "services.*.labels",
+  "services.*.ulimits",
+]);
+
+/**
+ * Merges a file into earlier ones by the rules of Compose: mappings are merged, lists are joined, other values are replaced.
+ * `!override` replaces a value as a whole, `!reset` removes it.
+ */
+export function mergeFiles(base: Mapping, override: Mapping): Mapping {
+  return mergeMappings(base, override, "");
+}
+
+/** Merges two definitions of a service. Values in `override` take precedence. */
+export function mergeServices(base: Value, override: Value): Value {
+  return merge(base, override, "services.*");
+}
+
+/**
+ * Removes values tagged `!reset` from a merged file. If a service mounts several volumes, secrets or configs at the same path,
+ * keeps only the last one.
+ */
+export function completed(model: Mapping): Mapping {
+  return complete(model, "") as Mapping;
+}
+
+function complete(value: Value, pattern: string): Value {
+  if (value.kind === "scalar") return value;
+  if (value.kind === "list") {
+    const items = value.items.filter(({ tag }) => tag !== "reset").map((item) =>
+      complete(item, `${pattern}[]`)
+    );
+    return { ...value, items: pattern in IDENTITIES ? distinct(items, IDENTITIES[pattern]) : items };
+  }
+  const kept = [...value.entries].filter(([, { tag }]) => tag !== "reset");
+  return {
+    ...value,
+    entries: new Map(kept.map(([key, entry]) => [key, complete(entry, below(pattern, key))])),
+  };
+}
+
+function merge(base: Value, override: Value, pattern: string): Value {
+  if (override.tag !== undefined || REPLACED.has(pattern)) return override;
+  if (isNull(override)) return base;
+  if (isNull(base)) return override;
+  if (base.kind !== override.kind) {
+    throw invalid(
+      override,
+      `it is a ${override.kind}, but a ${base.kind} in ${base.source.file}:${base.line}`,
+    );
+  }
+  if (base.kind === "mapping") return mergeMappings(base, override as Mapping, pattern);
+  return base.kind === "list" ? joinLists(base, override as List, pattern) : override;
+}
+
+function mergeMappings(base: Mapping, override: Mapping, pattern: string): Mapping {
+  const entries = new Map(base.entries);
+  if (pattern === "services.*.logging" && isOtherDriver(base, override)) entries.delete("options");
+  for (const [key, value] of override.entries) {
+    const earlier = entries.get(key);
+    if (value.tag === "reset") entries.delete(key);
+    else if (earlier === undefined) entries.set(key, value);
+    else entries.set(key, merge(earlier, value, below(pattern, key)));
+  }
+  return { ...override, entries };
+}
+
+function isOtherDriver(base: Mapping, override: Mapping): boolean {
+  const [before, after] = [base, override].map((each) => entryOf(each, "driver"));
+  return before !== undefined && after !== undefined && textOf(before) !== textOf(after);
+}
+
+function joinLists(base: List, override: List, pattern: string): List {
+  const identity = IDENTITIES[pattern] ?? ((item: Value) => JSON.stringify(plain(item)));
+  return { ...override, items: distinct([...base.items, ...override.items], identity) };
+}
+
+/** Removes duplicates: of several items with the same identity, keeps the last one, at the position of the first. */
+function distinct(items: readonly Value[], identity: (item: Value) => string): Value[] {
+  return [...new Map(items.map((item) => [identity(item), item])).values()];
+}
+
+/** Returns the key pattern of a mapping's entry, such as `services.*.volumes`. */
+function below(pattern: string, key: string): string {
+  const name = SECTIONS.has(pattern) ? "*" : key;
+  return pattern === "" ? name : `${pattern}.${name}`;
+}
+
+function contentTarget(item: Value, folder: string): string {
+  if (item.kind !== "mapping") return `${folder}${textOf(item)}`;
+  const target = entryOf(item, "target") ?? entryOf(item, "source");
+  const text = target === undefined ? "" : textOf(target);
+  return text.startsWith("/") ? text : `${folder}${text}`;
+}

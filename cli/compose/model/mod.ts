@@ -1,0 +1,226 @@
+import { dirname, relative, resolve } from "node:path";
+import { UsageError } from "../../exit.ts";
+import { printable } from "../../output/printable.ts";
+import { canonicalService } from "./canonical.ts";
+import { interpolate } from "./interpolate.ts";
+import { MAX_EXPANDED_LENGTH, MAX_EXTENSIONS, MAX_FILE_BYTES, MAX_FILES } from "../limits.ts";
+import { readText, statOf } from "../local_files.ts";
+import { completed, mergeFiles, mergeServices } from "./merge.ts";
+import type { Notes } from "../notes.ts";
+import { readVariables } from "./project_files.ts";
+import type { Reaches } from "../reaches.ts";
+import {
+  entriesOf,
+  entryOf,
+  invalid,
+  isNull,
+  itemsOf,
+  type Mapping,
+  plain,
+  requiredEntry,
+  type Source,
+  textOf,
+  textsOf,
+  type Value,
+} from "../value.ts";
+import type { Variables } from "./variables.ts";
+import { parseYaml } from "./yaml_file.ts";
+
+/** Compose files to merge, with the folder and the variables that they use. */
+interface FileSet {
+  files: readonly string[];
+  /** Absolute path of the folder against which relative paths in these files are resolved. */
+  folder: string;
+  variables: Variables;
+  /**
+   * Reference to these files in another Compose file, such as an entry of `include`. Errors report its position. Absent for files
+   * that the user selected.
+   */
+  value?: Value;
+}
+
+/** Reads Compose files with their included and extended files, and merges them. */
+export class ModelReader {
+  #files = 0;
+  #expandedLength = 0;
+  /** Files of `include` that are being read, to detect cycles. */
+  readonly #including: string[] = [];
+  /** Cache of the parsed files that `extends` references. The keys are the variables used for interpolation and the file's path. */
+  readonly #extendedFiles = new Map<FileSet["variables"], Map<string, Mapping>>();
+
+  constructor(private readonly options: { cwd: string; notes: Notes; reaches: Reaches }) {}
+
+  /** Reads files and merges them into one model. */
+  read(set: FileSet): Mapping {
+    let model: Mapping | undefined;
+    for (const file of set.files) {
+      for (const document of this.#documents(file, set)) {
+        const complete = this.#withIncludes(this.#withExtensions(document, set), set);
+        model = model === undefined ? complete : mergeFiles(model, complete);
+      }
+    }
+    return completed(model!);
+  }
+
+  /**
+   * Parses the YAML documents of a file, and normalizes their services. `value` is the reference to this file in another Compose
+   * file. If the file cannot be read, the error reports the position of the reference.
+   */
+  #documents(file: string, { folder, variables, value: reference }: Omit<FileSet, "files">): Mapping[] {
+    const text = this.#readText(file, reference);
+    const source: Source = { file, folder };
+    const documents = parseYaml(text, source, (value) => {
+      const missing = new Set<string>();
+      const result = interpolate(textOf(value), (name) => variables.get(name, value.path), {
+        onMissing: (name) => missing.add(name),
+      });
+      this.#expandedLength += result.length;
+      if (this.#expandedLength > MAX_EXPANDED_LENGTH) {
+        throw new Error(`the variables make the files longer than ${MAX_EXPANDED_LENGTH} characters`);
+      }
+      for (const name of missing) {
+        this.options.notes.add(value, `the variable ${name} is not set, and replaced by nothing`);
+      }
+      return result;
+    });
+    return documents.map((document) => {
+      const services = entryOf(document, "services");
+      if (services === undefined) return document;
+      const entries = [...entriesOf(services)].map(([name, service]) =>
+        [name, canonicalService(service)] as const
+      );
+      return withEntry(document, "services", { ...services, kind: "mapping", entries: new Map(entries) });
+    });
+  }
+
+  #readText(file: string, reference: Value | undefined): string {
+    try {
+      if (++this.#files > MAX_FILES) {
+        throw new UsageError(`Cannot read "${printable(file)}": there are more than ${MAX_FILES} files`);
+      }
+      const path = resolve(this.options.cwd, file);
+      if (reference !== undefined) this.options.reaches.file(path, reference.path);
+      return readText(path, { shown: file, maxBytes: MAX_FILE_BYTES });
+    } catch (error) {
+      throw reference === undefined ? error : invalid(reference, (error as Error).message, { cause: error });
+    }
+  }
+
+  /** Resolves `extends`: merges each service with the service that it extends. */
+  #withExtensions(document: Mapping, set: Omit<FileSet, "files">): Mapping {
+    const services = entryOf(document, "services");
+    if (services === undefined) return document;
+    const entries = [...entriesOf(services)].map(([name, service]) =>
+      [name, this.#extended(service, { services, set, trail: [] })] as const
+    );
+    return withEntry(document, "services", { ...services, kind: "mapping", entries: new Map(entries) });
+  }
+
+  #extended(
+    service: Value,
+    { services, set, trail }: { services: Value; set: Omit<FileSet, "files">; trail: readonly string[] },
+  ): Value {
+    const extension = isNull(service) ? undefined : entryOf(service, "extends");
+    if (extension === undefined) return service;
+    const name = textOf(requiredEntry(extension, "service"));
+    const file = entryOf(extension, "file");
+    let others = services;
+    let otherSet = set;
+    if (file !== undefined) {
+      const path = resolve(set.folder, textOf(file));
+      otherSet = { ...set, folder: dirname(path) };
+      const document = this.#extendedFile(file, { path, set: otherSet });
+      others = entryOf(document, "services") ?? document;
+    }
+    const base = entryOf(others, name);
+    if (base === undefined) {
+      throw invalid(extension, `there is no service "${printable(name)}" in ${others.source.file}`);
+    }
+    const step = `${others.source.file} ${name}`;
+    if (trail.length === MAX_EXTENSIONS) {
+      throw invalid(extension, `more than ${MAX_EXTENSIONS} services extend each other in a row`);
+    }
+    if (trail.includes(step)) {
+      throw invalid(extension, `the services extend each other: ${[...trail, step].join(" → ")}`);
+    }
+    const complete = this.#extended(base, { services: others, set: otherSet, trail: [...trail, step] });
+    return mergeServices(complete, without(service, "extends"));
+  }
+
+  /** Returns the content of a file that `extends` refers to. Parses each file only once. */
+  #extendedFile(value: Value, { path, set }: { path: string; set: Omit<FileSet, "files"> }): Mapping {
+    const files = this.#extendedFiles.get(set.variables) ?? new Map<string, Mapping>();
+    this.#extendedFiles.set(set.variables, files);
+    const document = files.get(path) ??
+      this.#documents(relative(this.options.cwd, path), { ...set, value })[0];
+    files.set(path, document);
+    return document;
+  }
+
+  /** Adds the definitions from the files in `include`. Throws if a name is already defined with a different content. */
+  #withIncludes(document: Mapping, set: Omit<FileSet, "files">): Mapping {
+    let result = document;
+    for (const include of itemsOf(entryOf(document, "include"))) {
+      const included = this.#included(include, set);
+      for (const section of ["services", "networks", "volumes", "secrets", "configs"]) {
+        const added = entriesOf(included.entries.get(section));
+        if (added.size === 0) continue;
+        const own = entryOf(result, section);
+        const entries = new Map(entriesOf(own));
+        for (const [name, value] of added) {
+          const other = entries.get(name);
+          if (other !== undefined && JSON.stringify(plain(other)) !== JSON.stringify(plain(value))) {
+            throw invalid(
+              other,
+              `the included file ${printable(value.source.file)}:${value.line} has another one`,
+            );
+          }
+          entries.set(name, value);
+        }
+        result = withEntry(result, section, {
+          ...(own ?? included.entries.get(section)!),
+          kind: "mapping",
+          entries,
+        });
+      }
+    }
+    return result;
+  }
+
+  #included(include: Value, { folder, variables }: Omit<FileSet, "files">): Mapping {
+    const isLong = include.kind === "mapping";
+    const paths = isLong ? textsOf(entryOf(include, "path") ?? include) : [textOf(include)];
+    const files = paths.map((path) => resolve(folder, path));
+    if (files.length === 0) throw invalid(include, "path is missing");
+    if (this.#including.includes(files[0])) throw invalid(include, "the files include each other");
+    const given = isLong ? entryOf(include, "project_directory") : undefined;
+    const own = given === undefined ? dirname(files[0]) : resolve(folder, textOf(given));
+    const envFiles = isLong ? entryOf(include, "env_file") : undefined;
+    const envPaths = envFiles !== undefined
+      ? textsOf(envFiles).map((path) => resolve(folder, path))
+      : [resolve(own, ".env")].filter((path) => statOf(path)?.isFile);
+    for (const path of envPaths) this.options.reaches.file(path, include.path);
+    const shown = (path: string) => relative(this.options.cwd, path);
+    this.#including.push(files[0]);
+    try {
+      return this.read({
+        files: files.map(shown),
+        folder: own,
+        value: include,
+        variables: readVariables(envPaths.map((path) => ({ path, shown: shown(path) })), variables),
+      });
+    } finally {
+      this.#including.pop();
+    }
+  }
+}
+
+function withEntry(mapping: Mapping, key: string, value: Value): Mapping {
+  return { ...mapping, entries: new Map([...mapping.entries, [key, value]]) };
+}
+
+function without(value: Value, key: string): Value {
+  const entries = new Map(entriesOf(value));
+  entries.delete(key);
+  return { ...value, kind: "mapping", entries } as Mapping;
+}

@@ -1,0 +1,132 @@
+import { basename, dirname, relative, resolve } from "node:path";
+import { UsageError } from "../../exit.ts";
+import { printable } from "../../output/printable.ts";
+import type { Lookup } from "./interpolate.ts";
+import { MAX_FILE_BYTES } from "../limits.ts";
+import { readText, statOf } from "../local_files.ts";
+import { Reaches } from "../reaches.ts";
+import type { ComposeInput } from "../types.ts";
+import { parseVariableFile } from "./variable_file.ts";
+import { Variables } from "./variables.ts";
+
+const FILE_NAMES = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+const OVERRIDE_NAMES = [
+  "compose.override.yml",
+  "compose.override.yaml",
+  "docker-compose.override.yml",
+  "docker-compose.override.yaml",
+];
+
+/** The Compose files of an application with their folder and variables. */
+export interface ProjectFiles {
+  files: readonly string[];
+  /** Absolute path of the project directory, against which relative paths are resolved. */
+  folder: string;
+  /** Variables from `.env` or the files of `--env-file`, overridden by the environment of this process. */
+  variables: Variables;
+  reaches: Reaches;
+  /** Name of the folder that the user has selected. Unlike `folder`, it does not depend on a variable file. */
+  defaultName: string;
+}
+
+/** Finds the Compose files, and reads the variable files. */
+export function findProjectFiles({ files, envFiles, environment, cwd }: ComposeInput): ProjectFiles {
+  const found = files.length > 0 ? files : defaultFiles(cwd);
+  const folderOf = (paths: readonly string[]) => paths.length === 0 ? cwd : dirname(resolve(cwd, paths[0]));
+  const listedBy = (lookup: (name: `COMPOSE_${string}`) => string | undefined) => {
+    const listed = files.length === 0 && lookup("COMPOSE_FILE");
+    if (!listed) return undefined;
+    return listed.split(lookup("COMPOSE_PATH_SEPARATOR") || ":")
+      .map((path) => relative(cwd, resolve(folderOf(found), path)));
+  };
+  const listedByUser = listedBy((name) => environment[name]);
+  const chosen = listedByUser ?? found;
+  const reaches = new Reaches(folderOf(chosen), environment.HOME || undefined);
+  for (const path of envFiles) reaches.chosenFile(resolve(cwd, path), "--env-file");
+  const own = envFiles.length > 0 ? undefined : existing(folderOf(found), [".env"]);
+  const given = own === undefined ? envFiles : [relative(cwd, reaches.file(own, ".env"))];
+  const variables = readVariables(
+    given.map((path) => ({ path: resolve(cwd, path), shown: path })),
+    new Variables({ values: new Map(Object.entries(environment)), reaches, withheld: new Set() }),
+  );
+  const listedByFile = listedByUser === undefined ? listedBy((name) => variables.setting(name)) : undefined;
+  for (const path of listedByFile ?? chosen) {
+    if (listedByFile === undefined) reaches.chosenFile(resolve(cwd, path), path);
+    else reaches.file(resolve(cwd, path), "COMPOSE_FILE");
+  }
+  const all = listedByFile ?? chosen;
+  if (all.length === 0) {
+    throw new UsageError(
+      `Cannot find a Compose file: there is no ${FILE_NAMES[0]} in "${printable(cwd)}"; give one with -f`,
+    );
+  }
+  return {
+    files: all,
+    folder: folderOf(all),
+    variables,
+    reaches,
+    defaultName: nameOfFolder(folderOf(chosen)),
+  };
+}
+
+/**
+ * Reads variable files. Later files override earlier ones, and the variables in `before` override all files. Returns the variables
+ * of the files and of `before`.
+ */
+export function readVariables(
+  paths: readonly { path: string; shown: string }[],
+  before: Variables,
+): Variables {
+  const variables = new Map<string, string>();
+  for (const { path, shown } of paths) {
+    const text = readText(path, { shown, maxBytes: MAX_FILE_BYTES });
+    try {
+      const lookup: Lookup = (name) => before.get(name, shown) ?? variables.get(name);
+      for (const [name, value] of parseVariableFile(text, lookup)) variables.set(name, value);
+    } catch (error) {
+      throw new UsageError(`${printable(shown)}:${(error as Error).message}`, { cause: error });
+    }
+  }
+  return before.withDefaults(variables);
+}
+
+/** Returns the default Compose file and its override file. Searches the working directory first, then its parent directories. */
+function defaultFiles(cwd: string): string[] {
+  for (let folder = cwd;; folder = dirname(folder)) {
+    const file = existing(folder, FILE_NAMES);
+    if (file !== undefined) {
+      return [file, existing(folder, OVERRIDE_NAMES) ?? []].flat().map((path) => relative(cwd, path));
+    }
+    if (folder === dirname(folder)) return [];
+  }
+}
+
+function existing(folder: string, names: readonly string[]): string | undefined {
+  return names.map((name) => resolve(folder, name)).find((path) => statOf(path)?.isFile);
+}
+
+/** Maximum length of an application's name. Leaves room for the service's name, because host names contain both. */
+const MAX_NAME_LENGTH = 40;
+
+/**
+ * Validates the name of an application. Converts each run of underscores and hyphens to one hyphen, because host names cannot contain
+ * underscores, and those of services have `--` after the application's name.
+ */
+export function parseApplicationName(text: string): string {
+  const name = text.replace(/[_-]+/g, "-");
+  if (/^[a-z0-9]([a-z0-9-]*[a-z0-9])?$/.test(name) && name.length <= MAX_NAME_LENGTH) return name;
+  throw new Error(
+    `"${
+      printable(text)
+    }" is no name for an application: up to ${MAX_NAME_LENGTH} of a-z, 0-9 and -, not at either end`,
+  );
+}
+
+/** Derives an application's name from the name of a folder; empty if no valid characters remain. */
+export function nameOfFolder(folder: string): string {
+  return basename(folder).toLowerCase().replace(/[^a-z0-9_-]/g, "").replace(/[_-]+/g, "-").slice(
+    0,
+    MAX_NAME_LENGTH,
+  )
+    .replace(/^-+|-+$/g, "");
+}

@@ -1,0 +1,52 @@
+import { create } from "@bufbuild/protobuf";
+import { BackupPolicySchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { parseBackupPolicy } from "../../parse/backup.ts";
+import { parseDomainName, parseProxyTimeout, parseSleepAfter } from "../../parse/values.ts";
+import { readSharedFolders } from "./pinned_folders.ts";
+import { servePortAtDomains } from "./ports.ts";
+import type { KeyReaders, ServiceDraft } from "./service_draft.ts";
+import { booleanOf, entriesOf, invalid, isNull, itemsOf, parsedBy, textOf, type Value } from "../value.ts";
+
+/** Readers for the keys of `x-hypercore`: settings for which Compose has no keys. */
+export const EXTENSION_KEYS: KeyReaders = {
+  domains(value, draft) {
+    draft.template.domains = itemsOf(value).map((item) => parsedBy(item, parseDomainName));
+    servePortAtDomains(value, draft);
+  },
+  backup(value, { template }) {
+    // Converts a mapping to the syntax of the flag --backup. Both have the same keys.
+    const text = value.kind === "scalar"
+      ? textOf(value)
+      : [...entriesOf(value)].map(([key, entry]) => `${key.replaceAll("_", "-")}=${textOf(entry)}`).join(",");
+    template.backup = create(
+      BackupPolicySchema,
+      parsedBy({ ...value, kind: "scalar", value: text }, parseBackupPolicy),
+    );
+  },
+  sticky(value, { service }) {
+    service.sticky = booleanOf(value);
+  },
+  secret_env(value, { template }) {
+    for (const [name, entry] of entriesOf(value)) template.secretEnv[name] = textOf(entry);
+  },
+  response_timeout(value, { template }) {
+    template.responseTimeoutMs = parsedBy(value, parseProxyTimeout);
+  },
+  idle_timeout(value, { template }) {
+    template.idleTimeoutMs = parsedBy(value, parseProxyTimeout);
+  },
+  sleep_after(value, { template }) {
+    template.sleepAfterMs = parsedBy(value, parseSleepAfter);
+  },
+  shared_folders: readSharedFolders,
+};
+
+/** Reads `x-hypercore` of a service. */
+export function readExtension(value: Value, draft: ServiceDraft): void {
+  for (const [key, entry] of entriesOf(value)) {
+    if (!Object.hasOwn(EXTENSION_KEYS, key)) {
+      throw invalid(entry, `it is none of ${Object.keys(EXTENSION_KEYS).join(", ")}`);
+    }
+    if (!isNull(entry)) EXTENSION_KEYS[key](entry, draft);
+  }
+}

@@ -1,0 +1,13 @@
+import { booleanOf, entryOf, textOf, type Value } from "../value.ts";
+
+/**
+ * Returns the name of a volume, network, secret or config that exists outside the application (`external`). Returns undefined for
+ * one that the application owns. Older files give the name as `external: {name: NAME}`.
+ */
+export function externalName(definition: Value, key: string): string | undefined {
+  const external = entryOf(definition, "external");
+  if (external === undefined || (external.kind !== "mapping" && !booleanOf(external))) return undefined;
+  const name = entryOf(definition, "name") ??
+    (external.kind === "mapping" ? entryOf(external, "name") : undefined);
+  return name === undefined ? key : textOf(name);
+}

@@ -1,0 +1,63 @@
+import { create } from "@bufbuild/protobuf";
+import { MAX_HEALTH_MS, MAX_HEALTH_RETRIES, MIN_HEALTH_MS } from "../../../agent/spec/limits.ts";
+import { type HealthCheck, HealthCheckSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { parseDuration } from "../../parse/duration.ts";
+import { parseInteger } from "../../parse/values.ts";
+import type { ServiceDraft } from "./service_draft.ts";
+import {
+  booleanOf,
+  entriesOf,
+  entryOf,
+  invalid,
+  isNull,
+  itemsOf,
+  parsedBy,
+  textOf,
+  type Value,
+} from "../value.ts";
+
+type TimeField = "intervalMs" | "timeoutMs" | "startPeriodMs" | "startIntervalMs";
+const TIMES: Readonly<Record<string, TimeField>> = {
+  interval: "intervalMs",
+  timeout: "timeoutMs",
+  start_period: "startPeriodMs",
+  start_interval: "startIntervalMs",
+};
+
+/** Converts the `healthcheck` section of a service. */
+export function readHealthCheck(value: Value, { project, template }: ServiceDraft): void {
+  const health = template.health = create(HealthCheckSchema);
+  const disable = entryOf(value, "disable");
+  for (const [key, entry] of entriesOf(value)) {
+    if (isNull(entry) || key.startsWith("x-")) continue;
+    if (Object.hasOwn(TIMES, key)) health[TIMES[key]] = timeOf(entry, project);
+    else if (key === "retries") {
+      health.retries = parsedBy(entry, (text) => parseInteger(text, 0, MAX_HEALTH_RETRIES));
+    } else if (key === "test") health.test = testOf(entry);
+    else if (key !== "disable") throw invalid(entry, "there is no such key in Compose");
+  }
+  if (disable !== undefined && booleanOf(disable) || health.test[0] === "NONE") {
+    template.health = create(HealthCheckSchema, { test: ["NONE"] });
+  }
+}
+
+function testOf(value: Value): HealthCheck["test"] {
+  if (value.kind === "scalar") return ["CMD-SHELL", textOf(value)];
+  const test = itemsOf(value).map(textOf);
+  if (test.length === 0 || test[0] === "NONE") return test;
+  // As in Docker, words after the shell command become its positional parameters.
+  if (test[0] === "CMD-SHELL" && test.length > 2) return ["CMD", "/bin/sh", "-c", ...test.slice(1)];
+  if (["CMD", "CMD-SHELL"].includes(test[0]) && test.length > 1) return test;
+  throw invalid(value, "a list begins with CMD, CMD-SHELL or NONE, and has a command after the first two");
+}
+
+/**
+ * Parses a duration of a health check. Returns milliseconds. Zero selects the default. Other durations below the minimum are raised
+ * to it, with a note for the user.
+ */
+function timeOf(value: Value, { notes }: ServiceDraft["project"]): number {
+  const ms = parsedBy(value, (text) => parseDuration(text, { minMs: 0, maxMs: MAX_HEALTH_MS }));
+  if (ms === 0 || ms >= MIN_HEALTH_MS) return ms;
+  notes.add(value, `the shortest time is ${MIN_HEALTH_MS / 1000} s, which is used`);
+  return MIN_HEALTH_MS;
+}

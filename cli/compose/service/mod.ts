@@ -1,0 +1,97 @@
+import { create } from "@bufbuild/protobuf";
+import { parseSpawn } from "../../../agent/spec/parse_spawn.ts";
+import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ServiceSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { printable } from "../../output/printable.ts";
+import { CONTENT_KEYS } from "./content_keys.ts";
+import { readDependencies } from "../dependencies.ts";
+import { readExtension } from "./extension.ts";
+import { readHealthCheck } from "./health.ts";
+import { completeNetworks, NETWORK_KEYS } from "./network_keys.ts";
+import { OTHER_KEYS } from "./other_keys.ts";
+import { completeFolders } from "./pinned_folders.ts";
+import { PROCESS_KEYS } from "./process_keys.ts";
+import { RESOURCE_KEYS } from "./resource_keys.ts";
+import { SECURITY_KEYS } from "./security_keys.ts";
+import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
+import { entriesOf, entryOf, invalid, isNull, type Value } from "../value.ts";
+import { readTmpfs, readVolumes } from "./volumes.ts";
+
+/** Readers for the keys of a service in Compose. */
+export const SERVICE_KEYS: KeyReaders = {
+  ...PROCESS_KEYS,
+  ...SECURITY_KEYS,
+  ...RESOURCE_KEYS,
+  ...NETWORK_KEYS,
+  ...CONTENT_KEYS,
+  ...OTHER_KEYS,
+  healthcheck: readHealthCheck,
+  volumes: readVolumes,
+  tmpfs: readTmpfs,
+  depends_on: readDependencies,
+  build() {}, // see readApplication
+  profiles() {},
+};
+
+/** Docker's default grace period between the stop signal and SIGKILL, in milliseconds. */
+const DOCKER_GRACE_MS = 10_000;
+
+/** Converts a service of the Compose files. Throws an error with the position of the first invalid key. */
+export async function readService(key: string, { section, project }: { section: Value; project: Project }) {
+  const name = parseServiceName(key, section);
+  const template = create(VmSpawnRequestSchema, { stopGraceMs: DOCKER_GRACE_MS, exceedsDefaults: true });
+  const service = create(ServiceSchema, { name, template });
+  const draft: ServiceDraft = { project, section, service, template };
+  for (const [entryKey, value] of entriesOf(section)) {
+    if (entryKey.startsWith("x-") || isNull(value)) continue;
+    const read = Object.hasOwn(SERVICE_KEYS, entryKey) ? SERVICE_KEYS[entryKey] : undefined;
+    if (read === undefined) throw invalid(value, "there is no such key in Compose");
+    await read(value, draft);
+  }
+  const extension = entryOf(section, "x-hypercore");
+  if (extension !== undefined) readExtension(extension, draft);
+  completeNetworks(draft, key);
+  completeFolders(draft);
+  if (template.imageRef === "" && entryOf(section, "build") === undefined) {
+    throw invalid(section, "it has neither image nor build");
+  }
+  template.imageRef ||= `${project.name}-${name}`;
+  checkTemplate(draft);
+  return service;
+}
+
+/** Validates a service's name, and converts it to a DNS label. */
+function parseServiceName(key: string, section: Value): string {
+  const name = key.toLowerCase().replace(/[._]+/g, "-");
+  if (/^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/.test(name)) return name;
+  throw invalid(section, `"${printable(key)}" is no name for a service, which has letters, digits, - and _`);
+}
+
+/** Maps fields of a spawn request to Compose keys, where the names differ. */
+const KEYS_OF_FIELDS: Readonly<Record<string, string>> = {
+  args: "command",
+  backup: "x-hypercore",
+  domains: "x-hypercore",
+  env: "environment",
+  health: "healthcheck",
+  image_ref: "image",
+  mounts: "volumes",
+  publish: "ports",
+  seccomp: "security_opt",
+  apparmor: "security_opt",
+};
+
+/**
+ * Validates the spawn request by the same rules as the nodes. Errors report the position of the Compose key that sets the invalid
+ * field.
+ */
+function checkTemplate({ section, template }: ServiceDraft): void {
+  try {
+    parseSpawn(template, { reservedPorts: new Set(), nodeName: "", isService: true });
+  } catch (error) {
+    const { message } = error as Error;
+    const [, field = "", reason = message] = /^Cannot accept ([a-z_]+)\S* (.*)$/s.exec(message) ??
+      [];
+    throw invalid(entryOf(section, KEYS_OF_FIELDS[field] ?? field) ?? section, reason, { cause: error });
+  }
+}

@@ -1,0 +1,132 @@
+import { isIPv4 } from "node:net";
+import { printable } from "../../output/printable.ts";
+import { parseNetworkName } from "../../parse/values.ts";
+import { externalName } from "./external.ts";
+import { readPorts } from "./ports.ts";
+import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
+import {
+  booleanOf,
+  entriesOf,
+  entryOf,
+  invalid,
+  isNull,
+  itemsOf,
+  parsedBy,
+  textOf,
+  textsOf,
+  type Value,
+} from "../value.ts";
+
+/** Readers for the Compose keys that configure a service's networks and ports. */
+export const NETWORK_KEYS: KeyReaders = {
+  ports: readPorts,
+  // Only validated. The key has no effect, because services in the same network can reach all of each other's ports.
+  expose(value) {
+    for (const item of itemsOf(value)) {
+      if (!isNull(item) && !/^$|^[0-9]+(-[0-9]+)?(\/(tcp|udp))?$/.test(textOf(item))) {
+        throw invalid(item, "it is not a port");
+      }
+    }
+  },
+  networks(value, { project, template }) {
+    for (const [key, options] of entriesOf(value)) {
+      template.networks.push(networkOf(options, key, project));
+      for (const [name, entry] of entriesOf(options)) {
+        if (name === "aliases") addAliases(template.aliases, textsOf(entry));
+        else if (!isNull(entry) && !name.startsWith("x-")) {
+          project.notes.add(entry, "it has no effect; services reach each other by name");
+        }
+      }
+    }
+  },
+  network_mode(value, { section, template }) {
+    const mode = textOf(value);
+    if (entryOf(section, "networks") !== undefined) {
+      throw invalid(value, "a service has either network_mode or networks");
+    }
+    if (mode === "bridge" || mode === "default") return;
+    if (mode === "none") throw invalid(value, "a service without a network is not supported");
+    const reason = mode === "host"
+      ? "a service cannot have the network of its node; list what it serves in ports"
+      : "a service cannot have the network of another one; give both a common network";
+    template.networks = [];
+    throw invalid(value, reason);
+  },
+  // As in Docker, the container's name is also an alias in its networks.
+  container_name(value, { template }) {
+    addAliases(template.aliases, [textOf(value)]);
+  },
+  dns(value, { project, template }) {
+    for (const item of itemsOf(value)) {
+      if (isIPv4(textOf(item)) && template.dns.length < 3) template.dns.push(textOf(item));
+      else {project.notes.add(
+          item,
+          "it has no effect: a service has up to 3 name servers, given by their IPv4 addresses",
+        );}
+    }
+  },
+  extra_hosts(value, { template }) {
+    template.extraHosts = itemsOf(value).map((item) => textOf(item).replace(/^([^:=]+):/, "$1="));
+  },
+  links(value, { project }) {
+    for (const item of itemsOf(value)) {
+      const [name] = textOf(item).split(":");
+      if (entryOf(entryOf(project.model, "services"), name) === undefined) {
+        throw invalid(item, `there is no service "${printable(name)}"`);
+      }
+    }
+  },
+};
+
+/**
+ * Adds the default network to a service that names no network. Also adds the aliases that other services define for this service in
+ * `links`.
+ */
+export function completeNetworks({ section, project, template, service }: ServiceDraft, key: string): void {
+  if (entryOf(section, "networks") === undefined && entryOf(section, "network_mode") === undefined) {
+    template.networks = [networkOf(section, "default", project)];
+  }
+  for (const other of entriesOf(entryOf(project.model, "services")).values()) {
+    for (const link of itemsOf(entryOf(other, "links"))) {
+      const [name, alias] = textOf(link).split(":");
+      if (name === key && alias !== undefined) addAliases(template.aliases, [alias]);
+    }
+  }
+  if (key !== service.name) addAliases(template.aliases, [key]);
+  template.aliases = template.aliases.filter((alias) => alias !== service.name);
+}
+
+/** Returns the cluster-wide name of a network that the Compose file defines. */
+function networkOf(value: Value, key: string, { name, model, notes }: Project): string {
+  const definition = entriesOf(entryOf(model, "networks")).get(key);
+  if (definition === undefined && key !== "default") {
+    throw invalid(value, "there is no such network below networks");
+  }
+  const own = `${name}_${key.replace(/[^A-Za-z0-9_-]/g, "-")}`;
+  if (definition === undefined || isNull(definition)) return parsedName(value, own);
+  const given = entryOf(definition, "name");
+  for (const [option, entry] of entriesOf(definition)) {
+    if (
+      ["name", "external", "attachable", "labels"].includes(option) || isNull(entry) ||
+      option.startsWith("x-")
+    ) continue;
+    if (option === "driver" && ["bridge", "overlay", "default"].includes(textOf(entry))) continue;
+    if (option === "internal") {
+      if (booleanOf(entry)) {
+        notes.add(entry, "its services can reach the internet nevertheless, unless a policy forbids it");
+      }
+    } else notes.add(entry, "it has no effect; services of a network reach each other by name");
+  }
+  if (given !== undefined) return parsedName(given, textOf(given));
+  return parsedName(definition, externalName(definition, key) ?? own);
+}
+
+function parsedName(value: Value, name: string): string {
+  return parsedBy({ ...value, kind: "scalar", value: name.toLowerCase() }, parseNetworkName);
+}
+
+function addAliases(aliases: string[], names: readonly string[]): void {
+  for (const name of names.map((each) => each.toLowerCase())) {
+    if (!aliases.includes(name)) aliases.push(name);
+  }
+}

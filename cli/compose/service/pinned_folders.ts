@@ -1,0 +1,50 @@
+import { posix } from "node:path";
+import { commonFolder, isPinned, writtenFolders } from "../../../agent/spec/folders.ts";
+import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { printable } from "../../output/printable.ts";
+import type { ServiceDraft } from "./service_draft.ts";
+import { entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
+
+/** Reads `x-hypercore.shared_folders`: folders of the nodes that several replicas may write at once, on any node. */
+export function readSharedFolders(value: Value, { template }: ServiceDraft): void {
+  for (const item of itemsOf(value)) {
+    const path = posix.resolve("/", textOf(item));
+    const mounts = template.mounts.filter(({ type, source }) => type === "bind" && source === path);
+    if (mounts.length === 0) {
+      throw invalid(item, `the service mounts no folder "${printable(textOf(item))}" of its node`);
+    }
+    for (const mount of mounts) mount.pinned = false;
+  }
+}
+
+/** Applies the keys of `deploy` whose effect depends on the service's pinned folders. */
+export function completeFolders({ section, project, template }: ServiceDraft): void {
+  const deploy = entryOf(section, "deploy");
+  const maximum = entryOf(entryOf(deploy, "placement"), "max_replicas_per_node");
+  template.onePerNode = maximum !== undefined && textOf(maximum) === "1" && template.mounts.some(isPinned);
+  if (maximum !== undefined && !template.onePerNode) project.notes.add(maximum, "it has no effect");
+  const order = entryOf(entryOf(deploy, "update_config"), "order");
+  if (order === undefined || textOf(order) !== "start-first") return;
+  const [folder] = writtenFolders(template);
+  if (template.mounts.some(({ type }) => type === "volume")) {
+    project.notes.add(order, "it has no effect: a service with volumes stops first");
+  } else if (folder !== undefined) {
+    project.notes.add(
+      order,
+      `it has no effect: the service writes to ${
+        printable(folder)
+      }, so it stops first; if two versions may ` +
+        "write there at once, list the folder in x-hypercore.shared_folders",
+    );
+  }
+}
+
+/** Pins the read-only mounts of folders to which a service writes, so that their services run on its node and see the files. */
+export function pinReaders(services: readonly Service[]): void {
+  const written = services.flatMap(({ template }) => template!.onePerNode ? [] : writtenFolders(template!));
+  for (const mount of services.flatMap(({ template }) => template!.mounts)) {
+    if (mount.type === "bind" && mount.readOnly && commonFolder([mount.source], written) !== undefined) {
+      mount.pinned ??= true;
+    }
+  }
+}

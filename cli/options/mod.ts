@@ -1,0 +1,193 @@
+import { Argument, type Command, InvalidArgumentError, Option } from "@commander-js/extra-typings";
+import { isPin } from "../../agent/api/tls/key_pin.ts";
+import { formatHostPort, parseHostPort } from "../parse/host_port.ts";
+import { parseWorkloadId } from "../parse/values.ts";
+import { repeatable } from "./settings.ts";
+
+/** Infers the type of a command's parsed options. `Add` is the type of the function that adds them to the command. */
+export type OptionsOf<Add extends (command: Command) => { opts(): unknown }> = ReturnType<
+  ReturnType<Add>["opts"]
+>;
+
+/** Creates an option with a parser. Errors of the parser are shown with the name of the flag. */
+export function parsed<const Flags extends string, T>(
+  flags: Flags,
+  description: string,
+  parse: (text: string) => T,
+) {
+  return new Option(flags, description).argParser((text: string) => invalidArgument(() => parse(text)));
+}
+
+/**
+ * Creates an argument with a parser. For a variadic argument, the parser is a reducer: it is called for each word, and `previous`
+ * is its result so far.
+ */
+export function argument<const Name extends string, T>(
+  name: Name,
+  description: string,
+  parse: (text: string, previous: T | undefined) => T,
+) {
+  return new Argument(name, description).argParser((text: string, previous: T | undefined) =>
+    invalidArgument(() => parse(text, previous))
+  );
+}
+
+/** Creates a repeatable option that collects the parsed values. */
+export function collected<const Flags extends string, T>(
+  flags: Flags,
+  description: string,
+  parse: (text: string) => T,
+) {
+  return repeatable(
+    new Option(flags, `${description} (repeatable)`).argParser((text: string, previous: T[] | undefined) =>
+      invalidArgument(() => [...(previous ?? []), parse(text)])
+    ),
+  );
+}
+
+/**
+ * Creates a repeatable option whose occurrences are reduced to one value. The parser is called for each occurrence, and `previous`
+ * is its result so far.
+ */
+export function accumulated<const Flags extends string, T>(
+  flags: Flags,
+  description: string,
+  parse: (text: string, previous: T | undefined) => T,
+) {
+  return repeatable(
+    new Option(flags, description).argParser((text: string, previous: T | undefined) =>
+      invalidArgument(() => parse(text, previous))
+    ),
+  );
+}
+
+/** `--config`: TOML file with values of flags. For all commands. */
+export function configOption() {
+  return new Option("--config <file>", "TOML file with any of these flags as keys");
+}
+
+/** `--json`: output as JSON. For all commands with output. */
+export function jsonOption() {
+  return new Option("--json", "print JSON");
+}
+
+/** Options of all client commands: address and credentials of the agent's API. */
+export interface ClientOptions {
+  grpcBindAddr: string;
+  api?: string;
+  apiCa?: string;
+  apiPin?: string;
+  token?: string;
+  dataDir: string;
+  context?: string;
+}
+
+/** Default address of the agent's API. */
+export const DEFAULT_API = "127.0.0.1:8000";
+export const DEFAULT_DATA_DIR = "/var/lib/hypercore";
+
+/**
+ * `--grpc-bind-addr`: address of the agent's API. Client commands also accept this flag of the agent, for compatibility with the
+ * original Go implementation.
+ */
+export function grpcBindAddrOption() {
+  return parsed(
+    "--grpc-bind-addr <host:port>",
+    "address of the agent's API",
+    (text) => formatHostPort(parseHostPort(text)),
+  )
+    .default(DEFAULT_API);
+}
+
+/** `--api`: address of the agent's API as host:port or URL. */
+export function apiOption() {
+  return new Option("--api <url>", "the agent's API as host:port or URL (https for TLS)");
+}
+
+/** `--api-ca`: certificate authority of the agent's API. */
+export function apiCaOption() {
+  return new Option("--api-ca <file>", "PEM file with the authority of the agent's certificate");
+}
+
+/** `--api-pin`: public-key pin of the agent's self-signed API certificate. */
+export function apiPinOption() {
+  return parsed(
+    "--api-pin <pin>",
+    "key of the agent's certificate, as `info` on its node prints it",
+    (text) => {
+      if (!isPin(text)) throw new Error(`"${text}" is not a pin (sha256// and base64)`);
+      return text;
+    },
+  );
+}
+
+/** `--token`: API token. */
+export function tokenOption() {
+  return new Option(
+    "--token <token>",
+    "the agent's API token; HYPERCORE_TOKEN keeps it out of process lists",
+  );
+}
+
+/** `--data-dir`: data directory of the agent, which contains its API token. */
+export function dataDirOption() {
+  return new Option("--data-dir <dir>", "data directory of the agent; contains its token").default(
+    DEFAULT_DATA_DIR,
+  );
+}
+
+/**
+ * `--context`: name of a context, which contains the address and credentials of a cluster. Contexts are created by `hypercore
+ * context add`.
+ */
+export function contextOption() {
+  return new Option("--context <context>", "cluster, as stored by `hypercore context add`");
+}
+
+/**
+ * Adds a subcommand with the options that all client commands share. The caller adds the command's own options. They are not a
+ * parameter, because the generic types would make type checking take minutes.
+ */
+export function clientCommand(parent: Command, name: string) {
+  return addClientOptions(parent.command(name));
+}
+
+/** Adds the options that all client commands share. */
+export function addClientOptions(command: Command) {
+  return addLocalOptions(command).addOption(contextOption());
+}
+
+/** Adds the client options except `--context`, for commands that only call the agent on this machine. */
+export function addLocalOptions(command: Command) {
+  return command
+    .addOption(configOption())
+    .addOption(grpcBindAddrOption())
+    .addOption(apiOption())
+    .addOption(apiCaOption())
+    .addOption(apiPinOption())
+    .addOption(tokenOption())
+    .addOption(dataDirOption());
+}
+
+/** Adds a client command that takes a workload's id as an argument or by `--id`. */
+export function workloadCommand(parent: Command, name: string) {
+  return parent.command(name)
+    .argument("[id]", "id or name")
+    .addOption(parsed("--id <id>", "id or name, instead of the argument", parseWorkloadId))
+    .addOption(configOption())
+    .addOption(grpcBindAddrOption())
+    .addOption(apiOption())
+    .addOption(apiCaOption())
+    .addOption(apiPinOption())
+    .addOption(tokenOption())
+    .addOption(dataDirOption())
+    .addOption(contextOption());
+}
+
+function invalidArgument<T>(parse: () => T): T {
+  try {
+    return parse();
+  } catch (error) {
+    throw new InvalidArgumentError((error as Error).message);
+  }
+}

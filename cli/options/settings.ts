@@ -1,0 +1,189 @@
+import { parseEnv } from "node:util";
+import type { CommandUnknownOpts, Option } from "@commander-js/extra-typings";
+import { findContext, LOCAL_CONTEXT, readContexts } from "./contexts.ts";
+import { UsageError } from "../exit.ts";
+import type { Io } from "../io.ts";
+
+/** File with environment variables of the installed agent. */
+export const SETTINGS_PATH = "/etc/default/hypercore";
+/** Flags that client commands also read from {@linkcode SETTINGS_PATH}, to find the agent on this machine. */
+const AGENT_FLAGS = ["grpc-bind-addr", "data-dir"];
+
+/** Returns the environment variable of a flag: `HYPERCORE_GRPC_BIND_ADDR` for `--grpc-bind-addr`. */
+export function envName(flag: string): string {
+  return `HYPERCORE_${flag.toUpperCase().replaceAll("-", "_")}`;
+}
+
+/**
+ * Sets the flags of `command` that are missing on the command line. Their values come from environment variables or the TOML file
+ * given by `--config`; environment variables take precedence. The file may contain flags of other commands, but no unknown keys.
+ * Throws {@linkcode UsageError}.
+ */
+export async function applySettings(command: CommandUnknownOpts, io: Io): Promise<void> {
+  inheritFlags(command);
+  const { config } = command.opts();
+  const path = typeof config === "string" ? config : io.env(envName("config"));
+  const file = path === undefined ? {} : await readConfigFile(path, command, io);
+  const isClient = command.options.some(({ long }) => long === "--api");
+  const installed = isClient ? installedSettings(io) : {};
+  for (const option of command.options) {
+    const flag = option.name();
+    if (!isSetting(option) || command.getOptionValueSource(option.attributeName()) === "cli") continue;
+    const fromEnv = io.env(envName(flag));
+    if (fromEnv !== undefined && fromEnv !== "") {
+      const texts = option.variadic || isRepeatable(option) ? splitList(flag, fromEnv) : [fromEnv];
+      setValue(command, option, texts, envName(flag), "env");
+    } else if (flag in file) {
+      setValue(command, option, textsOf(file[flag], `${path}: ${flag}`), `${path}: ${flag}`, "config");
+    } else if (AGENT_FLAGS.includes(flag) && installed[envName(flag)]) {
+      setValue(command, option, [installed[envName(flag)]!], `${SETTINGS_PATH}: ${envName(flag)}`, "default");
+    }
+  }
+  if (command.options.some(({ long }) => long === "--context")) applyContext(command, io);
+}
+
+/** Applies flags that stand before the subcommand, as in `members --api … revoke`. */
+function inheritFlags(command: CommandUnknownOpts): void {
+  const { parent } = command;
+  for (const name of command.options.map((option) => option.attributeName())) {
+    if (command.getOptionValueSource(name) === "cli" || parent?.getOptionValueSource(name) !== "cli") {
+      continue;
+    }
+    command.setOptionValueWithSource(name, parent.getOptionValue(name), "cli");
+  }
+}
+
+/** Returns the environment variables in {@linkcode SETTINGS_PATH}; none if the file does not exist or cannot be read. */
+function installedSettings(io: Io): Record<string, string | undefined> {
+  try {
+    return parseEnv(io.readTextFile(SETTINGS_PATH));
+  } catch {
+    return {};
+  }
+}
+
+/**
+ * Applies the address and credentials of a context. They override environment variables and the configuration file, but not
+ * command-line flags.
+ *
+ * - With `--context`, the given context is applied.
+ * - Otherwise, the user's current context is applied, unless an address is already set.
+ */
+function applyContext(command: CommandUnknownOpts, io: Io): void {
+  const sources = ["api", "grpcBindAddr"].map((name) => command.getOptionValueSource(name));
+  const given = command.opts().context as string | undefined;
+  if (sources.includes("cli")) {
+    if (command.getOptionValueSource("context") !== "cli") return;
+    throw new UsageError("--context and an address exclude each other");
+  }
+  if (given === undefined && sources.some((source) => source === "env" || source === "config")) return;
+  const stored = readContexts(io);
+  const name = given ?? stored.current ?? LOCAL_CONTEXT;
+  if (name === LOCAL_CONTEXT) return;
+  for (const [key, value] of Object.entries(findContext(stored, name))) {
+    if (command.getOptionValueSource(key) !== "cli") command.setOptionValueWithSource(key, value, "config");
+  }
+}
+
+/** Marks an option as repeatable, so that an environment variable or the configuration file can set several values. */
+export function repeatable<T extends Option>(option: T): T {
+  Object.assign(option, { [REPEATABLE]: true });
+  return option;
+}
+
+export function isRepeatable(option: Option): boolean {
+  return REPEATABLE in option;
+}
+
+const REPEATABLE = Symbol("repeatable");
+
+/** Marks an option that can be set only on the command line. */
+export function onlyFlag<T extends Option>(option: T): T {
+  Object.assign(option, { [ONLY_FLAG]: true });
+  return option;
+}
+
+const ONLY_FLAG = Symbol("only a flag");
+
+/** Reports whether a flag can also be set by an environment variable or the configuration file. */
+function isSetting(option: Option): boolean {
+  return !["config", "help", "version"].includes(option.name()) && !option.negate && !(ONLY_FLAG in option);
+}
+
+/**
+ * Splits the value of an environment variable that sets a repeatable flag. Items are separated by commas. The items of `--env` are
+ * separated by line feeds instead, because they may contain commas.
+ */
+function splitList(flag: string, text: string): string[] {
+  return text.split(flag === "env" ? "\n" : ",").map((item) => item.trim()).filter((item) => item !== "");
+}
+
+function setValue(
+  command: CommandUnknownOpts,
+  option: Option,
+  texts: string[],
+  where: string,
+  source: string,
+): void {
+  let value: unknown;
+  if (option.isBoolean()) {
+    value = parseBoolean(texts, where);
+  } else {
+    if (texts.length !== 1 && !isRepeatable(option)) throw new UsageError(`${where}: takes one value`);
+    for (const text of texts) {
+      try {
+        value = option.parseArg === undefined ? text : option.parseArg(text, value);
+      } catch (error) {
+        throw new UsageError(`${where}: ${(error as Error).message}`, { cause: error });
+      }
+    }
+  }
+  command.setOptionValueWithSource(option.attributeName(), value, source);
+}
+
+function parseBoolean(texts: string[], where: string): boolean {
+  const text = texts.length === 1 ? texts[0].toLowerCase() : "";
+  if (["true", "1", "yes", "on"].includes(text)) return true;
+  if (["false", "0", "no", "off"].includes(text)) return false;
+  throw new UsageError(`${where}: "${texts.join(",")}" is neither true nor false`);
+}
+
+async function readConfigFile(
+  path: string,
+  command: CommandUnknownOpts,
+  io: Io,
+): Promise<Record<string, unknown>> {
+  const { parse } = await import("smol-toml");
+  let file: Record<string, unknown>;
+  try {
+    file = parse(io.readTextFile(path));
+  } catch (error) {
+    const reason = error instanceof Error ? error.message.split("\n")[0] : String(error);
+    throw new UsageError(`Cannot read the configuration "${path}": ${reason}`, { cause: error });
+  }
+  const known = settingNames(rootOf(command));
+  for (const key of Object.keys(file)) {
+    if (!known.has(key)) throw new UsageError(`${path}: unknown key "${key}"`);
+  }
+  return file;
+}
+
+function textsOf(value: unknown, where: string): string[] {
+  const items = Array.isArray(value) ? value : [value];
+  return items.map((item) => {
+    if (!["string", "number", "boolean", "bigint"].includes(typeof item)) {
+      throw new UsageError(`${where}: takes a string, a number, true, false, or a list of them`);
+    }
+    return String(item);
+  });
+}
+
+function rootOf(command: CommandUnknownOpts): CommandUnknownOpts {
+  return command.parent === null ? command : rootOf(command.parent);
+}
+
+function settingNames(command: CommandUnknownOpts, into = new Set<string>()): Set<string> {
+  for (const option of command.options) if (isSetting(option)) into.add(option.name());
+  for (const child of command.commands) settingNames(child, into);
+  return into;
+}

@@ -1,0 +1,201 @@
+import type {
+  NodeStateResponse,
+  ScheduleState,
+  WorkloadProof,
+  WorkloadState,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { listedName } from "../../agent/spec/replica_name.ts";
+import type { Member } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import type { Image } from "../../proto/gen/hypercore/v1/image_pb.ts";
+
+/** A workload in `list --json`. */
+export interface WorkloadJson {
+  id: string;
+  /** `APP/SERVICE.N` for a replica of an application. */
+  name: string;
+  image: string;
+  /** Digest of the image; empty before the first start. Remains the same if the workload moves to another node. */
+  imageDigest: string;
+  node: string;
+  status: string;
+  url: string;
+  cpus: number;
+  memoryMib: number;
+  /** Container ports by host port. */
+  ports: Record<string, number>;
+  /** Host ports whose container port speaks HTTP/2. */
+  http2Ports?: number[];
+  /** Published TCP and UDP ports, such as `5432:5432/tcp`. */
+  published: string[];
+  /** Names of the workload's private networks. */
+  networks: string[];
+  runtime: string;
+  labels: Record<string, string>;
+  generation: number;
+  restarts: number;
+  createdAt?: string;
+  startedAt?: string;
+  exitCode?: number;
+  /** Why the workload last exited, if the exit code does not show it: for example "out of memory" or "unhealthy". */
+  exitReason?: string;
+  reason: string;
+  /** Result of the health checks: starting, healthy or unhealthy; absent without a check. */
+  health?: string;
+  /** Reason why the workload is unhealthy. */
+  healthReason?: string;
+  /** Time of the newest complete backup of the workload's volumes. */
+  backupAt?: string;
+  /** Reason why the latest backup failed. */
+  backupProblem?: string;
+  /** Warning for the operator about a running workload, such as the loss of its disk. */
+  notice?: string;
+  proof?: ProofJson;
+  /** Present if the entry is a schedule instead of a workload. Its status is "scheduled". */
+  schedule?: ScheduleJson;
+}
+
+/** A schedule and its last run. */
+export interface ScheduleJson {
+  cron: string;
+  timeZone: string;
+  nextRunAt?: string;
+  lastRunAt?: string;
+  /** Status of the last run's workload, or "missed"; absent if the workload was removed. */
+  lastStatus?: string;
+  /** Why the last run was missed. */
+  lastProblem?: string;
+  createdBy?: string;
+}
+
+/** Summary of a workload's newest proof of resource use; `proof show` prints the whole proof. */
+export interface ProofJson {
+  hash: string;
+  seq: number;
+  at?: string;
+  wallMs: number;
+  cpuUs: number;
+  memoryBytes: number;
+  memoryPeakBytes: number;
+}
+
+/** Converts the workloads of all nodes for `list --json`, sorted by id. */
+export function workloadsJson(states: readonly NodeStateResponse[]): WorkloadJson[] {
+  return states.flatMap(({ node, workloads }) =>
+    workloads.map((each) => workloadJson(each, node?.name || node?.id || ""))
+  ).sort((a, b) => a.id < b.id ? -1 : 1);
+}
+
+/** Converts a workload for `list --json` and `inspect`, without its environment. */
+export function workloadJson(state: WorkloadState, node: string): WorkloadJson {
+  const request = state.sourceRequest;
+  return {
+    id: state.id,
+    name: listedName(request ?? {}) ?? "",
+    image: request?.imageRef ?? "",
+    imageDigest: request?.imageDigest ?? "",
+    node,
+    status: state.status,
+    url: state.url,
+    cpus: request === undefined ? 0 : request.milliCpus > 0 ? request.milliCpus / 1000 : request.cores,
+    memoryMib: request?.memory ?? 0,
+    ports: request?.ports ?? {},
+    http2Ports: request?.http2Ports.length ? request.http2Ports : undefined,
+    networks: request?.networks ?? [],
+    published: (request?.publish ?? []).map(({ hostPort, port, protocol }) =>
+      `${hostPort}:${port}/${protocol || "tcp"}`
+    ),
+    runtime: request?.runtime?.name || "runc",
+    labels: request?.labels ?? {},
+    generation: Number(state.generation),
+    restarts: state.restarts,
+    createdAt: timestamp(state.createdAtMs),
+    startedAt: timestamp(state.startedAtMs),
+    exitCode: state.exitCode,
+    exitReason: state.exitReason || undefined,
+    reason: state.reason,
+    health: state.health || undefined,
+    healthReason: state.healthReason || undefined,
+    backupAt: timestamp(state.backupAtMs),
+    backupProblem: state.backupProblem || undefined,
+    notice: state.notice || undefined,
+    ...(state.proof && { proof: proofJson(state.proof) }),
+    ...(state.schedule && { schedule: scheduleJson(state.schedule) }),
+  };
+}
+
+function scheduleJson(
+  { cron, timeZone, nextRunMs, lastRunMs, lastStatus, lastProblem, createdBy }: ScheduleState,
+): ScheduleJson {
+  return {
+    cron,
+    timeZone,
+    nextRunAt: timestamp(nextRunMs),
+    lastRunAt: timestamp(lastRunMs),
+    lastStatus: lastStatus || undefined,
+    lastProblem: lastProblem || undefined,
+    createdBy: createdBy || undefined,
+  };
+}
+
+function proofJson({ proofHash, proofTimestamp, metrics }: WorkloadProof): ProofJson {
+  return {
+    hash: proofHash,
+    seq: Number(metrics.seq ?? 0),
+    at: timestamp(proofTimestamp),
+    wallMs: Number(metrics.wall_ms ?? 0),
+    cpuUs: Number(metrics.cpu_us ?? 0),
+    memoryBytes: Number(metrics.memory_bytes ?? 0),
+    memoryPeakBytes: Number(metrics.memory_peak_bytes ?? 0),
+  };
+}
+
+/** Converts a member for `members --json`. */
+export function memberJson(member: Member) {
+  const {
+    name,
+    id,
+    address,
+    status,
+    tags,
+    kind,
+    agentVersion,
+    cordoned,
+    workloads,
+    rttMs,
+    isSelf,
+    verified,
+  } = member;
+  return {
+    name,
+    id,
+    address,
+    status,
+    tags,
+    kind,
+    agentVersion,
+    verified,
+    cordoned,
+    workloads,
+    rttMs,
+    isSelf,
+  };
+}
+
+/** Converts an image for `image list --json`. */
+export function imageJson(image: Image) {
+  return {
+    name: image.name,
+    digest: image.digest,
+    sizeBytes: Number(image.sizeBytes),
+    createdAt: timestamp(image.createdAtMs),
+    platform: image.platform,
+  };
+}
+
+function timestamp(ms: bigint): string | undefined {
+  const value = Number(ms);
+  return value > 0 && value <= MAX_DATE_MS ? new Date(value).toISOString() : undefined;
+}
+
+/** Latest time that a Date can represent, in milliseconds since the epoch. */
+const MAX_DATE_MS = 8.64e15;

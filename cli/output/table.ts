@@ -1,0 +1,76 @@
+import type { Io } from "../io.ts";
+import { printable } from "./printable.ts";
+
+const GAP = "  ";
+
+/** Limit for the width of a table. */
+export interface TableFit {
+  /** Maximum width in characters; undefined for no limit. */
+  width: number | undefined;
+  /** Headers of the columns that may be omitted, in descending order of importance. */
+  optional: readonly string[];
+}
+
+/** Returns the width of the terminal on standard output; undefined for files and pipes, which receive all columns. */
+export function terminalWidth(io: Pick<Io, "stdoutIsTerminal" | "windowSize">): number | undefined {
+  return io.stdoutIsTerminal ? io.windowSize()?.columns : undefined;
+}
+
+/**
+ * Formats a table with aligned columns. Omits optional columns that do not fit into the maximum width. Replaces control characters
+ * in cells.
+ */
+export function formatTable(
+  header: readonly string[],
+  rows: readonly (readonly string[])[],
+  fit: TableFit = { width: undefined, optional: [] },
+): string {
+  const cells = [header, ...rows.map((row) => row.map((cell) => cell === "" ? "-" : printable(cell)))];
+  const widths = header.map((_, column) => Math.max(...cells.map((row) => row[column].length)));
+  const shown = columnsThatFit(header, widths, fit);
+  return cells.map((row) =>
+    shown.map((column, i) => i === shown.length - 1 ? row[column] : row[column].padEnd(widths[column]))
+      .join(GAP) + "\n"
+  ).join("");
+}
+
+function columnsThatFit(header: readonly string[], widths: readonly number[], { width, optional }: TableFit) {
+  const shown = new Set(header.keys().filter((column) => !optional.includes(header[column])));
+  let left = (width ?? Infinity) + GAP.length;
+  for (const column of shown) left -= widths[column] + GAP.length;
+  for (const name of optional) {
+    const column = header.indexOf(name);
+    if (widths[column] + GAP.length > left) continue;
+    left -= widths[column] + GAP.length;
+    shown.add(column);
+  }
+  return [...shown].sort((a, b) => a - b);
+}
+
+/** Formats names and values as two aligned columns. Omits empty values. */
+export function formatFacts(facts: readonly (readonly [name: string, value: string])[]): string {
+  const shown = facts.filter(([, value]) => value !== "");
+  const width = Math.max(...shown.map(([name]) => name.length));
+  return shown.map(([name, value]) => `${name.padEnd(width)}${GAP}${value}\n`).join("");
+}
+
+/** Formats a duration in its largest unit: `12s`, `5m`, `3h`, `9d`. */
+export function formatAge(ms: number): string {
+  const seconds = Math.max(0, Math.floor(ms / 1000));
+  if (seconds < 60) return `${seconds}s`;
+  if (seconds < 3600) return `${Math.floor(seconds / 60)}m`;
+  if (seconds < 86_400) return `${Math.floor(seconds / 3600)}h`;
+  return `${Math.floor(seconds / 86_400)}d`;
+}
+
+/** Formats a size: `512 B`, `1.4 MiB`. */
+export function formatBytes(bytes: number): string {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  let value = bytes;
+  let unit = 0;
+  while (value >= 1024 && unit < units.length - 1) {
+    value /= 1024;
+    unit += 1;
+  }
+  return unit === 0 ? `${value} B` : `${value.toFixed(1)} ${units[unit]}`;
+}
