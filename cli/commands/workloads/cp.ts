@@ -134,12 +134,12 @@ function parsePlace(text: string): Place | undefined {
 }
 
 /**
- * Returns the last component of a path. For paths without a name, such as `/` and `../..`, returns ".", which selects the directory's
+ * Returns the last component of a path. For paths without a name, such as `/` and `..`, returns ".", which selects the directory's
  * content.
  */
 function lastPart(path: string): string {
   const name = path.split("/").filter((part) => part !== "").at(-1);
-  return name === undefined || name === "../.." ? "." : name;
+  return name === undefined || name === ".." ? "." : name;
 }
 
 async function local<T>(work: Promise<T>): Promise<T> {
