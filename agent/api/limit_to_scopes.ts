@@ -4,7 +4,7 @@ import type { NodesStateResponse } from "../../proto/gen/cluster/services/api/cl
 import type { ListAppsResponse } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ReadStatsResponse } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
-import { seeEach } from "../../runtime/lib/first_message.ts";
+import { seeEach } from "../rpc/first_message.ts";
 import { ACCESS, callName } from "./access_table.ts";
 import { CLIENT } from "./principal.ts";
 import { Scope } from "./scope.ts";

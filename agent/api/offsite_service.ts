@@ -6,7 +6,7 @@ import {
   OffsiteTargetSchema,
   type SavedCluster,
 } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { streamProgress } from "../lib/progress.ts";
+import { streamProgress } from "../rpc/progress.ts";
 import type { Coordinator } from "../offsite/coordinator.ts";
 import type { Offsite } from "../offsite/offsite.ts";
 import type { OffsiteRecords } from "../offsite/offsite_records.ts";

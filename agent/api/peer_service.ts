@@ -6,7 +6,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { pullProgress } from "../workloads/convert.ts";
 import type { Images } from "../images/images.ts";
 import { parseImage } from "../spec/parse_spawn.ts";
-import { streamProgress } from "../lib/progress.ts";
+import { streamProgress } from "../rpc/progress.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Claims } from "../placement/claims.ts";

@@ -31,7 +31,7 @@ import type { ApiKey } from "./tls/api_key.ts";
 import { imageMessage, pullProgress } from "../workloads/convert.ts";
 import { identityService } from "./identity_service.ts";
 import { policyService, type PolicyServiceOptions } from "./policy_service.ts";
-import { streamProgress } from "../lib/progress.ts";
+import { streamProgress } from "../rpc/progress.ts";
 import { Slots } from "../../runtime/lib/slots.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 

@@ -3,7 +3,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import type { AttachRequest, ExecRequest } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { pullProgress } from "../workloads/convert.ts";
-import { streamProgress } from "../lib/progress.ts";
+import { streamProgress } from "../rpc/progress.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { NO_TIMEOUT, type PeerNetwork } from "../peer/mod.ts";
 import { onBehalfOf } from "../peer/on_behalf.ts";

@@ -1,5 +1,5 @@
 import { setTimeout } from "node:timers/promises";
-import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";

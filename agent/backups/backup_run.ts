@@ -1,5 +1,5 @@
 import type { BackupTask, JointReport } from "../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { untilAborted } from "../../runtime/lib/until_aborted.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";

@@ -1,8 +1,8 @@
 import { setTimeout } from "node:timers/promises";
 import type { BackupTask } from "../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import { untilAborted } from "../../runtime/lib/until_aborted.ts";

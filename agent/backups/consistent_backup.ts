@@ -1,5 +1,5 @@
 import { setTimeout } from "node:timers/promises";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { syncFileSystem } from "../../runtime/lib/sync_tree.ts";
 import { untilAborted } from "../../runtime/lib/until_aborted.ts";

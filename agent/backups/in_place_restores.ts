@@ -1,6 +1,6 @@
 import { setTimeout } from "node:timers/promises";
 import type { RestoreTask } from "../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";

@@ -11,7 +11,7 @@ import {
   type JointReport,
   JointReportSchema,
 } from "../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { untilAborted } from "../../runtime/lib/until_aborted.ts";
 import { Channel } from "../../runtime/lib/channel.ts";

@@ -8,9 +8,9 @@ import {
   BackupCatalogSchema,
 } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import { KeyedLock } from "../../runtime/lib/locks.ts";
 import { makeDirectory, syncDirectory } from "../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../runtime/lib/write_atomically.ts";
+import { writeAtomically } from "../../runtime/lib/files.ts";
 import { MAX_REPOSITORY_FILE_BYTES } from "./limits.ts";
 import {
   type ByteRange,

@@ -1,4 +1,4 @@
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { isDiskFull } from "../../runtime/lib/disk_full.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { type RunCommand, runCommand } from "../../runtime/lib/command.ts";

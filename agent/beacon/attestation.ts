@@ -3,7 +3,7 @@ import {
   canonicalJson,
   type CanonicalValue,
   parseCanonical,
-} from "../../runtime/lib/canonical.ts";
+} from "../../runtime/lib/json.ts";
 import {
   type IdentityClaim,
   type NodeIdentity,

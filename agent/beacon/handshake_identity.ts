@@ -1,4 +1,4 @@
-import { canonicalBytes, type CanonicalValue, parseCanonical } from "../../runtime/lib/canonical.ts";
+import { canonicalBytes, type CanonicalValue, parseCanonical } from "../../runtime/lib/json.ts";
 import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
 import {
   type IdentityClaim,

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { canonicalBytes } from "../../runtime/lib/canonical.ts";
+import { canonicalBytes } from "../../runtime/lib/json.ts";
 import { memoryHandshakeIdentity, memoryIdentity } from "./testing.ts";
 
 Deno.test("a proof of identity with fields of other types is refused", () => {

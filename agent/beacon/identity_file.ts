@@ -1,9 +1,9 @@
 import { dirname } from "node:path";
-import { parseCanonical } from "../../runtime/lib/canonical.ts";
+import { parseCanonical } from "../../runtime/lib/json.ts";
 import { type NodeIdentity, nodeIdOf, PrivateKey, type RotationRecord } from "./identity.ts";
 import { parseRotations, rotate, rotationText, verifyClaim } from "./identity_rotation.ts";
 import { makeDirectory } from "../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../runtime/lib/write_atomically.ts";
+import { writeAtomically } from "../../runtime/lib/files.ts";
 
 /** Name of the identity file in the data directory. */
 export const IDENTITY_FILE = "identity.key";

@@ -1,7 +1,7 @@
-import { canonicalJson } from "../../runtime/lib/canonical.ts";
+import { canonicalJson } from "../../runtime/lib/json.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { MAX_PINNED_PEERS, PinnedPeers } from "./identity_pins.ts";
-import { writeAtomically } from "../../runtime/lib/write_atomically.ts";
+import { writeAtomically } from "../../runtime/lib/files.ts";
 
 /** Name of the file with the pinned keys of peers, in the data directory. */
 export const PINS_FILE = "peers.json";

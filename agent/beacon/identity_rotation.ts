@@ -1,4 +1,4 @@
-import { canonicalBytes, canonicalJson, type CanonicalValue } from "../../runtime/lib/canonical.ts";
+import { canonicalBytes, canonicalJson, type CanonicalValue } from "../../runtime/lib/json.ts";
 import {
   type IdentityClaim,
   nodeIdOf,

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { canonicalJson } from "../../runtime/lib/canonical.ts";
+import { canonicalJson } from "../../runtime/lib/json.ts";
 import { nodeIdOf, PrivateKey, publicKeyPem, type RotationRecord, verify } from "./identity.ts";
 import { FileIdentity } from "./identity_file.ts";
 import { fromBase64, MAX_ROTATIONS, parseRotations, verifyClaim } from "./identity_rotation.ts";

@@ -3,7 +3,7 @@ import {
   type BeaconMetadata,
   BeaconMetadataSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { canonicalBytes } from "../../runtime/lib/canonical.ts";
+import { canonicalBytes } from "../../runtime/lib/json.ts";
 import type { NodeIdentity } from "./identity.ts";
 import { isSameBytes } from "./identity_rotation.ts";
 import type { LineFigures } from "./line_quality.ts";

@@ -1,5 +1,5 @@
 import type { BeaconMetadata } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { canonicalJson } from "../../runtime/lib/canonical.ts";
+import { canonicalJson } from "../../runtime/lib/json.ts";
 import type { NodeIdentity } from "./identity.ts";
 import { rotationText } from "./identity_rotation.ts";
 

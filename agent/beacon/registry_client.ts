@@ -1,4 +1,4 @@
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import type { RegistryEndpoint } from "../config.ts";
 
 /** Timeout of a request to the beacon registry, milliseconds. */

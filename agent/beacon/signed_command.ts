@@ -1,4 +1,4 @@
-import { canonicalBytes } from "../../runtime/lib/canonical.ts";
+import { canonicalBytes } from "../../runtime/lib/json.ts";
 import { type NodeIdentity, SIGNATURE_BYTES, verify } from "./identity.ts";
 import { fromBase64 } from "./identity_rotation.ts";
 

@@ -1,4 +1,4 @@
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import type { AcmeConfig } from "../config.ts";
 import type { Claims } from "../placement/claims.ts";
 import type { StoredRecord } from "../records/core/record.ts";

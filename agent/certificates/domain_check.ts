@@ -1,4 +1,4 @@
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { PLAIN_HTTP_PORT } from "../proxy/mod.ts";
 
 /** Timeout of the request to each address of a domain, milliseconds. */

@@ -2,7 +2,7 @@ import { isDiskFull } from "../../runtime/lib/disk_full.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { overwriteFile } from "../../runtime/lib/overwrite_file.ts";
 import { makeDirectory, syncDirectory } from "../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../runtime/lib/write_atomically.ts";
+import { writeAtomically } from "../../runtime/lib/files.ts";
 
 const INCARNATION_FILE = "incarnation";
 const CORDON_FILE = "cordoned";

@@ -1,5 +1,5 @@
 import net from "node:net";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import type { HostPort } from "../config.ts";
 import { MACHINE_PROBE_MS, MACHINE_RETRY_MS } from "./core/limits.ts";
 

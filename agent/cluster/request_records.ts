@@ -5,7 +5,7 @@ import {
   WorkloadStateSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type RequestRecord, RequestRecordSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";

@@ -1,6 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import { FetchStateRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { isUnimplemented } from "../peer/errors.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";

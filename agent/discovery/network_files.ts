@@ -1,5 +1,5 @@
 import type { AgentConfig } from "../config.ts";
-import { writeAtomically } from "../../runtime/lib/write_atomically.ts";
+import { writeAtomically } from "../../runtime/lib/files.ts";
 import { AddressBook, parseJson } from "./address_book.ts";
 
 /** File in the data directory that contains the virtual addresses. */

@@ -8,7 +8,7 @@ import {
   MemberRecordSchema,
 } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import { KeyedLock } from "../../runtime/lib/locks.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records, type RecordStore } from "../records/records.ts";
 import type { ClusterSecrets } from "./cluster_secrets.ts";

@@ -1,6 +1,6 @@
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
-import { writeAtomically } from "../../runtime/lib/write_atomically.ts";
+import { writeAtomically } from "../../runtime/lib/files.ts";
 import type { HostPort } from "../config.ts";
 import type { EnrolledNodes } from "./enrolled_nodes.ts";
 

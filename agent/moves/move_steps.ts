@@ -1,7 +1,7 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { MoveEventSchema } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
-import { streamProgress } from "../lib/progress.ts";
+import { streamProgress } from "../rpc/progress.ts";
 
 /** Event that reports a step of a move. */
 export type MoveStep = MessageInitShape<typeof MoveEventSchema>;

@@ -2,7 +2,7 @@ import { setTimeout } from "node:timers/promises";
 import type { Client } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type TransferredVolume, TransferService } from "../../proto/gen/hypercore/v1/transfer_pb.ts";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";

@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { writeAtomically } from "../../runtime/lib/write_atomically.ts";
+import { writeAtomically } from "../../runtime/lib/files.ts";
 import type { VolumeSource } from "../backups/consistent_backup.ts";
 import { isSnapshot } from "../backups/repository.ts";
 import { RepositoryStore } from "../backups/repository_store.ts";

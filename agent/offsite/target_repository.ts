@@ -1,6 +1,6 @@
 import { fromJsonString, toJsonString } from "@bufbuild/protobuf";
 import { type SavedCluster, SavedClusterSchema } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { type CommandRequest, runCommand } from "../../runtime/lib/command.ts";
 import { digHoles } from "../../runtime/volumes/dig_holes.ts";

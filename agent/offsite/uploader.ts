@@ -7,10 +7,10 @@ import {
   SavedWorkloadSchema,
   type UploadVolumesResponse,
 } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { isDirectory } from "../../runtime/container/directories.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";

@@ -1,6 +1,6 @@
 import { randomBytes } from "node:crypto";
 import type { TLSSocket } from "node:tls";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { writeAll } from "../proxy/sink.ts";
 import { type PeerCertificate, SERVER_NAME } from "./certificate.ts";
 import { connectionReason, unreachable } from "./errors.ts";

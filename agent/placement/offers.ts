@@ -8,7 +8,7 @@ import {
   type VmSpawnResponse,
   VmSpawnResponseSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { LATECOMER_MS } from "./offer_ranking.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import { GOSSIP, isForeign } from "../cluster/core/tags.ts";

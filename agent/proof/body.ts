@@ -1,4 +1,4 @@
-import type { CanonicalValue } from "../../runtime/lib/canonical.ts";
+import type { CanonicalValue } from "../../runtime/lib/json.ts";
 
 /** Event that a proof records. */
 export type ProofKind =

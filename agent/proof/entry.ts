@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import { type NodeIdentity, PUBLIC_KEY_BYTES, SIGNATURE_BYTES, verify } from "../beacon/identity.ts";
 import { fromBase64 } from "../beacon/identity_rotation.ts";
-import { canonicalJson, type CanonicalValue, parseCanonical } from "../../runtime/lib/canonical.ts";
+import { canonicalJson, type CanonicalValue, parseCanonical } from "../../runtime/lib/json.ts";
 import { type CheckpointBody, parseBody, type ProofBody } from "./body.ts";
 
 /** Maximum length of a line in a proof log, bytes. The first line also contains the spawn request. */

@@ -1,7 +1,7 @@
 import type { IdentityClaim } from "../beacon/identity.ts";
 import { PUBLIC_KEY_BYTES } from "../beacon/identity.ts";
 import { fromBase64, parseRotations } from "../beacon/identity_rotation.ts";
-import { canonicalJson, type CanonicalValue, parseCanonical } from "../../runtime/lib/canonical.ts";
+import { canonicalJson, type CanonicalValue, parseCanonical } from "../../runtime/lib/json.ts";
 import { MAX_LOG_BYTES } from "./compact.ts";
 
 /** Format name in the first line of an exported proof log. */

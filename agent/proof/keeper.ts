@@ -3,7 +3,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { Semaphore } from "../../runtime/lib/semaphore.ts";
-import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload, WorkloadEvent } from "../workloads/workload.ts";
 import type { ProofKind } from "./body.ts";

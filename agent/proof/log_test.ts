@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
-import { canonicalJson } from "../../runtime/lib/canonical.ts";
+import { canonicalJson } from "../../runtime/lib/json.ts";
 import { entryLine, MAX_LINE_BYTES, type ProofEntry, signBody } from "./entry.ts";
 import { ProofLog, readLines } from "./log_file.ts";
 import { ProofLogs } from "./log_store.ts";

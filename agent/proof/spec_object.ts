@@ -1,4 +1,4 @@
-import { canonicalJson, type CanonicalValue } from "../../runtime/lib/canonical.ts";
+import { canonicalJson, type CanonicalValue } from "../../runtime/lib/json.ts";
 import type { WorkloadSpec } from "../spec/spec.ts";
 import { hashOf } from "./entry.ts";
 

@@ -1,5 +1,5 @@
 import type { NodeIdentity } from "../beacon/identity.ts";
-import type { CanonicalValue } from "../../runtime/lib/canonical.ts";
+import type { CanonicalValue } from "../../runtime/lib/json.ts";
 import { type ProofBody, ZERO_HASH } from "./body.ts";
 import { entryLine, hashOf, type ProofEntry, signBody } from "./entry.ts";
 

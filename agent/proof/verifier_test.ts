@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { memoryIdentity } from "../beacon/testing.ts";
-import { canonicalJson } from "../../runtime/lib/canonical.ts";
+import { canonicalJson } from "../../runtime/lib/json.ts";
 import type { ProofBody } from "./body.ts";
 import { compact } from "./compact.ts";
 import { CPU_TOLERANCE_US } from "./consistency.ts";

@@ -1,4 +1,4 @@
-import type { Occupant, Place } from "../lib/shares.ts";
+import type { Occupant, Place } from "./shares.ts";
 import type { WorkerContext } from "./context.ts";
 import type { Counters } from "./counters.ts";
 import type { MuxStream } from "./hop/mux/stream.ts";

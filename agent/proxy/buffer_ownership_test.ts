@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { Shares } from "../lib/shares.ts";
+import { Shares } from "./shares.ts";
 import { BufferPool } from "./buffers.ts";
 import { Closer } from "./closer.ts";
 import type { WorkerContext } from "./context.ts";

@@ -1,4 +1,4 @@
-import { type Place, Shares } from "../lib/shares.ts";
+import { type Place, Shares } from "./shares.ts";
 import { addressOf, isSecure, type WriteHalf } from "./conn.ts";
 import { MuxStream } from "./hop/mux/stream.ts";
 import type { Counters } from "./counters.ts";

@@ -1,4 +1,4 @@
-import type { Place, Shares } from "../lib/shares.ts";
+import type { Place, Shares } from "./shares.ts";
 import type { AccessLog } from "./access_log.ts";
 import type { BufferPool } from "./buffers.ts";
 import type { Closer } from "./closer.ts";

@@ -8,7 +8,7 @@ import {
   Opening,
   stopAccepting,
 } from "./accepting.ts";
-import { type Place, Shares } from "../lib/shares.ts";
+import { type Place, Shares } from "./shares.ts";
 import { Source } from "./source.ts";
 import { addressOf, isSecure, type WriteHalf } from "./conn.ts";
 import { classifyFirstBytes } from "./first_bytes.ts";

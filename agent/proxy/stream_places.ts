@@ -1,4 +1,4 @@
-import type { Occupant, Place } from "../lib/shares.ts";
+import type { Occupant, Place } from "./shares.ts";
 import type { ClientInfo, WorkerContext } from "./context.ts";
 
 /** The places that the streams of one HTTP/2 connection have in the pool of a worker's streams. */

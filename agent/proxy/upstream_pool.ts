@@ -1,4 +1,4 @@
-import { type Holder, type Place, Shares } from "../lib/shares.ts";
+import { type Holder, type Place, Shares } from "./shares.ts";
 import type { BufferPool } from "./buffers.ts";
 import type { Conn, WriteHalf } from "./conn.ts";
 import type { Deadlines, Watched } from "./deadlines.ts";

@@ -1,5 +1,5 @@
 /// <reference lib="deno.worker" />
-import { Shares } from "../lib/shares.ts";
+import { Shares } from "./shares.ts";
 import { AccessLog } from "./access_log.ts";
 import { Balancer } from "./balancer.ts";
 import { BufferPool } from "./buffers.ts";

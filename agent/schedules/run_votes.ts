@@ -1,6 +1,6 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { RunVoteResponse, RunVoteService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
-import { writeAtomically } from "../../runtime/lib/write_atomically.ts";
+import { writeAtomically } from "../../runtime/lib/files.ts";
 import { callerOf } from "../peer/mod.ts";
 
 /**

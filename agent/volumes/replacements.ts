@@ -4,7 +4,7 @@ import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import { syncDirectory } from "../../runtime/lib/sync_path.ts";
 import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
-import { writeAtomically } from "../../runtime/lib/write_atomically.ts";
+import { writeAtomically } from "../../runtime/lib/files.ts";
 import { nextCopy, replaceCopy, rewind } from "./core/epochs.ts";
 import { type Restore, wentBack } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";

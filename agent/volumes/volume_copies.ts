@@ -1,6 +1,6 @@
 import { setTimeout } from "node:timers/promises";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import { Semaphore } from "../../runtime/lib/semaphore.ts";

@@ -1,4 +1,4 @@
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
@@ -10,7 +10,7 @@ import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import { AdmissionLedger, type Capacity } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
 import { EventFanout } from "../../runtime/lib/event_fanout.ts";
-import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { ServiceGroup } from "./groups.ts";
 import { HealthChecks } from "./health/health_checks.ts";
 import { encodeState } from "./labels.ts";

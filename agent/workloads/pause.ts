@@ -1,4 +1,4 @@
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { WorkloadContext } from "./context.ts";

@@ -4,7 +4,7 @@ import {
   type CreateOptions,
   HOST_GATEWAY,
 } from "../../runtime/engine.ts";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { create } from "@bufbuild/protobuf";
 import {

@@ -1,5 +1,5 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { Allocation } from "./admission.ts";
 import type { WorkloadContext } from "./context.ts";

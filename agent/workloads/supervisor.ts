@@ -1,5 +1,5 @@
 import type { ContainerEvent, ContainerInfo } from "../../runtime/engine.ts";
-import { AbortScope } from "../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { planRestart } from "./backoff.ts";
 import { pendingDependency } from "./boot_order.ts";

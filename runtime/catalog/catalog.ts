@@ -19,7 +19,7 @@ import {
   type ShimOptions,
   shimProgram,
 } from "./plans.ts";
-import { writeAtomically } from "../lib/write_atomically.ts";
+import { writeAtomically } from "../lib/files.ts";
 
 /** An OCI runtime that this machine can use, with its name and options for containerd. */
 export interface ResolvedRuntime {

@@ -1,5 +1,5 @@
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
-import { AbortScope } from "../lib/abort_scope.ts";
+import { AbortScope } from "../lib/async.ts";
 import { taskEvents } from "../containerd/events.ts";
 import type { DiskLevel, DiskLevels, DiskUsage } from "../disk_level.ts";
 import type {
@@ -40,7 +40,7 @@ import { diskUsage, NodeDisks } from "./disk_usage.ts";
 import { endTask } from "./end_task.ts";
 import { collectGarbage } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
-import { KeyedLock } from "../lib/keyed_lock.ts";
+import { KeyedLock } from "../lib/locks.ts";
 import { Leftovers } from "./leftovers.ts";
 import { updateLabels } from "./labels.ts";
 import { processAgeMs } from "./process_age.ts";

@@ -5,7 +5,7 @@ import { isDiskFull } from "../lib/disk_full.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { overwriteFile } from "../lib/overwrite_file.ts";
 import { reasonOf } from "../lib/reason.ts";
-import { writeAtomically } from "../lib/write_atomically.ts";
+import { writeAtomically } from "../lib/files.ts";
 import { readIfThere } from "./lost_processes.ts";
 
 /**

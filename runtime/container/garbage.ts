@@ -1,6 +1,6 @@
 import type { GarbageReport } from "../engine.ts";
 import { type EngineContext, listContainers } from "./context.ts";
-import type { KeyedLock } from "../lib/keyed_lock.ts";
+import type { KeyedLock } from "../lib/locks.ts";
 import { removeKeptDisks } from "./kept_disks.ts";
 import { endLostProcesses, processOwners } from "./lost_processes.ts";
 import { PROBE_ID } from "./probe_container.ts";

@@ -4,7 +4,7 @@ import type { Log } from "../lib/log.ts";
 import { reasonOf } from "../lib/reason.ts";
 import { ContainerdClient } from "./client.ts";
 import { makeDirectory } from "../lib/sync_path.ts";
-import { writeAtomically } from "../lib/write_atomically.ts";
+import { writeAtomically } from "../lib/files.ts";
 import { type ContainerdProcess, PrivateContainerd, readIfThere } from "./private_containerd.ts";
 import { moveToCgroup, removeIfEmpty } from "./shim_cgroup.ts";
 import { probe, waitUntilReady } from "./ready.ts";

@@ -2,7 +2,7 @@ import EventEmitter from "node:events";
 import { basename } from "node:path";
 import { fileURLToPath } from "node:url";
 import { Script } from "node:vm";
-import { writeAtomically } from "../lib/write_atomically.ts";
+import { writeAtomically } from "../lib/files.ts";
 
 /**
  * Runs a program with V8's code cache, and returns its exports. `sourceFile` contains a function expression with the parameters of

@@ -1,4 +1,4 @@
-import { AbortScope } from "../lib/abort_scope.ts";
+import { AbortScope } from "../lib/async.ts";
 import { helperEnvironment } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 

@@ -1,4 +1,4 @@
-import type { KeyedLock } from "../lib/keyed_lock.ts";
+import type { KeyedLock } from "../lib/locks.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { Semaphore } from "../lib/semaphore.ts";

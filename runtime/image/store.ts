@@ -1,6 +1,6 @@
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import type { Image as ImageRecord } from "../../proto/gen/containerd/services/images/v1/images_pb.ts";
-import { KeyedLock } from "../lib/keyed_lock.ts";
+import { KeyedLock } from "../lib/locks.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { RuntimeError } from "../lib/errors.ts";

@@ -1,6 +1,6 @@
 import type { Info } from "../../proto/gen/containerd/services/snapshots/v1/snapshots_pb.ts";
 import { allDone } from "../lib/all_done.ts";
-import type { KeyedLock } from "../lib/keyed_lock.ts";
+import type { KeyedLock } from "../lib/locks.ts";
 import { type ContainerdClient, inLease, NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { prepareWithRetry } from "../containerd/retry_snapshot.ts";

@@ -11,7 +11,7 @@ import type { ExecSession } from "./exec_session.ts";
 import { FifoWriter } from "./fifo.ts";
 import { EndedLogs } from "./ended_logs.ts";
 import { errorFromIo } from "./io_error.ts";
-import { KeyedLock } from "../lib/keyed_lock.ts";
+import { KeyedLock } from "../lib/locks.ts";
 import { Libc } from "./libc.ts";
 import { LogFile } from "./log_file.ts";
 import { readDatedLog } from "./dated_log.ts";

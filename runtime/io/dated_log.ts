@@ -1,4 +1,4 @@
-import { AbortScope } from "../lib/abort_scope.ts";
+import { AbortScope } from "../lib/async.ts";
 import type { LogOptions, LogPart } from "../engine.ts";
 import type { LogFile } from "./log_file.ts";
 import { lineStartAt, readLogParts } from "./log_reader.ts";

@@ -7,7 +7,7 @@ import { execStartError } from "./exec_error.ts";
 import { ExecSession } from "./exec_session.ts";
 import { FifoReader, FifoWriter } from "./fifo.ts";
 import { errorFromIo } from "./io_error.ts";
-import type { KeyedLock } from "../lib/keyed_lock.ts";
+import type { KeyedLock } from "../lib/locks.ts";
 import type { Libc } from "./libc.ts";
 import { type ContainerUser, execProcessSpec, PROCESS_TYPE_URL, type ProcessSpec } from "./process_spec.ts";
 import { TaskProcess } from "./task_process.ts";

@@ -1,4 +1,4 @@
-import { writeAtomically } from "../lib/write_atomically.ts";
+import { writeAtomically } from "../lib/files.ts";
 
 /** Maximum number of time marks of a log. Beyond it, marks are thinned out, which makes timestamps less exact. */
 export const MAX_LOG_MARKS = 65_536;

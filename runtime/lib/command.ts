@@ -1,4 +1,4 @@
-import { AbortScope } from "./abort_scope.ts";
+import { AbortScope } from "./async.ts";
 import { RuntimeError } from "./errors.ts";
 import { reasonOf } from "./reason.ts";
 

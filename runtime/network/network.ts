@@ -1,5 +1,5 @@
 import { RuntimeError } from "../lib/errors.ts";
-import { KeyedLock } from "../lib/keyed_lock.ts";
+import { KeyedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import { reasonOf } from "../lib/reason.ts";
 import { Semaphore } from "../lib/semaphore.ts";

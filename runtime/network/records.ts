@@ -3,7 +3,7 @@ import type { CniResult } from "./cni.ts";
 import type { IsolatedGuest } from "./ruleset.ts";
 import type { NetworkRules } from "./rules.ts";
 import { IdRanges } from "../userns/id_ranges.ts";
-import { writeAtomically } from "../lib/write_atomically.ts";
+import { writeAtomically } from "../lib/files.ts";
 
 /**
  * Persistent description of a container's network. After a restart, the agent uses it to restore the firewall rules or to remove

@@ -18,7 +18,7 @@ import {
 import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
 import { mergeEnv } from "../io/process_spec.ts";
-import { KeyedLock } from "../lib/keyed_lock.ts";
+import { KeyedLock } from "../lib/locks.ts";
 import type { NetworkRules } from "../network/mod.ts";
 import { MemoryEvents } from "./memory_events.ts";
 import { MemoryMeasures } from "./memory_measures.ts";

@@ -1,7 +1,7 @@
 import { posix } from "node:path";
 import type { ContainerMount, ContainerSpec, CreateOptions } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { KeyedLock } from "../lib/keyed_lock.ts";
+import { KeyedLock } from "../lib/locks.ts";
 import { type LayerAccess, snapshotLayers, type SnapshotMount, type SpecMount } from "../oci/mod.ts";
 import { fillVolume } from "./fill_volume.ts";
 import { anonymousName } from "./names.ts";

@@ -1,4 +1,4 @@
-import { AbortScope } from "../lib/abort_scope.ts";
+import { AbortScope } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { syncFileSystem } from "../lib/sync_tree.ts";
 import { ChangedFiles, listChanges } from "./changed_files.ts";

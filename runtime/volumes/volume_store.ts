@@ -3,7 +3,7 @@ import { directories, isDirectory } from "../container/directories.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { makeDirectory, syncDirectory } from "../lib/sync_path.ts";
 import { syncTree } from "../lib/sync_tree.ts";
-import { writeAtomically } from "../lib/write_atomically.ts";
+import { writeAtomically } from "../lib/files.ts";
 import { isVolumeName, VOLUME_NAME_RULE } from "./names.ts";
 
 /** Directory of the volumes in the agent's data directory. */

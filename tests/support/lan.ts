@@ -1,4 +1,4 @@
-import { KeyedLock } from "../../runtime/lib/keyed_lock.ts";
+import { KeyedLock } from "../../runtime/lib/locks.ts";
 import { TestHost } from "./host.ts";
 import type { WireOptions } from "./slow_wire.ts";
 

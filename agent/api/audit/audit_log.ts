@@ -3,7 +3,7 @@ import { dirname } from "node:path";
 import { reasonOf } from "../../../runtime/lib/reason.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { syncDirectory, syncFile } from "../../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../../runtime/lib/write_atomically.ts";
+import { writeAtomically } from "../../../runtime/lib/files.ts";
 import {
   accountOf,
   type AuditEntry,

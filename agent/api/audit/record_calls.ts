@@ -2,7 +2,7 @@ import { isMessage } from "@bufbuild/protobuf";
 import { Code, ConnectError, type Interceptor } from "@connectrpc/connect";
 import { VmSpawnResponseSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { COMMAND_HEADER } from "../../beacon/signed_command.ts";
-import { fieldsOf, seeFirst } from "../../../runtime/lib/first_message.ts";
+import { fieldsOf, seeFirst } from "../../rpc/first_message.ts";
 import { CALLER } from "../../peer/mod.ts";
 import { clientOfCall } from "../../peer/on_behalf.ts";
 import { codeName } from "../../rpc/count_calls.ts";

@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/reason.ts";
 import { syncDirectory } from "../../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../../runtime/lib/write_atomically.ts";
+import { writeAtomically } from "../../../runtime/lib/files.ts";
 
 /** Name of the file with the open browser sessions in the data directory. */
 export const SESSIONS_FILE = "sessions.json";

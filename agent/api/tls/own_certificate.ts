@@ -2,7 +2,7 @@ import { createPrivateKey, X509Certificate } from "node:crypto";
 import { isIP } from "node:net";
 import { reasonOf } from "../../../runtime/lib/reason.ts";
 import { makeDirectory } from "../../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../../runtime/lib/write_atomically.ts";
+import { writeAtomically } from "../../../runtime/lib/files.ts";
 import type { AgentConfig, TlsFiles } from "../../config.ts";
 import { pem } from "../../peer/certificate.ts";
 import { isLoopbackName } from "../guard.ts";

@@ -9,7 +9,7 @@ import {
   type ServiceRelease,
   ServiceSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { intervalText } from "../../../runtime/lib/interval_text.ts";
+import { intervalText } from "../../../runtime/lib/text.ts";
 
 /** Maximum length of a setting in a plan, in characters. Longer settings are truncated. */
 const MAX_TEXT = 200;

@@ -1,4 +1,4 @@
-import { AbortScope } from "../../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import type { AccountKey, ExternalAccount } from "./account_key.ts";
 import { AcmeError } from "./acme_error.ts";
 import type { Authorization, Directory, Order, RenewalWindow } from "./messages.ts";

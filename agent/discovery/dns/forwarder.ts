@@ -1,4 +1,4 @@
-import { AbortScope } from "../../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { readMessage, writeMessage } from "./stream.ts";
 
 /** Timeout for the response of a name server, in milliseconds. It is shorter than the 5 s after which most clients retry. */

@@ -1,4 +1,4 @@
-import type { Shares } from "../../lib/shares.ts";
+import type { Shares } from "../shares.ts";
 import { type Connection, isPeerFailure, Occupying, Opening } from "../accepting.ts";
 import type { Closer } from "../closer.ts";
 import type { WriteHalf } from "../conn.ts";

@@ -11,7 +11,7 @@ import type { WorkerContext } from "../context.ts";
 import { listenTls } from "../../../runtime/deno/no_delay.ts";
 import { closeQuietly } from "../sink.ts";
 import type { Relays } from "../relay/relays.ts";
-import { Shares } from "../../lib/shares.ts";
+import { Shares } from "../shares.ts";
 import { HopConnection } from "./hop_connection.ts";
 import type { WindowBudget } from "./mux/windows.ts";
 import { Source } from "../source.ts";

@@ -1,4 +1,4 @@
-import { type Holder, type Occupant, Shares } from "../../lib/shares.ts";
+import { type Holder, type Occupant, Shares } from "../shares.ts";
 import { isPeerFailure } from "../accepting.ts";
 import { type Balancer, type Load, readmit } from "../balancer.ts";
 import type { Conn } from "../conn.ts";

@@ -1,4 +1,4 @@
-import { type Place, Shares } from "../../lib/shares.ts";
+import { type Place, Shares } from "../shares.ts";
 import { addressOf } from "../conn.ts";
 import { closeQuietly } from "../sink.ts";
 import { DATAGRAM_BYTES, type Datagrams, DatagramSender } from "./datagrams.ts";

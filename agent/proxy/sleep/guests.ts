@@ -1,4 +1,4 @@
-import { Shares } from "../../lib/shares.ts";
+import { Shares } from "../shares.ts";
 import { HttpError } from "../http_error.ts";
 import type { ProxyLimits } from "../limits.ts";
 import type { GuestUse, LocalUpstream } from "../types.ts";

@@ -1,4 +1,4 @@
-import { AbortScope } from "../../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import type { ContainerInfo } from "../../../runtime/engine.ts";
 import type { Semaphore } from "../../../runtime/lib/semaphore.ts";
 import type { Workload } from "../workload.ts";

@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import type { ContainerInfo } from "../../../runtime/engine.ts";
-import { AbortScope } from "../../../runtime/lib/abort_scope.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/semaphore.ts";
 import { reasonOf } from "../../../runtime/lib/reason.ts";

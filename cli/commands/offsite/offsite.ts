@@ -1,5 +1,5 @@
 import type { Client } from "@connectrpc/connect";
-import { intervalText } from "../../../runtime/lib/interval_text.ts";
+import { intervalText } from "../../../runtime/lib/text.ts";
 import { OffsiteService, type OffsiteStatusResponse } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { FakeTime } from "../../tests/support/fake_time.ts";
-import { AbortScope } from "./abort_scope.ts";
+import { AbortScope } from "./async.ts";
 
 /** Creates a signal that counts its listeners. */
 function countedSource(): { controller: AbortController; listeners: () => number } {

@@ -5,7 +5,7 @@ import {
   type CanonicalValue,
   MAX_CANONICAL_DEPTH,
   parseCanonical,
-} from "./canonical.ts";
+} from "./json.ts";
 
 Deno.test("canonical JSON follows RFC 8785", () => {
   assert.equal(

@@ -18,7 +18,7 @@ export interface AbortScopeOptions {
  *
  * @example
  * ```ts
- * import { AbortScope } from "./abort_scope.ts";
+ * import { AbortScope } from "./async.ts";
  *
  * const closing = new AbortController();
  * using scope = new AbortScope([closing.signal, undefined], { timeoutMs: 1000 });

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { writeAtomically } from "./write_atomically.ts";
+import { writeAtomically } from "./files.ts";
 
 Deno.test("an atomic write replaces a file, or creates it once", async () => {
   const dir = await Deno.makeTempDir();

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "./errors.ts";
-import { KeyedLock } from "./keyed_lock.ts";
+import { KeyedLock } from "./locks.ts";
 
 Deno.test("operations are serialized per key", async () => {
   const lock = new KeyedLock();
