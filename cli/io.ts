@@ -1,6 +1,5 @@
 import { dirname } from "node:path";
-import { makeDirectory } from "../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../runtime/lib/files.ts";
+import { makeDirectory, writeAtomically } from "../runtime/lib/files.ts";
 
 /**
  * Interface between the commands and the operating system: streams, terminal, environment variables, files and signals. Tests

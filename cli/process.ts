@@ -1,5 +1,5 @@
 import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";
-import { reasonOf } from "../runtime/lib/reason.ts";
+import { reasonOf } from "../runtime/lib/errors.ts";
 import { denoIo, type Io } from "./io.ts";
 import { run } from "./mod.ts";
 import { hideSecretArguments } from "./process_arguments.ts";

@@ -1,11 +1,10 @@
 import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
 import { openCLibrary } from "./deno/c_library.ts";
-import { diskFull, isDiskFull } from "./lib/disk_full.ts";
+import { diskFull, isDiskFull, reasonOf } from "./lib/errors.ts";
 import type { Log } from "./lib/log.ts";
-import { reasonOf } from "./lib/reason.ts";
-import { Semaphore } from "./lib/semaphore.ts";
-import { syncDirectory } from "./lib/sync_path.ts";
+import { Semaphore } from "./lib/locks.ts";
+import { syncDirectory } from "./lib/files.ts";
 
 /** Name of the ballast's directory in the data directory. */
 export const BALLAST_DIR = "ballast";

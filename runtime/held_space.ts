@@ -1,8 +1,7 @@
 import { existsSync } from "node:fs";
-import { allocateFile } from "./lib/allocate_file.ts";
+import { allocateFile, syncDirectory } from "./lib/files.ts";
 import type { Log } from "./lib/log.ts";
-import { reasonOf } from "./lib/reason.ts";
-import { syncDirectory } from "./lib/sync_path.ts";
+import { reasonOf } from "./lib/errors.ts";
 
 /** Name of the file in the data directory that holds space. */
 export const HELD_SPACE_FILE = "reserve";

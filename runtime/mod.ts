@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { allDone } from "./lib/all_done.ts";
+import { allDone } from "./lib/async.ts";
 import { RuntimeCatalog, searchPath } from "./catalog/mod.ts";
 import type { EngineContext } from "./container/context.ts";
 import { ContainerdEngine } from "./container/engine.ts";

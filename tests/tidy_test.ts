@@ -18,7 +18,6 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
   ],
   "agent": ["gossip", "runtime", "proto"],
   "agent/proxy": [
-    "agent/lib",
     "runtime/deno",
     "gossip/net/unauthenticated_connections.ts",
   ],
@@ -61,7 +60,6 @@ const AGENT_ORDER: readonly string[] = [
   "records",
   "config.ts",
   "rpc",
-  "lib",
 ];
 
 /** Pattern of side effects that are forbidden in decision cores: sockets, clocks, randomness. */
@@ -110,7 +108,7 @@ Deno.test("imports inside agent/ follow the order of its folders", () => {
   assert.deepEqual(wrong, []);
   assert.equal(isUpward("agent/proxy/mod.ts", "agent/cluster/serf_member.ts"), true);
   assert.equal(isUpward("agent/cluster/serf_member.ts", "agent/proxy/mod.ts"), false);
-  assert.throws(() => isUpward("agent/misc/a.ts", "runtime/lib/slots.ts"), /misc/);
+  assert.throws(() => isUpward("agent/misc/a.ts", "runtime/lib/locks.ts"), /misc/);
 });
 
 Deno.test("no files import each other in a cycle, types included", () => {

@@ -1,5 +1,5 @@
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { Semaphore } from "../../runtime/lib/semaphore.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
 

@@ -1,5 +1,5 @@
 import type net from "node:net";
-import { endpointsOf } from "../../runtime/lib/endpoints.ts";
+import { endpointsOf } from "../../runtime/lib/text.ts";
 import { type Place, Shares } from "../proxy/shares.ts";
 import { UnauthenticatedConnections } from "../../gossip/mod.ts";
 

@@ -11,7 +11,7 @@ import {
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
-import { Slots } from "../../runtime/lib/slots.ts";
+import { Slots } from "../../runtime/lib/locks.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { onBehalfOf } from "../peer/on_behalf.ts";
 import { clientName, slotHolder } from "./principal.ts";

@@ -34,7 +34,7 @@ import { type CallOutcome, codeName, countCalls } from "../rpc/count_calls.ts";
 import { encodeGrpcMessage } from "../rpc/grpc_message.ts";
 import { translateErrors } from "../rpc/errors.ts";
 import { ConnectionRoom } from "../../runtime/deno/connection_room.ts";
-import { parseStrictJson } from "../../runtime/lib/strict_json.ts";
+import { parseStrictJson } from "../../runtime/lib/json.ts";
 
 /**
  * Maximum size of a request message, bytes. Large enough for an image chunk, and for a spawn request with environment variables of

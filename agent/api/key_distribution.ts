@@ -1,5 +1,5 @@
 import type { Log } from "../../runtime/lib/log.ts";
-import { Semaphore } from "../../runtime/lib/semaphore.ts";
+import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { ClusterKeyring } from "../members/cluster_keyring.ts";

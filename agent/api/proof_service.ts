@@ -2,7 +2,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { ProofService, VerifyProofResponseSchema } from "../../proto/gen/hypercore/v1/proof_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { Slots } from "../../runtime/lib/slots.ts";
+import { Slots } from "../../runtime/lib/locks.ts";
 import { slotHolder } from "./principal.ts";
 import type { IdentityClaim, NodeIdentity } from "../beacon/identity.ts";
 import { parseIdOrName } from "../spec/parse_spawn.ts";

@@ -28,7 +28,7 @@ import {
   encodeRefusal,
   unwrap,
 } from "../rpc/cluster_messages.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Maximum number of gossip queries that are answered concurrently. Further queries are dropped. */
 export const MAX_QUERIES_IN_WORK = 64;

@@ -32,7 +32,7 @@ import { imageMessage, pullProgress } from "../workloads/convert.ts";
 import { identityService } from "./identity_service.ts";
 import { policyService, type PolicyServiceOptions } from "./policy_service.ts";
 import { streamProgress } from "../rpc/progress.ts";
-import { Slots } from "../../runtime/lib/slots.ts";
+import { Slots } from "../../runtime/lib/locks.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 
 /** Image operations for clients. */

@@ -1,7 +1,6 @@
 import { createHash, timingSafeEqual } from "node:crypto";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { makeDirectory } from "../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../runtime/lib/files.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { makeDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 
 /** Name of the token file in the data directory. */
 export const TOKEN_FILE = "token";

@@ -5,7 +5,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { requireRsync, sendFiles } from "../../runtime/volumes/rsync.ts";
 import { volumeSize } from "../../runtime/volumes/volume_size.ts";
 import type { Command } from "../beacon/signed_command.ts";
-import { Slots } from "../../runtime/lib/slots.ts";
+import { Slots } from "../../runtime/lib/locks.ts";
 import { callerOf, type PeerNetwork } from "../peer/mod.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import { isOfGroup, type ServiceGroups } from "../workloads/groups.ts";

@@ -4,12 +4,11 @@ import {
   type ImportVolumeStart,
   VolumeService,
 } from "../../proto/gen/hypercore/v1/volume_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { packFiles, unpackFiles } from "../../runtime/volumes/archive.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
-import { Slots } from "../../runtime/lib/slots.ts";
+import { Slots } from "../../runtime/lib/locks.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { onBehalfOf } from "../peer/on_behalf.ts";
 import type { Claims } from "../placement/claims.ts";

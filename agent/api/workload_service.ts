@@ -16,8 +16,8 @@ import type { Workload } from "../workloads/workload.ts";
 import type { LocalCalls } from "./local_calls.ts";
 import { redactSpec, workloadState } from "../workloads/convert.ts";
 import { bridge, takeStart, windowSize } from "./session.ts";
-import { MAX_EVENT_READERS } from "../../runtime/lib/event_fanout.ts";
-import { Slots } from "../../runtime/lib/slots.ts";
+import { MAX_EVENT_READERS } from "../../runtime/lib/channel.ts";
+import { Slots } from "../../runtime/lib/locks.ts";
 import { slotHolder } from "./principal.ts";
 
 /** Maximum number of concurrent exec and attach sessions. */

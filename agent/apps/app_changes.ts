@@ -11,8 +11,7 @@ import {
   type Service,
   type ServiceRelease,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ImageRecords } from "../images/image_records.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";

@@ -1,7 +1,6 @@
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";

@@ -1,8 +1,7 @@
 import { createHash } from "node:crypto";
 import type { Application, Content, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { parseReference } from "../../runtime/image/reference.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import { ownerOfImage } from "../images/built_images.ts";
 import { MAX_VALUE_BYTES } from "../records/core/limits.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";

@@ -1,7 +1,7 @@
 import { setTimeout } from "node:timers/promises";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { BackupRecords } from "./backup_records.ts";

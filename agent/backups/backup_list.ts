@@ -1,4 +1,4 @@
-import { Semaphore } from "../../runtime/lib/semaphore.ts";
+import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";

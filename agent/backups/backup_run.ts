@@ -1,7 +1,6 @@
 import type { BackupTask, JointReport } from "../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope } from "../../runtime/lib/async.ts";
+import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { untilAborted } from "../../runtime/lib/until_aborted.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { MAX_BACKUP_COPIES } from "../spec/backup_plan.ts";

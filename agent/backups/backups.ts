@@ -1,11 +1,9 @@
 import { setTimeout } from "node:timers/promises";
 import type { BackupTask } from "../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope } from "../../runtime/lib/async.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { untilAborted } from "../../runtime/lib/until_aborted.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import type { Workload } from "../workloads/workload.ts";

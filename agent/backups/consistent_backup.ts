@@ -1,8 +1,7 @@
 import { setTimeout } from "node:timers/promises";
-import { AbortScope } from "../../runtime/lib/async.ts";
+import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { syncFileSystem } from "../../runtime/lib/sync_tree.ts";
-import { untilAborted } from "../../runtime/lib/until_aborted.ts";
+import { syncFileSystem } from "../../runtime/lib/files.ts";
 import { runCommand } from "../../runtime/lib/command.ts";
 import { sandboxed } from "../../runtime/volumes/sandbox.ts";
 import { MAX_PAUSED_SILENCE_MS, RESTIC_TIMEOUT_MS } from "./limits.ts";

@@ -1,10 +1,8 @@
 import { setTimeout } from "node:timers/promises";
 import type { RestoreTask } from "../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope } from "../../runtime/lib/async.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { untilAborted } from "../../runtime/lib/until_aborted.ts";
 import type { Replacement, Replacements } from "../volumes/replacements.ts";
 import type { Restore } from "../volumes/restores.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { untilAborted } from "../../runtime/lib/until_aborted.ts";
+import { untilAborted } from "../../runtime/lib/async.ts";
 import { until } from "../../tests/support/until.ts";
 import { type VolumeNode, volumeScene } from "../volumes/testing.ts";
 import { InPlaceRestores } from "./in_place_restores.ts";

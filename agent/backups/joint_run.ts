@@ -11,9 +11,8 @@ import {
   type JointReport,
   JointReportSchema,
 } from "../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope } from "../../runtime/lib/async.ts";
+import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { untilAborted } from "../../runtime/lib/until_aborted.ts";
 import { Channel } from "../../runtime/lib/channel.ts";
 
 /** What a party tells the others. */

@@ -9,8 +9,13 @@ import {
 } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
-import { makeDirectory, syncDirectory } from "../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../runtime/lib/files.ts";
+import {
+  ignoreMissing,
+  makeDirectory,
+  removeAll,
+  syncDirectory,
+  writeAtomically,
+} from "../../runtime/lib/files.ts";
 import { MAX_REPOSITORY_FILE_BYTES } from "./limits.ts";
 import {
   type ByteRange,
@@ -269,12 +274,4 @@ async function namesIn(dir: string): Promise<string[]> {
   } catch (error) {
     return ignoreMissing(error) ?? [];
   }
-}
-
-async function removeAll(path: string): Promise<void> {
-  await Deno.remove(path, { recursive: true }).catch(ignoreMissing);
-}
-
-function ignoreMissing(error: unknown): undefined {
-  if (!(error instanceof Deno.errors.NotFound)) throw error;
 }

@@ -1,8 +1,6 @@
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { isDiskFull } from "../../runtime/lib/disk_full.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { isDiskFull, reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { type RunCommand, runCommand } from "../../runtime/lib/command.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import { digHoles } from "../../runtime/volumes/dig_holes.ts";
 import { type Access, type Command, sandboxed } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "./limits.ts";

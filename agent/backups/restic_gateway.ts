@@ -1,5 +1,4 @@
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { FILE_TYPES, type FileName, parseFileName, type RepositoryFiles } from "./repository.ts";
 
 const LIST_TYPE = "application/vnd.x.restic.rest.v2";

@@ -4,9 +4,8 @@ import {
   BackupCatalogSchema,
   BackupSchema,
 } from "../../proto/gen/hypercore/v1/backup_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { ListedVolume } from "../volumes/node_volumes.ts";

@@ -8,7 +8,7 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AttestRequest, AttestResponseSchema } from "../../proto/gen/hypercore/v1/beacon_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { Slots } from "../../runtime/lib/slots.ts";
+import { Slots } from "../../runtime/lib/locks.ts";
 import {
   attest,
   ATTESTATION_TYPES,

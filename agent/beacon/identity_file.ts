@@ -2,8 +2,7 @@ import { dirname } from "node:path";
 import { parseCanonical } from "../../runtime/lib/json.ts";
 import { type NodeIdentity, nodeIdOf, PrivateKey, type RotationRecord } from "./identity.ts";
 import { parseRotations, rotate, rotationText, verifyClaim } from "./identity_rotation.ts";
-import { makeDirectory } from "../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../runtime/lib/files.ts";
+import { makeDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 
 /** Name of the identity file in the data directory. */
 export const IDENTITY_FILE = "identity.key";

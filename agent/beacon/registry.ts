@@ -4,7 +4,7 @@ import { type RegistryClient, registryClient } from "./registry_client.ts";
 import type { RegistryEndpoint } from "../config.ts";
 import { endpointText } from "./registry_endpoint.ts";
 import { RegistryLink, type RegistryState } from "./registry_link.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Options for {@linkcode Registry}. */
 export interface RegistryOptions {

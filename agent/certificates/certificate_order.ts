@@ -1,5 +1,5 @@
 import { setTimeout } from "node:timers/promises";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { Accounts } from "./accounts.ts";

@@ -1,6 +1,6 @@
 import { AbortScope } from "../../runtime/lib/async.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";

@@ -1,7 +1,7 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { CertificateOrderService } from "../../proto/gen/hypercore/v1/certificate_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { CertificateRecords } from "./certificate_records.ts";
 import { SharedRuns } from "./shared_runs.ts";

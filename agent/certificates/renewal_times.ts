@@ -1,5 +1,5 @@
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { AcmeClient } from "./acme/acme_client.ts";
 import type { RenewalWindow } from "./acme/messages.ts";
 import type { StoredCertificate } from "./certificate_records.ts";

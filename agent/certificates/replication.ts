@@ -1,7 +1,7 @@
 import { CertificateOrderService } from "../../proto/gen/hypercore/v1/certificate_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { Semaphore } from "../../runtime/lib/semaphore.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { StoredRecord } from "../records/core/record.ts";

@@ -1,8 +1,12 @@
-import { isDiskFull } from "../../runtime/lib/disk_full.ts";
+import { isDiskFull } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { overwriteFile } from "../../runtime/lib/overwrite_file.ts";
-import { makeDirectory, syncDirectory } from "../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../runtime/lib/files.ts";
+import {
+  ignoreMissing,
+  makeDirectory,
+  overwriteFile,
+  syncDirectory,
+  writeAtomically,
+} from "../../runtime/lib/files.ts";
 
 const INCARNATION_FILE = "incarnation";
 const CORDON_FILE = "cordoned";
@@ -100,7 +104,7 @@ export class DurableFacts {
   async setCordoned(cordoned: boolean): Promise<void> {
     const path = `${this.#dir}/${CORDON_FILE}`;
     if (cordoned) await writeWhole(path, "\n");
-    else await Deno.remove(path).then(() => syncDirectory(this.#dir), ignoreNotFound);
+    else await Deno.remove(path).then(() => syncDirectory(this.#dir), ignoreMissing);
     this.#isCordoned = cordoned;
   }
 
@@ -169,8 +173,4 @@ async function writeWhole(path: string, text: string): Promise<void> {
       cause: error,
     });
   }
-}
-
-function ignoreNotFound(error: unknown): void {
-  if (!(error instanceof Deno.errors.NotFound)) throw error;
 }

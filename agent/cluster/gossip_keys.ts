@@ -1,9 +1,8 @@
 import { removeKeyringExtras } from "../../gossip/net/keyring_file.ts";
 import { equalBytes } from "../../gossip/codec/text.ts";
 import { parseGossipKey } from "./join_address.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { makeDirectory } from "../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../runtime/lib/files.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { makeDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 
 /** Name of the gossip key ring file in the data directory. The file has Serf's format. */
 export const KEYRING_FILE = "gossip.keyring";

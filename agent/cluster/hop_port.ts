@@ -5,7 +5,7 @@ import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
 import { hopProver, type PeerCertificate, PeerKeys } from "../peer/mod.ts";
 import type { HopEnd, HopProver, HopSettings } from "../proxy/mod.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Number of random ports to try if the default port is in use. */
 const OTHER_PORTS = 4;

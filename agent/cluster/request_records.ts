@@ -7,7 +7,7 @@ import {
 import { type RequestRecord, RequestRecordSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import { MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";

@@ -15,14 +15,13 @@ import {
   type SerfListener,
   type Transport,
 } from "../../gossip/mod.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { clusterEventSubject } from "./core/event_subject.ts";
 import type { ClusterMember } from "./core/contract.ts";
 import { GOSSIP, PROTOCOL_VERSION, TAG } from "./core/tags.ts";
 import type { HostPort } from "../config.ts";
 import type { PeerLocation } from "../peer/mod.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /** Maximum total size of a user event's name and payload, bytes, as in the Go original. */
 export const USER_EVENT_LIMIT = 2_048;

@@ -1,6 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { FetchStateRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
+import { asError } from "../../runtime/lib/errors.ts";
 import { isUnimplemented } from "../peer/errors.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
@@ -72,9 +73,4 @@ export class StateFetcher {
       });
     if (unreachable !== undefined) driver.input((nowMs) => core.witnessed(nowMs, effect, unreachable));
   }
-}
-
-/** Returns a caught value as an Error. */
-function asError(error: unknown): Error {
-  return error instanceof Error ? error : new Error(String(error));
 }

@@ -1,4 +1,4 @@
-import { fnv1a } from "../../runtime/lib/fnv1a.ts";
+import { fnv1a } from "../../runtime/lib/text.ts";
 import { workloadNames } from "./dns/message.ts";
 
 /** Maximum number of names with a virtual address on a node. */

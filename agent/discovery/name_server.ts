@@ -1,6 +1,6 @@
 import type { Log } from "../../runtime/lib/log.ts";
 import { parseSubnet } from "../../runtime/network/mod.ts";
-import { untilAborted } from "../../runtime/lib/until_aborted.ts";
+import { untilAborted } from "../../runtime/lib/async.ts";
 import type { AgentConfig } from "../config.ts";
 import type { AddressBook } from "./address_book.ts";
 import { DnsServer, type Resolution } from "./dns/dns_server.ts";

@@ -1,5 +1,5 @@
 import type { AgentConfig } from "../config.ts";
-import { writeAtomically } from "../../runtime/lib/files.ts";
+import { readIfExists, writeAtomically } from "../../runtime/lib/files.ts";
 import { AddressBook, parseJson } from "./address_book.ts";
 
 /** File in the data directory that contains the virtual addresses. */
@@ -36,13 +36,5 @@ export class NetworkFiles {
 
   async writeGuests(guests: ReadonlyMap<string, readonly string[]>): Promise<void> {
     await writeAtomically(this.#guests, JSON.stringify(Object.fromEntries(guests)));
-  }
-}
-
-async function readIfExists(path: string): Promise<string | undefined> {
-  try {
-    return await Deno.readTextFile(path);
-  } catch (error) {
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
   }
 }

@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from "node:util";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { GuestNetworks } from "../../runtime/network/mod.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { NetworkMember } from "../cluster/core/network_plan.ts";
 import type { PeerUpstream, RelayTable, RelayTarget } from "../proxy/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";

@@ -2,7 +2,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import type { BlobService } from "../../proto/gen/hypercore/v1/blob_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isDigest, type LocalBlobs, type OpenBlob } from "../../runtime/image/mod.ts";
-import { Slots } from "../../runtime/lib/slots.ts";
+import { Slots } from "../../runtime/lib/locks.ts";
 import { callerOf, type PeerNetwork } from "../peer/mod.ts";
 import type { Fetchers } from "./fetchers.ts";
 

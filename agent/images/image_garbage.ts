@@ -1,7 +1,7 @@
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import { parseReference } from "../../runtime/image/mod.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { ImageRecords } from "./image_records.ts";

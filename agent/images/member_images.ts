@@ -7,7 +7,7 @@ import {
   StallGuard,
 } from "../../runtime/image/mod.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { Fetchers } from "./fetchers.ts";

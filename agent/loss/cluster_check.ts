@@ -1,8 +1,7 @@
 import { setImmediate } from "node:timers/promises";
 import { LossPeerService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { Semaphore } from "../../runtime/lib/semaphore.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import { TAG } from "../cluster/core/tags.ts";

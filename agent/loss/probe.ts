@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { type NodeProbe, NodeProbeSchema, type ProbeRequest } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Restic } from "../backups/restic.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";

@@ -7,8 +7,8 @@ import {
   WorkloadStateSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { Semaphore } from "../../runtime/lib/semaphore.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { Semaphore } from "../../runtime/lib/locks.ts";
 import { isOfSlot, slotPrefix } from "../../runtime/volumes/names.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { replicasIn } from "../apps/core/situation.ts";

@@ -1,7 +1,7 @@
 import type { Record } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { Semaphore } from "../../runtime/lib/semaphore.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { HostPort } from "../config.ts";
 import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
 import { DENIED_PREFIX } from "../records/core/record.ts";

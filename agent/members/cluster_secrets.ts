@@ -1,7 +1,6 @@
 import type { ClusterKeys } from "../../proto/gen/hypercore/v1/member_pb.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { makeDirectory } from "../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../runtime/lib/files.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { makeDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 
 /** Name of the file with the cluster's secrets, in the data directory. */
 export const SECRETS_FILE = "cluster.keyring";

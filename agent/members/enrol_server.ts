@@ -7,7 +7,7 @@ import {
   EnrolResponseSchema,
 } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { exportedBinding } from "../peer/handshake/channel_binding.ts";
 import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
 import { inRole, isSame, transcriptHash } from "../peer/handshake/transcript.ts";

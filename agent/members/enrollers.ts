@@ -1,7 +1,7 @@
 import { fromBinary } from "@bufbuild/protobuf";
 import { type EnrolResponse_Member, MemberRecordSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../runtime/lib/files.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";

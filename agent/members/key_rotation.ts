@@ -1,7 +1,7 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ClusterKeysSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClusterKeyring } from "./cluster_keyring.ts";
 import { newSecret } from "./cluster_secrets.ts";
 

@@ -1,5 +1,5 @@
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../runtime/lib/files.ts";
 import type { HostPort } from "../config.ts";
 import type { EnrolledNodes } from "./enrolled_nodes.ts";

@@ -1,4 +1,4 @@
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Member, Moved, MoverParts, PlaceMoved, Target } from "./move_parts.ts";
 import { type MoveStep, refusal, withCopySteps } from "./move_steps.ts";
 

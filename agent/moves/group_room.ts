@@ -1,6 +1,5 @@
 import type { Offer, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ServiceGroups } from "../workloads/groups.ts";
 import { parseSpawn } from "../spec/parse_spawn.ts";
 import type { Round } from "../placement/round.ts";

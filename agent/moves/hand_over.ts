@@ -1,6 +1,6 @@
 import { setTimeout } from "node:timers/promises";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";

@@ -1,5 +1,4 @@
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import { MIN_UPTIME_MS } from "../spec/limits.ts";
 import { type Claim, patiently } from "../placement/claims.ts";

@@ -4,9 +4,8 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { type TransferredVolume, TransferService } from "../../proto/gen/hypercore/v1/transfer_pb.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import { FileReceiver, requireRsync } from "../../runtime/volumes/rsync.ts";
 import type { BackupCustody } from "../backups/backup_custody.ts";
 import type { Restic } from "../backups/restic.ts";

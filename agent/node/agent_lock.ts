@@ -2,9 +2,8 @@ import { dirname } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import type { AgentConfig } from "../config.ts";
 import { openCLibrary } from "../../runtime/deno/c_library.ts";
-import { isDiskFull } from "../../runtime/lib/disk_full.ts";
-import { overwriteFile } from "../../runtime/lib/overwrite_file.ts";
-import { makeDirectory } from "../../runtime/lib/sync_path.ts";
+import { isDiskFull } from "../../runtime/lib/errors.ts";
+import { makeDirectory, overwriteFile } from "../../runtime/lib/files.ts";
 
 /** Name of the lock file in the data and state directories; it contains the agent's pid. */
 export const LOCK_FILE = "agent.lock";

@@ -15,7 +15,7 @@ import type { SecretService } from "../../proto/gen/hypercore/v1/secret_pb.ts";
 import type { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { HOST_ARCHITECTURE } from "../../runtime/image/platform.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { certificateService } from "../api/certificate_service.ts";
 import type { ClusterCalls } from "../api/cluster_calls.ts";
 import { dashboardService } from "../api/dashboard/dashboard_service.ts";

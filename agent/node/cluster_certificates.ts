@@ -1,5 +1,4 @@
-import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import { CertificateOrders } from "../certificates/certificate_orders.ts";
 import { AcmeClient } from "../certificates/acme/acme_client.ts";
 import { type DomainStatus, domainStatuses } from "../certificates/domain_statuses.ts";

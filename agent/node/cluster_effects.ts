@@ -19,7 +19,7 @@ import type { RecordSync } from "../records/record_sync.ts";
 import { groupKey, type ServiceGroups } from "../workloads/groups.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import type { StopOptions } from "../workloads/stopper.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClusterConfig } from "../config.ts";
 import type { ClusterBeacon } from "./cluster_beacon.ts";
 

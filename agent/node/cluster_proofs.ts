@@ -1,7 +1,7 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { ClusterMessage } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { IdentityClaim } from "../beacon/identity.ts";
 import { clusterProofs } from "../api/proof_forwarding.ts";
 import { verifyMessage } from "../proof/message.ts";
@@ -9,7 +9,6 @@ import { verifyExport } from "../proof/remote_log.ts";
 import type { NodeProofs } from "./proofs.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /** Timeout for fetching a proof log from another node, milliseconds. */
 const EXPORT_MS = 10_000;

@@ -1,6 +1,6 @@
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Interval of garbage collections, milliseconds. */
 export const GARBAGE_INTERVAL_MS = 600_000;

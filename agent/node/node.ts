@@ -1,5 +1,4 @@
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { AuditLog } from "../api/audit/audit_log.ts";
 import type { AgentConfig, HostPort } from "../config.ts";
 import { DOMAIN_NETWORK } from "../certificates/domain_check.ts";

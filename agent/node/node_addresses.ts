@@ -2,7 +2,7 @@ import { Endpoint, outwardInterface } from "../../gossip/mod.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { AddressEvents } from "../../runtime/network/address_events.ts";
 import { INTERFACE_PREFIX } from "../../runtime/network/interface_names.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { isLoopbackName } from "../api/guard.ts";
 import { type MachineNetwork, OwnAddress } from "../cluster/own_address.ts";
 import type { AgentConfig } from "../config.ts";

@@ -1,8 +1,7 @@
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { HostPort } from "../config.ts";
-import type { GossipKeys } from "../cluster/gossip_keys.ts";
-import { writeGossipKeys } from "../cluster/gossip_keys.ts";
+import { type GossipKeys, writeGossipKeys } from "../cluster/gossip_keys.ts";
 import { catchUp, type CaughtUp } from "../members/catch_up.ts";
 import { ClusterKeyring, isLater } from "../members/cluster_keyring.ts";
 import { EnrolServer } from "../members/enrol_server.ts";

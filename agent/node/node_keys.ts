@@ -1,7 +1,7 @@
 import { setTimeout } from "node:timers/promises";
 import { resolveEndpoints, type Resolver, systemResolver } from "../../gossip/net/resolve.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { isLoopbackName } from "../api/guard.ts";
 import { HandshakeIdentity } from "../beacon/handshake_identity.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";

@@ -13,7 +13,7 @@ import { loadPeerCertificate, PeerMetrics, PeerNetwork } from "../peer/mod.ts";
 import { RequestRecords } from "../cluster/request_records.ts";
 import { HopPort } from "../cluster/hop_port.ts";
 import type { HopEnd } from "../proxy/mod.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { AddressedCluster, NodeAddresses } from "./node_addresses.ts";
 import { NodeEnrolment } from "./node_enrolment.ts";
 import type { NodeKeys } from "./node_keys.ts";

@@ -6,9 +6,8 @@ import {
   SavedVolumeSchema,
   type SavedWorkload,
 } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { Semaphore } from "../../runtime/lib/semaphore.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { AppVolumes } from "../apps/app_volumes.ts";
 import { type Connect, runJointly } from "../backups/joint_run.ts";
 import { MAX_MOMENT_VOLUMES } from "../backups/limits.ts";

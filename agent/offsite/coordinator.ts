@@ -1,10 +1,9 @@
 import { setTimeout } from "node:timers/promises";
 import type { OffsiteProgress, SavedCluster } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, PRUNE_MS } from "../backups/limits.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";

@@ -1,7 +1,6 @@
 import type { SetOffsiteRequest } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { BackedUpVolume } from "../backups/backed_up_volume.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Restore } from "../volumes/restores.ts";

@@ -8,9 +8,8 @@ import {
   type SavedVolume,
 } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import type { AppUrls } from "../apps/app_urls.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";

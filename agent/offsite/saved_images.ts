@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SavedImage } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { removeAll } from "../../runtime/lib/files.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { hasEnded } from "../cluster/core/copies.ts";
@@ -9,7 +9,7 @@ import { type ImageRecords, versionName } from "../images/image_records.ts";
 import type { Images } from "../images/images.ts";
 import type { ScheduleRecords } from "../schedules/schedule_records.ts";
 import { type Snapshot, tagOf } from "./snapshots.ts";
-import { removeAll, type TargetRepository } from "./target_repository.ts";
+import type { TargetRepository } from "./target_repository.ts";
 
 const IMAGE_FILE = "image.tar";
 

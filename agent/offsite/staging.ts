@@ -1,10 +1,10 @@
 import { createHash } from "node:crypto";
-import { writeAtomically } from "../../runtime/lib/files.ts";
+import { removeAll, writeAtomically } from "../../runtime/lib/files.ts";
 import type { VolumeSource } from "../backups/consistent_backup.ts";
 import { isSnapshot } from "../backups/repository.ts";
 import { RepositoryStore } from "../backups/repository_store.ts";
 import { Restic } from "../backups/restic.ts";
-import { removeAll, type TargetRepository } from "./target_repository.ts";
+import type { TargetRepository } from "./target_repository.ts";
 
 /** File in the repository with the id of each volume's newest snapshot, by volume id. It also shows that the repository is complete. */
 const NEWEST_FILE = "newest.json";

@@ -3,6 +3,7 @@ import { type SavedCluster, SavedClusterSchema } from "../../proto/gen/hypercore
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { type CommandRequest, runCommand } from "../../runtime/lib/command.ts";
+import { removeAll } from "../../runtime/lib/files.ts";
 import { digHoles } from "../../runtime/volumes/dig_holes.ts";
 import type { Command } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "../backups/limits.ts";
@@ -290,13 +291,6 @@ export class TargetRepository implements AsyncDisposable {
       await Deno.writeTextFile(`${this.workDir}/${name}`, text, { mode: 0o600 });
     }
   }
-}
-
-/** Removes a file or directory, if it exists. */
-export async function removeAll(path: string): Promise<void> {
-  await Deno.remove(path, { recursive: true }).catch((error) => {
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
-  });
 }
 
 /** Returns the id of a snapshot. Throws `invalid` for other text, which restic could take for an option. */

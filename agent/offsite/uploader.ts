@@ -7,26 +7,26 @@ import {
   SavedWorkloadSchema,
   type UploadVolumesResponse,
 } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { AbortScope } from "../../runtime/lib/async.ts";
 import { isDirectory } from "../../runtime/container/directories.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { removeAll } from "../../runtime/lib/files.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { inTime } from "../backups/backup_run.ts";
 import { backUpConsistently } from "../backups/consistent_backup.ts";
 import { type Party, takePart } from "../backups/joint_run.ts";
+import { volumeNames } from "../spec/mounts.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { groupWith } from "../workloads/groups.ts";
 import type { NodeVolume, WorkloadManager } from "../workloads/manager.ts";
-import { volumeNames } from "../spec/mounts.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import { isLabel } from "./snapshots.ts";
 import { Staging, type StagingOptions } from "./staging.ts";
-import { removeAll, TargetRepository } from "./target_repository.ts";
+import { TargetRepository } from "./target_repository.ts";
 
 /** Dependencies of {@linkcode Uploader}. */
 export interface UploaderParts extends StagingOptions {

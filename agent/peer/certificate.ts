@@ -1,8 +1,7 @@
 import { X509Certificate } from "node:crypto";
 import { fingerprintOf } from "./handshake/channel_binding.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { makeDirectory } from "../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../runtime/lib/files.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { makeDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 
 /**
  * Name of a PEM file in the data directory. It contains this node's certificate for connections between nodes, and the private key.

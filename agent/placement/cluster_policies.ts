@@ -6,7 +6,7 @@ import {
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { evaluate } from "../policy/evaluate.ts";
 import type { Candidate, PlacementRequest } from "../policy/facts.ts";
 import type { PolicyGate } from "../policy/gate.ts";

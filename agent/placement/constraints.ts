@@ -1,7 +1,7 @@
 import { compileRegExp } from "../../gossip/regexp.ts";
 import { MAX_CONSTRAINT_LENGTH, MAX_CONSTRAINTS, MAX_EXPRESSION_LENGTH } from "../cluster/core/limits.ts";
 import { TAG } from "../cluster/core/tags.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Properties of a node that constraints refer to. */
 export interface ConstraintFacts {

@@ -9,10 +9,9 @@ import {
   VmSpawnResponseSchema,
   type WorkloadState,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { isInRepository, parseReference, repositoryOf } from "../../runtime/image/mod.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { Images } from "../images/images.ts";
 import { workloadState } from "../workloads/convert.ts";
 import { namedNode } from "../spec/folders.ts";

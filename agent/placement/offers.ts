@@ -14,7 +14,7 @@ import type { ClusterMember } from "../cluster/core/contract.ts";
 import { GOSSIP, isForeign } from "../cluster/core/tags.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../rpc/cluster_messages.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Timeout of a call that requests an offer from one node, milliseconds, including the connection setup. */
 export const CALL_WAIT_MS = 5_000;

@@ -1,7 +1,6 @@
 import type { Offer, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Random } from "../../gossip/mod.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { JudgedRequest } from "./cluster_policies.ts";

@@ -1,7 +1,6 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import { signCommand } from "../beacon/signed_command.ts";
 import { isUnimplemented } from "../peer/errors.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { NetworkRules } from "../../runtime/network/rules.ts";
 import { CAPACITY_RULE, CORDON_RULE, evaluate, type Evaluation } from "./evaluate.ts";
@@ -11,7 +11,6 @@ import type { Policy } from "./policy.ts";
 import { requiredSignatures } from "./signatures.ts";
 import type { PolicyStore } from "./store.ts";
 import { tighten } from "./tighten.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /** Options for {@linkcode PolicyGate}. */
 export interface PolicyGateOptions {

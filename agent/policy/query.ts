@@ -16,7 +16,7 @@ import type { Evaluation } from "./evaluate.ts";
 import type { PlacementRequest, Violation } from "./facts.ts";
 import type { Policy } from "./policy.ts";
 import { networkTexts } from "./rule_texts.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Maximum number of reasons in a response, which must fit into one packet. */
 export const MAX_QUERY_REASONS = 4;

@@ -1,9 +1,8 @@
 import type { ContainerEngine, ContainerMetrics } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
-import { Semaphore } from "../../runtime/lib/semaphore.ts";
-import { KeyedLock } from "../../runtime/lib/locks.ts";
+import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload, WorkloadEvent } from "../workloads/workload.ts";
 import type { ProofKind } from "./body.ts";
@@ -14,7 +13,6 @@ import { proofMessage } from "./message.ts";
 import { nextBody, type ProofTail, type RunFacts } from "./next_body.ts";
 import { specObject } from "./spec_object.ts";
 import { type ProofVerdict, type VerifierOptions, verifyInPortions } from "./verifier.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /** Maximum number of workloads whose resource usage is measured concurrently. */
 export const MAX_CONCURRENT_PROOFS = 4;

@@ -3,8 +3,7 @@ import type { NodeIdentity } from "../beacon/identity.ts";
 import { compact, MAX_LOG_BYTES } from "./compact.ts";
 import { entryLine, MAX_LINE_BYTES, peekLine, type ProofEntry } from "./entry.ts";
 import type { ProofTail } from "./next_body.ts";
-import { syncDirectory } from "../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../runtime/lib/files.ts";
+import { syncDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 
 /** Suffix of the temporary file to which a compacted proof log is written. */
 export const DRAFT_SUFFIX = ".new";

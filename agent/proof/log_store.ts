@@ -2,7 +2,7 @@ import { MAX_LOG_BYTES } from "./compact.ts";
 import { DAMAGED_SUFFIX, DRAFT_SUFFIX, ProofLog, readLines } from "./log_file.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { makeDirectory } from "../../runtime/lib/sync_path.ts";
+import { makeDirectory } from "../../runtime/lib/files.ts";
 
 /** Name of the directory with the proof logs, in the data directory. */
 export const PROOFS_DIR = "proofs";

@@ -8,12 +8,12 @@ import {
 import type { IdentityClaim } from "../beacon/identity.ts";
 import { rotationText } from "../beacon/identity_rotation.ts";
 import { encodeClusterMessage, unwrap } from "../rpc/cluster_messages.ts";
-import { Slots } from "../../runtime/lib/slots.ts";
+import { Slots } from "../../runtime/lib/locks.ts";
 import { hashOf } from "./entry.ts";
 import type { ProofKeeper, ProofObservation } from "./keeper.ts";
 import type { RemoteVerdict } from "./remote_log.ts";
 import type { ProofVerdict } from "./verifier.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Maximum number of concurrent verifications for other nodes; further queries are answered with UNKNOWN. */
 export const MAX_CONCURRENT_QUERIES = 8;

@@ -6,7 +6,7 @@ import type { Deadlines, Watched } from "./deadlines.ts";
 import type { ProxyLimits } from "./limits.ts";
 import { closeQuietly, writeAll } from "./sink.ts";
 import { endpointsOf, SocketScan } from "../../runtime/deno/socket_scan.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /**
  * Maximum number of closing connections per worker that wait for pending writes. At the limit, the oldest one of the client with

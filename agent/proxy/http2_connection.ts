@@ -11,7 +11,7 @@ import { closeQuietly } from "./sink.ts";
 import { Source } from "./source.ts";
 import { StreamPlaces } from "./stream_places.ts";
 import { tunnel } from "./tunnel.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 const RESET_WINDOW_MS = 10_000;
 

@@ -12,7 +12,7 @@ import { lingerBound } from "./linger.ts";
 import { RequestTally } from "./request_tally.ts";
 import { ChunkingSink, type ContentSink } from "./sink.ts";
 import { newCookie } from "./sticky.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /**
  * Maximum wait for the first body byte of a request without Content-Length, in milliseconds. If neither data nor the end of the

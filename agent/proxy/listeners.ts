@@ -25,7 +25,7 @@ import { closeQuietly } from "./sink.ts";
 import { preferNewest } from "./newest_listener.ts";
 import type { Sites } from "./sites.ts";
 import { whenFree } from "./when_free.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 export interface ListenersOptions {
   context: WorkerContext;

@@ -1,5 +1,5 @@
 import type { Log } from "../../runtime/lib/log.ts";
-import { unlessAborted } from "./unless_aborted.ts";
+import { untilAborted } from "../../runtime/lib/async.ts";
 import { isWithin } from "./within.ts";
 
 const SETTING = "/proc/sys/net/ipv4/tcp_migrate_req";
@@ -21,7 +21,7 @@ export async function migrateConnections(log: Pick<Log, "warn">, signal: AbortSi
   const file = await Deno.open(SETTING).catch(() => undefined); // reported below
   if (file !== undefined) {
     stack.use(file);
-    await isWithin(unlessAborted(file.lock(true), signal), LOCK_WAIT_MS);
+    await isWithin(untilAborted(file.lock(true), signal), LOCK_WAIT_MS);
   }
   try {
     const before = await Deno.readTextFile(SETTING);

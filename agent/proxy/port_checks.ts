@@ -1,4 +1,4 @@
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { portKey, type RelayPort } from "./relay/port_key.ts";
 import type { PortFailure } from "./types.ts";
 import { whenFree } from "./when_free.ts";

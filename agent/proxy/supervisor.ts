@@ -23,7 +23,7 @@ import type {
 import type { WorkloadRequests } from "./workload_requests.ts";
 import { WorkerHandle } from "./worker_handle.ts";
 import { moduleUrl } from "../../runtime/deno/module_url.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 const TLS_POLL_MS = 2_000;
 const MAX_WORKERS = 64;

@@ -26,7 +26,7 @@ import type { GuestUse, PortFailure, Upstream } from "./types.ts";
 import { candidates, RouteTable } from "./route_table.ts";
 import { UpstreamPool } from "./upstream_pool.ts";
 import type { WorkerNews, WorkerReply, WorkerRequest } from "./worker_messages.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { TimeSlices } from "../../runtime/deno/time_slices.ts";
 
 /**

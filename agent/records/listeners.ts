@@ -1,5 +1,5 @@
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { StoredRecord } from "./core/record.ts";
 
 /** Listeners for changes of records, each for the keys with a prefix. */

@@ -1,7 +1,6 @@
 import { dirname } from "node:path";
-import { DISK_FULL, isDiskFull } from "../../runtime/lib/disk_full.ts";
-import { syncDirectory } from "../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../runtime/lib/files.ts";
+import { DISK_FULL, isDiskFull } from "../../runtime/lib/errors.ts";
+import { syncDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 
 /** Storage for a node's records: a file, or memory in tests. */
 export interface RecordDisk {

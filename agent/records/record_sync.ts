@@ -2,7 +2,7 @@ import type { Client, ServiceImpl } from "@connectrpc/connect";
 import type { Random } from "../../gossip/random.ts";
 import type { Record, RecordService, RecordVersion } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { bucketsOf, compareWith, freshnessOf, versionsFor } from "./core/comparison.ts";
 import { isMemberKey, MEMBER_PREFIX } from "./core/record.ts";
 import { SyncPlan } from "./core/sync_plan.ts";

@@ -1,7 +1,6 @@
 import type { Record } from "../../proto/gen/hypercore/v1/record_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import { Batch } from "./core/batch.ts";
 import { journalBytes } from "./core/journal.ts";
 import { MAX_VALUE_BYTES, SYNCED_STEP_MS } from "./core/limits.ts";
@@ -16,7 +15,7 @@ import {
   type SignedRecord,
   type StoredRecord,
 } from "./core/record.ts";
-import { type LostRecord, type RecordTable, type TableEntry } from "./core/table.ts";
+import type { LostRecord, RecordTable, TableEntry } from "./core/table.ts";
 import { Writers } from "./core/writers.ts";
 import { RecordListeners } from "./listeners.ts";
 import { loadTable } from "./load_table.ts";

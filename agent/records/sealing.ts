@@ -1,6 +1,5 @@
 import { createCipheriv, createDecipheriv, hkdfSync, randomBytes } from "node:crypto";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { RecordVersion, SignedRecord } from "./core/record.ts";
 import { sha256 } from "./signing.ts";
 

@@ -1,5 +1,5 @@
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { SignedRecord } from "./core/record.ts";
 import type { RecordStore } from "./records.ts";
 

@@ -1,7 +1,6 @@
 import { Code, ConnectError, type Interceptor } from "@connectrpc/connect";
 import { ExecStartFailureSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { diskFull, isDiskFull } from "../../runtime/lib/disk_full.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
+import { diskFull, isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 

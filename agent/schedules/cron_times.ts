@@ -1,5 +1,5 @@
 import { Cron } from "croner";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { invalid } from "../spec/invalid.ts";
 
 /**

@@ -1,6 +1,6 @@
 import { RunVoteService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";

@@ -5,7 +5,7 @@ import {
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { hasEnded } from "../cluster/core/copies.ts";

@@ -1,7 +1,7 @@
 import { setTimeout } from "node:timers/promises";
 import type { RamFile } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { untilAborted } from "../../runtime/lib/until_aborted.ts";
+import { untilAborted } from "../../runtime/lib/async.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
 import { secretKey, secretNameOf } from "./secret_records.ts";

@@ -4,7 +4,7 @@ import type { SecurityOptions } from "../../runtime/engine.ts";
 import { refusedCapability, selectCapabilities } from "../../runtime/oci/capabilities.ts";
 import { userNamespaceNeed } from "../../runtime/oci/confinement.ts";
 import { parseSeccompProfile } from "../../runtime/oci/seccomp_profile.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { invalid } from "./invalid.ts";
 import { MAX_CAPABILITIES } from "./limits.ts";
 

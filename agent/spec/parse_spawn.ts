@@ -1,7 +1,7 @@
 import { isIPv4 } from "node:net";
 import type { Job, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DEFAULT_CONNECTIONS } from "../../runtime/network/connection_limits.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { BUILT_REGISTRY } from "../../runtime/image/reference.ts";
 import { parseBackup } from "./backup_plan.ts";
 import { parseDomain } from "./domain.ts";
@@ -20,7 +20,6 @@ import { parseSecrets } from "./parse_secrets.ts";
 import { parseSecurity } from "./parse_security.ts";
 import { parseSleep } from "./parse_sleep.ts";
 import type { JobSpec, PortMapping, PublishedMapping, RestartPolicy, WorkloadSpec } from "./spec.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 
 const MEBIBYTE = 1_048_576;
 const ID = /^[0-9a-f]{12}$/;

@@ -1,10 +1,9 @@
 import { setTimeout } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 import type { Fence } from "../../runtime/container/fence.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import { canFailOver, isConfirmed, leaseEndMs } from "./core/lease.ts";
 import { majorityOf, type Register, type Voter } from "./core/register.ts";

@@ -1,8 +1,7 @@
 import { statfs } from "node:fs/promises";
 import type { ContainerMount } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { makeDirectory } from "../../runtime/lib/sync_path.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { makeDirectory } from "../../runtime/lib/files.ts";
 import { checkSource } from "../../runtime/volumes/allowed_folders.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import { TakenVolumes } from "../../runtime/volumes/taken_volumes.ts";

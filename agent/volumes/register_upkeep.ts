@@ -1,5 +1,5 @@
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { compareValues, majorityOf, type Register } from "./core/register.ts";
 import { type Electorate, nextVoters } from "./core/voter_choice.ts";
 import type { VolumeCluster } from "./volume_cluster.ts";

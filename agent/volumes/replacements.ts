@@ -1,10 +1,8 @@
 import { directories } from "../../runtime/container/directories.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { syncDirectory } from "../../runtime/lib/sync_path.ts";
+import { syncDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
-import { writeAtomically } from "../../runtime/lib/files.ts";
 import { nextCopy, replaceCopy, rewind } from "./core/epochs.ts";
 import { type Restore, wentBack } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";

@@ -1,10 +1,8 @@
 import { setTimeout } from "node:timers/promises";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { KeyedLock } from "../../runtime/lib/locks.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { Semaphore } from "../../runtime/lib/semaphore.ts";
-import { untilAborted } from "../../runtime/lib/until_aborted.ts";
+import { untilAborted } from "../../runtime/lib/async.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import {

@@ -1,6 +1,5 @@
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import { journalBytes, readJournal } from "../records/core/journal.ts";
 import type { RecordDisk } from "../records/record_file.ts";
 import { nextVote, type Register, type Vote, type VoteRequest } from "./core/register.ts";

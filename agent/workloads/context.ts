@@ -1,16 +1,15 @@
-import { AbortScope } from "../../runtime/lib/async.ts";
+import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { untilAborted } from "../../runtime/lib/until_aborted.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { OpenedSecrets, WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import { AdmissionLedger, type Capacity } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
-import { EventFanout } from "../../runtime/lib/event_fanout.ts";
-import { KeyedLock } from "../../runtime/lib/locks.ts";
+import { EventFanout } from "../../runtime/lib/channel.ts";
+import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { ServiceGroup } from "./groups.ts";
 import { HealthChecks } from "./health/health_checks.ts";
 import { encodeState } from "./labels.ts";
@@ -18,14 +17,11 @@ import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "..
 import type { NodeDevices } from "./node_devices.ts";
 import type { ParseContext } from "../spec/parse_spawn.ts";
 import type { AdmissionPolicies } from "./admission_policies.ts";
-import { planGuests, planRoutes } from "./routes.ts";
+import { planGuests, planRoutes, type UrlOptions } from "./routes.ts";
 import { type RouteSet, RouteSync } from "./route_sync.ts";
-import { Semaphore } from "../../runtime/lib/semaphore.ts";
 import type { ReplicaSpec } from "../spec/spec.ts";
 import type { TransferPeers } from "./transfer/peers.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
-import type { UrlOptions } from "./routes.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /** Options of {@linkcode WorkloadManager}. */
 export interface WorkloadManagerOptions {

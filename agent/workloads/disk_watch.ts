@@ -7,10 +7,9 @@ import {
   formatSize,
   sumOf,
 } from "../../runtime/disk_level.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { HeldSpace } from "../../runtime/held_space.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
-import { Semaphore } from "../../runtime/lib/semaphore.ts";
+import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { Supervisor } from "./supervisor.ts";
 import type { WorkloadContext } from "./context.ts";
 import { DiskGuard } from "./disk_guard.ts";

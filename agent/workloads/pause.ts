@@ -1,6 +1,5 @@
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { WorkloadContext } from "./context.ts";
 import { MAX_PAUSE_MS } from "../spec/limits.ts";
 

@@ -1,6 +1,6 @@
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ApplyOptions, PortFailure, Proxy, RelayTable, Route } from "../proxy/mod.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Base delay of the exponential backoff after a host port could not be opened, milliseconds. */
 export const PORT_RETRY_FIRST_MS = 1_000;

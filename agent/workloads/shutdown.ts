@@ -1,7 +1,6 @@
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import { stopInOrder } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
 import { decodeLabels } from "./labels.ts";

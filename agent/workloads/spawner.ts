@@ -5,7 +5,7 @@ import {
   HOST_GATEWAY,
 } from "../../runtime/engine.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { create } from "@bufbuild/protobuf";
 import {
   type VmSpawnRequest,
@@ -27,7 +27,6 @@ import { requireStaying, withdrawVolumes } from "./transfer/moved_volumes.ts";
 import { takeOver, UndecidedMove } from "./transfer/takeover.ts";
 import { isExposed } from "./routes.ts";
 import { Workload } from "./workload.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 
 /**
  * Validates a spawn request and checks whether this node would admit it. Creates nothing. Throws like {@linkcode spawnWorkload}.

@@ -1,6 +1,6 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Allocation } from "./admission.ts";
 import type { WorkloadContext } from "./context.ts";
 import { MAX_STANDBYS, STANDBY_MS } from "../spec/limits.ts";

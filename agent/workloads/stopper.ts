@@ -1,8 +1,7 @@
 import { KEEP_DISK_LABEL, KEPT_DISK_MS, LOG_NAME_LABEL } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { planRestart } from "./backoff.ts";
 import type { WorkloadContext } from "./context.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import { stoppingLabels } from "./labels.ts";
 import { isExposed } from "./routes.ts";
 import { discardVolumes, withdrawVolumes } from "./transfer/moved_volumes.ts";

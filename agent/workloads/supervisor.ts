@@ -1,10 +1,9 @@
 import type { ContainerEvent, ContainerInfo } from "../../runtime/engine.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { planRestart } from "./backoff.ts";
 import { pendingDependency } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";

@@ -1,3 +1,5 @@
+import { ignoreMissing } from "../../runtime/lib/files.ts";
+
 /** Local target of copied files, by the rules of `docker cp`. */
 export interface LocalTarget {
   /** If the target is a symbolic link to a file, the path of that file. */
@@ -54,7 +56,7 @@ export async function placeFiles(draft: string, name: string, { path, type }: Lo
 
 async function merge(source: string, target: string): Promise<void> {
   const { isDirectory } = await Deno.lstat(source);
-  const present = await Deno.lstat(target).catch(ignoreNotFound);
+  const present = await Deno.lstat(target).catch(ignoreMissing);
   if (present !== undefined && !present.isSymlink && present.isDirectory !== isDirectory) {
     throw new Error(`"${target}" is ${present.isDirectory ? "a directory" : "a file"}`);
   }
@@ -68,13 +70,9 @@ async function mergeAll(source: string, target: string): Promise<void> {
 }
 
 async function typeOf(path: string): Promise<LocalTarget["type"]> {
-  const found = await Deno.stat(path).catch(ignoreNotFound);
+  const found = await Deno.stat(path).catch(ignoreMissing);
   if (found === undefined) return "nothing";
   if (found.isDirectory) return "directory";
   if (found.isFile) return "file";
   throw new Error(`"${path}" is no regular file`);
-}
-
-function ignoreNotFound(error: unknown): undefined {
-  if (!(error instanceof Deno.errors.NotFound)) throw error;
 }

@@ -6,6 +6,7 @@ import { OptionsSchema as FileOptionsSchema } from "../../proto/gen/containerd/r
 import { anyJson, anyMessage } from "../containerd/any.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type RunCommand, runCommand } from "../lib/command.ts";
+import { shellWord } from "../lib/text.ts";
 import { cgroupMode } from "../oci/cgroup.ts";
 import { parsePlatforms, planGvisor } from "./gvisor.ts";
 import type { RuntimeSelection } from "./types.ts";
@@ -278,8 +279,4 @@ function isFile(path: string, options: { isExecutable?: boolean } = {}): boolean
 
 function lacking(runtime: string, reason: string): RuntimeError {
   return new RuntimeError("precondition", `Cannot use runtime "${runtime}": ${reason}`);
-}
-
-function shellWord(text: string): string {
-  return `'${text.replaceAll("'", `'\\''`)}'`;
 }

@@ -1,4 +1,4 @@
-import { reasonOf } from "../lib/reason.ts";
+import { reasonOf } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 
 /** Interval between cgroup moves, in milliseconds. Each move speeds up other cgroup moves for about 20 ms. */

@@ -5,7 +5,7 @@ import type { ResolvedRuntime } from "../catalog/mod.ts";
 import type { ContainerInfo, ContainerSpec, CreateOptions, StandbyOptions } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { MountedFiles } from "../files/ram_files.ts";
-import { allDone } from "../lib/all_done.ts";
+import { allDone } from "../lib/async.ts";
 import { type EngineContext, findContainer, snapshotKey } from "./context.ts";
 import { createTask, TASK_TIMEOUT_MS } from "./create_task.ts";
 import { EarlyMounts } from "./early_mounts.ts";

@@ -1,11 +1,10 @@
 import { statfs } from "node:fs/promises";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
-import { allDone } from "../lib/all_done.ts";
+import { allDone } from "../lib/async.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { type DiskAmount, diskLevelOf, type DiskLevels, type DiskUsage, sumOf } from "../disk_level.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { snapshotLayers } from "../oci/mod.ts";
-import { reasonOf } from "../lib/reason.ts";
 import { mountsOf } from "../volumes/container_mounts.ts";
 import { treeUsage } from "../volumes/volume_size.ts";
 import { VOLUMES_DIR } from "../volumes/volume_store.ts";

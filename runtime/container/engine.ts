@@ -22,7 +22,7 @@ import type {
   RestartOptions,
   StandbyOptions,
 } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ContainerFiles } from "../files/container_files.ts";
 import type { NetworkRules } from "../network/mod.ts";
 import { inUserNamespace } from "../oci/mod.ts";
@@ -51,7 +51,6 @@ import { retireContainer } from "./retire.ts";
 import { Standbys } from "./standbys.ts";
 import { KeptFiles } from "./kept_files.ts";
 import { measureContainers } from "./usage.ts";
-import { reasonOf } from "../lib/reason.ts";
 
 /** Maximum length of a container id in containerd. */
 export const MAX_ID_LENGTH = 76;

@@ -1,11 +1,8 @@
 import { spawn } from "node:child_process";
 import { existsSync } from "node:fs";
 import { moveToCgroup } from "../containerd/shim_cgroup.ts";
-import { isDiskFull } from "../lib/disk_full.ts";
-import { RuntimeError } from "../lib/errors.ts";
-import { overwriteFile } from "../lib/overwrite_file.ts";
-import { reasonOf } from "../lib/reason.ts";
-import { writeAtomically } from "../lib/files.ts";
+import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
+import { overwriteFile, writeAtomically } from "../lib/files.ts";
 import { readIfThere } from "./lost_processes.ts";
 
 /**

@@ -1,6 +1,7 @@
 import { createHash } from "node:crypto";
 import { setTimeout as delay } from "node:timers/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
+import { removeAll } from "../lib/files.ts";
 import { directories, isDirectory } from "./directories.ts";
 
 /** Directory of the shims' sockets in containerd 1.6 to 2.x, independent of its configuration. */
@@ -70,7 +71,7 @@ export async function endLostProcesses(
     if (isOurs) await removeCgroup(path);
     else await removeEmptyCgroup(path);
   }
-  await removeIfThere(state);
+  await removeAll(state);
 }
 
 async function isAnyThere(paths: readonly string[]): Promise<boolean> {
@@ -86,7 +87,7 @@ function isMissing(error: unknown): false {
 
 /** Removes the socket of a dead shim, which neither the shim nor containerd removes. Idempotent. */
 export async function removeShimSocket(owner: ProcessOwner["client"], id: string): Promise<void> {
-  await removeIfThere(shimSocket(owner, id));
+  await removeAll(shimSocket(owner, id));
 }
 
 /** Returns the socket path of a container's shim. */
@@ -218,14 +219,6 @@ export async function cgroupHierarchies(root = CGROUP_ROOT): Promise<string[]> {
 
 async function processes(): Promise<number[]> {
   return (await directories("/proc")).filter((name) => /^\d+$/.test(name)).map(Number);
-}
-
-async function removeIfThere(path: string): Promise<void> {
-  try {
-    await Deno.remove(path, { recursive: true });
-  } catch (error) {
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
-  }
 }
 
 /** Reads a file in `/proc` or `/sys/fs/cgroup`. Returns an empty string if the process or cgroup has ended. */

@@ -2,16 +2,13 @@ import { existsSync } from "node:fs";
 import { statfs } from "node:fs/promises";
 import { create } from "@bufbuild/protobuf";
 import { type Mount, MountSchema } from "../../proto/gen/containerd/types/types_pb.ts";
-import { allocateFile } from "../lib/allocate_file.ts";
-import { isDiskFull } from "../lib/disk_full.ts";
+import { allocateFile, syncDirectory } from "../lib/files.ts";
+import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { BYTES_PER_INODE, type DiskLevel, diskLevelOf, formatSize } from "../disk_level.ts";
-import { RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { runCommand } from "../lib/command.ts";
 import { snapshotLayers } from "../oci/mod.ts";
-import { reasonOf } from "../lib/reason.ts";
-import { Semaphore } from "../lib/semaphore.ts";
-import { syncDirectory } from "../lib/sync_path.ts";
+import { Semaphore } from "../lib/locks.ts";
 import { directories } from "./directories.ts";
 
 /** Name of the file with a container's file system, in the top directory of its snapshot. */

@@ -2,7 +2,7 @@ import { ignoreNotFound } from "../containerd/errors.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
-import { allDone } from "../lib/all_done.ts";
+import { allDone } from "../lib/async.ts";
 import { type EngineContext, findContainer } from "./context.ts";
 import { endTask } from "./end_task.ts";
 import { endLostProcesses } from "./lost_processes.ts";

@@ -7,7 +7,7 @@ import type { MountedFiles } from "../files/ram_files.ts";
 import { mergeEnv } from "../io/process_spec.ts";
 import type { GuestNetwork } from "../network/mod.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
-import { allDone } from "../lib/all_done.ts";
+import { allDone } from "../lib/async.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
 import { createTask, TASK_TIMEOUT_MS } from "./create_task.ts";
 import { endTask } from "./end_task.ts";

@@ -1,7 +1,6 @@
 import { statSync } from "node:fs";
-import { isDiskFull } from "../lib/disk_full.ts";
+import { isDiskFull, reasonOf } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
-import { reasonOf } from "../lib/reason.ts";
 
 /** Interval at which a failed check is repeated, and at which the runtime's program is examined for changes, milliseconds. */
 const INTERVAL_MS = 5_000;

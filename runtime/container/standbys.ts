@@ -5,7 +5,7 @@ import type {
   CreateOptions,
   StandbyOptions,
 } from "../engine.ts";
-import { reasonOf } from "../lib/reason.ts";
+import { reasonOf } from "../lib/errors.ts";
 import type { EngineContext } from "./context.ts";
 import { Creation } from "./create.ts";
 

@@ -2,12 +2,9 @@ import { spawn } from "node:child_process";
 import { closeSync, openSync, readdirSync } from "node:fs";
 import process from "node:process";
 import { setTimeout as delay } from "node:timers/promises";
-import { isDiskFull } from "../lib/disk_full.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { containerdConfig } from "./config.ts";
-import { overwriteFile } from "../lib/overwrite_file.ts";
-import { reasonOf } from "../lib/reason.ts";
-import { makeDirectory } from "../lib/sync_path.ts";
+import { makeDirectory, overwriteFile } from "../lib/files.ts";
 
 /** Options for {@linkcode PrivateContainerd}. */
 export interface PrivateContainerdOptions {

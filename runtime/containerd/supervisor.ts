@@ -1,10 +1,8 @@
 import { setTimeout as delay } from "node:timers/promises";
-import { RuntimeError } from "../lib/errors.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
-import { reasonOf } from "../lib/reason.ts";
 import { ContainerdClient } from "./client.ts";
-import { makeDirectory } from "../lib/sync_path.ts";
-import { writeAtomically } from "../lib/files.ts";
+import { makeDirectory, writeAtomically } from "../lib/files.ts";
 import { type ContainerdProcess, PrivateContainerd, readIfThere } from "./private_containerd.ts";
 import { moveToCgroup, removeIfEmpty } from "./shim_cgroup.ts";
 import { probe, waitUntilReady } from "./ready.ts";

@@ -1,5 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
-import { reasonOf } from "../lib/reason.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
 
 /** File names of glibc and musl. */
 const C_LIBRARIES = ["libc.so.6", "libc.so"];
@@ -22,4 +21,12 @@ export function openCLibrary<const S extends Deno.ForeignLibraryInterface>(
   throw new RuntimeError("precondition", `Cannot open the C library: ${reasonOf(failure)}`, {
     cause: failure,
   });
+}
+
+/** Encodes a path as a C string. Throws RuntimeError `invalid` if it contains NUL, at which C would cut it off. */
+export function cString(text: string): Uint8Array<ArrayBuffer> {
+  if (text.includes("\0")) {
+    throw new RuntimeError("invalid", `Cannot use path "${text}": it has a NUL character`);
+  }
+  return new TextEncoder().encode(`${text}\0`);
 }

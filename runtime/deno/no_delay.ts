@@ -1,5 +1,5 @@
 import { openCLibrary } from "./c_library.ts";
-import { reasonOf } from "../lib/reason.ts";
+import { reasonOf } from "../lib/errors.ts";
 
 /** Constants of `setsockopt(2)` on Linux. */
 const SOL_SOCKET = 1, SO_REUSEADDR = 2, SO_TYPE = 3, SO_KEEPALIVE = 9, SO_ACCEPTCONN = 30;

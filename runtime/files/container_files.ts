@@ -6,7 +6,7 @@ import { isProcessOf } from "../process_of.ts";
 import { ConfinedTar, requireTar, type TarPlace } from "./confined_tar.ts";
 import type { FileAccess } from "./file_access.ts";
 import { type FileReference, FileReferences, PathError } from "./file_references.ts";
-import { syncFileSystem } from "../lib/sync_tree.ts";
+import { syncFileSystem } from "../lib/files.ts";
 
 /** Maximum length of a path, as in the kernel. */
 const MAX_PATH_LENGTH = 4095;

@@ -1,5 +1,6 @@
 import { Buffer } from "node:buffer";
 import { RuntimeError } from "../lib/errors.ts";
+import { isObject } from "../lib/json.ts";
 import { boundedText } from "./body.ts";
 
 /** Timeout of a credential helper, milliseconds. */
@@ -117,10 +118,6 @@ async function readConfig(file: string): Promise<DockerConfig | undefined> {
   if (!isStringRecord(credHelpers)) return refuse("credHelpers is not as docker writes it");
   if (credsStore !== undefined && typeof credsStore !== "string") return refuse("credsStore is not a string");
   return { auths: auths as Record<string, AuthEntry>, credHelpers, credsStore };
-}
-
-function isObject(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
 function isStringRecord(value: unknown): value is Record<string, string> {

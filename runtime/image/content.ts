@@ -7,8 +7,8 @@ import {
 } from "../../proto/gen/containerd/services/content/v1/content_pb.ts";
 import { type ContainerdClient, inLease, NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
-import { RuntimeError } from "../lib/errors.ts";
-import { reasonOf } from "../lib/reason.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { exists } from "../lib/files.ts";
 import { BackgroundFlush } from "./background_flush.ts";
 import { ingestFile } from "./ingest_file.ts";
 import type { Wait } from "./retry.ts";
@@ -161,10 +161,6 @@ async function writeFile(options: IngestOptions): Promise<void> {
   }
   await write(buffer.take());
   await flush.finish().catch(notStored);
-}
-
-async function exists(path: string): Promise<boolean> {
-  return await Deno.stat(path).then(() => true, () => false);
 }
 
 async function ingestOnce(options: IngestOptions): Promise<{ digest: string; existed: boolean }> {

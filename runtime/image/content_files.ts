@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { syncDirectory } from "../lib/sync_path.ts";
+import { ignoreMissing, syncDirectory } from "../lib/files.ts";
 import { contentRoot } from "./content_root.ts";
 
 /** Number of bytes per read from a blob's file. */
@@ -56,8 +56,4 @@ export async function removeNamelessIngests(client: ContainerdClient, signal?: A
 async function visibleRoot(client: ContainerdClient, signal?: AbortSignal): Promise<string | undefined> {
   const root = await contentRoot(client, signal);
   return root !== undefined && await Deno.stat(root).then(() => true, () => false) ? root : undefined;
-}
-
-function ignoreMissing(error: unknown): undefined {
-  if (!(error instanceof Deno.errors.NotFound)) throw error;
 }

@@ -3,8 +3,7 @@ import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { runCommand } from "../lib/command.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";
-import { syncDirectory } from "../lib/sync_path.ts";
-import { syncTree } from "../lib/sync_tree.ts";
+import { syncDirectory, syncTree } from "../lib/files.ts";
 
 const TIMEOUT_MS = 30 * 60_000;
 /** Shell script that hashes the names of everything in the directory $1, and the sizes and times of regular files. */

@@ -1,7 +1,7 @@
 import type { ContainerdClient } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { untilAborted } from "../lib/until_aborted.ts";
+import { untilAborted } from "../lib/async.ts";
 import { ingestKey } from "./content.ts";
 import { contentRoot } from "./content_root.ts";
 import type { Download, Downloads } from "./downloads.ts";

@@ -1,7 +1,6 @@
-import type { KeyedLock } from "../lib/locks.ts";
+import { type KeyedLock, Semaphore } from "../lib/locks.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { Semaphore } from "../lib/semaphore.ts";
 import { addLabels, ingest, ingestKey, readContent } from "./content.ts";
 import type { Downloads } from "./downloads.ts";
 import { ImageSource } from "./image_source.ts";

@@ -1,5 +1,5 @@
 import { RuntimeError } from "../lib/errors.ts";
-import { untilAborted } from "../lib/until_aborted.ts";
+import { untilAborted } from "../lib/async.ts";
 import { type CredentialStore, parseChallenges } from "./auth.ts";
 import {
   type Endpoint,

@@ -2,7 +2,7 @@ import { Buffer } from "node:buffer";
 import { createHash, type KeyObject } from "node:crypto";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
-import { reasonOf } from "../lib/reason.ts";
+import { reasonOf } from "../lib/errors.ts";
 import { repositoryOf } from "./reference.ts";
 import { approvedDigests, type ImageSignature, isSignedBy, parsePublicKey } from "./signature.ts";
 import { findSignatures, type SignatureSource, type SignedImage } from "./signature_search.ts";

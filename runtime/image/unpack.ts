@@ -1,11 +1,11 @@
 import type { Info } from "../../proto/gen/containerd/services/snapshots/v1/snapshots_pb.ts";
-import { allDone } from "../lib/all_done.ts";
+import { allDone } from "../lib/async.ts";
 import type { KeyedLock } from "../lib/locks.ts";
 import { type ContainerdClient, inLease, NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { prepareWithRetry } from "../containerd/retry_snapshot.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { syncFileSystem } from "../lib/sync_tree.ts";
+import { syncFileSystem } from "../lib/files.ts";
 import { fingerprintOf, layerDirectory, restoreLayer, syncLayer } from "./layer_directory.ts";
 import { leaseSnapshot } from "./lease.ts";
 import type { Descriptor } from "./manifest.ts";

@@ -1,6 +1,6 @@
 import type { AttachOptions } from "../engine.ts";
 import type { Log } from "../lib/log.ts";
-import { reasonOf } from "../lib/reason.ts";
+import { reasonOf } from "../lib/errors.ts";
 import { type PipedParts, PipedProcess } from "./piped_process.ts";
 
 /** Timeout for a client to attach to a new container, milliseconds. Afterwards, the output goes to the log only. */

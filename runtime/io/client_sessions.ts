@@ -1,5 +1,6 @@
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { AttachOptions } from "../engine.ts";
+import { exists } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { ClientSession } from "./client_session.ts";
 import { FifoReader, FifoWriter } from "./fifo.ts";
@@ -124,8 +125,4 @@ export class ClientSessions implements Disposable {
       ...(!tty && { stderr: new FifoReader(libc, `${root}/${id}/stderr`) }),
     };
   }
-}
-
-async function exists(path: string): Promise<boolean> {
-  return await Deno.stat(path).then(() => true, () => false);
 }

@@ -1,4 +1,5 @@
 import type { FoundLog } from "../engine.ts";
+import { ignoreMissing } from "../lib/files.ts";
 import { errorFromIo } from "./io_error.ts";
 import { basePathOf, LogFile, timesPathOf } from "./log_file.ts";
 import type { LogLimits } from "./log_window.ts";
@@ -67,10 +68,10 @@ export class EndedLogs {
       }
       const { size } = await Deno.stat(path);
       // An agent that restarts during a removal creates a new log although the real one is kept already.
-      if (size === 0 && await Deno.stat(kept).catch(ignoreNotFound) !== undefined) return;
-      await Deno.rename(basePathOf(path), basePathOf(kept)).catch(ignoreNotFound);
-      await Deno.remove(timesPathOf(kept)).catch(ignoreNotFound);
-      await Deno.rename(timesPathOf(path), timesPathOf(kept)).catch(ignoreNotFound);
+      if (size === 0 && await Deno.stat(kept).catch(ignoreMissing) !== undefined) return;
+      await Deno.rename(basePathOf(path), basePathOf(kept)).catch(ignoreMissing);
+      await Deno.remove(timesPathOf(kept)).catch(ignoreMissing);
+      await Deno.rename(timesPathOf(path), timesPathOf(kept)).catch(ignoreMissing);
       await Deno.rename(path, kept);
       const now = new Date();
       await Deno.utime(kept, now, now);
@@ -98,9 +99,9 @@ export class EndedLogs {
    * of the most recent one.
    */
   async search(idOrName: string): Promise<FoundLog | undefined> {
-    const named = await Deno.readTextFile(this.#namePath(idOrName)).catch(ignoreNotFound);
+    const named = await Deno.readTextFile(this.#namePath(idOrName)).catch(ignoreMissing);
     for (const id of [idOrName, named]) {
-      const stat = id && await Deno.stat(this.#path(id)).catch(ignoreNotFound);
+      const stat = id && await Deno.stat(this.#path(id)).catch(ignoreMissing);
       if (stat) return { id: id!, endedMs: stat.mtime?.getTime() ?? 0 };
     }
   }
@@ -110,7 +111,7 @@ export class EndedLogs {
     const logs: { name: string; endedMs: number; bytes: number }[] = [];
     for await (const { name } of Deno.readDir(this.#dir)) {
       if (!name.endsWith(SUFFIX)) continue;
-      const stat = await Deno.stat(`${this.#dir}/${name}`).catch(ignoreNotFound);
+      const stat = await Deno.stat(`${this.#dir}/${name}`).catch(ignoreMissing);
       if (stat === undefined) continue;
       // Logs are sparse files, so the limit applies to their disk usage instead of their length.
       const bytes = stat.blocks === null ? stat.size : stat.blocks * BLOCK_BYTES;
@@ -129,7 +130,7 @@ export class EndedLogs {
       if (canFit && nowMs - log.endedMs <= maxAgeMs && bytes <= maxBytes && count <= maxLogs) continue;
       const path = `${this.#dir}/${log.name}`;
       for (const each of [path, basePathOf(path), timesPathOf(path)]) {
-        await Deno.remove(each).catch(ignoreNotFound);
+        await Deno.remove(each).catch(ignoreMissing);
       }
       removed++;
     }
@@ -142,7 +143,7 @@ export class EndedLogs {
     for await (const { name } of Deno.readDir(this.#dir)) {
       if (!name.endsWith(NAME_SUFFIX)) continue;
       if (await this.search(name.slice(0, -NAME_SUFFIX.length)) !== undefined) continue;
-      await Deno.remove(`${this.#dir}/${name}`).catch(ignoreNotFound);
+      await Deno.remove(`${this.#dir}/${name}`).catch(ignoreMissing);
     }
   }
 
@@ -153,8 +154,4 @@ export class EndedLogs {
   #path(id: string): string {
     return `${this.#dir}/${id}${SUFFIX}`;
   }
-}
-
-function ignoreNotFound(error: unknown): undefined {
-  if (!(error instanceof Deno.errors.NotFound)) throw error;
 }

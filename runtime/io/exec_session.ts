@@ -1,7 +1,6 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { isProcessOf } from "../process_of.ts";
-import { reasonOf } from "../lib/reason.ts";
 import { type PipedParts, PipedProcess } from "./piped_process.ts";
 
 /** Maximum time to wait for a killed process to exit, in milliseconds. */

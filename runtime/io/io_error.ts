@@ -1,5 +1,4 @@
-import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
-import { reasonOf } from "../lib/reason.ts";
+import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 
 /**
  * Converts a file system error to a RuntimeError `Cannot <action>: <reason>`; RuntimeErrors are returned

@@ -1,5 +1,5 @@
 import { RuntimeError } from "../lib/errors.ts";
-import { openCLibrary } from "../deno/c_library.ts";
+import { cString, openCLibrary } from "../deno/c_library.ts";
 
 /** Flags for opening FIFOs: non-blocking, and not inherited by child processes. */
 const O_NONBLOCK = 0o4000;
@@ -62,11 +62,4 @@ export class Libc implements Disposable {
       `Cannot ${action}: error ${errno} of the kernel`,
     );
   }
-}
-
-function cString(text: string): Uint8Array<ArrayBuffer> {
-  if (text.includes("\0")) {
-    throw new RuntimeError("invalid", `Cannot use path "${text}": it has a NUL character`);
-  }
-  return new TextEncoder().encode(`${text}\0`);
 }

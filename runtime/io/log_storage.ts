@@ -1,5 +1,4 @@
-import { isDiskFull } from "../lib/disk_full.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { isDiskFull, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { errorFromIo } from "./io_error.ts";
 import { decodeBase, encodeBase } from "./log_window.ts";

@@ -1,4 +1,5 @@
 import { RuntimeError } from "../lib/errors.ts";
+import { shellWord } from "../lib/text.ts";
 import type { LogLimits } from "./log_window.ts";
 
 /** Configuration of a container's streams for containerd's method `Tasks.Create`. */
@@ -55,9 +56,4 @@ function copyScript(logPath: string, tty: boolean): string {
   const copy = "copy() { until cat; do sleep 0.2; done; }";
   const errorOutput = tty ? "" : "copy <&4 3<&- 4<&- & ";
   return `exec 5>&- >>${shellWord(logPath)}; ${copy}; ${errorOutput}copy <&3 3<&- 4<&-; wait`;
-}
-
-/** Quotes a text for a POSIX shell. */
-function shellWord(text: string): string {
-  return `'${text.replaceAll("'", `'\\''`)}'`;
 }

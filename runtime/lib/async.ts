@@ -66,3 +66,32 @@ export class AbortScope implements Disposable {
     this.#controller.abort(new DOMException("The time is up", "TimeoutError"));
   };
 }
+
+/** Waits for `work`, but rejects with the signal's reason as soon as the signal aborts. This does not cancel the work itself. */
+export async function untilAborted<T>(work: Promise<T>, signal: AbortSignal | undefined): Promise<T> {
+  if (signal === undefined) return await work;
+  const aborted = Promise.withResolvers<never>();
+  const abort = () => aborted.reject(signal.reason);
+  signal.addEventListener("abort", abort, { once: true });
+  try {
+    if (signal.aborted) abort();
+    // The race includes `work` even if the signal has already aborted. Otherwise, a later rejection of `work` would be unhandled.
+    return await Promise.race([aborted.promise, work]);
+  } finally {
+    signal.removeEventListener("abort", abort);
+  }
+}
+
+/**
+ * Like `Promise.all`, but rejects only after all promises have settled, so that no work overlaps with the caller's clean-up.
+ */
+export async function allDone<const T extends readonly unknown[]>(
+  work: T,
+): Promise<{ -readonly [K in keyof T]: Awaited<T[K]> }> {
+  const results = await Promise.allSettled(work);
+  const failed = results.find((result) => result.status === "rejected");
+  if (failed !== undefined) throw failed.reason;
+  return results.map((result) => (result as PromiseFulfilledResult<unknown>).value) as {
+    -readonly [K in keyof T]: Awaited<T[K]>;
+  };
+}

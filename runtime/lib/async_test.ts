@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
+import { setImmediate } from "node:timers/promises";
 import { FakeTime } from "../../tests/support/fake_time.ts";
-import { AbortScope } from "./async.ts";
+import { AbortScope, untilAborted } from "./async.ts";
 
 /** Creates a signal that counts its listeners. */
 function countedSource(): { controller: AbortController; listeners: () => number } {
@@ -67,4 +68,11 @@ Deno.test("a timeout can ignore the time for which the process was stalled", asy
   while (!awake.signal.aborted) await time.tick(100);
   assert.equal(time.nowMs, 11_900);
   assert.equal(awake.signal.reason.name, "TimeoutError");
+});
+
+Deno.test("work that fails after an abort does not end the process", async () => {
+  const work = Promise.withResolvers<void>();
+  await assert.rejects(untilAborted(work.promise, AbortSignal.abort(new Error("stopped"))), /stopped/);
+  work.reject(new Error("the work failed"));
+  await setImmediate();
 });

@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
-import { MAX_CHANNEL_ITEMS } from "./channel.ts";
-import { EventFanout, MAX_EVENT_READERS } from "./event_fanout.ts";
+import { EventFanout, MAX_CHANNEL_ITEMS, MAX_EVENT_READERS } from "./channel.ts";
 
 Deno.test("rule 8: readers of events are limited, slow ones disconnected", async () => {
   const events = new EventFanout<number>();

@@ -1,6 +1,5 @@
 import { AbortScope } from "./async.ts";
-import { RuntimeError } from "./errors.ts";
-import { reasonOf } from "./reason.ts";
+import { reasonOf, RuntimeError } from "./errors.ts";
 
 /** Default maximum size of each output stream of a program (stdout and stderr), in bytes. A program that exceeds it is killed. */
 export const MAX_COMMAND_OUTPUT_BYTES = 4 << 20;
@@ -58,7 +57,7 @@ export const runCommand: RunCommand = async (request) => {
       stderr: "piped",
     }).spawn();
   } catch (error) {
-    throw new RuntimeError("precondition", `Cannot run "${program}": ${reason(error)}`, { cause: error });
+    throw new RuntimeError("precondition", `Cannot run "${program}": ${reasonOf(error)}`, { cause: error });
   }
   const kill = () => {
     try {
@@ -124,8 +123,4 @@ async function writeAll(stream: WritableStream<Uint8Array>, text: string): Promi
     // The program exited without reading its input; the exit code shows why.
     if (!(error instanceof Deno.errors.BrokenPipe)) throw error;
   }
-}
-
-function reason(error: unknown): string {
-  return reasonOf(error);
 }

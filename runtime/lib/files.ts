@@ -1,5 +1,9 @@
-import { dirname } from "node:path";
-import { syncDirectory, syncFile } from "./sync_path.ts";
+import { Buffer } from "node:buffer";
+import { dirname, resolve } from "node:path";
+import { allDone } from "./async.ts";
+import { runCommand } from "./command.ts";
+import { reasonOf, RuntimeError } from "./errors.ts";
+import { Semaphore } from "./locks.ts";
 
 /** Options of {@linkcode writeAtomically}. */
 export interface AtomicWriteOptions {
@@ -34,13 +38,142 @@ export async function writeAtomically(
     if (createNew) await Deno.link(draft, path);
     else await Deno.rename(draft, path);
   } catch (error) {
-    await remove(draft);
+    await Deno.remove(draft).catch(() => {}); // the file may not exist
     throw error;
   }
-  if (createNew) await remove(draft);
+  if (createNew) await Deno.remove(draft).catch(() => {});
   if (!isVolatile) await syncDirectory(dirname(path));
 }
 
-async function remove(draft: string): Promise<void> {
-  await Deno.remove(draft).catch(() => {}); // the file may not exist
+/**
+ * Replaces the content of a small file in place, or creates it with mode 0600. Unlike a truncation or a new file, this needs no free
+ * space on most file systems. It is neither atomic nor synced.
+ */
+export async function overwriteFile(path: string, text: string): Promise<void> {
+  const bytes = new TextEncoder().encode(text);
+  using file = await Deno.open(path, { write: true, create: true, mode: 0o600 });
+  for (let rest = bytes; rest.length > 0;) rest = rest.subarray(await file.write(rest));
+  await file.truncate(bytes.length);
+}
+
+/** Syncs the content of a file to the disk, so that it survives a power failure. Its name needs {@linkcode syncDirectory}. */
+export async function syncFile(path: string): Promise<void> {
+  using file = await Deno.open(path);
+  await file.sync();
+}
+
+/** Syncs the names in a directory to the disk, so that creations, renames and removals in it survive a power failure. */
+export async function syncDirectory(path: string): Promise<void> {
+  try {
+    await syncFile(path);
+  } catch (error) {
+    // EINVAL and ENOTSUP: some file systems cannot sync directories, and do not need it.
+    if (!/os error (22|95)\b/.test(String(error))) throw error;
+  }
+}
+
+/** Creates a directory and its missing parents, so that they survive a power failure. Does nothing if it exists. */
+export async function makeDirectory(path: string, { mode }: { mode?: number } = {}): Promise<void> {
+  const missing: string[] = [];
+  for (let dir = resolve(path); await isMissing(dir); dir = dirname(dir)) missing.push(dir);
+  await Deno.mkdir(path, { recursive: true, mode });
+  for (const dir of missing) await syncDirectory(dirname(dir));
+}
+
+function isMissing(path: string): Promise<boolean> {
+  return Deno.lstat(path).then(() => false, (error) => error instanceof Deno.errors.NotFound);
+}
+
+/** Maximum number of files and directories that are synced one by one. */
+export const MAX_SINGLE_SYNCS = 256;
+/** Number of concurrent syncs. The file system combines them into one commit of its journal. */
+const PARALLEL_SYNCS = 16;
+/** Maximum length of a path, as in the kernel, bytes. */
+const MAX_PATH_BYTES = 4_095;
+/** Shell script that prints type and path of the first $2 regular files and directories in $1, and "!" if it cannot list them. */
+const LIST = `{ find "$1" -type f,d -printf '%y%p\\0' || printf '!\\0'; } | head -zn "$2"`;
+const SYNC_TIMEOUT_MS = 30 * 60_000;
+
+/**
+ * Syncs a directory with everything in it to the disk. Nothing may change it meanwhile. Throws RuntimeError.
+ *
+ * A small tree is synced file by file. For a large one, it is faster to sync the whole file system, although that also waits for the
+ * writes of all other programs.
+ */
+export async function syncTree(dir: string, signal?: AbortSignal): Promise<void> {
+  const entries = await listSmallTree(dir, signal);
+  if (entries === undefined) return await syncFileSystem(dir, signal);
+  const slots = new Semaphore(PARALLEL_SYNCS);
+  try {
+    await allDone(entries.map(({ path, isDirectory }) => {
+      return slots.run(() => isDirectory ? syncDirectory(path) : syncFile(path), signal);
+    }));
+  } catch (cause) {
+    signal?.throwIfAborted();
+    throw new RuntimeError("failed", `Cannot sync "${dir}": ${reasonOf(cause)}`, { cause });
+  }
+}
+
+/** Syncs the file system that contains `path` to the disk; without a path, all file systems. Throws RuntimeError. */
+export async function syncFileSystem(path?: string, signal?: AbortSignal): Promise<void> {
+  const args = path === undefined ? [] : ["--file-system", "--", path];
+  const { code, stderr } = await runCommand({ program: "sync", args, timeoutMs: SYNC_TIMEOUT_MS, signal });
+  if (code !== 0) throw new RuntimeError("failed", `Cannot sync "${path ?? "/"}": ${stderr.trim()}`);
+}
+
+/** Lists regular files and directories; undefined if there are too many, or if Deno could not open one by its name. */
+async function listSmallTree(
+  dir: string,
+  signal?: AbortSignal,
+): Promise<{ path: string; isDirectory: boolean }[] | undefined> {
+  const { code, stdout } = await runCommand({
+    program: "sh",
+    args: ["-c", LIST, "sh", dir, `${MAX_SINGLE_SYNCS + 1}`],
+    timeoutMs: SYNC_TIMEOUT_MS,
+    signal,
+  });
+  const lines = stdout.split("\0").slice(0, -1);
+  const isUsable = (line: string) =>
+    line !== "!" && !line.includes("\ufffd") && Buffer.byteLength(line) <= MAX_PATH_BYTES;
+  if (code !== 0 || lines.length > MAX_SINGLE_SYNCS || !lines.every(isUsable)) return undefined;
+  return lines.map((line) => ({ path: line.slice(1), isDirectory: line[0] === "d" }));
+}
+
+const ALLOCATE_TIMEOUT_MS = 5 * 60_000;
+
+/**
+ * Allocates disk space for the first `bytes` of a file without changing its data; creates the file if necessary. Returns false if the
+ * file system cannot do that. Throws `failed` for other errors, such as a full disk.
+ */
+export async function allocateFile(path: string, bytes: number, signal?: AbortSignal): Promise<boolean> {
+  const args = ["--length", String(bytes), "--", path];
+  const { code, stderr } = await runCommand({
+    program: "fallocate",
+    args,
+    timeoutMs: ALLOCATE_TIMEOUT_MS,
+    signal,
+  });
+  if (code === 0) return true;
+  if (/not supported|unsupported/i.test(stderr)) return false;
+  throw new RuntimeError("failed", `Cannot allocate "${path}": ${stderr.trim()}`);
+}
+
+/** Reports whether a path leads to a file or directory. Throws if that cannot be determined, for example without permission. */
+export async function exists(path: string): Promise<boolean> {
+  return await Deno.stat(path).catch(ignoreMissing) !== undefined;
+}
+
+/** Returns the text of a file; undefined if it does not exist. */
+export function readIfExists(path: string): Promise<string | undefined> {
+  return Deno.readTextFile(path).catch(ignoreMissing);
+}
+
+/** Removes a file, or a directory with its content. Does nothing if it does not exist. Does not sync. */
+export async function removeAll(path: string): Promise<void> {
+  await Deno.remove(path, { recursive: true }).catch(ignoreMissing);
+}
+
+/** Error handler for file operations: returns undefined if the file does not exist, and throws any other error again. */
+export function ignoreMissing(error: unknown): undefined {
+  if (!(error instanceof Deno.errors.NotFound)) throw error;
 }

@@ -4,7 +4,9 @@ import {
   canonicalJson,
   type CanonicalValue,
   MAX_CANONICAL_DEPTH,
+  MAX_JSON_DEPTH,
   parseCanonical,
+  parseStrictJson,
 } from "./json.ts";
 
 Deno.test("canonical JSON follows RFC 8785", () => {
@@ -59,4 +61,10 @@ Deno.test("only canonical JSON is parsed", () => {
   ) {
     assert("reason" in parseCanonical(text), text);
   }
+});
+
+Deno.test("rule 8: JSON nested deeper than the limit is refused", () => {
+  const nested = (depth: number) => new TextEncoder().encode("[".repeat(depth) + "]".repeat(depth));
+  parseStrictJson(nested(MAX_JSON_DEPTH));
+  assert.throws(() => parseStrictJson(nested(MAX_JSON_DEPTH + 1)), /^Error: it is nested deeper than 32$/);
 });

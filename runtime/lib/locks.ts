@@ -79,3 +79,126 @@ async function settledOrAborted(before: Promise<void>, key: string, signal?: Abo
     signal.removeEventListener("abort", onAbort);
   }
 }
+
+/** A lock that several operations can share, or that one holds alone. Waiting operations get it in FIFO order. */
+export class SharedLock {
+  /** End of the last operation that holds the lock alone. */
+  #alone: Promise<unknown> = Promise.resolve();
+  /** Ends of the operations that share the lock since then. */
+  readonly #sharing = new Set<Promise<unknown>>();
+
+  /** Runs `work` while others may share the lock. */
+  share<T>(work: () => Promise<T>): Promise<T> {
+    const done = this.#alone.then(work);
+    const ended = done.catch(() => {}).finally(() => this.#sharing.delete(ended)); // reported to the caller
+    this.#sharing.add(ended);
+    return done;
+  }
+
+  /** Runs `work` while no other operation holds the lock. */
+  run<T>(work: () => Promise<T>): Promise<T> {
+    const done = Promise.all([this.#alone, ...this.#sharing]).then(work);
+    this.#alone = done.catch(() => {}); // reported to the caller
+    return done;
+  }
+}
+
+/** Counting semaphore: limits the number of concurrent operations. Waiters are served in FIFO order. */
+export class Semaphore {
+  #free: number;
+  readonly #waiting: (() => void)[] = [];
+
+  constructor(permits: number) {
+    this.#free = permits;
+  }
+
+  /** Waits for a permit; disposing the result releases it. Throws the signal's reason if it aborts while waiting. */
+  async acquire(signal?: AbortSignal): Promise<Disposable> {
+    signal?.throwIfAborted();
+    if (this.#free > 0) this.#free--;
+    else await this.#wait(signal);
+    let isHeld = true;
+    return {
+      [Symbol.dispose]: () => {
+        if (!isHeld) return;
+        isHeld = false;
+        const next = this.#waiting.shift();
+        if (next === undefined) this.#free++;
+        else next();
+      },
+    };
+  }
+
+  /** Runs `work` with a permit. Throws the signal's reason if it aborts while waiting. */
+  async run<T>(work: () => Promise<T>, signal?: AbortSignal): Promise<T> {
+    using _place = await this.acquire(signal);
+    return await work();
+  }
+
+  #wait(signal?: AbortSignal): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const enter = () => {
+        signal?.removeEventListener("abort", leave);
+        resolve();
+      };
+      const leave = () => {
+        this.#waiting.splice(this.#waiting.indexOf(enter), 1);
+        reject(signal!.reason);
+      };
+      this.#waiting.push(enter);
+      signal?.addEventListener("abort", leave, { once: true });
+    });
+  }
+}
+
+/** A holder gets another slot only while it has fewer than this many for each free one. */
+const HELD_PER_FREE = 4;
+
+/** Counting semaphore that fails immediately instead of waiting for a free slot. */
+export class Slots {
+  #used = 0;
+  /** Number of slots by holder. */
+  readonly #held = new Map<string | undefined, number>();
+
+  /** `what` names the slots in the error message, such as "exec sessions". */
+  constructor(readonly what: string, readonly max: number) {}
+
+  get used(): number {
+    return this.#used;
+  }
+
+  /**
+   * Acquires a slot; disposing of the result releases it. Throws `exhausted` if none is free, or if `holder` has its share: each
+   * holder leaves about a fifth of the slots that it could take to others. Without a holder, all slots can be taken.
+   */
+  take(holder?: string): Disposable {
+    if (this.#used >= this.max) {
+      throw new RuntimeError(
+        "exhausted",
+        `Cannot open another of ${this.what}: ${this.max} are open already`,
+      );
+    }
+    const held = this.#held.get(holder) ?? 0;
+    if (holder !== undefined && held >= HELD_PER_FREE * (this.max - this.#used)) {
+      throw new RuntimeError(
+        "exhausted",
+        `Cannot open another of ${this.what}: "${holder}" has ${held} open, and the rest is left to other clients`,
+      );
+    }
+    this.#count(holder, 1);
+    let isHeld = true;
+    return {
+      [Symbol.dispose]: () => {
+        if (isHeld) this.#count(holder, -1);
+        isHeld = false;
+      },
+    };
+  }
+
+  #count(holder: string | undefined, change: 1 | -1): void {
+    const held = (this.#held.get(holder) ?? 0) + change;
+    if (held > 0) this.#held.set(holder, held);
+    else this.#held.delete(holder);
+    this.#used += change;
+  }
+}

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "./errors.ts";
-import { KeyedLock } from "./locks.ts";
+import { KeyedLock, Semaphore, SharedLock, Slots } from "./locks.ts";
 
 Deno.test("operations are serialized per key", async () => {
   const lock = new KeyedLock();
@@ -64,4 +64,78 @@ Deno.test("a limited lock refuses work beyond its queue, for that key only", asy
   await Promise.all([first, second]);
   assert.deepEqual(order, [3, 1, 2]);
   assert.equal(lock.isBusy("a"), false);
+});
+
+Deno.test("operations that share a lock overlap; others run alone, in order", async () => {
+  const lock = new SharedLock();
+  const events: string[] = [];
+  const work = (name: string) => async () => {
+    events.push(name);
+    await new Promise((resolve) => setTimeout(resolve));
+    events.push(`/${name}`);
+  };
+  const failing = lock.run(() => Promise.reject(new Error("no")));
+  const all = [lock.share(work("a")), lock.share(work("b")), lock.run(work("C")), lock.run(work("D"))];
+  await Promise.all([assert.rejects(failing, /no/), ...all, lock.share(work("e"))]);
+  assert.deepEqual(events, ["a", "b", "/a", "/b", "C", "/C", "D", "/D", "e", "/e"]);
+});
+
+Deno.test("a semaphore limits concurrent operations and serves waiters in order", async () => {
+  const semaphore = new Semaphore(2);
+  const order: string[] = [];
+  let running = 0;
+  const work = (name: string) => async () => {
+    assert.ok(++running <= 2);
+    await Promise.resolve();
+    order.push(name);
+    running--;
+  };
+  await Promise.all(["a", "b", "c", "d"].map((name) => semaphore.run(work(name))));
+  assert.deepEqual(order, ["a", "b", "c", "d"]);
+  await assert.rejects(semaphore.run(() => Promise.reject(new Error("broke"))), /broke/);
+});
+
+Deno.test("a canceled waiter of a semaphore does not take a place", async () => {
+  const semaphore = new Semaphore(1);
+  const first = await semaphore.acquire();
+  const abort = new AbortController();
+  const second = semaphore.acquire(abort.signal);
+  abort.abort(new Error("gave up"));
+  await assert.rejects(second, /gave up/);
+  first[Symbol.dispose]();
+  first[Symbol.dispose]();
+  using _third = await semaphore.acquire();
+  let isFree = false;
+  void semaphore.acquire().then(() => isFree = true);
+  await Promise.resolve();
+  assert.equal(isFree, false);
+});
+
+Deno.test("slots beyond the limit are refused until one is released", () => {
+  const slots = new Slots("talks", 2);
+  const first = slots.take();
+  using _second = slots.take();
+  assert.throws(() => slots.take(), /^RuntimeError: Cannot open another of talks: 2 are open already$/);
+  first[Symbol.dispose]();
+  first[Symbol.dispose]();
+  assert.equal(slots.used, 1);
+  using _third = slots.take();
+  assert.throws(() => slots.take());
+});
+
+Deno.test("each holder of slots leaves some to others", () => {
+  const slots = new Slots("talks", 20);
+  const takeAll = (holder?: string) => {
+    const taken = new DisposableStack();
+    const before = slots.used;
+    assert.throws(() => {
+      for (;;) taken.use(slots.take(holder));
+    }, /Cannot open another of talks/);
+    return { count: slots.used - before, taken };
+  };
+  const ann = takeAll("ann");
+  assert.throws(() => slots.take("ann"), /"ann" has 16 open, and the rest is left to other clients/);
+  assert.deepEqual([ann.count, takeAll("bob").count], [16, 4]);
+  ann.taken.dispose();
+  assert.deepEqual([takeAll("ann").count, takeAll().count], [13, 3]);
 });

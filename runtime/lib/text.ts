@@ -1,5 +1,29 @@
+import type net from "node:net";
+
 /** Formats whole seconds exactly, as the options of commands take them: `90s`, `15m`, `36h`. */
 export function intervalText(seconds: number): string {
   if (seconds % 3600 === 0) return `${seconds / 3600}h`;
   return seconds % 60 === 0 ? `${seconds / 60}m` : `${seconds}s`;
+}
+
+/** Quotes a text as one word of a POSIX shell. */
+export function shellWord(text: string): string {
+  return `'${text.replaceAll("'", `'\\''`)}'`;
+}
+
+/** Returns the FNV-1a hash of a text's UTF-16 code units, 32 bits. */
+export function fnv1a(text: string): number {
+  let value = 0x811c9dc5;
+  for (let at = 0; at < text.length; at++) value = Math.imul(value ^ text.charCodeAt(at), 0x01000193);
+  return value >>> 0;
+}
+
+/**
+ * Returns a key that is unique among the open connections of one listening port. The TCP, TLS and HTTP/2 session sockets of a
+ * connection have the same key.
+ */
+export function endpointsOf(
+  socket: Pick<net.Socket, "localAddress" | "remoteAddress" | "remotePort">,
+): string {
+  return `${socket.localAddress} ${socket.remoteAddress} ${socket.remotePort}`;
 }

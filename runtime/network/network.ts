@@ -1,9 +1,6 @@
-import { RuntimeError } from "../lib/errors.ts";
-import { KeyedLock } from "../lib/locks.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { KeyedLock, Semaphore, SharedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
-import { reasonOf } from "../lib/reason.ts";
-import { Semaphore } from "../lib/semaphore.ts";
-import { SharedLock } from "../lib/shared_lock.ts";
 import {
   type GuestLink,
   guestLink,

@@ -1,6 +1,6 @@
-import { allDone } from "../lib/all_done.ts";
+import { allDone } from "../lib/async.ts";
 import type { Log } from "../lib/log.ts";
-import { reasonOf } from "../lib/reason.ts";
+import { reasonOf } from "../lib/errors.ts";
 import { DEFAULT_CONNECTIONS } from "./connection_limits.ts";
 import type { NetworkAttachOptions } from "./contract.ts";
 

@@ -1,7 +1,6 @@
 import { existsSync } from "node:fs";
-import { RuntimeError } from "../lib/errors.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
-import { reasonOf } from "../lib/reason.ts";
 import { writeAtomically } from "../lib/files.ts";
 import type { RunCommand } from "../lib/command.ts";
 import { INTERFACE_PREFIX } from "./interface_names.ts";

@@ -1,4 +1,5 @@
 import { RuntimeError } from "../lib/errors.ts";
+import { readIfExists } from "../lib/files.ts";
 
 /** Device number of a disk. */
 export interface BlockDevice {
@@ -17,20 +18,11 @@ export async function blockDeviceOf(path: string): Promise<BlockDevice> {
   const [major, minor] = [(dev >>> 8) & 0xfff, (dev & 0xff) | ((dev >>> 12) & 0xfff00)];
   const dir = `/sys/dev/block/${major}:${minor}`;
   // The directory of a partition is inside that of its disk.
-  const disk = await readIfThere(`${dir}/partition`) === undefined ? dir : `${dir}/..`;
-  const [, diskMajor, diskMinor] = /^(\d+):(\d+)/.exec(await readIfThere(`${disk}/dev`) ?? "") ?? [];
+  const disk = await readIfExists(`${dir}/partition`) === undefined ? dir : `${dir}/..`;
+  const [, diskMajor, diskMinor] = /^(\d+):(\d+)/.exec(await readIfExists(`${disk}/dev`) ?? "") ?? [];
   if (diskMajor !== undefined) return { major: Number(diskMajor), minor: Number(diskMinor) };
   throw new RuntimeError(
     "precondition",
     `Cannot limit I/O in "${path}": its file system is not on a single disk`,
   );
-}
-
-async function readIfThere(path: string): Promise<string | undefined> {
-  try {
-    return await Deno.readTextFile(path);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return undefined;
-    throw error;
-  }
 }

@@ -1,6 +1,5 @@
 import type { DeviceRequest } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
-import { reasonOf } from "../lib/reason.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { SpecHook, SpecMount } from "./spec_types.ts";
 
 /** Standard directories of Container Device Interface (CDI) specifications. Later directories take precedence. */

@@ -1,3 +1,5 @@
+import { exists } from "../lib/files.ts";
+
 /**
  * Layout of the cgroups: legacy (v1), hybrid (v1 with an empty v2 hierarchy) or unified (v2).
  */
@@ -66,14 +68,4 @@ export async function unifiedSwapAccounting(root: string, kernel: () => Promise<
 async function kernelCountsSwap(): Promise<boolean> {
   const isOff = /(^|\s)swapaccount=(0|n|off)(\s|$)/i.test(await Deno.readTextFile("/proc/cmdline"));
   return !isOff && await exists("/proc/swaps");
-}
-
-async function exists(path: string): Promise<boolean> {
-  try {
-    await Deno.stat(path);
-    return true;
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return false;
-    throw error;
-  }
 }

@@ -1,4 +1,4 @@
-import { allDone } from "../lib/all_done.ts";
+import { allDone } from "../lib/async.ts";
 import { type ExtraHost, HOST_GATEWAY } from "../engine.ts";
 import type { HostFiles } from "./mounts.ts";
 import { containerResolvConf, UPSTREAM_RESOLV_CONF } from "./resolv_conf.ts";

@@ -1,5 +1,6 @@
 import type { ProcessOptions } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { isObject } from "../lib/json.ts";
 
 /** Process settings in an image configuration. */
 export interface ImageProcess {
@@ -58,10 +59,6 @@ export function withProcessOptions(
 /** Normalizes an entrypoint: a single empty string means none. */
 function entrypointOf(given: readonly string[]): readonly string[] {
   return given.length === 1 && given[0] === "" ? [] : given;
-}
-
-function isObject(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
 function invalid(image: string, reason: string): RuntimeError {

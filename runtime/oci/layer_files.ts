@@ -1,5 +1,5 @@
 import { RuntimeError } from "../lib/errors.ts";
-import { openCLibrary } from "../deno/c_library.ts";
+import { cString, openCLibrary } from "../deno/c_library.ts";
 
 const SYMBOLS = {
   open: { parameters: ["buffer", "i32", "i32"], result: "i32" },
@@ -89,8 +89,4 @@ export class LayerFiles implements Disposable {
     if (errno === ENOENT || errno === ENOTDIR) return undefined;
     throw new RuntimeError("failed", `Cannot open "${path}" of the container: error ${errno} of the kernel`);
   }
-}
-
-function cString(text: string): Uint8Array<ArrayBuffer> {
-  return new TextEncoder().encode(`${text}\0`);
 }

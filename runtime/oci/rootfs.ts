@@ -1,4 +1,4 @@
-import { allDone } from "../lib/all_done.ts";
+import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type LayerAccess, readLayeredFile } from "./layered_fs.ts";
 import type { UserFiles } from "./user.ts";

@@ -1,5 +1,5 @@
 import { RuntimeError } from "../lib/errors.ts";
-import { fnv1a } from "../lib/fnv1a.ts";
+import { fnv1a } from "../lib/text.ts";
 
 /** Number of user and group ids in a container: 0 to 65535, as in Docker, Podman and Kubernetes. */
 export const IDS_PER_CONTAINER = 65_536;

@@ -1,4 +1,4 @@
-import { openCLibrary } from "../deno/c_library.ts";
+import { cString, openCLibrary } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { SecondMount } from "./second_mounts.ts";
 
@@ -297,8 +297,4 @@ export class MountCalls implements Disposable {
 function stackTop(stack: Uint8Array<ArrayBuffer>): Deno.PointerValue {
   const start = Deno.UnsafePointer.value(Deno.UnsafePointer.of(stack));
   return Deno.UnsafePointer.create((start + BigInt(stack.length)) & ~15n);
-}
-
-function cString(text: string): Uint8Array<ArrayBuffer> {
-  return new TextEncoder().encode(`${text}\0`);
 }

@@ -1,7 +1,7 @@
 import { dirname } from "node:path";
 import { directories } from "../container/directories.ts";
 import type { Log } from "../lib/log.ts";
-import { reasonOf } from "../lib/reason.ts";
+import { reasonOf } from "../lib/errors.ts";
 import { IDS_PER_CONTAINER } from "./id_ranges.ts";
 import type { SecondMount } from "./second_mounts.ts";
 import type { MountCalls, OpenNamespace } from "./mount_calls.ts";

@@ -1,5 +1,4 @@
-import { isDiskFull } from "../lib/disk_full.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { isDiskFull, RuntimeError } from "../lib/errors.ts";
 import { helperEnvironment } from "../lib/command.ts";
 import { type Access, sandboxed } from "./sandbox.ts";
 

@@ -2,8 +2,7 @@ import { dirname } from "node:path";
 import { RuntimeError } from "../lib/errors.ts";
 import { runCommand } from "../lib/command.ts";
 import { findLayeredDirectory, type LayerAccess } from "../oci/mod.ts";
-import { syncDirectory } from "../lib/sync_path.ts";
-import { syncTree } from "../lib/sync_tree.ts";
+import { syncDirectory, syncTree } from "../lib/files.ts";
 
 const COPY_TIMEOUT_MS = 10 * 60_000;
 /**

@@ -1,6 +1,6 @@
 import { AbortScope } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
-import { syncFileSystem } from "../lib/sync_tree.ts";
+import { syncFileSystem } from "../lib/files.ts";
 import { ChangedFiles, listChanges } from "./changed_files.ts";
 import { FileHelper } from "./file_helper.ts";
 

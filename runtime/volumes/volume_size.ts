@@ -1,4 +1,4 @@
-import { allDone } from "../lib/all_done.ts";
+import { allDone } from "../lib/async.ts";
 import { type DiskAmount, sumOf } from "../disk_level.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { runCommand } from "../lib/command.ts";

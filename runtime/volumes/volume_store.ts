@@ -1,9 +1,7 @@
-import { allDone } from "../lib/all_done.ts";
+import { allDone } from "../lib/async.ts";
 import { directories, isDirectory } from "../container/directories.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { makeDirectory, syncDirectory } from "../lib/sync_path.ts";
-import { syncTree } from "../lib/sync_tree.ts";
-import { writeAtomically } from "../lib/files.ts";
+import { makeDirectory, readIfExists, syncDirectory, syncTree, writeAtomically } from "../lib/files.ts";
 import { isVolumeName, VOLUME_NAME_RULE } from "./names.ts";
 
 /** Directory of the volumes in the agent's data directory. */
@@ -172,8 +170,8 @@ export class VolumeStore {
   /** Reads the description of a volume in the directory `dir`. Replaces damaged values by defaults, so that the data can still be used. */
   async read(name: string, dir = this.path(name)): Promise<StoredVolume> {
     const [text, takenFrom, isReleased, isLeased] = await Promise.all([
-      readText(`${dir}/volume.json`),
-      readText(`${dir}/${TAKEN_FROM_FILE}`),
+      readIfExists(`${dir}/volume.json`),
+      readIfExists(`${dir}/${TAKEN_FROM_FILE}`),
       exists(`${dir}/released`),
       exists(`${dir}/leased`),
     ]);
@@ -204,12 +202,5 @@ function isCopy(copy: Partial<VolumeCopy> | undefined): copy is VolumeCopy {
 }
 
 async function exists(path: string): Promise<boolean> {
-  return await readText(path) !== undefined;
-}
-
-function readText(path: string): Promise<string | undefined> {
-  return Deno.readTextFile(path).catch((error) => {
-    if (error instanceof Deno.errors.NotFound) return undefined;
-    throw error;
-  });
+  return await readIfExists(path) !== undefined;
 }

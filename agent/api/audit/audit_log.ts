@@ -1,9 +1,8 @@
 import { Buffer } from "node:buffer";
 import { dirname } from "node:path";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { syncDirectory, syncFile } from "../../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../../runtime/lib/files.ts";
+import { syncDirectory, syncFile, writeAtomically } from "../../../runtime/lib/files.ts";
 import {
   accountOf,
   type AuditEntry,

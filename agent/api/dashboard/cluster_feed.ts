@@ -11,7 +11,7 @@ import type { ClusterEventInit, ClusterEvents } from "../../cluster/cluster_even
 import { UNREACHABLE } from "../../cluster/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ListedCopy, NodeSummary } from "../../cluster/core/reads.ts";
-import { EventFanout } from "../../../runtime/lib/event_fanout.ts";
+import { EventFanout } from "../../../runtime/lib/channel.ts";
 import type { ClusterFigures } from "./cluster_figures.ts";
 
 /** Interval at which the cluster state is polled for changes while dashboards are open, milliseconds. */

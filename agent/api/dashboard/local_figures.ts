@@ -2,7 +2,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import type { FigureService } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { Proxy, WorkloadRequests } from "../../proxy/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";

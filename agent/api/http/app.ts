@@ -10,7 +10,7 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterView } from "../../cluster/cluster_view.ts";
 import type { ClusterCalls } from "../cluster_calls.ts";
-import { parseStrictJson } from "../../../runtime/lib/strict_json.ts";
+import { parseStrictJson } from "../../../runtime/lib/json.ts";
 import { ACCESS } from "../access_table.ts";
 import type { Audit } from "../audit/audit_log.ts";
 import { recordRefusal } from "../audit/record_refusal.ts";

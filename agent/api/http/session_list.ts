@@ -1,8 +1,7 @@
 import { createHash } from "node:crypto";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
-import { syncDirectory } from "../../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../../runtime/lib/files.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 
 /** Name of the file with the open browser sessions in the data directory. */
 export const SESSIONS_FILE = "sessions.json";

@@ -1,8 +1,7 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { isIP } from "node:net";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
-import { makeDirectory } from "../../../runtime/lib/sync_path.ts";
-import { writeAtomically } from "../../../runtime/lib/files.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { ignoreMissing, makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { AgentConfig, TlsFiles } from "../../config.ts";
 import { pem } from "../../peer/certificate.ts";
 import { isLoopbackName } from "../guard.ts";
@@ -105,8 +104,4 @@ async function makeCertificateFile(
     }),
   );
   await writeAtomically(path, text, { mode: 0o644 });
-}
-
-function ignoreMissing(error: unknown): void {
-  if (!(error instanceof Deno.errors.NotFound)) throw error;
 }

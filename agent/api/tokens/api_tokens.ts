@@ -6,8 +6,7 @@ import {
   type TokenRecord,
   TokenRecordSchema,
 } from "../../../proto/gen/hypercore/v1/token_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { NO_VERSION, type RecordStore } from "../../records/records.ts";
 import { isWorkloadName } from "../../spec/parse_spawn.ts";
 import { type Grants, parseGrants } from "../grants.ts";

@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { type Tombstone, TombstoneSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MAX_TOMBSTONES, MISSED_TOMBSTONE_MS, TOMBSTONE_MS } from "./limits.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 
 /** A tombstone, and whether this node publishes it. */
 export interface Buried {

@@ -1,5 +1,5 @@
 import type { Log } from "../../../runtime/lib/log.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { accept } from "../../proxy/accepting.ts";
 import { closeQuietly } from "../../proxy/sink.ts";
 import { forward } from "./forwarder.ts";

@@ -4,7 +4,7 @@ import type { Handshake, PeerUpstream } from "./contract.ts";
 import { type BeginHandshake, shakeHands } from "./handshake.ts";
 import { HOP_ALPN, HOP_SERVER_NAME, parseFingerprint } from "./protocol.ts";
 import type { Closer } from "../closer.ts";
-import { unlessAborted } from "../unless_aborted.ts";
+import { untilAborted } from "../../../runtime/lib/async.ts";
 
 /** Thrown if another node does not take this one for a member. */
 export class MembershipRefused extends Error {
@@ -46,7 +46,7 @@ export class HopDialer {
         alpnProtocols: [HOP_ALPN],
       });
       const begin = () => beginHandshake({ role: "client", fingerprint, peerId: peer.node });
-      await unlessAborted(proveMembership(secure, begin), signal);
+      await untilAborted(proveMembership(secure, begin), signal);
       return secure;
     } catch (error) {
       this.closer.end(conn); // the handshake may be pending

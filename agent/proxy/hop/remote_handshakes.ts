@@ -1,4 +1,4 @@
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Handshake, HandshakeSide, HandshakeStep, HopProver } from "./contract.ts";
 import type { BeginHandshake } from "./handshake.ts";
 

@@ -3,7 +3,7 @@ import type { Closer } from "../closer.ts";
 import type { Deadlines, Watched } from "../deadlines.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { Source } from "../source.ts";
-import { unlessAborted } from "../unless_aborted.ts";
+import { untilAborted } from "../../../runtime/lib/async.ts";
 import type { PeerUpstream } from "./contract.ts";
 import type { HopDialer } from "./dialer.ts";
 import { MAX_STREAMS, MuxSession } from "./mux/session.ts";
@@ -120,7 +120,7 @@ class Peer {
       }
       signal.throwIfAborted();
       if (dialled === MAX_DIALS) throw new Error("the node ends each connection at once");
-      const { session } = await unlessAborted(this.#dial(), signal);
+      const { session } = await untilAborted(this.#dial(), signal);
       // A session that earlier requests have filled is no failure. Otherwise, a burst of one client would fail the requests behind it.
       if (session.streams < MAX_STREAMS) dialled++;
     }

@@ -1,5 +1,5 @@
 import { shareUdpPort } from "../../../runtime/deno/no_delay.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { type ClientDatagrams, type Endpoint, UdpPort } from "./udp_port.ts";
 
 /** Wildcard addresses that a port can listen on, and the address families that they include. */

@@ -4,7 +4,7 @@ import { closeQuietly } from "../sink.ts";
 import type { PortFailure, RelayTable, RelayTarget } from "../types.ts";
 import { whenFree } from "../when_free.ts";
 import { listenPlain, listenTransparent } from "../../../runtime/deno/no_delay.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { parsePortKey, portKey } from "./port_key.ts";
 import { PublishedUdp } from "./published_udp.ts";
 import type { Destination, Relays } from "./relays.ts";

@@ -8,7 +8,7 @@ import type { Source } from "../source.ts";
 import type { Attempt, Guest } from "../sleep/guests.ts";
 import type { RelayTable, RelayTarget } from "../types.ts";
 import { isWithin } from "../within.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { type Datagrams, exchangeDatagrams, StreamDatagrams } from "./datagrams.ts";
 import type { RelayDialer } from "./dialer.ts";
 import { Pump } from "./pump.ts";

@@ -2,7 +2,7 @@ import { Shares } from "../shares.ts";
 import { HttpError } from "../http_error.ts";
 import type { ProxyLimits } from "../limits.ts";
 import type { GuestUse, LocalUpstream } from "../types.ts";
-import { unlessAborted } from "../unless_aborted.ts";
+import { untilAborted } from "../../../runtime/lib/async.ts";
 
 /** Maximum retry delay while a starting workload refuses connections, in milliseconds. */
 const MAX_RETRY_MS = 250;
@@ -220,7 +220,7 @@ export class Guests {
     return await this.#wait({ address, attempt, state: "asleep" }, (signal) => {
       if (!held.isAsked) this.options.onRequest(address);
       held.isAsked = true;
-      return unlessAborted(held.awake.promise, signal);
+      return untilAborted(held.awake.promise, signal);
     });
   }
 

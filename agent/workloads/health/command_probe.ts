@@ -1,7 +1,7 @@
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
-import type { Slots } from "../../../runtime/lib/slots.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Slots } from "../../../runtime/lib/locks.ts";
 import { CheckShell, type CommandResult, MAX_CHECK_OUTPUT } from "./check_shell.ts";
 import type { CheckResult } from "./schedule.ts";
 

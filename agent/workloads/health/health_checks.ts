@@ -1,6 +1,5 @@
 import type { ContainerInfo } from "../../../runtime/engine.ts";
-import { Semaphore } from "../../../runtime/lib/semaphore.ts";
-import { Slots } from "../../../runtime/lib/slots.ts";
+import { Semaphore, Slots } from "../../../runtime/lib/locks.ts";
 import { MAX_CHECK_SHELLS, MAX_CONCURRENT_CHECKS } from "../../spec/limits.ts";
 import type { Workload } from "../workload.ts";
 import { healthCheck } from "../../spec/health_check.ts";

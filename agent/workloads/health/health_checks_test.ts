@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { ProcessSession } from "../../../runtime/engine.ts";
 import { MemoryEngine } from "../../../runtime/testing/memory_engine.ts";
 import { withoutShell } from "../../../runtime/testing/memory_session.ts";
-import { Slots } from "../../../runtime/lib/slots.ts";
+import { Slots } from "../../../runtime/lib/locks.ts";
 import { workloadState } from "../convert.ts";
 import { MAX_CONCURRENT_CHECKS } from "../../spec/limits.ts";
 import { FakeClock, request, settle, startManager } from "../testing.ts";

@@ -1,6 +1,6 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import type { ContainerInfo } from "../../../runtime/engine.ts";
-import type { Semaphore } from "../../../runtime/lib/semaphore.ts";
+import type { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Workload } from "../workload.ts";
 import { CommandProbe, type CommandProbeOptions } from "./command_probe.ts";
 import type { HealthCheck } from "../../spec/health_check.ts";

@@ -1,5 +1,5 @@
 import { get } from "node:http";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { CheckResult } from "./schedule.ts";
 
 /**

@@ -1,9 +1,8 @@
 import { isDeepStrictEqual } from "node:util";
 import type { ContainerInfo } from "../../../runtime/engine.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { Semaphore } from "../../../runtime/lib/semaphore.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { GuestUse } from "../../proxy/mod.ts";
 import type { WorkloadContext, WorkloadSleeper } from "../context.ts";
 import type { OpenedSecrets } from "../../secrets/workload_secrets.ts";

@@ -1,4 +1,4 @@
-import { allDone } from "../../../runtime/lib/all_done.ts";
+import { allDone } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { WorkloadContext } from "../context.ts";
 import { givenLabels } from "../labels.ts";

@@ -1,7 +1,6 @@
 import type { ContainerInfo } from "../../../runtime/engine.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
-import { untilAborted } from "../../../runtime/lib/until_aborted.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { untilAborted } from "../../../runtime/lib/async.ts";
 import type { WorkloadContext } from "../context.ts";
 import { encodeState, pinImage } from "../labels.ts";
 import { stopWorkload } from "../stopper.ts";

@@ -11,7 +11,7 @@ import { envName } from "../../options/settings.ts";
 import { extendTimeout, isSystemStopping, notifyFailure, notifyReady } from "./systemd.ts";
 import { versionInfo } from "../../version.ts";
 import { trustMachineAuthorities } from "../../../runtime/deno/machine_authorities.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 
 /**
  * Runs `hypercore agent`. The first SIGINT or SIGTERM stops it gracefully, the second immediately; SIGHUP reloads the policy.

@@ -1,5 +1,5 @@
 import { parseEnv } from "node:util";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import {
   DEFAULT_CLUSTER_BIND,
   DEFAULT_CONTAINERD_NS,

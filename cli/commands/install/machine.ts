@@ -3,7 +3,7 @@ import { dirname } from "node:path";
 import { CommandError } from "../../exit.ts";
 import { SERVICE } from "./layout.ts";
 import type { ServiceState, Step } from "./plan.ts";
-import { makeDirectory, syncDirectory, syncFile } from "../../../runtime/lib/sync_path.ts";
+import { makeDirectory, syncDirectory, syncFile } from "../../../runtime/lib/files.ts";
 
 /** The machine on which the agent is installed. */
 export interface Machine {

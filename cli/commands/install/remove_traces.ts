@@ -1,5 +1,5 @@
 import { runningAgent } from "../../../agent/node/agent_lock.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { findTraces, hasContainers } from "../../../runtime/traces.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";

@@ -1,6 +1,6 @@
 import { MAX_CREDENTIAL_BYTES } from "../../../agent/offsite/limits.ts";
 import { parseTargetAddress, type Target } from "../../../agent/offsite/target.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { UsageError } from "../../exit.ts";
 import { readAll, readHidden } from "../../input.ts";
 import type { Io } from "../../io.ts";

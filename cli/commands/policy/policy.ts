@@ -16,7 +16,7 @@ import type { PortTarget } from "../../parse/values.ts";
 import { readPolicy } from "./policy_file.ts";
 import { formatTable } from "../../output/table.ts";
 import { spawnRequest } from "../workloads/spawn.ts";
-import { reasonOf } from "../../../runtime/lib/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 
 /** Runs `hypercore policy check FILE…`. Prints all problems with their lines, and exits with 1 if there are any. */
 export async function policyCheck(

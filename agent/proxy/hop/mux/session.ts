@@ -1,3 +1,4 @@
+import { asError } from "../../../../runtime/lib/errors.ts";
 import { type BufferPool, LARGE_BUFFER_BYTES } from "../../buffers.ts";
 import type { WriteHalf } from "../../conn.ts";
 import type { Deadlines, Watched } from "../../deadlines.ts";
@@ -371,8 +372,4 @@ function takeFlags(state: MuxStream["state"]): number {
   const { flags } = state;
   state.flags = 0;
   return flags;
-}
-
-function asError(error: unknown): Error {
-  return error instanceof Error ? error : new Error(String(error));
 }
