@@ -8,7 +8,7 @@ import { allMethods } from "./testing/methods.ts";
 const OF_NODES = [
   "BlobService",
   "CertificateOrderService",
-  "FigureService",
+  "MetricsService",
   "JointService",
   "OffsiteNodeService",
   "PeerService",

@@ -58,7 +58,7 @@ export class Cluster {
     }
     if (update.links.length > 0) this.links = update.links;
     // The last measurements of a failed node can arrive after its failure.
-    const figures = update.figures.filter(({ nodeId }) => this.nodes.get(nodeId)?.status === "live");
+    const figures = update.metrics.filter(({ nodeId }) => this.nodes.get(nodeId)?.status === "live");
     this.figures.apply(figures, Number(update.nowMs));
   }
 

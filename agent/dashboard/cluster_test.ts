@@ -16,14 +16,14 @@ Deno.test("the load of a failed node does not count for its rescheduled workload
   const apply = (update: Parameters<typeof create<typeof DashboardUpdateSchema>>[1], isFirst = false) =>
     cluster.apply(create(DashboardUpdateSchema, update), { isFirst, nowMs: 0 });
   const [n1, n2] = [{ id: "n1", status: "live" }, { id: "n2", status: "live" }];
-  apply({ nodes: [n1, n2], figures: [figures("n1")] }, true);
+  apply({ nodes: [n1, n2], metrics: [figures("n1")] }, true);
   assert.equal(cluster.figures.of("web").cpus, 0.5);
   apply({ nodes: [{ ...n1, status: "failed" }] });
   assert.equal(cluster.figures.of("web").cpus, 0, "n1 has failed");
-  apply({ figures: [figures("n2")] });
+  apply({ metrics: [figures("n2")] });
   assert.deepEqual([cluster.figures.of("web").cpus, cluster.figures.of("web").memoryMib], [0.5, 64]);
   // The agent still has the figures of the failed node when the browser connects again.
-  apply({ nodes: [{ ...n1, status: "failed" }, n2], figures: [figures("n1"), figures("n2")] }, true);
+  apply({ nodes: [{ ...n1, status: "failed" }, n2], metrics: [figures("n1"), figures("n2")] }, true);
   assert.equal(cluster.figures.of("web").cpus, 0.5);
 });
 

@@ -1,4 +1,4 @@
-import type { NodeFigures, Series } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import type { NodeMetrics, Series } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
 
 /** Number of minutes in a chart. */
 export const MINUTES = 60;
@@ -21,7 +21,7 @@ interface History {
 
 /** Stores the current metrics of all nodes and workloads, and the history of the last hour for those that are displayed. */
 export class FigureStore {
-  readonly nodes = new Map<string, NodeFigures>();
+  readonly nodes = new Map<string, NodeMetrics>();
   #current = new Map<string, Figures>();
   readonly #histories = new Map<string, History>();
   readonly #wanted = new Set<string>();
@@ -50,7 +50,7 @@ export class FigureStore {
   }
 
   /** Applies new measurements of some nodes. `nowMs` is the agent's time. */
-  apply(figures: readonly NodeFigures[], nowMs: number): void {
+  apply(figures: readonly NodeMetrics[], nowMs: number): void {
     if (figures.length === 0) return;
     for (const node of figures) this.nodes.set(node.nodeId, node);
     this.#current = sum(this.nodes.values());
@@ -109,7 +109,7 @@ const EMPTY: FigureSeries = { cpus: ZEROS, memoryMib: ZEROS, requests: ZEROS, er
  * Returns the metrics of nodes and workloads by id. A workload's metrics are summed over all nodes, because every node can receive
  * requests for it.
  */
-function sum(nodes: Iterable<NodeFigures>): Map<string, Figures> {
+function sum(nodes: Iterable<NodeMetrics>): Map<string, Figures> {
   const sums = new Map<string, Figures>();
   for (const { nodeId, busyCpus, usedMemoryBytes, workloads } of nodes) {
     const node: Figures = { ...NONE, cpus: busyCpus, memoryMib: Number(usedMemoryBytes) / 2 ** 20 };

@@ -19,7 +19,7 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import { certificateService } from "../api/certificate_service.ts";
 import type { ClusterCalls } from "../api/cluster_calls.ts";
 import { dashboardService } from "../api/dashboard/dashboard_service.ts";
-import { LocalFigures } from "../api/dashboard/local_figures.ts";
+import { LocalMetrics } from "../api/dashboard/local_metrics.ts";
 import type { QueryAnswers } from "../api/query_answers.ts";
 import type { ClusterFacts, ClusterServices } from "../api/services.ts";
 import { AppSignals } from "../apps/app_signals.ts";
@@ -323,7 +323,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     driver[Symbol.dispose]();
     this.recordSync[Symbol.dispose]();
     this.scheduler[Symbol.dispose]();
-    this.#parts.figures[Symbol.dispose]();
+    this.#parts.metrics[Symbol.dispose]();
     this.#apps.controller[Symbol.dispose]();
     this.certificates[Symbol.dispose]();
     await network.closeCalls();
@@ -381,7 +381,7 @@ function shareParts(
     view: new ClusterView(core, (id) => parts.manager.find(id)?.proof),
     states: new StateFetcher({ core, driver, network: parts.network, signal }),
     events: new ClusterEvents(Date.now),
-    figures: new LocalFigures({ ...parts, core }),
+    metrics: new LocalMetrics({ ...parts, core }),
     random: systemRandom(),
   };
 }

@@ -3,7 +3,7 @@ import type { PolicyContext } from "../../proto/gen/cluster/services/api/cluster
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { AuditLog } from "../api/audit/audit_log.ts";
-import type { LocalFigures } from "../api/dashboard/local_figures.ts";
+import type { LocalMetrics } from "../api/dashboard/local_metrics.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import type { ImageRecords } from "../images/image_records.ts";
 import type { Images } from "../images/images.ts";
@@ -132,7 +132,7 @@ export interface SharedParts extends ClusterParts {
   events: ClusterEvents;
   random: Random;
   /** Measurements of the resource use of this node and its workloads. */
-  figures: LocalFigures;
+  metrics: LocalMetrics;
   /** Aborted when this node leaves the cluster. */
   signal: AbortSignal;
 }

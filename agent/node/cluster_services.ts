@@ -11,7 +11,7 @@ import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
 import { RegisterService } from "../../proto/gen/hypercore/v1/register_pb.ts";
 import { RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
-import { FigureService } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { MetricsService } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { TransferService } from "../../proto/gen/hypercore/v1/transfer_pb.ts";
@@ -102,7 +102,7 @@ export function clusterServices(
     router.service(AuditService, localAudit(parts));
     router.service(VolumeService, localVolumes(parts));
     router.service(StatsService, localStats(parts));
-    router.service(FigureService, parts.figures.service);
+    router.service(MetricsService, parts.metrics.service);
     router.service(TransferService, transferService(parts));
     router.service(RegisterService, parts.registers.service());
     router.service(BackupService, localBackups({ ...parts, ...backups }));

@@ -17,7 +17,7 @@ const WORKLOADS = {
 };
 const DESK: Appearance = { width: 1280, height: 860 };
 const PHONE: Appearance = { width: 390, height: 844, scheme: "dark", scale: 1.5 };
-/** Time until the figures of all nodes have arrived, milliseconds. */
+/** Time until the metrics of all nodes have arrived, milliseconds. */
 const FIGURES_MS = 11_000;
 /** Time until a page is drawn after a change, milliseconds. */
 const DRAWN_MS = 600;

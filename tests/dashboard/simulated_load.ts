@@ -1,5 +1,5 @@
-import { FigureHistory, HISTORY_MINUTES } from "../../agent/api/dashboard/figure_history.ts";
-import { LocalFigures } from "../../agent/api/dashboard/local_figures.ts";
+import { HISTORY_MINUTES, MetricsHistory } from "../../agent/api/dashboard/metrics_history.ts";
+import { LocalMetrics } from "../../agent/api/dashboard/local_metrics.ts";
 import type { TestNode } from "../cluster/nodes.ts";
 import { FakeProxy } from "../../agent/workloads/testing.ts";
 
@@ -70,15 +70,15 @@ export function simulateLoad(nodes: readonly TestNode[]): void {
       );
     };
   }
-  const read = LocalFigures.prototype.read;
-  LocalFigures.prototype.read = async function () {
-    const figures = await read.call(this);
-    const { cpus, busyCpus, memoryMib, usedMib } = machineOf(figures.nodeId!);
+  const read = LocalMetrics.prototype.read;
+  LocalMetrics.prototype.read = async function () {
+    const metrics = await read.call(this);
+    const { cpus, busyCpus, memoryMib, usedMib } = machineOf(metrics.nodeId!);
     const bytes = (mib: number) => BigInt(Math.round(mib)) * BigInt(MEBIBYTE);
-    return { ...figures, cpus, busyCpus, memoryBytes: bytes(memoryMib), usedMemoryBytes: bytes(usedMib) };
+    return { ...metrics, cpus, busyCpus, memoryBytes: bytes(memoryMib), usedMemoryBytes: bytes(usedMib) };
   };
   const nodeIds = new Set(nodes.map(({ running }) => running.cluster.membership.self.id));
-  FigureHistory.prototype.read = (id: string, minute: number) => {
+  MetricsHistory.prototype.read = (id: string, minute: number) => {
     const series = (value: number) =>
       Array.from({ length: HISTORY_MINUTES }, (_, age) => value * wave(id, minute + age));
     const isNode = nodeIds.has(id);

@@ -12,7 +12,7 @@ import {
   VmSpawnRequestSchema,
   WorkloadStateSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { NodeFiguresSchema } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { NodeMetricsSchema } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { Browser, type Page } from "../support/browser.ts";
 
 const NODES = 20;
@@ -47,7 +47,7 @@ async function runAgent(): Promise<void> {
   const copies = others.flatMap(simulatedWorkloads);
   core.nodes = () => [...nodes(), ...others];
   core.list = () => [...list(), ...copies];
-  simulateFigures(copies);
+  simulateMetrics(copies);
 
   let timer: ReturnType<typeof setInterval> | undefined;
   let count = 0;
@@ -89,22 +89,22 @@ function simulatedWorkloads({ id: nodeId, name: nodeName }: NodeSummary): Listed
   });
 }
 
-/** Answers the calls for the figures of simulated nodes, without a connection but with the decoding. */
-function simulateFigures(copies: readonly ListedCopy[]): void {
+/** Answers the calls for the metrics of simulated nodes, without a connection but with the decoding. */
+function simulateMetrics(copies: readonly ListedCopy[]): void {
   const answers = new Map<string, Uint8Array>();
   for (const nodeId of new Set(copies.map((copy) => copy.nodeId))) {
     const workloads = copies.filter((copy) => copy.nodeId === nodeId).map(({ workload: { id } }) => ({
       ...{ id, cpus: 0.1, memoryBytes: 50_000_000n, requests: 12.5, p50Ms: 10, p95Ms: 40, p99Ms: 90 },
     }));
-    const figures = create(NodeFiguresSchema, { nodeId, cpus: 4, busyCpus: 1, workloads });
-    answers.set(nodeId, toBinary(NodeFiguresSchema, figures));
+    const metrics = create(NodeMetricsSchema, { nodeId, cpus: 4, busyCpus: 1, workloads });
+    answers.set(nodeId, toBinary(NodeMetricsSchema, metrics));
   }
   const client = PeerNetwork.prototype.client;
   PeerNetwork.prototype.client = function (service, nodeId) {
     const bytes = answers.get(nodeId);
     if (bytes === undefined) return client.call(this, service, nodeId) as never;
     return {
-      read: () => Promise.resolve(fromBinary(NodeFiguresSchema, bytes)),
+      read: () => Promise.resolve(fromBinary(NodeMetricsSchema, bytes)),
       readHistory: () => Promise.resolve({ series: [] }),
     } as never;
   };

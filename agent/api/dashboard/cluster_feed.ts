@@ -1,18 +1,18 @@
 import { create } from "@bufbuild/protobuf";
 import {
   type Link,
-  type NodeFigures,
+  type NodeMetrics,
   type NodeView,
   NodeViewSchema,
   type WorkloadView,
   WorkloadViewSchema,
 } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { EventFanout } from "../../../runtime/lib/channel.ts";
 import type { ClusterEventInit, ClusterEvents } from "../../cluster/cluster_events.ts";
 import { UNREACHABLE } from "../../cluster/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ListedCopy, NodeSummary } from "../../cluster/core/reads.ts";
-import { EventFanout } from "../../../runtime/lib/channel.ts";
-import type { ClusterFigures } from "./cluster_figures.ts";
+import type { ClusterMetrics } from "./cluster_metrics.ts";
 
 /** Interval at which the cluster state is polled for changes while dashboards are open, milliseconds. */
 const COMPARE_MS = 500;
@@ -25,7 +25,7 @@ export interface ClusterChanges {
   goneWorkloads: WorkloadView[];
   /** Oldest first. */
   events: readonly ClusterEventInit[];
-  figures: readonly NodeFigures[];
+  metrics: readonly NodeMetrics[];
   links: readonly Link[];
 }
 
@@ -33,7 +33,7 @@ export interface ClusterChanges {
 export interface ClusterFeedParts {
   core: Pick<ClusterCore, "nodes" | "list">;
   events: Pick<ClusterEvents, "after">;
-  figures: Pick<ClusterFigures, "start" | "stop" | "latest" | "take">;
+  metrics: Pick<ClusterMetrics, "start" | "stop" | "latest" | "take">;
 }
 
 /** Polls the cluster state for changes, and broadcasts them to all open dashboards. Stops polling while no dashboard is open. */
@@ -54,14 +54,14 @@ export class ClusterFeed {
     this.#publish();
     const changes = this.#readers.watch(signal);
     this.#timer ??= setInterval(() => this.#tick(), COMPARE_MS);
-    this.#parts.figures.start();
+    this.#parts.metrics.start();
     yield {
       nodes: Array.from(this.#nodes.values(), ({ view }) => view),
       workloads: Array.from(this.#workloads.values(), ({ view }) => view),
       goneNodes: [],
       goneWorkloads: [],
       events: this.#parts.events.after(0).events,
-      ...this.#parts.figures.latest(),
+      ...this.#parts.metrics.latest(),
     };
     yield* changes;
   }
@@ -72,7 +72,7 @@ export class ClusterFeed {
     this.#timer = undefined;
     this.#nodes.clear();
     this.#workloads.clear();
-    this.#parts.figures.stop();
+    this.#parts.metrics.stop();
   }
 
   #publish(): void {
@@ -84,7 +84,7 @@ export class ClusterFeed {
       goneNodes: [],
       goneWorkloads: [],
       events,
-      ...this.#parts.figures.take(),
+      ...this.#parts.metrics.take(),
     };
     this.#compareNodes(changes);
     this.#compareWorkloads(changes);

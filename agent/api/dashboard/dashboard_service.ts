@@ -1,17 +1,17 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type {
   DashboardService,
-  NodeFigures,
+  NodeMetrics,
   WorkloadView,
 } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import type { ClusterView } from "../../cluster/cluster_view.ts";
 import { CLIENT } from "../principal.ts";
 import { Scope } from "../scope.ts";
 import { type ClusterChanges, ClusterFeed, type ClusterFeedParts } from "./cluster_feed.ts";
-import { ClusterFigures, type ClusterFiguresParts } from "./cluster_figures.ts";
+import { ClusterMetrics, type ClusterMetricsParts } from "./cluster_metrics.ts";
 
 /** Dependencies of {@linkcode dashboardService}. */
-export type DashboardParts = Omit<ClusterFeedParts, "figures"> & ClusterFiguresParts & {
+export type DashboardParts = Omit<ClusterFeedParts, "metrics"> & ClusterMetricsParts & {
   view: Pick<ClusterView, "find">;
 };
 
@@ -19,8 +19,8 @@ export type DashboardParts = Omit<ClusterFeedParts, "figures"> & ClusterFiguresP
 export function dashboardService(
   parts: DashboardParts,
 ): Omit<ServiceImpl<typeof DashboardService>, "createLogin"> {
-  const figures = new ClusterFigures(parts);
-  const feed = new ClusterFeed({ ...parts, figures });
+  const metrics = new ClusterMetrics(parts);
+  const feed = new ClusterFeed({ ...parts, metrics });
   return {
     async *watch(_request, { signal, values }) {
       const client = values.get(CLIENT)?.principal;
@@ -36,7 +36,7 @@ export function dashboardService(
           workloads: changes.workloads,
           gone,
           events: [...changes.events],
-          figures: [...changes.figures],
+          metrics: [...changes.metrics],
           links: [...changes.links],
         };
       }
@@ -45,7 +45,7 @@ export function dashboardService(
       const scope = new Scope(values.get(CLIENT)?.principal, parts.view);
       // A page requests all its histories in one call, also those of nodes and of workloads that have just ended.
       const visible = ids.filter((id) => scope.includes(id));
-      return { series: await figures.readHistory(visible, signal) };
+      return { series: await metrics.readHistory(visible, signal) };
     },
   };
 }
@@ -66,12 +66,12 @@ class ScopedChanges {
     const goneWorkloads = changes.goneWorkloads.filter(isCovered);
     for (const { id } of workloads) this.#ids.add(id);
     for (const { id } of goneWorkloads) this.#ids.delete(id);
-    const withoutOthers = (figures: NodeFigures): NodeFigures => ({
-      ...figures,
-      workloads: figures.workloads.filter(({ id }) => this.#ids.has(id)),
+    const withoutOthers = (metrics: NodeMetrics): NodeMetrics => ({
+      ...metrics,
+      workloads: metrics.workloads.filter(({ id }) => this.#ids.has(id)),
     });
-    const figures = changes.figures.map(withoutOthers);
+    const metrics = changes.metrics.map(withoutOthers);
     // All events are omitted, because they can concern any workload.
-    return { ...changes, workloads, goneWorkloads, events: [], figures };
+    return { ...changes, workloads, goneWorkloads, events: [], metrics };
   }
 }

@@ -10,7 +10,7 @@ Deno.test("a token's scope omits histories of other ids, but keeps those of its 
   const names: Record<string, string> = { a1: "web", b2: "db" };
   const service = dashboardService({
     core: { nodes: () => [{ id: "n1", name: "n1", isSelf: true, life: "live", kind: "hypercore" }] },
-    figures: { readHistory: (ids: string[]) => ids.map((id) => ({ id, ...NONE })) },
+    metrics: { readHistory: (ids: string[]) => ids.map((id) => ({ id, ...NONE })) },
     view: {
       find(id: string) {
         if (names[id] === undefined) throw new RuntimeError("not-found", `Cannot find workload "${id}"`);

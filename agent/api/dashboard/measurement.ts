@@ -1,7 +1,7 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type {
-  NodeFiguresSchema,
-  WorkloadFiguresSchema,
+  NodeMetricsSchema,
+  WorkloadMetricsSchema,
 } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import type { ContainerUsage } from "../../../runtime/engine.ts";
 import { percentileMs, type WorkloadRequests } from "../../proxy/mod.ts";
@@ -17,15 +17,15 @@ export interface Measurement {
 }
 
 /** Average load of a node and its workloads between two measurements. */
-export type MeasuredFigures =
-  & Omit<MessageInitShape<typeof NodeFiguresSchema>, "$typeName" | "$unknown" | "workloads">
+export type MeasuredMetrics =
+  & Omit<MessageInitShape<typeof NodeMetricsSchema>, "$typeName" | "$unknown" | "workloads">
   & { workloads: MeasuredWorkload[] };
 type MeasuredWorkload =
   & { id: string }
-  & Required<Omit<MessageInitShape<typeof WorkloadFiguresSchema>, "$typeName" | "$unknown">>;
+  & Required<Omit<MessageInitShape<typeof WorkloadMetricsSchema>, "$typeName" | "$unknown">>;
 
 /** Returns the average load between two measurements. */
-export function figuresBetween(before: Measurement, now: Measurement): MeasuredFigures {
+export function metricsBetween(before: Measurement, now: Measurement): MeasuredMetrics {
   const seconds = Math.max(1, now.atMs - before.atMs) / 1000;
   const { cpus, busyMs, memoryBytes, usedMemoryBytes } = now.machine;
   const ids = new Set([...now.usage.keys(), ...now.requests.keys()]);

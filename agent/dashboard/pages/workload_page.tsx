@@ -1,4 +1,4 @@
-import type { NodeFigures, WorkloadView } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import type { NodeMetrics, WorkloadView } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { ActionButton } from "../components/action.tsx";
 import { api } from "../api.ts";
 import { Chart } from "../components/chart.tsx";
@@ -112,7 +112,7 @@ function Facts({ cluster, workload }: { cluster: Cluster; workload: WorkloadView
  * clients.
  */
 function Requests({ cluster, id }: { cluster: Cluster; id: string }) {
-  const rows = cluster.figures.nodes.values().flatMap(({ nodeId, workloads }: NodeFigures) => {
+  const rows = cluster.figures.nodes.values().flatMap(({ nodeId, workloads }: NodeMetrics) => {
     return workloads.filter((each) => each.id === id && each.requests > 0).map((each) => ({
       nodeId,
       ...each,

@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/dashboard.proto.
  */
 export const file_hypercore_v1_dashboard: GenFile = /*@__PURE__*/
-  fileDesc("ChxoeXBlcmNvcmUvdjEvZGFzaGJvYXJkLnByb3RvEgxoeXBlcmNvcmUudjEiFwoVV2F0Y2hEYXNoYm9hcmRSZXF1ZXN0IhQKEkNyZWF0ZUxvZ2luUmVxdWVzdCJCChNDcmVhdGVMb2dpblJlc3BvbnNlEgwKBGNvZGUYASABKAkSDAoEcG9ydBgCIAEoDRIPCgdoYXNfdGxzGAMgASgIIoACCg9EYXNoYm9hcmRVcGRhdGUSDgoGbm93X21zGAEgASgDEiUKBW5vZGVzGAIgAygLMhYuaHlwZXJjb3JlLnYxLk5vZGVWaWV3Ei0KCXdvcmtsb2FkcxgDIAMoCzIaLmh5cGVyY29yZS52MS5Xb3JrbG9hZFZpZXcSDAoEZ29uZRgEIAMoCRIqCgZldmVudHMYBSADKAsyGi5oeXBlcmNvcmUudjEuQ2x1c3RlckV2ZW50EioKB2ZpZ3VyZXMYBiADKAsyGS5oeXBlcmNvcmUudjEuTm9kZUZpZ3VyZXMSIQoFbGlua3MYByADKAsyEi5oeXBlcmNvcmUudjEuTGluayI2CgRMaW5rEg8KB2Zyb21faWQYASABKAkSDQoFdG9faWQYAiABKAkSDgoGcnR0X21zGAMgASgCIhQKElJlYWRGaWd1cmVzUmVxdWVzdCK3AQoLTm9kZUZpZ3VyZXMSDwoHbm9kZV9pZBgBIAEoCRIMCgRjcHVzGAIgASgNEhEKCWJ1c3lfY3B1cxgDIAEoAhIUCgxtZW1vcnlfYnl0ZXMYBCABKAQSGQoRdXNlZF9tZW1vcnlfYnl0ZXMYBSABKAQSMAoJd29ya2xvYWRzGAYgAygLMh0uaHlwZXJjb3JlLnYxLldvcmtsb2FkRmlndXJlcxITCgt1bnJlYWNoYWJsZRgHIAMoCSKTAQoPV29ya2xvYWRGaWd1cmVzEgoKAmlkGAEgASgJEgwKBGNwdXMYAiABKAISFAoMbWVtb3J5X2J5dGVzGAMgASgEEhAKCHJlcXVlc3RzGAQgASgCEg4KBmVycm9ycxgFIAEoAhIOCgZwNTBfbXMYBiABKAISDgoGcDk1X21zGAcgASgCEg4KBnA5OV9tcxgIIAEoAiIhChJSZWFkSGlzdG9yeVJlcXVlc3QSCwoDaWRzGAEgAygJIi8KB0hpc3RvcnkSJAoGc2VyaWVzGAEgAygLMhQuaHlwZXJjb3JlLnYxLlNlcmllcyJoCgZTZXJpZXMSCgoCaWQYASABKAkSDAoEY3B1cxgCIAMoAhISCgptZW1vcnlfbWliGAMgAygCEhAKCHJlcXVlc3RzGAQgAygCEg4KBmVycm9ycxgFIAMoAhIOCgZwOTVfbXMYBiADKAIi3QEKCE5vZGVWaWV3EgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSDwoHYWRkcmVzcxgDIAEoCRIOCgZzdGF0dXMYBCABKAkSDwoHaXNfc2VsZhgFIAEoCBIQCghjb3Jkb25lZBgGIAEoCBIVCg1hZ2VudF92ZXJzaW9uGAcgASgJEhIKCm1pbGxpX2NwdXMYCCABKA0SFwoPdXNlZF9taWxsaV9jcHVzGAkgASgNEhQKDG1lbW9yeV9ieXRlcxgKIAEoBBIZChF1c2VkX21lbW9yeV9ieXRlcxgLIAEoBCKjAgoMV29ya2xvYWRWaWV3EgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSDQoFaW1hZ2UYAyABKAkSDwoHbm9kZV9pZBgEIAEoCRIOCgZzdGF0dXMYBSABKAkSDgoGaGVhbHRoGAYgASgJEg4KBnJlYXNvbhgHIAEoCRIQCghyZXN0YXJ0cxgIIAEoDRILCgN1cmwYCSABKAkSFQoNY3JlYXRlZF9hdF9tcxgKIAEoAxIVCg1zdGFydGVkX2F0X21zGAsgASgDEhMKC2FwcGxpY2F0aW9uGAwgASgJEg8KB3NlcnZpY2UYDSABKAkSDAoEc2xvdBgOIAEoDRISCgptaWxsaV9jcHVzGA8gASgNEhQKDG1lbW9yeV9ieXRlcxgQIAEoBDL9AQoQRGFzaGJvYXJkU2VydmljZRJNCgVXYXRjaBIjLmh5cGVyY29yZS52MS5XYXRjaERhc2hib2FyZFJlcXVlc3QaHS5oeXBlcmNvcmUudjEuRGFzaGJvYXJkVXBkYXRlMAESUgoLQ3JlYXRlTG9naW4SIC5oeXBlcmNvcmUudjEuQ3JlYXRlTG9naW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkNyZWF0ZUxvZ2luUmVzcG9uc2USRgoLUmVhZEhpc3RvcnkSIC5oeXBlcmNvcmUudjEuUmVhZEhpc3RvcnlSZXF1ZXN0GhUuaHlwZXJjb3JlLnYxLkhpc3RvcnkynAEKDUZpZ3VyZVNlcnZpY2USQwoEUmVhZBIgLmh5cGVyY29yZS52MS5SZWFkRmlndXJlc1JlcXVlc3QaGS5oeXBlcmNvcmUudjEuTm9kZUZpZ3VyZXMSRgoLUmVhZEhpc3RvcnkSIC5oeXBlcmNvcmUudjEuUmVhZEhpc3RvcnlSZXF1ZXN0GhUuaHlwZXJjb3JlLnYxLkhpc3RvcnliBnByb3RvMw", [file_hypercore_v1_cluster]);
+  fileDesc("ChxoeXBlcmNvcmUvdjEvZGFzaGJvYXJkLnByb3RvEgxoeXBlcmNvcmUudjEiFwoVV2F0Y2hEYXNoYm9hcmRSZXF1ZXN0IhQKEkNyZWF0ZUxvZ2luUmVxdWVzdCJCChNDcmVhdGVMb2dpblJlc3BvbnNlEgwKBGNvZGUYASABKAkSDAoEcG9ydBgCIAEoDRIPCgdoYXNfdGxzGAMgASgIIoACCg9EYXNoYm9hcmRVcGRhdGUSDgoGbm93X21zGAEgASgDEiUKBW5vZGVzGAIgAygLMhYuaHlwZXJjb3JlLnYxLk5vZGVWaWV3Ei0KCXdvcmtsb2FkcxgDIAMoCzIaLmh5cGVyY29yZS52MS5Xb3JrbG9hZFZpZXcSDAoEZ29uZRgEIAMoCRIqCgZldmVudHMYBSADKAsyGi5oeXBlcmNvcmUudjEuQ2x1c3RlckV2ZW50EioKB21ldHJpY3MYBiADKAsyGS5oeXBlcmNvcmUudjEuTm9kZU1ldHJpY3MSIQoFbGlua3MYByADKAsyEi5oeXBlcmNvcmUudjEuTGluayI2CgRMaW5rEg8KB2Zyb21faWQYASABKAkSDQoFdG9faWQYAiABKAkSDgoGcnR0X21zGAMgASgCIhQKElJlYWRNZXRyaWNzUmVxdWVzdCK3AQoLTm9kZU1ldHJpY3MSDwoHbm9kZV9pZBgBIAEoCRIMCgRjcHVzGAIgASgNEhEKCWJ1c3lfY3B1cxgDIAEoAhIUCgxtZW1vcnlfYnl0ZXMYBCABKAQSGQoRdXNlZF9tZW1vcnlfYnl0ZXMYBSABKAQSMAoJd29ya2xvYWRzGAYgAygLMh0uaHlwZXJjb3JlLnYxLldvcmtsb2FkTWV0cmljcxITCgt1bnJlYWNoYWJsZRgHIAMoCSKTAQoPV29ya2xvYWRNZXRyaWNzEgoKAmlkGAEgASgJEgwKBGNwdXMYAiABKAISFAoMbWVtb3J5X2J5dGVzGAMgASgEEhAKCHJlcXVlc3RzGAQgASgCEg4KBmVycm9ycxgFIAEoAhIOCgZwNTBfbXMYBiABKAISDgoGcDk1X21zGAcgASgCEg4KBnA5OV9tcxgIIAEoAiIhChJSZWFkSGlzdG9yeVJlcXVlc3QSCwoDaWRzGAEgAygJIi8KB0hpc3RvcnkSJAoGc2VyaWVzGAEgAygLMhQuaHlwZXJjb3JlLnYxLlNlcmllcyJoCgZTZXJpZXMSCgoCaWQYASABKAkSDAoEY3B1cxgCIAMoAhISCgptZW1vcnlfbWliGAMgAygCEhAKCHJlcXVlc3RzGAQgAygCEg4KBmVycm9ycxgFIAMoAhIOCgZwOTVfbXMYBiADKAIi3QEKCE5vZGVWaWV3EgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSDwoHYWRkcmVzcxgDIAEoCRIOCgZzdGF0dXMYBCABKAkSDwoHaXNfc2VsZhgFIAEoCBIQCghjb3Jkb25lZBgGIAEoCBIVCg1hZ2VudF92ZXJzaW9uGAcgASgJEhIKCm1pbGxpX2NwdXMYCCABKA0SFwoPdXNlZF9taWxsaV9jcHVzGAkgASgNEhQKDG1lbW9yeV9ieXRlcxgKIAEoBBIZChF1c2VkX21lbW9yeV9ieXRlcxgLIAEoBCKjAgoMV29ya2xvYWRWaWV3EgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSDQoFaW1hZ2UYAyABKAkSDwoHbm9kZV9pZBgEIAEoCRIOCgZzdGF0dXMYBSABKAkSDgoGaGVhbHRoGAYgASgJEg4KBnJlYXNvbhgHIAEoCRIQCghyZXN0YXJ0cxgIIAEoDRILCgN1cmwYCSABKAkSFQoNY3JlYXRlZF9hdF9tcxgKIAEoAxIVCg1zdGFydGVkX2F0X21zGAsgASgDEhMKC2FwcGxpY2F0aW9uGAwgASgJEg8KB3NlcnZpY2UYDSABKAkSDAoEc2xvdBgOIAEoDRISCgptaWxsaV9jcHVzGA8gASgNEhQKDG1lbW9yeV9ieXRlcxgQIAEoBDL9AQoQRGFzaGJvYXJkU2VydmljZRJNCgVXYXRjaBIjLmh5cGVyY29yZS52MS5XYXRjaERhc2hib2FyZFJlcXVlc3QaHS5oeXBlcmNvcmUudjEuRGFzaGJvYXJkVXBkYXRlMAESUgoLQ3JlYXRlTG9naW4SIC5oeXBlcmNvcmUudjEuQ3JlYXRlTG9naW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkNyZWF0ZUxvZ2luUmVzcG9uc2USRgoLUmVhZEhpc3RvcnkSIC5oeXBlcmNvcmUudjEuUmVhZEhpc3RvcnlSZXF1ZXN0GhUuaHlwZXJjb3JlLnYxLkhpc3RvcnkynQEKDk1ldHJpY3NTZXJ2aWNlEkMKBFJlYWQSIC5oeXBlcmNvcmUudjEuUmVhZE1ldHJpY3NSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLk5vZGVNZXRyaWNzEkYKC1JlYWRIaXN0b3J5EiAuaHlwZXJjb3JlLnYxLlJlYWRIaXN0b3J5UmVxdWVzdBoVLmh5cGVyY29yZS52MS5IaXN0b3J5YgZwcm90bzM", [file_hypercore_v1_cluster]);
 
 /**
  * @generated from message hypercore.v1.WatchDashboardRequest
@@ -109,9 +109,9 @@ export type DashboardUpdate = Message<"hypercore.v1.DashboardUpdate"> & {
   events: ClusterEvent[];
 
   /**
-   * @generated from field: repeated hypercore.v1.NodeFigures figures = 6;
+   * @generated from field: repeated hypercore.v1.NodeMetrics metrics = 6;
    */
-  figures: NodeFigures[];
+  metrics: NodeMetrics[];
 
   /**
    * Round-trip times between live nodes. Empty if they have not been measured again, and in large clusters.
@@ -156,22 +156,22 @@ export const LinkSchema: GenMessage<Link> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_dashboard, 4);
 
 /**
- * @generated from message hypercore.v1.ReadFiguresRequest
+ * @generated from message hypercore.v1.ReadMetricsRequest
  */
-export type ReadFiguresRequest = Message<"hypercore.v1.ReadFiguresRequest"> & {
+export type ReadMetricsRequest = Message<"hypercore.v1.ReadMetricsRequest"> & {
 };
 
 /**
- * Describes the message hypercore.v1.ReadFiguresRequest.
- * Use `create(ReadFiguresRequestSchema)` to create a new message.
+ * Describes the message hypercore.v1.ReadMetricsRequest.
+ * Use `create(ReadMetricsRequestSchema)` to create a new message.
  */
-export const ReadFiguresRequestSchema: GenMessage<ReadFiguresRequest> = /*@__PURE__*/
+export const ReadMetricsRequestSchema: GenMessage<ReadMetricsRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_dashboard, 5);
 
 /**
- * @generated from message hypercore.v1.NodeFigures
+ * @generated from message hypercore.v1.NodeMetrics
  */
-export type NodeFigures = Message<"hypercore.v1.NodeFigures"> & {
+export type NodeMetrics = Message<"hypercore.v1.NodeMetrics"> & {
   /**
    * @generated from field: string node_id = 1;
    */
@@ -200,9 +200,9 @@ export type NodeFigures = Message<"hypercore.v1.NodeFigures"> & {
   usedMemoryBytes: bigint;
 
   /**
-   * @generated from field: repeated hypercore.v1.WorkloadFigures workloads = 6;
+   * @generated from field: repeated hypercore.v1.WorkloadMetrics workloads = 6;
    */
-  workloads: WorkloadFigures[];
+  workloads: WorkloadMetrics[];
 
   /**
    * Ids of members that this node cannot reach.
@@ -213,18 +213,18 @@ export type NodeFigures = Message<"hypercore.v1.NodeFigures"> & {
 };
 
 /**
- * Describes the message hypercore.v1.NodeFigures.
- * Use `create(NodeFiguresSchema)` to create a new message.
+ * Describes the message hypercore.v1.NodeMetrics.
+ * Use `create(NodeMetricsSchema)` to create a new message.
  */
-export const NodeFiguresSchema: GenMessage<NodeFigures> = /*@__PURE__*/
+export const NodeMetricsSchema: GenMessage<NodeMetrics> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_dashboard, 6);
 
 /**
  * Of a workload that runs on the node, or that the node's proxy has sent requests to.
  *
- * @generated from message hypercore.v1.WorkloadFigures
+ * @generated from message hypercore.v1.WorkloadMetrics
  */
-export type WorkloadFigures = Message<"hypercore.v1.WorkloadFigures"> & {
+export type WorkloadMetrics = Message<"hypercore.v1.WorkloadMetrics"> & {
   /**
    * @generated from field: string id = 1;
    */
@@ -273,10 +273,10 @@ export type WorkloadFigures = Message<"hypercore.v1.WorkloadFigures"> & {
 };
 
 /**
- * Describes the message hypercore.v1.WorkloadFigures.
- * Use `create(WorkloadFiguresSchema)` to create a new message.
+ * Describes the message hypercore.v1.WorkloadMetrics.
+ * Use `create(WorkloadMetricsSchema)` to create a new message.
  */
-export const WorkloadFiguresSchema: GenMessage<WorkloadFigures> = /*@__PURE__*/
+export const WorkloadMetricsSchema: GenMessage<WorkloadMetrics> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_dashboard, 7);
 
 /**
@@ -557,7 +557,7 @@ export const DashboardService: GenService<{
     output: typeof CreateLoginResponseSchema;
   },
   /**
-   * Figures of the last hour, for the whole cluster.
+   * Metrics of the last hour, for the whole cluster.
    *
    * @generated from rpc hypercore.v1.DashboardService.ReadHistory
    */
@@ -570,25 +570,25 @@ export const DashboardService: GenService<{
   serviceDesc(file_hypercore_v1_dashboard, 0);
 
 /**
- * Load of a node and its workloads, for other nodes. Implemented in agent/api/dashboard/local_figures.ts.
+ * Load of a node and its workloads, for other nodes. Implemented in agent/api/dashboard/local_metrics.ts.
  *
- * @generated from service hypercore.v1.FigureService
+ * @generated from service hypercore.v1.MetricsService
  */
-export const FigureService: GenService<{
+export const MetricsService: GenService<{
   /**
    * Averages of the last seconds.
    *
-   * @generated from rpc hypercore.v1.FigureService.Read
+   * @generated from rpc hypercore.v1.MetricsService.Read
    */
   read: {
     methodKind: "unary";
-    input: typeof ReadFiguresRequestSchema;
-    output: typeof NodeFiguresSchema;
+    input: typeof ReadMetricsRequestSchema;
+    output: typeof NodeMetricsSchema;
   },
   /**
    * Averages per minute that the callee has measured.
    *
-   * @generated from rpc hypercore.v1.FigureService.ReadHistory
+   * @generated from rpc hypercore.v1.MetricsService.ReadHistory
    */
   readHistory: {
     methodKind: "unary";

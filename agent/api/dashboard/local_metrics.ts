@@ -1,13 +1,13 @@
 import type { ServiceImpl } from "@connectrpc/connect";
-import type { FigureService } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import type { MetricsService } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { Proxy, WorkloadRequests } from "../../proxy/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import { FigureHistory } from "./figure_history.ts";
-import { figuresBetween, type MeasuredFigures, type Measurement } from "./measurement.ts";
+import { MetricsHistory } from "./metrics_history.ts";
+import { type MeasuredMetrics, type Measurement, metricsBetween } from "./measurement.ts";
 
 const MINUTE_MS = 60_000;
 /** Interval between measurements while dashboards are open, milliseconds. */
@@ -15,8 +15,8 @@ export const LIVE_MS = 5_000;
 /** Length of a clock tick, the unit of CPU times in /proc/stat, milliseconds. */
 const TICK_MS = 10;
 
-/** Dependencies of {@linkcode LocalFigures}. */
-export interface LocalFiguresParts {
+/** Dependencies of {@linkcode LocalMetrics}. */
+export interface LocalMetricsParts {
   nodeId: string;
   manager: Pick<WorkloadManager, "list">;
   engine: Pick<ContainerEngine, "usage">;
@@ -29,19 +29,19 @@ export interface LocalFiguresParts {
  * Measures the load of this node and its workloads: once per minute for the history, and at shorter intervals while dashboards are
  * open. All dashboards share these measurements.
  */
-export class LocalFigures implements Disposable {
-  readonly #parts: LocalFiguresParts;
-  readonly #history = new FigureHistory();
+export class LocalMetrics implements Disposable {
+  readonly #parts: LocalMetricsParts;
+  readonly #history = new MetricsHistory();
   readonly #timer: ReturnType<typeof setInterval>;
   /** Latest history measurement, taken once per minute. */
   #minuteStart: Measurement | undefined;
   /** Time of the latest history measurement, in minutes since the epoch. */
   #minute = 0;
   /** Latest measurement for dashboards, and the average load since the previous one. */
-  #live: { measurement: Measurement; figures: MeasuredFigures } | undefined;
-  #measuring: Promise<MeasuredFigures> | undefined;
+  #live: { measurement: Measurement; metrics: MeasuredMetrics } | undefined;
+  #measuring: Promise<MeasuredMetrics> | undefined;
 
-  constructor(parts: LocalFiguresParts) {
+  constructor(parts: LocalMetricsParts) {
     this.#parts = parts;
     this.#timer = setInterval(() => {
       this.#record().catch((error) => {
@@ -51,7 +51,7 @@ export class LocalFigures implements Disposable {
   }
 
   /** Service from which other nodes fetch the load of this node and its workloads. */
-  readonly service: ServiceImpl<typeof FigureService> = {
+  readonly service: ServiceImpl<typeof MetricsService> = {
     read: () => this.read(),
     readHistory: ({ ids }) => ({ series: this.readHistory(ids) }),
   };
@@ -60,7 +60,7 @@ export class LocalFigures implements Disposable {
    * Returns the average load since the previous measurement, and the nodes that this node cannot reach. Concurrent calls share a
    * measurement.
    */
-  async read(): Promise<MeasuredFigures> {
+  async read(): Promise<MeasuredMetrics> {
     const { core, nodeId } = this.#parts;
     this.#measuring ??= this.#measureLive().finally(() => this.#measuring = undefined);
     const unreachable = core.nodes().filter(({ kind, life }) => {
@@ -81,27 +81,27 @@ export class LocalFigures implements Disposable {
     clearInterval(this.#timer);
   }
 
-  async #measureLive(): Promise<MeasuredFigures> {
+  async #measureLive(): Promise<MeasuredMetrics> {
     const live = this.#live;
-    if (live !== undefined && performance.now() - live.measurement.atMs < LIVE_MS / 2) return live.figures;
+    if (live !== undefined && performance.now() - live.measurement.atMs < LIVE_MS / 2) return live.metrics;
     const before = live?.measurement ?? this.#minuteStart;
     const measurement = await this.#measure();
-    const figures = figuresBetween(before ?? measurement, measurement);
-    this.#live = { measurement, figures };
-    return figures;
+    const metrics = metricsBetween(before ?? measurement, measurement);
+    this.#live = { measurement, metrics };
+    return metrics;
   }
 
   async #record(): Promise<void> {
     const minute = this.#minute = Math.floor(Date.now() / MINUTE_MS);
     const before = this.#minuteStart;
     const now = this.#minuteStart = await this.#measure();
-    // Discards a live measurement that is older than a minute, because no dashboard is open. The next live figures are then
+    // Discards a live measurement that is older than a minute, because no dashboard is open. The next live metrics are then
     // averages since this history measurement.
     if (this.#live !== undefined && now.atMs - this.#live.measurement.atMs > MINUTE_MS) {
       this.#live = undefined;
     }
     if (before === undefined) return;
-    const { busyCpus = 0, workloads } = figuresBetween(before, now);
+    const { busyCpus = 0, workloads } = metricsBetween(before, now);
     this.#history.add(this.#parts.nodeId, minute, {
       cpus: busyCpus,
       memoryMib: now.machine.usedMemoryBytes / 2 ** 20,
@@ -109,8 +109,8 @@ export class LocalFigures implements Disposable {
       errors: workloads.reduce((sum, { errors }) => sum + errors, 0),
       p95Ms: 0,
     });
-    for (const { id, memoryBytes, ...figures } of workloads) {
-      this.#history.add(id, minute, { ...figures, memoryMib: Number(memoryBytes) / 2 ** 20 });
+    for (const { id, memoryBytes, ...metrics } of workloads) {
+      this.#history.add(id, minute, { ...metrics, memoryMib: Number(memoryBytes) / 2 ** 20 });
     }
     this.#history.prune(minute);
   }

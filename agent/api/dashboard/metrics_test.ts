@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
-import { FigureHistory, HISTORY_MINUTES, MAX_SERIES } from "./figure_history.ts";
-import { figuresBetween, type Measurement } from "./measurement.ts";
+import { HISTORY_MINUTES, MAX_SERIES, MetricsHistory } from "./metrics_history.ts";
+import { type Measurement, metricsBetween } from "./measurement.ts";
 
 const NONE = { cpus: 0, memoryMib: 0, requests: 0, errors: 0, p95Ms: 0 };
 
 Deno.test("the history has one value per minute, and zero for missing ones", () => {
-  const history = new FigureHistory();
+  const history = new MetricsHistory();
   const cpusAt = (minute: number) => history.read("a", minute)!.cpus;
   assert.equal(history.read("a", 1000), undefined);
   history.add("a", 1000, { ...NONE, cpus: 1 });
@@ -21,15 +21,15 @@ Deno.test("the history has one value per minute, and zero for missing ones", () 
 });
 
 Deno.test("a new history starts after the clock was set back", () => {
-  const history = new FigureHistory();
+  const history = new MetricsHistory();
   history.add("a", 1_000_000, { ...NONE, cpus: 1 });
   history.add("a", 1_000, { ...NONE, cpus: 2 });
   history.add("a", 1_001, { ...NONE, cpus: 3 });
   assert.deepEqual(history.read("a", 1_001)!.cpus.slice(-3), [0, 2, 3]);
 });
 
-Deno.test("rule 8: figures are kept for a limited number of workloads", () => {
-  const history = new FigureHistory();
+Deno.test("rule 8: metrics are kept for a limited number of workloads", () => {
+  const history = new MetricsHistory();
   for (let n = 0; n < MAX_SERIES; n++) history.add(`${n}`, 1, NONE);
   history.add("0", 2, NONE);
   history.add("one more", 2, NONE);
@@ -37,7 +37,7 @@ Deno.test("rule 8: figures are kept for a limited number of workloads", () => {
   assert.ok(history.read("0", 2) && history.read("2", 2));
 });
 
-Deno.test("figures are averages between two measurements, also after a restart", () => {
+Deno.test("metrics are averages between two measurements, also after a restart", () => {
   const machine = { cpus: 4, busyMs: 1_000, memoryBytes: 100, usedMemoryBytes: 50 };
   const requests = (count: number, errors: number) => ({
     count,
@@ -63,7 +63,7 @@ Deno.test("figures are averages between two measurements, also after a restart",
     ]),
     requests: new Map([["a", requests(150, 15)], ["elsewhere", requests(15, 0)], ["idle", requests(5, 0)]]),
   };
-  const { busyCpus, workloads } = figuresBetween(before, now);
+  const { busyCpus, workloads } = metricsBetween(before, now);
   assert.equal(busyCpus, 2);
   assert.deepEqual(
     workloads.map(({ id, cpus, memoryBytes, requests, errors }) => [id, cpus, memoryBytes, requests, errors]),

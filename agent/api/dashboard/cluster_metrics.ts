@@ -1,10 +1,10 @@
 import { create } from "@bufbuild/protobuf";
 import {
-  FigureService,
   type Link,
   LinkSchema,
-  type NodeFigures,
-  NodeFiguresSchema,
+  MetricsService,
+  type NodeMetrics,
+  NodeMetricsSchema,
   type Series,
   SeriesSchema,
 } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
@@ -12,7 +12,7 @@ import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { SerfMember } from "../../cluster/serf_member.ts";
 import type { PeerNetwork } from "../../peer/mod.ts";
 import { askNodes } from "../ask_nodes.ts";
-import { LIVE_MS, type LocalFigures } from "./local_figures.ts";
+import { LIVE_MS, type LocalMetrics } from "./local_metrics.ts";
 
 /** Maximum rate of calls to other nodes, in calls per second. To stay below it, large clusters are measured less often. */
 const MAX_CALLS_PER_SECOND = 20;
@@ -21,24 +21,24 @@ const MAX_LINKED_NODES = 32;
 /** Number of measurement rounds between updates of the round-trip times. */
 const LINK_ROUNDS = 6;
 
-/** Dependencies of {@linkcode ClusterFigures}. */
-export interface ClusterFiguresParts {
+/** Dependencies of {@linkcode ClusterMetrics}. */
+export interface ClusterMetricsParts {
   core: Pick<ClusterCore, "nodes">;
   network: Pick<PeerNetwork, "client">;
   membership: Pick<SerfMember, "rttMs">;
-  figures: Pick<LocalFigures, "read" | "readHistory">;
+  metrics: Pick<LocalMetrics, "read" | "readHistory">;
 }
 
 /** Collects the CPU usage, memory usage and request rates of all nodes and workloads while dashboards are open. */
-export class ClusterFigures {
-  readonly #parts: ClusterFiguresParts;
-  readonly #latest = new Map<string, NodeFigures>();
+export class ClusterMetrics {
+  readonly #parts: ClusterMetricsParts;
+  readonly #latest = new Map<string, NodeMetrics>();
   #links: Link[] = [];
-  #changed: { figures: NodeFigures[]; links: Link[] } = { figures: [], links: [] };
+  #changed: { metrics: NodeMetrics[]; links: Link[] } = { metrics: [], links: [] };
   #running: AbortController | undefined;
   #timer: ReturnType<typeof setTimeout> | undefined;
 
-  constructor(parts: ClusterFiguresParts) {
+  constructor(parts: ClusterMetricsParts) {
     this.#parts = parts;
   }
 
@@ -58,14 +58,14 @@ export class ClusterFigures {
   }
 
   /** Returns the latest load of all nodes and workloads, and the round-trip times between the nodes. */
-  latest(): { figures: NodeFigures[]; links: Link[] } {
-    return { figures: [...this.#latest.values()], links: this.#links };
+  latest(): { metrics: NodeMetrics[]; links: Link[] } {
+    return { metrics: [...this.#latest.values()], links: this.#links };
   }
 
   /** Returns the load measurements and round-trip times that have arrived since the previous call. */
-  take(): { figures: NodeFigures[]; links: Link[] } {
+  take(): { metrics: NodeMetrics[]; links: Link[] } {
     const changed = this.#changed;
-    this.#changed = { figures: [], links: [] };
+    this.#changed = { metrics: [], links: [] };
     return changed;
   }
 
@@ -74,13 +74,13 @@ export class ClusterFigures {
    * proxy of any node can serve a workload's requests.
    */
   async readHistory(ids: readonly string[], signal: AbortSignal): Promise<Series[]> {
-    const { core, network, figures } = this.#parts;
+    const { core, network, metrics } = this.#parts;
     const sums = new Map<string, Series>();
     await askNodes(core, {
       async ask({ id, isSelf }) {
         const series = isSelf
-          ? figures.readHistory(ids).map((each) => create(SeriesSchema, each))
-          : (await network.client(FigureService, id).readHistory({ ids: [...ids] }, { signal })).series;
+          ? metrics.readHistory(ids).map((each) => create(SeriesSchema, each))
+          : (await network.client(MetricsService, id).readHistory({ ids: [...ids] }, { signal })).series;
         for (const each of series) add(sums, each);
       },
       signal,
@@ -89,7 +89,7 @@ export class ClusterFigures {
   }
 
   async #collect(round: number, signal: AbortSignal): Promise<void> {
-    const { core, network, figures } = this.#parts;
+    const { core, network, metrics } = this.#parts;
     const startMs = performance.now();
     let count = 0;
     try {
@@ -98,11 +98,11 @@ export class ClusterFigures {
         ask: async ({ id, isSelf }) => {
           count++;
           const answer = isSelf
-            ? create(NodeFiguresSchema, await figures.read())
-            : await network.client(FigureService, id).read({}, { signal, timeoutMs: LIVE_MS });
+            ? create(NodeMetricsSchema, await metrics.read())
+            : await network.client(MetricsService, id).read({}, { signal, timeoutMs: LIVE_MS });
           if (signal.aborted) return;
           this.#latest.set(id, answer);
-          this.#changed.figures.push(answer);
+          this.#changed.metrics.push(answer);
         },
         signal,
       });

@@ -6,7 +6,7 @@ export const MAX_SERIES = 8_192;
 /**
  * Load of a workload or node: CPU and memory usage, requests and errors per second, and the 95th percentile of the response times.
  */
-export interface Figures {
+export interface Load {
   cpus: number;
   memoryMib: number;
   requests: number;
@@ -27,10 +27,10 @@ interface Series {
 }
 
 /** Load of each workload and node in the last hour, stored in ring buffers of fixed size. */
-export class FigureHistory {
+export class MetricsHistory {
   readonly #series = new Map<string, Series>();
 
-  add(id: string, minute: number, figures: Figures): void {
+  add(id: string, minute: number, metrics: Load): void {
     const known = this.#series.get(id);
     // After the clock was set back, a new history starts.
     const series = known !== undefined && known.lastMinute <= minute ? known : {
@@ -39,7 +39,7 @@ export class FigureHistory {
     };
     for (let each = Math.max(series.lastMinute, minute - HISTORY_MINUTES) + 1; each <= minute; each++) {
       FIELDS.forEach((field, row) => {
-        series.values[row * HISTORY_MINUTES + each % HISTORY_MINUTES] = each === minute ? figures[field] : 0;
+        series.values[row * HISTORY_MINUTES + each % HISTORY_MINUTES] = each === minute ? metrics[field] : 0;
       });
     }
     series.lastMinute = minute;
@@ -61,7 +61,7 @@ export class FigureHistory {
    * Returns the values of each field for the hour up to `minute`, oldest first, with 0 for minutes without a measurement. Returns
    * undefined for an unknown id.
    */
-  read(id: string, minute: number): Record<keyof Figures, number[]> | undefined {
+  read(id: string, minute: number): Record<keyof Load, number[]> | undefined {
     const series = this.#series.get(id);
     if (series === undefined) return undefined;
     const rows = FIELDS.map((field, row) => {
