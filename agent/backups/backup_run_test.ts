@@ -30,7 +30,9 @@ async function scene() {
     isWhole: names.length > 1,
   });
   const problems: Record<string, string> = {};
-  const [register, moved] = [{ replacedUntilMs: 0 }, new Set<string>()];
+  const register = { name: "n1", holder: "n1", replacedAfterMs: 0, replacedUntilMs: 0 };
+  const [moved, revoked] = [new Set<string>(), new Set<string>()];
+  const stored = { place: { volume: "n1", nodeId: "n3" }, catalog: { backups: [] as { atMs: number }[] } };
   for (const [name, skewMs] of [["n1", 0], ["n2", 60_000]] as const) {
     const volume = { id: name, name, path: `${dir}/${name}/data` };
     await Deno.mkdir(volume.path, { recursive: true });
@@ -57,7 +59,7 @@ async function scene() {
         },
       },
       repositories: {
-        catalogs: () => Promise.resolve([]),
+        catalogs: () => Promise.resolve([stored]),
         open: () =>
           step("open").then(() => ({
             volume,
@@ -78,7 +80,8 @@ async function scene() {
           return { isComplete: true, snapshots: ["1"] };
         },
       },
-      backupRecords: { places: () => [], key() {} },
+      backupRecords: { places: () => [stored.place], key() {} },
+      enrolled: { isDenied: (id: string) => revoked.has(id) },
       volumes: { confirm: () => Promise.resolve() },
       volumeRecords: { get: () => register },
       scopesOf: () => ({ group: scopeOf(name), joint: scopeOf("n1", "n2") }),
@@ -98,6 +101,8 @@ async function scene() {
     problems,
     register,
     moved,
+    revoked,
+    stored,
     async [Symbol.asyncDispose]() {
       for (const node of nodes.values()) await node[Symbol.asyncDispose]();
       await Deno.remove(dir, { recursive: true });
@@ -167,6 +172,22 @@ Deno.test("a backup after a restore is later than the replaced data, whatever th
   await using at = await scene();
   at.register.replacedUntilMs = Date.now() + 3_600_000;
   assert.equal((await at.n1.lead(at.both, { signal })).atMs, at.register.replacedUntilMs + 1);
+});
+
+Deno.test("a backup is due at once if a node with backups is revoked", async () => {
+  await using at = await scene();
+  at.stored.catalog.backups.push({ atMs: Date.now() });
+  at.revoked.add("n3");
+  at.n1.start();
+  await until("the backup is complete", () => at.n1.counters.completed > 0);
+});
+
+Deno.test("a backup is due at once if the newest one has replaced data", async () => {
+  await using at = await scene();
+  at.stored.catalog.backups.push({ atMs: Date.now() });
+  at.register.replacedUntilMs = Date.now();
+  at.n1.start();
+  await until("the backup is complete", () => at.n1.counters.completed > 0);
 });
 
 Deno.test("a backup whose volume has moved away says so", async () => {

@@ -4,14 +4,16 @@ import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { WorkloadManager } from "../workloads/manager.ts";
 import { volumeNames } from "../spec/mounts.ts";
+import { isReplaced } from "../volumes/core/epochs.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { BackupRuns, type BackupRunsParts, type CompletedBackup } from "./backup_run.ts";
 import { BackupSchedule, type Scheduled } from "./backup_schedule.ts";
 import { type BackupScope, tasksOf } from "./backup_scope.ts";
 import { type Connect, type Party, type Report, runJointly } from "./joint_run.ts";
+import { LostPlaces, type LostPlacesParts } from "./lost_places.ts";
 import { commonTimes } from "./moments.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
 
@@ -19,8 +21,7 @@ import type { VolumeRepositories } from "./volume_repositories.ts";
 const POLL_MS = 5_000;
 
 /** Dependencies of {@linkcode Backups}. */
-export interface BackupsParts extends BackupRunsParts {
-  nodeId: string;
+export interface BackupsParts extends BackupRunsParts, LostPlacesParts {
   manager: BackupRunsParts["manager"] & Pick<WorkloadManager, "list" | "find" | "backedUp">;
   repositories: VolumeRepositories;
   backupRecords: Pick<BackupRecords, "key" | "places">;
@@ -37,17 +38,19 @@ export class Backups implements AsyncDisposable {
   readonly counters = { completed: 0, failed: 0 };
   readonly #parts: BackupsParts;
   readonly #runs: BackupRuns;
+  readonly #lostPlaces: LostPlaces;
   readonly #schedule = new BackupSchedule();
   readonly #running = new Set<Promise<void>>();
   readonly #lock = new KeyedLock();
-  /** Names of the volumes whose newest backup has data that a restore has replaced. */
-  readonly #restored = new Set<string>();
+  /** Names of the volumes whose newest backup has data that a restore has replaced, or may be gone with its node. */
+  readonly #urgent = new Set<string>();
   readonly #closing = new AbortController();
   #polling: Promise<void> = Promise.resolve();
 
   constructor(parts: BackupsParts) {
     this.#parts = parts;
     this.#runs = new BackupRuns(parts);
+    this.#lostPlaces = new LostPlaces(parts);
   }
 
   /** Starts the periodic backups. */
@@ -116,7 +119,7 @@ export class Backups implements AsyncDisposable {
       signal,
       work: async () => {
         const { atMs, clockMs, nodes } = await this.#runs.run(task, { meet, signal });
-        for (const name of names) this.#restored.delete(name);
+        for (const name of names) this.#urgent.delete(name);
         for (
           const { id, spec: { backup, mounts } } of new Set(names.flatMap((name) => manager.usersOf(name)))
         ) {
@@ -140,10 +143,7 @@ export class Backups implements AsyncDisposable {
 
   /** Makes the next backup of restored volumes due. Until then, a failover would go back to the restored moment. */
   restored(names: readonly string[]): void {
-    for (const name of names) {
-      this.#restored.add(name);
-      for (const { id } of this.#parts.manager.usersOf(name)) this.#schedule.forget(id);
-    }
+    this.#expedite(names);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -153,12 +153,20 @@ export class Backups implements AsyncDisposable {
     await this.#lock.idle();
   }
 
+  #expedite(names: readonly string[]): void {
+    for (const name of names) {
+      this.#urgent.add(name);
+      for (const { id } of this.#parts.manager.usersOf(name)) this.#schedule.forget(id);
+    }
+  }
+
   async #poll(): Promise<void> {
     const { signal } = this.#closing;
     await this.#cleanCache();
     while (!signal.aborted) {
       const { nowMs, log } = this.#parts;
       try {
+        this.#expedite(this.#lostPlaces.take());
         const all = this.#scheduled();
         for (const each of all) if (!this.#schedule.has(each.id)) await this.#learn(each);
         for (const each of this.#schedule.due(all, nowMs())) {
@@ -185,8 +193,8 @@ export class Backups implements AsyncDisposable {
     }
   }
 
-  #restoredOf({ spec }: Workload): string[] {
-    return volumeNames(spec.mounts).filter((name) => this.#restored.has(name));
+  #urgentOf({ spec }: Workload): string[] {
+    return volumeNames(spec.mounts).filter((name) => this.#urgent.has(name));
   }
 
   #scheduled(): ScheduledWorkload[] {
@@ -202,11 +210,11 @@ export class Backups implements AsyncDisposable {
 
   /**
    * Adds a workload to the backup schedule. The next backup is scheduled relative to the newest moment of its group, which may come from
-   * another node or an earlier run of the agent. It is due at once if a volume was restored, or has moved to a node that stores its
-   * backups.
+   * another node or an earlier run of the agent. It is due at once if a volume was restored, has lost a node with its backups, or
+   * has moved to one.
    */
   async #learn(scheduled: ScheduledWorkload): Promise<void> {
-    const { nodeId, repositories, manager, scopesOf, nowMs, log } = this.#parts;
+    const { nodeId, repositories, volumeRecords, manager, scopesOf, nowMs, log } = this.#parts;
     const { id, workload } = scheduled;
     let newestMs: number | undefined;
     let isUrgent = false;
@@ -219,8 +227,11 @@ export class Backups implements AsyncDisposable {
           ? []
           : await repositories.catalogs(volume.id, this.#closing.signal);
         const remote = catalogs.filter(({ place }) => place.nodeId !== nodeId);
-        isUrgent ||= remote.length < catalogs.length || this.#restored.has(name);
-        times.push(remote.flatMap(({ catalog }) => catalog.backups.map(({ atMs }) => Number(atMs))));
+        isUrgent ||= remote.length < catalogs.length || this.#urgent.has(name);
+        const own = remote.flatMap(({ catalog }) => catalog.backups.map(({ atMs }) => Number(atMs)));
+        const register = volume && volumeRecords.get(volume.id);
+        isUrgent ||= register !== undefined && isReplaced(register, Math.max(...own));
+        times.push(own);
       }
       newestMs = commonTimes(times).at(-1);
     } catch (error) {
@@ -228,7 +239,7 @@ export class Backups implements AsyncDisposable {
     }
     // A backup has ended meanwhile.
     if (this.#schedule.has(id)) return;
-    isUrgent ||= this.#restoredOf(workload).length > 0;
+    isUrgent ||= this.#urgentOf(workload).length > 0;
     this.#schedule.start(scheduled, { newestMs, isUrgent, nowMs: nowMs() });
     manager.backedUp(id, { atMs: newestMs, problem: "" });
   }
@@ -249,8 +260,8 @@ export class Backups implements AsyncDisposable {
       }
     }
     this.#schedule.done(scheduled, { ok, beganMs, nowMs: nowMs() });
-    // A restore has come after the backup that counted.
-    if (ok && this.#restoredOf(workload).length > 0) this.#schedule.forget(id);
+    // A restore or a revocation has come after the backup that counted.
+    if (ok && this.#urgentOf(workload).length > 0) this.#schedule.forget(id);
   }
 
   /** Backs up a workload with the rest of its application. If that fails, backs up its group alone, and throws all the same. */

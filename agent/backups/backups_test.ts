@@ -183,6 +183,7 @@ Deno.test("a workload that is still moving to this node is not scheduled yet", a
   await using backups = new Backups({
     manager,
     restic: { cleanCache: () => Promise.resolve() },
+    backupRecords: { places: () => [] },
     scopesOf: () => ({ group: { volumes: [] } }),
     nowMs: () => 0,
     log: silentLog,

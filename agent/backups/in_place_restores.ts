@@ -136,14 +136,7 @@ export class InPlaceRestores implements AsyncDisposable {
       await untilAborted(party.meet(), signal);
       const restores: Restore[] = [];
       for (const register of registers) {
-        const backup = await restorer.open(register, { atMs, signal });
-        if (backup.atMs !== atMs) {
-          throw new RuntimeError(
-            "not-found",
-            `Cannot restore volume "${register.name}": that backup is gone`,
-          );
-        }
-        restores.push({ register, ...backup });
+        restores.push({ register, ...await restorer.open(register, { atMs, isExact: true, signal }) });
       }
       const replacement = { id, atMs, holders, volumes: await replacements.stage(id, restores) };
       await untilAborted(party.meet(), signal);

@@ -72,7 +72,7 @@ export class LostVolumes {
     const atMs = await restorer.newestMoment(lost, signal);
     const planned: Restore[] = [];
     for (const register of lost) {
-      planned.push({ register, ...await restorer.open(register, { atMs, signal }) });
+      planned.push({ register, ...await restorer.open(register, { atMs, isExact: true, signal }) });
     }
     await restores.failOver(planned, requireLost);
     const isLive = this.#isLive.bind(this);

@@ -30,6 +30,8 @@ export interface RestoreOptions {
    * the newest backup.
    */
   atMs?: number;
+  /** Whether only a backup of `atMs` will do. An older one may have replaced data, or not fit the other volumes of its moment. */
+  isExact?: boolean;
   /** Name of the restored volume. By default the name of the backed-up volume, with the backup's time appended if the name is taken. */
   newName?: string;
   signal: AbortSignal;
@@ -97,7 +99,7 @@ export class Restorer {
   /** Finds the backup of a volume. Returns its time, and how to write its data. Throws `not-found` if there is none. */
   async open(
     volume: BackedUpVolume,
-    { atMs, signal }: Omit<RestoreOptions, "newName">,
+    { atMs, isExact, signal }: Omit<RestoreOptions, "newName">,
   ): Promise<Omit<Restore, "register">> {
     const { restic, repositoryNodes } = this.#parts;
     await restic.require();
@@ -108,6 +110,9 @@ export class Restorer {
         signal,
       },
     );
+    if (isExact && Number(backup.atMs) !== atMs) {
+      throw new RuntimeError("not-found", `Cannot restore volume "${volume.name}": that backup is gone`);
+    }
     const run = { ...key, files: repositoryNodes.files(place.nodeId, key.repository), signal };
     const sizeBytes = await restic.sizeOf(snapshot, run);
     const fill = (dir: string) => restic.restore(snapshot, { ...run, target: dir });

@@ -45,7 +45,7 @@ export async function restoreAbandoned(
     const choice = { atMs: Number(atMs), signal };
     const backup = offsiteIds.includes(id)
       ? offsite.openBackup(register, choice)
-      : restorer.open(register, choice);
+      : restorer.open(register, { ...choice, isExact: true });
     planned.push({ register, ...await backup });
   }
   if (planned.length > 0) await volumes.restores.failOver(planned, () => {});

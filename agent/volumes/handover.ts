@@ -80,7 +80,9 @@ export class Handover {
     const { copies, nowMs } = this.#parts;
     const step = (copy: VolumeCopy, atMs: number): Update => (current) =>
       isKept && current.holder === from && current.copyId === ""
-        ? takeOver(current, { ...copies.holding(copy), ...rewind(atMs, nowMs()) })(current)
+        ? takeOver(current, { ...copies.holding(copy), ...rewind(current, { atMs, untilMs: nowMs() }) })(
+          current,
+        )
         : undefined;
     for (const name of await this.#accept(names, { from, step })) {
       const restoredAtMs = copies.restoredAtMs(name);

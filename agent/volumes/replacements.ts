@@ -4,6 +4,7 @@ import type { Log } from "../../runtime/lib/log.ts";
 import { syncDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import { nextCopy, replaceCopy, rewind } from "./core/epochs.ts";
+import type { Update } from "./core/proposer.ts";
 import { type Restore, wentBack } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
@@ -133,8 +134,10 @@ export class Replacements {
       if (await staged.get(name) === undefined) continue;
       await copies.lock.run(name, async () => {
         const restoredAtMs = replacement.atMs;
-        const times = rewind(restoredAtMs, Math.max(newestMs, nowMs()));
-        const step = replaceCopy(oldCopyId, { ...copies.holding({ id: copyId }), ...times });
+        const step: Update = (current) => {
+          const times = rewind(current, { atMs: restoredAtMs, untilMs: Math.max(newestMs, nowMs()) });
+          return replaceCopy(oldCopyId, { ...copies.holding({ id: copyId }), ...times })(current);
+        };
         const known = cluster.registers.records.get(id);
         if ((known && await cluster.registers.change(known, step))?.copyId !== copyId) {
           return await staged.remove(name);

@@ -101,9 +101,17 @@ export class Restores {
       // If the step stays undecided, it must not take effect after a copy was used.
       for (const name of names) await store.mark(name, "released", true);
       await registers.changeAll(
-        befores.map(({ id, generation, epoch, ...before }) => {
+        befores.map(({ id, generation, epoch, keptSpans, ...before }) => {
           const { holder, holderName, copyId, restoredAtMs, replacedAfterMs, replacedUntilMs } = before;
-          const to = { holder, holderName, copyId, restoredAtMs, replacedAfterMs, replacedUntilMs };
+          const to = {
+            holder,
+            holderName,
+            copyId,
+            restoredAtMs,
+            replacedAfterMs,
+            replacedUntilMs,
+            keptSpans,
+          };
           return {
             known: registers.records.get(id)!,
             update: takeOver({ generation, epoch: epoch + 1 }, to),
@@ -154,10 +162,11 @@ export class Restores {
       await check();
       await change(restores.map(({ register, atMs, newestMs = 0 }, i) => ({
         known: register,
-        update: step(register, {
-          ...copies.holding(volumes[i].copy!),
-          ...rewind(atMs, Math.max(newestMs, nowMs())),
-        }),
+        update: (current) =>
+          step(register, {
+            ...copies.holding(volumes[i].copy!),
+            ...rewind(current, { atMs, untilMs: Math.max(newestMs, nowMs()) }),
+          })(current),
       })));
       for (const [i, { atMs }] of restores.entries()) {
         const volume = volumes[i];

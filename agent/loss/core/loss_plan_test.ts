@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { rewind } from "../../volumes/core/epochs.ts";
+import { NO_REWIND, rewind } from "../../volumes/core/epochs.ts";
 import { isGone, planLoss } from "./loss_plan.ts";
 import { NOW_MS, Scene } from "./testing.ts";
 
@@ -120,7 +120,7 @@ Deno.test("an undecided move is completed only with complete copies that no back
 Deno.test("data that a restore has replaced returns only if there is no other", () => {
   const scene = sceneWithout(3, "n1");
   scene.offsite = { everyMs: 60_000, problem: "", isLate: false };
-  const restored = rewind(NOW_MS - 30 * 60_000, NOW_MS - 5 * 60_000);
+  const restored = rewind(NO_REWIND, { atMs: NOW_MS - 30 * 60_000, untilMs: NOW_MS - 5 * 60_000 });
   scene.volume("a", { n2: [30, 15] }, restored).offsiteAtMs = NOW_MS - 10 * 60_000;
   scene.volume("b", { n2: [30, 15, 1] }, restored);
   scene.volume("c", { n2: [20, 15] }, restored);

@@ -6,13 +6,19 @@
  */
 import type { VolumeCopy } from "../../../runtime/volumes/volume_store.ts";
 import type { Update } from "./proposer.ts";
-import type { Register, Voter } from "./register.ts";
+import type { Register, Span, Voter } from "./register.ts";
 
 /** The fields of a register that name a node and its copy. */
 export type Holding = Pick<Register, "holder" | "holderName" | "copyId">;
 
 /** The fields of a register that say to which time its data went back. */
-export type Rewind = Pick<Register, "restoredAtMs" | "replacedAfterMs" | "replacedUntilMs">;
+export type Rewind = Pick<Register, "restoredAtMs" | "replacedAfterMs" | "replacedUntilMs" | "keptSpans">;
+
+/** The fields of a volume that was never restored. */
+export const NO_REWIND: Rewind = { restoredAtMs: 0, replacedAfterMs: 0, replacedUntilMs: 0, keptSpans: [] };
+
+/** Maximum number of a register's `keptSpans`. The backups of an older one count as replaced. */
+export const MAX_KEPT_SPANS = 8;
 
 /** An epoch of a volume. */
 export type Epoch = Pick<Register, "generation" | "epoch">;
@@ -42,17 +48,36 @@ export function firstValue(
   voters: Voter[],
 ): Register {
   const first = { generation: 0, founder: "", version: 1, epoch: 1, stepId: "", hasOldCopies: false };
-  return { ...volume, ...first, ...rewind(0, 0), voters, leaseMs: 0, priorLeaseMs: 0 };
+  return { ...volume, ...first, ...NO_REWIND, voters, leaseMs: 0, priorLeaseMs: 0 };
 }
 
-/** Returns the fields of a volume that continues with its data of `atMs`. No backup of the data that it had is later than `untilMs`. */
-export function rewind(atMs: number, untilMs: number): Rewind {
-  return { restoredAtMs: atMs, replacedAfterMs: atMs, replacedUntilMs: Math.max(atMs, untilMs) };
+/**
+ * Returns the fields of a volume that continues with its data of `atMs`. No backup of the data that it had is later than `untilMs`.
+ * Where the fields cannot tell whether the data of a time has led to that of `atMs`, it counts as replaced.
+ */
+export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilMs: number }): Rewind {
+  const { replacedAfterMs, replacedUntilMs, keptSpans = [] } = before;
+  const next = { restoredAtMs: atMs, replacedUntilMs: Math.max(atMs, untilMs, replacedUntilMs) };
+  if (replacedUntilMs === 0 || atMs <= replacedAfterMs) {
+    return { ...next, replacedAfterMs: atMs, keptSpans: [] };
+  }
+  // An operator brings replaced data back. Only the time before all restores is known to have led to it.
+  if (isReplaced(before, atMs)) {
+    return { ...next, replacedAfterMs, keptSpans: [{ afterMs: atMs - 1, untilMs: atMs }] };
+  }
+  const kept = [...keptSpans, { afterMs: replacedUntilMs, untilMs: atMs }]
+    .filter(({ afterMs }) => afterMs < atMs)
+    .map(({ afterMs, untilMs }) => ({ afterMs, untilMs: Math.min(untilMs, atMs) }));
+  return { ...next, replacedAfterMs, keptSpans: kept.slice(-MAX_KEPT_SPANS) };
 }
 
 /** Reports whether a restore has replaced the data that a volume had at `atMs`. Only an operator may bring that back. */
-export function isReplaced({ replacedAfterMs, replacedUntilMs }: Rewind, atMs: number): boolean {
-  return atMs > replacedAfterMs && atMs <= replacedUntilMs;
+export function isReplaced(
+  { replacedAfterMs, replacedUntilMs, keptSpans = [] }: Rewind,
+  atMs: number,
+): boolean {
+  const isIn = ({ afterMs, untilMs }: Span) => atMs > afterMs && atMs <= untilMs;
+  return isIn({ afterMs: replacedAfterMs, untilMs: replacedUntilMs }) && !keptSpans.some(isIn);
 }
 
 /** Returns the description of a copy that is made for the epoch after `current`. */

@@ -42,11 +42,13 @@ export interface Register {
   /** Time to which the data went back, milliseconds since 1970. Zero if it did not, or an operator has acknowledged it. */
   restoredAtMs: number;
   /**
-   * Backups with a time after the first of these and up to the second have data that the latest restore has replaced. Milliseconds since
-   * 1970; both zero if there was no restore.
+   * Backups with a time after the first of these and up to the second have data that a restore has replaced, unless it is in
+   * `keptSpans`. Milliseconds since 1970; both zero if there was no restore.
    */
   replacedAfterMs: number;
   replacedUntilMs: number;
+  /** Times between those two whose data the volume has continued, oldest first. */
+  keptSpans?: Span[];
   /** Whether the volume was ever taken from a node without its consent. Such a node can return at any time. */
   hasOldCopies: boolean;
   /** Duration of the holder's leases, milliseconds. Zero if it needs none; the volume then never fails over. */
@@ -57,6 +59,12 @@ export interface Register {
   stepId: string;
   /** Step in progress that also changes other volumes; see `joint_steps.ts`. */
   joint?: JointStep;
+}
+
+/** The times after the first of these and up to the second, milliseconds since 1970. */
+export interface Span {
+  afterMs: number;
+  untilMs: number;
 }
 
 /** A register's part in a step that changes several volumes. */

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/register.proto.
  */
 export const file_hypercore_v1_register: GenFile = /*@__PURE__*/
-  fileDesc("ChtoeXBlcmNvcmUvdjEvcmVnaXN0ZXIucHJvdG8SDGh5cGVyY29yZS52MSK5AwoNUmVnaXN0ZXJWYWx1ZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhUKDWNyZWF0ZWRfYXRfbXMYAyABKAESEgoKZ2VuZXJhdGlvbhgEIAEoDRIPCgdmb3VuZGVyGAUgASgJEg8KB3ZlcnNpb24YBiABKA0SKwoGdm90ZXJzGAcgAygLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVm90ZXISDQoFZXBvY2gYCCABKA0SDgoGaG9sZGVyGAkgASgJEhMKC2hvbGRlcl9uYW1lGAogASgJEg8KB2NvcHlfaWQYCyABKAkSFgoOcmVzdG9yZWRfYXRfbXMYDCABKAESFgoOaGFzX29sZF9jb3BpZXMYDSABKAgSEAoIbGVhc2VfbXMYDiABKA0SFgoOcHJpb3JfbGVhc2VfbXMYDyABKA0SGQoRcmVwbGFjZWRfYWZ0ZXJfbXMYECABKAESGQoRcmVwbGFjZWRfdW50aWxfbXMYESABKAESDwoHc3RlcF9pZBgSIAEoCRIuCgVqb2ludBgUIAEoCzIfLmh5cGVyY29yZS52MS5SZWdpc3RlckpvaW50U3RlcCJvChFSZWdpc3RlckpvaW50U3RlcBIKCgJpZBgBIAEoCRIPCgd2b2x1bWVzGAIgAygJEhIKCmlzX2RlY2lkZWQYAyABKAgSKQoEbmV4dBgEIAEoCzIbLmh5cGVyY29yZS52MS5SZWdpc3RlclZhbHVlIiwKDVJlZ2lzdGVyVm90ZXISCgoCaWQYASABKAkSDwoHbm9kZV9pZBgCIAEoCSIxCg5SZWdpc3RlckJhbGxvdBINCgVyb3VuZBgBIAEoDRIQCghwcm9wb3NlchgCIAEoCSKkAQoLVm90ZVJlcXVlc3QSEAoIdm90ZXJfaWQYASABKAkSKQoEYmFzZRgCIAEoCzIbLmh5cGVyY29yZS52MS5SZWdpc3RlclZhbHVlEiwKBmJhbGxvdBgDIAEoCzIcLmh5cGVyY29yZS52MS5SZWdpc3RlckJhbGxvdBIqCgV2YWx1ZRgEIAEoCzIbLmh5cGVyY29yZS52MS5SZWdpc3RlclZhbHVlIogCCgxWb3RlUmVzcG9uc2USKwoGY2hvc2VuGAEgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUSLgoIcHJvbWlzZWQYAiABKAsyHC5oeXBlcmNvcmUudjEuUmVnaXN0ZXJCYWxsb3QSNQoIYWNjZXB0ZWQYAyABKAsyIy5oeXBlcmNvcmUudjEuVm90ZVJlc3BvbnNlLkFjY2VwdGVkGmQKCEFjY2VwdGVkEiwKBmJhbGxvdBgBIAEoCzIcLmh5cGVyY29yZS52MS5SZWdpc3RlckJhbGxvdBIqCgV2YWx1ZRgCIAEoCzIbLmh5cGVyY29yZS52MS5SZWdpc3RlclZhbHVlIjYKElJlbmV3TGVhc2VzUmVxdWVzdBIQCgh2b3Rlcl9pZBgBIAEoCRIOCgZkaWdlc3QYAiABKAwiNQoTUmVuZXdMZWFzZXNSZXNwb25zZRIOCgZkaWdlc3QYASABKAwSDgoGc3RhbXBzGAIgAygJMp4BCg9SZWdpc3RlclNlcnZpY2USPQoEVm90ZRIZLmh5cGVyY29yZS52MS5Wb3RlUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Wb3RlUmVzcG9uc2USTAoFUmVuZXcSIC5oeXBlcmNvcmUudjEuUmVuZXdMZWFzZXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlJlbmV3TGVhc2VzUmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChtoeXBlcmNvcmUvdjEvcmVnaXN0ZXIucHJvdG8SDGh5cGVyY29yZS52MSLpAwoNUmVnaXN0ZXJWYWx1ZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhUKDWNyZWF0ZWRfYXRfbXMYAyABKAESEgoKZ2VuZXJhdGlvbhgEIAEoDRIPCgdmb3VuZGVyGAUgASgJEg8KB3ZlcnNpb24YBiABKA0SKwoGdm90ZXJzGAcgAygLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVm90ZXISDQoFZXBvY2gYCCABKA0SDgoGaG9sZGVyGAkgASgJEhMKC2hvbGRlcl9uYW1lGAogASgJEg8KB2NvcHlfaWQYCyABKAkSFgoOcmVzdG9yZWRfYXRfbXMYDCABKAESFgoOaGFzX29sZF9jb3BpZXMYDSABKAgSEAoIbGVhc2VfbXMYDiABKA0SFgoOcHJpb3JfbGVhc2VfbXMYDyABKA0SGQoRcmVwbGFjZWRfYWZ0ZXJfbXMYECABKAESGQoRcmVwbGFjZWRfdW50aWxfbXMYESABKAESDwoHc3RlcF9pZBgSIAEoCRIuCgVqb2ludBgUIAEoCzIfLmh5cGVyY29yZS52MS5SZWdpc3RlckpvaW50U3RlcBIuCgprZXB0X3NwYW5zGBUgAygLMhouaHlwZXJjb3JlLnYxLlJlZ2lzdGVyU3BhbiIyCgxSZWdpc3RlclNwYW4SEAoIYWZ0ZXJfbXMYASABKAESEAoIdW50aWxfbXMYAiABKAEibwoRUmVnaXN0ZXJKb2ludFN0ZXASCgoCaWQYASABKAkSDwoHdm9sdW1lcxgCIAMoCRISCgppc19kZWNpZGVkGAMgASgIEikKBG5leHQYBCABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSIsCg1SZWdpc3RlclZvdGVyEgoKAmlkGAEgASgJEg8KB25vZGVfaWQYAiABKAkiMQoOUmVnaXN0ZXJCYWxsb3QSDQoFcm91bmQYASABKA0SEAoIcHJvcG9zZXIYAiABKAkipAEKC1ZvdGVSZXF1ZXN0EhAKCHZvdGVyX2lkGAEgASgJEikKBGJhc2UYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIsCgZiYWxsb3QYAyABKAsyHC5oeXBlcmNvcmUudjEuUmVnaXN0ZXJCYWxsb3QSKgoFdmFsdWUYBCABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSKIAgoMVm90ZVJlc3BvbnNlEisKBmNob3NlbhgBIAEoCzIbLmh5cGVyY29yZS52MS5SZWdpc3RlclZhbHVlEi4KCHByb21pc2VkGAIgASgLMhwuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyQmFsbG90EjUKCGFjY2VwdGVkGAMgASgLMiMuaHlwZXJjb3JlLnYxLlZvdGVSZXNwb25zZS5BY2NlcHRlZBpkCghBY2NlcHRlZBIsCgZiYWxsb3QYASABKAsyHC5oeXBlcmNvcmUudjEuUmVnaXN0ZXJCYWxsb3QSKgoFdmFsdWUYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSI2ChJSZW5ld0xlYXNlc1JlcXVlc3QSEAoIdm90ZXJfaWQYASABKAkSDgoGZGlnZXN0GAIgASgMIjUKE1JlbmV3TGVhc2VzUmVzcG9uc2USDgoGZGlnZXN0GAEgASgMEg4KBnN0YW1wcxgCIAMoCTKeAQoPUmVnaXN0ZXJTZXJ2aWNlEj0KBFZvdGUSGS5oeXBlcmNvcmUudjEuVm90ZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuVm90ZVJlc3BvbnNlEkwKBVJlbmV3EiAuaHlwZXJjb3JlLnYxLlJlbmV3TGVhc2VzUmVxdWVzdBohLmh5cGVyY29yZS52MS5SZW5ld0xlYXNlc1Jlc3BvbnNlYgZwcm90bzM");
 
 /**
  * A value of a volume's register; also the value of the record volume/ID.
@@ -112,6 +112,11 @@ export type RegisterValue = Message<"hypercore.v1.RegisterValue"> & {
    * @generated from field: hypercore.v1.RegisterJointStep joint = 20;
    */
   joint?: RegisterJointStep | undefined;
+
+  /**
+   * @generated from field: repeated hypercore.v1.RegisterSpan kept_spans = 21;
+   */
+  keptSpans: RegisterSpan[];
 };
 
 /**
@@ -120,6 +125,28 @@ export type RegisterValue = Message<"hypercore.v1.RegisterValue"> & {
  */
 export const RegisterValueSchema: GenMessage<RegisterValue> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_register, 0);
+
+/**
+ * @generated from message hypercore.v1.RegisterSpan
+ */
+export type RegisterSpan = Message<"hypercore.v1.RegisterSpan"> & {
+  /**
+   * @generated from field: double after_ms = 1;
+   */
+  afterMs: number;
+
+  /**
+   * @generated from field: double until_ms = 2;
+   */
+  untilMs: number;
+};
+
+/**
+ * Describes the message hypercore.v1.RegisterSpan.
+ * Use `create(RegisterSpanSchema)` to create a new message.
+ */
+export const RegisterSpanSchema: GenMessage<RegisterSpan> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_register, 1);
 
 /**
  * @generated from message hypercore.v1.RegisterJointStep
@@ -151,7 +178,7 @@ export type RegisterJointStep = Message<"hypercore.v1.RegisterJointStep"> & {
  * Use `create(RegisterJointStepSchema)` to create a new message.
  */
 export const RegisterJointStepSchema: GenMessage<RegisterJointStep> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 1);
+  messageDesc(file_hypercore_v1_register, 2);
 
 /**
  * @generated from message hypercore.v1.RegisterVoter
@@ -173,7 +200,7 @@ export type RegisterVoter = Message<"hypercore.v1.RegisterVoter"> & {
  * Use `create(RegisterVoterSchema)` to create a new message.
  */
 export const RegisterVoterSchema: GenMessage<RegisterVoter> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 2);
+  messageDesc(file_hypercore_v1_register, 3);
 
 /**
  * @generated from message hypercore.v1.RegisterBallot
@@ -195,7 +222,7 @@ export type RegisterBallot = Message<"hypercore.v1.RegisterBallot"> & {
  * Use `create(RegisterBallotSchema)` to create a new message.
  */
 export const RegisterBallotSchema: GenMessage<RegisterBallot> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 3);
+  messageDesc(file_hypercore_v1_register, 4);
 
 /**
  * @generated from message hypercore.v1.VoteRequest
@@ -229,7 +256,7 @@ export type VoteRequest = Message<"hypercore.v1.VoteRequest"> & {
  * Use `create(VoteRequestSchema)` to create a new message.
  */
 export const VoteRequestSchema: GenMessage<VoteRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 4);
+  messageDesc(file_hypercore_v1_register, 5);
 
 /**
  * @generated from message hypercore.v1.VoteResponse
@@ -256,7 +283,7 @@ export type VoteResponse = Message<"hypercore.v1.VoteResponse"> & {
  * Use `create(VoteResponseSchema)` to create a new message.
  */
 export const VoteResponseSchema: GenMessage<VoteResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 5);
+  messageDesc(file_hypercore_v1_register, 6);
 
 /**
  * @generated from message hypercore.v1.VoteResponse.Accepted
@@ -278,7 +305,7 @@ export type VoteResponse_Accepted = Message<"hypercore.v1.VoteResponse.Accepted"
  * Use `create(VoteResponse_AcceptedSchema)` to create a new message.
  */
 export const VoteResponse_AcceptedSchema: GenMessage<VoteResponse_Accepted> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 5, 0);
+  messageDesc(file_hypercore_v1_register, 6, 0);
 
 /**
  * @generated from message hypercore.v1.RenewLeasesRequest
@@ -302,7 +329,7 @@ export type RenewLeasesRequest = Message<"hypercore.v1.RenewLeasesRequest"> & {
  * Use `create(RenewLeasesRequestSchema)` to create a new message.
  */
 export const RenewLeasesRequestSchema: GenMessage<RenewLeasesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 6);
+  messageDesc(file_hypercore_v1_register, 7);
 
 /**
  * Empty if the stamps have the digest of the request, so that an idle node sends the same for any number of volumes.
@@ -326,7 +353,7 @@ export type RenewLeasesResponse = Message<"hypercore.v1.RenewLeasesResponse"> & 
  * Use `create(RenewLeasesResponseSchema)` to create a new message.
  */
 export const RenewLeasesResponseSchema: GenMessage<RenewLeasesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 7);
+  messageDesc(file_hypercore_v1_register, 8);
 
 /**
  * Votes on the registers of volumes, for nodes only. agent/volumes/core/register.ts describes the protocol and the fields.

@@ -1,0 +1,46 @@
+import assert from "node:assert/strict";
+import { volumeScene } from "../volumes/testing.ts";
+import { Restorer, type RestorerParts } from "./restorer.ts";
+
+const { signal } = new AbortController();
+
+/** Returns a restorer that reaches backups of these times. */
+function restorerOf(times: readonly number[]): Restorer {
+  const catalog = { backups: times.map((atMs) => ({ atMs })) };
+  return new Restorer({
+    repositories: { catalogs: () => Promise.resolve([{ place: {}, catalog }]) },
+    backupRecords: { key: () => ({}) },
+    repositoryNodes: { files() {} },
+    restic: { require() {}, sizeOf: () => 0 },
+  } as unknown as RestorerParts);
+}
+
+Deno.test("a failover skips the data that earlier restores have replaced", async () => {
+  await using at = await volumeScene();
+  let nowMs = 0;
+  const { volumes, registers } = await at.start("n1", { nowMs: () => nowMs });
+  const content = { workload: "", target: "", fill: (dir: string) => Deno.mkdir(`${dir}/data`) };
+  await volumes.create("pg", content);
+  const register = () => registers.records.registers("pg")[0];
+  const restore = async (atMs: number) => {
+    const id = `${nowMs}`.padStart(16, "0");
+    const staged = await volumes.replacements.stage(id, [{ register: register(), content, atMs }]);
+    await volumes.replacements.swap({ id, atMs, holders: {}, volumes: staged }, {});
+  };
+  nowMs = 25_000;
+  await restore(10_000);
+  nowMs = 45_000;
+  await restore(30_000);
+  const newestOf = (...times: number[]) => restorerOf(times).newestMoment([register()], signal);
+  assert.equal(await newestOf(10_000, 20_000, 30_000, 40_000), 30_000);
+  assert.equal(await newestOf(10_000, 20_000), 10_000);
+  await assert.rejects(newestOf(20_000), /data that a restore has replaced; see `node lost`/);
+});
+
+Deno.test("no older backup stands in for a chosen one whose node has failed since", async () => {
+  const open = (options: { atMs: number; isExact?: boolean }) =>
+    restorerOf([10, 20]).open({ id: "1", name: "pg" }, { ...options, signal });
+  assert.equal((await open({ atMs: 30 })).atMs, 20);
+  assert.equal((await open({ atMs: 20, isExact: true })).atMs, 20);
+  await assert.rejects(open({ atMs: 30, isExact: true }), /"pg": that backup is gone/);
+});
