@@ -130,7 +130,9 @@ export class Lab implements AsyncDisposable {
   async retry(): Promise<void> {
     const lost = this.#destroyed;
     this.#destroyed = undefined;
-    if (lost !== undefined && await this.databases.needOperator()) await this.#declareLost(0, lost);
+    // A failover can be faster. The name then means only the new machine, which is alive.
+    const isNeeded = () => this.databases.needOperator();
+    if (lost !== undefined && await isNeeded()) await this.#declareLost(0, lost, isNeeded);
     for (const [key, action] of this.#open) {
       const outcome = action.kind === "spawn" ? await this.#spawn(action) : await this.#stopAgain(key);
       this.#log(`retry ${action.kind} ${key} → ${outcome}`);
@@ -320,8 +322,8 @@ export class Lab implements AsyncDisposable {
     return "has joined";
   }
 
-  async #declareLost(via: number, node: string): Promise<void> {
-    const text = await this.#machines.insist(via, ["node", "lost", node, "--yes"]);
+  async #declareLost(via: number, node: string, isNeeded?: () => Promise<boolean>): Promise<void> {
+    const text = await this.#machines.insist(via, ["node", "lost", node, "--yes"], isNeeded);
     this.#log(text.trim().replaceAll("\n", "; "));
     await this.#machines.insist(via, ["members", "confirm", node]);
   }

@@ -113,12 +113,16 @@ export class Machines implements AsyncDisposable {
     await this.agent(node)!.load(image, IMAGE);
   }
 
-  /** Runs a command on a machine until it succeeds, as an operator does. Returns its output. */
-  async insist(node: number, args: readonly string[]): Promise<string> {
+  /** Runs a command on a machine until it succeeds or is no longer needed, as an operator does. Returns its output. */
+  async insist(
+    node: number,
+    args: readonly string[],
+    isNeeded = () => Promise.resolve(true),
+  ): Promise<string> {
     let last: Outcome;
     await until(
       () => `hypercore ${args.join(" ")} succeeds on ${nodeName(node)}: ${last.err}`,
-      async () => (last = await this.cli(node, args)).code === 0,
+      async () => (last = await this.cli(node, args)).code === 0 || !await isNeeded(),
       COMMAND_MS,
     );
     return last!.out;
