@@ -62,7 +62,7 @@ export function lossPeerService(
 }
 
 function planMessage(
-  { nodes, overridesMajority, groups, lostBackups }: LossPlan,
+  { nodes, overridesMajority, groups, lostBackups, warnings }: LossPlan,
 ): MessageInitShape<typeof LossPlanSchema> {
   const volumes = groups.flatMap(({ volumes }) => volumes);
   const gone = new Set(volumes.filter(isGone).map(({ register }) => register));
@@ -70,6 +70,7 @@ function planMessage(
     nodes: nodes.map(({ id, name }) => ({ id, name })),
     overridesMajority,
     lostBackups,
+    warnings,
     volumes: volumes.map(({ register: { id, name }, atMs = 0, isOffsite, movedTo }) => ({
       id,
       name,

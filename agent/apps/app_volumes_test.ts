@@ -1,8 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { AppRevisionSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { slotPrefix, slotVolumeName } from "../../runtime/volumes/names.ts";
-import { nameWithTime } from "../volumes/volume_copies.ts";
+import { nameWithTime, slotPrefix, slotVolumeName } from "../../runtime/volumes/names.ts";
 import { AppVolumes, type AppVolumesParts } from "./app_volumes.ts";
 import { slotId } from "./core/slot_id.ts";
 

@@ -1,10 +1,10 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { nameWithTime } from "../../runtime/volumes/names.ts";
 import { isReplaced } from "../volumes/core/epochs.ts";
 import type { Register } from "../volumes/core/register.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { Restore } from "../volumes/restores.ts";
-import { nameWithTime } from "../volumes/volume_copies.ts";
 import { type BackedUpVolume, findBackedUp } from "./backed_up_volume.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { newestBackup } from "./catalog.ts";

@@ -10,16 +10,16 @@ import {
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
+import { nameWithTime } from "../../runtime/volumes/names.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import type { AppUrls } from "../apps/app_urls.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { Records } from "../records/records.ts";
+import { pinnedFolders } from "../spec/folders.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { RecoveredVolume } from "../volumes/recovered_volumes.ts";
-import { nameWithTime } from "../volumes/volume_copies.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import { pinnedFolders } from "../spec/folders.ts";
 import { withBackup } from "./coordinator.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import { claimTarget, newOwnership } from "./ownership.ts";

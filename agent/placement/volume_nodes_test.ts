@@ -1,8 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { slotVolumeName } from "../../runtime/volumes/names.ts";
-import { nameWithTime } from "../volumes/volume_copies.ts";
+import { nameWithTime, slotVolumeName } from "../../runtime/volumes/names.ts";
 import { isOfGroup } from "../workloads/groups.ts";
 import { VolumeNodes, type VolumeNodesParts } from "./volume_nodes.ts";
 

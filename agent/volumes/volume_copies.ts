@@ -1,9 +1,9 @@
 import { setTimeout } from "node:timers/promises";
+import { untilAborted } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { untilAborted } from "../../runtime/lib/async.ts";
-import { isAnonymous } from "../../runtime/volumes/names.ts";
+import { isAnonymous, nameWithTime } from "../../runtime/volumes/names.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import {
   type CopyState,
@@ -25,8 +25,6 @@ import { randomId } from "./vote_store.ts";
 const UPKEEP_MS = 2_000;
 /** Maximum number of registers that are read at once after the agent's start. */
 const MAX_FIRST_READS = 32;
-/** Length to which a name is truncated before a time is appended, in characters. */
-const MAX_STEM_LENGTH = 112;
 
 /** Dependencies of {@linkcode VolumeCopies}. */
 export interface VolumeCopiesParts {
@@ -367,10 +365,4 @@ export class VolumeCopies implements AsyncDisposable {
       await store.mark(volume.name, "leased", false);
     });
   }
-}
-
-/** Returns `NAME-YYYYMMDD-HHMMSS` with a time in UTC, as the name of a volume's older data. */
-export function nameWithTime(name: string, atMs: number): string {
-  const time = new Date(atMs).toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-");
-  return `${name.slice(0, MAX_STEM_LENGTH)}-${time}`;
 }

@@ -5,6 +5,8 @@ const NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/;
 /** Names of anonymous volumes, which exist because an image declares them. Format: workload id and hash of the mount path. */
 const ANONYMOUS = /^[0-9a-f]{12}-[0-9a-f]{8}$/;
 const SLOT = /^slot-[0-9a-f]{12,24}-[0-9a-f]{8}$/;
+/** Length to which a name is truncated before a time is appended, in characters. */
+const MAX_STEM_LENGTH = 112;
 
 /** Description of valid names, for error messages. */
 export const VOLUME_NAME_RULE =
@@ -44,6 +46,18 @@ export function slotVolumeName(slotId: string, target: string): string {
 /** Returns the common prefix of the names of a slot's volumes. */
 export function slotPrefix(slotId: string): string {
   return `slot-${slotId}-`;
+}
+
+/** Returns `NAME-YYYYMMDD-HHMMSS` with a time in UTC, as the name of a volume's older data. */
+export function nameWithTime(name: string, atMs: number): string {
+  const time = new Date(atMs).toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-");
+  return `${name.slice(0, MAX_STEM_LENGTH)}-${time}`;
+}
+
+/** Reports whether `other` is what {@linkcode nameWithTime} makes of `name` and a time that is not before the second of `sinceMs`. */
+export function isNameWithTime(other: string, { name, sinceMs }: { name: string; sinceMs: number }): boolean {
+  return other.match(/^(.+)-\d{8}-\d{6}$/)?.[1] === name.slice(0, MAX_STEM_LENGTH) &&
+    other >= nameWithTime(name, sinceMs);
 }
 
 function hashOf(target: string): string {

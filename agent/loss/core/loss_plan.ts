@@ -1,11 +1,11 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { isAnonymous } from "../../../runtime/volumes/names.ts";
+import { isAnonymous, isNameWithTime } from "../../../runtime/volumes/names.ts";
 import { commonTimes } from "../../backups/moments.ts";
 import { isMajority } from "../../cluster/core/standing.ts";
-import { isReplaced } from "../../volumes/core/epochs.ts";
-import { majorityOf, type Register } from "../../volumes/core/register.ts";
 import { howToLeave, namedNode, pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
+import { isReplaced } from "../../volumes/core/epochs.ts";
+import { majorityOf, type Register } from "../../volumes/core/register.ts";
 import {
   backupTimes,
   groupsAmong,
@@ -48,6 +48,8 @@ export interface LossPlan {
   outvoted: Register[];
   /** Names of the volumes of other nodes that have backups only on the lost ones. */
   lostBackups: string[];
+  /** What else the operator should know about the data with which the volumes continue. */
+  warnings: string[];
 }
 
 /** The lost nodes of a plan, in their cluster. */
@@ -94,6 +96,7 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
       places.length > 0 && places.every(({ nodeId }) => ids.has(nodeId))
     )
       .map(({ register }) => register.name),
+    warnings: groups.flatMap(({ volumes }) => volumes).flatMap((volume) => warningsOf(volume, others)),
   };
 }
 
@@ -240,6 +243,26 @@ function votersLeft({ voters }: Register, { snapshot, ids }: Loss): Register["vo
     const life = snapshot.nodes.get(voter.nodeId)?.life;
     return !ids.has(voter.nodeId) && life !== "revoked" && (life !== "live" || isLiveVoter(snapshot, voter));
   });
+}
+
+/**
+ * Warns of a backup with replaced data, and names the copies among the volumes `live` that were set aside since the backup. The sender of
+ * a move has one if the lost node had just taken the volume.
+ */
+function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly VolumeFacts[]): string[] {
+  if (movedTo !== undefined) return [];
+  const { name } = register;
+  const copies = live.map((each) => each.register).filter((copy) =>
+    isNameWithTime(copy.name, { name, sinceMs: atMs })
+  );
+  return [
+    ...isReplaced(register, atMs)
+      ? [`volume ${name} gets data BACK that a restore or failover had replaced`]
+      : [],
+    ...copies.map((copy) =>
+      `volume ${name} has a copy that may be newer: ${copy.name} on ${copy.holderName}`
+    ),
+  ];
 }
 
 function obstacleOf({ request, isComplete }: WorkloadFacts): string | undefined {

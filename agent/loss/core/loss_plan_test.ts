@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { nameWithTime } from "../../../runtime/volumes/names.ts";
 import { NO_REWIND, rewind } from "../../volumes/core/epochs.ts";
 import { isGone, planLoss } from "./loss_plan.ts";
 import { NOW_MS, Scene } from "./testing.ts";
@@ -125,4 +126,21 @@ Deno.test("data that a restore has replaced returns only if there is no other", 
   scene.volume("b", { n2: [30, 15, 1] }, restored);
   scene.volume("c", { n2: [20, 15] }, restored);
   assert.deepEqual(agesOf(scene, "n1"), { a: 30, b: 1, c: 15 });
+  assert.deepEqual(planLoss(scene, ["n1"]).warnings, [
+    "volume c gets data BACK that a restore or failover had replaced",
+  ]);
+});
+
+Deno.test("the plan names the copy that the sender of a move has set aside", () => {
+  const scene = sceneWithout(3, "n1");
+  scene.volume("a", { n2: [10] });
+  const names = [
+    nameWithTime("a", NOW_MS),
+    nameWithTime("a", NOW_MS - 3_600_000),
+    nameWithTime("ab", NOW_MS),
+  ];
+  for (const name of names) scene.volume(name, {}, { holder: "n2", holderName: "n2" });
+  assert.deepEqual(planLoss(scene, ["n1"]).warnings, [
+    `volume a has a copy that may be newer: ${names[0]} on n2`,
+  ]);
 });

@@ -66,10 +66,11 @@ async function confirm(action: string, io: Io): Promise<void> {
   if (!/^y(es)?$/i.test(answer.trim())) throw new CommandError("nothing was changed");
 }
 
-function planText({ nodes, overridesMajority, volumes, workloads, lostBackups }: LossPlan): string {
+function planText({ nodes, overridesMajority, volumes, workloads, lostBackups, warnings }: LossPlan): string {
   const lines = [
     ...nodes.map(({ id, name }) => `node ${name} (${id}) is excluded for good`),
     ...volumes.map((volume) => `volume ${volume.name} ${fateOf(volume)}`),
+    ...warnings,
     ...lostBackups.map((name) => `volume ${name} keeps its data, but its backups in the cluster are GONE`),
     ...workloads.map(({ name, obstacle, emptyVolumes }) => {
       if (obstacle !== "") return `${name} does NOT start again: ${obstacle}`;
@@ -96,7 +97,7 @@ function fateOf(volume: LostVolume): string {
   } (${age} ago); later changes are lost`;
 }
 
-function planJson({ nodes, overridesMajority, volumes, workloads, lostBackups }: LossPlan) {
+function planJson({ nodes, overridesMajority, volumes, workloads, lostBackups, warnings }: LossPlan) {
   return {
     nodes: nodes.map(({ id, name }) => ({ id, name })),
     overridesMajority,
@@ -109,6 +110,7 @@ function planJson({ nodes, overridesMajority, volumes, workloads, lostBackups }:
       isGone: isGone(volume),
     })),
     lostBackups,
+    warnings,
     workloads: workloads.map(({ name, obstacle, emptyVolumes }) => ({
       name,
       obstacle: obstacle || undefined,
