@@ -27,7 +27,7 @@ export interface MetricsOptions {
 
 /**
  * Manages the containers of a node with containerd and CNI. Containers survive a restart of the agent, because their state is
- * stored in containerd's records and labels. All errors are {@linkcode RuntimeError}s. Implemented by `container/engine.ts`.
+ * stored in containerd's records and labels. All errors are {@linkcode RuntimeError}s. Implemented by `container/mod.ts`.
  */
 export interface ContainerEngine extends AsyncDisposable {
   readonly files: FileAccess;

@@ -6,7 +6,7 @@
 import { allDone } from "./lib/async.ts";
 import { RuntimeCatalog, searchPath } from "./catalog/mod.ts";
 import type { EngineContext } from "./container/context.ts";
-import { ContainerdEngine } from "./container/engine.ts";
+import { ContainerdEngine } from "./container/mod.ts";
 import type { Images } from "./container/contract.ts";
 import { OwnDisks } from "./container/own_disks.ts";
 import { ProbeContainer } from "./container/probe_container.ts";

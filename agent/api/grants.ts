@@ -1,7 +1,7 @@
 import { parseReference, type Reference } from "../../runtime/image/reference.ts";
 import { repositoryPattern } from "../policy/image_pattern.ts";
 import { coversDomain, parseDomain, withoutWww } from "../spec/domain.ts";
-import { isWebPort } from "../workloads/web_ports.ts";
+import { isWebPort } from "../spec/ports.ts";
 
 /** Maximum number of domains of a token, of its ports or ranges, and of its image patterns. */
 export const MAX_GRANTS = 64;

@@ -6,7 +6,7 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { hasEnded } from "../cluster/core/copies.ts";
 import { GOSSIP, isForeign } from "../cluster/core/tags.ts";
 import { AGENTS, type SerfMember } from "../cluster/serf_member.ts";
-import { isWorkloadId } from "../spec/parse_spawn.ts";
+import { isWorkloadId } from "../spec/mod.ts";
 import type { ClusterView, Location } from "../cluster/cluster_view.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";

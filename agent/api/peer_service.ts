@@ -5,7 +5,7 @@ import type { SpawnEventSchema } from "../../proto/gen/hypercore/v1/workload_pb.
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { pullProgress } from "../workloads/convert.ts";
 import type { Images } from "../images/images.ts";
-import { parseImage } from "../spec/parse_spawn.ts";
+import { parseImage } from "../spec/mod.ts";
 import { streamProgress } from "../rpc/progress.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";

@@ -5,7 +5,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
 import { slotHolder } from "./principal.ts";
 import type { IdentityClaim, NodeIdentity } from "../beacon/identity.ts";
-import { parseIdOrName } from "../spec/parse_spawn.ts";
+import { parseIdOrName } from "../spec/mod.ts";
 import type { Workload } from "../workloads/workload.ts";
 import { exportText } from "../proof/export.ts";
 import type { ProofKeeper, ProofObservation } from "../proof/keeper.ts";

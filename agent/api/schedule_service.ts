@@ -12,7 +12,7 @@ import type { ScheduleRecords } from "../schedules/schedule_records.ts";
 import { runRequest } from "../schedules/scheduler.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { invalid } from "../spec/invalid.ts";
-import { checkClientDigest, parseSpawn } from "../spec/parse_spawn.ts";
+import { checkClientDigest, parseSpawn } from "../spec/mod.ts";
 import { clientName } from "./principal.ts";
 
 /** Maximum number of schedules in the cluster. */

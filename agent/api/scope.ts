@@ -7,7 +7,7 @@ import { isOfSlot } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { ownerOfImage } from "../images/built_images.ts";
 import { publishedDomains } from "../spec/domain.ts";
-import { isWebPort } from "../workloads/web_ports.ts";
+import { isWebPort } from "../spec/ports.ts";
 import { type Grants, grantsDomain, grantsImage, grantsPort } from "./grants.ts";
 import type { Principal } from "./principal.ts";
 

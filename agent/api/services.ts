@@ -24,7 +24,7 @@ import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { SharedImages } from "../images/shared_images.ts";
 import type { RotatableIdentity } from "../beacon/identity_live.ts";
-import { parseImage } from "../spec/parse_spawn.ts";
+import { parseImage } from "../spec/mod.ts";
 import type { ClusterCalls } from "./cluster_calls.ts";
 import { clientName, slotHolder } from "./principal.ts";
 import type { ApiKey } from "./tls/api_key.ts";

@@ -8,7 +8,7 @@ import type { Command } from "../beacon/signed_command.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
 import { callerOf, type PeerNetwork } from "../peer/mod.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
-import { isOfGroup, type ServiceGroups } from "../workloads/groups.ts";
+import { isOfGroup, type ServiceGroups } from "../volumes/service_groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { listedName } from "../spec/replica_name.ts";
 import type { Successor } from "../workloads/transfer/successor.ts";

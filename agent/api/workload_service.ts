@@ -11,7 +11,7 @@ import type { ContainerEngine } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { logOwner, type WorkloadManager } from "../workloads/manager.ts";
 import { MAX_GRACE_MS } from "../spec/limits.ts";
-import { parseArgs, parseEnv } from "../spec/parse_process.ts";
+import { parseArgs, parseEnv } from "../spec/container_options.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { LocalCalls } from "./local_calls.ts";
 import { redactSpec, workloadState } from "../workloads/convert.ts";

@@ -10,7 +10,7 @@ import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import type { RequestFinder } from "../placement/request_finder.ts";
-import { parseImage } from "../spec/parse_spawn.ts";
+import { parseImage } from "../spec/mod.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { applicationAddresses } from "./app_addresses.ts";
 import type { AppClaims } from "./app_claims.ts";

@@ -18,7 +18,7 @@ import {
 import { type Address, type AddressOwners, applicationId, conflicts } from "../placement/uniqueness.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records } from "../records/records.ts";
-import type { ServiceGroup, ServiceGroups } from "../workloads/groups.ts";
+import type { ServiceGroup, ServiceGroups } from "../volumes/service_groups.ts";
 import { applicationAddresses } from "./app_addresses.ts";
 import type { Origin } from "./core/apps_core.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";

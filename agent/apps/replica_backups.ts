@@ -4,7 +4,7 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { BackupScope, PlannedVolume } from "../backups/backup_scope.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { isSamePolicy } from "../spec/backup_plan.ts";
-import { groupWith, isOfGroup } from "../workloads/groups.ts";
+import { groupWith, isOfGroup } from "../volumes/service_groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import type { Workload } from "../workloads/workload.ts";

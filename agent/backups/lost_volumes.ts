@@ -6,7 +6,7 @@ import { canFailOver } from "../cluster/core/failover.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { noMajority, type Registers } from "../volumes/registers.ts";
 import type { Restore, Restores } from "../volumes/restores.ts";
-import { isOfGroup, type ServiceGroups } from "../workloads/groups.ts";
+import { isOfGroup, type ServiceGroups } from "../volumes/service_groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import type { Restorer } from "./restorer.ts";

@@ -18,9 +18,9 @@ import type { ListedCopy, NodeSummary } from "./core/reads.ts";
 import { domainsOverlap, publishedDomains } from "../spec/domain.ts";
 import { isPinned } from "../spec/folders.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
-import { parseIdOrName } from "../spec/parse_spawn.ts";
+import { parseIdOrName } from "../spec/mod.ts";
 import { parseServiceName, replicaName } from "../spec/replica_name.ts";
-import { claimedPort } from "../workloads/web_ports.ts";
+import { claimedPort } from "../spec/ports.ts";
 import { findReplica, suggestedNames } from "./replica_search.ts";
 
 /** Status of a workload on an unreachable node. */

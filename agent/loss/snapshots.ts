@@ -29,7 +29,7 @@ import { decidedValue } from "../volumes/core/joint_steps.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { pinnedFolders } from "../spec/folders.ts";
 import type { Writers } from "../records/core/writers.ts";
-import { isOfGroup } from "../workloads/groups.ts";
+import { isOfGroup } from "../volumes/service_groups.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import { replicaName } from "../spec/replica_name.ts";
 import type { NodeFacts, ReceivedMove, Snapshot, VolumeFacts, WorkloadFacts } from "./core/snapshot.ts";

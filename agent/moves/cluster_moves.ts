@@ -7,7 +7,7 @@ import { hasEnded, isServing } from "../cluster/core/copies.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import { howToLeave, pinnedFolders } from "../spec/folders.ts";
-import { groupKey, type ServiceGroups } from "../workloads/groups.ts";
+import { groupKey, type ServiceGroups } from "../volumes/service_groups.ts";
 import { MAX_GRACE_MS } from "../spec/limits.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { replicaName } from "../spec/replica_name.ts";

@@ -1,7 +1,7 @@
 import type { Offer, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import type { ServiceGroups } from "../workloads/groups.ts";
-import { parseSpawn } from "../spec/parse_spawn.ts";
+import type { ServiceGroups } from "../volumes/service_groups.ts";
+import { parseSpawn } from "../spec/mod.ts";
 import type { Round } from "../placement/round.ts";
 
 /** Options of {@linkcode GroupRoom}. */

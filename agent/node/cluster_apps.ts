@@ -20,7 +20,7 @@ import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import { RequestFinder } from "../placement/request_finder.ts";
 import { StandbyPlacer } from "../placement/standby_placer.ts";
 import type { RecordSync } from "../records/record_sync.ts";
-import { parseImage } from "../spec/parse_spawn.ts";
+import { parseImage } from "../spec/mod.ts";
 import type { NodeBackups } from "./cluster_backups.ts";
 import type { SharedParts } from "./cluster_parts.ts";
 import type { ClusterPlacement } from "./cluster_placement.ts";

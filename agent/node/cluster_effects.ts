@@ -16,7 +16,7 @@ import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import { type Claim, type Claims, patiently } from "../placement/claims.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { RecordSync } from "../records/record_sync.ts";
-import { groupKey, type ServiceGroups } from "../workloads/groups.ts";
+import { groupKey, type ServiceGroups } from "../volumes/service_groups.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import type { StopOptions } from "../workloads/stopper.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";

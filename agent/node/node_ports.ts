@@ -22,7 +22,7 @@ import { routes, type ServiceOptions } from "../api/services.ts";
 import type { AgentConfig, HostPort } from "../config.ts";
 import { ImageRecords } from "../images/image_records.ts";
 import { SharedImages } from "../images/shared_images.ts";
-import { parseSpawn } from "../spec/parse_spawn.ts";
+import { parseSpawn } from "../spec/mod.ts";
 import type { Cluster } from "./cluster.ts";
 import { ApiMetrics } from "./metrics/api_metrics.ts";
 import type { AgentMetrics } from "./metrics/metrics.ts";

@@ -10,7 +10,7 @@ import { ClusterPolicies } from "../placement/cluster_policies.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../rpc/cluster_messages.ts";
 import { openPolicies } from "./policies.ts";
 import { candidate } from "../policy/testing.ts";
-import { parseSpawn } from "../spec/parse_spawn.ts";
+import { parseSpawn } from "../spec/mod.ts";
 import { request } from "../workloads/testing.ts";
 
 Deno.test("policy queries use the current policy", async () => {

@@ -21,7 +21,7 @@ import { type Party, takePart } from "../backups/joint_run.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import { groupWith } from "../workloads/groups.ts";
+import { groupWith } from "../volumes/service_groups.ts";
 import type { NodeVolume, WorkloadManager } from "../workloads/manager.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import { isLabel } from "./snapshots.ts";

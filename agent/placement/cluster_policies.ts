@@ -13,7 +13,7 @@ import type { PolicyGate } from "../policy/gate.ts";
 import { answerPolicyQuery } from "../policy/query.ts";
 import { judgements } from "../policy/verdicts.ts";
 import { packMessage, unwrap } from "../rpc/cluster_messages.ts";
-import { parseSpawn } from "../spec/parse_spawn.ts";
+import { parseSpawn } from "../spec/mod.ts";
 import type { PlacementPolicy } from "./offer_ranking.ts";
 import type { PolicyNodes } from "./policy_nodes.ts";
 import type { RequestFinder } from "./request_finder.ts";

@@ -2,7 +2,7 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isOfSlot } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
-import { isOfGroup, type ServiceGroups } from "../workloads/groups.ts";
+import { isOfGroup, type ServiceGroups } from "../volumes/service_groups.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import { dataIsOn } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { nameWithTime, slotVolumeName } from "../../runtime/volumes/names.ts";
-import { isOfGroup } from "../workloads/groups.ts";
+import { isOfGroup } from "../volumes/service_groups.ts";
 import { VolumeNodes, type VolumeNodesParts } from "./volume_nodes.ts";
 
 const SLOT = "0123456789ab";

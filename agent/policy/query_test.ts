@@ -8,7 +8,7 @@ import {
   PolicyQuerySchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MAX_ANSWER_BYTES, packMessage } from "../rpc/cluster_messages.ts";
-import { parseSpawn } from "../spec/parse_spawn.ts";
+import { parseSpawn } from "../spec/mod.ts";
 import { request } from "../workloads/testing.ts";
 import { policyContext } from "./context.ts";
 import { evaluate } from "./evaluate.ts";

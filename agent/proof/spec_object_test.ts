@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { request } from "../workloads/testing.ts";
-import { parseSpawn } from "../spec/parse_spawn.ts";
+import { parseSpawn } from "../spec/mod.ts";
 import { canonicalJson } from "../../runtime/lib/json.ts";
 import { hashOf, MAX_LINE_BYTES } from "./entry.ts";
 import { MAX_LIST_LENGTH, specObject } from "./spec_object.ts";

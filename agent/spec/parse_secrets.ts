@@ -5,7 +5,7 @@ import { isSecretName, SECRET_NAME_RULE, secretNameOf } from "../secrets/secret_
 import type { FileSource, SecretSources } from "../secrets/workload_secrets.ts";
 import { invalid } from "./invalid.ts";
 import { MAX_FILES } from "./limits.ts";
-import { parseEnv } from "./parse_process.ts";
+import { parseEnv } from "./container_options.ts";
 
 /** Key of a record with the content of an application's file. */
 const CONTENT = /^content\/[a-z0-9][a-z0-9-]{0,62}\/[0-9a-f]{32}$/;

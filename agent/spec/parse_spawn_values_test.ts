@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import * as limits from "./limits.ts";
-import { parseEnv } from "./parse_process.ts";
+import { parseEnv } from "./container_options.ts";
 import { memoryLimit } from "./memory_limit.ts";
-import { parseIdOrName, parseSpawn } from "./parse_spawn.ts";
+import { parseIdOrName, parseSpawn } from "./mod.ts";
 import { request } from "../workloads/testing.ts";
 
 const context = { nodeName: "n1", reservedPorts: new Set([8000]) };

@@ -10,12 +10,12 @@ import { AdmissionLedger, type Capacity } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
 import { EventFanout } from "../../runtime/lib/channel.ts";
 import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
-import type { ServiceGroup } from "./groups.ts";
-import { HealthChecks } from "./health/health_checks.ts";
+import type { ServiceGroup } from "../volumes/service_groups.ts";
+import { HealthChecks } from "./health/mod.ts";
 import { encodeState } from "./labels.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "../spec/limits.ts";
 import type { NodeDevices } from "./node_devices.ts";
-import type { ParseContext } from "../spec/parse_spawn.ts";
+import type { ParseContext } from "../spec/mod.ts";
 import type { AdmissionPolicies } from "./admission_policies.ts";
 import { planGuests, planRoutes, type UrlOptions } from "./routes.ts";
 import { type RouteSet, RouteSync } from "./route_sync.ts";
@@ -95,7 +95,7 @@ export type Observation =
   | { kind: "restart" }
   | { kind: "change" };
 
-/** Stops idle workloads until their next request; implemented by `sleep/sleeper.ts`. */
+/** Stops idle workloads until their next request; implemented by `sleep/mod.ts`. */
 export interface WorkloadSleeper {
   /** Called after each change of a workload's phase or container. */
   follow(workload: Workload): void;

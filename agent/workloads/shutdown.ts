@@ -4,7 +4,7 @@ import type { Log } from "../../runtime/lib/log.ts";
 import { stopInOrder } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
 import { decodeLabels } from "./labels.ts";
-import { parseStored } from "../spec/parse_spawn.ts";
+import { parseStored } from "../spec/mod.ts";
 import { isExposed } from "./routes.ts";
 import type { Workload } from "./workload.ts";
 

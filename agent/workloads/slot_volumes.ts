@@ -3,7 +3,7 @@ import { MountSchema, VmSpawnRequestSchema } from "../../proto/gen/cluster/servi
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { slotVolumeName } from "../../runtime/volumes/names.ts";
 import type { WorkloadContext } from "./context.ts";
-import { requireStaying } from "./transfer/moved_volumes.ts";
+import { requireStaying } from "./workload_volumes.ts";
 import type { Workload } from "./workload.ts";
 
 /** Returns the mounts of a slot's volumes for the paths that an image declares as volumes. */

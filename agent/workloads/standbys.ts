@@ -4,7 +4,7 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Allocation } from "./admission.ts";
 import type { WorkloadContext } from "./context.ts";
 import { MAX_STANDBYS, STANDBY_MS } from "../spec/limits.ts";
-import { parseSpawn } from "../spec/parse_spawn.ts";
+import { parseSpawn } from "../spec/mod.ts";
 import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
 import { slotMounts } from "./slot_volumes.ts";
 import { containerSpec } from "./spawner.ts";

@@ -4,7 +4,7 @@ import { planRestart } from "./backoff.ts";
 import type { WorkloadContext } from "./context.ts";
 import { stoppingLabels } from "./labels.ts";
 import { isExposed } from "./routes.ts";
-import { discardVolumes, withdrawVolumes } from "./transfer/moved_volumes.ts";
+import { discardVolumes, withdrawVolumes } from "./workload_volumes.ts";
 import type { Workload } from "./workload.ts";
 
 /** Options of a stop. */

@@ -7,7 +7,7 @@ import type { WorkloadContext } from "./context.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
-import { parseStored } from "../spec/parse_spawn.ts";
+import { parseStored } from "../spec/mod.ts";
 import { type Action, reconcile } from "./reconcile.ts";
 import { type Outcome, outcomeOf } from "../spec/restart_policy.ts";
 import { stopWorkload } from "./stopper.ts";

@@ -1,6 +1,6 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { WorkloadContext } from "./context.ts";
-import { endRun } from "./manual_restart.ts";
+import { endRun } from "./interruptions.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
 import { stopWorkload } from "./stopper.ts";

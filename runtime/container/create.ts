@@ -7,7 +7,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import type { MountedFiles } from "../files/ram_files.ts";
 import { allDone } from "../lib/async.ts";
 import { type EngineContext, findContainer, snapshotKey } from "./context.ts";
-import { createTask, TASK_TIMEOUT_MS } from "./create_task.ts";
+import { createTask, TASK_TIMEOUT_MS } from "./task.ts";
 import { EarlyMounts } from "./early_mounts.ts";
 import { endTask } from "./end_task.ts";
 import type { GuestNetwork } from "../network/mod.ts";

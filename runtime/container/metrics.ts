@@ -9,7 +9,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import { CRUN_RUNTIME, DEFAULT_RUNTIME } from "../catalog/mod.ts";
 import { CgroupMetrics, type CgroupUsage } from "./cgroup_metrics.ts";
 import { type EngineContext, findTask } from "./context.ts";
-import { processAgeMs } from "./process_age.ts";
+import { processAgeMs } from "./processes.ts";
 
 /** Maximum number of containers whose last metrics are kept; beyond it, the oldest metrics are evicted. */
 export const MAX_LAST_METRICS = 4_096;

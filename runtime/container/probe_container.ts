@@ -6,7 +6,7 @@ import { HostSpecBuilder, type HostSpecBuilderOptions, inUserNamespace } from ".
 import { FIRST_HOST_ID, IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
 import type { UserNamespaces } from "../userns/user_namespaces.ts";
-import { TASK_TIMEOUT_MS } from "./create_task.ts";
+import { TASK_TIMEOUT_MS } from "./task.ts";
 import { endLostProcesses, type ProcessOwner } from "./lost_processes.ts";
 
 /** Id of the container that {@linkcode ProbeContainer} runs; not a valid id of a workload. */

@@ -9,7 +9,7 @@ import type { GuestNetwork } from "../network/mod.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { allDone } from "../lib/async.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
-import { createTask, TASK_TIMEOUT_MS } from "./create_task.ts";
+import { createTask, TASK_TIMEOUT_MS } from "./task.ts";
 import { endTask } from "./end_task.ts";
 import { endLostProcesses } from "./lost_processes.ts";
 import { updateLabels } from "./labels.ts";

@@ -21,7 +21,7 @@ import { MountCalls } from "../userns/mount_calls.ts";
 import { TimeSlices } from "../deno/time_slices.ts";
 import { UserNamespaces } from "../userns/user_namespaces.ts";
 import { type EngineContext, listContainers } from "./context.ts";
-import { ContainerdEngine } from "./engine.ts";
+import { ContainerdEngine } from "./mod.ts";
 import { shimSocket } from "./lost_processes.ts";
 import { OwnDisks } from "./own_disks.ts";
 import type { Images, Runtimes, SpecBuilder } from "./contract.ts";

@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { ContainerSchema } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
-import { leftoverBundle } from "./create_task.ts";
+import { leftoverBundle } from "./task.ts";
 import { cgroupHierarchies, parseShim } from "./lost_processes.ts";
 import { decodeLabels, decodeRecord, encodeLabels, MAX_LABELS_BYTES, recordLabels } from "./record.ts";
 import { DEFAULT_STOP_SIGNAL, stopSignalNumber } from "./signals.ts";

@@ -8,7 +8,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { NO_VERSION, type RecordStore } from "../../records/records.ts";
-import { isWorkloadName } from "../../spec/parse_spawn.ts";
+import { isWorkloadName } from "../../spec/mod.ts";
 import { type Grants, parseGrants } from "../grants.ts";
 import { isRole, type Principal } from "../principal.ts";
 import { formatToken, parseToken } from "./token_text.ts";

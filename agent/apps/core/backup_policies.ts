@@ -2,7 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { type BackupPolicy, BackupPolicySchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppRevision, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isSamePolicy, parseBackup } from "../../spec/backup_plan.ts";
-import { groupsOf } from "../../workloads/groups.ts";
+import { groupsOf } from "../../volumes/service_groups.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { isTied } from "./service_groups.ts";
 

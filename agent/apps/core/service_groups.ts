@@ -1,6 +1,6 @@
 import type { AppRevision, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { pinnedFolders } from "../../spec/folders.ts";
-import { groupsOf, type ServiceGroup } from "../../workloads/groups.ts";
+import { groupsOf, type ServiceGroup } from "../../volumes/service_groups.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { inOrder } from "./releases.ts";
 import { slotId } from "./slot_id.ts";

@@ -19,7 +19,7 @@ import {
   pinnedFolders,
   writtenFolders,
 } from "../../spec/folders.ts";
-import { groupWith } from "../../workloads/groups.ts";
+import { groupWith } from "../../volumes/service_groups.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
 import { slotId } from "./slot_id.ts";

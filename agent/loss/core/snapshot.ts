@@ -9,7 +9,7 @@ import type { Headcount } from "../../cluster/core/standing.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 import { isReplaced } from "../../volumes/core/epochs.ts";
 import type { Register, Voter } from "../../volumes/core/register.ts";
-import { groupsOf } from "../../workloads/groups.ts";
+import { groupsOf } from "../../volumes/service_groups.ts";
 import { DEFAULT_CORES } from "../../spec/limits.ts";
 import { reservedMemoryMib } from "../../spec/memory_limit.ts";
 

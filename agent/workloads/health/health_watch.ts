@@ -2,7 +2,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import type { ContainerInfo } from "../../../runtime/engine.ts";
 import type { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Workload } from "../workload.ts";
-import { CommandProbe, type CommandProbeOptions } from "./command_probe.ts";
+import { CommandProbe, type CommandProbeOptions } from "./probes.ts";
 import type { HealthCheck } from "../../spec/health_check.ts";
 import { httpCheck } from "./http_probe.ts";
 import { type CheckResult, HealthSchedule, type HealthScheduleOptions } from "./schedule.ts";

@@ -2,10 +2,10 @@ import { allDone } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { WorkloadContext } from "../context.ts";
 import { givenLabels } from "../labels.ts";
-import { endRun } from "../manual_restart.ts";
+import { endRun } from "../interruptions.ts";
 import { stopWorkload } from "../stopper.ts";
 import type { Workload } from "../workload.ts";
-import { usersOfAny, volumesOf } from "./moved_volumes.ts";
+import { usersOfAny, volumesOf } from "../workload_volumes.ts";
 import type { Hold, Successor } from "./successor.ts";
 
 /** Retry delay for the write that stores a workload's handover, in milliseconds. */

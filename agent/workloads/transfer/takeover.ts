@@ -5,7 +5,7 @@ import type { WorkloadContext } from "../context.ts";
 import { encodeState, pinImage } from "../labels.ts";
 import { stopWorkload } from "../stopper.ts";
 import type { Workload } from "../workload.ts";
-import { volumesOf } from "./moved_volumes.ts";
+import { volumesOf } from "../workload_volumes.ts";
 
 /** Timeout for the first successful health check after a move, in milliseconds. */
 const MAX_HEALTH_WAIT_MS = 600_000;

@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { groupWith } from "../../../agent/workloads/groups.ts";
+import { groupWith } from "../../../agent/volumes/service_groups.ts";
 import { requestedVolumes } from "../../../agent/spec/mounts.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";

@@ -1,5 +1,5 @@
 import { create } from "@bufbuild/protobuf";
-import { parseSpawn } from "../../../agent/spec/parse_spawn.ts";
+import { parseSpawn } from "../../../agent/spec/mod.ts";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ServiceSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/printable.ts";

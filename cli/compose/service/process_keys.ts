@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
 import { MAX_GRACE_MS } from "../../../agent/spec/limits.ts";
-import { parseLabels } from "../../../agent/spec/parse_spawn.ts";
+import { parseLabels } from "../../../agent/spec/mod.ts";
 import { UsageError } from "../../exit.ts";
 import { parseDuration } from "../../parse/duration.ts";
 import { printable } from "../../output/printable.ts";

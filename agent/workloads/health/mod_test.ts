@@ -6,7 +6,7 @@ import { Slots } from "../../../runtime/lib/locks.ts";
 import { workloadState } from "../convert.ts";
 import { MAX_CONCURRENT_CHECKS } from "../../spec/limits.ts";
 import { FakeClock, request, settle, startManager } from "../testing.ts";
-import { CommandProbe } from "./command_probe.ts";
+import { CommandProbe } from "./probes.ts";
 
 const INTERVAL_MS = 30_000;
 

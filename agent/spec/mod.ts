@@ -12,7 +12,7 @@ import * as limits from "./limits.ts";
 import { reservedMemoryMib } from "./memory_limit.ts";
 import { writtenFolders } from "./folders.ts";
 import { parseMounts } from "./mounts.ts";
-import { parseArgs, parseEnv, parseProcess } from "./parse_process.ts";
+import { parseArgs, parseEnv, parseProcess } from "./container_options.ts";
 import { parseKernel } from "./parse_kernel.ts";
 import { parseReplica } from "./parse_replica.ts";
 import { parseRuntime } from "./parse_runtime.ts";

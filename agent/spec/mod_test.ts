@@ -11,7 +11,7 @@ import {
 } from "./backup_plan.ts";
 import * as limits from "./limits.ts";
 import { type MountFields, volumeNames } from "./mounts.ts";
-import { parseSpawn } from "./parse_spawn.ts";
+import { parseSpawn } from "./mod.ts";
 import { request } from "../workloads/testing.ts";
 
 const context = { nodeName: "n1", reservedPorts: new Set([8000]) };

@@ -3,7 +3,7 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { HELD_LABELS } from "../labels.ts";
 import { drain, request, settle, startManager } from "../testing.ts";
 import { msUntilSleep, SLEEPING_BYTES } from "./sleep_plan.ts";
-import { PREPARE_AGAIN_MS } from "./sleeper.ts";
+import { PREPARE_AGAIN_MS } from "./mod.ts";
 
 const SLEEP_AFTER_MS = 60_000;
 const ADDRESS = "192.168.127.2";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { groupsOf, groupWith } from "./groups.ts";
+import { groupsOf, groupWith } from "./service_groups.ts";
 
 const VOLUMES: Record<string, string[]> = {
   db: ["db"],

@@ -1,7 +1,7 @@
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { WorkloadContext } from "../context.ts";
-import { volumeNames } from "../../spec/mounts.ts";
-import type { Workload } from "../workload.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { WorkloadContext } from "./context.ts";
+import { volumeNames } from "../spec/mounts.ts";
+import type { Workload } from "./workload.ts";
 
 /** Returns the names of a workload's volumes, including those that its image declares, and those of its group that move with it. */
 export async function volumesOf(

@@ -35,7 +35,7 @@ import {
   listContainers,
   listTasks,
 } from "./context.ts";
-import { TASK_TIMEOUT_MS } from "./create_task.ts";
+import { TASK_TIMEOUT_MS } from "./task.ts";
 import { diskUsage, NodeDisks } from "./disk_usage.ts";
 import { endTask } from "./end_task.ts";
 import { collectGarbage } from "./garbage.ts";
@@ -43,7 +43,7 @@ import { TaskMetrics } from "./metrics.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import { Leftovers } from "./leftovers.ts";
 import { updateLabels } from "./labels.ts";
-import { processAgeMs } from "./process_age.ts";
+import { processAgeMs } from "./processes.ts";
 import { containerInfo, decodeJson, decodeRecord, recordLabels } from "./record.ts";
 import { removeContainer } from "./remove.ts";
 import { restartContainer } from "./restart.ts";
