@@ -9,7 +9,7 @@ import { parseImage } from "../spec/mod.ts";
 import { streamProgress } from "../rpc/progress.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import type { Claims } from "../placement/claims.ts";
+import type { Claims } from "../placement/locks.ts";
 import type { ClusterKeyring } from "../members/cluster_keyring.ts";
 import { callerOf } from "../peer/mod.ts";
 import type { RecordStore } from "../records/records.ts";

@@ -8,7 +8,7 @@ import { newSecret } from "../members/cluster_secrets.ts";
 import type { EnrolledNodes, Joiner } from "../members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
-import type { Claims } from "../placement/claims.ts";
+import type { Claims } from "../placement/locks.ts";
 import { isMemberKey, REQUEST_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { takeOver } from "../records/take_over.ts";

@@ -11,7 +11,7 @@ import type { NodeSummary } from "../cluster/core/reads.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { onBehalfOf } from "../peer/on_behalf.ts";
-import type { Claims } from "../placement/claims.ts";
+import type { Claims } from "../placement/locks.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { clientName, slotHolder } from "./principal.ts";

@@ -13,7 +13,7 @@ import type { RequestFinder } from "../placement/request_finder.ts";
 import { parseImage } from "../spec/mod.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { applicationAddresses } from "./app_addresses.ts";
-import type { AppClaims } from "./app_claims.ts";
+import type { AppClaims } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import { checkApplication } from "./check_application.ts";
 import { revisionKey } from "../cluster/core/revision_key.ts";

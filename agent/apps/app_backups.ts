@@ -10,7 +10,7 @@ import type { RecordSync } from "../records/record_sync.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import { writtenFolders } from "../spec/folders.ts";
-import type { AppClaims } from "./app_claims.ts";
+import type { AppClaims } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, UsedVolume } from "./app_volumes.ts";
 

@@ -15,14 +15,14 @@ import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ImageRecords } from "../images/image_records.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
-import type { Claim } from "../placement/claims.ts";
+import type { Claim } from "../placement/locks.ts";
 import type { FolderRecords } from "../placement/folder_records.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { parseBackup } from "../spec/backup_plan.ts";
 import { applicationAddresses } from "./app_addresses.ts";
-import type { AppClaims } from "./app_claims.ts";
+import type { AppClaims } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
 import { checkApplication, checkImages, checkSecrets } from "./check_application.ts";

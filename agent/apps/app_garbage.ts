@@ -1,4 +1,4 @@
-import type { Claims } from "../placement/claims.ts";
+import type { Claims } from "../placement/locks.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import { MAX_REVISIONS } from "./core/limits.ts";
 

@@ -1,6 +1,6 @@
 import { AbortScope } from "../../runtime/lib/async.ts";
 import type { AcmeConfig } from "../config.ts";
-import type { Claims } from "../placement/claims.ts";
+import type { Claims } from "../placement/locks.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import { AccountKey } from "./acme/account_key.ts";
 import type { Account, AcmeClient } from "./acme/acme_client.ts";

@@ -6,7 +6,7 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import type { AcmeConfig, ClusterConfig } from "../config.ts";
-import type { Claims } from "../placement/claims.ts";
+import type { Claims } from "../placement/locks.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { Accounts } from "./accounts.ts";

@@ -11,7 +11,7 @@ import { groupKey, type ServiceGroups } from "../volumes/service_groups.ts";
 import { MAX_GRACE_MS } from "../spec/limits.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { replicaName } from "../spec/replica_name.ts";
-import type { Claims } from "../placement/claims.ts";
+import type { Claims } from "../placement/locks.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
@@ -25,10 +25,10 @@ import type {
   MoverParts,
   PlaceMoved,
   WatchOptions,
-} from "./move_parts.ts";
+} from "./move_operations.ts";
 import { refusal } from "./move_steps.ts";
 import type { Placer } from "../placement/placer.ts";
-import type { Companion } from "./volume_taker.ts";
+import type { Companion } from "./volume_receiver.ts";
 
 /** Maximum wait for the first successful health check of a moved workload, milliseconds. */
 const MAX_HEALTH_WAIT_MS = 600_000;

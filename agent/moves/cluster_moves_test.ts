@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ClusterMoves, type ClusterMovesParts } from "./cluster_moves.ts";
-import type { Member } from "./move_parts.ts";
+import type { Member } from "./move_operations.ts";
 
 type State = MessageInitShape<typeof WorkloadStateSchema> | "gone" | "unreachable";
 

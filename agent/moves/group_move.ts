@@ -1,5 +1,5 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import type { Member, Moved, MoverParts, PlaceMoved, Target } from "./move_parts.ts";
+import type { Member, Moved, MoverParts, PlaceMoved, Target } from "./move_operations.ts";
 import { type MoveStep, refusal, withCopySteps } from "./move_steps.ts";
 
 /** Options of {@linkcode GroupMove}. `workload` is the member that was asked for. */

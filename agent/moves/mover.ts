@@ -1,9 +1,9 @@
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import { MIN_UPTIME_MS } from "../spec/limits.ts";
-import { type Claim, patiently } from "../placement/claims.ts";
+import { type Claim, patiently } from "../placement/locks.ts";
 import { GroupMove } from "./group_move.ts";
-import type { Movable, MoveOptions, MoverParts, Target } from "./move_parts.ts";
+import type { Movable, MoveOptions, MoverParts, Target } from "./move_operations.ts";
 import { type MoveStep, refusal, withCopySteps } from "./move_steps.ts";
 
 /** Maximum number of moves of a drain that copy data or start a container at the same time. */

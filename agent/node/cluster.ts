@@ -36,7 +36,7 @@ import { followRollouts } from "../cluster/rollouts.ts";
 import { SerfMember } from "../cluster/serf_member.ts";
 import { StateFetcher } from "../cluster/state_fetcher.ts";
 import { ImageGarbage } from "../images/image_garbage.ts";
-import type { Claims } from "../placement/claims.ts";
+import type { Claims } from "../placement/locks.ts";
 import type { ClusterPolicies } from "../placement/cluster_policies.ts";
 import { handOver } from "../moves/hand_over.ts";
 import type { LocalNode } from "../placement/local_node.ts";

@@ -7,7 +7,7 @@ import type { ClusterCalls } from "../api/cluster_calls.ts";
 import { Adoption } from "../apps/adoption.ts";
 import { AppBackups } from "../apps/app_backups.ts";
 import { AppChanges } from "../apps/app_changes.ts";
-import { AppClaims } from "../apps/app_claims.ts";
+import { AppClaims } from "../apps/app_locks.ts";
 import { AppController, type WorkloadCalls } from "../apps/app_controller.ts";
 import { AppGarbage } from "../apps/app_garbage.ts";
 import type { AppSignals } from "../apps/app_signals.ts";

@@ -7,7 +7,7 @@ import { ProxyCertificates } from "../certificates/proxy_certificates.ts";
 import { replicate } from "../certificates/replication.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import type { AcmeConfig } from "../config.ts";
-import type { Claims } from "../placement/claims.ts";
+import type { Claims } from "../placement/locks.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { RouteSet } from "../workloads/route_sync.ts";
 import type { SharedParts } from "./cluster_parts.ts";

@@ -13,7 +13,7 @@ import type { ClusterView } from "../cluster/cluster_view.ts";
 import { isMachineSilent } from "../cluster/machine_probe.ts";
 import type { RequestRecords } from "../cluster/request_records.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
-import { type Claim, type Claims, patiently } from "../placement/claims.ts";
+import { type Claim, type Claims, patiently } from "../placement/locks.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { groupKey, type ServiceGroups } from "../volumes/service_groups.ts";

@@ -1,4 +1,4 @@
-import { Claims } from "../placement/claims.ts";
+import { Claims } from "../placement/locks.ts";
 import { ClusterPolicies } from "../placement/cluster_policies.ts";
 import { FolderRecords } from "../placement/folder_records.ts";
 import { LocalNode } from "../placement/local_node.ts";
@@ -11,7 +11,7 @@ import { Spreading } from "../placement/spreading.ts";
 import { Uniqueness } from "../placement/uniqueness.ts";
 import { TransferCalls } from "../moves/transfer_calls.ts";
 import { VolumeNodes } from "../placement/volume_nodes.ts";
-import { VolumeTaker } from "../moves/volume_taker.ts";
+import { VolumeTaker } from "../moves/volume_receiver.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { NodeBackups } from "./cluster_backups.ts";
 import type { SharedParts } from "./cluster_parts.ts";

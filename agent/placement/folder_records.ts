@@ -7,7 +7,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { Records } from "../records/records.ts";
 import { namedNode, pinnedFolders } from "../spec/folders.ts";
-import type { Claims } from "./claims.ts";
+import type { Claims } from "./locks.ts";
 import { type FolderUse, folderUser, isSameUser } from "./folder_choice.ts";
 
 const PREFIX = "folder/";

@@ -29,7 +29,7 @@ import type { WorkloadRecord } from "../workloads/labels.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { SiblingLimit } from "./spreading.ts";
-import type { Companion, TakenWorkload, VolumeTaker } from "../moves/volume_taker.ts";
+import type { Companion, TakenWorkload, VolumeTaker } from "../moves/volume_receiver.ts";
 
 /** Dependencies of {@linkcode LocalNode}. */
 export interface LocalNodeParts {

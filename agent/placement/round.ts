@@ -8,7 +8,7 @@ import type { LocalNode } from "./local_node.ts";
 import { OfferRanking, type PlacementCandidate } from "./offer_ranking.ts";
 import { askForOffers } from "./offers.ts";
 import type { SiblingLimit, Spread } from "./spreading.ts";
-import { withoutVolumes } from "../moves/volume_taker.ts";
+import { withoutVolumes } from "../moves/volume_receiver.ts";
 
 /** Timeout for the nodes' offers, milliseconds. The wait ends earlier once enough nodes have responded. */
 export const OFFER_WAIT_MS = 400;

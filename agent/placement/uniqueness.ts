@@ -7,9 +7,9 @@ import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { ScheduleRecords } from "../schedules/schedule_records.ts";
 import { coversDomain, domainsOverlap, withoutWww } from "../spec/domain.ts";
 import { volumeNames } from "../spec/mounts.ts";
-import type { WorkloadSpec } from "../spec/spec.ts";
 import { claimedPort, isWebPort } from "../spec/ports.ts";
-import type { Claim, Claims } from "./claims.ts";
+import type { WorkloadSpec } from "../spec/spec.ts";
+import type { Claim, Claims } from "./locks.ts";
 
 /** Maximum wait for another spawn with the same request id, milliseconds. It is long, because that spawn may pull a large image. */
 const SAME_REQUEST_MS = 15 * 60_000;

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { FakeTime } from "../../tests/support/fake_time.ts";
-import type { Claim } from "./claims.ts";
+import type { Claim } from "./locks.ts";
 import {
   type Address,
   conflicts,

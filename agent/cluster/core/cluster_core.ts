@@ -6,7 +6,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { Announcer } from "./announcer.ts";
 import type { ClusterCoreOptions } from "./core_options.ts";
-import { TombstoneKeeper } from "./tombstone_keeper.ts";
+import { TombstoneKeeper } from "./tombstone_watch.ts";
 import { CoreContext } from "./context.ts";
 import { DuplicateWatch } from "./copies.ts";
 import { OriginalStates } from "./original_states.ts";
@@ -26,7 +26,7 @@ import { type Found, type ListedCopy, type NodeSummary, Reads } from "./reads.ts
 import { Rendezvous } from "./rendezvous.ts";
 import { Failover } from "./failover.ts";
 import type { PlannedRoute, RoutePlan } from "./route_plan.ts";
-import type { Headcount } from "./standing.ts";
+import type { Headcount } from "./rank.ts";
 import type { ServingRevision } from "./serving.ts";
 import { StateTracker } from "./state_tracker.ts";
 import { type NodeView, StateTable } from "./state_table.ts";

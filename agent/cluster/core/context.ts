@@ -8,7 +8,7 @@ import type { ClusterEffect, LocalState } from "./contract.ts";
 import { Rendezvous } from "./rendezvous.ts";
 import { ReplicaIndex } from "./replica_index.ts";
 import type { NodeView, StateTable } from "./state_table.ts";
-import { type Headcount, OwnStanding, standingOf } from "./standing.ts";
+import { type Headcount, OwnStanding, standingOf } from "./rank.ts";
 import { SteadyClock } from "./steady_clock.ts";
 import type { StoredRequests } from "./stored_requests.ts";
 import { Tombstones } from "./tombstones.ts";

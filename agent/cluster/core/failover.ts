@@ -8,7 +8,7 @@ import { isPinned } from "../../spec/folders.ts";
 import type { CoreContext } from "./context.ts";
 import { type Copy, hasEnded } from "./copies.ts";
 import type { Rendezvous } from "./rendezvous.ts";
-import { type Headcount, isMajority } from "./standing.ts";
+import { type Headcount, isMajority } from "./rank.ts";
 import { type LostWorkload, Rescheduler, type RescheduleView } from "./reschedule.ts";
 import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
 import { completeRequest } from "./published_workload.ts";

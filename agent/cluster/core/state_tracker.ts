@@ -16,7 +16,7 @@ import {
   SILENT_FETCH_MS,
 } from "./limits.ts";
 import { touch } from "./member_changes.ts";
-import { standingOf } from "./standing.ts";
+import { standingOf } from "./rank.ts";
 import { isOlder, type NodeView, type Outcome, versionOf, type Via } from "./state_table.ts";
 import type { StateVersion } from "./contract.ts";
 

@@ -1,6 +1,6 @@
 import { isServing } from "../../cluster/core/copies.ts";
 import { restoreDelay } from "../../cluster/core/failover.ts";
-import { isMajority } from "../../cluster/core/standing.ts";
+import { isMajority } from "../../cluster/core/rank.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 import { brokenConstraint, parseConstraints } from "../../placement/constraints.ts";
 import { majorityOf } from "../../volumes/core/register.ts";

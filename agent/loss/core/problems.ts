@@ -1,4 +1,4 @@
-import { isMajority } from "../../cluster/core/standing.ts";
+import { isMajority } from "../../cluster/core/rank.ts";
 import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
 import type { Finding } from "./findings.ts";
 import {

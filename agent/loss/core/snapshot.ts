@@ -5,7 +5,7 @@
  */
 import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { NodeProbe } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
-import type { Headcount } from "../../cluster/core/standing.ts";
+import type { Headcount } from "../../cluster/core/rank.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 import { isReplaced } from "../../volumes/core/epochs.ts";
 import type { Register, Voter } from "../../volumes/core/register.ts";

@@ -2,8 +2,8 @@ import { setTimeout } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
 import { ClaimRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { type ClaimAnswer, ClaimLedger, type ClaimRequest } from "../cluster/core/claims.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { type ClaimAnswer, ClaimLedger, type ClaimRequest } from "../cluster/core/lock_table.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 

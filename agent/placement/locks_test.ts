@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { FakeTime } from "../../tests/support/fake_time.ts";
-import { type ClaimParts, Claims } from "./claims.ts";
+import { type ClaimParts, Claims } from "./locks.ts";
 
 const HELD = { granted: false, holder: "other", nodeId: "" };
 

@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
-import type { Claim, ClaimConflict } from "../placement/claims.ts";
+import type { Claim, ClaimConflict } from "../placement/locks.ts";
 
 /** A workload that is being moved, with the properties that its new copy needs. */
 export interface Movable {

@@ -1,7 +1,7 @@
 import { setTimeout } from "node:timers/promises";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
-import type { Claim, Claims } from "../placement/claims.ts";
+import type { Claim, Claims } from "../placement/locks.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { AppStore } from "./app_store.ts";
 

@@ -1,8 +1,8 @@
 import type { Offer, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import type { ServiceGroups } from "../volumes/service_groups.ts";
 import { parseSpawn } from "../spec/mod.ts";
-import type { Round } from "../placement/round.ts";
+import type { ServiceGroups } from "../volumes/service_groups.ts";
+import type { Round } from "./round.ts";
 
 /** Options of {@linkcode GroupRoom}. */
 export interface GroupRoomOptions {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { type ClaimAnswer, ClaimLedger, type ClaimRequest } from "./claims.ts";
+import { type ClaimAnswer, ClaimLedger, type ClaimRequest } from "./lock_table.ts";
 import { MAX_CLAIMS, SETTLED_CLAIM_MS } from "./limits.ts";
 
 const LEASE_MS = 1_000;
