@@ -9,7 +9,7 @@ import {
   followRemoval,
   followRollout,
   type RolloutMessage,
-  type RolloutStreamParts,
+  type RolloutStreamOptions,
 } from "../apps/rollout_stream.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { CLIENT, clientName } from "./principal.ts";
@@ -22,7 +22,7 @@ export interface AppServiceParts {
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
   backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge">;
-  rollouts: RolloutStreamParts;
+  rollouts: RolloutStreamOptions;
   view: Pick<ClusterView, "find">;
 }
 

@@ -9,7 +9,7 @@ import { parseImage } from "../spec/mod.ts";
 import { streamProgress } from "../rpc/progress.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import type { Claims } from "../placement/locks.ts";
+import type { Locks } from "../placement/locks.ts";
 import type { ClusterKeyring } from "../members/cluster_keyring.ts";
 import { callerOf } from "../peer/mod.ts";
 import type { RecordStore } from "../records/records.ts";
@@ -19,11 +19,11 @@ import { requireSigned, type SignedCallParts } from "./signed_calls.ts";
 
 const ID = /^[0-9a-f]{12}$/;
 /**
- * Maximum length of a text field in a claim (distributed lock), characters. Large enough for a key that contains the longest domain
+ * Maximum length of a text field in a distributed lock, characters. Large enough for a key that contains the longest domain
  * name.
  */
-const MAX_CLAIM_TEXT = 512;
-/** Maximum lease time of a claim (distributed lock), milliseconds. */
+const MAX_LOCK_TEXT = 512;
+/** Maximum lease time of a distributed lock, milliseconds. */
 const MAX_LEASE_MS = 60_000;
 
 /** Dependencies of {@linkcode peerService}. */
@@ -32,7 +32,7 @@ export interface PeerServiceParts extends SignedCallParts {
   local: LocalNode;
   manager: WorkloadManager;
   images: Pick<Images, "ensure">;
-  claims: Pick<Claims, "handle">;
+  locks: Pick<Locks, "handle">;
   records: Pick<RecordStore, "merge">;
   recordSync: Pick<RecordSync, "require">;
   /** Absent in a cluster without enrolment. */
@@ -105,12 +105,12 @@ export function peerService(parts: PeerServiceParts): ServiceImpl<typeof PeerSer
       await local.setCordoned(cordoned);
       return {};
     },
-    claim({ key, claimant, holder, leaseMs, nodeId }) {
-      if ([key, claimant, holder, nodeId].some((text) => text.length > MAX_CLAIM_TEXT)) {
-        throw new RuntimeError("invalid", `Cannot grant claim "${key.slice(0, 40)}": a field is too long`);
+    lock({ key, token, holder, leaseMs, nodeId }) {
+      if ([key, token, holder, nodeId].some((text) => text.length > MAX_LOCK_TEXT)) {
+        throw new RuntimeError("invalid", `Cannot grant lock "${key.slice(0, 40)}": a field is too long`);
       }
-      const request = { key, claimant, holder, leaseMs: Math.min(leaseMs, MAX_LEASE_MS), nodeId };
-      return parts.claims.handle(request);
+      const request = { key, token, holder, leaseMs: Math.min(leaseMs, MAX_LEASE_MS), nodeId };
+      return parts.locks.handle(request);
     },
   };
 }

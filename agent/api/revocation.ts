@@ -8,7 +8,7 @@ import { newSecret } from "../members/cluster_secrets.ts";
 import type { EnrolledNodes, Joiner } from "../members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
-import type { Claims } from "../placement/locks.ts";
+import type { Locks } from "../placement/locks.ts";
 import { isMemberKey, REQUEST_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { takeOver } from "../records/take_over.ts";
@@ -18,7 +18,7 @@ import { subjectOf } from "./record_subjects.ts";
 import { type UnconfirmedItem, UnconfirmedRecords } from "./unconfirmed_records.ts";
 
 /** Name of the distributed lock that serializes rotations of the cluster's keys. */
-const CLAIM = "cluster-keys";
+const LOCK = "cluster-keys";
 
 /** Dependencies of {@linkcode Revocation}. */
 export interface RevocationParts {
@@ -31,7 +31,7 @@ export interface RevocationParts {
   membership: SerfMember;
   core: Pick<ClusterCore, "list">;
   network: Pick<PeerNetwork, "peer">;
-  claims: Pick<Claims, "take">;
+  locks: Pick<Locks, "take">;
   log: Log;
 }
 
@@ -77,7 +77,7 @@ export class Revocation {
     const node = enrolled.find(nameOrId);
     if (node.id === membership.self.id) throw refuse("it is this node; run the command on another member");
     const hasToken = by !== undefined && by !== LOCAL.name && by !== ANYONE.name;
-    // Only this revision: the node can learn of its revocation from the claim, and replace the token.
+    // Only this revision: the node can learn of its revocation from the lock, and replace the token.
     const token = hasToken ? records.table.get(`api-token/${by}`) : undefined;
     return await this.#alone(refuse, async () => {
       const exposed = this.#exposed();
@@ -126,15 +126,15 @@ export class Revocation {
     return await this.#alone(refuse, () => distributeKeys({ ...this.#parts, keyring }, { gossipKey }));
   }
 
-  /** Runs `work` while holding the distributed lock {@linkcode CLAIM}, so that no other member changes the keys concurrently. */
+  /** Runs `work` while holding the distributed lock {@linkcode LOCK}, so that no other member changes the keys concurrently. */
   async #alone<T>(refuse: (reason: string) => RuntimeError, work: () => Promise<T>): Promise<T> {
-    const { claims, nodeName } = this.#parts;
-    const claim = await claims.take(CLAIM, nodeName);
-    if (claim.kind === "held") throw refuse(`node "${claim.holder}" is changing them; try again`);
+    const { locks, nodeName } = this.#parts;
+    const lock = await locks.take(LOCK, nodeName);
+    if (lock.kind === "held") throw refuse(`node "${lock.holder}" is changing them; try again`);
     try {
       return await work();
     } finally {
-      await claim.release();
+      await lock.release();
     }
   }
 

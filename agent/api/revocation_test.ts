@@ -63,9 +63,9 @@ Deno.test("members do not lose sight of those that a revoked node has enrolled",
     membership,
     core: { list: () => [] },
     network: { peer },
-    claims: {
+    locks: {
       async take() {
-        // The node can be asked for the claim, and so learn of its revocation. It replaces the operator's token.
+        // The node can be asked for the lock, and so learn of its revocation. It replaces the operator's token.
         await records.merge([wire(await revoked.put("api-token/ann", Uint8Array.of(1)))]);
         return { kind: "granted", release: () => Promise.resolve() };
       },

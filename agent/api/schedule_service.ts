@@ -21,7 +21,7 @@ export const MAX_SCHEDULES = 256;
 /** Dependencies of {@linkcode scheduleService}. */
 export interface ScheduleServiceParts {
   schedules: Pick<ScheduleRecords, "list" | "add">;
-  uniqueness: Pick<Uniqueness, "claim">;
+  uniqueness: Pick<Uniqueness, "lock">;
   /** Returns the current time, milliseconds since the epoch. */
   scheduleClock: () => number;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
@@ -53,13 +53,13 @@ async function createSchedule(
   if (schedules.list().length >= MAX_SCHEDULES) {
     throw new RuntimeError("exhausted", `Cannot create the schedule: there are ${MAX_SCHEDULES}, the limit`);
   }
-  const claim = request.name === ""
+  const lock = request.name === ""
     ? undefined
-    : await uniqueness.claim({ kind: "name", value: request.name }, schedule.id, context.signal);
+    : await uniqueness.lock({ kind: "name", value: request.name }, schedule.id, context.signal);
   try {
     await schedules.add(schedule);
   } finally {
-    await claim?.release();
+    await lock?.release();
   }
   return { id: schedule.id, nextRunMs: BigInt(nextMs) };
 }

@@ -11,7 +11,7 @@ import type { NodeSummary } from "../cluster/core/reads.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { onBehalfOf } from "../peer/on_behalf.ts";
-import type { Claims } from "../placement/locks.ts";
+import type { Locks } from "../placement/locks.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { clientName, slotHolder } from "./principal.ts";
@@ -74,7 +74,7 @@ export interface ClusterArchivesParts {
   local: Archives;
   view: Pick<ClusterView, "node">;
   network: Pick<PeerNetwork, "client">;
-  claims: Pick<Claims, "take">;
+  locks: Pick<Locks, "take">;
   /**
    * Locates a volume. Returns the name of its node and, if the node is reachable, also the node itself as `live`. `action` is the
    * verb for error messages, such as `export`.
@@ -87,14 +87,14 @@ export interface ClusterArchivesParts {
 }
 
 /**
- * Returns the methods that export and import volumes of any node. During a transfer, a distributed lock (claim) prevents workloads
+ * Returns the methods that export and import volumes of any node. During a transfer, a distributed lock prevents workloads
  * from starting with the volume.
  */
-export function clusterArchives({ local, view, network, claims, find }: ClusterArchivesParts): Archives {
-  const claim = async (action: string, name: string) => {
-    const claim = await claims.take(`volume/${name}`, `an ${action}`);
-    if (claim.kind === "granted") return claim;
-    throw refusal(action, name, `${claim.holder} uses it now`);
+export function clusterArchives({ local, view, network, locks, find }: ClusterArchivesParts): Archives {
+  const lock = async (action: string, name: string) => {
+    const lock = await locks.take(`volume/${name}`, `an ${action}`);
+    if (lock.kind === "granted") return lock;
+    throw refusal(action, name, `${lock.holder} uses it now`);
   };
   const options = (context: HandlerContext) => ({
     signal: context.signal,
@@ -105,24 +105,24 @@ export function clusterArchives({ local, view, network, claims, find }: ClusterA
     async *export(request, context) {
       const { node, live } = await find("export", request, context);
       if (live === undefined) throw refusal("export", request.name, `node "${node}" is unreachable`);
-      const claimed = await claim("export", request.name);
+      const locked = await lock("export", request.name);
       try {
         if (live.isSelf) yield* local.export(request, context);
         else yield* network.client(VolumeService, live.id).export(request, options(context));
       } finally {
-        await claimed.release();
+        await locked.release();
       }
     },
     async import(requests, context) {
       const { start, rest } = await takeStart(requests);
       const node = start.node === "" ? undefined : view.node(start.node);
       const sent = chain(start, rest);
-      const claimed = await claim("import", start.name);
+      const locked = await lock("import", start.name);
       try {
         if (node === undefined || node.isSelf) return await local.import(sent, context);
         return await network.client(VolumeService, node.id).import(sent, options(context));
       } finally {
-        await claimed.release();
+        await locked.release();
       }
     },
   };

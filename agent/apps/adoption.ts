@@ -13,18 +13,18 @@ import type { RequestFinder } from "../placement/request_finder.ts";
 import { parseImage } from "../spec/mod.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { applicationAddresses } from "./app_addresses.ts";
-import type { AppClaims } from "./app_locks.ts";
+import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import { checkApplication } from "./check_application.ts";
 import { revisionKey } from "../cluster/core/revision_key.ts";
 
 /** Dependencies of {@linkcode Adoption}. */
-export interface AdoptionParts {
+export interface AdoptionOptions {
   store: AppStore;
   core: Pick<ClusterCore, "hasMajority">;
   view: Pick<ClusterView, "find">;
   requests: Pick<RequestFinder, "find">;
-  claims: Pick<AppClaims, "take">;
+  locks: Pick<AppLocks, "take">;
   volumeRecords: Pick<VolumeRecords, "holders">;
   nodeId: string;
   newId: () => string;
@@ -37,10 +37,10 @@ export interface AdoptionParts {
  * has one service with the workload's name, and the running workload becomes the service's first replica.
  */
 export class Adoption {
-  readonly #parts: AdoptionParts;
+  readonly #options: AdoptionOptions;
 
-  constructor(parts: AdoptionParts) {
-    this.#parts = parts;
+  constructor(options: AdoptionOptions) {
+    this.#options = options;
   }
 
   /**
@@ -53,9 +53,9 @@ export class Adoption {
     { imageRef, ...options }: OnBehalf & { imageRef: string; signal?: AbortSignal },
   ): Promise<{ application: string; service: string }> {
     parseImage(imageRef);
-    const { id, sourceRequest } = this.#parts.view.find(idOrName).workload;
+    const { id, sourceRequest } = this.#options.view.find(idOrName).workload;
     if (sourceRequest?.replica !== undefined) return sourceRequest.replica;
-    const { store, requests, claims, nodeId } = this.#parts;
+    const { store, requests, locks, nodeId } = this.#options;
     const request = (await requests.find(id))?.request;
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot update "${idOrName}": ${reason}`);
@@ -63,14 +63,14 @@ export class Adoption {
     const reason = this.#refusal(id, request);
     if (reason !== undefined) throw refuse(reason);
     const { name } = request;
-    const claim = await claims.take(name, { action: `update "${name}"`, ...options });
+    const lock = await locks.take(name, { action: `update "${name}"`, ...options });
     try {
       const record = store.record(name);
       // Another client may have converted the workload at the same time.
       if (record === undefined) await this.#adopt(id, request, options.by);
       else if (record.adoptedId !== id) throw refuse(`there is an application with the name "${name}"`);
     } finally {
-      await claim.release(nodeId);
+      await lock.release(nodeId);
     }
     return { application: name, service: name };
   }
@@ -78,14 +78,14 @@ export class Adoption {
   #refusal(id: string, request: VmSpawnRequest): string | undefined {
     if (request.name === "") return "its URL contains its id, which an update changes; spawn it with a name";
     if (request.job !== undefined) return "it is a command that runs once";
-    if (this.#parts.volumeRecords.holders().some(({ name }) => isAnonymous(name) && name.startsWith(id))) {
+    if (this.#options.volumeRecords.holders().some(({ name }) => isAnonymous(name) && name.startsWith(id))) {
       return "it has a volume without a name, which the new version would not get; spawn it with --volume";
     }
   }
 
   /** Stores an application with the running workload as its only replica. */
   async #adopt(id: string, request: VmSpawnRequest, by = ""): Promise<void> {
-    const { store, core, newId, nowMs } = this.#parts;
+    const { store, core, newId, nowMs } = this.#options;
     const { name } = request;
     const template = create(VmSpawnRequestSchema, { ...request, name: "", requestId: "", dryRun: false });
     // If the workload publishes ports, updates stop the old replica first, because two workloads cannot publish the same port at

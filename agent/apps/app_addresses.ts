@@ -2,7 +2,7 @@ import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { serviceLabel } from "../cluster/core/service_plan.ts";
 import { type Address, addressesOf } from "../placement/uniqueness.ts";
 import { specOf } from "./check_application.ts";
-import { replicasOf } from "./core/releases.ts";
+import { replicaCount } from "./core/releases.ts";
 
 /**
  * Returns the names and ports that an application reserves in the cluster, so that no other application or workload can use them:
@@ -22,7 +22,7 @@ export function applicationAddresses(name: string, services: readonly Service[])
     }
     owners.set(key, { address, service });
   };
-  const active = services.filter((service) => replicasOf(service) > 0);
+  const active = services.filter((service) => replicaCount(service) > 0);
   for (const service of active) {
     const spec = specOf(service);
     if (spec.ports.length > 0) add({ kind: "name", value: serviceLabel(name, service.name) }, service.name);

@@ -10,19 +10,19 @@ import type { RecordSync } from "../records/record_sync.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import { writtenFolders } from "../spec/folders.ts";
-import type { AppClaims } from "./app_locks.ts";
+import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, UsedVolume } from "./app_volumes.ts";
 
 const WAY_OUT = `bring it back, or run "hypercore node lost" if it does not return`;
 
 /** Dependencies of {@linkcode AppBackups}. */
-export interface AppBackupsParts {
+export interface AppBackupsOptions {
   nodeId: string;
   recordSync: Pick<RecordSync, "catchUpAll">;
   store: Pick<AppStore, "record" | "rollout" | "releases">;
   appVolumes: Pick<AppVolumes, "used">;
-  claims: Pick<AppClaims, "take">;
+  locks: Pick<AppLocks, "take">;
   core: Pick<ClusterCore, "unreachable">;
   backups: Pick<Backups, "lead">;
   inPlace: Pick<InPlaceRestores, "lead">;
@@ -46,20 +46,20 @@ export interface AppRestore {
 
 /** Backs up and restores all volumes of an application as of one moment. All methods throw `not-found` for an unknown application. */
 export class AppBackups {
-  readonly #parts: AppBackupsParts;
+  readonly #options: AppBackupsOptions;
 
-  constructor(parts: AppBackupsParts) {
-    this.#parts = parts;
+  constructor(options: AppBackupsOptions) {
+    this.#options = options;
   }
 
   /** Makes a backup now. Returns its moment with the names of the volumes, and the folders of nodes, which no backup has. */
   async backUp(name: string, signal: AbortSignal): Promise<Moment & { folders: string[] }> {
     const action = `back up "${name}"`;
     const volumes = this.#reachable(name, action);
-    const { atMs, nodes } = await this.#parts.backups.lead({ volumes, isWhole: true }, { signal });
+    const { atMs, nodes } = await this.#options.backups.lead({ volumes, isWhole: true }, { signal });
     // The holders have written where the backups are, which the next command may ask this node.
-    const holders = new Set(volumes.map(({ nodeId }) => nodeId).filter((id) => id !== this.#parts.nodeId));
-    await Promise.all(Array.from(holders, (id) => this.#parts.recordSync.catchUpAll(id)));
+    const holders = new Set(volumes.map(({ nodeId }) => nodeId).filter((id) => id !== this.#options.nodeId));
+    await Promise.all(Array.from(holders, (id) => this.#options.recordSync.catchUpAll(id)));
     return {
       atMs,
       nodes: nodes.sort(),
@@ -84,10 +84,10 @@ export class AppBackups {
     name: string,
     { atMs = Infinity, ...options }: OnBehalf & { atMs?: number; signal: AbortSignal },
   ): Promise<AppRestore> {
-    const { store, claims, inPlace } = this.#parts;
+    const { store, locks, inPlace } = this.#options;
     const { signal } = options;
     const action = `restore "${name}"`;
-    const claim = await claims.take(name, { action, ...options });
+    const lock = await locks.take(name, { action, ...options });
     try {
       const all = this.#reachable(name, action);
       const [record, rollout] = [store.record(name)!, store.rollout(name)?.value];
@@ -113,27 +113,27 @@ export class AppBackups {
         problems,
       };
     } finally {
-      await claim.release();
+      await lock.release();
     }
   }
 
   /** Ends the announcements of restores. Returns the names of the volumes that had one. */
   async acknowledge(name: string): Promise<string[]> {
     const restored = (await this.#read(this.#volumes(name))).filter(({ restoredAtMs }) => restoredAtMs > 0);
-    for (const register of restored) await this.#parts.volumes.restores.acknowledge(register);
+    for (const register of restored) await this.#options.volumes.restores.acknowledge(register);
     return restored.map(({ name }) => name);
   }
 
   /** Returns the current values of the registers, so that this node does not show older ones until their records arrive. */
   #read(volumes: readonly UsedVolume[]) {
-    const { registers } = this.#parts;
+    const { registers } = this.#options;
     const known = volumes.flatMap(({ id }) => registers.records.get(id) ?? []);
     return Promise.all(known.map(async (register) => (await registers.read(register)).value));
   }
 
   async #moments(volumes: readonly UsedVolume[], signal: AbortSignal): ReturnType<AppBackups["list"]> {
     const unreachable: string[] = [];
-    const { repositories, backupRecords } = this.#parts;
+    const { repositories, backupRecords } = this.#options;
     const hasPlans = volumes.some(({ plan }) => plan !== undefined);
     const histories = await Promise.all(volumes.map(async ({ id, name, createdAtMs, plan }) => {
       const catalogs = await repositories.catalogs(id, signal);
@@ -156,7 +156,7 @@ export class AppBackups {
   }
 
   #volumes(name: string): UsedVolume[] {
-    const { store, appVolumes } = this.#parts;
+    const { store, appVolumes } = this.#options;
     if (store.record(name) !== undefined) return appVolumes.used(name);
     throw new RuntimeError("not-found", `Cannot find application "${name.slice(0, 64)}": none has this name`);
   }
@@ -173,7 +173,7 @@ export class AppBackups {
           `two nodes have a volume "${name}"; remove one with volume remove --node`,
         );
       }
-      if (this.#parts.core.unreachable([nodeId]).length > 0) {
+      if (this.#options.core.unreachable([nodeId]).length > 0) {
         const reason = `node "${nodeName}" with volume "${name}" is unreachable; ${WAY_OUT}`;
         throw refusal(action, "unavailable", reason);
       }
@@ -184,7 +184,7 @@ export class AppBackups {
   #folders(name: string): string[] {
     return [
       ...new Set(
-        this.#parts.store.releases(name).flatMap(({ service }) => writtenFolders(service!.template!)),
+        this.#options.store.releases(name).flatMap(({ service }) => writtenFolders(service!.template!)),
       ),
     ];
   }

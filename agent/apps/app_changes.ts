@@ -15,14 +15,14 @@ import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ImageRecords } from "../images/image_records.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
-import type { Claim } from "../placement/locks.ts";
+import type { Lock } from "../placement/locks.ts";
 import type { FolderRecords } from "../placement/folder_records.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { parseBackup } from "../spec/backup_plan.ts";
 import { applicationAddresses } from "./app_addresses.ts";
-import type { AppClaims } from "./app_locks.ts";
+import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
 import { checkApplication, checkImages, checkSecrets } from "./check_application.ts";
@@ -37,14 +37,14 @@ import { dataNotes } from "./data_notes.ts";
 import { numberOf, revisionKey } from "../cluster/core/revision_key.ts";
 
 /** Dependencies of {@linkcode AppChanges}. */
-export interface AppChangesParts {
+export interface AppChangesOptions {
   store: AppStore;
-  claims: Pick<AppClaims, "take">;
+  locks: Pick<AppLocks, "take">;
   core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority" | "unreachable">;
   appVolumes: Pick<AppVolumes, "of">;
   folders: Pick<FolderRecords, "uses">;
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy">;
-  uniqueness: Pick<Uniqueness, "claimAll">;
+  uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageRecords: Pick<ImageRecords, "resolve">;
   nodeId: string;
@@ -101,10 +101,10 @@ interface Current {
  * controls the application then rolls it out.
  */
 export class AppChanges {
-  readonly #parts: AppChangesParts;
+  readonly #options: AppChangesOptions;
 
-  constructor(parts: AppChangesParts) {
-    this.#parts = parts;
+  constructor(options: AppChangesOptions) {
+    this.#options = options;
   }
 
   /** Deploys an application. Replicas of unchanged services are kept. */
@@ -119,7 +119,7 @@ export class AppChanges {
     );
     checkImages(application, action);
     parseBackup(backup);
-    await checkSecrets(application, { ...this.#parts, action, ...options });
+    await checkSecrets(application, { ...this.#options, action, ...options });
     return await this.#change(
       name,
       { action, ...options },
@@ -216,9 +216,9 @@ export class AppChanges {
     name: string,
     { removesVolumes, ...options }: ChangeOptions & { removesVolumes: boolean },
   ): Promise<Removal> {
-    const { store, claims, core, appVolumes, nodeId } = this.#parts;
+    const { store, locks, core, appVolumes, nodeId } = this.#options;
     const action = `remove "${name}"`;
-    const claim = await claims.take(name, { action, ...options });
+    const lock = await locks.take(name, { action, ...options });
     try {
       const record = store.record(name);
       if (record === undefined) throw notFound(name);
@@ -245,7 +245,7 @@ export class AppChanges {
         volumes,
       };
     } finally {
-      await claim.release(nodeId);
+      await lock.release(nodeId);
     }
   }
 
@@ -254,8 +254,8 @@ export class AppChanges {
     options: ChangeOptions & { action: string },
     next: (current: Current | undefined) => Next,
   ): Promise<Change> {
-    const { store, core, folders, nodeId } = this.#parts;
-    const claims = [await this.#parts.claims.take(name, options)];
+    const { store, core, folders, nodeId } = this.#options;
+    const locks = [await this.#options.locks.take(name, options)];
     let isChanged = false;
     try {
       const current = this.#current(name, options.action);
@@ -274,11 +274,11 @@ export class AppChanges {
       const problem = joinProblem(revision.services.map(({ service }) => service!), {
         application: name,
         before: current === undefined ? [] : servicesOf(current),
-        nodesOf: (volume) => this.#parts.volumeRecords.holders(volume).map(({ nodeName }) => nodeName),
-        declaredBy: (slotId) => this.#parts.volumeRecords.declaredBy(slotId),
+        nodesOf: (volume) => this.#options.volumeRecords.holders(volume).map(({ nodeName }) => nodeName),
+        declaredBy: (slotId) => this.#options.volumeRecords.declaredBy(slotId),
       });
       if (problem !== undefined) throw refusal(options.action, "precondition", problem);
-      const addresses = await this.#claimAddresses(name, revision, { claims, ...options });
+      const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
       if (options.isDryRun) return { plan, revision: key };
       isChanged = true;
       await store.addRevision(name, { key, value: revision }, contents);
@@ -292,21 +292,21 @@ export class AppChanges {
       });
       return { plan, revision: key };
     } finally {
-      await Promise.all(claims.map((claim) => claim.release(isChanged ? nodeId : undefined)));
+      await Promise.all(locks.map((lock) => lock.release(isChanged ? nodeId : undefined)));
     }
   }
 
   /**
-   * Claims the names, domains, volumes and ports that a revision adds to an application, so that no other application or workload
+   * Locks the names, domains, volumes and ports that a revision adds to an application, so that no other application or workload
    * can take them concurrently. Returns all names, domains, volumes and ports of the revision, in the format `KIND/VALUE`. Throws
    * `already-exists` with the current owner if one is taken.
    */
-  async #claimAddresses(
+  async #lockAddresses(
     name: string,
     { services }: AppRevision,
-    { claims, action, signal }: ChangeOptions & { action: string; claims: Claim[] },
+    { locks, action, signal }: ChangeOptions & { action: string; locks: Lock[] },
   ): Promise<string[]> {
-    const { store, uniqueness } = this.#parts;
+    const { store, uniqueness } = this.#options;
     let addresses: Address[];
     try {
       addresses = applicationAddresses(name, services.map(({ service }) => service!));
@@ -316,7 +316,7 @@ export class AppChanges {
     const known = store.record(name)?.addresses ?? [];
     const added = addresses.filter(({ kind, value }) => !known.includes(`${kind}/${value}`));
     try {
-      for await (const claim of uniqueness.claimAll(added, applicationId(name), signal)) claims.push(claim);
+      for await (const lock of uniqueness.lockAll(added, applicationId(name), signal)) locks.push(lock);
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "already-exists") throw error;
       throw refusal(action, error.code, reasonOf(error).replace(/^Cannot [^:]*: /, ""));
@@ -326,7 +326,7 @@ export class AppChanges {
 
   /** Returns the next revision. If the change has no effect, returns the current desired revision. */
   #revise(name: string, next: Next & { current: Current | undefined }, { by }: ChangeOptions) {
-    const { core, newId, nowMs } = this.#parts;
+    const { core, newId, nowMs } = this.#options;
     const { current, cause, isRenewed } = next;
     const contentKey = contentKeyAfter(current?.revision);
     const { services: named, contents } = withKeyedNames(
@@ -367,7 +367,7 @@ export class AppChanges {
   }
 
   #current(name: string, action: string): Current | undefined {
-    const { store, core } = this.#parts;
+    const { store, core } = this.#options;
     const record = store.record(name);
     if (record === undefined) return undefined;
     if (record.isRemoving) throw refusal(action, "precondition", "it is being removed");
@@ -392,7 +392,7 @@ export class AppChanges {
     { key: desired, rollout }: Current,
     { name, number, action }: { name: string; number: number; action: string },
   ): AppRevision {
-    const revisions = this.#parts.store.revisions(name);
+    const revisions = this.#options.store.revisions(name);
     if (number > 0) {
       const found = revisions.find(({ value }) => Number(value.number) === number);
       if (found !== undefined) return found.value;
@@ -411,7 +411,7 @@ export class AppChanges {
   #withLoadedImage(service: Service): Service {
     const template = service.template!;
     if (template.imageDigest !== "" || template.imageRef.includes("@")) return service;
-    const imageDigest = this.#parts.imageRecords.resolve(template.imageRef);
+    const imageDigest = this.#options.imageRecords.resolve(template.imageRef);
     return imageDigest === undefined ? service : { ...service, template: { ...template, imageDigest } };
   }
 }

@@ -47,7 +47,7 @@ export interface WorkloadCalls {
 }
 
 /** Dependencies of {@linkcode AppController}. */
-export interface AppControllerParts {
+export interface AppControllerOptions {
   nodeId: string;
   nodeName: string;
   store: AppStore;
@@ -67,15 +67,15 @@ export interface AppControllerParts {
 
 /** Driver of an {@linkcode AppsCore}: notifies it of changes, and performs the steps that it returns. */
 export class AppController implements Disposable {
-  readonly #parts: AppControllerParts;
+  readonly #options: AppControllerOptions;
   readonly #core: AppsCore;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #dueMs = Infinity;
 
-  constructor(parts: AppControllerParts) {
-    this.#parts = parts;
-    this.#core = new AppsCore({ selfId: parts.nodeId, view: parts.view });
-    parts.signals.listen((application) => this.#changed(application));
+  constructor(options: AppControllerOptions) {
+    this.#options = options;
+    this.#core = new AppsCore({ selfId: options.nodeId, view: options.view });
+    options.signals.listen((application) => this.#changed(application));
     this.#arm(MAX_SLEEP_MS);
   }
 
@@ -91,7 +91,7 @@ export class AppController implements Disposable {
 
   #arm(delayMs: number): void {
     const dueMs = performance.now() + delayMs;
-    if (dueMs >= this.#dueMs || this.#parts.signal.aborted) return;
+    if (dueMs >= this.#dueMs || this.#options.signal.aborted) return;
     this.#dueMs = dueMs;
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => this.#tick(), delayMs);
@@ -99,14 +99,14 @@ export class AppController implements Disposable {
 
   #tick(): void {
     this.#dueMs = Infinity;
-    if (this.#parts.signal.aborted) return;
+    if (this.#options.signal.aborted) return;
     const nowMs = Date.now();
     for (const effect of this.#core.tick(nowMs)) void this.#run(effect);
     this.#arm(Math.min(MAX_SLEEP_MS, Math.max(MIN_SLEEP_MS, this.#core.nextWakeMs() - nowMs)));
   }
 
   async #run(effect: AppEffect): Promise<void> {
-    const { signal, log } = this.#parts;
+    const { signal, log } = this.#options;
     const { application, key, step } = effect;
     let failure: { reason: string; isFinal: boolean } | undefined;
     try {
@@ -123,7 +123,7 @@ export class AppController implements Disposable {
   }
 
   async #perform(application: string, step: AppStep): Promise<void> {
-    const { store, changes, placer, moves, states, calls, nodeId, signal, log } = this.#parts;
+    const { store, changes, placer, moves, states, calls, nodeId, signal, log } = this.#options;
     const by = this.#author(application);
     switch (step.kind) {
       case "start": {
@@ -160,7 +160,7 @@ export class AppController implements Disposable {
   }
 
   async #write(application: string, { rollout, logsOf }: AppStep & { kind: "write" }): Promise<void> {
-    const { store, view, garbage, nodeName, events, log } = this.#parts;
+    const { store, view, garbage, nodeName, events, log } = this.#options;
     const before = store.rollout(application)?.value;
     const logs = logsOf === undefined ? "" : await this.#logs(logsOf);
     await store.putRollout(application, { ...rollout, logs }, before);
@@ -192,15 +192,15 @@ export class AppController implements Disposable {
 
   async #logs(id: string): Promise<string> {
     try {
-      const signal = AbortSignal.any([this.#parts.signal, AbortSignal.timeout(LOG_MS)]);
-      return (await this.#parts.calls.logs(id, { tail: LOG_LINES, signal })).slice(-MAX_LOG_LENGTH);
+      const signal = AbortSignal.any([this.#options.signal, AbortSignal.timeout(LOG_MS)]);
+      return (await this.#options.calls.logs(id, { tail: LOG_LINES, signal })).slice(-MAX_LOG_LENGTH);
     } catch {
       return ""; // the reason of the failure is known without them
     }
   }
 
   async #removeVolumes(application: string, by: string | undefined): Promise<void> {
-    const { appVolumes, calls } = this.#parts;
+    const { appVolumes, calls } = this.#options;
     for (const volume of appVolumes.of(application)()) {
       if (volume.keptFor === undefined) await calls.removeVolume(volume, { by });
     }
@@ -208,7 +208,7 @@ export class AppController implements Disposable {
 
   /** Returns the client that created the desired revision, for the audit logs of other nodes. */
   #author(application: string): string | undefined {
-    const { store } = this.#parts;
+    const { store } = this.#options;
     return store.revision(application, store.record(application)?.revision ?? "")?.createdBy || undefined;
   }
 }

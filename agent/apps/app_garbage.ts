@@ -1,4 +1,4 @@
-import type { Claims } from "../placement/locks.ts";
+import type { Locks } from "../placement/locks.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import { MAX_REVISIONS } from "./core/limits.ts";
 
@@ -12,10 +12,10 @@ const ORPHAN_MS = 24 * 3_600_000;
  * Garbage collector for the records of applications: removes old revisions, and file contents that no remaining revision refers to.
  */
 export class AppGarbage {
-  readonly #parts: { store: AppStore; claims: Pick<Claims, "take"> };
+  readonly #options: { store: AppStore; locks: Pick<Locks, "take"> };
 
-  constructor(parts: { store: AppStore; claims: Pick<Claims, "take"> }) {
-    this.#parts = parts;
+  constructor(options: { store: AppStore; locks: Pick<Locks, "take"> }) {
+    this.#options = options;
   }
 
   /**
@@ -23,12 +23,12 @@ export class AppGarbage {
    * application is being changed, because the next rollout triggers another collection.
    */
   async collect(application: string): Promise<void> {
-    const { store, claims } = this.#parts;
-    const claim = await claims.take(`app/${application}`, "the removal of old revisions");
-    if (claim.kind === "held") return;
+    const { store, locks } = this.#options;
+    const lock = await locks.take(`app/${application}`, "the removal of old revisions");
+    if (lock.kind === "held") return;
     try {
       // Another node has just changed the application. The new revision may arrive here after the file contents that it refers to.
-      if (claim.changedOn !== undefined) return;
+      if (lock.changedOn !== undefined) return;
       const revisions = store.revisions(application);
       const needed = [store.record(application)?.revision, store.rollout(application)?.value.serving];
       const kept = revisions.filter(({ key }, at) => at < MAX_REVISIONS || needed.includes(key));
@@ -39,7 +39,7 @@ export class AppGarbage {
       await store.removeContents(application, (record) => used.has(record));
       await store.removeOrphans(Date.now() - ORPHAN_MS);
     } finally {
-      await claim.release();
+      await lock.release();
     }
   }
 }

@@ -22,7 +22,7 @@ import { changesBetween } from "./core/plan.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
 
 /** Dependencies of {@linkcode AppStates}. */
-export interface AppStatesParts {
+export interface AppStatesOptions {
   store: AppStore;
   core: Pick<ClusterCore, "replicas">;
   volumeRecords: Pick<VolumeRecords, "holders">;
@@ -31,10 +31,10 @@ export interface AppStatesParts {
 
 /** Provides the state of applications for the API, based on this node's records and view of the cluster. */
 export class AppStates {
-  readonly #parts: AppStatesParts;
+  readonly #options: AppStatesOptions;
 
-  constructor(parts: AppStatesParts) {
-    this.#parts = parts;
+  constructor(options: AppStatesOptions) {
+    this.#options = options;
   }
 
   /**
@@ -42,7 +42,7 @@ export class AppStates {
    * returns all applications without their revisions, ordered by name.
    */
   list(application: string): AppState[] {
-    const { store } = this.#parts;
+    const { store } = this.#options;
     if (application === "") return [...store.names].sort().flatMap((name) => this.#state(name) ?? []);
     const state = this.#state(application);
     if (state === undefined) return [];
@@ -50,7 +50,7 @@ export class AppStates {
   }
 
   #state(name: string): AppState | undefined {
-    const { store, core, urls } = this.#parts;
+    const { store, core, urls } = this.#options;
     const record = store.record(name);
     if (record === undefined) return undefined;
     const rollout = store.rollout(name)?.value;
@@ -84,7 +84,7 @@ export class AppStates {
     // Unlike the template, the spawn requests of running replicas include the volumes that the image declares (see `SlotVolumes`).
     const requests = replicaIds.map((id) => copies.get(id)?.workload.sourceRequest);
     const volumes = new Set([template, ...requests].flatMap((each) => each ? requestedVolumes(each) : []));
-    const holders = [...volumes].flatMap((volume) => this.#parts.volumeRecords.holders(volume));
+    const holders = [...volumes].flatMap((volume) => this.#options.volumeRecords.holders(volume));
     const nodes = [...new Set(replicaIds.flatMap((id) => copies.get(id)?.nodeName ?? []))].join(" and ");
     const folders = nodes === "" ? [] : pinnedFolders(template).map((path) => [path, nodes]);
     return create(ServiceStateSchema, {
@@ -103,7 +103,7 @@ export class AppStates {
   }
 
   #revisions(name: string): RevisionState[] {
-    const { store } = this.#parts;
+    const { store } = this.#options;
     const revisions = store.revisions(name);
     const rollout = store.rollout(name)?.value;
     const lineage = lineageOf(revisions, store.record(name)?.revision ?? "");

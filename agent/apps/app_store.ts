@@ -72,12 +72,12 @@ export class AppStore implements AddressOwners, ServiceGroups {
   }
 
   /**
-   * Returns the application that owns an address, such as a domain or port; undefined if it is free or owned by `claimant`.
+   * Returns the application that owns an address, such as a domain or port; undefined if it is free or owned by `requester`.
    * `isEnding` is set while the application is being removed. It owns those of its desired and of its serving revision.
    */
-  owner(wanted: Address, claimant: string): { name: string; isEnding: boolean } | undefined {
+  owner(wanted: Address, requester: string): { name: string; isEnding: boolean } | undefined {
     for (const name of this.#names) {
-      const record = applicationId(name) === claimant ? undefined : this.record(name);
+      const record = applicationId(name) === requester ? undefined : this.record(name);
       if (record === undefined) continue;
       const held = [...record.addresses, ...this.#stillServed(name, record)];
       if (held.some((address) => conflicts(wanted, address))) return { name, isEnding: record.isRemoving };

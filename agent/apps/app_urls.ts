@@ -2,13 +2,13 @@ import { serviceLabel } from "../cluster/core/service_plan.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { AppStore } from "./app_store.ts";
 import { specOf } from "./check_application.ts";
-import { replicasOf } from "./core/releases.ts";
+import { replicaCount } from "./core/releases.ts";
 
 export class AppUrls {
-  readonly #parts: { store: AppStore; manager: Pick<WorkloadManager, "url" | "domainUrl"> };
+  readonly #options: { store: AppStore; manager: Pick<WorkloadManager, "url" | "domainUrl"> };
 
-  constructor(parts: { store: AppStore; manager: Pick<WorkloadManager, "url" | "domainUrl"> }) {
-    this.#parts = parts;
+  constructor(options: { store: AppStore; manager: Pick<WorkloadManager, "url" | "domainUrl"> }) {
+    this.#options = options;
   }
 
   /**
@@ -16,10 +16,10 @@ export class AppUrls {
    * its host name is the application's name.
    */
   of(application: string): string[] {
-    const { store, manager } = this.#parts;
+    const { store, manager } = this.#options;
     const revision = store.revision(application, store.record(application)?.revision ?? "");
     const services = (revision?.services ?? []).map(({ service }) => service!).filter((service) =>
-      replicasOf(service) > 0 && Object.keys(service.template!.ports).length > 0
+      replicaCount(service) > 0 && Object.keys(service.template!.ports).length > 0
     );
     return services.flatMap((service) => {
       const { domains, ports, ownPorts } = specOf(service);

@@ -16,7 +16,7 @@ const RANKING_MS = 1_000;
 const MAX_RANK = 3;
 
 /** Dependencies of {@linkcode LiveAppsView}. */
-export interface AppsViewParts {
+export interface LiveAppsViewOptions {
   nodeId: string;
   config: Pick<ClusterConfig, "quorum">;
   store: AppStore;
@@ -31,29 +31,29 @@ export interface AppsViewParts {
 
 /** Implementation of {@linkcode AppsView} that reads this node's records and its view of the cluster. */
 export class LiveAppsView implements AppsView {
-  readonly #parts: AppsViewParts;
+  readonly #options: LiveAppsViewOptions;
   #ranking: { nodes: Rendezvous; atMs: number } | undefined;
 
-  constructor(parts: AppsViewParts) {
-    this.#parts = parts;
+  constructor(options: LiveAppsViewOptions) {
+    this.#options = options;
   }
 
-  names = () => [...this.#parts.store.names];
-  record = (application: string) => this.#parts.store.record(application);
-  origin = (application: string) => this.#parts.store.origin(application);
-  rollout = (application: string) => this.#parts.store.rollout(application);
-  revision = (application: string, key: string) => this.#parts.store.revision(application, key);
-  replicas = (application: string) => this.#parts.core.replicas(application);
-  isStopped = (id: string) => this.#parts.core.isStopped(id);
-  declaredBy = (slotId: string) => this.#parts.volumeRecords.declaredBy(slotId);
-  isLive = (nodeId: string) => this.#parts.core.unreachable([nodeId]).length === 0;
+  names = () => [...this.#options.store.names];
+  record = (application: string) => this.#options.store.record(application);
+  origin = (application: string) => this.#options.store.origin(application);
+  rollout = (application: string) => this.#options.store.rollout(application);
+  revision = (application: string, key: string) => this.#options.store.revision(application, key);
+  replicas = (application: string) => this.#options.core.replicas(application);
+  isStopped = (id: string) => this.#options.core.isStopped(id);
+  declaredBy = (slotId: string) => this.#options.volumeRecords.declaredBy(slotId);
+  isLive = (nodeId: string) => this.#options.core.unreachable([nodeId]).length === 0;
 
   isCordoned(nodeId: string): boolean {
-    return this.#parts.core.nodes().find(({ id }) => id === nodeId)?.header?.cordoned === true;
+    return this.#options.core.nodes().find(({ id }) => id === nodeId)?.header?.cordoned === true;
   }
 
   absentHolder(volumes: readonly string[]): AbsentHolder | undefined {
-    const { core, enrolled, volumeRecords } = this.#parts;
+    const { core, enrolled, volumeRecords } = this.#options;
     const [nodeId] = core.unreachable(
       volumes.flatMap((name) => volumeRecords.holders(name)).map(({ nodeId }) => nodeId),
     );
@@ -65,20 +65,20 @@ export class LiveAppsView implements AppsView {
   rank(application: string): number {
     const nowMs = performance.now();
     if (this.#ranking === undefined || nowMs - this.#ranking.atMs > RANKING_MS) {
-      const live = this.#parts.core.nodes().filter((node) => node.life === "live" && hasController(node));
+      const live = this.#options.core.nodes().filter((node) => node.life === "live" && hasController(node));
       this.#ranking = { nodes: new Rendezvous(live.map(({ id }) => id)), atMs: nowMs };
     }
-    const rank = this.#ranking.nodes.position(`app/${application}`, this.#parts.nodeId, { most: MAX_RANK });
+    const rank = this.#ranking.nodes.position(`app/${application}`, this.#options.nodeId, { most: MAX_RANK });
     return rank < 0 || rank >= MAX_RANK ? Infinity : rank;
   }
 
   get isCurrent(): boolean {
-    const { core, recordSync } = this.#parts;
+    const { core, recordSync } = this.#options;
     return !recordSync.isBehind && (core.hasJoined || core.headcount.alive <= 1);
   }
 
   get hasQuorum(): boolean {
-    return this.#parts.config.quorum === "any" || this.#parts.core.hasMajority;
+    return this.#options.config.quorum === "any" || this.#options.core.hasMajority;
   }
 }
 

@@ -9,7 +9,7 @@ import type { AppStore } from "./app_store.ts";
 import { slotId } from "./core/slot_id.ts";
 
 /** Dependencies of {@linkcode AppVolumes}. */
-export interface AppVolumesParts {
+export interface AppVolumesOptions {
   store: Pick<AppStore, "record" | "rollout" | "revision" | "revisions" | "releases" | "owner">;
   volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot">;
   view: Pick<ClusterView, "withVolume">;
@@ -42,15 +42,15 @@ const UNUSED = "no service uses it any more";
  * and anonymous volumes of the current services, and no others.
  */
 export class AppVolumes {
-  readonly #parts: AppVolumesParts;
+  readonly #options: AppVolumesOptions;
 
-  constructor(parts: AppVolumesParts) {
-    this.#parts = parts;
+  constructor(options: AppVolumesOptions) {
+    this.#options = options;
   }
 
   /** Returns a function that lists the existing volumes of an application by name, also after its records are deleted. */
   of(application: string): () => AppVolume[] {
-    const { store, volumeRecords } = this.#parts;
+    const { store, volumeRecords } = this.#options;
     const keys = [store.record(application)?.revision, store.rollout(application)?.value.serving];
     const current = keys.flatMap((key) => store.revision(application, key ?? "")?.services ?? [])
       .map(({ service }) => service!);
@@ -83,7 +83,7 @@ export class AppVolumes {
 
   /** Returns the volumes of an application's services, with those that their images declare, ordered by name. */
   used(application: string): UsedVolume[] {
-    const { store, volumeRecords } = this.#parts;
+    const { store, volumeRecords } = this.#options;
     const holders = volumeRecords.holders();
     const slots = [
       ...slotsOf(application, store.revisions(application).flatMap(({ value }) => value.services)),
@@ -110,7 +110,7 @@ export class AppVolumes {
   }
 
   #otherUser(application: string, volume: string): string | undefined {
-    const { store, view } = this.#parts;
+    const { store, view } = this.#options;
     const owner = store.owner({ kind: "volume", value: volume }, applicationId(application));
     if (owner !== undefined) return `${applicationId(owner.name)} uses it`;
     const user = view.withVolume(volume)?.workload;

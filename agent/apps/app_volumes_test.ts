@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { AppRevisionSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { nameWithTime, slotPrefix, slotVolumeName } from "../../runtime/volumes/names.ts";
-import { AppVolumes, type AppVolumesParts } from "./app_volumes.ts";
+import { AppVolumes, type AppVolumesOptions } from "./app_volumes.ts";
 import { slotId } from "./core/slot_id.ts";
 
 Deno.test("copies that were set aside are neither removed nor backed up with their application", () => {
@@ -27,7 +27,7 @@ Deno.test("copies that were set aside are neither removed nor backed up with the
       ofSlot: (id: string) => holders.filter(({ name }) => name.startsWith(slotPrefix(id))),
     },
     view: { withVolume() {} },
-  } as unknown as AppVolumesParts);
+  } as unknown as AppVolumesOptions);
 
   const all = volumes.of("shop")();
   assert.equal(all.length, holders.length);

@@ -12,7 +12,7 @@ import { type Record as RecordMessage, RecordSchema } from "../../proto/gen/hype
 import { type Address, applicationId } from "../placement/uniqueness.ts";
 import { memoryStore } from "../records/testing.ts";
 import { toWire } from "../records/wire.ts";
-import { AppChanges, type AppChangesParts } from "./app_changes.ts";
+import { AppChanges, type AppChangesOptions } from "./app_changes.ts";
 import { AppGarbage } from "./app_garbage.ts";
 import { AppStates } from "./app_states.ts";
 import { AppStore } from "./app_store.ts";
@@ -108,10 +108,10 @@ Deno.test("rule 8: the number of applications is limited", async () => {
   const names = new Set(Array.from({ length: MAX_APPLICATIONS }, (_, i) => `app-${i}`));
   const changes = new AppChanges({
     store: { names, record: () => undefined } as unknown as AppStore,
-    claims: { take: granted },
+    locks: { take: granted },
     imageRecords: { resolve: () => undefined },
     workloadSecrets: { check: () => Promise.resolve() },
-  } as unknown as AppChangesParts);
+  } as unknown as AppChangesOptions);
   const deploy = changes.deploy(application([{ name: "web", template }]));
   await assert.rejects(deploy, /Cannot deploy "shop": there are 1024 applications, the limit/);
 });
@@ -119,17 +119,17 @@ Deno.test("rule 8: the number of applications is limited", async () => {
 function changesOf(store: AppStore): AppChanges {
   return new AppChanges({
     store,
-    claims: { take: granted },
+    locks: { take: granted },
     core: { isStopped: () => false, replicas: () => [], hasMajority: true },
     folders: { uses: () => [] },
     volumeRecords: { declaredBy: () => [] },
-    uniqueness: { claimAll: async function* () {} },
+    uniqueness: { lockAll: async function* () {} },
     imageRecords: { resolve: () => undefined },
     workloadSecrets: { check: () => Promise.resolve() },
     nodeId: "n1",
     newId: () => crypto.randomUUID().slice(0, 8),
     nowMs: () => 0,
-  } as unknown as AppChangesParts);
+  } as unknown as AppChangesOptions);
 }
 
 Deno.test("names of contents depend on a secret key, and stay the same for equal data", async () => {
@@ -252,10 +252,10 @@ Deno.test("rule 8: the newest revisions of an application are kept, with their c
     ]);
   }
   await store.putRecord("shop", { revision: "1-a" } as never);
-  const changed = () => granted().then((claim) => ({ ...claim, changedOn: "n2" }));
-  await new AppGarbage({ store, claims: { take: changed } }).collect("shop");
+  const changed = () => granted().then((lock) => ({ ...lock, changedOn: "n2" }));
+  await new AppGarbage({ store, locks: { take: changed } }).collect("shop");
   assert.equal(store.revisions("shop").length, MAX_REVISIONS + 2, "another node has just changed it");
-  await new AppGarbage({ store, claims: { take: granted } }).collect("shop");
+  await new AppGarbage({ store, locks: { take: granted } }).collect("shop");
   const kept = store.revisions("shop").map(({ value }) => Number(value.number));
   assert.deepEqual(kept, [12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 1]);
   assert.equal(records.list("content/shop/").length, kept.length);

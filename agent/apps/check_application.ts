@@ -8,7 +8,7 @@ import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { checkClientDigest, isWorkloadName, parseSpawn } from "../spec/mod.ts";
 import type { WorkloadSpec } from "../spec/spec.ts";
 import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_SERVICES } from "./core/limits.ts";
-import { inOrder, replicasOf } from "./core/releases.ts";
+import { inOrder, replicaCount } from "./core/releases.ts";
 
 const SERVICE_NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/;
 const CONDITIONS = ["started", "healthy", "completed"];
@@ -31,7 +31,7 @@ export function checkApplication(
   if (services.length === 0) throw refuse("it has no services");
   if (services.length > MAX_SERVICES) throw refuse(`it has more than ${MAX_SERVICES} services`);
   if (contents.length > MAX_CONTENTS) throw refuse(`it has more than ${MAX_CONTENTS} configs and files`);
-  const replicas = services.reduce((sum, service) => sum + replicasOf(service), 0);
+  const replicas = services.reduce((sum, service) => sum + replicaCount(service), 0);
   if (replicas > MAX_APP_REPLICAS) {
     throw refuse(`${replicas} replicas are asked for, at most ${MAX_APP_REPLICAS}`);
   }

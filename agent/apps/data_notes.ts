@@ -1,7 +1,7 @@
 import type { Plan, Service, ServiceChange } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { FolderUse } from "../placement/folder_choice.ts";
 import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../spec/folders.ts";
-import { replicasOf } from "./core/releases.ts";
+import { replicaCount } from "./core/releases.ts";
 import { tiedGroups } from "./core/service_groups.ts";
 
 /** Options of {@linkcode dataNotes}. */
@@ -19,7 +19,7 @@ export function dataNotes(
 ): Pick<Plan, "notes" | "warnings"> {
   const actions = new Map(options.changes.map(({ service, action }) => [service, action]));
   const changed = services.filter((service) =>
-    replicasOf(service) > 0 && !["keep", "configure"].includes(actions.get(service.name)!)
+    replicaCount(service) > 0 && !["keep", "configure"].includes(actions.get(service.name)!)
   );
   return {
     notes: [
@@ -65,7 +65,7 @@ function sharingWarning(service: Service): string[] {
   const volume = template.mounts.find(({ type, readOnly }) => type === "volume" && !readOnly);
   const [folder] = template.onePerNode ? [] : writtenFolders(template);
   const data = folder !== undefined ? `folder ${folder}` : volume && `volume ${volume.source}`;
-  const count = replicasOf(service);
+  const count = replicaCount(service);
   if (count < 2 || data === undefined) return [];
   return [
     `the ${count} replicas of ${service.name} run on one node and write to the same ${data}, ` +

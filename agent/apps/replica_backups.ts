@@ -16,7 +16,7 @@ import type { AppVolumes } from "./app_volumes.ts";
 const RETRY_MS = 5_000;
 
 /** Dependencies of {@linkcode ReplicaBackups}. */
-export interface ReplicaBackupsParts {
+export interface ReplicaBackupsOptions {
   nodeId: string;
   store: Pick<AppStore, "names" | "adopted" | "groupOf" | "releases">;
   appVolumes: Pick<AppVolumes, "used">;
@@ -28,18 +28,18 @@ export interface ReplicaBackupsParts {
 
 /** Tells the backups of this node's replicas what their applications say: the settings, and which volumes belong together. */
 export class ReplicaBackups {
-  readonly #parts: ReplicaBackupsParts;
+  readonly #options: ReplicaBackupsOptions;
   /** Ids of the replicas whose settings are being changed. */
   readonly #changing = new Set<string>();
 
-  constructor(parts: ReplicaBackupsParts) {
-    this.#parts = parts;
+  constructor(options: ReplicaBackupsOptions) {
+    this.#options = options;
   }
 
   /** Keeps the settings of the replicas equal to those of their revision from now on. */
   follow(signals: Pick<AppSignals, "listen">): void {
     signals.listen((application) => this.#adjust(application));
-    for (const application of this.#parts.store.names) this.#adjust(application);
+    for (const application of this.#options.store.names) this.#adjust(application);
   }
 
   /**
@@ -47,7 +47,7 @@ export class ReplicaBackups {
    * on reachable nodes, and are backed up at least as often.
    */
   scopesOf(workload: Workload): { group: BackupScope; joint: BackupScope } {
-    const { nodeId, store, appVolumes, manager, core } = this.#parts;
+    const { nodeId, store, appVolumes, manager, core } = this.#options;
     const { spec: { mounts, backup: plan } } = workload;
     const active = manager.list().filter(({ record }) => record.outcome === undefined);
     const mounted = groupWith(volumeNames(mounts), active, ({ spec }) => volumeNames(spec.mounts)).volumes;
@@ -69,7 +69,7 @@ export class ReplicaBackups {
   }
 
   #adjust(application: string): void {
-    const { store, manager, signal, log } = this.#parts;
+    const { store, manager, signal, log } = this.#options;
     const replicas = manager.list().filter((each) => this.#replicaOf(each)?.application === application);
     if (replicas.length === 0 || signal.aborted) return;
     const releases = store.releases(application);
@@ -90,6 +90,6 @@ export class ReplicaBackups {
   }
 
   #replicaOf({ id, spec }: Workload) {
-    return spec.replica ?? this.#parts.store.adopted({ id, name: spec.name });
+    return spec.replica ?? this.#options.store.adopted({ id, name: spec.name });
   }
 }

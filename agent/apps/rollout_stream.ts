@@ -11,7 +11,7 @@ import type { AppStore } from "./app_store.ts";
 import type { AppVolume, Removal } from "./app_volumes.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
 import { inOrder } from "./core/releases.ts";
-import { replicasIn } from "./core/situation.ts";
+import { desiredReplicas } from "./core/situation.ts";
 import type { AppUrls } from "./app_urls.ts";
 
 /** Message of the stream that reports the progress of a change to the client. */
@@ -24,7 +24,7 @@ export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;
 const POLL_MS = 1_000;
 
 /** Dependencies of {@linkcode followRollout}. */
-export interface RolloutStreamParts {
+export interface RolloutStreamOptions {
   store: AppStore;
   core: Pick<ClusterCore, "replicas">;
   signals: AppSignals;
@@ -38,7 +38,7 @@ export interface RolloutStreamParts {
 export async function* followRollout(
   name: string,
   { plan, revision }: Change,
-  { parts, signal }: { parts: RolloutStreamParts; signal: AbortSignal },
+  { parts, signal }: { parts: RolloutStreamOptions; signal: AbortSignal },
 ): AsyncGenerator<RolloutMessage> {
   const { store, signals, urls } = parts;
   yield { event: { case: "plan", value: plan } };
@@ -89,7 +89,7 @@ function outcomeOf(
  */
 function* newSteps(
   name: string,
-  { revision, known, parts }: { revision: string; known: Map<string, string>; parts: RolloutStreamParts },
+  { revision, known, parts }: { revision: string; known: Map<string, string>; parts: RolloutStreamOptions },
 ): Generator<RolloutMessage> {
   const { store, core } = parts;
   const serving = store.rollout(name)?.value.servingIds ?? [];
@@ -98,7 +98,7 @@ function* newSteps(
     store.revision(name, revision)?.services.map((release) => [release.service!, release]),
   );
   const services = inOrder([...releases.keys()]).map((service) => releases.get(service)!);
-  for (const { id, slot, release } of replicasIn({ services })) {
+  for (const { id, slot, release } of desiredReplicas({ services })) {
     const copy = copies.get(id);
     if (copy === undefined || (!known.has(id) && serving.includes(id))) continue;
     const { status, health } = copy.workload;
@@ -115,7 +115,7 @@ function* newSteps(
 export async function* followRemoval(
   name: string,
   { plan, volumes, removesVolumes }: Removal,
-  { parts, signal }: { parts: Pick<RolloutStreamParts, "store" | "signals">; signal: AbortSignal },
+  { parts, signal }: { parts: Pick<RolloutStreamOptions, "store" | "signals">; signal: AbortSignal },
 ): AsyncGenerator<RolloutMessage> {
   // A deleted volume is no longer listed, and a replica that was starting can still create one.
   const seen = new Map<string, AppVolume>();

@@ -1,6 +1,6 @@
 import { AbortScope } from "../../runtime/lib/async.ts";
 import type { AcmeConfig } from "../config.ts";
-import type { Claims } from "../placement/locks.ts";
+import type { Locks } from "../placement/locks.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import { AccountKey } from "./acme/account_key.ts";
 import type { Account, AcmeClient } from "./acme/acme_client.ts";
@@ -24,7 +24,7 @@ export interface AccountsParts {
   config: Pick<AcmeConfig, "directory" | "email" | "external">;
   client: Pick<AcmeClient, "newAccount" | "changeKey">;
   certificateRecords: CertificateRecords;
-  claims: Pick<Claims, "take">;
+  locks: Pick<Locks, "take">;
   /** Waits until all reachable members have applied a record. */
   replicate: (record: StoredRecord) => Promise<void>;
   nodeName: string;
@@ -91,21 +91,21 @@ export class Accounts {
   }
 
   async #open(): Promise<Account> {
-    const { certificateRecords, claims, nodeName, signal } = this.#parts;
+    const { certificateRecords, locks, nodeName, signal } = this.#parts;
     const known = this.#known();
     if (known !== undefined) return known;
-    const claim = await claims.take(`acme-account/${this.id}`, nodeName);
-    if (claim.kind === "held") {
+    const lock = await locks.take(`acme-account/${this.id}`, nodeName);
+    if (lock.kind === "held") {
       using scope = new AbortScope([signal], { timeoutMs: OTHER_NODE_MS });
       await certificateRecords.accountKnown(this.id, scope.signal).catch((cause) => {
-        throw new Error(`${claim.holder} has not created the account with the authority yet`, { cause });
+        throw new Error(`${lock.holder} has not created the account with the authority yet`, { cause });
       });
       return this.#known()!;
     }
     try {
       return this.#known() ?? await this.#create(await newKey());
     } finally {
-      await claim.release();
+      await lock.release();
     }
   }
 

@@ -6,7 +6,7 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import type { AcmeConfig, ClusterConfig } from "../config.ts";
-import type { Claims } from "../placement/locks.ts";
+import type { Locks } from "../placement/locks.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { Accounts } from "./accounts.ts";
@@ -52,7 +52,7 @@ export interface CertificateOrdersParts {
   client: AcmeClient;
   certificateRecords: CertificateRecords;
   core: Pick<ClusterCore, "nodes" | "hasMajority">;
-  claims: Pick<Claims, "take">;
+  locks: Pick<Locks, "take">;
   recordSync: Pick<RecordSync, "isBehind">;
   /**
    * Waits until the proxies of all reachable members have applied a record. With `needsMajority`, throws an Error unless a majority
@@ -230,9 +230,9 @@ export class CertificateOrders implements Disposable {
    * milliseconds. If it is zero, the caller calculates the time of the next attempt from the stored order and certificate.
    */
   async #begin(domain: string): Promise<number> {
-    const { claims, nodeName, signal, log } = this.#parts;
-    const claim = await claims.take(`certificate/${domain}`, nodeName);
-    if (claim.kind === "held") return TAKEN_MS;
+    const { locks, nodeName, signal, log } = this.#parts;
+    const lock = await locks.take(`certificate/${domain}`, nodeName);
+    if (lock.kind === "held") return TAKEN_MS;
     using scope = new AbortScope([signal], { timeoutMs: ORDER_MS });
     try {
       await this.#attempt(domain, scope.signal).catch(async (error) => {
@@ -243,7 +243,7 @@ export class CertificateOrders implements Disposable {
       log.error("cannot store the failure of an order", { domain, reason: reasonOf(error) });
       return UNSTORED_MS;
     } finally {
-      await claim.release();
+      await lock.release();
     }
   }
 

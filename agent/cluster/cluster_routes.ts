@@ -6,19 +6,19 @@ import { isForeign, TAG } from "./core/tags.ts";
 import type { SerfMember } from "./serf_member.ts";
 
 /** Dependencies of {@linkcode ClusterRoutes}. */
-export interface ClusterRoutesParts {
+export interface ClusterRoutesOptions {
   core: Pick<ClusterCore, "isStopped" | "routePlan" | "routes">;
   membership: Pick<SerfMember, "members">;
 }
 
 /** Builds the routing table of this node's proxy, with routes to the workloads of all nodes. */
 export class ClusterRoutes {
-  readonly #parts: ClusterRoutesParts;
+  readonly #options: ClusterRoutesOptions;
   /** Snapshot of each member's address, proxy port and certificate fingerprint at the last call of {@linkcode haveMoved}. */
   #endpoints: ReadonlyMap<string, string> = new Map();
 
-  constructor(parts: ClusterRoutesParts) {
-    this.#parts = parts;
+  constructor(options: ClusterRoutesOptions) {
+    this.#options = options;
   }
 
   /**
@@ -31,7 +31,7 @@ export class ClusterRoutes {
    * - published ports of all workloads
    */
   table(own: RouteSet): RouteSet {
-    const { core } = this.#parts;
+    const { core } = this.#options;
     const running = own.routes.filter(({ id }) => !core.isStopped(id));
     return {
       routes: this.#routes(running),
@@ -51,7 +51,7 @@ export class ClusterRoutes {
       const upstream = this.peer(target.nodeId);
       return upstream === undefined ? [] : [{ id, upstream }];
     };
-    const published = this.#parts.core.routePlan.published();
+    const published = this.#options.core.routePlan.published();
     // The replicas of a service have the same port, so they become targets of a single published port.
     const ports = Map.groupBy(published, ({ hostPort, protocol, port }) => `${hostPort} ${protocol} ${port}`);
     return Array.from(ports.values(), (replicas) => {
@@ -75,7 +75,7 @@ export class ClusterRoutes {
   haveMoved(): boolean {
     const endpoints = new Map<string, string>();
     let haveMoved = false;
-    for (const [id, { address, tags }] of this.#parts.membership.members()) {
+    for (const [id, { address, tags }] of this.#options.membership.members()) {
       const endpoint = `${address.host} ${tags[TAG.hopPort]} ${tags[TAG.fingerprint]}`;
       endpoints.set(id, endpoint);
       const before = this.#endpoints.get(id);
@@ -100,7 +100,7 @@ export class ClusterRoutes {
       });
     const elsewhere = new Map<string, Upstream[]>();
     const routes: Route[] = [];
-    for (const planned of this.#parts.core.routes()) {
+    for (const planned of this.#options.core.routes()) {
       const { target, fallbacks, responseTimeoutMs, idleTimeoutMs, ...destination } = planned;
       const [upstream, ...rest] = others([target, ...fallbacks], destination.hostPort);
       if (upstream === undefined) continue;
@@ -127,7 +127,7 @@ export class ClusterRoutes {
    * other nodes.
    */
   #upstream(nodeId: string, hostPort: number): Upstream | undefined {
-    const member = this.#parts.membership.members().get(nodeId);
+    const member = this.#options.membership.members().get(nodeId);
     if (member === undefined) return undefined;
     const { address: { host: hostname }, tags } = member;
     // A node that runs the Go original serves workloads on their host ports. Like this node, it selects the workload by the id in

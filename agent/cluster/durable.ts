@@ -17,7 +17,7 @@ const TOMBSTONE_FILE = "tombstones.json";
 const RETRY_MS = 5_000;
 
 /** Persistent state of a node's cluster membership, in small files in the data directory. */
-export class DurableFacts {
+export class DurableState {
   readonly #dir: string;
   readonly #log: Log;
   #isCordoned: boolean;
@@ -35,7 +35,7 @@ export class DurableFacts {
   }
 
   /** Reads the stored state. Creates the directory if necessary. Throws an Error that contains the path. */
-  static async open(dir: string, log: Log): Promise<DurableFacts> {
+  static async open(dir: string, log: Log): Promise<DurableState> {
     try {
       await makeDirectory(dir, { mode: 0o700 });
     } catch (cause) {
@@ -43,7 +43,7 @@ export class DurableFacts {
     }
     const isCordoned = await readIfThere(`${dir}/${CORDON_FILE}`) !== undefined;
     const hadPeers = await readIfThere(`${dir}/${PEERS_FILE}`) !== undefined;
-    return new DurableFacts(dir, { isCordoned, hadPeers, log });
+    return new DurableState(dir, { isCordoned, hadPeers, log });
   }
 
   /**

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { DurableFacts } from "./durable.ts";
+import { DurableState } from "./durable.ts";
 
 Deno.test("tombstones that a power failure has damaged do not prevent a start", async () => {
   const dir = await Deno.makeTempDir({ prefix: "hc-durable-" });
   await using _ = { [Symbol.asyncDispose]: () => Deno.remove(dir, { recursive: true }) };
-  const durable = await DurableFacts.open(dir, silentLog);
+  const durable = await DurableState.open(dir, silentLog);
   durable.saveTombstones(() => "[]");
   await durable.flush();
   assert.equal(await durable.tombstones(), "[]");

@@ -21,7 +21,7 @@ import type { StoredCopy, StoredNode, StoredRequests } from "./core/stored_reque
 const LEFT = "left";
 
 /** Dependencies of {@linkcode RequestRecords}. */
-export interface RequestRecordsParts {
+export interface RequestRecordsOptions {
   nodeId: string;
   nodeName: string;
   records: Pick<RecordStore, "get" | "list" | "put" | "remove" | "open" | "listen" | "table">;
@@ -43,7 +43,7 @@ interface Decoded extends StoredCopy {
  * did not use, so a new record replaces the tombstone of an old one: a node never has more keys than it had workloads at one time.
  */
 export class RequestRecords implements StoredRequests {
-  readonly #parts: RequestRecordsParts;
+  readonly #options: RequestRecordsOptions;
   /** Keys by node id. May include keys without a record, because the store does not report records that it drops. */
   readonly #keys = new Map<string, Set<string>>();
   /** Filled on demand: the records of live nodes are usually never decrypted. */
@@ -57,14 +57,14 @@ export class RequestRecords implements StoredRequests {
   readonly #lock = new KeyedLock();
   #isLeaving = false;
 
-  constructor(parts: RequestRecordsParts) {
-    this.#parts = parts;
+  constructor(options: RequestRecordsOptions) {
+    this.#options = options;
     const index = ({ key }: StoredRecord) => {
       const [, nodeId] = key.split("/");
       this.#keys.set(nodeId, (this.#keys.get(nodeId) ?? new Set<string>()).add(key));
     };
-    parts.records.list(REQUEST_PREFIX).forEach(index);
-    parts.records.listen(REQUEST_PREFIX, index);
+    options.records.list(REQUEST_PREFIX).forEach(index);
+    options.records.listen(REQUEST_PREFIX, index);
   }
 
   nodeIds(): Iterable<string> {
@@ -72,7 +72,7 @@ export class RequestRecords implements StoredRequests {
   }
 
   ofNode(nodeId: string): StoredNode | undefined {
-    const { records, enrolled } = this.#parts;
+    const { records, enrolled } = this.#options;
     const { digest } = records.table;
     if (this.#cache.digest !== digest) this.#cache = { digest, nodes: new Map() };
     if (this.#cache.nodes.has(nodeId)) return this.#cache.nodes.get(nodeId);
@@ -89,15 +89,15 @@ export class RequestRecords implements StoredRequests {
   }
 
   templateOf(application: string, id: string): VmSpawnRequest | undefined {
-    return this.#parts.apps.templateOf(application, id);
+    return this.#options.apps.templateOf(application, id);
   }
 
   hasBackups({ sourceRequest }: WorkloadState): boolean {
-    return sourceRequest !== undefined && requestedVolumes(sourceRequest).some(this.#parts.isBackedUp);
+    return sourceRequest !== undefined && requestedVolumes(sourceRequest).some(this.#options.isBackedUp);
   }
 
   memberIds(): Iterable<string> {
-    const { records, enrolled } = this.#parts;
+    const { records, enrolled } = this.#options;
     const members = records.list(MEMBER_PREFIX).map(({ key }) => key.slice(MEMBER_PREFIX.length));
     // A cluster without enrolment has no records of members.
     const writers = [...this.#keys.keys()].filter((nodeId) => this.#recordsOf(nodeId).length > 0);
@@ -109,9 +109,9 @@ export class RequestRecords implements StoredRequests {
    * store, such as `exhausted`, after all other changes were made.
    */
   store(plan: RequestPlan): Promise<void> {
-    return this.#lock.run(this.#parts.nodeId, async () => {
+    return this.#lock.run(this.#options.nodeId, async () => {
       if (this.#isLeaving) return;
-      const { nodeId, records } = this.#parts;
+      const { nodeId, records } = this.#options;
       const needed = new Set([...plan.kept, ...plan.wanted.map(({ id }) => id)]);
       const present = new Map<string, StoredRecord>();
       const unused = new Set([keyOf(nodeId, LEFT)]);
@@ -134,7 +134,7 @@ export class RequestRecords implements StoredRequests {
     node: { id: string; name: string },
     workloads: readonly { state: WorkloadState; request: VmSpawnRequest }[],
   ): Promise<void> {
-    const { records } = this.#parts;
+    const { records } = this.#options;
     let number = 0;
     for (const { state: { id, generation, createdAtMs, url }, request } of workloads) {
       if (this.ofNode(node.id)?.copies.has(id)) continue;
@@ -147,7 +147,7 @@ export class RequestRecords implements StoredRequests {
 
   /** Removes the records of these workloads of another node. Throws the errors of the record store. */
   async remove(nodeId: string, ids: readonly string[]): Promise<void> {
-    const { records } = this.#parts;
+    const { records } = this.#options;
     const obsolete = new Set(ids);
     const all = this.#recordsOf(nodeId);
     const keys = all.filter((record) => obsolete.has(this.#decode(record)?.state.id ?? "")).map(({ key }) =>
@@ -162,7 +162,7 @@ export class RequestRecords implements StoredRequests {
    * {@linkcode store} of the next agent removes the record. Throws the errors of the record store.
    */
   leave(): Promise<void> {
-    const { nodeId, records } = this.#parts;
+    const { nodeId, records } = this.#options;
     this.#isLeaving = true;
     return this.#lock.run(nodeId, async () => {
       if (this.#recordsOf(nodeId).length > 0) await records.put(keyOf(nodeId, LEFT), new Uint8Array([1]));
@@ -174,7 +174,7 @@ export class RequestRecords implements StoredRequests {
     wanted: readonly WorkloadState[],
     present: ReadonlyMap<string, StoredRecord>,
   ): Map<string, Uint8Array> {
-    const { nodeId, nodeName, ownRequests } = this.#parts;
+    const { nodeId, nodeName, ownRequests } = this.#options;
     const requests = ownRequests();
     const used = new Set(Array.from(present.values(), ({ key }) => key));
     const values = new Map<string, Uint8Array>();
@@ -205,7 +205,7 @@ export class RequestRecords implements StoredRequests {
     const keys = this.#keys.get(nodeId) ?? new Set<string>();
     const found: StoredRecord[] = [];
     for (const key of keys) {
-      const record = this.#parts.records.get(key);
+      const record = this.#options.records.get(key);
       if (record === undefined) keys.delete(key);
       else if (key !== keyOf(nodeId, LEFT)) found.push(record);
     }
@@ -219,10 +219,10 @@ export class RequestRecords implements StoredRequests {
     if (known !== undefined) return known;
     let record: RequestRecord;
     try {
-      record = fromBinary(RequestRecordSchema, this.#parts.records.open(stored));
+      record = fromBinary(RequestRecordSchema, this.#options.records.open(stored));
     } catch (error) {
       if (!this.#unreadable.has(stored)) {
-        this.#parts.log.warn("cannot read a stored request", { key: stored.key, reason: reasonOf(error) });
+        this.#options.log.warn("cannot read a stored request", { key: stored.key, reason: reasonOf(error) });
       }
       this.#unreadable.add(stored);
       return undefined;

@@ -14,7 +14,7 @@ const FETCH_ALL_MS = 60_000;
 const CATCH_UP_MS = 2_000;
 
 /** Dependencies of {@linkcode StateFetcher}. */
-export interface StateFetcherParts {
+export interface StateFetcherOptions {
   core: ClusterCore;
   driver: CoreDriver;
   network: Pick<PeerNetwork, "peer">;
@@ -23,10 +23,10 @@ export interface StateFetcherParts {
 
 /** Fetches the published states of other nodes and passes them to the core. */
 export class StateFetcher {
-  readonly #parts: StateFetcherParts;
+  readonly #options: StateFetcherOptions;
 
-  constructor(parts: StateFetcherParts) {
-    this.#parts = parts;
+  constructor(options: StateFetcherOptions) {
+    this.#options = options;
   }
 
   /**
@@ -34,7 +34,7 @@ export class StateFetcher {
    * rejects: after a failure or timeout, gossip delivers the state later.
    */
   async catchUp(nodeId: string): Promise<void> {
-    const { core, driver, network, signal } = this.#parts;
+    const { core, driver, network, signal } = this.#options;
     const { incarnation, version } = core.root(nodeId) ?? {};
     const request = create(FetchStateRequestSchema, { incarnation, version });
     using scope = new AbortScope([signal], { timeoutMs: CATCH_UP_MS, ignoresStalls: true });
@@ -44,7 +44,7 @@ export class StateFetcher {
 
   /** Performs the effect `fetch`: fetches a node's state from the node itself. */
   async fetch({ nodeId, since }: Pick<ClusterEffect & { kind: "fetch" }, "nodeId" | "since">): Promise<void> {
-    const { core, driver, network, signal } = this.#parts;
+    const { core, driver, network, signal } = this.#options;
     const request = create(FetchStateRequestSchema, since ?? {});
     const answer = await network.peer(nodeId).fetchState(request, { signal }).catch(asError);
     driver.input((nowMs) => core.fetched(nowMs, nodeId, answer));
@@ -52,7 +52,7 @@ export class StateFetcher {
 
   /** Performs the effect `fetch-all`: fetches the states of all nodes from a single node. */
   async fetchAll({ nodeId }: ClusterEffect & { kind: "fetch-all" }): Promise<void> {
-    const { core, driver, network, signal } = this.#parts;
+    const { core, driver, network, signal } = this.#options;
     try {
       const updates = network.peer(nodeId).fetchStates({}, { signal, timeoutMs: FETCH_ALL_MS });
       for await (const update of updates) driver.input((nowMs) => core.learned(nowMs, update, nodeId));
@@ -64,7 +64,7 @@ export class StateFetcher {
 
   /** Performs the effect `ask-witness`: asks a witness whether other nodes really failed. */
   async askWitness(effect: ClusterEffect & { kind: "ask-witness" }): Promise<void> {
-    const { core, driver, network, signal } = this.#parts;
+    const { core, driver, network, signal } = this.#options;
     const nodeIds = [...effect.about];
     const unreachable = await network.peer(effect.nodeId).checkNodes({ nodeIds }, { signal })
       .then((answer) => answer.unreachableNodeIds, (error) => {

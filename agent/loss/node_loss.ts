@@ -17,9 +17,9 @@ import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { Offsite } from "../offsite/offsite.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
-import type { Claims } from "../placement/locks.ts";
+import type { Locks } from "../placement/locks.ts";
 import type { Placer } from "../placement/placer.ts";
-import { withoutVolumes } from "../moves/volume_receiver.ts";
+import { withoutVolumes } from "../placement/volume_nodes.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { abandon, remove } from "../volumes/core/epochs.ts";
 import type { Register } from "../volumes/core/register.ts";
@@ -72,7 +72,7 @@ export interface NodeLossParts extends AbandonedVolumesParts, ReceivedMovesParts
   requestRecords: Pick<RequestRecords, "storeFor" | "remove">;
   recordSync: Pick<RecordSync, "catchUpAll">;
   states: Pick<StateFetcher, "catchUp">;
-  claims: Pick<Claims, "take">;
+  locks: Pick<Locks, "take">;
   placer: Pick<Placer, "choose" | "place">;
   offsite: Pick<Offsite, "openBackup" | "markTarget">;
   events: Pick<ClusterEvents, "emit">;
@@ -119,14 +119,14 @@ export class NodeLoss {
 
   /** Declares nodes lost. Throws before the first change like {@linkcode plan}, and `precondition` if more data would be gone. */
   async declare(names: readonly string[], options: DeclareOptions): Promise<void> {
-    const { claims, nodeName, events } = this.#parts;
+    const { locks, nodeName, events } = this.#parts;
     const { goneIds, signal, by = "an operator" } = options;
-    const claim = await claims.take("lost-nodes", nodeName);
-    if (claim.kind === "held") {
+    const lock = await locks.take("lost-nodes", nodeName);
+    if (lock.kind === "held") {
       throw refusal(
         "precondition",
         someOf(names),
-        `node "${claim.holder}" is declaring nodes lost; try again`,
+        `node "${lock.holder}" is declaring nodes lost; try again`,
       );
     }
     try {
@@ -153,7 +153,7 @@ export class NodeLoss {
         ),
       );
     } finally {
-      await claim.release();
+      await lock.release();
     }
   }
 
@@ -263,11 +263,11 @@ export class NodeLoss {
     const starting = group.workloads.flatMap(({ workload, obstacle }) =>
       obstacle === undefined ? workload : []
     );
-    await using claims = new AsyncDisposableStack();
+    await using locks = new AsyncDisposableStack();
     try {
       // The failover may be restoring the same volumes.
       for (const { state, volumes } of starting) {
-        if (volumes.length > 0) claims.defer(await this.#claim(`restore/${state.id}`, signal));
+        if (volumes.length > 0) locks.defer(await this.#lock(`restore/${state.id}`, signal));
       }
       for (const volume of group.volumes) {
         if (!await this.#takeAway(volume) || !isGone(volume)) continue;
@@ -301,11 +301,11 @@ export class NodeLoss {
     }
   }
 
-  /** Waits for a claim. Returns a function that releases it. */
-  async #claim(key: string, signal: AbortSignal): Promise<() => Promise<void>> {
+  /** Waits for a lock. Returns a function that releases it. */
+  async #lock(key: string, signal: AbortSignal): Promise<() => Promise<void>> {
     for (;;) {
-      const claim = await this.#parts.claims.take(key, "its node is being declared lost");
-      if (claim.kind === "granted") return () => claim.release();
+      const lock = await this.#parts.locks.take(key, "its node is being declared lost");
+      if (lock.kind === "granted") return () => lock.release();
       await setTimeout(RETRY_MS, undefined, { signal });
     }
   }

@@ -11,7 +11,7 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
 import { isOfSlot, slotPrefix } from "../../runtime/volumes/names.ts";
 import type { AppStore } from "../apps/app_store.ts";
-import { replicasIn } from "../apps/core/situation.ts";
+import { desiredReplicas } from "../apps/core/situation.ts";
 import { slotId } from "../apps/core/slot_id.ts";
 import { shareData } from "../apps/core/start_plan.ts";
 import type { BackupRecords } from "../backups/backup_records.ts";
@@ -174,7 +174,7 @@ export class Snapshots {
       if (rollout === undefined || apps.record(application)?.isRemoving) continue;
       const revision = apps.revision(application, rollout.serving);
       const isRolling = rollout.phase === "rolling";
-      for (const { id, slot, release } of replicasIn(revision)) {
+      for (const { id, slot, release } of desiredReplicas(revision)) {
         const { name: service, template, sticky } = release.service!;
         if (rollout.completedIds.includes(id)) continue;
         if (isRolling && rollout.halted.some((each) => each.id === id)) continue;

@@ -40,7 +40,7 @@ export interface EnrolledNodesParts {
   secrets: Pick<ClusterSecrets, "exist"> | undefined;
   /** Whether nodes that run the original Go implementation can start and stop workloads without enrolment. */
   allowsOriginals: boolean;
-  /** Claims one use of a join token for a few seconds. Returns false if another member holds the claim. */
+  /** Locks one use of a join token for a few seconds. Returns false if another member holds the lock. */
   reserve: (key: string) => Promise<boolean>;
   /** Reports whether an attacker on the node `nodeId` may have added a member, see `Enrollers.isFrom`. */
   isFrom: (memberId: string, nodeId: string) => boolean;
@@ -275,7 +275,7 @@ export class EnrolledNodes {
   async #use(id: string, { nodeId, uses }: { nodeId: string; uses: number }): Promise<boolean> {
     const { reserve, records } = this.#parts;
     for (let n = 0; n < uses; n++) {
-      // Each use has its own claim, so that two members never grant the same use to different nodes.
+      // Each use has its own lock, so that two members never grant the same use to different nodes.
       const key = `${TOKEN_PREFIX}${id}/${n}`;
       if (records.get(key) !== undefined || !await reserve(key) || records.get(key) !== undefined) continue;
       await records.put(

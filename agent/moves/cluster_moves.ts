@@ -3,32 +3,31 @@ import type { VmSpawnRequest, WorkloadState } from "../../proto/gen/cluster/serv
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { signCommand } from "../beacon/signed_command.ts";
-import { hasEnded, isServing } from "../cluster/core/copies.ts";
-import type { ClusterCore } from "../cluster/core/cluster_core.ts";
-import type { ListedCopy } from "../cluster/core/reads.ts";
-import { howToLeave, pinnedFolders } from "../spec/folders.ts";
-import { groupKey, type ServiceGroups } from "../volumes/service_groups.ts";
-import { MAX_GRACE_MS } from "../spec/limits.ts";
-import type { WorkloadManager } from "../workloads/manager.ts";
-import { replicaName } from "../spec/replica_name.ts";
-import type { Claims } from "../placement/locks.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { hasEnded, isServing } from "../cluster/core/copies.ts";
+import type { ListedCopy } from "../cluster/core/reads.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
-import type { LocalNode } from "../placement/local_node.ts";
+import type { Companion, LocalNode } from "../placement/local_node.ts";
+import type { Locks } from "../placement/locks.ts";
+import type { Placer } from "../placement/placer.ts";
+import { howToLeave, pinnedFolders } from "../spec/folders.ts";
+import { MAX_GRACE_MS } from "../spec/limits.ts";
+import { replicaName } from "../spec/replica_name.ts";
+import { groupKey, type ServiceGroups } from "../volumes/service_groups.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
 import type {
   Member,
   Movable,
   Moved,
+  MoveOperations,
   MoveOptions,
-  MoverParts,
   PlaceMoved,
   WatchOptions,
 } from "./move_operations.ts";
 import { refusal } from "./move_steps.ts";
-import type { Placer } from "../placement/placer.ts";
-import type { Companion } from "./volume_receiver.ts";
 
 /** Maximum wait for the first successful health check of a moved workload, milliseconds. */
 const MAX_HEALTH_WAIT_MS = 600_000;
@@ -45,38 +44,38 @@ const MAX_GROUP_RESTARTS = 3;
 const EVICT_MS = MAX_GRACE_MS + 60_000;
 
 /** Dependencies of {@linkcode ClusterMoves}. */
-export interface ClusterMovesParts {
+export interface ClusterMovesOptions {
   nodeId: string;
   manager: WorkloadManager;
   core: ClusterCore;
   view: ClusterView;
   placer: Placer;
   network: Pick<PeerNetwork, "peer">;
-  claims: Claims;
+  locks: Locks;
   apps: ServiceGroups;
   local: Pick<LocalNode, "setCordoned">;
   states: Pick<StateFetcher, "catchUp">;
   identity: NodeIdentity;
 }
 
-/** Implements {@linkcode MoverParts} for a running cluster: finds and places workloads, and calls the nodes involved. */
-export class ClusterMoves implements MoverParts {
-  readonly #parts: ClusterMovesParts;
+/** Implements {@linkcode MoveOperations} for a running cluster: finds and places workloads, and calls the nodes involved. */
+export class ClusterMoves implements MoveOperations {
+  readonly #options: ClusterMovesOptions;
 
-  constructor(parts: ClusterMovesParts) {
-    this.#parts = parts;
+  constructor(options: ClusterMovesOptions) {
+    this.#options = options;
   }
 
-  claim(groupKey: string, holder: string): ReturnType<MoverParts["claim"]> {
-    return this.#parts.claims.take(`workload/${groupKey}`, holder);
+  lock(groupKey: string, holder: string): ReturnType<MoveOperations["lock"]> {
+    return this.#options.locks.take(`workload/${groupKey}`, holder);
   }
 
   isStopped(id: string): boolean {
-    return this.#parts.core.isStopped(id);
+    return this.#options.core.isStopped(id);
   }
 
   find(idOrName: string): Movable {
-    const copy = this.#parts.view.find(idOrName);
+    const copy = this.#options.view.find(idOrName);
     const reason = obstacleOf(copy);
     if (reason !== undefined) throw refusal(copy.workload.id, "precondition", reason);
     return this.#movable(copy);
@@ -84,7 +83,7 @@ export class ClusterMoves implements MoverParts {
 
   members({ id, nodeId }: Movable, { replica }: VmSpawnRequest): Member[] {
     if (replica === undefined) return [];
-    const { apps, core } = this.#parts;
+    const { apps, core } = this.#options;
     const here = core.list().filter(({ workload, ...copy }) =>
       copy.nodeId === nodeId && !hasEnded(workload) && workload.status !== "stopping" &&
       workload.sourceRequest?.replica?.application === replica.application
@@ -116,12 +115,12 @@ export class ClusterMoves implements MoverParts {
       generation: Number(generation),
       createdAtMs: Number(createdAtMs),
       restarts,
-      groupKey: groupKey(id, sourceRequest?.replica, this.#parts.apps),
+      groupKey: groupKey(id, sourceRequest?.replica, this.#options.apps),
     };
   }
 
-  node(node: string): ReturnType<MoverParts["node"]> {
-    const { id, name, life, kind } = this.#parts.view.node(node);
+  node(node: string): ReturnType<MoveOperations["node"]> {
+    const { id, name, life, kind } = this.#options.view.node(node);
     if (life !== "live") return { id, name, refusal: "is unreachable" };
     return kind === "hypercore" ? { id, name } : { id, name, refusal: "takes no workloads with an id" };
   }
@@ -132,12 +131,12 @@ export class ClusterMoves implements MoverParts {
   }
 
   on(nodeId: string): Movable[] {
-    const copies = this.#parts.core.list().filter((copy) => copy.nodeId === nodeId && copy.isLive);
+    const copies = this.#options.core.list().filter((copy) => copy.nodeId === nodeId && copy.isLive);
     return copies.filter(({ workload }) => !hasEnded(workload)).map((copy) => this.#movable(copy));
   }
 
   async request({ id, nodeId }: Movable, { signal, by }: MoveOptions): Promise<VmSpawnRequest> {
-    const { nodeId: selfId, manager, network } = this.#parts;
+    const { nodeId: selfId, manager, network } = this.#options;
     if (nodeId === selfId) return manager.get(id).record.request;
     const { request } = await network.peer(nodeId).fetchRequest({ id }, {
       signal,
@@ -152,8 +151,8 @@ export class ClusterMoves implements MoverParts {
   async place(
     request: VmSpawnRequest,
     { workload, companions, to, onTry, onPull, minUptimeMs, signal, by }: PlaceMoved,
-  ): ReturnType<MoverParts["place"]> {
-    const { placer, view } = this.#parts;
+  ): ReturnType<MoveOperations["place"]> {
+    const { placer, view } = this.#options;
     const { id, generation, createdAtMs, restarts, nodeId } = workload;
     // The request may be bound to the old node.
     const { nodeId: placedOn, response } = await placer.place({ ...request, node: "" }, {
@@ -178,13 +177,13 @@ export class ClusterMoves implements MoverParts {
 
   async putBack(
     request: VmSpawnRequest,
-    { workload: { id, nodeId: to }, companions, signal, by }: Parameters<MoverParts["putBack"]>[1],
+    { workload: { id, nodeId: to }, companions, signal, by }: Parameters<MoveOperations["putBack"]>[1],
   ): Promise<void> {
     for (let attempt = 1;; attempt++) {
       const { nodeId: dataFrom, generation, createdAtMs, restarts } = this.find(id);
       const start = { id, to, dataFrom, generation: generation + 1, createdAtMs, restarts, signal, by };
       try {
-        await this.#parts.placer.putBack(request, { ...start, companions: companionsOf(companions) });
+        await this.#options.placer.putBack(request, { ...start, companions: companionsOf(companions) });
         return await this.#catchUp(to);
       } catch (error) {
         const isRefused = error instanceof RuntimeError && error.code === "precondition";
@@ -200,7 +199,7 @@ export class ClusterMoves implements MoverParts {
   ): Promise<void> {
     // After a long wait, its application has started it.
     if (this.isStopped(id) || this.generation({ id, nodeId: to }) !== undefined) return;
-    const found = this.#parts.core.find(id);
+    const found = this.#options.core.find(id);
     const known = found.kind === "found"
       ? found.copies.map(({ workload }) => Number(workload.generation))
       : [];
@@ -213,11 +212,11 @@ export class ClusterMoves implements MoverParts {
       signal,
       by,
     };
-    await this.#parts.placer.putBack(request, start);
+    await this.#options.placer.putBack(request, start);
     await this.#catchUp(to);
   }
 
-  async groupIllness(
+  async groupHealthFailure(
     members: readonly Member[],
     { nodeId, minUptimeMs, signal }: WatchOptions,
   ): Promise<string | undefined> {
@@ -226,7 +225,7 @@ export class ClusterMoves implements MoverParts {
     const seenMs = new Map<string, number>();
     const firstRestarts = new Map<string, number>();
     for (;;) {
-      if (this.#parts.core.unreachable([nodeId]).length > 0) return "the node is unreachable";
+      if (this.#options.core.unreachable([nodeId]).length > 0) return "the node is unreachable";
       let pending: string | undefined;
       for (const { id, name } of members.filter(({ id }) => !this.isStopped(id))) {
         const workload = this.#copy(id, nodeId)?.workload;
@@ -251,7 +250,10 @@ export class ClusterMoves implements MoverParts {
     }
   }
 
-  async illness(id: string, { nodeId, minUptimeMs, signal }: WatchOptions): Promise<string | undefined> {
+  async healthFailure(
+    id: string,
+    { nodeId, minUptimeMs, signal }: WatchOptions,
+  ): Promise<string | undefined> {
     const endMs = performance.now() + minUptimeMs + MAX_HEALTH_WAIT_MS;
     let wasSeen = false;
     while (performance.now() < endMs) {
@@ -290,19 +292,19 @@ export class ClusterMoves implements MoverParts {
   }
 
   #copy(id: string, nodeId: string): ListedCopy | undefined {
-    const found = this.#parts.core.find(id);
+    const found = this.#options.core.find(id);
     return found.kind === "found" ? found.copies.find((copy) => copy.nodeId === nodeId) : undefined;
   }
 
   async #catchUp(nodeId: string): Promise<void> {
-    if (nodeId !== this.#parts.nodeId) await this.#parts.states.catchUp(nodeId);
+    if (nodeId !== this.#options.nodeId) await this.#options.states.catchUp(nodeId);
   }
 
   async evict(
     { id, nodeId }: Pick<Movable, "id" | "nodeId">,
     { generation, signal, by }: MoveOptions & { generation: number },
   ): Promise<boolean> {
-    const { nodeId: selfId, manager, core, network, identity } = this.#parts;
+    const { nodeId: selfId, manager, core, network, identity } = this.#options;
     if (nodeId !== selfId) {
       const request = { id, generation: BigInt(generation) };
       const command = { call: "PeerService/Evict", id, generation, to: nodeId } as const;
@@ -320,7 +322,7 @@ export class ClusterMoves implements MoverParts {
   }
 
   async cordon(node: string, cordoned: boolean, { by }: OnBehalf): Promise<void> {
-    const { nodeId: selfId, view, local, network, states } = this.#parts;
+    const { nodeId: selfId, view, local, network, states } = this.#options;
     const nodeId = view.nodeId(node);
     if (nodeId === selfId) await local.setCordoned(cordoned);
     else {

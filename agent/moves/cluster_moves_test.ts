@@ -1,15 +1,15 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { ClusterMoves, type ClusterMovesParts } from "./cluster_moves.ts";
+import { ClusterMoves, type ClusterMovesOptions } from "./cluster_moves.ts";
 import type { Member } from "./move_operations.ts";
 
 type State = MessageInitShape<typeof WorkloadStateSchema> | "gone" | "unreachable";
 
 const WATCH = { nodeId: "b", minUptimeMs: 0, signal: new AbortController().signal };
 
-function illness(...states: State[]): Promise<string | undefined> {
-  return movesWith(states).illness("web", WATCH);
+function healthFailure(...states: State[]): Promise<string | undefined> {
+  return movesWith(states).healthFailure("web", WATCH);
 }
 
 /** Returns the moves of a cluster in which the node of a moved workload publishes these states, one per poll. */
@@ -22,27 +22,27 @@ function movesWith(states: State[]): ClusterMoves {
     return { kind: "found", copies: [{ nodeId: "b", isLive, workload }] };
   };
   return new ClusterMoves(
-    { core: { find, isStopped: () => false, unreachable: () => [] } } as unknown as ClusterMovesParts,
+    { core: { find, isStopped: () => false, unreachable: () => [] } } as unknown as ClusterMovesOptions,
   );
 }
 
 Deno.test("a moved workload is healthy only after its health check has passed", async () => {
   const starting = { status: "starting" };
   const checked = { status: "running", health: "starting" };
-  assert.equal(await illness(starting, checked, { status: "running", health: "healthy" }), undefined);
-  assert.equal(await illness(checked, { status: "completed", reason: "exit code 0" }), undefined);
+  assert.equal(await healthFailure(starting, checked, { status: "running", health: "healthy" }), undefined);
+  assert.equal(await healthFailure(checked, { status: "completed", reason: "exit code 0" }), undefined);
   const unhealthy = { status: "running", health: "unhealthy", healthReason: "exit code 1" };
-  assert.equal(await illness(starting, unhealthy), "exit code 1");
+  assert.equal(await healthFailure(starting, unhealthy), "exit code 1");
   assert.equal(
-    await illness(checked, { status: "backing-off", reason: "ended: exit code 2" }),
+    await healthFailure(checked, { status: "backing-off", reason: "ended: exit code 2" }),
     "ended: exit code 2",
   );
 });
 
 Deno.test("the wait for a moved workload ends if its copy or its node is lost", async () => {
   const checked = { status: "running", health: "starting" };
-  assert.equal(await illness("gone", checked, "gone"), "it was stopped");
-  assert.equal(await illness(checked, "unreachable"), "the node is unreachable");
+  assert.equal(await healthFailure("gone", checked, "gone"), "it was stopped");
+  assert.equal(await healthFailure(checked, "unreachable"), "the node is unreachable");
 });
 
 Deno.test("a workload of a moved group may be restarted twice before it is healthy", async () => {
@@ -53,7 +53,7 @@ Deno.test("a workload of a moved group may be restarted twice before it is healt
       restarts: 5 + restarts,
       exitCode: 1,
     }])
-      .groupIllness([web], WATCH);
+      .groupHealthFailure([web], WATCH);
   assert.equal(await after(2), undefined);
   assert.equal(await after(3), "shop/web.1: it ended with exit code 1");
 });

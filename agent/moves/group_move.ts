@@ -1,5 +1,5 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import type { Member, Moved, MoverParts, PlaceMoved, Target } from "./move_operations.ts";
+import type { Member, Moved, MoveOperations, PlaceMoved, Target } from "./move_operations.ts";
 import { type MoveStep, refusal, withCopySteps } from "./move_steps.ts";
 
 /** Options of {@linkcode GroupMove}. `workload` is the member that was asked for. */
@@ -16,11 +16,11 @@ export interface GroupMoveOptions extends PlaceMoved {
 export class GroupMove {
   /** Id of the node to which the volumes have gone last; undefined if they have not moved. */
   nodeId: string | undefined;
-  readonly #parts: MoverParts;
+  readonly #cluster: MoveOperations;
   readonly #options: GroupMoveOptions;
 
-  constructor(parts: MoverParts, options: GroupMoveOptions) {
-    this.#parts = parts;
+  constructor(cluster: MoveOperations, options: GroupMoveOptions) {
+    this.#cluster = cluster;
     this.#options = options;
   }
 
@@ -30,21 +30,22 @@ export class GroupMove {
     const all = await Promise.all(
       members.map(async (member) => ({
         ...member,
-        request: await this.#parts.request(member, { signal, by }),
+        request: await this.#cluster.request(member, { signal, by }),
       })),
     );
     const [first, ...companions] = all;
     const placing = { ...this.#options, workload: first, companions };
     // The starts are part of this call, so that they do not depend on a caller that reads the steps.
     const { node, failure } = yield* withCopySteps(id, async (report) => {
-      const node = await this.#parts.place(first.request, { ...placing, ...report });
+      const node = await this.#cluster.place(first.request, { ...placing, ...report });
       this.nodeId = node.id;
       return { node, failure: await this.#follow(companions, node.id) };
     });
     yield { id, step: "stopping", node: nodeName };
     if (failure === undefined) { for (const { id } of all) yield { id, step: "started", node: node.name }; }
     await Promise.all(all.map((each) => this.#evict(each, each.nodeId)));
-    const reason = failure ?? await this.#parts.groupIllness(all, { nodeId: node.id, minUptimeMs, signal });
+    const reason = failure ??
+      await this.#cluster.groupHealthFailure(all, { nodeId: node.id, minUptimeMs, signal });
     if (reason !== undefined) {
       const outcome = await this.#moveBack(all, node).then(
         () => `the group runs on node "${nodeName}" again`,
@@ -66,8 +67,8 @@ export class GroupMove {
     const { signal } = new AbortController();
     for (const companion of companions) {
       const awaited = members.filter(({ id }) => companion.awaitedIds.includes(id));
-      const reason = await this.#parts.groupIllness(awaited, { nodeId, minUptimeMs: 0, signal }) ??
-        await this.#parts.follow(companion, { nodeId, signal, by }).then(
+      const reason = await this.#cluster.groupHealthFailure(awaited, { nodeId, minUptimeMs: 0, signal }) ??
+        await this.#cluster.follow(companion, { nodeId, signal, by }).then(
           () => undefined,
           (error) => `${companion.name}: ${reasonOf(error)}`,
         );
@@ -79,12 +80,12 @@ export class GroupMove {
   async #moveBack(all: readonly Moved[], node: Target): Promise<void> {
     const { workload: { nodeId }, by } = this.#options;
     const { signal } = new AbortController();
-    const there = new Set(this.#parts.on(node.id).map(({ id }) => id));
+    const there = new Set(this.#cluster.on(node.id).map(({ id }) => id));
     const [first, ...companions] = all.filter(({ id }) => there.has(id));
     if (first === undefined) {
       throw new Error(`none of its workloads can be reached on node "${node.name}", which has its data`);
     }
-    await this.#parts.putBack(first.request, { workload: first, companions, signal, by });
+    await this.#cluster.putBack(first.request, { workload: first, companions, signal, by });
     this.nodeId = nodeId;
     const others = all.filter((each) => each !== first);
     // A copy that has failed for good is still there, and would count as the replica.
@@ -96,7 +97,7 @@ export class GroupMove {
   /** Waits until a node has removed its copy of a member. */
   async #evict({ id }: Member, nodeId: string): Promise<void> {
     const { signal } = new AbortController();
-    await this.#parts.evict({ id, nodeId }, {
+    await this.#cluster.evict({ id, nodeId }, {
       generation: Number.MAX_SAFE_INTEGER,
       signal,
       by: this.#options.by,

@@ -19,7 +19,7 @@ const POLL_MS = 100;
 const CANCEL_MS = 1_000;
 
 /** Dependencies of {@linkcode handOver}. */
-export interface HandOverParts {
+export interface HandOverOptions {
   nodeId: string;
   core: Pick<ClusterCore, "nodes">;
   membership: Pick<SerfMember, "self">;
@@ -37,17 +37,17 @@ export interface HandOverParts {
  * workloads. Ends at the time limit, or as soon as no other node accepts workloads, as in a shutdown of all machines. Never throws:
  * workloads that have not moved stop with the machine.
  */
-export async function handOver(parts: HandOverParts): Promise<void> {
-  const { local, log, maxMs = MAX_HAND_OVER_MS } = parts;
+export async function handOver(options: HandOverOptions): Promise<void> {
+  const { local, log, maxMs = MAX_HAND_OVER_MS } = options;
   local.close();
-  if (openNodes(parts).length === 0) return;
+  if (openNodes(options).length === 0) return;
   const endMs = performance.now() + maxMs;
   const isLate = () => performance.now() >= endMs;
   const cancel = new AbortController();
   // A new copy that is not healthy in time is kept, because it will be the only one.
-  const moved = moveAll(parts, { signal: cancel.signal, keepsNewCopy: isLate });
+  const moved = moveAll(options, { signal: cancel.signal, keepsNewCopy: isLate });
   while (!await endsWithin(moved, POLL_MS)) {
-    if (!isLate() && openNodes(parts).length > 0) continue;
+    if (!isLate() && openNodes(options).length > 0) continue;
     const reason = isLate() ? "the time is up" : "no other node accepts workloads";
     log.warn("the hand-over of workloads ends early", { reason });
     cancel.abort(new Error(`Cannot hand over the workload: ${reason}`));
@@ -58,27 +58,27 @@ export async function handOver(parts: HandOverParts): Promise<void> {
 
 /** Moves the workloads. Tries those that are left again if a node has stopped accepting workloads meanwhile. Never throws. */
 async function moveAll(
-  parts: HandOverParts,
-  options: { signal: AbortSignal; keepsNewCopy: () => boolean },
+  options: HandOverOptions,
+  moving: { signal: AbortSignal; keepsNewCopy: () => boolean },
 ): Promise<void> {
-  const { nodeId, mover, log } = parts;
+  const { nodeId, mover, log } = options;
   try {
     let targets: string[];
     do {
-      targets = openNodes(parts);
-      const only = new Set(leavingIds(parts));
-      for await (const { id, step, node, detail } of mover.moveAll(nodeId, { ...options, only })) {
+      targets = openNodes(options);
+      const only = new Set(leavingIds(options));
+      for await (const { id, step, node, detail } of mover.moveAll(nodeId, { ...moving, only })) {
         if (step === "moved") log.info("workload handed over", { id, node });
         if (step === "failed") log.warn("cannot hand over a workload", { id, reason: detail });
       }
-    } while (!options.signal.aborted && !new Set(openNodes(parts)).isSupersetOf(new Set(targets)));
+    } while (!moving.signal.aborted && !new Set(openNodes(options)).isSupersetOf(new Set(targets)));
   } catch (error) {
-    if (!options.signal.aborted) log.error("cannot hand over workloads", { reason: reasonOf(error) });
+    if (!moving.signal.aborted) log.error("cannot hand over workloads", { reason: reasonOf(error) });
   }
 }
 
 /** Returns the ids of this node's workloads that would start elsewhere after its failure. Those of a group have the same settings. */
-function leavingIds({ manager, apps, membership }: HandOverParts): string[] {
+function leavingIds({ manager, apps, membership }: HandOverOptions): string[] {
   const isRespawning = membership.self.tags[TAG.respawn] !== undefined;
   return manager.list().filter(({ id, spec, record: { request } }) => {
     if (!isPortable(request) || request.restart === "no" || request.job !== undefined) return false;
@@ -89,7 +89,7 @@ function leavingIds({ manager, apps, membership }: HandOverParts): string[] {
 }
 
 /** Returns the ids of the other nodes that accept workloads. */
-function openNodes({ core }: HandOverParts): string[] {
+function openNodes({ core }: HandOverOptions): string[] {
   return core.nodes().filter((node) =>
     !node.isSelf && node.kind === "hypercore" && couldTake(node) && !node.header?.cordoned
   ).map(({ id }) => id);

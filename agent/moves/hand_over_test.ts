@@ -4,7 +4,7 @@ import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { TAG } from "../cluster/core/tags.ts";
-import { handOver, type HandOverParts } from "./hand_over.ts";
+import { handOver, type HandOverOptions } from "./hand_over.ts";
 import type { Mover } from "./mover.ts";
 
 type Options = Parameters<Mover["moveAll"]>[1];
@@ -51,7 +51,7 @@ async function scene(
     },
     maxMs,
     log: silentLog,
-  } as unknown as HandOverParts);
+  } as unknown as HandOverOptions);
   assert(isClosed);
   return attempts;
 }

@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
-import type { Claim, ClaimConflict } from "../placement/locks.ts";
+import type { Lock, LockConflict } from "../placement/locks.ts";
 
 /** A workload that is being moved, with the properties that its new copy needs. */
 export interface Movable {
@@ -24,11 +24,11 @@ export interface Member extends Movable {
 }
 
 /** The operations on the cluster of which moves consist. */
-export interface MoverParts {
+export interface MoveOperations {
   /**
-   * Claims a workload with its group, to prevent concurrent moves. `holder` describes this move; other claimants receive it with their refusal.
+   * Locks a workload with its group, to prevent concurrent moves. `holder` describes this move; other callers receive it with their refusal.
    */
-  claim(groupKey: string, holder: string): Promise<Claim | ClaimConflict>;
+  lock(groupKey: string, holder: string): Promise<Lock | LockConflict>;
   /** Returns a workload by id or name. Throws if it does not exist or cannot be moved. */
   find(idOrName: string): Movable;
   /**
@@ -65,9 +65,9 @@ export interface MoverParts {
    * Waits until the new copies of a group's workloads are healthy or, without a health check, have run for `minUptimeMs`. Returns the
    * reason if one does not. A few restarts are tolerated, because a workload may start before another one that it needs.
    */
-  groupIllness(members: readonly Member[], options: WatchOptions): Promise<string | undefined>;
+  groupHealthFailure(members: readonly Member[], options: WatchOptions): Promise<string | undefined>;
   /** Waits until a new copy receives requests. Returns the reason if it is unhealthy or ends before, otherwise undefined. */
-  illness(id: string, options: WatchOptions): Promise<string | undefined>;
+  healthFailure(id: string, options: WatchOptions): Promise<string | undefined>;
   /**
    * Watches a new copy for `minUptimeMs`, unless it has a health check. Returns the reason if its process ends in this time,
    * otherwise undefined.
@@ -113,7 +113,7 @@ export interface WatchOptions {
   signal: AbortSignal;
 }
 
-/** Options of {@linkcode MoverParts.place}. */
+/** Options of {@linkcode MoveOperations.place}. */
 export interface PlaceMoved extends MoveOptions {
   workload: Movable;
   /** The other workloads of its group. The node must have room for them, and takes their volumes too. */

@@ -1,9 +1,9 @@
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import { MIN_UPTIME_MS } from "../spec/limits.ts";
-import { type Claim, patiently } from "../placement/locks.ts";
+import { type Lock, patiently } from "../placement/locks.ts";
 import { GroupMove } from "./group_move.ts";
-import type { Movable, MoveOptions, MoverParts, Target } from "./move_operations.ts";
+import type { Movable, MoveOperations, MoveOptions, Target } from "./move_operations.ts";
 import { type MoveStep, refusal, withCopySteps } from "./move_steps.ts";
 
 /** Maximum number of moves of a drain that copy data or start a container at the same time. */
@@ -16,38 +16,38 @@ export const LONGEST_UPTIME_MS = 3_600_000;
  * The workload keeps its id and URL. Workloads that share volumes move together, see {@linkcode GroupMove}.
  */
 export class Mover {
-  readonly #parts: MoverParts;
+  readonly #cluster: MoveOperations;
 
-  constructor(parts: MoverParts) {
-    this.#parts = parts;
+  constructor(cluster: MoveOperations) {
+    this.#cluster = cluster;
   }
 
   /** Moves a workload and yields each step. Throws if it cannot be moved; the old copy then keeps running. */
   async *move(idOrName: string, options: MoveOptions & { to: string }): AsyncGenerator<MoveStep> {
     checkUptime(options);
-    const { id, groupKey } = this.#parts.find(idOrName);
-    const to = options.to === "" ? undefined : this.#parts.node(options.to);
-    const claim = await this.#parts.claim(groupKey, movingTo(to?.name));
-    if (claim.kind === "held") {
-      throw refusal(id, "precondition", `${claim.holder} already`);
+    const { id, groupKey } = this.#cluster.find(idOrName);
+    const to = options.to === "" ? undefined : this.#cluster.node(options.to);
+    const lock = await this.#cluster.lock(groupKey, movingTo(to?.name));
+    if (lock.kind === "held") {
+      throw refusal(id, "precondition", `${lock.holder} already`);
     }
-    yield* this.#claimed(claim, id, { ...options, to });
+    yield* this.#locked(lock, id, { ...options, to });
   }
 
   /**
-   * Moves a workload whose claim was granted, then releases the claim. Yields no steps if the workload is no longer on the node
+   * Moves a workload whose lock was granted, then releases the lock. Yields no steps if the workload is no longer on the node
    * `from`.
    */
-  async *#claimed(
-    claim: Claim,
+  async *#locked(
+    lock: Lock,
     id: string,
-    options: MoveOptions & { to?: ReturnType<MoverParts["node"]>; from?: string },
+    options: MoveOptions & { to?: ReturnType<MoveOperations["node"]>; from?: string },
   ): AsyncGenerator<MoveStep> {
     const { to, from, signal, by, minUptimeMs = MIN_UPTIME_MS } = options;
     let changed: string | undefined;
     try {
       // Another move may have ended just before.
-      const workload = this.#parts.find(id);
+      const workload = this.#cluster.find(id);
       if (from !== undefined && workload.nodeId !== from) return;
       const { nodeName } = workload;
       if (to?.id === workload.nodeId) {
@@ -55,12 +55,12 @@ export class Mover {
       }
       if (to?.refusal !== undefined) throw refusal(id, "unavailable", `node "${to.name}" ${to.refusal}`);
       yield { id, step: "placing", node: to?.name };
-      const request = await this.#parts.request(workload, { signal, by });
-      const onTry = (name: string) => to?.name === name || claim.describe(movingTo(name));
+      const request = await this.#cluster.request(workload, { signal, by });
+      const onTry = (name: string) => to?.name === name || lock.describe(movingTo(name));
       const placing = { workload, to: to?.id, onTry, minUptimeMs, signal, by };
-      const members = this.#parts.members(workload, request);
+      const members = this.#cluster.members(workload, request);
       if (members.length > 1) {
-        const move = new GroupMove(this.#parts, { ...placing, members });
+        const move = new GroupMove(this.#cluster, { ...placing, members });
         try {
           return yield* move.run();
         } finally {
@@ -69,7 +69,7 @@ export class Mover {
       }
       const node = yield* withCopySteps(
         id,
-        (report) => this.#parts.place(request, { ...placing, ...report }),
+        (report) => this.#cluster.place(request, { ...placing, ...report }),
       );
       changed = node.id;
       if (!node.tookVolumes) yield* this.#awaitHealth(workload, node, options);
@@ -77,15 +77,15 @@ export class Mover {
       // With volumes, the old copy has stopped first.
       if (node.tookVolumes) yield { id, step: "started", node: node.name };
       // The old copy may have restarted during the wait. After a transfer of volumes it does not.
-      const latest = node.tookVolumes ? undefined : this.#parts.generation(workload);
+      const latest = node.tookVolumes ? undefined : this.#cluster.generation(workload);
       const generation = (latest ?? workload.generation) + 1;
-      const isStopped = await this.#parts.evict(workload, { generation, signal, by });
+      const isStopped = await this.#cluster.evict(workload, { generation, signal, by });
       if (isStopped) throw refusal(id, "not-found", STOPPED);
       const crash = node.tookVolumes
-        ? await this.#parts.crash(workload, { nodeId: node.id, minUptimeMs, signal })
+        ? await this.#cluster.crash(workload, { nodeId: node.id, minUptimeMs, signal })
         : undefined;
       if (crash !== undefined) {
-        const outcome = await this.#parts.putBack(request, { workload, signal, by }).then(
+        const outcome = await this.#cluster.putBack(request, { workload, signal, by }).then(
           () => {
             changed = workload.nodeId;
             return `it runs on node "${nodeName}" again`;
@@ -98,10 +98,10 @@ export class Mover {
       yield { id, step: "moved", node: node.name };
     } catch (cause) {
       const isExplained = cause instanceof RuntimeError && cause.code === "not-found";
-      if (signal.aborted || isExplained || !this.#parts.isStopped(id)) throw cause;
+      if (signal.aborted || isExplained || !this.#cluster.isStopped(id)) throw cause;
       throw refusal(id, "not-found", STOPPED, { cause });
     } finally {
-      await claim.release(changed);
+      await lock.release(changed);
     }
   }
 
@@ -115,15 +115,15 @@ export class Mover {
     let reason: string | undefined = "the move was canceled";
     try {
       yield { id, step: "started", node: node.name };
-      reason = await this.#parts.illness(id, { nodeId: node.id, minUptimeMs, signal });
+      reason = await this.#cluster.healthFailure(id, { nodeId: node.id, minUptimeMs, signal });
     } finally {
       // Also reached if the caller stops reading the steps.
       const isKept = reason === undefined || (signal.aborted && keepsNewCopy?.());
       // Without the old copy, the new one is all that is left of the workload.
-      if (!isKept && this.#parts.generation(workload) !== undefined) {
+      if (!isKept && this.#cluster.generation(workload) !== undefined) {
         // Each restart has increased the generation of the new copy. It would replace the old one if it continued to run.
         const all = { generation: Number.MAX_SAFE_INTEGER, signal: new AbortController().signal, by };
-        await this.#parts.evict({ ...workload, nodeId: node.id }, all).catch((error) => {
+        await this.#cluster.evict({ ...workload, nodeId: node.id }, all).catch((error) => {
           reason += `; the copy there may be left: ${reasonOf(error)}`;
         });
       }
@@ -135,14 +135,14 @@ export class Mover {
 
   /** Cordons or uncordons a node. Throws `not-found` if the node is unknown. */
   async cordon(node: string, cordoned: boolean, options: OnBehalf): Promise<void> {
-    await this.#parts.cordon(node, cordoned, options);
+    await this.#cluster.cordon(node, cordoned, options);
   }
 
   /** Cordons a node and moves all its workloads. Workloads that cannot be moved stay and are reported as "failed". */
   async *drain(node: string, options: MoveOptions): AsyncGenerator<MoveStep> {
     checkUptime(options);
-    const nodeId = this.#parts.node(node).id;
-    await this.#parts.cordon(nodeId, true, options);
+    const nodeId = this.#cluster.node(node).id;
+    await this.#cluster.cordon(nodeId, true, options);
     yield* this.moveAll(nodeId, options);
   }
 
@@ -155,7 +155,7 @@ export class Mover {
     // The workloads of a group move as one.
     const waiting: Movable[][] = [];
     const look = () => {
-      const others = this.#parts.on(nodeId).filter(({ id }) =>
+      const others = this.#cluster.on(nodeId).filter(({ id }) =>
         !found.has(id) && (options.only?.has(id) ?? true)
       );
       for (const { id } of others) found.add(id);
@@ -199,13 +199,13 @@ export class Mover {
    */
   async *#moveOff(nodeId: string, group: readonly Movable[], options: MoveOptions): AsyncGenerator<MoveStep> {
     // A workload that was stopped in the meantime needs no move.
-    const left = () => group.filter(({ id }) => !this.#parts.isStopped(id));
+    const left = () => group.filter(({ id }) => !this.#cluster.isStopped(id));
     try {
-      const claim = await patiently(
-        () => this.#parts.claim(group[0].groupKey, movingTo(undefined)),
+      const lock = await patiently(
+        () => this.#cluster.lock(group[0].groupKey, movingTo(undefined)),
         options.signal,
       );
-      yield* this.#claimed(claim, (left().at(0) ?? group[0]).id, { ...options, from: nodeId });
+      yield* this.#locked(lock, (left().at(0) ?? group[0]).id, { ...options, from: nodeId });
     } catch (error) {
       for (const { id } of left()) yield { id, step: "failed", detail: reasonOf(error) };
     }

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import type { Movable, MoveOptions, MoverParts } from "./move_operations.ts";
+import type { Movable, MoveOperations, MoveOptions } from "./move_operations.ts";
 import { LONGEST_UPTIME_MS, Mover, MOVES_AT_ONCE } from "./mover.ts";
 
 const { signal } = new AbortController();
@@ -18,15 +18,15 @@ const WEB: Movable = {
 };
 
 /** Creates a mover for a workload on node `a`, and records its steps. */
-function scene(node: MoverParts["node"], parts: Partial<MoverParts> = {}) {
+function scene(node: MoveOperations["node"], parts: Partial<MoveOperations> = {}) {
   const deeds: string[] = [];
   const mover = new Mover({
-    claim: () => Promise.resolve({ kind: "granted", describe() {}, release: () => Promise.resolve() }),
+    lock: () => Promise.resolve({ kind: "granted", describe() {}, release: () => Promise.resolve() }),
     isStopped: () => false,
     find: () => WEB,
     members: () => [],
     follow: () => Promise.resolve(),
-    groupIllness: () => Promise.resolve(undefined),
+    groupHealthFailure: () => Promise.resolve(undefined),
     node,
     generation: () => WEB.generation,
     on: () => [WEB],
@@ -36,7 +36,7 @@ function scene(node: MoverParts["node"], parts: Partial<MoverParts> = {}) {
       return Promise.resolve({ id: to!, name: `name-${to}`, tookVolumes: false });
     },
     putBack: (_request, { workload }) => Promise.resolve(void deeds.push(`put back on ${workload.nodeId}`)),
-    illness: () => Promise.resolve(undefined),
+    healthFailure: () => Promise.resolve(undefined),
     crash: () => Promise.resolve(undefined),
     evict({ nodeId }, { generation }) {
       deeds.push(`evict from ${nodeId} what is older than ${generation}`);
@@ -66,8 +66,8 @@ Deno.test("a move starts the next copy, then ends the old one", async () => {
 });
 
 Deno.test("a move ends the next copy and keeps the old one if the next one is unhealthy", async () => {
-  const illness = () => Promise.resolve("exit code 1");
-  const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }), { illness });
+  const healthFailure = () => Promise.resolve("exit code 1");
+  const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }), { healthFailure });
   await assert.rejects(move(), {
     message: 'Cannot move workload "web": it is unhealthy on node "name-b": exit code 1',
   });
@@ -76,8 +76,8 @@ Deno.test("a move ends the next copy and keeps the old one if the next one is un
 });
 
 Deno.test("a move that is canceled before the next copy is healthy keeps only the old one", async () => {
-  const illness = () => Promise.reject(new Error("the client has left"));
-  const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }), { illness });
+  const healthFailure = () => Promise.reject(new Error("the client has left"));
+  const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }), { healthFailure });
   await assert.rejects(move(), /the client has left/);
   assert.equal(deeds.length, 2);
   assert.match(deeds[1], /^evict from b /);
@@ -95,7 +95,10 @@ Deno.test("a move whose steps are no longer read removes the next copy, unless i
 
 Deno.test("a move never ends the only copy, and ends an old one that has restarted", async () => {
   const node = () => ({ id: "b", name: "name-b" });
-  const alone = scene(node, { illness: () => Promise.resolve("exit code 1"), generation: () => undefined });
+  const alone = scene(node, {
+    healthFailure: () => Promise.resolve("exit code 1"),
+    generation: () => undefined,
+  });
   await assert.rejects(alone.move(), /exit code 1/);
   assert.deepEqual(alone.deeds, ["place on b"]);
   const restarted = scene(node, { generation: () => 7 });
@@ -114,7 +117,7 @@ Deno.test("a workload that crashes after its volumes have moved is not stopped",
 });
 
 Deno.test("impossible moves are rejected without an effect", async () => {
-  const refused = async (node: ReturnType<MoverParts["node"]>, message: string) => {
+  const refused = async (node: ReturnType<MoveOperations["node"]>, message: string) => {
     const { deeds, move } = scene(() => node);
     await assert.rejects(move(), { message: `Cannot move workload "web": ${message}` });
     assert.deepEqual(deeds, []);
@@ -182,7 +185,7 @@ Deno.test("a drain starts further workloads while it waits for the health of oth
   const { drainLive } = scene(() => ({ id: "a", name: "name-a" }), {
     on: () => ids.map((id) => ({ ...WEB, id, groupKey: id })),
     find: (id) => ({ ...WEB, id, groupKey: id }),
-    illness: () => healthy.promise,
+    healthFailure: () => healthy.promise,
   });
   const counts = { placing: 0, started: 0, stopping: 0, moved: 0 };
   for await (const { step } of drainLive()) {

@@ -12,7 +12,7 @@ import type { TransferPeers } from "../workloads/transfer/peers.ts";
 const ANSWER_MS = 5_000;
 
 /** Dependencies of {@linkcode TransferCalls}. */
-export interface TransferCallsParts {
+export interface TransferCallsOptions {
   core: Pick<ClusterCore, "nodes">;
   network: Pick<PeerNetwork, "client">;
   identity: Pick<NodeIdentity, "nodeId" | "sign">;
@@ -20,14 +20,14 @@ export interface TransferCallsParts {
 
 /** Implements {@linkcode TransferPeers} with calls to nodes. */
 export class TransferCalls implements TransferPeers {
-  readonly #parts: TransferCallsParts;
+  readonly #options: TransferCallsOptions;
 
-  constructor(parts: TransferCallsParts) {
-    this.#parts = parts;
+  constructor(options: TransferCallsOptions) {
+    this.#options = options;
   }
 
   async isGiven(nodeId: string, { id, generation }: { id: string; generation: number }): Promise<boolean> {
-    const { network, identity } = this.#parts;
+    const { network, identity } = this.#options;
     const headers = signCommand(
       identity,
       { call: "TransferService/Give", id, generation, to: nodeId },
@@ -39,7 +39,7 @@ export class TransferCalls implements TransferPeers {
   }
 
   async accept(nodeId: string, volumes: readonly string[]): Promise<string[]> {
-    const { core, network } = this.#parts;
+    const { core, network } = this.#options;
     if (!core.nodes().some(({ id }) => id === nodeId)) return [];
     return (await network.client(TransferService, nodeId).accept({ names: [...volumes] })).names;
   }

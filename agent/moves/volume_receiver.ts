@@ -20,6 +20,8 @@ import { requestedVolumes } from "../spec/mounts.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { CopyProgress } from "./copy_progress.ts";
+import type { Companion, IncomingVolumes, ReceiveOptions, SourceLease } from "../placement/local_node.ts";
+import { withoutVolumes } from "../placement/volume_nodes.ts";
 
 /** Maximum number of copy passes before the workload is stopped for the final pass. */
 const MAX_LIVE_PASSES = 3;
@@ -43,8 +45,8 @@ const [RENEW_MS, SILENCE_MS] = [3_000, 12_000];
  */
 const HOLD_TIMEOUT_MS = MAX_GRACE_MS + 60_000;
 
-/** Dependencies of {@linkcode VolumeTaker}. */
-export interface VolumeTakerParts {
+/** Dependencies of {@linkcode VolumeReceiver}. */
+export interface VolumeReceiverOptions {
   network: Pick<PeerNetwork, "client" | "streams">;
   identity: Pick<NodeIdentity, "nodeId" | "sign">;
   manager: Pick<WorkloadManager, "dryRun" | "standBy" | "removeStandby">;
@@ -61,71 +63,39 @@ export interface VolumeTakerParts {
   log: Log;
 }
 
-/** Options of {@linkcode VolumeTaker.take}. */
-export interface TakeOptions extends CreateOptions {
-  id: string;
-  /** Generation of this node's copy. */
-  generation: number;
-  /** Id of the node that has the volumes. */
-  from: string;
-  /** The other workloads of its group. They stop with it, and their volumes and images are fetched too. */
-  companions?: readonly Companion[];
-}
-
-/** A workload that moves with another one. */
-export interface Companion {
-  id: string;
-  imageRef: string;
-  imageDigest: string;
-}
-
-/**
- * Lease that keeps a workload stopped on the source node after its volumes were transferred to this node. The lease ends when it is
- * disposed, or when this node takes over the workload.
- */
-export interface TakenWorkload extends AsyncDisposable {
-  /** Generation of this node's copy, higher than that of the source node's copy. */
-  generation: number;
-  /** Aborts when the lease is lost. The source node may then restart the workload. */
-  signal: AbortSignal;
-  /** Names of all volumes that were transferred. */
-  volumes: readonly string[];
-}
-
 /**
  * Transfers the volumes of workloads that move to this node: copies them while the workload runs, creates its standby, then
  * stops it and copies the changes. After a failure the workload stays on the source node, and the next attempt resumes the transfer.
  */
-export class VolumeTaker {
-  readonly #parts: VolumeTakerParts;
+export class VolumeReceiver implements IncomingVolumes {
+  readonly #options: VolumeReceiverOptions;
   /** Names of the volumes that are being copied. */
-  readonly #taking = new Set<string>();
+  readonly #receiving = new Set<string>();
 
-  constructor(parts: VolumeTakerParts) {
-    this.#parts = parts;
+  constructor(options: VolumeReceiverOptions) {
+    this.#options = options;
   }
 
-  /** Transfers a workload's volumes. Returns undefined if it has none: the new copy can then start while the old one runs. */
-  async take(request: VmSpawnRequest, options: TakeOptions): Promise<TakenWorkload | undefined> {
+  async receive(request: VmSpawnRequest, options: ReceiveOptions): Promise<SourceLease | undefined> {
     const { id, from } = options;
-    const source = this.#parts.network.client(TransferService, from);
+    const source = this.#options.network.client(TransferService, from);
     const { volumes } = await this.#describe(source, request, options);
     if (volumes.length === 0) return undefined;
-    if (volumes.some(({ name }) => this.#taking.has(name))) {
+    if (volumes.some(({ name }) => this.#receiving.has(name))) {
       throw refusal(id, "its volumes are being copied to this node already");
     }
-    for (const { name } of volumes) this.#taking.add(name);
+    for (const { name } of volumes) this.#receiving.add(name);
     try {
-      return await this.#take(request, { ...options, source, volumes });
+      return await this.#receive(request, { ...options, source, volumes });
     } finally {
-      for (const { name } of volumes) this.#taking.delete(name);
+      for (const { name } of volumes) this.#receiving.delete(name);
     }
   }
 
   async #describe(
     source: Client<typeof TransferService>,
     request: VmSpawnRequest,
-    { id, companions, signal }: TakeOptions,
+    { id, companions, signal }: ReceiveOptions,
   ): Promise<{ volumes: TransferredVolume[] }> {
     try {
       return await source.describe({ id, companionIds: idsOf(companions) }, { signal, timeoutMs: 0 });
@@ -137,11 +107,11 @@ export class VolumeTaker {
     }
   }
 
-  async #take(
+  async #receive(
     request: VmSpawnRequest,
-    options: TakeOptions & { source: Client<typeof TransferService>; volumes: TransferredVolume[] },
-  ): Promise<TakenWorkload> {
-    const { manager, images, restic, volumes: own } = this.#parts;
+    options: ReceiveOptions & { source: Client<typeof TransferService>; volumes: TransferredVolume[] },
+  ): Promise<SourceLease> {
+    const { manager, images, restic, volumes: own } = this.#options;
     const { id, volumes, signal, onPull: onProgress } = options;
     const check = () => manager.dryRun(withoutVolumes(request));
     // The checks and the image pull come first, so that their failure does not interrupt the workload.
@@ -153,7 +123,7 @@ export class VolumeTaker {
       await images.ensure(imageRef, { digest: imageDigest || undefined, signal, onProgress });
     }
     // The move continues if no node has room for the backups, because it may be what frees a full disk.
-    for (const volume of volumes) await this.#parts.custody.share(volume.id, signal);
+    for (const volume of volumes) await this.#options.custody.share(volume.id, signal);
     const copiers = await Promise.all(volumes.map((volume) => this.#copier(volume, options)));
     for (let pass = 1; pass <= MAX_LIVE_PASSES; pass++) {
       const startMs = performance.now();
@@ -164,7 +134,7 @@ export class VolumeTaker {
     // The last pass changes files in place, so the container can already mount the copies.
     await manager.standBy(request, { id, isIncoming: true, signal });
     const onEnd = () => manager.removeStandby(id);
-    const hold = new SourceHold(options.source, { ...options, identity: this.#parts.identity, onEnd });
+    const hold = new SourceHold(options.source, { ...options, identity: this.#options.identity, onEnd });
     try {
       await hold.begin();
       for (const copy of copiers) await copy({ isFinal: true, signal: hold.signal });
@@ -183,9 +153,9 @@ export class VolumeTaker {
   /** Returns a function that runs one copy pass for a volume: it transfers the files that changed since the previous pass. */
   async #copier(
     { name, sizeBytes }: TransferredVolume,
-    { id, companions, from, source, onPull }: TakeOptions & { source: Client<typeof TransferService> },
+    { id, companions, from, source, onPull }: ReceiveOptions & { source: Client<typeof TransferService> },
   ): Promise<(pass: { isFinal: boolean; signal?: AbortSignal }) => Promise<void>> {
-    const { network, volumes: { taken } } = this.#parts;
+    const { network, volumes: { taken } } = this.#options;
     const receiver = new FileReceiver(await taken.begin(name), async function* (sinceMs, signal) {
       const progress = new CopyProgress({ name, totalBytes: Number(sizeBytes), report: onPull });
       const request = { id, companionIds: idsOf(companions), volume: name, sinceMs: BigInt(sinceMs) };
@@ -212,15 +182,15 @@ export class VolumeTaker {
   }
 }
 
-interface HoldOptions extends TakeOptions {
+interface HoldOptions extends ReceiveOptions {
   volumes: readonly TransferredVolume[];
-  identity: VolumeTakerParts["identity"];
+  identity: VolumeReceiverOptions["identity"];
   /** Called at disposal, after the lease has ended. */
   onEnd(): Promise<void>;
 }
 
 /** Lease that keeps a workload stopped on its source node. It is renewed until disposal. */
-class SourceHold implements TakenWorkload {
+class SourceHold implements SourceLease {
   generation: number;
   readonly #source: Client<typeof TransferService>;
   readonly #options: HoldOptions;
@@ -288,11 +258,6 @@ class SourceHold implements TakenWorkload {
   #lease(leaseMs: number) {
     return { id: this.#options.id, generation: BigInt(this.generation), leaseMs };
   }
-}
-
-/** Returns a request without volumes and backups, for the dry run on a node that does not have the volumes yet. */
-export function withoutVolumes(request: VmSpawnRequest): VmSpawnRequest {
-  return { ...request, mounts: request.mounts.filter(({ type }) => type !== "volume"), backup: undefined };
 }
 
 function idsOf(companions: readonly Companion[] = []): string[] {

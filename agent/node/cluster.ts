@@ -36,7 +36,7 @@ import { followRollouts } from "../cluster/rollouts.ts";
 import { SerfMember } from "../cluster/serf_member.ts";
 import { StateFetcher } from "../cluster/state_fetcher.ts";
 import { ImageGarbage } from "../images/image_garbage.ts";
-import type { Claims } from "../placement/locks.ts";
+import type { Locks } from "../placement/locks.ts";
 import type { ClusterPolicies } from "../placement/cluster_policies.ts";
 import { handOver } from "../moves/hand_over.ts";
 import type { LocalNode } from "../placement/local_node.ts";
@@ -77,7 +77,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
   readonly core: ClusterCore;
   readonly events: ClusterEvents;
   readonly view: ClusterView;
-  readonly claims: Claims;
+  readonly locks: Locks;
   readonly policies: ClusterPolicies;
   readonly calls: ClusterCalls;
   readonly workloads: ServiceImpl<typeof WorkloadService>;
@@ -203,7 +203,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     this.core = core;
     this.events = events;
     this.view = view;
-    this.claims = placement.claims;
+    this.locks = placement.locks;
     this.policies = placement.policies;
     this.transfers = placement.transfers;
     this.calls = calls;

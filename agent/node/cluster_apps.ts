@@ -7,7 +7,7 @@ import type { ClusterCalls } from "../api/cluster_calls.ts";
 import { Adoption } from "../apps/adoption.ts";
 import { AppBackups } from "../apps/app_backups.ts";
 import { AppChanges } from "../apps/app_changes.ts";
-import { AppClaims } from "../apps/app_locks.ts";
+import { AppLocks } from "../apps/app_locks.ts";
 import { AppController, type WorkloadCalls } from "../apps/app_controller.ts";
 import { AppGarbage } from "../apps/app_garbage.ts";
 import type { AppSignals } from "../apps/app_signals.ts";
@@ -50,8 +50,8 @@ export function startApps(
   });
   const appVolumes = new AppVolumes({ ...shared, store });
   const parts = { ...shared, ...placement, store, appVolumes, signals, recordSync };
-  const claims = new AppClaims(parts);
-  const changes = new AppChanges({ ...parts, claims, nowMs: Date.now });
+  const locks = new AppLocks(parts);
+  const changes = new AppChanges({ ...parts, locks, nowMs: Date.now });
   const urls = new AppUrls(parts);
   const controller = new AppController({
     ...parts,
@@ -62,9 +62,9 @@ export function startApps(
     calls: new ReplicaCalls(shared, calls),
   });
   const states = new AppStates({ ...parts, urls });
-  const adoption = new Adoption({ ...parts, claims, requests: new RequestFinder(shared), nowMs: Date.now });
+  const adoption = new Adoption({ ...parts, locks, requests: new RequestFinder(shared), nowMs: Date.now });
   backups.replicaBackups.follow(signals);
-  const appBackups = new AppBackups({ ...parts, ...backups, claims });
+  const appBackups = new AppBackups({ ...parts, ...backups, locks });
   const service = appService({
     changes,
     adoption,

@@ -7,7 +7,7 @@ import { ProxyCertificates } from "../certificates/proxy_certificates.ts";
 import { replicate } from "../certificates/replication.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import type { AcmeConfig } from "../config.ts";
-import type { Claims } from "../placement/locks.ts";
+import type { Locks } from "../placement/locks.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { RouteSet } from "../workloads/route_sync.ts";
 import type { SharedParts } from "./cluster_parts.ts";
@@ -23,7 +23,7 @@ export class ClusterCertificates implements Disposable {
   readonly #parts: SharedParts;
   #domains: ReadonlySet<string> = new Set();
 
-  constructor(parts: SharedParts, options: { claims: Claims; recordSync: RecordSync }) {
+  constructor(parts: SharedParts, options: { locks: Locks; recordSync: RecordSync }) {
     this.#parts = parts;
     const { acme, manager, scheduleClock: nowMs, signal } = parts;
     this.proxy = new ProxyCertificates({ ...parts, syncRoutes: () => manager.syncRoutes() });

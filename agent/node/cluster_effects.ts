@@ -8,12 +8,12 @@ import type { SerfMember } from "../cluster/serf_member.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
-import type { DurableFacts } from "../cluster/durable.ts";
+import type { DurableState } from "../cluster/durable.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { isMachineSilent } from "../cluster/machine_probe.ts";
 import type { RequestRecords } from "../cluster/request_records.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
-import { type Claim, type Claims, patiently } from "../placement/locks.ts";
+import { type Lock, type Locks, patiently } from "../placement/locks.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { groupKey, type ServiceGroups } from "../volumes/service_groups.ts";
@@ -32,10 +32,10 @@ export interface ClusterEffectsParts {
   membership: SerfMember;
   manager: WorkloadManager;
   placer: Pick<Placer, "place">;
-  claims: Pick<Claims, "take">;
+  locks: Pick<Locks, "take">;
   apps: ServiceGroups;
   requestRecords: Pick<RequestRecords, "store" | "remove">;
-  durable: DurableFacts;
+  durable: DurableState;
   events: ClusterEvents;
   audit: Pick<Audit, "record">;
   view: Pick<ClusterView, "nodeName">;
@@ -153,22 +153,20 @@ export class ClusterEffects {
   }
 
   async #reschedule(effect: ClusterEffect & { kind: "reschedule" }): Promise<void> {
-    const { core, placer, claims, apps, signal, log, events, view } = this.#parts;
+    const { core, placer, locks, apps, signal, log, events, view } = this.#parts;
     const { id, generation, from, request, createdAtMs, restarts } = effect;
     const hasVolumes = requestedVolumes(request).length > 0;
     let error: Error | undefined;
-    // A restore can take longer than the core's timeout for rescheduling. The claim prevents a second, concurrent restore after
+    // A restore can take longer than the core's timeout for rescheduling. The lock prevents a second, concurrent restore after
     // that timeout.
-    const claim = hasVolumes
-      ? await claims.take(`restore/${id}`, "its volumes are being restored")
-      : undefined;
+    const lock = hasVolumes ? await locks.take(`restore/${id}`, "its volumes are being restored") : undefined;
     const key = groupKey(id, request.replica, apps);
-    let turn: Claim | undefined;
+    let turn: Lock | undefined;
     try {
-      if (claim?.kind === "held") throw new Error(claim.holder);
+      if (lock?.kind === "held") throw new Error(lock.holder);
       // The first workload of a group restores all its volumes, and the others follow it.
       if (key !== id) {
-        turn = await patiently(() => claims.take(`restore/${key}`, "its group is being restored"), signal);
+        turn = await patiently(() => locks.take(`restore/${key}`, "its group is being restored"), signal);
       }
       // Fails if the request is bound to the failed node.
       const { response } = await placer.place(request, {
@@ -190,7 +188,7 @@ export class ClusterEffects {
       );
     } finally {
       await turn?.release();
-      if (claim?.kind === "granted") await claim.release();
+      if (lock?.kind === "granted") await lock.release();
     }
     this.#report((nowMs) => core.rescheduled(nowMs, { id, generation, error }));
   }

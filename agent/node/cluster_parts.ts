@@ -42,7 +42,7 @@ import type { WorkloadManager } from "../workloads/manager.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import type { DurableFacts } from "../cluster/durable.ts";
+import type { DurableState } from "../cluster/durable.ts";
 
 /** Dependencies of {@linkcode Cluster}. */
 export interface ClusterParts {
@@ -61,7 +61,7 @@ export interface ClusterParts {
   network: PeerNetwork;
   /** Port on which the proxy accepts hops from other nodes; absent if no port could be opened. */
   hopPort: number | undefined;
-  durable: DurableFacts;
+  durable: DurableState;
   /** This node's copy of the records that are replicated to all members. */
   records: RecordStore;
   /** Members, revoked nodes and join tokens of the cluster. */

@@ -1,4 +1,4 @@
-import { Claims } from "../placement/locks.ts";
+import { Locks } from "../placement/locks.ts";
 import { ClusterPolicies } from "../placement/cluster_policies.ts";
 import { FolderRecords } from "../placement/folder_records.ts";
 import { LocalNode } from "../placement/local_node.ts";
@@ -11,7 +11,7 @@ import { Spreading } from "../placement/spreading.ts";
 import { Uniqueness } from "../placement/uniqueness.ts";
 import { TransferCalls } from "../moves/transfer_calls.ts";
 import { VolumeNodes } from "../placement/volume_nodes.ts";
-import { VolumeTaker } from "../moves/volume_receiver.ts";
+import { VolumeReceiver } from "../moves/volume_receiver.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { NodeBackups } from "./cluster_backups.ts";
 import type { SharedParts } from "./cluster_parts.ts";
@@ -19,7 +19,7 @@ import type { SharedParts } from "./cluster_parts.ts";
 /** Components that select nodes for workloads, start the workloads there, and move them. */
 export interface ClusterPlacement {
   local: LocalNode;
-  claims: Claims;
+  locks: Locks;
   uniqueness: Uniqueness;
   policies: ClusterPolicies;
   folders: FolderRecords;
@@ -34,29 +34,29 @@ export function clusterPlacement(
   parts: SharedParts,
   { backups: { lostVolumes, custody }, recordSync }: { backups: NodeBackups; recordSync: RecordSync },
 ): ClusterPlacement {
-  const local = new LocalNode({ ...parts, lostVolumes, taker: new VolumeTaker({ ...parts, custody }) });
-  const claims = new Claims(parts);
+  const local = new LocalNode({ ...parts, lostVolumes, receiver: new VolumeReceiver({ ...parts, custody }) });
+  const locks = new Locks(parts);
   const policies = new ClusterPolicies({
     ...parts,
     gate: parts.policyGate,
     nodes: new PolicyNodes(parts),
     requests: new RequestFinder(parts),
   });
-  const uniqueness = new Uniqueness({ ...parts, claims });
+  const uniqueness = new Uniqueness({ ...parts, locks });
   const volumes = new VolumeNodes(parts);
   const { nodeId, records, apps, core, schedules } = parts;
   const folders = new FolderRecords({
     nodeId,
     records,
     recordSync,
-    claims,
+    locks,
     exists: (owner) =>
       owner !== "" && (apps.names.has(owner) || (core.named(owner) ?? schedules.find(owner)) !== undefined),
   });
   const spreading = new Spreading(parts);
   const placer = new Placer({ ...parts, local, spreading, policies, uniqueness, volumes, folders });
-  const moves = new ClusterMoves({ ...parts, local, claims, placer });
+  const moves = new ClusterMoves({ ...parts, local, locks, placer });
   const mover = new Mover(moves);
   const transfers = new TransferCalls(parts);
-  return { local, claims, uniqueness, policies, folders, placer, mover, moves, transfers };
+  return { local, locks, uniqueness, policies, folders, placer, mover, moves, transfers };
 }

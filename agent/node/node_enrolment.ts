@@ -29,8 +29,8 @@ const ENROLLERS_FILE = "enrollers.json";
  */
 const TAKEN_OVER_MS = 30_000;
 /**
- * Duration of the claim on one use of a join token, in milliseconds. Until other members have received the record of the use, the
- * claim prevents them from granting the same use again.
+ * Duration of the lock on one use of a join token, in milliseconds. Until other members have received the record of the use, the
+ * lock prevents them from granting the same use again.
  */
 const RESERVED_MS = 10_000;
 /** Timeout for fetching missed changes of keys and members, in milliseconds. */
@@ -316,9 +316,9 @@ export class NodeEnrolment {
   }
 
   async #reserve(key: string): Promise<boolean> {
-    const claim = await this.#cluster?.claims.take(key, this.#options.node.name);
-    if (claim?.kind === "held") return false;
-    const timer = setTimeout(() => void claim?.release(), RESERVED_MS);
+    const lock = await this.#cluster?.locks.take(key, this.#options.node.name);
+    if (lock?.kind === "held") return false;
+    const timer = setTimeout(() => void lock?.release(), RESERVED_MS);
     Deno.unrefTimer(timer);
     return true;
   }

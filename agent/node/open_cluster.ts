@@ -8,7 +8,7 @@ import { PinnedIdentities } from "../beacon/pinned_identities.ts";
 import { IdentitySigner } from "../beacon/state_signature.ts";
 import { Cluster } from "./cluster.ts";
 import type { ClusterParts } from "./cluster_parts.ts";
-import { DurableFacts } from "../cluster/durable.ts";
+import { DurableState } from "../cluster/durable.ts";
 import { loadPeerCertificate, PeerMetrics, PeerNetwork } from "../peer/mod.ts";
 import { RequestRecords } from "../cluster/request_records.ts";
 import { HopPort } from "../cluster/hop_port.ts";
@@ -85,7 +85,7 @@ export async function openMember(options: MemberOptions): Promise<Cluster> {
     requireSigned: (id) => config.requireSigned || own.enrolment?.enrolled.mustSign(id) === true,
     log,
   });
-  const durable = await DurableFacts.open(`${dataDir}/${CLUSTER_DIR}`, log);
+  const durable = await DurableState.open(`${dataDir}/${CLUSTER_DIR}`, log);
   await using stack = new AsyncDisposableStack();
   stack.use(pins);
   const dir = `${dataDir}/${CLUSTER_DIR}`;

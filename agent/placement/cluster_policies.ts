@@ -19,7 +19,7 @@ import type { PolicyNodes } from "./policy_nodes.ts";
 import type { RequestFinder } from "./request_finder.ts";
 
 /** Dependencies of {@linkcode ClusterPolicies}. */
-export interface ClusterPoliciesParts {
+export interface ClusterPoliciesOptions {
   nodeId: string;
   nodeName: string;
   gate: Pick<PolicyGate, "choose" | "effective" | "rank">;
@@ -46,10 +46,10 @@ export type Refusals = (nodeId: string) => string | undefined;
 
 /** Applies this node's policies to the whole cluster: evaluates placements and answers policy queries. */
 export class ClusterPolicies {
-  readonly #parts: ClusterPoliciesParts;
+  readonly #options: ClusterPoliciesOptions;
 
-  constructor(parts: ClusterPoliciesParts) {
-    this.#parts = parts;
+  constructor(options: ClusterPoliciesOptions) {
+    this.#options = options;
   }
 
   /**
@@ -57,7 +57,7 @@ export class ClusterPolicies {
    * rule.
    */
   async judge(request: VmSpawnRequest, options: { id?: string }): Promise<JudgedRequest> {
-    const { gate, nodes } = this.#parts;
+    const { gate, nodes } = this.#options;
     const { own, policyJson } = await gate.choose(request);
     const kept = policyJson === ""
       ? request
@@ -76,7 +76,7 @@ export class ClusterPolicies {
    * resolves to undefined if no policy is in force. Otherwise, its result evaluates the policy, and tells why a node is refused.
    */
   judges(): (request: VmSpawnRequest, id: string) => Promise<(() => Refusals) | undefined> {
-    const { gate, log } = this.#parts;
+    const { gate, log } = this.#options;
     let nodes: Candidate[] | undefined;
     return async (request, id) => {
       const chosen = await gate.choose(request).catch((error) =>
@@ -100,14 +100,14 @@ export class ClusterPolicies {
 
   /** Returns all nodes as candidates, this one first. */
   candidates(): readonly Candidate[] {
-    return this.#parts.nodes.list();
+    return this.#options.nodes.list();
   }
 
   /** Answers a gossip query about policies (POLICY_QUERY). Returns undefined for other queries. */
   async answer(message: ClusterMessage): Promise<Uint8Array | undefined> {
     const query = unwrap(message, PolicyQuerySchema);
     if (query === undefined) return undefined;
-    const { nodeId, nodeName, gate, requests } = this.#parts;
+    const { nodeId, nodeName, gate, requests } = this.#options;
     const answer = await answerPolicyQuery(query, {
       node: { id: nodeId, name: nodeName },
       find: (idOrName) => requests.find(idOrName),

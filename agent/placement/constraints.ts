@@ -4,7 +4,7 @@ import { TAG } from "../cluster/core/tags.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Properties of a node that constraints refer to. */
-export interface ConstraintFacts {
+export interface NodeAttributes {
   id: string;
   name: string;
   tags: Readonly<Record<string, string>>;
@@ -14,7 +14,7 @@ export interface ConstraintFacts {
 export interface Constraint {
   /** Original text. */
   text: string;
-  holds(facts: ConstraintFacts): boolean;
+  holds(node: NodeAttributes): boolean;
 }
 
 const SHAPE = /^([A-Za-z0-9][A-Za-z0-9._/-]{0,127})\s*(?:(!=|=~|=)\s*(.*))?$/s;
@@ -36,9 +36,9 @@ export function parseConstraints(texts: readonly string[]): Constraint[] {
 /** Returns the text of the first constraint that a node violates; undefined if there is none. */
 export function brokenConstraint(
   constraints: readonly Constraint[],
-  facts: ConstraintFacts,
+  node: NodeAttributes,
 ): string | undefined {
-  return constraints.find((constraint) => !constraint.holds(facts))?.text;
+  return constraints.find((constraint) => !constraint.holds(node))?.text;
 }
 
 function parseConstraint(text: string): Constraint {
@@ -51,9 +51,9 @@ function parseConstraint(text: string): Constraint {
   const [, key, operator, operand = ""] = match;
   switch (operator) {
     case "=":
-      return { text, holds: (facts) => valueOf(key, facts) === operand };
+      return { text, holds: (node) => valueOf(key, node) === operand };
     case "!=":
-      return { text, holds: (facts) => valueOf(key, facts) !== operand };
+      return { text, holds: (node) => valueOf(key, node) !== operand };
     case "=~": {
       if (operand.length > MAX_EXPRESSION_LENGTH) {
         throw refuse(`the expression is longer than ${MAX_EXPRESSION_LENGTH} characters`);
@@ -61,14 +61,14 @@ function parseConstraint(text: string): Constraint {
       const expression = compile(operand, refuse);
       return {
         text,
-        holds(facts) {
-          const value = valueOf(key, facts);
+        holds(node) {
+          const value = valueOf(key, node);
           return value !== undefined && expression.test(value);
         },
       };
     }
     default:
-      return { text, holds: (facts) => valueOf(key, facts) !== undefined };
+      return { text, holds: (node) => valueOf(key, node) !== undefined };
   }
 }
 
@@ -81,7 +81,7 @@ function compile(source: string, refuse: (reason: string) => Error) {
 }
 
 /** Returns the value of a tag or a built-in property. */
-function valueOf(key: string, { id, name, tags }: ConstraintFacts): string | undefined {
+function valueOf(key: string, { id, name, tags }: NodeAttributes): string | undefined {
   switch (key) {
     case "node.id":
       return id;

@@ -3,7 +3,7 @@ import type { FolderRecord } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { commonFolder, howToLeave, namedNode, pinnedFolders } from "../spec/folders.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
-import { brokenConstraint, type ConstraintFacts, parseConstraints } from "./constraints.ts";
+import { brokenConstraint, type NodeAttributes, parseConstraints } from "./constraints.ts";
 
 /** The service or workload that uses pinned folders. It is the same for all revisions, and after a removal. */
 export type FolderUser = Pick<FolderRecord, "owner" | "service" | "slot">;
@@ -42,7 +42,7 @@ export interface FolderChoiceOptions<N> {
  *
  * Throws `precondition` if the data is on several nodes, or on one that is no candidate.
  */
-export function chooseByFolders<N extends ConstraintFacts>(
+export function chooseByFolders<N extends NodeAttributes>(
   request: VmSpawnRequest,
   options: FolderChoiceOptions<N>,
 ): FolderChoice<N> {
@@ -96,7 +96,7 @@ export function isSameUser(a: FolderUser, b: FolderUser): boolean {
 /** Returns the uses whose nodes have data that a workload needs: by rules 2 and 3 of {@linkcode chooseByFolders}. */
 function homesOf(
   request: VmSpawnRequest,
-  { uses, candidates, to }: FolderChoiceOptions<ConstraintFacts>,
+  { uses, candidates, to }: FolderChoiceOptions<NodeAttributes>,
 ): FolderUse[] {
   const user = folderUser(request);
   const all = uses.filter((use) => isSameUser(use, user));

@@ -4,7 +4,7 @@ import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/clust
 import { memoryStore } from "../records/testing.ts";
 import { pinnedFolders } from "../spec/folders.ts";
 import { chooseByFolders, type FolderUse } from "./folder_choice.ts";
-import { FolderRecords, type FolderRecordsParts, MAX_FORMER_USES } from "./folder_records.ts";
+import { FolderRecords, type FolderRecordsOptions, MAX_FORMER_USES } from "./folder_records.ts";
 
 const NODES = ["n1", "n2", "n3"].map((id) => ({ id, name: id, tags: { rack: id } }));
 
@@ -21,7 +21,7 @@ function use(nodeId: string, fields: Partial<FolderUse> = {}): FolderUse {
 }
 
 async function folderRecords(exists: (owner: string) => boolean): Promise<FolderRecords> {
-  return new FolderRecords({ records: await memoryStore(), exists } as unknown as FolderRecordsParts);
+  return new FolderRecords({ records: await memoryStore(), exists } as unknown as FolderRecordsOptions);
 }
 
 /** Returns the allowed nodes and, in parentheses, the preferred ones. */
@@ -110,18 +110,18 @@ Deno.test("a start that has failed leaves no record of a new node", async () => 
 Deno.test("a first placement waits for another of its application, and learns its node", async () => {
   const [records, remote] = [await memoryStore(), await memoryStore()];
   const db = request("/srv/db", replica("db"));
-  await new FolderRecords({ records: remote } as unknown as FolderRecordsParts).add(db, NODES[1]);
+  await new FolderRecords({ records: remote } as unknown as FolderRecordsOptions).add(db, NODES[1]);
   const released: (string | undefined)[] = [];
   const release = (nodeId?: string) => Promise.resolve(void released.push(nodeId));
   const answers = [{ kind: "held" }, { kind: "granted", changedOn: "n3", release }];
   const folders = new FolderRecords({
     nodeId: "n1",
     records,
-    claims: { take: () => Promise.resolve(answers.shift()) },
+    locks: { take: () => Promise.resolve(answers.shift()) },
     recordSync: { catchUpAll: () => records.put(remote.list("")[0].key, remote.list("")[0].value!) },
-  } as unknown as FolderRecordsParts);
+  } as unknown as FolderRecordsOptions);
   {
-    await using _claim = await folders.claim(db);
+    await using _lock = await folders.lock(db);
     assert.equal(choice("/srv/db", replica("db"), ...folders.uses()), "n2");
   }
   assert.deepEqual(released, ["n1"]);

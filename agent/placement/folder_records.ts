@@ -7,7 +7,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { Records } from "../records/records.ts";
 import { namedNode, pinnedFolders } from "../spec/folders.ts";
-import type { Claims } from "./locks.ts";
+import type { Locks } from "./locks.ts";
 import { type FolderUse, folderUser, isSameUser } from "./folder_choice.ts";
 
 const PREFIX = "folder/";
@@ -15,15 +15,15 @@ const PREFIX = "folder/";
 /** Maximum number of records whose owner no longer exists. The oldest are removed. */
 export const MAX_FORMER_USES = 1_024;
 /** Maximum wait for another placement that chooses a node for folders of the same owner, milliseconds. */
-const CLAIM_WAIT_MS = 60_000;
+const LOCK_WAIT_MS = 60_000;
 const POLL_MS = 50;
 
 /** Dependencies of {@linkcode FolderRecords}. */
-export interface FolderRecordsParts {
+export interface FolderRecordsOptions {
   nodeId: string;
   records: Pick<Records, "get" | "list" | "put" | "remove">;
   recordSync: Pick<RecordSync, "catchUpAll">;
-  claims: Pick<Claims, "take">;
+  locks: Pick<Locks, "take">;
   /** Reports whether there is an application or workload with this name, or a schedule with this id. */
   exists: (owner: string) => boolean;
 }
@@ -42,14 +42,14 @@ export interface RecordedUse {
  * other's.
  */
 export class FolderRecords {
-  readonly #parts: FolderRecordsParts;
+  readonly #options: FolderRecordsOptions;
 
-  constructor(parts: FolderRecordsParts) {
-    this.#parts = parts;
+  constructor(options: FolderRecordsOptions) {
+    this.#options = options;
   }
 
   uses(): FolderUse[] {
-    return this.#parts.records.list(PREFIX).map(({ key, value }) => ({
+    return this.#options.records.list(PREFIX).map(({ key, value }) => ({
       ...fromBinary(FolderRecordSchema, value!),
       nodeId: key.slice(key.indexOf("@") + 1),
     }));
@@ -58,19 +58,19 @@ export class FolderRecords {
   /**
    * Waits until no other placement chooses a first node for folders of the same owner, and fetches what the last one has chosen.
    * Otherwise two controllers of an application could choose two nodes. Disposing of the result lets the next one proceed, and may be
-   * repeated. Throws `unavailable` after {@linkcode CLAIM_WAIT_MS}.
+   * repeated. Throws `unavailable` after {@linkcode LOCK_WAIT_MS}.
    */
-  async claim(request: VmSpawnRequest, signal?: AbortSignal): Promise<AsyncDisposable> {
-    const { nodeId, claims, recordSync } = this.#parts;
+  async lock(request: VmSpawnRequest, signal?: AbortSignal): Promise<AsyncDisposable> {
+    const { nodeId, locks, recordSync } = this.#options;
     const user = folderUser(request);
     const stack = new AsyncDisposableStack();
     if (user.owner === "" || this.uses().some((use) => isSameUser(use, user))) return stack;
-    const endMs = performance.now() + CLAIM_WAIT_MS;
+    const endMs = performance.now() + LOCK_WAIT_MS;
     while (performance.now() < endMs) {
-      const claim = await claims.take(`folders/${user.owner}`, "a placement");
-      if (claim.kind === "granted") {
-        stack.defer(() => claim.release(nodeId));
-        if (claim.changedOn !== undefined) await recordSync.catchUpAll(claim.changedOn);
+      const lock = await locks.take(`folders/${user.owner}`, "a placement");
+      if (lock.kind === "granted") {
+        stack.defer(() => lock.release(nodeId));
+        if (lock.changedOn !== undefined) await recordSync.catchUpAll(lock.changedOn);
         return stack;
       }
       await setTimeout(POLL_MS, undefined, { signal });
@@ -83,7 +83,7 @@ export class FolderRecords {
 
   /** Records that a workload uses its pinned folders on a node. It precedes the start, so that no data exists without a record. */
   async add(request: VmSpawnRequest, node: { id: string; name: string }): Promise<RecordedUse> {
-    const { records } = this.#parts;
+    const { records } = this.#options;
     const user = folderUser(request);
     const paths = pinnedFolders(request);
     const identity = JSON.stringify(user.owner === "" ? paths : user);
@@ -108,7 +108,7 @@ export class FolderRecords {
   }
 
   async #evict(added: string): Promise<void> {
-    const { records, exists } = this.#parts;
+    const { records, exists } = this.#options;
     const all = records.list(PREFIX);
     if (all.length <= MAX_FORMER_USES) return;
     const former = all.filter(({ key, value }) =>

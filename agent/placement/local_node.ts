@@ -23,16 +23,15 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { LocalState } from "../cluster/core/contract.ts";
 import { cordonNote } from "../cluster/core/state_tracker.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
-import type { DurableFacts } from "../cluster/durable.ts";
+import type { DurableState } from "../cluster/durable.ts";
 import type { WorkloadStart } from "../workloads/spawner.ts";
 import type { WorkloadRecord } from "../workloads/labels.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { SiblingLimit } from "./spreading.ts";
-import type { Companion, TakenWorkload, VolumeTaker } from "../moves/volume_receiver.ts";
 
 /** Dependencies of {@linkcode LocalNode}. */
-export interface LocalNodeParts {
+export interface LocalNodeOptions {
   nodeId: string;
   nodeName: string;
   manager: WorkloadManager;
@@ -40,13 +39,12 @@ export interface LocalNodeParts {
   config: { tags: Readonly<Record<string, string>> };
   core: Pick<ClusterCore, "isStopped" | "localChanged">;
   driver: Pick<CoreDriver, "input">;
-  durable: Pick<DurableFacts, "isCordoned" | "setCordoned">;
+  durable: Pick<DurableState, "isCordoned" | "setCordoned">;
   events: Pick<ClusterEvents, "emit">;
   /** Returns the policy fields of this node's published state. */
   policyContext: () => PolicyContext;
   beacon: Pick<NodeBeacon, "metadata" | "observations">;
-  /** Transfers the volumes of workloads that move to this node. */
-  taker: Pick<VolumeTaker, "take">;
+  receiver: IncomingVolumes;
   /** Restores the volumes of failed nodes from backups. */
   lostVolumes: Pick<LostVolumes, "restore">;
   apps: Adopters;
@@ -72,9 +70,46 @@ export interface LocalStart extends CreateOptions, WorkloadStart {
   companions?: readonly Companion[];
 }
 
+/** Transfers the volumes of workloads that move to this node. */
+export interface IncomingVolumes {
+  /** Transfers a workload's volumes. Returns undefined if it has none: the new copy can then start while the old one runs. */
+  receive(request: VmSpawnRequest, options: ReceiveOptions): Promise<SourceLease | undefined>;
+}
+
+/** Options of {@linkcode IncomingVolumes.receive}. */
+export interface ReceiveOptions extends CreateOptions {
+  id: string;
+  /** Generation of this node's copy. */
+  generation: number;
+  /** Id of the node that has the volumes. */
+  from: string;
+  /** The other workloads of its group. They stop with it, and their volumes and images are fetched too. */
+  companions?: readonly Companion[];
+}
+
+/** A workload that moves with another one. */
+export interface Companion {
+  id: string;
+  imageRef: string;
+  imageDigest: string;
+}
+
+/**
+ * Lease that keeps a workload stopped on the source node after its volumes were transferred to this node. The lease ends when it is
+ * disposed, or when this node takes over the workload.
+ */
+export interface SourceLease extends AsyncDisposable {
+  /** Generation of this node's copy, higher than that of the source node's copy. */
+  generation: number;
+  /** Aborts when the lease is lost. The source node may then restart the workload. */
+  signal: AbortSignal;
+  /** Names of all volumes that were transferred. */
+  volumes: readonly string[];
+}
+
 /** This node's role in the placement of workloads: makes offers, starts workloads and publishes the node's state. */
 export class LocalNode {
-  readonly #parts: LocalNodeParts;
+  readonly #options: LocalNodeOptions;
   /** Cache of the workload states that this node publishes. An entry is reused until its workload changes. */
   readonly #states = new WeakMap<
     Workload,
@@ -93,12 +128,12 @@ export class LocalNode {
   #isChangeDue = false;
   #isClosed = false;
 
-  constructor(parts: LocalNodeParts) {
-    this.#parts = parts;
+  constructor(options: LocalNodeOptions) {
+    this.#options = options;
   }
 
   get isCordoned(): boolean {
-    return this.#isClosed || this.#parts.durable.isCordoned;
+    return this.#isClosed || this.#options.durable.isCordoned;
   }
 
   /** Cordons this node until its agent ends, because the machine shuts down. */
@@ -113,13 +148,13 @@ export class LocalNode {
     this.#isChangeDue = true;
     queueMicrotask(() => {
       this.#isChangeDue = false;
-      this.#parts.driver.input((nowMs) => this.#parts.core.localChanged(nowMs, this.state()));
+      this.#options.driver.input((nowMs) => this.#options.core.localChanged(nowMs, this.state()));
     });
   }
 
   /** Cordons or uncordons this node; persists across restarts. */
   async setCordoned(cordoned: boolean): Promise<void> {
-    const { nodeName, durable, events } = this.#parts;
+    const { nodeName, durable, events } = this.#options;
     if (cordoned === durable.isCordoned) return;
     await durable.setCordoned(cordoned);
     events.emit(nodeName, { case: "note", value: cordonNote(nodeName, cordoned) });
@@ -128,7 +163,7 @@ export class LocalNode {
 
   /** Returns this node's offer to run a workload. Throws the reason if the node refuses. */
   async offer(request: VmSpawnRequest): Promise<VmSpawnResponse> {
-    const { nodeName, manager } = this.#parts;
+    const { nodeName, manager } = this.#options;
     this.#checkOpen();
     await manager.dryRun(this.#addressed(request));
     return create(VmSpawnResponseSchema, { node: nodeName, offer: await this.#offer(request) });
@@ -150,7 +185,7 @@ export class LocalNode {
 
   #checkSiblings({ id, siblings }: LocalStart): void {
     if (siblings === undefined) return;
-    const active = this.#parts.manager.list().filter(({ phase, record }) =>
+    const active = this.#options.manager.list().filter(({ phase, record }) =>
       phase !== "stopping" && record.outcome === undefined
     );
     const here = new Set([...active, ...this.#starting].map((each) => each.id));
@@ -159,7 +194,7 @@ export class LocalNode {
   }
 
   async #start(request: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
-    const { manager, core } = this.#parts;
+    const { manager, core } = this.#options;
     const { id, generation = 1, dataFrom, lostNodeId } = options;
     const present = manager.list().find((each) => each.id === id);
     if (present === undefined || present.record.generation < generation) {
@@ -184,17 +219,17 @@ export class LocalNode {
     );
     if (ending !== undefined) await manager.stop(ending.id);
     const wanted = { ...this.#addressed(request), dryRun: false };
-    await using taken = dataFrom === undefined
+    await using lease = dataFrom === undefined
       ? undefined
-      : await this.#parts.taker.take(wanted, { ...options, generation, from: dataFrom });
+      : await this.#options.receiver.receive(wanted, { ...options, generation, from: dataFrom });
     await using restored = lostNodeId === undefined
       ? undefined
-      : await this.#parts.lostVolumes.restore(request, { lostNodeId, signal: options.signal });
+      : await this.#options.lostVolumes.restore(request, { lostNodeId, signal: options.signal });
     // A drain that ended during the transfer did not find the workload here.
-    if (taken !== undefined || restored !== undefined) this.#checkOpen(options);
-    await manager.spawn(wanted, taken === undefined ? options : { ...options, ...startOf(taken, options) });
+    if (lease !== undefined || restored !== undefined) this.#checkOpen(options);
+    await manager.spawn(wanted, lease === undefined ? options : { ...options, ...startOf(lease, options) });
     restored?.keep();
-    return { ...this.#answer(id), tookVolumes: taken !== undefined };
+    return { ...this.#answer(id), tookVolumes: lease !== undefined };
   }
 
   /**
@@ -202,7 +237,7 @@ export class LocalNode {
    * if this node could start neither of them afterwards, unless the request names another node.
    */
   async standBy(request: VmSpawnRequest, options: { id: string; signal?: AbortSignal }): Promise<boolean> {
-    const { manager, core, nodeId, nodeName } = this.#parts;
+    const { manager, core, nodeId, nodeName } = this.#options;
     if (this.isCordoned || core.isStopped(options.id)) return false;
     if ([undefined, nodeId, nodeName].includes(namedNode(request))) {
       await manager.checkNode().catch((cause) => {
@@ -215,7 +250,7 @@ export class LocalNode {
 
   /** Returns the published state of this node. */
   state(): LocalState {
-    const { manager, config, policyContext, beacon } = this.#parts;
+    const { manager, config, policyContext, beacon } = this.#options;
     const { capacity, usage } = manager;
     return {
       workloads: manager.list().map((workload) => this.#state(workload)),
@@ -237,13 +272,13 @@ export class LocalNode {
   #state(workload: Workload): WorkloadState {
     const { version, record, proof } = workload;
     const cached = this.#states.get(workload);
-    const replica = this.#parts.apps.adopted({ id: workload.id, name: workload.spec.name });
+    const replica = this.#options.apps.adopted({ id: workload.id, name: workload.spec.name });
     const isAdopted = replica !== undefined;
-    const notice = this.#parts.manager.restoreNotice(workload);
+    const notice = this.#options.manager.restoreNotice(workload);
     const isCurrent = cached?.version === version && cached.record === record && cached.proof === proof &&
       cached.isAdopted === isAdopted && cached.notice === notice;
     if (isCurrent) return cached.state;
-    const state = workloadState(workload, this.#parts.manager.url(workload), notice);
+    const state = workloadState(workload, this.#options.manager.url(workload), notice);
     // The workload's name now belongs to the service.
     if (isAdopted) Object.assign(state.sourceRequest!, { replica, name: "" });
     this.#states.set(workload, { version, record, proof, isAdopted, notice, state });
@@ -251,7 +286,7 @@ export class LocalNode {
   }
 
   #answer(id: string): VmSpawnResponse {
-    const { manager, nodeName } = this.#parts;
+    const { manager, nodeName } = this.#options;
     const workload = manager.get(id);
     return create(VmSpawnResponseSchema, {
       id,
@@ -270,12 +305,12 @@ export class LocalNode {
 
   /** Replaces this node's id in a request by the node's name, because the workload manager expects a name. */
   #addressed(request: VmSpawnRequest): VmSpawnRequest {
-    const { nodeId, nodeName } = this.#parts;
+    const { nodeId, nodeName } = this.#options;
     return request.node === nodeId ? { ...request, node: nodeName } : request;
   }
 
   async #offer({ imageRef, imageDigest }: VmSpawnRequest): Promise<Offer> {
-    const { nodeId, manager, images } = this.#parts;
+    const { nodeId, manager, images } = this.#options;
     const { capacity, usage } = manager;
     const present = await images.names().catch(() => []); // the offer is valid without this field
     return create(OfferSchema, {
@@ -294,7 +329,7 @@ export class LocalNode {
   }
 }
 
-function startOf({ generation, signal, volumes }: TakenWorkload, { dataFrom, companions = [] }: LocalStart) {
+function startOf({ generation, signal, volumes }: SourceLease, { dataFrom, companions = [] }: LocalStart) {
   return {
     generation,
     signal,

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { spawnRequest } from "../cluster/core/testing.ts";
-import { LocalNode, type LocalNodeParts } from "./local_node.ts";
+import { LocalNode, type LocalNodeOptions } from "./local_node.ts";
 
 Deno.test("a node that is cordoned while it copies volumes does not start the workload", async () => {
   const deeds: string[] = [];
@@ -10,13 +10,13 @@ Deno.test("a node that is cordoned while it copies volumes does not start the wo
     durable,
     core: { isStopped: () => false },
     manager: { list: () => [], spawn: () => deeds.push("started") },
-    taker: {
-      take() {
+    receiver: {
+      receive() {
         durable.isCordoned = true;
         return Promise.resolve(hold);
       },
     },
-  } as unknown as LocalNodeParts);
+  } as unknown as LocalNodeOptions);
   const start = node.start(spawnRequest(), { id: "w", generation: 2, dataFrom: "a" });
   await assert.rejects(start, { message: "Cannot take the workload: the node is cordoned" });
   assert.deepEqual(deeds, ["released"]);
@@ -30,8 +30,8 @@ Deno.test("a workload that has moved with its volumes is reported as taken over"
     durable: { isCordoned: false },
     core: { isStopped: () => false },
     manager: { list: () => [], spawn: () => Promise.resolve(), get: () => workload, url: () => "" },
-    taker: { take: () => Promise.resolve(hold) },
-  } as unknown as LocalNodeParts);
+    receiver: { receive: () => Promise.resolve(hold) },
+  } as unknown as LocalNodeOptions);
   const { tookVolumes } = await node.start(spawnRequest(), { id: "w", generation: 2, dataFrom: "a" });
   assert.equal(tookVolumes, true);
 });

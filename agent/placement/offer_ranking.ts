@@ -1,12 +1,12 @@
 import type { Capacity, Offer, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Random } from "../../gossip/random.ts";
 import type { Judgement } from "../policy/verdicts.ts";
-import { brokenConstraint, type Constraint, type ConstraintFacts, parseConstraints } from "./constraints.ts";
+import { brokenConstraint, type Constraint, type NodeAttributes, parseConstraints } from "./constraints.ts";
 import { MAX_ASKED, MAX_REASONS } from "../cluster/core/limits.ts";
 import { reservedMemoryMib } from "../spec/memory_limit.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
-export interface PlacementCandidate extends ConstraintFacts {
+export interface PlacementCandidate extends NodeAttributes {
   cordoned: boolean;
   /** CPU and memory of the node; absent for nodes that run the original Go implementation. */
   capacity?: Capacity;

@@ -30,7 +30,7 @@ import type { ServiceGroups } from "../volumes/service_groups.ts";
 import { invalid } from "../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../spec/mod.ts";
 import { placementCandidates } from "./candidates.ts";
-import type { Claim } from "./locks.ts";
+import type { Lock } from "./locks.ts";
 import type { ClusterPolicies } from "./cluster_policies.ts";
 import { chooseByFolders } from "./folder_choice.ts";
 import type { FolderRecords } from "./folder_records.ts";
@@ -53,7 +53,7 @@ const FINAL: readonly RuntimeError["code"][] = [
 ];
 
 /** Dependencies of {@linkcode Placer}. */
-export interface PlacerParts {
+export interface PlacerOptions {
   nodeId: string;
   local: Pick<LocalNode, "offer" | "start">;
   core: Pick<ClusterCore, "nodes" | "list">;
@@ -69,7 +69,7 @@ export interface PlacerParts {
   spreading: Pick<Spreading, "begin">;
   volumes: Pick<VolumeNodes, "withData" | "afterFailure">;
   apps: ServiceGroups;
-  folders: Pick<FolderRecords, "uses" | "claim" | "add">;
+  folders: Pick<FolderRecords, "uses" | "lock" | "add">;
   /** Records in a node's reputation whether the node started the workload that it had offered to run. */
   beacon: Pick<NodeBeacon, "note">;
   random: Random;
@@ -103,10 +103,10 @@ export interface Placed {
  * workload.
  */
 export class Placer {
-  readonly #parts: PlacerParts;
+  readonly #options: PlacerOptions;
 
-  constructor(parts: PlacerParts) {
-    this.#parts = parts;
+  constructor(options: PlacerOptions) {
+    this.#options = options;
   }
 
   /**
@@ -114,34 +114,34 @@ export class Placer {
    * Throws `RuntimeError`.
    */
   async spawn(given: VmSpawnRequest, options: CreateOptions & OnBehalf = {}): Promise<VmSpawnResponse> {
-    const { uniqueness, newId } = this.#parts;
+    const { uniqueness, newId } = this.#options;
     const { requestId, dryRun } = given;
     if (given.replica !== undefined) throw invalid("replica", "", "only applications have replicas");
     // Errors of the request itself are reported immediately.
     const spec = parseSpawn(given, { nodeName: given.node, reservedPorts: new Set() });
     checkClientDigest(given);
-    await this.#parts.workloadSecrets.check(spec.secrets, options.signal);
+    await this.#options.workloadSecrets.check(spec.secrets, options.signal);
     const request = this.#withLoadedImage(given);
     if (dryRun) {
       await uniqueness.check(spec);
       return (await this.choose(request, options)).response;
     }
     const id = requestId === "" ? newId() : idOf(requestId);
-    const claims: Claim[] = [];
+    const locks: Lock[] = [];
     try {
       if (requestId !== "") {
-        const claim = await uniqueness.request(id, options.signal);
-        if (!("kind" in claim)) return claim;
-        claims.push(claim);
+        const lock = await uniqueness.request(id, options.signal);
+        if (!("kind" in lock)) return lock;
+        locks.push(lock);
       }
-      for await (const claim of uniqueness.claims(spec, id, options.signal)) claims.push(claim);
+      for await (const lock of uniqueness.locks(spec, id, options.signal)) locks.push(lock);
       const { nodeId, response } = await this.place(request, { ...options, id });
-      if (nodeId !== this.#parts.nodeId) await this.#parts.states.catchUp(nodeId);
-      // Not awaited, because a late release is harmless: until then, the claim still prevents conflicting spawns.
-      for (const claim of claims) void claim.release(nodeId);
+      if (nodeId !== this.#options.nodeId) await this.#options.states.catchUp(nodeId);
+      // Not awaited, because a late release is harmless: until then, the lock still prevents conflicting spawns.
+      for (const lock of locks) void lock.release(nodeId);
       return response;
     } catch (error) {
-      await Promise.all(claims.map((claim) => claim.release()));
+      await Promise.all(locks.map((lock) => lock.release()));
       throw error;
     }
   }
@@ -149,7 +149,7 @@ export class Placer {
   /** Pins the request to the image's digest if the image was loaded onto a node instead of pulled from a registry. */
   #withLoadedImage(request: VmSpawnRequest): VmSpawnRequest {
     if (request.imageDigest !== "" || request.imageRef.includes("@")) return request;
-    const imageDigest = this.#parts.imageRecords.resolve(request.imageRef);
+    const imageDigest = this.#options.imageRecords.resolve(request.imageRef);
     return imageDigest === undefined ? request : create(VmSpawnRequestSchema, { ...request, imageDigest });
   }
 
@@ -174,23 +174,23 @@ export class Placer {
 
   /** Starts the workload on the best node that accepts it. If no node does, throws an error with the reasons of all nodes. */
   async place(request: VmSpawnRequest, options: PlaceOptions): Promise<Placed> {
-    await using folderClaim = pinnedFolders(request).length === 0
+    await using folderLock = pinnedFolders(request).length === 0
       ? undefined
-      : await this.#parts.folders.claim(request, options.signal);
+      : await this.#options.folders.lock(request, options.signal);
     // Pinned folders determine the nodes of their replicas.
-    using spread = folderClaim === undefined ? this.#parts.spreading.begin(request, options.id) : undefined;
+    using spread = folderLock === undefined ? this.#options.spreading.begin(request, options.id) : undefined;
     const { nodes, reason } = await this.#candidates(request, options);
     const round = await this.#round(request, { ...options, nodes, spread, isSure: true });
     const { companionRequests, to, signal } = options;
     const hasChoice = nodes.length > 1 && to === undefined;
     const room = new GroupRoom(round, {
-      companions: companionRequests ?? (hasChoice ? plannedCompanions(request, this.#parts.apps) : []),
+      companions: companionRequests ?? (hasChoice ? plannedCompanions(request, this.#options.apps) : []),
       isRequired: companionRequests !== undefined,
       offer: async (each, to) => (await this.choose(each, { to, isFollowing: true, signal })).response.offer,
       signal,
     });
     try {
-      return await this.#tryNodes(round, { ...options, room, folderClaim });
+      return await this.#tryNodes(round, { ...options, room, folderLock });
     } catch (error) {
       options.signal?.throwIfAborted();
       throw withReason(error, reason);
@@ -199,17 +199,17 @@ export class Placer {
 
   async #tryNodes(
     round: Round,
-    { room, folderClaim, ...options }: PlaceOptions & { room: GroupRoom; folderClaim?: AsyncDisposable },
+    { room, folderLock, ...options }: PlaceOptions & { room: GroupRoom; folderLock?: AsyncDisposable },
   ): Promise<Placed> {
     const { request } = round;
     for (;;) {
       const nodeId = await room.next();
       options.onTry?.(nodeId);
-      const use = folderClaim === undefined
+      const use = folderLock === undefined
         ? undefined
-        : await this.#parts.folders.add(request, { id: nodeId, name: round.nameOf(nodeId) });
+        : await this.#options.folders.add(request, { id: nodeId, name: round.nameOf(nodeId) });
       // The start can take minutes, and others find the node in the record now.
-      await folderClaim?.[Symbol.asyncDispose]();
+      await folderLock?.[Symbol.asyncDispose]();
       let response: VmSpawnResponse;
       try {
         response = await this.#start(nodeId, request, { ...options, siblings: round.siblings });
@@ -218,18 +218,18 @@ export class Placer {
         if (round.wasCrowded(nodeId, error)) continue;
         // The node may have started the workload. A job must not run twice, and pinned folders may have data now.
         const isOnce = request.job !== undefined || use !== undefined;
-        if (isOnce && nodeId !== this.#parts.nodeId && isUncertain(error)) throw error;
+        if (isOnce && nodeId !== this.#options.nodeId && isUncertain(error)) throw error;
         await use?.undo();
         if (round.isAlone || (isFinal(error) && !await round.onlyWithImage(error))) throw error;
         // An offer neither reserves resources nor guarantees that the image can be pulled, so these failures do not reduce the
         // node's reputation.
         const isExcused = error instanceof RuntimeError && ["exhausted", ...NO_IMAGE].includes(error.code);
-        if (!isExcused) this.#parts.beacon.note(nodeId, "spawn-broken");
+        if (!isExcused) this.#options.beacon.note(nodeId, "spawn-broken");
         round.failed(nodeId, error);
         continue;
       }
       round.chosen(nodeId);
-      this.#parts.beacon.note(nodeId, "spawn-kept");
+      this.#options.beacon.note(nodeId, "spawn-kept");
       await use?.confirm();
       return { nodeId, response };
     }
@@ -240,7 +240,7 @@ export class Placer {
     request: VmSpawnRequest,
     options: RoundOptions,
   ): Promise<{ nodes: readonly PlacementCandidate[]; reason?: string }> {
-    const { core, volumes, folders } = this.#parts;
+    const { core, volumes, folders } = this.#options;
     const others = placementCandidates(core, request).filter(({ id }) => !options.exclude?.has(id));
     const all = options.isFollowing || options.dataFrom !== undefined
       ? others
@@ -262,12 +262,12 @@ export class Placer {
     request: VmSpawnRequest,
     { nodes: all, ...options }: RoundOptions & { nodes: readonly PlacementCandidate[] },
   ): Promise<Round> {
-    const { policies } = this.#parts;
-    const isAlone = all.length === 1 && all[0].id === this.#parts.nodeId;
+    const { policies } = this.#options;
+    const isAlone = all.length === 1 && all[0].id === this.#options.nodeId;
     const candidates = options.to === undefined ? all : all.filter(({ id }) => id === options.to);
     // If this node is the only candidate, it evaluates the policy at admission.
     const judged = isAlone ? { request } : await policies.judge(request, { id: options.id });
-    return new Round(this.#parts, judged, { ...options, candidates, isAlone });
+    return new Round(this.#options, judged, { ...options, candidates, isAlone });
   }
 
   /**
@@ -279,8 +279,8 @@ export class Placer {
   }
 
   #start(nodeId: string, request: VmSpawnRequest, options: PlaceOptions): Promise<VmSpawnResponse> {
-    const { local, membership } = this.#parts;
-    if (nodeId === this.#parts.nodeId) return local.start(request, options);
+    const { local, membership } = this.#options;
+    if (nodeId === this.#options.nodeId) return local.start(request, options);
     const member = membership.members().get(nodeId);
     if (member === undefined) {
       throw new RuntimeError("unavailable", `Cannot reach node "${nodeId}": it is no member any more`);
@@ -294,7 +294,7 @@ export class Placer {
     request: VmSpawnRequest,
     options: PlaceOptions,
   ): Promise<VmSpawnResponse> {
-    const { network, identity, records } = this.#parts;
+    const { network, identity, records } = this.#options;
     const { id, generation = 1 } = options;
     const command = { call: "PeerService/Place", id, generation, to: nodeId } as const;
     const given = placeRequest(request, { ...options, records: requiredRecords(request, records) });

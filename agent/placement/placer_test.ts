@@ -11,7 +11,7 @@ import { type AskOptions, seededRandom } from "../../gossip/mod.ts";
 import { member } from "../cluster/core/testing.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import { encodeClusterMessage, encodeRefusal } from "../rpc/cluster_messages.ts";
-import { Placer, type PlacerParts } from "./placer.ts";
+import { Placer, type PlacerOptions } from "./placer.ts";
 import { ASK_AGAIN_MS, OFFER_WAIT_MS } from "./round.ts";
 
 const REQUEST = create(VmSpawnRequestSchema, { imageRef: "web:1", memory: 64 });
@@ -46,7 +46,7 @@ function scene(heard: number, answer = OFFER) {
     volumes: { withData: (_request: VmSpawnRequest, candidates: unknown) => candidates },
     policies: { judge: (request: VmSpawnRequest) => Promise.resolve({ request }) },
     random: seededRandom(1),
-  } as unknown as PlacerParts);
+  } as unknown as PlacerOptions);
   return { placer, waits };
 }
 

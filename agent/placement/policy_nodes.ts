@@ -13,7 +13,7 @@ import { couldTake } from "./candidates.ts";
 import { placedState, remoteCandidate } from "../policy/remote_candidate.ts";
 
 /** Dependencies of {@linkcode PolicyNodes}. */
-export interface PolicyNodesParts {
+export interface PolicyNodesOptions {
   core: { nodes(): NodeSummary[]; list(): ListedCopy[] };
   /** Returns this node as a candidate. */
   selfCandidate(): Candidate;
@@ -25,15 +25,15 @@ export interface PolicyNodesParts {
  * measurements, such as the latency.
  */
 export class PolicyNodes {
-  readonly #parts: PolicyNodesParts;
+  readonly #options: PolicyNodesOptions;
   /**
    * Cache of the workloads' properties for the evaluation of policies. The key is the workload's published state, which is
    * immutable.
    */
   readonly #placed = new WeakMap<WorkloadState, PlacedWorkload>();
 
-  constructor(parts: PolicyNodesParts) {
-    this.#parts = parts;
+  constructor(options: PolicyNodesOptions) {
+    this.#options = options;
   }
 
   /**
@@ -41,7 +41,7 @@ export class PolicyNodes {
    * Stock Serf agents run no workloads and are included only if `wanted` names them.
    */
   list(wanted?: Pick<VmSpawnRequest, "node">): Candidate[] {
-    const { core, selfCandidate, beacon } = this.#parts;
+    const { core, selfCandidate, beacon } = this.#options;
     const byNode = new Map<string, PlacedWorkload[]>();
     for (const { nodeId, isLive, isSelf, workload } of core.list()) {
       if (!isLive || isSelf || hasEnded(workload)) continue;

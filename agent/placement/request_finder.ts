@@ -5,7 +5,7 @@ import type { KnownWorkload } from "../policy/query.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 
 /** Dependencies of {@linkcode RequestFinder}. */
-export interface RequestFinderParts {
+export interface RequestFinderOptions {
   manager: Pick<WorkloadManager, "list">;
   view: Pick<ClusterView, "find">;
   network: Pick<PeerNetwork, "peer">;
@@ -13,10 +13,10 @@ export interface RequestFinderParts {
 
 /** Finds the spawn request of any workload in the cluster. */
 export class RequestFinder {
-  readonly #parts: RequestFinderParts;
+  readonly #options: RequestFinderOptions;
 
-  constructor(parts: RequestFinderParts) {
-    this.#parts = parts;
+  constructor(options: RequestFinderOptions) {
+    this.#options = options;
   }
 
   /**
@@ -24,7 +24,7 @@ export class RequestFinder {
    * node if the published one is truncated.
    */
   async find(idOrName: string): Promise<KnownWorkload | undefined> {
-    const { manager, view, network } = this.#parts;
+    const { manager, view, network } = this.#options;
     const own = manager.list().find(({ id, spec }) => id === idOrName || spec.name === idOrName);
     if (own !== undefined) return { id: own.id, request: own.record.request };
     try {

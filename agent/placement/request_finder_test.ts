@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { spawnRequest, workload } from "../cluster/core/testing.ts";
-import { RequestFinder, type RequestFinderParts } from "./request_finder.ts";
+import { RequestFinder, type RequestFinderOptions } from "./request_finder.ts";
 
 Deno.test("a truncated request is fetched from its node", async () => {
   const fetched: string[] = [];
@@ -23,7 +23,7 @@ Deno.test("a truncated request is fetched from its node", async () => {
         },
       }),
     },
-  } as unknown as RequestFinderParts);
+  } as unknown as RequestFinderOptions);
   assert.equal((await finder.find("mine"))?.id, "w0");
   assert.equal((await finder.find("whole"))?.request.policyJson, "");
   assert.equal((await finder.find("cut"))?.request.policyJson, "{}");

@@ -1,5 +1,5 @@
-import type { Offer, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Random } from "../../gossip/mod.ts";
+import type { Offer, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
@@ -8,7 +8,7 @@ import type { LocalNode } from "./local_node.ts";
 import { OfferRanking, type PlacementCandidate } from "./offer_ranking.ts";
 import { askForOffers } from "./offers.ts";
 import type { SiblingLimit, Spread } from "./spreading.ts";
-import { withoutVolumes } from "../moves/volume_receiver.ts";
+import { withoutVolumes } from "./volume_nodes.ts";
 
 /** Timeout for the nodes' offers, milliseconds. The wait ends earlier once enough nodes have responded. */
 export const OFFER_WAIT_MS = 400;
@@ -22,7 +22,7 @@ export const ASK_AGAIN_MS: readonly number[] = [1_000, 4_000];
 export const NO_IMAGE: readonly RuntimeError["code"][] = ["not-found", "unauthenticated"];
 
 /** Dependencies of {@linkcode Round}. */
-interface RoundParts {
+interface RoundContext {
   nodeId: string;
   local: Pick<LocalNode, "offer">;
   membership: Pick<SerfMember, "ask" | "members">;
@@ -53,7 +53,7 @@ export class Round {
   /** Condition for the start on the node that {@linkcode next} has returned last; absent if there is none. */
   siblings: SiblingLimit | undefined;
   readonly #spread: Spread | undefined;
-  readonly #parts: RoundParts;
+  readonly #context: RoundContext;
   readonly #judged: JudgedRequest;
   /**
    * Spawn request that is sent to nodes to request their offers. If the placement has a target node, the `node` field contains its
@@ -75,7 +75,7 @@ export class Round {
   #timesAgain = 0;
 
   constructor(
-    parts: RoundParts,
+    context: RoundContext,
     judged: JudgedRequest,
     options: RoundOptions & { candidates: readonly PlacementCandidate[]; isAlone: boolean },
   ) {
@@ -83,7 +83,7 @@ export class Round {
     const { request, policy } = judged;
     this.isAlone = isAlone;
     this.#isSure = options.isSure ?? false;
-    this.#parts = parts;
+    this.#context = context;
     this.#spread = options.spread;
     this.#judged = judged;
     const isElsewhere = options.isFollowing || (options.dataFrom ?? options.lostNodeId) !== undefined;
@@ -93,7 +93,7 @@ export class Round {
     this.#signal = options.signal;
     this.#names = new Map(candidates.map(({ id, name }) => [id, name]));
     try {
-      const { random } = parts;
+      const { random } = context;
       const ranking = { candidates, policy, standbyOn, siblings: options.spread?.counts, random };
       this.#ranking = new OfferRanking({ ...ranking, request: this.#question });
     } catch (error) {
@@ -188,7 +188,7 @@ export class Round {
   }
 
   async #ask(asked: ReadonlySet<string>, timeoutMs: number): Promise<void> {
-    const { nodeId: selfId, local, membership, network } = this.#parts;
+    const { nodeId: selfId, local, membership, network } = this.#context;
     const ranking = this.#ranking;
     const own = asked.has(selfId)
       ? local.offer(this.#question).then(

@@ -13,7 +13,7 @@ export interface SiblingLimit {
 }
 
 /** Dependencies of {@linkcode Spreading}. */
-export interface SpreadingParts {
+export interface SpreadingOptions {
   core: Pick<ClusterCore, "replicas">;
   apps: {
     /** Returns the revisions of an application, newest first. */
@@ -38,12 +38,12 @@ export interface Spread extends Disposable {
 
 /** Tracks the replicas that this node is placing, so that concurrent placements of a service choose different nodes. */
 export class Spreading {
-  readonly #parts: SpreadingParts;
+  readonly #options: SpreadingOptions;
   /** Placements in progress, by workload id. `chosen` resolves once a placement has a node, or has failed. */
   readonly #placing = new Map<string, { nodeId?: string; chosen: Promise<void> }>();
 
-  constructor(parts: SpreadingParts) {
-    this.#parts = parts;
+  constructor(options: SpreadingOptions) {
+    this.#options = options;
   }
 
   /** Begins the placement of a workload. Returns undefined unless it is one of several replicas of a service. */
@@ -51,7 +51,7 @@ export class Spreading {
     if (replica === undefined) return undefined;
     const { application } = replica;
     // A replica keeps its revision when the service is scaled, so only the list of ids shows which ones belong together.
-    const release = this.#parts.apps.revisions(application).flatMap(({ value }) => value.services)
+    const release = this.#options.apps.revisions(application).flatMap(({ value }) => value.services)
       .find(({ replicaIds }) => replicaIds.includes(id));
     const ids = release?.replicaIds.filter((other) => other !== id) ?? [];
     if (ids.length === 0) return undefined;
@@ -87,7 +87,7 @@ export class Spreading {
 
   #count(application: string, ids: readonly string[]): Map<string, number> {
     const nodes = new Map<string, string>();
-    for (const { nodeId, workload } of this.#parts.core.replicas(application)) {
+    for (const { nodeId, workload } of this.#options.core.replicas(application)) {
       if (!hasEnded(workload) && workload.status !== "stopping") nodes.set(workload.id, nodeId);
     }
     const counts = new Map<string, number>();

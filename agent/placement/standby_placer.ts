@@ -7,10 +7,11 @@ import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import { requiredRecords } from "../secrets/requested_secrets.ts";
 import { STANDBY_MS } from "../spec/limits.ts";
 import type { LocalNode } from "./local_node.ts";
-import type { Placed, PlaceOptions, Placer, PlacerParts } from "./placer.ts";
+import type { Placed, PlaceOptions, Placer, PlacerOptions } from "./placer.ts";
 
 /** Dependencies of {@linkcode StandbyPlacer}. */
-export interface StandbyPlacerParts extends Pick<PlacerParts, "nodeId" | "network" | "identity" | "records"> {
+export interface StandbyPlacerOptions
+  extends Pick<PlacerOptions, "nodeId" | "network" | "identity" | "records"> {
   placer: Pick<Placer, "place">;
   local: Pick<LocalNode, "standBy">;
   log: Log;
@@ -27,12 +28,12 @@ export interface PlaceStandby extends OnBehalf {
 
 /** Creates standbys on nodes, and prefers these nodes in the placement of their workloads. */
 export class StandbyPlacer {
-  readonly #parts: StandbyPlacerParts;
+  readonly #options: StandbyPlacerOptions;
   /** Node of each standby and the time of its expiry (monotonic, milliseconds), by workload id. */
   readonly #standbys = new Map<string, { nodeId: string; endMs: number }>();
 
-  constructor(parts: StandbyPlacerParts) {
-    this.#parts = parts;
+  constructor(options: StandbyPlacerOptions) {
+    this.#options = options;
   }
 
   /**
@@ -51,7 +52,7 @@ export class StandbyPlacer {
       if (error instanceof RuntimeError && error.code === "precondition" && !isUnimplemented(error)) {
         throw error;
       }
-      this.#parts.log.info("a workload gets no standby", { id, reason: reasonOf(error) });
+      this.#options.log.info("a workload gets no standby", { id, reason: reasonOf(error) });
     }
   }
 
@@ -59,11 +60,11 @@ export class StandbyPlacer {
   place(request: VmSpawnRequest, options: PlaceOptions): Promise<Placed> {
     const standbyOn = this.#standbys.get(options.id)?.nodeId;
     this.#standbys.delete(options.id);
-    return this.#parts.placer.place(request, { ...options, standbyOn });
+    return this.#options.placer.place(request, { ...options, standbyOn });
   }
 
   async #ask(request: VmSpawnRequest, { id, to, by, signal }: PlaceStandby): Promise<boolean> {
-    const { nodeId, local, network, identity, records } = this.#parts;
+    const { nodeId, local, network, identity, records } = this.#options;
     if (to === nodeId) return await local.standBy(request, { id, signal });
     const command = { call: "PeerService/StandBy", id, generation: 0, to } as const;
     const headers = { ...onBehalfOf(by), ...signCommand(identity, command, Date.now()) };

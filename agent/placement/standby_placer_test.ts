@@ -4,7 +4,7 @@ import { silentLog } from "../../runtime/lib/log.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import { request } from "../workloads/testing.ts";
 import type { PlaceOptions } from "./placer.ts";
-import { StandbyPlacer, type StandbyPlacerParts } from "./standby_placer.ts";
+import { StandbyPlacer, type StandbyPlacerOptions } from "./standby_placer.ts";
 
 const id = "00000000000a";
 
@@ -18,7 +18,7 @@ async function preferred(answer: () => Promise<{ created: boolean }>): Promise<(
     network: { peer: () => ({ standBy: answer }) },
     placer: { place: (_request: unknown, { standbyOn }: PlaceOptions) => nodes.push(standbyOn) },
     log: silentLog,
-  } as unknown as StandbyPlacerParts);
+  } as unknown as StandbyPlacerOptions);
   await placer.standBy(request(), { id, to: "n2" });
   for (let i = 0; i < 2; i++) await placer.place(request(), { id });
   return nodes;

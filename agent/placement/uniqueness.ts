@@ -9,7 +9,7 @@ import { coversDomain, domainsOverlap, withoutWww } from "../spec/domain.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { claimedPort, isWebPort } from "../spec/ports.ts";
 import type { WorkloadSpec } from "../spec/spec.ts";
-import type { Claim, Claims } from "./locks.ts";
+import type { Lock, Locks } from "./locks.ts";
 
 /** Maximum wait for another spawn with the same request id, milliseconds. It is long, because that spawn may pull a large image. */
 const SAME_REQUEST_MS = 15 * 60_000;
@@ -23,8 +23,8 @@ export const SAME_NAME_MS = 1_000;
 const POLL_MS = 100;
 
 /** Dependencies of {@linkcode Uniqueness}. */
-export interface UniquenessParts {
-  claims: Pick<Claims, "take">;
+export interface UniquenessOptions {
+  locks: Pick<Locks, "take">;
   core: Pick<ClusterCore, "isStopped" | "named">;
   view: Pick<ClusterView, "atDomain" | "atPort" | "spawned" | "withVolume">;
   states: Pick<StateFetcher, "catchUp">;
@@ -41,61 +41,61 @@ export interface UniquenessParts {
 export interface AddressOwners {
   /**
    * Returns the application that owns a name, domain, volume or port, if any. Ignores the application whose
-   * {@linkcode applicationId} is `claimant`.
+   * {@linkcode applicationId} is `requester`.
    */
-  owner(address: Address, claimant: string): { name: string; isEnding: boolean } | undefined;
+  owner(address: Address, requester: string): { name: string; isEnding: boolean } | undefined;
 }
 
 /** Keeps names, domains, volumes, published ports and request ids unique among all reachable nodes. */
 export class Uniqueness {
-  readonly #parts: UniquenessParts;
+  readonly #options: UniquenessOptions;
 
-  constructor(parts: UniquenessParts) {
-    this.#parts = parts;
+  constructor(options: UniquenessOptions) {
+    this.#options = options;
   }
 
   /**
-   * Claims the workload id that was derived from a request id. If there is an earlier spawn with the same request id, waits for it
+   * Locks the workload id that was derived from a request id. If there is an earlier spawn with the same request id, waits for it
    * if necessary and returns its response instead.
    */
-  async request(id: string, signal?: AbortSignal): Promise<Claim | VmSpawnResponse> {
-    const { claims, view } = this.#parts;
+  async request(id: string, signal?: AbortSignal): Promise<Lock | VmSpawnResponse> {
+    const { locks, view } = this.#options;
     const endMs = performance.now() + SAME_REQUEST_MS;
     for (;;) {
       const before = view.spawned(id);
       if (before !== undefined) return before;
-      const claim = await claims.take(`workload/${id}`, "it is being started");
-      if (claim.kind === "granted") {
+      const lock = await locks.take(`workload/${id}`, "it is being started");
+      if (lock.kind === "granted") {
         const made = view.spawned(id);
-        if (made === undefined) return claim;
-        await claim.release();
+        if (made === undefined) return lock;
+        await lock.release();
         return made;
       }
-      const reason = `Cannot spawn workload "${id}": ${claim.holder} by the same request`;
+      const reason = `Cannot spawn workload "${id}": ${lock.holder} by the same request`;
       await pause(endMs, new RuntimeError("unavailable", reason), signal);
     }
   }
 
   /**
-   * Claims the name, the domains, the volumes and the published ports of a workload, and yields each claim as it is granted. Throws
-   * like {@linkcode Uniqueness.claim}.
+   * Locks the name, the domains, the volumes and the published ports of a workload, and yields each lock as it is granted. Throws
+   * like {@linkcode Uniqueness.lock}.
    */
-  async *claims(spec: Addressed, id: string, signal?: AbortSignal): AsyncGenerator<Claim> {
-    yield* this.claimAll(addressesOf(spec), id, signal);
+  async *locks(spec: Addressed, id: string, signal?: AbortSignal): AsyncGenerator<Lock> {
+    yield* this.lockAll(addressesOf(spec), id, signal);
   }
 
   /**
-   * Claims names, domains, ports and volumes for a workload or an application (see {@linkcode applicationId}), and yields each
-   * claim as it is granted. HTTP ports are only checked, because workloads can share them. Throws like
-   * {@linkcode Uniqueness.claim}.
+   * Locks names, domains, ports and volumes for a workload or an application (see {@linkcode applicationId}), and yields each
+   * lock as it is granted. HTTP ports are only checked, because workloads can share them. Throws like
+   * {@linkcode Uniqueness.lock}.
    */
-  async *claimAll(addresses: readonly Address[], id: string, signal?: AbortSignal): AsyncGenerator<Claim> {
+  async *lockAll(addresses: readonly Address[], id: string, signal?: AbortSignal): AsyncGenerator<Lock> {
     this.#checkDomains(addresses);
     await this.#check(addresses.filter(({ kind }) => kind === "HTTP port"), id);
     const exclusive = addresses.filter(({ kind }) => kind !== "HTTP port");
     // Addresses with the same key have the same conflicts.
-    for (const [address] of Map.groupBy(exclusive, claimKey).values()) {
-      yield await this.claim(address, id, signal);
+    for (const [address] of Map.groupBy(exclusive, lockKey).values()) {
+      yield await this.lock(address, id, signal);
     }
   }
 
@@ -107,11 +107,11 @@ export class Uniqueness {
   }
 
   /**
-   * Claims a name, domain, port or volume for a workload. Waits while the current owner is being stopped. Throws `already-exists`
-   * if it belongs to another workload, schedule or application, or if a concurrent spawn has claimed it.
+   * Locks a name, domain, port or volume for a workload. Waits while the current owner is being stopped. Throws `already-exists`
+   * if it belongs to another workload, schedule or application, or if a concurrent spawn has locked it.
    */
-  async claim(address: Address, id: string, signal?: AbortSignal): Promise<Claim> {
-    const { claims, core } = this.#parts;
+  async lock(address: Address, id: string, signal?: AbortSignal): Promise<Lock> {
+    const { locks, core } = this.#options;
     const endMs = performance.now() + STOP_WAIT_MS;
     let rival: { id: string; waitedMs: number } | undefined;
     for (;;) {
@@ -122,25 +122,25 @@ export class Uniqueness {
         rival = undefined;
         continue;
       }
-      const claim = await claims.take(claimKey(address), id);
-      if (claim.kind === "held") {
-        // The wait starts again for each holder, because a spawn that will be refused also holds the claim for a moment.
-        if (rival?.id !== claim.holder) rival = { id: claim.holder, waitedMs: 0 };
+      const lock = await locks.take(lockKey(address), id);
+      if (lock.kind === "held") {
+        // The wait starts again for each holder, because a spawn that will be refused also holds the lock for a moment.
+        if (rival?.id !== lock.holder) rival = { id: lock.holder, waitedMs: 0 };
         const error = taken(address, `${rival.id}, which is being started`);
         if (rival.waitedMs > SAME_NAME_MS && !core.isStopped(rival.id)) throw error;
         await pause(endMs, error, signal);
         rival.waitedMs += POLL_MS; // without stalls of this process
         continue;
       }
-      // Checks again, because the claim may have fetched newer state from a node that uses the name.
-      if (await this.#holder(address, id) === undefined) return claim;
-      await claim.release();
+      // Checks again, because the lock may have fetched newer state from a node that uses the name.
+      if (await this.#holder(address, id) === undefined) return lock;
+      await lock.release();
     }
   }
 
   /** Throws `already-exists` for the base domain and the names directly below it, which lead to workloads by their names. */
   #checkDomains(addresses: readonly Address[]): void {
-    const { baseUrl } = this.#parts;
+    const { baseUrl } = this.#options;
     for (const { kind, value } of addresses) {
       if (kind !== "domain" || !(value === baseUrl || coversDomain(`*.${baseUrl}`, value))) continue;
       throw new RuntimeError(
@@ -159,12 +159,12 @@ export class Uniqueness {
   }
 
   /**
-   * Returns the owner of a name, domain, volume or port, if any: a workload, a schedule or an application. Ignores the claimant,
+   * Returns the owner of a name, domain, volume or port, if any: a workload, a schedule or an application. Ignores the requester,
    * whose id is `id`. If the owner is a workload on another node, first fetches that node's state, because gossip may not have
    * reported a stop yet.
    */
   async #holder(address: Address, id: string): Promise<Holder | undefined> {
-    const { core, states, schedules, apps } = this.#parts;
+    const { core, states, schedules, apps } = this.#options;
     const app = apps.owner(address, id);
     if (app !== undefined) return { id: applicationId(app.name), isEnding: app.isEnding, where: "" };
     const schedule = address.kind === "name" ? schedules.find(address.value) : undefined;
@@ -188,7 +188,7 @@ export class Uniqueness {
 
   /** Returns the workload with this name, domain, volume or port, if any. */
   #owner({ kind, value }: Address): ListedCopy | undefined {
-    const { core, view } = this.#parts;
+    const { core, view } = this.#options;
     switch (kind) {
       case "name":
         return core.named(value);
@@ -225,18 +225,18 @@ export function conflicts({ kind, value }: Address, held: string): boolean {
   return kind === heldKind && (kind === "domain" ? domainsOverlap(value, heldValue) : value === heldValue);
 }
 
-/** Returns the key of the lease that serializes concurrent claims of an address. */
-function claimKey({ kind, value }: Address): string {
+/** Returns the key of the lease that serializes concurrent locks of an address. */
+function lockKey({ kind, value }: Address): string {
   if (kind === "domain") return `${kind}/${withoutWww(value)}`;
   return `${kind}/${kind === "host port" ? claimedPort(Number(value)) : value}`;
 }
 
-/** Returns the id with which an application claims its names, domains, volumes and ports. */
+/** Returns the id with which an application locks its names, domains, volumes and ports. */
 export function applicationId(name: string): string {
   return `application "${name}"`;
 }
 
-/** Returns the name, domains, volumes and ports of a workload, in the order in which they are claimed. */
+/** Returns the name, domains, volumes and ports of a workload, in the order in which they are locked. */
 export function addressesOf(
   { name, domains, mounts, published, ports: httpPorts, ownPorts }: Addressed,
 ): Address[] {

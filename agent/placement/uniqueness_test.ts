@@ -1,26 +1,26 @@
 import assert from "node:assert/strict";
 import { FakeTime } from "../../tests/support/fake_time.ts";
-import type { Claim } from "./locks.ts";
+import type { Lock } from "./locks.ts";
 import {
   type Address,
   conflicts,
   SAME_NAME_MS,
   STOP_WAIT_MS,
   Uniqueness,
-  type UniquenessParts,
+  type UniquenessOptions,
 } from "./uniqueness.ts";
 
-const GRANTED: Claim = { kind: "granted", describe() {}, release: () => Promise.resolve() };
+const GRANTED: Lock = { kind: "granted", describe() {}, release: () => Promise.resolve() };
 const STEP_MS = 50;
 
 /**
- * Claims the name "web", which no workload has. `holderAt` returns who holds its claim after a time in milliseconds; the holder
- * "stopped" is a workload that was stopped. Returns the claim or the message of the error, and the elapsed time.
+ * Locks the name "web", which no workload has. `holderAt` returns who holds its lock after a time in milliseconds; the holder
+ * "stopped" is a workload that was stopped. Returns the lock or the message of the error, and the elapsed time.
  */
-async function claim(holderAt: (elapsedMs: number) => string | undefined) {
+async function lock(holderAt: (elapsedMs: number) => string | undefined) {
   using time = new FakeTime();
   const uniqueness = new Uniqueness({
-    claims: {
+    locks: {
       take() {
         const holder = holderAt(time.nowMs);
         return Promise.resolve(holder === undefined ? GRANTED : { kind: "held", holder });
@@ -29,27 +29,27 @@ async function claim(holderAt: (elapsedMs: number) => string | undefined) {
     core: { named: () => undefined, isStopped: (id: string) => id === "stopped" },
     schedules: { find: () => undefined },
     apps: { owner: () => undefined },
-  } as unknown as UniquenessParts);
-  let result: Claim | string | undefined;
-  uniqueness.claim({ kind: "name", value: "web" }, "self")
-    .then((claim) => result = claim, (error) => result = error.message);
+  } as unknown as UniquenessOptions);
+  let result: Lock | string | undefined;
+  uniqueness.lock({ kind: "name", value: "web" }, "self")
+    .then((lock) => result = lock, (error) => result = error.message);
   while (result === undefined) await time.tick(STEP_MS);
   return { result, elapsedMs: time.nowMs };
 }
 
-Deno.test("a name is refused if another spawn keeps its claim", async () => {
-  const { result, elapsedMs } = await claim(() => "first");
+Deno.test("a name is refused if another spawn keeps its lock", async () => {
+  const { result, elapsedMs } = await lock(() => "first");
   assert.equal(result, 'Cannot admit the workload: the name "web" belongs to first, which is being started');
   assert.ok(elapsedMs > SAME_NAME_MS && elapsedMs < 2 * SAME_NAME_MS, `after ${elapsedMs} ms`);
 });
 
-Deno.test("after a long wait, a name is not refused for a spawn that claims it briefly", async () => {
-  const { result } = await claim((ms) => ms < 5_000 ? "stopped" : ms < 5_500 ? "brief" : undefined);
+Deno.test("after a long wait, a name is not refused for a spawn that locks it briefly", async () => {
+  const { result } = await lock((ms) => ms < 5_000 ? "stopped" : ms < 5_500 ? "brief" : undefined);
   assert.equal(result, GRANTED);
 });
 
-Deno.test("the wait for a name is limited even if the holder of its claim keeps changing", async () => {
-  const { result, elapsedMs } = await claim((ms) => `spawn-${ms}`);
+Deno.test("the wait for a name is limited even if the holder of its lock keeps changing", async () => {
+  const { result, elapsedMs } = await lock((ms) => `spawn-${ms}`);
   assert.match(String(result), /belongs to spawn-\d+, which is being started$/);
   assert.ok(elapsedMs < STOP_WAIT_MS + SAME_NAME_MS, `after ${elapsedMs} ms`);
 });

@@ -19,7 +19,7 @@ const MAX_ASKED = 9;
 const ANSWER_MS = 2_000;
 
 /** Dependencies of {@linkcode VolumeMembers}. */
-export interface VolumeMembersParts {
+export interface VolumeMembersOptions {
   nodeId: string;
   config: Pick<ClusterConfig, "quorum">;
   core: Pick<ClusterCore, "arbiters" | "hasMajority" | "headcount" | "nodes">;
@@ -37,27 +37,27 @@ export interface VolumeMembersParts {
  */
 export class VolumeMembers implements VolumeCluster {
   readonly registers: Registers;
-  readonly #parts: VolumeMembersParts;
+  readonly #options: VolumeMembersOptions;
 
-  constructor(parts: VolumeMembersParts) {
-    this.#parts = parts;
-    this.registers = parts.registers;
+  constructor(options: VolumeMembersOptions) {
+    this.#options = options;
+    this.registers = options.registers;
   }
 
   get isBehind(): boolean {
-    return this.#parts.recordSync.isBehind;
+    return this.#options.recordSync.isBehind;
   }
 
   get hasMajority(): boolean {
-    return this.#parts.core.hasMajority;
+    return this.#options.core.hasMajority;
   }
 
   isRevoked(nodeId: string): boolean {
-    return this.#parts.enrolled.isDenied(nodeId);
+    return this.#options.enrolled.isDenied(nodeId);
   }
 
   voters(): Voter[] {
-    const { core, nodeId } = this.#parts;
+    const { core, nodeId } = this.#options;
     const ids = new Map<string, string>();
     for (const { id, isSelf, life, member } of core.nodes()) {
       const voterId = member?.tags[TAG.voter];
@@ -69,19 +69,19 @@ export class VolumeMembers implements VolumeCluster {
   }
 
   note(text: string): void {
-    this.#parts.events.emit(this.#parts.nodeName, { case: "note", value: text });
+    this.#options.events.emit(this.#options.nodeName, { case: "note", value: text });
   }
 
   isLive(nodeId: string): boolean {
-    return this.#parts.core.nodes().some(({ id, life }) => id === nodeId && life === "live");
+    return this.#options.core.nodes().some(({ id, life }) => id === nodeId && life === "live");
   }
 
   catchUp(): Promise<void> {
-    return this.#parts.recordSync.catchUpIfBehind();
+    return this.#options.recordSync.catchUpIfBehind();
   }
 
   uncertainty(): string | undefined {
-    const { config, core, recordSync } = this.#parts;
+    const { config, core, recordSync } = this.#options;
     if (recordSync.isBehind) return "this node has not received the cluster's records yet";
     if (config.quorum === "any" || core.hasMajority) return undefined;
     const { alive, known } = core.headcount;
@@ -94,7 +94,7 @@ export class VolumeMembers implements VolumeCluster {
    * partitions are detected only after seconds.
    */
   async objection(name: string): Promise<string | undefined> {
-    const { nodeId, config, core, network } = this.#parts;
+    const { nodeId, config, core, network } = this.#options;
     const asked = core.arbiters(`volume/${name}`, MAX_ASKED);
     const answers = await Promise.all(asked.map(async (id) => {
       if (id === nodeId) return [];

@@ -8,7 +8,7 @@ import { dataIsOn } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 
 /** Dependencies of {@linkcode VolumeNodes}. */
-export interface VolumeNodesParts {
+export interface VolumeNodesOptions {
   volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot" | "registers">;
   view: Pick<ClusterView, "nodeName" | "withVolume">;
   apps: ServiceGroups;
@@ -16,10 +16,10 @@ export interface VolumeNodesParts {
 
 /** Restricts placement to the nodes that have the data of a workload's volumes. */
 export class VolumeNodes {
-  readonly #parts: VolumeNodesParts;
+  readonly #options: VolumeNodesOptions;
 
-  constructor(parts: VolumeNodesParts) {
-    this.#parts = parts;
+  constructor(options: VolumeNodesOptions) {
+    this.#options = options;
   }
 
   /**
@@ -53,7 +53,7 @@ export class VolumeNodes {
   afterFailure<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): readonly N[] {
     const left = having(
       candidates,
-      this.#own(request).flatMap((name) => this.#parts.volumeRecords.holders(name)),
+      this.#own(request).flatMap((name) => this.#options.volumeRecords.holders(name)),
     );
     return left.length > 0 ? left : candidates;
   }
@@ -61,13 +61,13 @@ export class VolumeNodes {
   #own(request: VmSpawnRequest): string[] {
     const ofSlot = request.replica === undefined
       ? []
-      : this.#parts.volumeRecords.ofSlot(request.replica.slotId);
+      : this.#options.volumeRecords.ofSlot(request.replica.slotId);
     return [...new Set([...requestedVolumes(request), ...ofSlot.map(({ name }) => name).filter(isOfSlot)])];
   }
 
   /** Returns the existing volumes of a replica's group. */
   #ofGroup({ replica }: VmSpawnRequest): string[] {
-    const { apps, volumeRecords } = this.#parts;
+    const { apps, volumeRecords } = this.#options;
     const group = replica && apps.groupOf(replica);
     if (group === undefined || group.volumes.length === 0) return [];
     const recorded = volumeRecords.holders().map(({ name }) => name).filter((name) => isOfGroup(name, group));
@@ -75,7 +75,7 @@ export class VolumeNodes {
   }
 
   #holders(volume: string): { nodeId: string; nodeName: string }[] {
-    const { volumeRecords, view } = this.#parts;
+    const { volumeRecords, view } = this.#options;
     const recorded = volumeRecords.holders(volume);
     // The record of a new volume may arrive later than the state of the workload that uses it.
     const listed = recorded.length === 0 ? view.withVolume(volume) : undefined;
@@ -88,13 +88,18 @@ export class VolumeNodes {
   }
 }
 
+/** Returns a request without volumes and backups, for the dry run on a node that does not have the volumes yet. */
+export function withoutVolumes(request: VmSpawnRequest): VmSpawnRequest {
+  return { ...request, mounts: request.mounts.filter(({ type }) => type !== "volume"), backup: undefined };
+}
+
 function having<N extends { id: string }>(nodes: readonly N[], holders: readonly { nodeId: string }[]): N[] {
   return nodes.filter(({ id }) => holders.some(({ nodeId }) => nodeId === id));
 }
 
 /** Returns the current name of a volume's node or, if it is unknown, the name recorded at the volume's creation. */
 function nameOf(
-  view: VolumeNodesParts["view"],
+  view: VolumeNodesOptions["view"],
   { nodeId, nodeName }: { nodeId: string; nodeName: string },
 ): string {
   const known = view.nodeName(nodeId);

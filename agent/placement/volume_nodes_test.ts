@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { nameWithTime, slotVolumeName } from "../../runtime/volumes/names.ts";
 import { isOfGroup } from "../volumes/service_groups.ts";
-import { VolumeNodes, type VolumeNodesParts } from "./volume_nodes.ts";
+import { VolumeNodes, type VolumeNodesOptions } from "./volume_nodes.ts";
 
 const SLOT = "0123456789ab";
 const DATA = slotVolumeName(SLOT, "/data");
@@ -14,7 +14,7 @@ Deno.test("a copy of an image's volume that was set aside does not tie its repli
   const volumes = new VolumeNodes({
     volumeRecords: { ofSlot: () => all, holders: (name: string) => all.filter((each) => each.name === name) },
     view: { nodeName: (id: string) => id },
-  } as unknown as VolumeNodesParts);
+  } as unknown as VolumeNodesOptions);
   const request = create(VmSpawnRequestSchema, { replica: { slotId: SLOT } });
   const [n1, n2] = ["n1", "n2"].map((id) => ({ id, name: id }));
   assert.deepEqual(volumes.withData(request, [n1, n2]), [n2]);

@@ -76,12 +76,12 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
 
   await t.step("a refusal of a name states whether its owner is still being started", async () => {
     const refusal = 'Cannot admit the workload: the name "slow" belongs to';
-    // Simulates a spawn that has claimed the name, but whose workload is not in the state of any node yet.
-    const claim = await n1.running.cluster.claims.take("name/slow", "0123456789ab");
-    assert(claim.kind === "granted");
+    // Simulates a spawn that has locked the name, but whose workload is not in the state of any node yet.
+    const lock = await n1.running.cluster.locks.take("name/slow", "0123456789ab");
+    assert(lock.kind === "granted");
     await assert.rejects(spawn(n2, { name: "slow" }), {
       message: `${refusal} 0123456789ab, which is being started`,
-    }).finally(() => claim.release());
+    }).finally(() => lock.release());
     const { id, node } = await spawn(n1, { name: "slow" });
     await knownOn(id, node);
     await assert.rejects(spawn(n2, { name: "slow" }), { message: `${refusal} ${id}` });
@@ -174,8 +174,8 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
 
   await t.step("of two workloads with one name the later one loses it", async () => {
     // Simulates nodes that cannot reach each other's arbiter.
-    for (const { running: { cluster: { claims } } } of [n1, n2]) {
-      claims.take = () =>
+    for (const { running: { cluster: { locks } } } of [n1, n2]) {
+      locks.take = () =>
         Promise.resolve({ kind: "granted", describe() {}, release: () => Promise.resolve() });
     }
     const held = holdStarts(n1);

@@ -63,12 +63,12 @@ export class AppCluster {
   /** Deploys through a node that is up. */
   deploy(name: string, version: ShopVersion, through: SimAgent): void {
     if (!this.names.includes(name)) this.names.push(name);
-    this.claim(`app/${name}`, through);
+    this.lock(`app/${name}`, through);
     this.nodes.get(through)!.deploy(name, shopServices(name, version, this.canary));
   }
 
-  /** Takes and releases a claim. It names the node that made the last change, from which the next one fetches the records. */
-  claim(key: string, through: SimAgent): void {
+  /** Takes and releases a lock. It names the node that made the last change, from which the next one fetches the records. */
+  lock(key: string, through: SimAgent): void {
     const last = this.#changedOn.get(key);
     if (last?.node.up && this.nodes.get(through)!.isLive(last.id)) {
       this.#records.get(through)!.catchUp(this.#records.get(last)!);

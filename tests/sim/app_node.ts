@@ -245,7 +245,7 @@ export class AppNode implements AppsView {
       [...this.#records.records.keys()].filter((key) => key.startsWith("folder/"))
         .map((key) => this.#records.get<FolderUse>(key)!);
     if (!known().some((use) => isSameUser(use, user))) {
-      this.#cluster.claim(`folders/${user.owner}`, this.#agent);
+      this.#cluster.lock(`folders/${user.owner}`, this.#agent);
     }
     const uses = known();
     const candidates = world.agents.filter(({ id }) => this.isLive(id)).map(({ id }) => ({

@@ -17,7 +17,7 @@ import {
 } from "./limits.ts";
 import { failureOf, hasCompleted, isReady, waitOf } from "./readiness.ts";
 import { survivorsOf } from "./releases.ts";
-import { type AppStep, type Replica, replicasIn, type Situation } from "./situation.ts";
+import { type AppStep, type DesiredReplica, desiredReplicas, type Situation } from "./situation.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
 import { StartPlan } from "./start_plan.ts";
 
@@ -29,7 +29,7 @@ export function nextSteps(situation: Situation): AppStep[] {
     case "failed":
       return rollBack(situation);
     default:
-      return keep(situation, replicasIn(situation.target));
+      return keep(situation, desiredReplicas(situation.target));
   }
 }
 
@@ -59,7 +59,7 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
 function roll(situation: Situation): AppStep[] {
   const { rollout, copies, target, memory, nowMs } = situation;
   const serving = new Set(rollout.servingIds);
-  const desired = replicasIn(target);
+  const desired = desiredReplicas(target);
   const starts = new StartPlan(situation, desired);
   for (const replica of desired) {
     const reason = serving.has(replica.id) ? undefined : failureOf(situation, replica);
@@ -98,7 +98,7 @@ function roll(situation: Situation): AppStep[] {
 function rollBack(situation: Situation): AppStep[] {
   const { serving, rollout, copies } = situation;
   const tolerated = survivors(situation);
-  const desired = replicasIn(serving).filter(({ id, slot, release: { service } }) => {
+  const desired = desiredReplicas(serving).filter(({ id, slot, release: { service } }) => {
     if (copies.has(id) || !rollout.halted.some((each) => each.id === id)) return true;
     const successor = copies.values().find(({ isLive, workload: { sourceRequest, status, generation } }) =>
       sourceRequest?.replica?.service === service!.name && sourceRequest.replica.slot === slot &&
@@ -116,12 +116,12 @@ function rollBack(situation: Situation): AppStep[] {
 function survivors(situation: Situation): Set<string> {
   const { target, serving, rollout, copies, memory } = situation;
   // An old replica that this rollout has stopped may need the memory or ports of the new ones to start again.
-  const isBlocked = replicasIn(serving).some(({ id }) =>
+  const isBlocked = desiredReplicas(serving).some(({ id }) =>
     !copies.has(id) && (memory.failureOf(`start ${id}`)?.count ?? 0) >= MAX_STARTS
   );
   if (isBlocked) return new Set();
   const services = survivorsOf(target, rollout, copies.values());
-  const replicas = replicasIn({ services }).filter((replica) => {
+  const replicas = desiredReplicas({ services }).filter((replica) => {
     const copy = copies.get(replica.id);
     // Without a copy, `failureOf` would only keep the failed start in memory, and the next rollout would fail at once.
     return copy !== undefined && copy.workload.status !== "completed" &&
@@ -136,7 +136,7 @@ function survivors(situation: Situation): Set<string> {
  */
 function keep(
   situation: Situation,
-  desired: readonly Replica[],
+  desired: readonly DesiredReplica[],
   tolerated: ReadonlySet<string> = new Set(),
 ): AppStep[] {
   const { rollout, copies, memory, nowMs, isStopped } = situation;
@@ -185,7 +185,7 @@ function delayOf({ revision: desired, rollout, isKnown }: Situation, { workload 
   return rollout.phase === "done" ? DRAIN_MS : 0;
 }
 
-function succeeded(situation: Situation, desired: readonly Replica[]): AppStep {
+function succeeded(situation: Situation, desired: readonly DesiredReplica[]): AppStep {
   const { rollout, revision, nowMs } = situation;
   const servingIds = desired.map(({ id }) => id);
   return {
@@ -202,7 +202,7 @@ function succeeded(situation: Situation, desired: readonly Replica[]): AppStep {
   };
 }
 
-function failed(situation: Situation, { id, slot, release }: Replica, reason: string): AppStep {
+function failed(situation: Situation, { id, slot, release }: DesiredReplica, reason: string): AppStep {
   const { rollout, revision, copies, nowMs } = situation;
   const name = release.service!.name;
   const problem = `replica ${slot} of "${name}": ${reason}`;

@@ -4,7 +4,7 @@ import { isRunning } from "../../cluster/core/copies.ts";
 import { hasData } from "../../spec/folders.ts";
 import { MIN_UPTIME_MS } from "../../spec/limits.ts";
 import { INITIAL_DATA_MS, MAX_LONE_RESTARTS, MAX_RESTARTS, MAX_STARTS, READY_MS } from "./limits.ts";
-import { type Replica, replicasIn, type Situation } from "./situation.ts";
+import { type DesiredReplica, desiredReplicas, type Situation } from "./situation.ts";
 
 /** Reports whether a service is a job, that is, whether another service depends on its completion. */
 function isJob({ target }: Situation, name: string): boolean {
@@ -17,7 +17,7 @@ function isJob({ target }: Situation, name: string): boolean {
  * Reports whether a replica is ready: it has completed, it is healthy or, if it has no health check, it has run for
  * {@linkcode MIN_UPTIME_MS}.
  */
-export function isReady(situation: Situation, { id, release }: Replica): boolean {
+export function isReady(situation: Situation, { id, release }: DesiredReplica): boolean {
   const { copies, memory, nowMs, rollout } = situation;
   const copy = copies.get(id);
   if (hasCompleted(situation, id)) return true;
@@ -64,7 +64,7 @@ export function waitOf(situation: Situation, { dependsOn }: Service): Wait | und
 }
 
 /** Returns why a new replica has failed; undefined if it has not. */
-export function failureOf(situation: Situation, replica: Replica): string | undefined {
+export function failureOf(situation: Situation, replica: DesiredReplica): string | undefined {
   const { copies, memory, nowMs, isStopped } = situation;
   const { id, release: { service } } = replica;
   if (isStopped(id)) return "it was stopped";
@@ -96,7 +96,7 @@ export function failureOf(situation: Situation, replica: Replica): string | unde
 /** Reports whether another service is still starting, which can explain crashes of replicas of `service`. */
 function mayNeedAnother(situation: Situation, service: string): boolean {
   const { target, copies, memory } = situation;
-  return replicasIn(target).some((replica) => {
+  return desiredReplicas(target).some((replica) => {
     const { id, release } = replica;
     if (release.service!.name === service) return false;
     const workload = copies.get(id)?.workload;
@@ -110,7 +110,10 @@ function mayNeedAnother(situation: Situation, service: string): boolean {
  * Reports whether a replica may be creating the first data of its service. During this time, a database accepts no connections, and
  * stopping it would leave incomplete data.
  */
-function mayCreateData({ copies, memory, nowMs, rollout }: Situation, { id, release }: Replica): boolean {
+function mayCreateData(
+  { copies, memory, nowMs, rollout }: Situation,
+  { id, release }: DesiredReplica,
+): boolean {
   const copy = copies.get(id);
   if (copy?.workload.sourceRequest === undefined || !isRunning(copy.workload)) return false;
   return hasData(copy.workload.sourceRequest) &&

@@ -34,7 +34,7 @@ export function releasesOf(services: readonly Service[], options: ReleaseOptions
       service.dependsOn.some(({ service: name, restart }) => restart && renewed.has(name));
     const base = isRenewed ? undefined : baseOf(service, options.bases);
     const kept = base?.replicaIds ?? [];
-    const replicaIds = Array.from({ length: replicasOf(service) }, (_, slot) => {
+    const replicaIds = Array.from({ length: replicaCount(service) }, (_, slot) => {
       return slot < kept.length && options.isUsable(kept[slot]) ? kept[slot] : options.newId();
     });
     const isReplaced = replicaIds.some((id, slot) => slot < kept.length && id !== kept[slot]);
@@ -68,7 +68,7 @@ export function survivorsOf(
 }
 
 /** Returns the number of replicas that a service should have. */
-export function replicasOf({ replicas, isDisabled }: Pick<Service, "replicas" | "isDisabled">): number {
+export function replicaCount({ replicas, isDisabled }: Pick<Service, "replicas" | "isDisabled">): number {
   return isDisabled ? 0 : replicas || 1;
 }
 

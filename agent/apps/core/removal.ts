@@ -1,5 +1,5 @@
 import type { ListedCopy } from "../../cluster/core/reads.ts";
-import { type AppStep, replicasIn, type Situation } from "./situation.ts";
+import { type AppStep, desiredReplicas, type Situation } from "./situation.ts";
 
 /**
  * Time without replicas after which the volumes of an application are removed, in milliseconds. By then, a replica that was started
@@ -18,7 +18,7 @@ export function removalSteps(situation: RemovalSituation): AppStep[] {
   const { copies, memory, target, rollout, isStopped, removesVolumes, nowMs } = situation;
   const steps: AppStep[] = [];
   // Replicas without a copy are stopped too, because a node may be about to start them.
-  const ids = [...replicasIn(target), ...rollout?.halted ?? []].map(({ id }) => id);
+  const ids = [...desiredReplicas(target), ...rollout?.halted ?? []].map(({ id }) => id);
   for (const id of new Set(ids)) {
     if (!copies.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
   }

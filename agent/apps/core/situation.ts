@@ -76,15 +76,18 @@ export type AppStep =
   /** Removes all records of an application whose replicas have ended. */
   | { kind: "forget"; removesVolumes: boolean };
 
-/** A replica of a service in a revision. */
-export interface Replica {
+/** A replica that a revision asks for. What runs of it is a `ListedCopy`, whose request names it in the field `replica`. */
+export interface DesiredReplica {
   id: string;
   /** Index of the replica within its service, starting at 1. */
   slot: number;
   release: ServiceRelease;
 }
 
-export function replicasIn(revision: { services: readonly ServiceRelease[] } | undefined): Replica[] {
+/** Returns the replicas that a revision asks for; none without a revision. */
+export function desiredReplicas(
+  revision: { services: readonly ServiceRelease[] } | undefined,
+): DesiredReplica[] {
   return (revision?.services ?? []).flatMap((release) =>
     release.replicaIds.map((id, at) => ({ id, slot: at + 1, release }))
   );

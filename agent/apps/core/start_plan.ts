@@ -23,7 +23,7 @@ import { groupWith } from "../../volumes/service_groups.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
 import { slotId } from "./slot_id.ts";
-import { type AppStep, type Replica, replicasIn, type Situation } from "./situation.ts";
+import { type AppStep, type DesiredReplica, desiredReplicas, type Situation } from "./situation.ts";
 
 /**
  * Collects the steps that start and stop replicas. A replica starts on the node that has its data, once the old replicas that use its
@@ -31,22 +31,22 @@ import { type AppStep, type Replica, replicasIn, type Situation } from "./situat
  */
 export class StartPlan {
   /**
-   * Replica that cannot start because the node with its data is cordoned, with the reason as text. Undefined if no replica is
+   * DesiredReplica that cannot start because the node with its data is cordoned, with the reason as text. Undefined if no replica is
    * blocked.
    */
-  refusal: { replica: Replica; reason: string } | undefined;
+  refusal: { replica: DesiredReplica; reason: string } | undefined;
   readonly #steps: AppStep[] = [];
   readonly #situation: Situation;
   readonly #desired: ReadonlySet<string>;
   /** Template of each replica of the desired and the serving revision, by workload id. A published request may lack mounts. */
   readonly #templates = new Map<string, VmSpawnRequest>();
-  readonly #starting: Replica[];
+  readonly #starting: DesiredReplica[];
   /** Replicas that can start once `others` have stopped. */
-  readonly #blocked: { replica: Replica; others: readonly ListedCopy[] }[] = [];
+  readonly #blocked: { replica: DesiredReplica; others: readonly ListedCopy[] }[] = [];
   /** Names of the services with a replica whose image or standby is not ready yet. */
   readonly #pulling = new Set<string>();
 
-  constructor(situation: Situation, desired: readonly Replica[]) {
+  constructor(situation: Situation, desired: readonly DesiredReplica[]) {
     this.#situation = situation;
     const { rollout } = situation;
     this.#desired = new Set([
@@ -54,7 +54,7 @@ export class StartPlan {
       ...(rollout.phase === "failed" ? rollout.servingIds : []),
     ]);
     const { target, serving, memory } = situation;
-    for (const { id, release: { service } } of [...replicasIn(serving), ...replicasIn(target)]) {
+    for (const { id, release: { service } } of [...desiredReplicas(serving), ...desiredReplicas(target)]) {
       this.#templates.set(id, service!.template!);
     }
     this.#starting = desired.filter(({ id }) => memory.isBusy(`start ${id}`));
@@ -79,7 +79,7 @@ export class StartPlan {
    * Starts a replica of the serving revision that no node has. While the node with its volumes is unreachable, it waits. If that node
    * has failed without a workload that the cluster would reschedule with them, as in the middle of an update, this start restores them.
    */
-  resume(replica: Replica): void {
+  resume(replica: DesiredReplica): void {
     const { application, nowMs, memory, copies, absentHolder, declaredBy } = this.#situation;
     const template = replica.release.service!.template!;
     const ownSlot = slotId({ application, service: replica.release.service!.name, slot: replica.slot });
@@ -102,7 +102,7 @@ export class StartPlan {
   }
 
   /** Starts a replica as soon as no old replica uses its data. `lostNodeId` is a failed node whose volumes are restored for it. */
-  start(replica: Replica, lostNodeId?: string): void {
+  start(replica: DesiredReplica, lostNodeId?: string): void {
     const { nowMs, memory, copies, rollout } = this.#situation;
     const { id, release } = replica;
     const step = `start ${id}`;
@@ -133,7 +133,7 @@ export class StartPlan {
   }
 
   /** Returns why the old replicas must not stop: a cordoned node would accept neither their successor nor them again. */
-  #cordonProblem(replica: Replica, others: readonly ListedCopy[]): string | undefined {
+  #cordonProblem(replica: DesiredReplica, others: readonly ListedCopy[]): string | undefined {
     const closed = others.find(({ nodeId }) => this.#situation.isCordoned(nodeId));
     if (closed === undefined) return undefined;
     const request = this.#request(replica);
@@ -152,7 +152,7 @@ export class StartPlan {
    * Returns the id of the node on which a replica, or its predecessor, has used its data. Undefined if it has none, or if the
    * placement must find the node.
    */
-  #nodeWithData(replica: Replica): string | undefined {
+  #nodeWithData(replica: DesiredReplica): string | undefined {
     const template = replica.release.service!.template!;
     const { rollout: { halted }, copies, isLive } = this.#situation;
     const before = halted.some(({ id }) => id === replica.id) ? replica.id : this.#predecessor(replica);
@@ -176,7 +176,7 @@ export class StartPlan {
    * Reports whether the old replicas can be stopped: none of them receives requests, or the new image has been pulled. Otherwise,
    * adds a step that pulls the image and creates a standby while the old replica continues to serve.
    */
-  #hasImage(replica: Replica, others: readonly ListedCopy[]): boolean {
+  #hasImage(replica: DesiredReplica, others: readonly ListedCopy[]): boolean {
     const { application, memory, nowMs, rollout } = this.#situation;
     const { id, slot, release: { service } } = replica;
     const all = others.filter(({ workload }) => rollout.servingIds.includes(workload.id));
@@ -199,7 +199,7 @@ export class StartPlan {
    * Returns the old replicas that must stop before a replica starts: those that use its data and, if its service has
    * `stopFirst`, all old replicas of the service.
    */
-  #inTheWay({ id, slot, release: { service } }: Replica): ListedCopy[] {
+  #inTheWay({ id, slot, release: { service } }: DesiredReplica): ListedCopy[] {
     const { application, copies } = this.#situation;
     const ownSlot = slotId({ application, service: service!.name, slot });
     return [...copies.values()].filter(({ isLive, workload }) => {
@@ -241,7 +241,7 @@ export class StartPlan {
    * - The first replica of a group determines the node of its volumes.
    * - The first replica with pinned folders determines the node for the others of its application.
    */
-  #mustWaitFor(replica: Replica, other: Replica): boolean {
+  #mustWaitFor(replica: DesiredReplica, other: DesiredReplica): boolean {
     const [own, theirs] = [replica, other].map(({ release }) => release.service!.template!);
     const needsVersion = replica.release === other.release && this.#digest(replica) === "" &&
       !own.imageRef.includes("@");
@@ -257,14 +257,14 @@ export class StartPlan {
   }
 
   /** Returns the id of the replica that this one replaces: that of the serving revision in the same slot. */
-  #predecessor({ slot, release: { service } }: Replica): string | undefined {
-    return replicasIn(this.#situation.serving).find((each) =>
+  #predecessor({ slot, release: { service } }: DesiredReplica): string | undefined {
+    return desiredReplicas(this.#situation.serving).find((each) =>
       each.slot === slot && each.release.service!.name === service!.name
     )?.id;
   }
 
   /** Returns the image digest of a replica's service; empty until its first replica has started. */
-  #digest({ release: { service, replicaIds } }: Replica): string {
+  #digest({ release: { service, replicaIds } }: DesiredReplica): string {
     const { copies } = this.#situation;
     const { imageDigest, imageRef } = service!.template!;
     if (imageDigest !== "") return imageDigest;
@@ -275,7 +275,7 @@ export class StartPlan {
     return "";
   }
 
-  #request(replica: Replica): VmSpawnRequest {
+  #request(replica: DesiredReplica): VmSpawnRequest {
     const { application, rollout, revision, target, serving } = this.#situation;
     const hasFailed = rollout.phase === "failed";
     const service: Service = replica.release.service!;

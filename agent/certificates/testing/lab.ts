@@ -1,10 +1,10 @@
 import { X509Certificate } from "node:crypto";
 import type { Record } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { ClaimLedger } from "../../cluster/core/lock_table.ts";
+import { LockTable } from "../../cluster/core/lock_table.ts";
 import type { NodeSummary } from "../../cluster/core/reads.ts";
 import type { AcmeConfig } from "../../config.ts";
-import type { Claims } from "../../placement/locks.ts";
+import type { Locks } from "../../placement/locks.ts";
 import type { RecordStore } from "../../records/records.ts";
 import { memoryStore } from "../../records/testing.ts";
 import { toWire } from "../../records/wire.ts";
@@ -49,7 +49,7 @@ export class Lab {
   /** Body of all HTTPS responses. If undefined, HTTPS connections fail. */
   secureResponse: string | undefined;
   #requests = 0;
-  readonly #ledgers = new Map<string, ClaimLedger>();
+  readonly #ledgers = new Map<string, LockTable>();
 
   private constructor(readonly acme: Partial<AcmeConfig>, private readonly remote?: RemoteAuthority) {}
 
@@ -142,7 +142,7 @@ export class Lab {
           return hasMajority();
         },
       },
-      claims: this.#claims(id),
+      locks: this.#locks(id),
       recordSync: { isBehind: false },
       replicate: async ({ key, version }, { needsMajority }) => {
         signal.throwIfAborted();
@@ -172,16 +172,16 @@ export class Lab {
   }
 
   /**
-   * Returns the claims of a node's group. Each group has its own ledger. The claims of a killed node end, because the remaining
+   * Returns the locks of a node's group. Each group has its own ledger. The locks of a killed node end, because the remaining
    * nodes form a new group with an empty ledger.
    */
-  #claims(id: string): Pick<Claims, "take"> {
+  #locks(id: string): Pick<Locks, "take"> {
     return {
       take: async (key, holder) => {
         const group = this.#groupOf(id).join();
-        const ledger = this.#ledgers.get(group) ?? new ClaimLedger();
+        const ledger = this.#ledgers.get(group) ?? new LockTable();
         this.#ledgers.set(group, ledger);
-        const request = { key, claimant: crypto.randomUUID(), holder, leaseMs: 15_000, nodeId: "" };
+        const request = { key, token: crypto.randomUUID(), holder, leaseMs: 15_000, nodeId: "" };
         const answer = await Promise.resolve(ledger.handle(this.nowMs, request));
         if (!answer.granted) return { kind: "held", holder: answer.holder };
         const release = () => Promise.resolve(void ledger.handle(this.nowMs, { ...request, leaseMs: 0 }));

@@ -10,7 +10,10 @@ interface Context {
   readonly copies: CopyIndex;
   readonly touched: Set<string>;
   readonly tombstones: Tombstones;
-  readonly parts: { selfId: string; table: StateTable; requests: StoredRequests; awaited: Set<string> };
+  readonly selfId: string;
+  readonly table: StateTable;
+  readonly requests: StoredRequests;
+  readonly awaited: Set<string>;
   emit(effect: ClusterEffect): void;
 }
 
@@ -54,14 +57,14 @@ export class AbsentNodes {
 
   /** Ids of the members that the next agent awaits if this one is stopped now; see {@linkcode AbsentNode.isAwaited}. */
   get leftBehind(): string[] {
-    const { table, awaited } = this.#context.parts;
+    const { table, awaited } = this.#context;
     const live = table.nodes.values().filter(({ kind, life }) => kind === "hypercore" && life === "live");
     return [...new Set([...awaited, ...live.map(({ id }) => id)])];
   }
 
   /** Re-evaluates all nodes. */
   sweep(): void {
-    const { requests } = this.#context.parts;
+    const { requests } = this.#context;
     for (const nodeId of new Set([...this.#nodes.keys(), ...requests.nodeIds()])) this.#update(nodeId);
     this.#countUnseen();
   }
@@ -92,7 +95,7 @@ export class AbsentNodes {
 
   /** `failedMs` is the time at which gossip reported the node's failure, if it has. */
   #update(nodeId: string, failedMs?: number): void {
-    const { nowMs, copies, touched, tombstones, parts: { selfId, table, requests, awaited } } = this.#context;
+    const { nowMs, copies, touched, tombstones, selfId, table, requests, awaited } = this.#context;
     const view = table.get(nodeId);
     const isKnown = nodeId === selfId || view?.life === "live" || view?.state !== undefined;
     if (isKnown || (awaited.has(nodeId) && !new Set(requests.memberIds()).has(nodeId))) {
@@ -124,7 +127,7 @@ export class AbsentNodes {
 
   #countUnseen(): void {
     if (this.#nodes.size === 0) return;
-    const { selfId, table, requests } = this.#context.parts;
+    const { selfId, table, requests } = this.#context;
     this.#unseen = [...requests.memberIds()].filter((id) => id !== selfId && !table.get(id)).length;
   }
 }

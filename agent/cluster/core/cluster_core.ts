@@ -6,14 +6,13 @@ import {
 } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { Announcer } from "./announcer.ts";
 import type { ClusterCoreOptions } from "./core_options.ts";
-import { TombstoneKeeper } from "./tombstone_watch.ts";
+import { TombstoneWatch } from "./tombstone_watch.ts";
 import { CoreContext } from "./context.ts";
 import { DuplicateWatch } from "./copies.ts";
 import { OriginalStates } from "./original_states.ts";
 import { applyMembers, type KnownMembers, touch } from "./member_changes.ts";
 import { NameWatch } from "./names.ts";
 import type { NetworkMember } from "./network_plan.ts";
-import { OwnState } from "./own_state.ts";
 import {
   type ClusterEffect,
   type ClusterMember,
@@ -29,8 +28,7 @@ import type { PlannedRoute, RoutePlan } from "./route_plan.ts";
 import type { Headcount } from "./rank.ts";
 import type { ServingRevision } from "./serving.ts";
 import { StateTracker } from "./state_tracker.ts";
-import { type NodeView, StateTable } from "./state_table.ts";
-import { NO_REQUESTS } from "./stored_requests.ts";
+import type { NodeView } from "./state_table.ts";
 import { Traffic } from "./traffic.ts";
 import type { WitnessQuestion } from "./witnesses.ts";
 import { GOSSIP } from "./tags.ts";
@@ -41,11 +39,9 @@ import { GOSSIP } from "./tags.ts";
  */
 export class ClusterCore {
   readonly #context: CoreContext;
-  readonly #own: OwnState;
-  readonly #table: StateTable;
   readonly #announcer: Announcer;
   readonly #sync: StateTracker;
-  readonly #burial: TombstoneKeeper;
+  readonly #stopped: TombstoneWatch;
   readonly #duplicates: DuplicateWatch;
   readonly #names: NameWatch;
   readonly #failover: Failover;
@@ -60,31 +56,17 @@ export class ClusterCore {
 
   /** Throws an Error if the stored tombstones in `options` are invalid. */
   constructor(options: ClusterCoreOptions) {
-    const { node, random, respawn, incarnation, isJoining = false } = options;
-    const own = this.#own = new OwnState(options);
+    const { node, random } = options;
+    const context = this.#context = new CoreContext(options);
+    const { own } = context;
     const records = this.#recordsDigest = options.recordsDigest ?? (() => 0n);
-    const derive: Derive = this.#derive = options.derive ?? deriveAgain;
-    const table = this.#table = new StateTable({ verifier: options.verifier, selfId: node.id, derive });
-    const context = this.#context = new CoreContext({
-      selfId: node.id,
-      random,
-      own,
-      table,
-      requests: options.requests ?? NO_REQUESTS,
-      respawn,
-      awaited: new Set(options.awaited),
-      startedMs: Number(incarnation),
-      isJoining,
-      isOnlyMember: options.isOnlyMember,
-    });
-    context.wallMs = options.nowMs;
-    context.clock.advance(options.nowMs);
+    this.#derive = options.derive ?? deriveAgain;
     this.#announcer = new Announcer({ own, random, isMixed: () => context.isMixed, records });
-    this.#burial = new TombstoneKeeper(context, (tombstone) => {
+    this.#stopped = new TombstoneWatch(context, (tombstone) => {
       this.#announce(own.bury(tombstone, context.wallMs));
     });
     this.#sync = new StateTracker(context, {
-      tombstones: (tombstones, from) => this.#burial.learn(tombstones, from),
+      tombstones: (tombstones, from) => this.#stopped.learn(tombstones, from),
       life: (view) => this.#lifeChanged(view),
     });
     this.#duplicates = new DuplicateWatch({ selfId: node.id, copies: context.copies });
@@ -97,8 +79,8 @@ export class ClusterCore {
     this.#originals = new OriginalStates(context, node.name);
     this.#reads = new Reads(context, node);
     if (options.tombstones !== undefined) {
-      this.#burial.tombstones.load(options.tombstones, options.nowMs);
-      for (const tombstone of this.#burial.tombstones.own()) own.add(tombstone, options.nowMs);
+      this.#context.tombstones.load(options.tombstones, options.nowMs);
+      for (const tombstone of this.#context.tombstones.own()) own.add(tombstone, options.nowMs);
     }
   }
 
@@ -115,7 +97,7 @@ export class ClusterCore {
   /** Handles a change of the membership. `members` is the complete list, including this node. */
   members(nowMs: number, members: readonly ClusterMember[]): ClusterEffect[] {
     return this.#input(nowMs, () => {
-      this.#selfMember = members.find(({ id }) => id === this.#context.parts.selfId);
+      this.#selfMember = members.find(({ id }) => id === this.#context.selfId);
       const change = applyMembers(this.#context, members, this.#members);
       this.#members = change.known;
       for (const view of change.appeared) {
@@ -176,7 +158,7 @@ export class ClusterCore {
     return this.#input(nowMs, () => {
       const { id, generation, error } = result;
       this.#failover.rescheduled(id, { generation, ok: error === undefined });
-      if (error) this.#context.note(this.#context.parts.selfId, error.message);
+      if (error) this.#context.note(this.#context.selfId, error.message);
     });
   }
 
@@ -190,7 +172,7 @@ export class ClusterCore {
    * between, the workload is rescheduled.
    */
   tombstone(nowMs: number, stopped: { id: string; generation: bigint }): ClusterEffect[] {
-    return this.#input(nowMs, () => this.#burial.stop(stopped.id, stopped.generation));
+    return this.#input(nowMs, () => this.#stopped.stop(stopped.id, stopped.generation));
   }
 
   /** Broadcasts a record that this node has written. */
@@ -222,13 +204,13 @@ export class ClusterCore {
     const steadyMs = Math.min(
       this.#announcer.nextMs(),
       this.#sync.nextMs(),
-      this.#burial.nextMs(),
+      this.#stopped.nextMs(),
       this.#duplicates.nextMs(),
       this.#names.nextMs(),
       this.#failover.nextMs(),
       this.#originals.nextMs(),
-      this.#context.standing.nextMs(),
-      this.#own.quietDueMs ?? Infinity,
+      this.#context.rank.nextMs(),
+      this.#context.own.quietDueMs ?? Infinity,
     );
     return clock.toWallMs(Math.max(steadyMs, clock.nowMs));
   }
@@ -267,13 +249,13 @@ export class ClusterCore {
 
   /** Returns the subset of `nodeIds` that this node cannot reach. */
   unreachable(nodeIds: readonly string[]): string[] {
-    const { selfId, table } = this.#context.parts;
+    const { selfId, table } = this.#context;
     return nodeIds.filter((id) => id !== selfId && table.get(id)?.life !== "live");
   }
 
   /** Reports whether a workload has a tombstone, because it was stopped permanently. */
   isStopped(id: string): boolean {
-    return this.#burial.tombstones.has(id);
+    return this.#context.tombstones.has(id);
   }
 
   /** Returns the arbiters of a key: the `count` highest-ranked live nodes by rendezvous hashing. Can include this node. */
@@ -303,17 +285,17 @@ export class ClusterCore {
 
   /** Returns the response to `FetchState`: the changes of this node's state since a version, or the whole state. */
   ownUpdate(since?: StateVersion): StateUpdate {
-    return this.#own.since(since);
+    return this.#context.own.since(since);
   }
 
   /** Yields the response to `FetchStates`: this node's state, and all known states of other nodes. */
   *updates(): Generator<StateUpdate> {
     yield create(StateUpdateSchema, {
-      ...this.#own.whole(),
-      knownTombstones: this.#burial.tombstones.all(),
+      ...this.#context.own.whole(),
+      knownTombstones: this.#context.tombstones.all(),
       records: this.#recordsDigest(),
     });
-    yield* this.#table.updates();
+    yield* this.#context.table.updates();
   }
 
   /** Returns the name of a node, also of an absent one; undefined if the node is unknown. */
@@ -323,7 +305,7 @@ export class ClusterCore {
 
   /** Serializes the tombstones for storage on disk. */
   tombstones(): string {
-    return this.#burial.tombstones.serialise();
+    return this.#context.tombstones.serialise();
   }
 
   /** Number of reachable members and of all known members. A majority is more than half of the known ones. */
@@ -333,7 +315,7 @@ export class ClusterCore {
 
   /** Whether this node has quorum: it can reach more than half of the known members. */
   get hasMajority(): boolean {
-    return this.#context.standing.hasMajority;
+    return this.#context.rank.hasMajority;
   }
 
   /** Ids of the members whose volumes the next agent does not restore until it has seen them, if this one is stopped now. */
@@ -343,20 +325,20 @@ export class ClusterCore {
 
   /** Version of this node's state. */
   get version(): StateVersion {
-    return this.#own.at;
+    return this.#context.own.at;
   }
 
   /** Sizes of all data structures that can grow, and error counters. */
   get sizes() {
     return {
-      nodes: this.#table.nodes.size,
+      nodes: this.#context.table.nodes.size,
       workloads: this.#context.copies.size,
       absentNodes: this.#context.absent.size,
       duplicates: this.#duplicates.size,
       names: this.#names.size,
       refused: this.#sync.refused + this.#originals.refused,
       ...this.#sync.sizes,
-      ...this.#burial.sizes,
+      ...this.#stopped.sizes,
       ...this.#failover.sizes,
     };
   }
@@ -377,16 +359,16 @@ export class ClusterCore {
   }
 
   #settle(): void {
-    const { nowMs, touched, size, standing } = this.#context;
+    const { nowMs, touched, size, rank } = this.#context;
     this.#checkTouched();
-    const isSettled = standing.settle(nowMs);
-    if (isSettled || nowMs >= (this.#own.quietDueMs ?? Infinity)) this.#updateOwn();
+    const isSettled = rank.settle(nowMs);
+    if (isSettled || nowMs >= (this.#context.own.quietDueMs ?? Infinity)) this.#updateOwn();
     this.#sync.tick();
-    this.#burial.tick();
+    this.#stopped.tick();
     this.#failover.tick();
     this.#originals.tick();
     for (const lost of this.#duplicates.due(nowMs)) {
-      const generation = this.#own.workloads.get(lost.id)?.state.generation ?? 0n;
+      const generation = this.#context.own.workloads.get(lost.id)?.state.generation ?? 0n;
       this.#context.emit({ kind: "end-duplicate", generation, ...lost });
     }
     for (const lost of this.#names.due(nowMs)) this.#context.emit({ kind: "lose-name", ...lost });
@@ -403,7 +385,7 @@ export class ClusterCore {
     for (const id of touched) {
       this.#duplicates.check(id, nowMs);
       this.#names.check(id, nowMs);
-      this.#burial.check(id);
+      this.#stopped.check(id);
       this.#failover.check(id);
       this.#traffic.touch(id);
       this.#context.replicas.touch(id);
@@ -434,9 +416,9 @@ export class ClusterCore {
 
   /** Checks whether this node has lost or regained a majority of the members, and updates its published state accordingly. */
   #count(): void {
-    const { nowMs, standing } = this.#context;
+    const { nowMs, rank } = this.#context;
     const count = this.#context.headcount();
-    const change = standing.counted(count, nowMs);
+    const change = rank.counted(count, nowMs);
     if (change === undefined) return;
     if (change === "lost") this.#failover.majorityLost(count);
     else this.#context.absent.restartTimers();

@@ -3,28 +3,38 @@ import type { StateUpdate } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { Random } from "../../../gossip/random.ts";
 import { AbsentNodes } from "./absent_nodes.ts";
 import { CopyIndex } from "./copies.ts";
-import type { OwnState } from "./own_state.ts";
+import { OwnState } from "./own_state.ts";
 import type { ClusterEffect, LocalState } from "./contract.ts";
 import { Rendezvous } from "./rendezvous.ts";
 import { ReplicaIndex } from "./replica_index.ts";
-import type { NodeView, StateTable } from "./state_table.ts";
-import { type Headcount, OwnStanding, standingOf } from "./rank.ts";
+import { type NodeView, StateTable } from "./state_table.ts";
+import { type Headcount, OwnRank, rankOf } from "./rank.ts";
 import { SteadyClock } from "./steady_clock.ts";
-import type { StoredRequests } from "./stored_requests.ts";
+import { NO_REQUESTS, type StoredRequests } from "./stored_requests.ts";
 import { Tombstones } from "./tombstones.ts";
 import { TAG } from "./tags.ts";
 import { changeOf } from "./workload_change.ts";
+import type { ClusterCoreOptions } from "./core_options.ts";
 
-/** State that the parts of a {@linkcode ClusterCore} share: time, states of all nodes, and pending effects. */
+/** State that the state machines of a {@linkcode ClusterCore} share: time, states of all nodes, and pending effects. */
 export class CoreContext {
+  readonly selfId: string;
+  readonly random: Random;
+  readonly own: OwnState;
+  readonly table: StateTable;
+  readonly requests: StoredRequests;
+  /** Whether this node also reschedules standalone workloads of failed nodes. */
+  readonly respawn: boolean;
+  /** Ids of the nodes for which `AbsentNode.isAwaited` may hold. */
+  readonly awaited: Set<string>;
   readonly clock = new SteadyClock();
   readonly copies: CopyIndex;
   readonly absent: AbsentNodes = new AbsentNodes(this);
   readonly replicas: ReplicaIndex;
   readonly tombstones = new Tombstones();
-  readonly standing: OwnStanding;
+  readonly rank: OwnRank;
   /** Wall-clock time, milliseconds since the epoch. */
-  wallMs = 0;
+  wallMs: number;
   /** Ids of workloads to re-evaluate after a change of their copies, nodes or tombstones. */
   readonly touched = new Set<string>();
   /** Fetches the latest state of another node. Set by `StateTracker`. */
@@ -33,25 +43,17 @@ export class CoreContext {
   readonly #counts = new Map<ClusterEffect["kind"], number>();
   #rankings: { all?: Rendezvous; standalone?: Rendezvous } = {};
 
-  constructor(
-    readonly parts: {
-      selfId: string;
-      random: Random;
-      own: OwnState;
-      table: StateTable;
-      requests: StoredRequests;
-      /** Whether this node also reschedules standalone workloads of failed nodes. */
-      respawn: boolean;
-      /** Ids of the nodes for which `AbsentNode.isAwaited` may hold. */
-      awaited: Set<string>;
-      /** Start time of this agent, milliseconds since the epoch. */
-      startedMs: number;
-      /** Whether other members may have rescheduled this node's workloads while its agent was down. */
-      isJoining: boolean;
-      isOnlyMember?: () => boolean;
-    },
-  ) {
-    const { selfId, table, own } = parts;
+  constructor(options: ClusterCoreOptions) {
+    const { node, incarnation, isJoining = false, isOnlyMember, verifier, derive } = options;
+    const selfId = this.selfId = node.id;
+    const own = this.own = new OwnState(options);
+    const table = this.table = new StateTable({ selfId, verifier, derive });
+    this.random = options.random;
+    this.requests = options.requests ?? NO_REQUESTS;
+    this.respawn = options.respawn;
+    this.awaited = new Set(options.awaited);
+    this.wallMs = options.nowMs;
+    this.clock.advance(options.nowMs);
     this.copies = new CopyIndex({
       isLive: (nodeId) => nodeId === selfId || table.get(nodeId)?.life === "live",
       isStopped: (id) => this.tombstones.has(id),
@@ -60,10 +62,16 @@ export class CoreContext {
         return view?.isCurrent === true && view.heardMs >= sinceMs;
       },
       refresh: (nodeId) => this.refresh(nodeId),
-      standing: (nodeId) => standingOf(nodeId === selfId ? own.header : table.get(nodeId)?.state?.header),
+      rank: (nodeId) => rankOf(nodeId === selfId ? own.header : table.get(nodeId)?.state?.header),
     });
     this.replicas = new ReplicaIndex(this.copies);
-    this.standing = new OwnStanding({ ...parts, copies: this.copies });
+    this.rank = new OwnRank({
+      selfId,
+      startedMs: Number(incarnation),
+      isJoining,
+      isOnlyMember,
+      copies: this.copies,
+    });
   }
 
   /** Monotonic time since an arbitrary start, in milliseconds. */
@@ -108,16 +116,16 @@ export class CoreContext {
    * Updates this node's published state. Returns the deltas to announce, and whether any workload was added, removed or changed.
    */
   updateOwn(local: LocalState): { updates: StateUpdate[]; isChanged: boolean } {
-    const { nowMs, wallMs, copies, touched, standing, parts: { own, selfId } } = this;
+    const { nowMs, wallMs, copies, touched, rank, own, selfId } = this;
     const before = new Map(own.workloads);
-    const hadStanding = own.header.standing;
-    const workloads = standing.state(local.workloads, nowMs);
-    const updates = own.update({ ...local, workloads, standing: standing.standing }, {
+    const rankBefore = own.header.rank;
+    const workloads = rank.state(local.workloads, nowMs);
+    const updates = own.update({ ...local, workloads, rank: rank.rank }, {
       steadyMs: nowMs,
       wallMs,
     });
     const after = own.workloads;
-    if (hadStanding !== standing.standing) { for (const id of after.keys()) touched.add(id); }
+    if (rankBefore !== rank.rank) { for (const id of after.keys()) touched.add(id); }
     const changed = [...new Set([...before.keys(), ...after.keys()])]
       .filter((id) => before.get(id) !== after.get(id));
     for (const id of changed) {
@@ -135,7 +143,7 @@ export class CoreContext {
 
   /** Returns the ids of the live Hypercore nodes, including this one. */
   liveNodes(): string[] {
-    const { selfId, table } = this.parts;
+    const { selfId, table } = this;
     const ids = [selfId];
     for (const { id, kind, life } of table.nodes.values()) {
       if (kind === "hypercore" && life === "live") ids.push(id);
@@ -145,7 +153,7 @@ export class CoreContext {
 
   /** Number of live Hypercore nodes, including this one. */
   get size(): number {
-    return this.parts.table.liveCount + 1;
+    return this.table.liveCount + 1;
   }
 
   /**
@@ -154,7 +162,7 @@ export class CoreContext {
    */
   headcount(sinceMs = -Infinity): Headcount {
     const count = { alive: 1, known: 1 };
-    for (const { kind, life, member, heardMs } of this.parts.table.nodes.values()) {
+    for (const { kind, life, member, heardMs } of this.table.nodes.values()) {
       if (kind !== "hypercore" || life === "left" || member.status === "left") continue;
       count.known++;
       if (life === "live" && heardMs > sinceMs) count.alive++;
@@ -164,7 +172,7 @@ export class CoreContext {
 
   /** Whether events must be hidden from some live members: nodes that run the Go original, and stock Serf agents. */
   get isMixed(): boolean {
-    for (const { kind, life } of this.parts.table.nodes.values()) {
+    for (const { kind, life } of this.table.nodes.values()) {
       if (kind === "foreign" && life === "live") return true;
     }
     return false;
@@ -181,7 +189,7 @@ export class CoreContext {
    */
   ranking({ sourceRequest }: WorkloadState): Rendezvous {
     if (sourceRequest?.replica !== undefined) return this.liveRanking();
-    const { selfId, table, respawn } = this.parts;
+    const { selfId, table, respawn } = this;
     return this.#rankings.standalone ??= new Rendezvous(
       this.liveNodes().filter((id) => {
         return id === selfId ? respawn : table.get(id)!.member.tags[TAG.respawn] === "1";

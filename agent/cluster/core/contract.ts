@@ -21,7 +21,7 @@ export type LocalState =
     NodeStateResponse,
     "workloads" | "capacity" | "cordoned" | "tags" | "policy" | "beacon"
   >
-  & Partial<Pick<NodeStateResponse, "observations" | "standing">>;
+  & Partial<Pick<NodeStateResponse, "observations" | "rank">>;
 
 /** Version of a node's state: `incarnation` increases with each start of its agent, `version` with each change. */
 export interface StateVersion {

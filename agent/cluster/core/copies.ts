@@ -1,4 +1,4 @@
-import { Standing, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { Rank, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { NextDeadline } from "./next_deadline.ts";
 import { DUPLICATE_HOLD_MS, END_AGAIN_MS } from "./limits.ts";
 
@@ -36,21 +36,21 @@ export function hasEnded({ status }: WorkloadState): boolean {
   return status === "completed" || status === "failed";
 }
 
-/** Reachability and rank of the highest-ranked copy of a workload on other nodes. The rank is from 1 (best) to 4. */
+/** Reachability and place of the highest-ranked copy of a workload on other nodes. The place is from 1 (best) to 4. */
 export interface OtherCopy {
   isLive: boolean;
-  rank: number;
+  place: number;
 }
 
-/** Returns the rank of a copy, from 1 (best) to 4: see rule 3c in docs/development/rules.md. */
-function rankOf(copy: Standing, node: Standing): number {
-  if (copy === Standing.RESUMED) return 4;
-  if (copy === Standing.MINORITY) return 3;
-  return copy === Standing.UNSPECIFIED && node === Standing.MINORITY ? 2 : 1;
+/** Returns the place of a copy from its own rank and its node's, from 1 (best) to 4: see rule 3c in docs/development/rules.md. */
+function placeOf(copy: Rank, node: Rank): number {
+  if (copy === Rank.RESUMED) return 4;
+  if (copy === Rank.MINORITY) return 3;
+  return copy === Rank.UNSPECIFIED && node === Rank.MINORITY ? 2 : 1;
 }
 
 /** Lookups that {@linkcode CopyIndex} uses to hide and rank copies. Implemented in `context.ts`. */
-export interface CopyFacts {
+export interface CopyLookups {
   /** Reports whether a node is reachable. */
   isLive(nodeId: string): boolean;
   /** Reports whether a workload id has a tombstone. */
@@ -59,8 +59,8 @@ export interface CopyFacts {
   isCurrent(nodeId: string, sinceMs: number): boolean;
   /** Asks another node for its latest state. */
   refresh(nodeId: string): void;
-  /** Returns a node's published standing (its rank after a partition), which affects the rank of its copies. */
-  standing(nodeId: string): Standing;
+  /** Returns a node's published rank, which applies to copies without one of their own. */
+  rank(nodeId: string): Rank;
 }
 
 /**
@@ -69,10 +69,10 @@ export interface CopyFacts {
  */
 export class CopyIndex {
   readonly #copies = new Map<string, Copy[]>();
-  readonly #facts: CopyFacts;
+  readonly #lookups: CopyLookups;
 
-  constructor(facts: CopyFacts) {
-    this.#facts = facts;
+  constructor(lookups: CopyLookups) {
+    this.#lookups = lookups;
   }
 
   /** Number of workloads with at least one copy. */
@@ -106,8 +106,8 @@ export class CopyIndex {
   /** Returns the visible copies of a workload on all nodes, unordered. */
   of(id: string): readonly Copy[] {
     const copies = this.#copies.get(id) ?? NONE;
-    if (copies.length === 0 || !this.#facts.isStopped(id)) return copies;
-    return copies.filter(({ nodeId, state }) => state.status === "stopping" && this.#facts.isLive(nodeId));
+    if (copies.length === 0 || !this.#lookups.isStopped(id)) return copies;
+    return copies.filter(({ nodeId, state }) => state.status === "stopping" && this.#lookups.isLive(nodeId));
   }
 
   /**
@@ -121,32 +121,27 @@ export class CopyIndex {
   }
 
   /**
-   * Sorts copies of a workload by rank, best first: by standing (rule 3c in docs/development/rules.md), then by generation. The
+   * Sorts copies of a workload best first: by rank (rule 3c in docs/development/rules.md), then by generation. The
    * order depends only on published states, so all nodes with the same states agree.
-   *
-   * If any of the copies is on a node with an older agent, the standing is ignored, because older agents compare only generations.
-   * Otherwise, two nodes could each end their own copy in favor of the other's.
    */
   ranked(copies: readonly Copy[]): Copy[] {
     if (copies.length < 2) return [...copies];
-    const isOld = copies.some(({ nodeId }) => this.#facts.standing(nodeId) === Standing.UNSPECIFIED);
-    if (isOld) return copies.toSorted(compareGenerations);
-    return copies.toSorted((a, b) => this.#rank(a) - this.#rank(b) || compareGenerations(a, b));
+    return copies.toSorted((a, b) => this.#place(a) - this.#place(b) || compareGenerations(a, b));
   }
 
   /**
-   * Returns the reachability and rank of the highest-ranked copy on nodes other than `nodeId`; undefined if there is none.
+   * Returns the reachability and place of the highest-ranked copy on nodes other than `nodeId`; undefined if there is none.
    * Considers copies on unreachable nodes only if no live node has a copy.
    */
   other(id: string, nodeId: string): OtherCopy | undefined {
     const others = this.of(id).filter((copy) => copy.nodeId !== nodeId);
-    const live = others.filter((copy) => this.#facts.isLive(copy.nodeId));
+    const live = others.filter((copy) => this.#lookups.isLive(copy.nodeId));
     const [best] = this.ranked(live.length > 0 ? live : others);
-    return best && { isLive: live.length > 0, rank: this.#rank(best) };
+    return best && { isLive: live.length > 0, place: this.#place(best) };
   }
 
-  #rank({ nodeId, state }: Copy): number {
-    return rankOf(state.standing, this.#facts.standing(nodeId));
+  #place({ nodeId, state }: Copy): number {
+    return placeOf(state.rank, this.#lookups.rank(nodeId));
   }
 
   /** Returns the reason why the copy on node `nodeId` must end in favor of the highest-ranked live copy, for messages. */
@@ -164,22 +159,22 @@ export class CopyIndex {
 
   /** Reports whether another node has confirmed since `sinceMs` that this node has its latest state. */
   isCurrent(nodeId: string, sinceMs: number): boolean {
-    return this.#facts.isCurrent(nodeId, sinceMs);
+    return this.#lookups.isCurrent(nodeId, sinceMs);
   }
 
   /** Asks another node for its latest state. */
   refresh(nodeId: string): void {
-    this.#facts.refresh(nodeId);
+    this.#lookups.refresh(nodeId);
   }
 
   /** Returns the copies on live nodes that still have to be stopped because the workload has a tombstone. */
   forbidden(id: string): readonly Copy[] {
-    if (!this.#facts.isStopped(id)) return NONE;
+    if (!this.#lookups.isStopped(id)) return NONE;
     return (this.#copies.get(id) ?? NONE).filter((copy) => this.#isUp(copy));
   }
 
   #isUp({ nodeId, state }: Copy): boolean {
-    return state.status !== "stopping" && this.#facts.isLive(nodeId);
+    return state.status !== "stopping" && this.#lookups.isLive(nodeId);
   }
 }
 

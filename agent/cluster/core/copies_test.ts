@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../gossip/random.ts";
-import { Standing } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { Rank } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Copy, CopyIndex, DuplicateWatch } from "./copies.ts";
 import { DUPLICATE_HOLD_MS, END_AGAIN_MS } from "./limits.ts";
 import { workload } from "./testing.ts";
@@ -10,16 +10,16 @@ const copy = (nodeId: string, generation: bigint, status = "running") => {
 };
 
 /**
- * Asserts that copies are ranked in this order, regardless of the order of the input. `standings` are those
+ * Asserts that copies are ranked in this order, regardless of the order of the input. `ranks` are those
  * of the nodes; MAJORITY by default.
  */
-function assertRanked(ordered: readonly Copy[], standings: { [nodeId: string]: Standing } = {}): void {
+function assertRanked(ordered: readonly Copy[], ranks: { [nodeId: string]: Rank } = {}): void {
   const index = new CopyIndex({
     isLive: () => true,
     isStopped: () => false,
     isCurrent: () => true,
     refresh() {},
-    standing: (nodeId) => standings[nodeId] ?? Standing.MAJORITY,
+    rank: (nodeId) => ranks[nodeId] ?? Rank.MAJORITY,
   });
   const random = seededRandom(1);
   for (let i = 0; i < 50; i++) {
@@ -38,16 +38,16 @@ Deno.test("rule 3c: copies rank by generation, then running ones, then the lowes
 });
 
 Deno.test("rule 3c: a copy that ran or was started with a majority beats all others", () => {
-  const { MAJORITY, MINORITY, RESUMED, UNSPECIFIED } = Standing;
-  const standing = (nodeId: string, generation: bigint, standing: Standing): Copy => {
-    return { nodeId, state: workload("w", { generation, standing }) };
+  const { MAJORITY, MINORITY, RESUMED, UNSPECIFIED } = Rank;
+  const rank = (nodeId: string, generation: bigint, rank: Rank): Copy => {
+    return { nodeId, state: workload("w", { generation, rank }) };
   };
   const ordered = [
-    standing("cut-off", 3n, MAJORITY), // started after the node had regained the majority
+    rank("cut-off", 3n, MAJORITY), // started after the node had regained the majority
     copy("whole", 1n),
     copy("cut-off", 5n),
-    standing("cut-off", 9n, MINORITY),
-    standing("rebooted", 10n, RESUMED),
+    rank("cut-off", 9n, MINORITY),
+    rank("rebooted", 10n, RESUMED),
   ];
   assertRanked(ordered, { "cut-off": MINORITY });
   // An older agent compares only generations, so all nodes must do so.
@@ -63,7 +63,7 @@ Deno.test("copies are live if their node is reachable and they are not being sto
     isStopped: () => isStopped,
     isCurrent: () => true,
     refresh() {},
-    standing: () => Standing.MAJORITY,
+    rank: () => Rank.MAJORITY,
   });
   for (const { nodeId, state } of [copy("a", 1n), copy("b", 2n), copy("c", 3n, "stopping"), copy("d", 4n)]) {
     index.set("w", nodeId, state);
@@ -86,7 +86,7 @@ function watched() {
     isStopped: () => false,
     isCurrent: () => true,
     refresh() {},
-    standing: () => Standing.MAJORITY,
+    rank: () => Rank.MAJORITY,
   });
   const watch = new DuplicateWatch({ selfId: "self", copies: index });
   const set = (nodeId: string, generation: bigint, nowMs: number, status = "running") => {
@@ -140,7 +140,7 @@ Deno.test("rule 3c: of two equal copies exactly one node ends its own", () => {
       isStopped: () => false,
       isCurrent: () => true,
       refresh() {},
-      standing: () => Standing.MAJORITY,
+      rank: () => Rank.MAJORITY,
     });
     const watch = new DuplicateWatch({ selfId, copies: index });
     for (const nodeId of ["a", "b"]) index.set("w", nodeId, workload("w"));

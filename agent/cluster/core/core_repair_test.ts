@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { fromBinary } from "@bufbuild/protobuf";
-import { NodeStateResponseSchema, Standing } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { NodeStateResponseSchema, Rank } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ClusterCore } from "./cluster_core.ts";
 import { encodeFragments } from "./original_fragments.ts";
 import { HEARTBEAT_MS, QUORUM_REGAINED_MS, TAKEOVER_MS } from "./limits.ts";
@@ -320,7 +320,7 @@ Deno.test("a restarted workload is found where it runs, not where its move has f
   const [a, b] = ["a", "b"].map((id) => bench.add(id));
   const id = "aaaaaaaaaaaa";
   bench.feed("b", b.localChanged(bench.nowMs, local([workload(id, { generation: 2n, status: "starting" })])));
-  const resumed = (generation: bigint) => workload(id, { generation, standing: Standing.RESUMED });
+  const resumed = (generation: bigint) => workload(id, { generation, rank: Rank.RESUMED });
   bench.feed("a", a.localChanged(bench.nowMs, local([resumed(1n)])));
   const listed = () => [a, b].map((each) => each.list()[0].nodeId);
   assert.deepEqual(listed(), ["b", "b"], "a successor is listed while it starts");

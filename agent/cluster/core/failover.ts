@@ -47,7 +47,7 @@ export class Failover implements RescheduleView {
   constructor(context: CoreContext, options: FailoverOptions) {
     this.#context = context;
     this.#options = options;
-    const { selfId, random } = context.parts;
+    const { selfId, random } = context;
     this.witnesses = new Witnesses(random);
     this.#rescheduler = new Rescheduler({
       selfId,
@@ -84,7 +84,7 @@ export class Failover implements RescheduleView {
       ? "with two members that takes --respawn-quorum any"
       : "that takes more than half of them";
     this.#context.note(
-      this.#context.parts.selfId,
+      this.#context.selfId,
       `Cannot reschedule workloads: ${alive} of ${known} members can be reached; ${rest}`,
     );
   }
@@ -98,13 +98,13 @@ export class Failover implements RescheduleView {
     this.#pairSweeps = isPair ? this.#pairSweeps + 1 : 0;
     if (this.#pairSweeps !== 2) return;
     this.#context.note(
-      this.#context.parts.selfId,
+      this.#context.selfId,
       "With two members no workloads are rescheduled when one fails, unless both run with --respawn-quorum any",
     );
   }
 
   get #needsMajority(): boolean {
-    const { parts: { respawn }, replicas } = this.#context;
+    const { respawn, replicas } = this.#context;
     return (respawn || replicas.size > 0) && this.#options.quorum === "majority";
   }
 
@@ -132,7 +132,7 @@ export class Failover implements RescheduleView {
         );
       }
     }
-    const others = () => this.#context.liveNodes().filter((id) => id !== this.#context.parts.selfId);
+    const others = () => this.#context.liveNodes().filter((id) => id !== this.#context.selfId);
     for (const question of this.witnesses.due(nowMs, others)) {
       this.#context.emit({ kind: "ask-witness", ...question });
     }
@@ -153,10 +153,10 @@ export class Failover implements RescheduleView {
     const best = this.#best(id);
     if (best === undefined || !canFailOver(best.state)) return undefined;
     const absent = this.#context.absent.get(best.nodeId);
-    const hasBackup = best.state.backupAtMs > 0n || this.#context.parts.requests.hasBackups(best.state);
+    const hasBackup = best.state.backupAtMs > 0n || this.#context.requests.hasBackups(best.state);
     // A clean shutdown must not cause a restore, which would lose writes.
     if (hasVolumes(best.state) && (!hasBackup || absent?.isAwaited)) return undefined;
-    const deadMs = (absent ?? this.#context.parts.table.get(best.nodeId))?.deadMs;
+    const deadMs = (absent ?? this.#context.table.get(best.nodeId))?.deadMs;
     if (deadMs === undefined) return undefined;
     // Nobody may have seen an absent node fail: it can be the last one to start.
     const waitMs = Math.max(restoreDelay(best.state)!, absent === undefined ? 0 : QUORUM_REGAINED_MS);
@@ -181,18 +181,18 @@ export class Failover implements RescheduleView {
    * briefly look like a majority.
    */
   isAllowed({ from, deadMs }: LostWorkload): boolean {
-    const { nowMs, standing, absent } = this.#context;
+    const { nowMs, rank, absent } = this.#context;
     const isAbsent = absent.get(from) !== undefined;
     // A live node whose state is still unknown may have the workload.
     if (isAbsent && !this.#knowsLiveNodes) return false;
     if (this.#options.quorum === "none") return this.witnesses.agree(from, { deadMs, nowMs, known: 1 });
     const count = this.#context.headcount(deadMs);
-    return standing.isSteady(nowMs) && isMajority(count) && (!isAbsent || this.#isMajorityOfAll(count)) &&
+    return rank.isSteady(nowMs) && isMajority(count) && (!isAbsent || this.#isMajorityOfAll(count)) &&
       this.witnesses.agree(from, { deadMs, nowMs, known: count.known });
   }
 
   get #knowsLiveNodes(): boolean {
-    return this.#context.parts.table.nodes.values()
+    return this.#context.table.nodes.values()
       .every(({ kind, life, state }) => kind !== "hypercore" || life !== "live" || state !== undefined);
   }
 
@@ -205,7 +205,7 @@ export class Failover implements RescheduleView {
     const isEnough = isMajority(all);
     if (!isEnough && !this.#hasReportedUnseen) {
       this.#context.note(
-        this.#context.parts.selfId,
+        this.#context.selfId,
         `Cannot reschedule workloads: ${alive} of ${all.known} members can be reached; ` +
           `that takes more than half of them, so revoke those that are gone for good`,
       );
@@ -216,7 +216,7 @@ export class Failover implements RescheduleView {
 
   /** Returns the highest-ranked copy of a workload on failed nodes; undefined if a reachable node has a copy in any state. */
   #best(id: string): Copy | undefined {
-    const { copies, parts: { selfId, table } } = this.#context;
+    const { copies, selfId, table } = this.#context;
     const dead: Copy[] = [];
     for (const copy of copies.of(id)) {
       const view = table.get(copy.nodeId);
@@ -245,7 +245,7 @@ export class Failover implements RescheduleView {
   #requestOf(id: string): VmSpawnRequest | undefined {
     const best = this.#best(id);
     if (best === undefined) return undefined;
-    const { copies, parts: { requests } } = this.#context;
+    const { copies, requests } = this.#context;
     const { replica, imageDigest = "" } = best.state.sourceRequest ?? {};
     const template = isInRevision(best.state) ? requests.templateOf(replica!.application, id) : undefined;
     // The best copy's node may have failed before it stored the request that an earlier node still has.
@@ -259,7 +259,7 @@ export class Failover implements RescheduleView {
   }
 
   #replan(): void {
-    const { nowMs, absent, parts: { table } } = this.#context;
+    const { nowMs, absent, table } = this.#context;
     this.#isRankingStale = false;
     this.#replanMs = nowMs + REPLAN_MS;
     for (const view of table.nodes.values()) {
@@ -280,7 +280,7 @@ export class Failover implements RescheduleView {
 
   /** Asks for the requests of this node's workloads to be stored, once they have started and another node would take them over. */
   #storeRequests(): void {
-    const { own, selfId, requests, respawn } = this.#context.parts;
+    const { own, selfId, requests, respawn } = this.#context;
     // This node's workloads are not known yet.
     if (own.at.version === 0n) return;
     const wanted: WorkloadState[] = [];
@@ -306,7 +306,7 @@ export class Failover implements RescheduleView {
    * node. One live node is responsible for each unreachable one. If that was only cut off, it writes its records again.
    */
   #removeRequests(): void {
-    const { copies, tombstones, parts: { selfId, table, requests } } = this.#context;
+    const { copies, tombstones, selfId, table, requests } = this.#context;
     const isObsolete = (id: string) =>
       tombstones.has(id) ||
       copies.live(id).some(({ nodeId, state }) =>

@@ -202,10 +202,10 @@ export const MAX_ASKED = 32;
 /** Maximum number of nodes listed in a placement error; the others are only counted. */
 export const MAX_REASONS = 64;
 
-/** Maximum number of claims per arbiter; beyond it the oldest is evicted. */
-export const MAX_CLAIMS = 4_096;
+/** Maximum number of locks per arbiter; beyond it the oldest is evicted. */
+export const MAX_LOCKS = 4_096;
 /**
- * Retention time of a released claim on its arbiter, in milliseconds. Applies if a node's state was changed under the claim: the
- * next claimant must fetch this state, because gossip may not have delivered the change yet.
+ * Retention time of a released lock on its arbiter, in milliseconds. Applies if a node's state was changed under the lock: the
+ * next holder must fetch this state, because gossip may not have delivered the change yet.
  */
-export const SETTLED_CLAIM_MS = 30_000;
+export const RELEASED_LOCK_MS = 30_000;

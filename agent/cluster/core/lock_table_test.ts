@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
-import { type ClaimAnswer, ClaimLedger, type ClaimRequest } from "./lock_table.ts";
-import { MAX_CLAIMS, SETTLED_CLAIM_MS } from "./limits.ts";
+import { type LockAnswer, type LockRequest, LockTable } from "./lock_table.ts";
+import { MAX_LOCKS, RELEASED_LOCK_MS } from "./limits.ts";
 
 const LEASE_MS = 1_000;
-const FREE: ClaimAnswer = { granted: true, holder: "", nodeId: "" };
+const FREE: LockAnswer = { granted: true, holder: "", nodeId: "" };
 
-function request(claimant: string, fields: Partial<ClaimRequest> = {}): ClaimRequest {
-  return { key: "name/web", claimant, holder: `of ${claimant}`, leaseMs: LEASE_MS, nodeId: "", ...fields };
+function request(token: string, fields: Partial<LockRequest> = {}): LockRequest {
+  return { key: "name/web", token, holder: `of ${token}`, leaseMs: LEASE_MS, nodeId: "", ...fields };
 }
 
-Deno.test("rule 6f: a key has at most one claim until it is released or expires", () => {
-  const ledger = new ClaimLedger();
+Deno.test("rule 6f: a key has at most one lock until it is released or expires", () => {
+  const ledger = new LockTable();
   assert.deepEqual(ledger.handle(0, request("a")), FREE);
   assert.deepEqual(ledger.handle(1, request("b")), { granted: false, holder: "of a", nodeId: "" });
   assert.deepEqual(ledger.handle(1, request("b", { key: "name/db" })), FREE);
@@ -22,26 +22,26 @@ Deno.test("rule 6f: a key has at most one claim until it is released or expires"
   assert.deepEqual(ledger.handle(2 * LEASE_MS, request("a")), FREE);
 });
 
-Deno.test("the next claimant learns which node the last one changed", () => {
-  const ledger = new ClaimLedger();
+Deno.test("the next holder learns which node the last one changed", () => {
+  const ledger = new LockTable();
   ledger.handle(0, request("a"));
   ledger.handle(0, request("a", { leaseMs: 0, nodeId: "n3" }));
   assert.deepEqual(ledger.handle(1, request("b")), { granted: true, holder: "", nodeId: "n3" });
   ledger.handle(2, request("b", { leaseMs: 0 }));
   assert.equal(ledger.handle(3, request("c", { leaseMs: 0 })).nodeId, "n3", "b changed nothing");
-  assert.deepEqual(ledger.handle(3 + SETTLED_CLAIM_MS, request("d")), FREE);
+  assert.deepEqual(ledger.handle(3 + RELEASED_LOCK_MS, request("d")), FREE);
 });
 
-Deno.test("rule 8: the number of claims is limited; the oldest is evicted", () => {
-  const ledger = new ClaimLedger();
-  for (let i = 0; i <= MAX_CLAIMS; i++) {
+Deno.test("rule 8: the number of locks is limited; the oldest is evicted", () => {
+  const ledger = new LockTable();
+  for (let i = 0; i <= MAX_LOCKS; i++) {
     ledger.handle(0, request("a", { key: `name/${i}` }));
-    // The entry of a released claim, which only remembers a node, is evicted first.
+    // The entry of a released lock, which only remembers a node, is evicted first.
     if (i === 5) ledger.handle(0, request("a", { key: "name/5", leaseMs: 0, nodeId: "n3" }));
   }
-  assert.equal(ledger.size, MAX_CLAIMS);
+  assert.equal(ledger.size, MAX_LOCKS);
   assert.equal(ledger.handle(0, request("b", { key: "name/0" })).granted, false);
   ledger.handle(0, request("b", { key: "name/more" }));
-  assert.equal(ledger.size, MAX_CLAIMS);
+  assert.equal(ledger.size, MAX_LOCKS);
   assert.equal(ledger.handle(0, request("b", { key: "name/0" })).granted, true);
 });

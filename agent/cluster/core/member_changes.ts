@@ -38,7 +38,7 @@ export function applyMembers(
   }
   const seen = byId(context, members);
   const change = applyEach(context, seen.values());
-  const { copies, parts: { table, selfId }, tombstones, touched } = context;
+  const { copies, table, selfId, tombstones, touched } = context;
   for (const view of [...table.nodes.values()]) {
     if (seen.has(view.id)) continue;
     for (const id of table.forget(view.id)) {
@@ -66,7 +66,7 @@ function changedOf(known: KnownMembers, members: readonly ClusterMember[]): Clus
 }
 
 function applyEach(context: CoreContext, members: Iterable<ClusterMember>): MembershipChange {
-  const { nowMs, tombstones, parts: { table, selfId } } = context;
+  const { nowMs, tombstones, table, selfId } = context;
   const change: MembershipChange = { appeared: [], disappeared: [], forgotten: [], isRankingChanged: false };
   for (const member of members) {
     if (member.id === selfId) continue;
@@ -107,7 +107,7 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
  * used.
  */
 function byId(context: CoreContext, members: readonly ClusterMember[]): Map<string, ClusterMember> {
-  const { selfId } = context.parts;
+  const { selfId } = context;
   const found = new Map<string, ClusterMember>();
   for (const member of members) {
     if (member.id === selfId) continue;
@@ -125,7 +125,7 @@ function byId(context: CoreContext, members: readonly ClusterMember[]): Map<stri
   return found;
 }
 
-/** Marks a node's workloads for re-evaluation after a change of the node's reachability or standing. */
+/** Marks a node's workloads for re-evaluation after a change of the node's reachability or rank. */
 export function touch(context: CoreContext, view: NodeView): void {
   for (const id of view.state?.workloads.keys() ?? []) context.touched.add(id);
 }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { ReplicaSchema, Standing } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { Rank, ReplicaSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { CopyIndex } from "./copies.ts";
 import { NetworkPlan } from "./network_plan.ts";
 import { Serving } from "./serving.ts";
@@ -14,7 +14,7 @@ function planned() {
     isStopped: () => false,
     isCurrent: () => true,
     refresh() {},
-    standing: () => Standing.MAJORITY,
+    rank: () => Rank.MAJORITY,
   });
   return { dead, copies, serving, plan: new NetworkPlan({ selfId: "self", copies, serving }) };
 }

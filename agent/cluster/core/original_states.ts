@@ -39,7 +39,7 @@ export class OriginalStates {
   /** Handles a gossip event with a fragment of the state of a node that runs the Go original. */
   receive(payload: Uint8Array): void {
     const context = this.#context;
-    const { nowMs, parts: { table } } = context;
+    const { nowMs, table } = context;
     const fragment = decodeFragment(payload);
     if (fragment instanceof Error) return void this.refused++;
     if (fragment.name === this.#selfName) return;
@@ -61,13 +61,13 @@ export class OriginalStates {
    * the workload counts as stopped.
    */
   stopAsked(id: string): void {
-    const { nowMs, copies, parts: { table } } = this.#context;
+    const { nowMs, copies, table } = this.#context;
     const copy = copies.of(id).find(({ nodeId }) => table.get(nodeId)?.kind === "foreign");
     if (copy !== undefined) this.#stopping.set(id, { nodeId: copy.nodeId, sinceMs: nowMs });
   }
 
   #endStopped(): void {
-    const { nowMs, parts: { table } } = this.#context;
+    const { nowMs, table } = this.#context;
     for (const [id, { nodeId, sinceMs }] of this.#stopping) {
       const view = table.get(nodeId);
       const known = view?.state?.workloads;
@@ -91,7 +91,7 @@ export class OriginalStates {
    * state in their format.
    */
   tick(): void {
-    const { nowMs, parts: { own, random } } = this.#context;
+    const { nowMs, own, random } = this.#context;
     if (nowMs >= this.#sweepMs) {
       this.#sweepMs = nowMs + SWEEP_MS;
       this.#assembler.sweep(nowMs);
@@ -118,14 +118,14 @@ export class OriginalStates {
   }
 
   #hasListener(): boolean {
-    for (const { kind, life } of this.#context.parts.table.nodes.values()) {
+    for (const { kind, life } of this.#context.table.nodes.values()) {
       if (kind === "foreign" && life === "live") return true;
     }
     return false;
   }
 
   #isOurs(name: string): boolean {
-    for (const { kind, member } of this.#context.parts.table.nodes.values()) {
+    for (const { kind, member } of this.#context.table.nodes.values()) {
       if (kind === "hypercore" && member.name === name) return true;
     }
     return false;

@@ -3,7 +3,7 @@ import {
   BeaconMetadataSchema,
   type NodeStateResponse,
   NodeStateResponseSchema,
-  Standing,
+  Rank,
   type Tombstone,
   type WorkloadProof,
   WorkloadProofSchema,
@@ -93,7 +93,7 @@ export class OwnState {
   constructor(options: OwnStateOptions) {
     this.#options = options;
     this.#incarnation = options.incarnation;
-    this.#header = this.#newHeader({ cordoned: false, tags: {}, standing: Standing.MAJORITY });
+    this.#header = this.#newHeader({ cordoned: false, tags: {}, rank: Rank.MAJORITY });
     this.#root = this.#currentRoot();
   }
 
@@ -383,7 +383,7 @@ export class OwnState {
 
   /** Returns the parts of a header that change rarely and are published immediately. */
   #static(header: NodeStateResponse): NodeStateResponse {
-    const { node, policy, tags, agentVersion, publicKey, beacon, standing } = header;
+    const { node, policy, tags, agentVersion, publicKey, beacon, rank } = header;
     const { nodeCapabilities, pricePerGb } = beacon ?? {};
     const stated = create(BeaconMetadataSchema, { nodeCapabilities, pricePerGb });
     return create(NodeStateResponseSchema, {
@@ -392,7 +392,7 @@ export class OwnState {
       tags,
       agentVersion,
       publicKey,
-      standing,
+      rank,
       beacon: stated,
     });
   }
@@ -403,7 +403,7 @@ export class OwnState {
 
   #newHeader(local: Partial<LocalState>): NodeStateResponse {
     const { node: { id, name, ip }, agentVersion, signer } = this.#options;
-    const { capacity, cordoned, tags, policy, beacon, observations, standing } = local;
+    const { capacity, cordoned, tags, policy, beacon, observations, rank } = local;
     return create(NodeStateResponseSchema, {
       node: { id, name, ip },
       beacon,
@@ -415,7 +415,7 @@ export class OwnState {
       publicKey: signer?.publicKey,
       rotations: [...signer?.rotations ?? []],
       observations,
-      standing,
+      rank,
       handshakeVersion: signer?.handshakeVersion,
       incarnation: this.#incarnation,
       version: this.#version,

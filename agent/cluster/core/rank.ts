@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import {
   type NodeStateResponse,
-  Standing,
+  Rank,
   type WorkloadState,
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -26,23 +26,23 @@ export function isMajority({ alive, known }: Headcount): boolean {
 }
 
 interface Mark {
-  standing: Standing;
+  rank: Rank;
   sinceMs: number;
 }
 
 /**
- * Determines the standing (rank after a partition) that this node publishes for itself and its copies. If a workload has several
- * copies, the one with the highest standing survives.
+ * Determines the rank that this node publishes for itself and its copies. If a workload has several
+ * copies, the one with the highest rank survives.
  *
  * After a loss of the majority, the node publishes `MINORITY`. It publishes `MAJORITY` again once it has had a majority for
  * {@linkcode QUORUM_REGAINED_MS} and no other live node has a copy of its workloads.
  */
-export class OwnStanding {
+export class OwnRank {
   readonly #startedMs: number;
   readonly #selfId: string;
   readonly #isOnlyMember: () => boolean;
   readonly #copies: Pick<CopyIndex, "other" | "live">;
-  /** Standings of individual copies on this node, by workload id. They override the standing of the node. */
+  /** Ranks of individual copies on this node, by workload id. They override the rank of the node. */
   readonly #marks = new Map<string, Mark>();
   /**
    * Time at which each workload of this node was rescheduled from a failed node, by workload id; undefined for workloads that were
@@ -55,7 +55,7 @@ export class OwnStanding {
   #isMinority: boolean;
   /**
    * Time at which this node last regained a majority. Undefined before that, and after {@linkcode settle} has reset this node's
-   * standing.
+   * rank.
    */
   #regainedMs: number | undefined;
   #retryMs = -Infinity;
@@ -80,9 +80,9 @@ export class OwnStanding {
     this.#isAlone = this.#isMinority = options.isJoining;
   }
 
-  /** Standing of this node. */
-  get standing(): Standing {
-    return this.#isMinority || this.#regainedMs !== undefined ? Standing.MINORITY : Standing.MAJORITY;
+  /** Rank of this node. */
+  get rank(): Rank {
+    return this.#isMinority || this.#regainedMs !== undefined ? Rank.MINORITY : Rank.MAJORITY;
   }
 
   /** Whether this node reaches a majority of the members. After a restart, false until this node has found another member. */
@@ -109,13 +109,13 @@ export class OwnStanding {
     // The failures of a partition are detected one by one. Workloads that were rescheduled shortly before the majority was lost
     // were therefore started without a majority as well.
     for (const [id, atMs] of this.#replacedMs) {
-      if (atMs !== undefined && nowMs - atMs < QUORUM_REGAINED_MS) this.#mark(id, Standing.MINORITY, atMs);
+      if (atMs !== undefined && nowMs - atMs < QUORUM_REGAINED_MS) this.#mark(id, Rank.MINORITY, atMs);
     }
     return "lost";
   }
 
   /**
-   * Returns this node's workloads, with `standing` set on those whose standing differs from the node's. Unchanged workloads remain
+   * Returns this node's workloads, with `rank` set on those whose rank differs from the node's. Unchanged workloads remain
    * the same objects, so that they can be compared by reference.
    */
   state(workloads: readonly WorkloadState[], nowMs: number): WorkloadState[] {
@@ -128,20 +128,20 @@ export class OwnStanding {
       if (this.#replacedMs.has(id)) continue;
       const other = isFirst ? undefined : this.#copies.other(id, this.#selfId);
       this.#replacedMs.set(id, other?.isLive === false ? nowMs : undefined);
-      const standing = isFirst ? this.#found(workload) : this.#placed(other);
-      if (standing !== Standing.UNSPECIFIED) this.#mark(id, standing, nowMs);
+      const rank = isFirst ? this.#found(workload) : this.#placed(other);
+      if (rank !== Rank.UNSPECIFIED) this.#mark(id, rank, nowMs);
     }
     for (const id of this.#replacedMs.keys()) {
       if (ids.has(id)) continue;
       this.#replacedMs.delete(id);
       this.#marks.delete(id);
     }
-    return workloads.map((workload) => this.#withStanding(workload));
+    return workloads.map((workload) => this.#withRank(workload));
   }
 
   /**
-   * Resets standings that are no longer needed to choose between copies. A copy's standing is reset once no other live node has a
-   * copy of the workload. The node's own standing is reset once this applies to all its workloads. Reports whether the published
+   * Resets ranks that are no longer needed to choose between copies. A copy's rank is reset once no other live node has a
+   * copy of the workload. The node's own rank is reset once this applies to all its workloads. Reports whether the published
    * state has changed.
    */
   settle(nowMs: number): boolean {
@@ -149,8 +149,8 @@ export class OwnStanding {
     this.#retryMs = nowMs + SETTLE_RETRY_MS;
     const before = this.#marks.size;
     const isSteady = this.isSteady(nowMs);
-    for (const [id, { standing, sinceMs }] of this.#marks) {
-      const isOver = standing === Standing.MAJORITY ? nowMs - sinceMs >= QUORUM_REGAINED_MS : isSteady;
+    for (const [id, { rank, sinceMs }] of this.#marks) {
+      const isOver = rank === Rank.MAJORITY ? nowMs - sinceMs >= QUORUM_REGAINED_MS : isSteady;
       if (isOver && !this.#hasRival(id)) this.#marks.delete(id);
     }
     const isSettled = isSteady && this.#regainedMs !== undefined &&
@@ -163,29 +163,29 @@ export class OwnStanding {
   nextMs(): number {
     let next = Infinity;
     if (!this.#isMinority && this.#regainedMs !== undefined) next = this.#regainedMs + QUORUM_REGAINED_MS;
-    for (const { standing, sinceMs } of this.#marks.values()) {
-      if (standing === Standing.MAJORITY) next = Math.min(next, sinceMs + QUORUM_REGAINED_MS);
+    for (const { rank, sinceMs } of this.#marks.values()) {
+      if (rank === Rank.MAJORITY) next = Math.min(next, sinceMs + QUORUM_REGAINED_MS);
       else if (!this.#isMinority) next = Math.min(next, this.#retryMs);
     }
     return Math.max(next, this.#retryMs);
   }
 
-  /** Returns the standing of a copy that an earlier run of the agent has started on this node. */
-  #found(workload: WorkloadState): Standing {
+  /** Returns the rank of a copy that an earlier run of the agent has started on this node. */
+  #found(workload: WorkloadState): Rank {
     const ranOn = isRunning(workload) && Number(workload.startedAtMs) < this.#startedMs;
-    return ranOn || this.standing === Standing.MAJORITY ? Standing.UNSPECIFIED : Standing.RESUMED;
+    return ranOn || this.rank === Rank.MAJORITY ? Rank.UNSPECIFIED : Rank.RESUMED;
   }
 
   /**
-   * Returns the standing of a copy that this run of the agent has started. If the workload was moved from a live node, the new copy
+   * Returns the rank of a copy that this run of the agent has started. If the workload was moved from a live node, the new copy
    * counts as started with a majority, so that it does not rank below the old copy.
    */
-  #placed(other: OtherCopy | undefined): Standing {
-    if (other?.isLive === false && this.#isMinority) return Standing.MINORITY;
-    const isMoved = other?.isLive === true && (other.rank === 1 || !this.#isMinority);
+  #placed(other: OtherCopy | undefined): Rank {
+    if (other?.isLive === false && this.#isMinority) return Rank.MINORITY;
+    const isMoved = other?.isLive === true && (other.place === 1 || !this.#isMinority);
     return isMoved || (!this.#isMinority && this.#regainedMs !== undefined)
-      ? Standing.MAJORITY
-      : Standing.UNSPECIFIED;
+      ? Rank.MAJORITY
+      : Rank.UNSPECIFIED;
   }
 
   /** Reports whether another live node has a copy of a workload as well. */
@@ -193,22 +193,22 @@ export class OwnStanding {
     return this.#copies.live(id).some(({ nodeId }) => nodeId !== this.#selfId);
   }
 
-  #mark(id: string, standing: Standing, sinceMs: number): void {
-    this.#marks.set(id, { standing, sinceMs });
+  #mark(id: string, rank: Rank, sinceMs: number): void {
+    this.#marks.set(id, { rank, sinceMs });
   }
 
-  #withStanding(workload: WorkloadState): WorkloadState {
-    const standing = this.#marks.get(workload.id)?.standing;
-    if (standing === undefined) return workload;
+  #withRank(workload: WorkloadState): WorkloadState {
+    const rank = this.#marks.get(workload.id)?.rank;
+    if (rank === undefined) return workload;
     const known = this.#stated.get(workload);
-    if (known?.standing === standing) return known;
-    const stated = create(WorkloadStateSchema, { ...workload, standing });
+    if (known?.rank === rank) return known;
+    const stated = create(WorkloadStateSchema, { ...workload, rank });
     this.#stated.set(workload, stated);
     return stated;
   }
 }
 
-/** Returns the standing in a node's state; unspecified for agents of older versions. */
-export function standingOf(header: NodeStateResponse | undefined): Standing {
-  return header?.standing ?? Standing.UNSPECIFIED;
+/** Returns the rank in a node's state; unspecified if the state is unknown or of the Go original. */
+export function rankOf(header: NodeStateResponse | undefined): Rank {
+  return header?.rank ?? Rank.UNSPECIFIED;
 }

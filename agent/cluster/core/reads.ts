@@ -54,7 +54,7 @@ export class Reads {
 
   /** Returns all nodes, this one first. */
   nodes(selfMember: ClusterMember | undefined): NodeSummary[] {
-    const { copies, parts: { table, own } } = this.#context;
+    const { copies, table, own } = this.#context;
     const self: NodeSummary = {
       ...this.#self,
       isSelf: true,
@@ -87,7 +87,7 @@ export class Reads {
 
   /** Returns the name of a node, also of an absent one; undefined if the node is unknown. */
   nodeName(nodeId: string): string | undefined {
-    const { absent, parts: { table } } = this.#context;
+    const { absent, table } = this.#context;
     return nodeId === this.#self.id
       ? this.#self.name
       : table.get(nodeId)?.member.name ?? absent.get(nodeId)?.name;
@@ -95,7 +95,7 @@ export class Reads {
 
   /** Returns the latest known version of a node's state, and the root hash of this state. */
   root(nodeId: string): (StateVersion & { root: Uint8Array }) | undefined {
-    const { table, own } = this.#context.parts;
+    const { table, own } = this.#context;
     if (nodeId === this.#self.id) return { ...own.at, root: own.root };
     const state = table.get(nodeId)?.state;
     if (state === undefined) return undefined;
@@ -176,7 +176,7 @@ export class Reads {
     if (nodeId === this.#self.id) {
       return { nodeId, nodeName: this.#self.name, isSelf: true, isLive: true, workload };
     }
-    const view = this.#context.parts.table.get(nodeId);
+    const view = this.#context.table.get(nodeId);
     return {
       nodeId,
       nodeName: this.nodeName(nodeId) ?? nodeId,

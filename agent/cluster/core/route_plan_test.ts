@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import {
   PublishedPortSchema,
+  Rank,
   ReplicaSchema,
-  Standing,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { CopyIndex } from "./copies.ts";
 import { RoutePlan } from "./route_plan.ts";
@@ -18,7 +18,7 @@ function planned() {
     isStopped: () => false,
     isCurrent: () => true,
     refresh() {},
-    standing: () => Standing.MAJORITY,
+    rank: () => Rank.MAJORITY,
   });
   const plan = new RoutePlan({ selfId: "self", copies: index, serving });
   const set = (id: string, nodeId: string, init?: Parameters<typeof workload>[1] | null) => {

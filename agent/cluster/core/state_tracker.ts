@@ -16,7 +16,7 @@ import {
   SILENT_FETCH_MS,
 } from "./limits.ts";
 import { touch } from "./member_changes.ts";
-import { standingOf } from "./rank.ts";
+import { rankOf } from "./rank.ts";
 import { isOlder, type NodeView, type Outcome, versionOf, type Via } from "./state_table.ts";
 import type { StateVersion } from "./contract.ts";
 
@@ -69,18 +69,18 @@ export class StateTracker {
     life: (view: NodeView) => void;
   }) {
     this.#context = context;
-    this.#fetches = new FetchPlan(context.parts.random);
+    this.#fetches = new FetchPlan(context.random);
     context.refresh = (nodeId) => {
-      if (context.parts.table.get(nodeId)?.kind === "hypercore") this.#need(nodeId, true);
+      if (context.table.get(nodeId)?.kind === "hypercore") this.#need(nodeId, true);
     };
-    this.#firstAsked = context.parts.random.int(2 ** 31);
+    this.#firstAsked = context.random.int(2 ** 31);
     this.#onTombstones = on.tombstones;
     this.#onLife = on.life;
   }
 
   /** Whether this node has joined other members and knows the state of every live Hypercore node. */
   get hasJoined(): boolean {
-    const nodes = [...this.#context.parts.table.nodes.values()];
+    const nodes = [...this.#context.table.nodes.values()];
     return this.#hasJoined &&
       nodes.every(({ kind, life, state }) => kind !== "hypercore" || life !== "live" || state !== undefined);
   }
@@ -120,7 +120,7 @@ export class StateTracker {
   }
 
   heartbeat(beat: Heartbeat): void {
-    const { parts: { table, selfId } } = this.#context;
+    const { table, selfId } = this.#context;
     if (beat.nodeId === selfId) return;
     const view = table.get(beat.nodeId);
     if (view === undefined || view.kind !== "hypercore") return void this.refused++;
@@ -153,7 +153,7 @@ export class StateTracker {
 
   /** Handles a probe that a node's machine has not answered. The node becomes stale, unless it was heard from meanwhile. */
   machineIsSilent(nodeId: string): void {
-    const { nowMs, size, parts: { table } } = this.#context;
+    const { nowMs, size, table } = this.#context;
     const view = table.get(nodeId);
     if (view?.life !== "live" || view.heardMs >= (this.#probedMs.get(nodeId) ?? -Infinity)) return;
     table.setLife(view, "stale", nowMs);
@@ -179,7 +179,7 @@ export class StateTracker {
    * {@linkcode JOIN_ATTEMPTS} is reached.
    */
   learnedAll(nodeId: string, error: Error | undefined): void {
-    const { nowMs, parts: { table } } = this.#context;
+    const { nowMs, table } = this.#context;
     if (this.#all.nodeId !== nodeId) return;
     const attempts = this.#all.attempts;
     this.#all = { dueMs: Infinity, attempts };
@@ -196,7 +196,7 @@ export class StateTracker {
 
   /** Detects stale nodes and emits the fetches that are due. */
   tick(): void {
-    const { nowMs, parts: { table } } = this.#context;
+    const { nowMs, table } = this.#context;
     if (nowMs >= this.#sweepMs) this.#sweep();
     this.#fetchAll();
     for (const nodeId of this.#fetches.due(nowMs)) {
@@ -212,7 +212,7 @@ export class StateTracker {
   }
 
   #compareRecords(nodeId: string, digest: bigint): void {
-    const { parts: { table, selfId } } = this.#context;
+    const { table, selfId } = this.#context;
     if (digest === 0n || nodeId === selfId || table.get(nodeId)?.kind !== "hypercore") return;
     this.#context.emit({ kind: "compare-records", nodeId, digest });
   }
@@ -228,7 +228,7 @@ export class StateTracker {
   }
 
   #take(update: StateUpdate, via: Via): Outcome {
-    const { parts: { table, selfId, own }, wallMs } = this.#context;
+    const { table, selfId, own, wallMs } = this.#context;
     const nodeId = update.state?.node?.id ?? "";
     if (nodeId === selfId) {
       // The update may be from an earlier run of this node, when its clock was ahead. Other nodes then reject the current state as
@@ -246,7 +246,7 @@ export class StateTracker {
     switch (outcome.kind) {
       case "applied":
         this.#context.copied(view!, outcome.ids, before === undefined);
-        if (before !== undefined && standingOf(before.header) !== standingOf(view!.state!.header)) {
+        if (before !== undefined && rankOf(before.header) !== rankOf(view!.state!.header)) {
           touch(this.#context, view!);
         }
         if (before !== undefined && before.header.cordoned !== view!.state!.header.cordoned) {
@@ -282,7 +282,7 @@ export class StateTracker {
   }
 
   #heard(view: NodeView): void {
-    const { nowMs, parts: { table } } = this.#context;
+    const { nowMs, table } = this.#context;
     view.heardMs = nowMs;
     if (view.life === "stale" && view.member.status === "alive" && table.setLife(view, "live", nowMs)) {
       this.#onLife(view);
@@ -292,7 +292,7 @@ export class StateTracker {
   #refuse(nodeId: string, { reason, via }: { reason: string; via: Via }): void {
     this.refused++;
     this.#context.emit({ kind: "refused", nodeId, via });
-    const { nowMs, parts: { table } } = this.#context;
+    const { nowMs, table } = this.#context;
     if (table.get(nodeId) === undefined) return;
     if (nowMs - (this.#notedMs.get(nodeId) ?? -Infinity) < NOTE_MS) return;
     this.#notedMs.set(nodeId, nowMs);
@@ -303,7 +303,7 @@ export class StateTracker {
    * Fetches the states of nodes with missing heartbeats, to check whether they are alive. Nodes that do not respond become stale.
    */
   #sweep(): void {
-    const { nowMs, size, parts: { table } } = this.#context;
+    const { nowMs, size, table } = this.#context;
     this.#sweepMs = nowMs + SWEEP_MS;
     const periodMs = heartbeatMs(size);
     for (const view of table.nodes.values()) {
@@ -332,12 +332,12 @@ export class StateTracker {
 
   #askAnother(): void {
     if (this.#all.askedMs === undefined && this.#all.dueMs === Infinity) {
-      this.#all.dueMs = this.#context.nowMs + FETCH_ALL_MS * this.#context.parts.random.float();
+      this.#all.dueMs = this.#context.nowMs + FETCH_ALL_MS * this.#context.random.float();
     }
   }
 
   #fetchAll(): void {
-    const { nowMs, parts: { selfId } } = this.#context;
+    const { nowMs, selfId } = this.#context;
     const all = this.#all;
     if (all.askedMs !== undefined && nowMs - all.askedMs >= FETCH_TIMEOUT_MS) {
       this.learnedAll(all.nodeId!, new Error("it did not answer"));

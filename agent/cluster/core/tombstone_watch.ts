@@ -16,7 +16,7 @@ const MAX_WAITS = 8;
  * Enforces tombstones: ends local copies of permanently stopped workloads, and publishes a tombstone again if another live node
  * still has a copy.
  */
-export class TombstoneKeeper {
+export class TombstoneWatch {
   readonly tombstones: Tombstones;
   readonly #context: CoreContext;
   /** Scheduled times for ending local copies of stopped workloads, by workload id. */
@@ -71,7 +71,7 @@ export class TombstoneKeeper {
       this.#conflicts.delete(id);
       return;
     }
-    const { nowMs, copies, parts: { selfId, table } } = this.#context;
+    const { nowMs, copies, selfId, table } = this.#context;
     const live = copies.forbidden(id);
     if (!live.some(({ nodeId }) => nodeId === selfId)) this.#endings.delete(id);
     else if (!this.#endings.has(id)) this.#endings.set(id, nowMs + (buried.isOwn ? END_AGAIN_MS : 0));
@@ -90,7 +90,7 @@ export class TombstoneKeeper {
    * tombstones that other nodes have missed.
    */
   tick(): void {
-    const { nowMs, wallMs, copies, parts: { own } } = this.#context;
+    const { nowMs, wallMs, copies, own } = this.#context;
     if (this.tombstones.expire(wallMs)) this.#context.emit({ kind: "save-tombstones" });
     if (nowMs < this.nextMs()) return;
     this.#deadline.changed();

@@ -6,7 +6,17 @@ import { howToLeave, namedNode, pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { isReplaced } from "../../volumes/core/epochs.ts";
 import { majorityOf, type Register } from "../../volumes/core/register.ts";
-import { backupTimes, groupsAmong, isLiveVoter, type NodeFacts, nodeName, type Snapshot, someOf, type VolumeFacts, type WorkloadFacts } from "./snapshot.ts";
+import {
+  backupTimes,
+  groupsAmong,
+  isLiveVoter,
+  type NodeFacts,
+  nodeName,
+  type Snapshot,
+  someOf,
+  type VolumeFacts,
+  type WorkloadFacts,
+} from "./snapshot.ts";
 
 /** What becomes of a volume of a lost node. Without `atMs` and `movedTo`, its data is gone. */
 export interface VolumePlan {

@@ -18,7 +18,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/peer.proto.
  */
 export const file_hypercore_v1_peer: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxImQKEkluc3RhbGxLZXlzUmVxdWVzdBInCgRrZXlzGAEgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYAiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkIhUKE0luc3RhbGxLZXlzUmVzcG9uc2UiJQoRQ2hlY2tOb2Rlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiMgoSQ2hlY2tOb2Rlc1Jlc3BvbnNlEhwKFHVucmVhY2hhYmxlX25vZGVfaWRzGAEgAygJIjkKEUZldGNoU3RhdGVSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEg8KB3ZlcnNpb24YAiABKAQiFAoSRmV0Y2hTdGF0ZXNSZXF1ZXN0ItsBCgtTdGF0ZVVwZGF0ZRI2CgVzdGF0ZRgBIAEoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlEhQKDGJhc2VfdmVyc2lvbhgCIAEoBBIPCgdyZW1vdmVkGAMgAygJEgwKBGhhc2gYBCABKAYSEwoLc2FtZV9oZWFkZXIYBSABKAgSOQoQa25vd25fdG9tYnN0b25lcxgGIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIPCgdyZWNvcmRzGAcgASgGImEKCUhlYXJ0YmVhdBIPCgdub2RlX2lkGAEgASgJEhMKC2luY2FybmF0aW9uGAIgASgEEg8KB3ZlcnNpb24YAyABKAQSDAoEaGFzaBgEIAEoBhIPCgdyZWNvcmRzGAUgASgGIuoCCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbhIVCg1taW5fdXB0aW1lX21zGBQgASgNEhEKCXJldHVybmluZxgVIAEoCBIsCghzaWJsaW5ncxgWIAEoCzIaLmh5cGVyY29yZS52MS5TaWJsaW5nTGltaXQSKwoKY29tcGFuaW9ucxgeIAMoCzIXLmh5cGVyY29yZS52MS5Db21wYW5pb24iQAoJQ29tcGFuaW9uEgoKAmlkGAEgASgJEhEKCWltYWdlX3JlZhgCIAEoCRIUCgxpbWFnZV9kaWdlc3QYAyABKAkiKAoMU2libGluZ0xpbWl0EgsKA2lkcxgBIAMoCRILCgNtYXgYAiABKA0igQEKDlN0YW5kQnlSZXF1ZXN0EjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIKCgJpZBgCIAEoCRIsCgdyZWNvcmRzGAMgAygLMhsuaHlwZXJjb3JlLnYxLlJlY29yZFZlcnNpb24iIgoPU3RhbmRCeVJlc3BvbnNlEg8KB2NyZWF0ZWQYASABKAgiYgoMRXZpY3RSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSFQoIZ3JhY2VfbXMYAyABKA1IAIgBARIOCgZyZWFzb24YBCABKAlCCwoJX2dyYWNlX21zIiAKDUV2aWN0UmVzcG9uc2USDwoHc3RvcHBlZBgBIAEoCCIhChNGZXRjaFJlcXVlc3RSZXF1ZXN0EgoKAmlkGAEgASgJIk0KFEZldGNoUmVxdWVzdFJlc3BvbnNlEjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdCKdAQoNUmVxdWVzdFJlY29yZBIKCgJpZBgBIAEoCRI1CgdyZXF1ZXN0GAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSEgoKZ2VuZXJhdGlvbhgDIAEoBBIVCg1jcmVhdGVkX2F0X21zGAQgASgDEgsKA3VybBgFIAEoCRIRCglub2RlX25hbWUYBiABKAkiPAoRRmV0Y2hJbWFnZVJlcXVlc3QSEQoJaW1hZ2VfcmVmGAEgASgJEhQKDGltYWdlX2RpZ2VzdBgCIAEoCSIUChJGZXRjaEltYWdlUmVzcG9uc2UiIQoNQ29yZG9uUmVxdWVzdBIQCghjb3Jkb25lZBgBIAEoCCIQCg5Db3Jkb25SZXNwb25zZSJgCgxDbGFpbVJlcXVlc3QSCwoDa2V5GAEgASgJEhAKCGNsYWltYW50GAIgASgJEg4KBmhvbGRlchgDIAEoCRIQCghsZWFzZV9tcxgEIAEoDRIPCgdub2RlX2lkGAUgASgJIkEKDUNsYWltUmVzcG9uc2USDwoHZ3JhbnRlZBgBIAEoCBIOCgZob2xkZXIYAiABKAkSDwoHbm9kZV9pZBgDIAEoCTKaBwoLUGVlclNlcnZpY2USSAoKRmV0Y2hTdGF0ZRIfLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZRJMCgtGZXRjaFN0YXRlcxIgLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlc1JlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUwARJUCgVPZmZlchIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GiUuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlc3BvbnNlEj8KBVBsYWNlEhouaHlwZXJjb3JlLnYxLlBsYWNlUmVxdWVzdBoYLmh5cGVyY29yZS52MS5TcGF3bkV2ZW50MAESRgoHU3RhbmRCeRIcLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVxdWVzdBodLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVzcG9uc2USTwoKRmV0Y2hJbWFnZRIfLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVxdWVzdBogLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVzcG9uc2USQAoFRXZpY3QSGi5oeXBlcmNvcmUudjEuRXZpY3RSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkV2aWN0UmVzcG9uc2USVQoMRmV0Y2hSZXF1ZXN0EiEuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlcXVlc3QaIi5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVzcG9uc2USQwoGQ29yZG9uEhsuaHlwZXJjb3JlLnYxLkNvcmRvblJlcXVlc3QaHC5oeXBlcmNvcmUudjEuQ29yZG9uUmVzcG9uc2USQAoFQ2xhaW0SGi5oeXBlcmNvcmUudjEuQ2xhaW1SZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkNsYWltUmVzcG9uc2USTwoKQ2hlY2tOb2RlcxIfLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVxdWVzdBogLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVzcG9uc2USUgoLSW5zdGFsbEtleXMSIC5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxImQKEkluc3RhbGxLZXlzUmVxdWVzdBInCgRrZXlzGAEgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYAiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkIhUKE0luc3RhbGxLZXlzUmVzcG9uc2UiJQoRQ2hlY2tOb2Rlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiMgoSQ2hlY2tOb2Rlc1Jlc3BvbnNlEhwKFHVucmVhY2hhYmxlX25vZGVfaWRzGAEgAygJIjkKEUZldGNoU3RhdGVSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEg8KB3ZlcnNpb24YAiABKAQiFAoSRmV0Y2hTdGF0ZXNSZXF1ZXN0ItsBCgtTdGF0ZVVwZGF0ZRI2CgVzdGF0ZRgBIAEoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlEhQKDGJhc2VfdmVyc2lvbhgCIAEoBBIPCgdyZW1vdmVkGAMgAygJEgwKBGhhc2gYBCABKAYSEwoLc2FtZV9oZWFkZXIYBSABKAgSOQoQa25vd25fdG9tYnN0b25lcxgGIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIPCgdyZWNvcmRzGAcgASgGImEKCUhlYXJ0YmVhdBIPCgdub2RlX2lkGAEgASgJEhMKC2luY2FybmF0aW9uGAIgASgEEg8KB3ZlcnNpb24YAyABKAQSDAoEaGFzaBgEIAEoBhIPCgdyZWNvcmRzGAUgASgGIuoCCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbhIVCg1taW5fdXB0aW1lX21zGBQgASgNEhEKCXJldHVybmluZxgVIAEoCBIsCghzaWJsaW5ncxgWIAEoCzIaLmh5cGVyY29yZS52MS5TaWJsaW5nTGltaXQSKwoKY29tcGFuaW9ucxgeIAMoCzIXLmh5cGVyY29yZS52MS5Db21wYW5pb24iQAoJQ29tcGFuaW9uEgoKAmlkGAEgASgJEhEKCWltYWdlX3JlZhgCIAEoCRIUCgxpbWFnZV9kaWdlc3QYAyABKAkiKAoMU2libGluZ0xpbWl0EgsKA2lkcxgBIAMoCRILCgNtYXgYAiABKA0igQEKDlN0YW5kQnlSZXF1ZXN0EjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIKCgJpZBgCIAEoCRIsCgdyZWNvcmRzGAMgAygLMhsuaHlwZXJjb3JlLnYxLlJlY29yZFZlcnNpb24iIgoPU3RhbmRCeVJlc3BvbnNlEg8KB2NyZWF0ZWQYASABKAgiYgoMRXZpY3RSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSFQoIZ3JhY2VfbXMYAyABKA1IAIgBARIOCgZyZWFzb24YBCABKAlCCwoJX2dyYWNlX21zIiAKDUV2aWN0UmVzcG9uc2USDwoHc3RvcHBlZBgBIAEoCCIhChNGZXRjaFJlcXVlc3RSZXF1ZXN0EgoKAmlkGAEgASgJIk0KFEZldGNoUmVxdWVzdFJlc3BvbnNlEjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdCKdAQoNUmVxdWVzdFJlY29yZBIKCgJpZBgBIAEoCRI1CgdyZXF1ZXN0GAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSEgoKZ2VuZXJhdGlvbhgDIAEoBBIVCg1jcmVhdGVkX2F0X21zGAQgASgDEgsKA3VybBgFIAEoCRIRCglub2RlX25hbWUYBiABKAkiPAoRRmV0Y2hJbWFnZVJlcXVlc3QSEQoJaW1hZ2VfcmVmGAEgASgJEhQKDGltYWdlX2RpZ2VzdBgCIAEoCSIUChJGZXRjaEltYWdlUmVzcG9uc2UiIQoNQ29yZG9uUmVxdWVzdBIQCghjb3Jkb25lZBgBIAEoCCIQCg5Db3Jkb25SZXNwb25zZSJcCgtMb2NrUmVxdWVzdBILCgNrZXkYASABKAkSDQoFdG9rZW4YAiABKAkSDgoGaG9sZGVyGAMgASgJEhAKCGxlYXNlX21zGAQgASgNEg8KB25vZGVfaWQYBSABKAkiQAoMTG9ja1Jlc3BvbnNlEg8KB2dyYW50ZWQYASABKAgSDgoGaG9sZGVyGAIgASgJEg8KB25vZGVfaWQYAyABKAkylwcKC1BlZXJTZXJ2aWNlEkgKCkZldGNoU3RhdGUSHy5oeXBlcmNvcmUudjEuRmV0Y2hTdGF0ZVJlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUSTAoLRmV0Y2hTdGF0ZXMSIC5oeXBlcmNvcmUudjEuRmV0Y2hTdGF0ZXNSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlN0YXRlVXBkYXRlMAESVAoFT2ZmZXISJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBolLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXNwb25zZRI/CgVQbGFjZRIaLmh5cGVyY29yZS52MS5QbGFjZVJlcXVlc3QaGC5oeXBlcmNvcmUudjEuU3Bhd25FdmVudDABEkYKB1N0YW5kQnkSHC5oeXBlcmNvcmUudjEuU3RhbmRCeVJlcXVlc3QaHS5oeXBlcmNvcmUudjEuU3RhbmRCeVJlc3BvbnNlEk8KCkZldGNoSW1hZ2USHy5oeXBlcmNvcmUudjEuRmV0Y2hJbWFnZVJlcXVlc3QaIC5oeXBlcmNvcmUudjEuRmV0Y2hJbWFnZVJlc3BvbnNlEkAKBUV2aWN0EhouaHlwZXJjb3JlLnYxLkV2aWN0UmVxdWVzdBobLmh5cGVyY29yZS52MS5FdmljdFJlc3BvbnNlElUKDEZldGNoUmVxdWVzdBIhLmh5cGVyY29yZS52MS5GZXRjaFJlcXVlc3RSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlc3BvbnNlEkMKBkNvcmRvbhIbLmh5cGVyY29yZS52MS5Db3Jkb25SZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLkNvcmRvblJlc3BvbnNlEj0KBExvY2sSGS5oeXBlcmNvcmUudjEuTG9ja1JlcXVlc3QaGi5oeXBlcmNvcmUudjEuTG9ja1Jlc3BvbnNlEk8KCkNoZWNrTm9kZXMSHy5oeXBlcmNvcmUudjEuQ2hlY2tOb2Rlc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuQ2hlY2tOb2Rlc1Jlc3BvbnNlElIKC0luc3RhbGxLZXlzEiAuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVxdWVzdBohLmh5cGVyY29yZS52MS5JbnN0YWxsS2V5c1Jlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.InstallKeysRequest
@@ -633,9 +633,9 @@ export const CordonResponseSchema: GenMessage<CordonResponse> = /*@__PURE__*/
 /**
  * Serializes operations on one name or one workload across the cluster.
  *
- * @generated from message hypercore.v1.ClaimRequest
+ * @generated from message hypercore.v1.LockRequest
  */
-export type ClaimRequest = Message<"hypercore.v1.ClaimRequest"> & {
+export type LockRequest = Message<"hypercore.v1.LockRequest"> & {
   /**
    * "name/NAME" or "workload/ID".
    *
@@ -644,11 +644,11 @@ export type ClaimRequest = Message<"hypercore.v1.ClaimRequest"> & {
   key: string;
 
   /**
-   * Random id of the claim, equal in all its requests.
+   * Random id of the lock, equal in all its requests.
    *
-   * @generated from field: string claimant = 2;
+   * @generated from field: string token = 2;
    */
-  claimant: string;
+  token: string;
 
   /**
    * Description of the holder, returned to others that request the same key.
@@ -658,7 +658,7 @@ export type ClaimRequest = Message<"hypercore.v1.ClaimRequest"> & {
   holder: string;
 
   /**
-   * Lease time, milliseconds. Zero releases the claim.
+   * Lease time, milliseconds. Zero releases the lock.
    *
    * @generated from field: uint32 lease_ms = 4;
    */
@@ -673,30 +673,30 @@ export type ClaimRequest = Message<"hypercore.v1.ClaimRequest"> & {
 };
 
 /**
- * Describes the message hypercore.v1.ClaimRequest.
- * Use `create(ClaimRequestSchema)` to create a new message.
+ * Describes the message hypercore.v1.LockRequest.
+ * Use `create(LockRequestSchema)` to create a new message.
  */
-export const ClaimRequestSchema: GenMessage<ClaimRequest> = /*@__PURE__*/
+export const LockRequestSchema: GenMessage<LockRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 22);
 
 /**
- * @generated from message hypercore.v1.ClaimResponse
+ * @generated from message hypercore.v1.LockResponse
  */
-export type ClaimResponse = Message<"hypercore.v1.ClaimResponse"> & {
+export type LockResponse = Message<"hypercore.v1.LockResponse"> & {
   /**
    * @generated from field: bool granted = 1;
    */
   granted: boolean;
 
   /**
-   * Holder of the conflicting claim.
+   * Holder of the conflicting lock.
    *
    * @generated from field: string holder = 2;
    */
   holder: string;
 
   /**
-   * Node whose state the previous claimant has just changed. The caller must fetch it first.
+   * Node whose state the previous holder has just changed. The caller must fetch it first.
    *
    * @generated from field: string node_id = 3;
    */
@@ -704,10 +704,10 @@ export type ClaimResponse = Message<"hypercore.v1.ClaimResponse"> & {
 };
 
 /**
- * Describes the message hypercore.v1.ClaimResponse.
- * Use `create(ClaimResponseSchema)` to create a new message.
+ * Describes the message hypercore.v1.LockResponse.
+ * Use `create(LockResponseSchema)` to create a new message.
  */
-export const ClaimResponseSchema: GenMessage<ClaimResponse> = /*@__PURE__*/
+export const LockResponseSchema: GenMessage<LockResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 23);
 
 /**
@@ -808,14 +808,14 @@ export const PeerService: GenService<{
     output: typeof CordonResponseSchema;
   },
   /**
-   * Takes, renews or releases a claim. The callee is the key's arbiter, chosen by rendezvous hashing.
+   * Takes, renews or releases a lock. The callee is the key's arbiter, chosen by rendezvous hashing.
    *
-   * @generated from rpc hypercore.v1.PeerService.Claim
+   * @generated from rpc hypercore.v1.PeerService.Lock
    */
-  claim: {
+  lock: {
     methodKind: "unary";
-    input: typeof ClaimRequestSchema;
-    output: typeof ClaimResponseSchema;
+    input: typeof LockRequestSchema;
+    output: typeof LockResponseSchema;
   },
   /**
    * Returns those of the given nodes that the callee cannot reach. Called before their workloads are rescheduled.
