@@ -141,7 +141,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
       isMember: (each) => isForeign(each) ? parts.enrolled.isOpen : parts.enrolled.isMember(each.id),
       mayShareName: () => parts.enrolled.mayShareName({ id: nodeId, name: nodeName }),
       transport: network.transport,
-      metrics: parts.metrics,
+      metrics: parts.gossipMetrics,
       log: parts.log,
     });
     try {

@@ -114,7 +114,7 @@ export interface ClusterParts {
   nodeProofs: NodeProofs;
   audit: AuditLog;
   newId: () => string;
-  metrics?: MetricsRegistry;
+  gossipMetrics?: MetricsRegistry;
   /** Called after a change of the workloads in private networks. */
   networksChanged: () => void;
   /** Stops the agent. */

@@ -173,7 +173,7 @@ function joinCluster(
     audit,
     addresses,
     proxy,
-    metrics: metrics.gossip,
+    gossipMetrics: metrics.gossip,
     registry: metrics.registry,
     networksChanged: () => networks?.changed(),
     stop: parts.stop ?? (() => {}),
