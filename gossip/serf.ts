@@ -56,7 +56,7 @@ export interface QueueDepth {
 }
 
 /** Dependencies of {@linkcode Serf}, assembled by `createSerf`. */
-export interface SerfParts {
+export interface SerfComponents {
   core: SerfCore;
   transport: Transport;
   clock: Clock;
@@ -91,7 +91,7 @@ export class Serf implements AsyncDisposable {
   formerMembers = 0;
   #leaving: Promise<void> | undefined;
 
-  constructor(parts: SerfParts) {
+  constructor(parts: SerfComponents) {
     this.#core = parts.core;
     this.#transport = parts.transport;
     this.#snapshot = parts.snapshot;

@@ -18,7 +18,7 @@ import { ContainerIo, type LogLimits, resolveContainerUser } from "./io/mod.ts";
 import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
 import { RamFiles } from "./files/ram_files.ts";
 import type { Log } from "./lib/log.ts";
-import { GuestNetworks, type GuestNetworksOptions } from "./network/mod.ts";
+import { ContainerNetworks, type ContainerNetworksOptions } from "./network/mod.ts";
 import { HostSpecBuilder, LayerFiles } from "./oci/mod.ts";
 import { ContainerMounts } from "./volumes/container_mounts.ts";
 import { FolderMounts } from "./volumes/folder_mounts.ts";
@@ -66,7 +66,7 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   /** Search path for programs, in the format of PATH; this process's PATH by default. */
   path?: string;
   /** Replacements for the functions that change the host's network; for tests. */
-  network?: Pick<GuestNetworksOptions, "run" | "writeSysctl">;
+  network?: Pick<ContainerNetworksOptions, "run" | "writeSysctl">;
   /** Test hook that is called before each step of an operation. If it throws, the step fails. */
   observe?: EngineContext["observe"];
 }
@@ -82,7 +82,7 @@ export interface OpenImagesOptions {
 export interface Runtime<I extends Images & AsyncDisposable> extends AsyncDisposable {
   readonly engine: ContainerEngine;
   readonly images: I;
-  readonly networks: GuestNetworks;
+  readonly networks: ContainerNetworks;
   readonly io: ContainerIo;
   readonly containerd: ContainerdInfo;
   /** Check whether containers can be started. The caller starts it. */
@@ -114,7 +114,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
   );
   const layerFiles = stack.use(new LayerFiles());
   const mountCalls = stack.use(new MountCalls());
-  const networks = new GuestNetworks({
+  const networks = new ContainerNetworks({
     dataDir,
     subnet: options.subnet,
     cniPath: options.cniPath,

@@ -11,7 +11,7 @@ import { silentLog } from "./lib/log.ts";
 import { type RunCommand, runCommand } from "./lib/command.ts";
 import { Forwarding } from "./network/forwarding.ts";
 import { NETNS_DIR, NETNS_PREFIX } from "./network/netns.ts";
-import { GuestRecords } from "./network/records.ts";
+import { NetworkRecords } from "./network/records.ts";
 import { Routing } from "./network/routing.ts";
 import { tableName } from "./network/ruleset.ts";
 import { parseSubnet } from "./network/subnet.ts";
@@ -61,7 +61,7 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
   const succeeds = async (program: string, ...args: string[]) =>
     await must(program, ...args).catch(() => "") !== "";
 
-  for (const id of await new GuestRecords(`${dataDir}/network/guests`).ids()) {
+  for (const id of await new NetworkRecords(`${dataDir}/network/records`).ids()) {
     const name = NETNS_PREFIX + id;
     if (existsSync(`${NETNS_DIR}/${name}`)) {
       add(`network namespace ${name}`, () => must("ip", "netns", "delete", name));

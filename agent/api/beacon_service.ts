@@ -1,7 +1,7 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { BeaconService, BeaconViewSchema } from "../../proto/gen/hypercore/v1/beacon_pb.ts";
-import type { AttestedFacts } from "../beacon/attestation.ts";
+import type { AttestedAttributes } from "../beacon/attestation.ts";
 import type { NodeBeacon } from "../beacon/node_beacon.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
 import type { Workload } from "../workloads/workload.ts";
@@ -64,7 +64,7 @@ function view(
 }
 
 /** Returns the facts that this node attests about one of its workloads; undefined if there is no such workload. */
-export function attestedWorkload(workload: Workload | undefined): AttestedFacts | undefined {
+export function attestedWorkload(workload: Workload | undefined): AttestedAttributes | undefined {
   if (workload === undefined) return undefined;
   const { phase, record, spec, proof } = workload;
   return {

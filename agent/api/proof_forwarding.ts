@@ -4,7 +4,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { IdentityClaim } from "../beacon/identity.ts";
 import type { Location } from "../cluster/cluster_view.ts";
 import type { ForwardingParts } from "./workload_forwarding.ts";
-import type { ProofObservation } from "../proof/keeper.ts";
+import type { ProofObservation } from "../proof/recorder.ts";
 import { verdictMessage } from "./proof_service.ts";
 import { verifyExport } from "../proof/remote_log.ts";
 

@@ -8,7 +8,7 @@ import type { IdentityClaim, NodeIdentity } from "../beacon/identity.ts";
 import { parseIdOrName } from "../spec/mod.ts";
 import type { Workload } from "../workloads/workload.ts";
 import { exportText } from "../proof/export.ts";
-import type { ProofKeeper, ProofObservation } from "../proof/keeper.ts";
+import type { ProofObservation, ProofRecorder } from "../proof/recorder.ts";
 import type { ProofVerdict } from "../proof/verifier.ts";
 
 /** Maximum number of concurrent calls that read or verify proofs. */
@@ -18,7 +18,7 @@ export const MAX_SHOWN_PROOFS = 4_096;
 
 /** Dependencies of {@linkcode proofService}. */
 export interface ProofServiceParts {
-  keeper: ProofKeeper;
+  recorder: ProofRecorder;
   identity: NodeIdentity;
   nodeName: string;
   /** Finds a workload by id or name; throws if it does not run here. */
@@ -28,19 +28,19 @@ export interface ProofServiceParts {
 
 /** Returns the proof service for this node's workloads. */
 export function proofService(parts: ProofServiceParts): ServiceImpl<typeof ProofService> {
-  const { keeper, identity, nodeName, observe } = parts;
+  const { recorder, identity, nodeName, observe } = parts;
   const slots = new Slots("calls for proofs", MAX_PROOF_CALLS);
   return {
     async show(request, context) {
       using _slot = slots.take(slotHolder(context));
       const workloadId = await find(parts, request.id);
-      const lines = await keeper.lines(workloadId);
+      const lines = await recorder.lines(workloadId);
       return { workloadId, entries: lines.slice(-Math.min(request.count || 1, MAX_SHOWN_PROOFS)) };
     },
     async verify(request, context) {
       using _slot = slots.take(slotHolder(context));
       const workloadId = await find(parts, request.id);
-      const verdict = await keeper.verify(workloadId, { wantedHash: request.proofHash || undefined });
+      const verdict = await recorder.verify(workloadId, { wantedHash: request.proofHash || undefined });
       observe?.({ kind: "verified", result: verdict.result });
       return verdictMessage(verdict, { workloadId, nodeId: identity.nodeId, verifiedBy: nodeName });
     },
@@ -49,7 +49,7 @@ export function proofService(parts: ProofServiceParts): ServiceImpl<typeof Proof
       const workloadId = await find(parts, request.id);
       const { nodeId, publicKey, rotations } = identity;
       const claim: IdentityClaim = { nodeId, publicKey, rotations };
-      const text = exportText({ claim, workload: workloadId, lines: await keeper.lines(workloadId) });
+      const text = exportText({ claim, workload: workloadId, lines: await recorder.lines(workloadId) });
       return { workloadId, file: new TextEncoder().encode(text) as Uint8Array<ArrayBuffer> };
     },
   };
@@ -88,13 +88,13 @@ export function verdictMessage(
  * Returns the id of the workload with this id or name. If the workload no longer runs on this node and only its proofs remain, only
  * the id is accepted. Throws `not-found`.
  */
-async function find({ get, keeper }: ProofServiceParts, idOrName: string): Promise<string> {
+async function find({ get, recorder }: ProofServiceParts, idOrName: string): Promise<string> {
   const key = parseIdOrName(idOrName);
   try {
     return get(key).id;
   } catch (error) {
     if (!(error instanceof RuntimeError && error.code === "not-found")) throw error;
   }
-  if (await keeper.has(key)) return key;
+  if (await recorder.has(key)) return key;
   throw new RuntimeError("not-found", `Cannot find proofs of workload "${key}": none are kept on this node`);
 }

@@ -6,7 +6,7 @@ import { silentLog } from "../../runtime/lib/log.ts";
 import { translateErrors } from "../rpc/errors.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { Workload } from "../workloads/workload.ts";
-import type { ProofKeeper } from "../proof/keeper.ts";
+import type { ProofRecorder } from "../proof/recorder.ts";
 import { MAX_PROOF_CALLS, MAX_SHOWN_PROOFS, proofService } from "./proof_service.ts";
 import { testLog } from "../proof/testing.ts";
 import { verifyLines } from "../proof/verifier.ts";
@@ -15,17 +15,17 @@ const identity = memoryIdentity();
 const stopped = "00000000000a";
 
 function serve(lines: string[], hold: () => Promise<void> = () => Promise.resolve()) {
-  const keeper = {
+  const recorder = {
     has: (id: string) => Promise.resolve(id === stopped),
     lines: () => hold().then(() => lines),
     verify: (workload: string, options: { wantedHash?: string }) =>
       Promise.resolve(verifyLines(lines, { claim: identity, workload, ...options })),
-  } as unknown as ProofKeeper;
+  } as unknown as ProofRecorder;
   const get = (id: string): Workload => {
     if (id === "web") return { id: stopped } as Workload;
     throw new RuntimeError("not-found", `Cannot find workload "${id}"`);
   };
-  const service = proofService({ keeper, identity, nodeName: "n1", get });
+  const service = proofService({ recorder, identity, nodeName: "n1", get });
   return createClient(
     ProofService,
     createRouterTransport((router) => router.service(ProofService, service), {

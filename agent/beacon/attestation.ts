@@ -34,7 +34,7 @@ export interface Challenge {
 }
 
 /** Values that a node attests, such as its agent's version. */
-export type AttestedFacts = Readonly<Record<string, string | number>>;
+export type AttestedAttributes = Readonly<Record<string, string | number>>;
 
 /** A verified response to a challenge. */
 export interface Attested {
@@ -76,7 +76,7 @@ export function decodeChallenge(
 /** Creates the response to a challenge: the attested values with the nonce, signed in the context `hypercore/attest/1`. */
 export function attest(
   challenge: Challenge,
-  options: { identity: NodeIdentity; facts: AttestedFacts; nowMs: number },
+  options: { identity: NodeIdentity; facts: AttestedAttributes; nowMs: number },
 ): Uint8Array<ArrayBuffer> {
   const { identity, facts, nowMs } = options;
   const { type, nonce, workload } = challenge;
@@ -136,12 +136,12 @@ export function verifyAttestation(
 }
 
 /** Returns the attested values, without the fields that all statements have. */
-export function factsOf({ statement }: Attested): AttestedFacts {
+export function factsOf({ statement }: Attested): AttestedAttributes {
   return Object.fromEntries(
     Object.entries(statement).filter(([name, value]) =>
       !(FIXED as readonly string[]).includes(name) && (typeof value === "string" || typeof value === "number")
     ),
-  ) as AttestedFacts;
+  ) as AttestedAttributes;
 }
 
 function readObject(bytes: Uint8Array): { value: Record<string, CanonicalValue> } | { reason: string } {

@@ -14,7 +14,7 @@ import {
   ATTESTATION_TYPES,
   type AttestationType,
   type Attested,
-  type AttestedFacts,
+  type AttestedAttributes,
   type Challenge,
   decodeChallenge,
   encodeChallenge,
@@ -42,7 +42,7 @@ export const MAX_ATTEST_CALLS = 16;
 const MAX_FACT_LENGTH = 160;
 
 /** Dependencies of {@linkcode Attestations}. */
-export interface AttestationParts {
+export interface AttestationsOptions {
   node: { id: string; name: string; version: string };
   identity: NodeIdentity;
   membership: Pick<SerfMember, "ask">;
@@ -52,7 +52,7 @@ export interface AttestationParts {
   /** Returns the latest version of a node's state that this node has received, with its root hash. */
   rootOf(nodeId: string): (StateVersion & { root: Uint8Array }) | undefined;
   /** Returns the facts to attest about a local workload; undefined if this node does not run it. */
-  workload(id: string): AttestedFacts | undefined;
+  workload(id: string): AttestedAttributes | undefined;
   nowMs(): number;
   elapsedMs(): number;
   observe?(observation: BeaconObservation): void;
@@ -67,10 +67,10 @@ type Response = MessageInitShape<typeof AttestResponseSchema>;
 
 /** Requests and verifies attestations of other nodes, and answers their requests. */
 export class Attestations {
-  readonly #parts: AttestationParts;
+  readonly #parts: AttestationsOptions;
   readonly #slots = new Slots("attestations", MAX_ATTEST_CALLS);
 
-  constructor(parts: AttestationParts) {
+  constructor(parts: AttestationsOptions) {
     this.#parts = parts;
   }
 
@@ -206,7 +206,7 @@ export class Attestations {
     return attest(challenge, { identity, facts: this.#facts(challenge), nowMs: nowMs() });
   }
 
-  #facts({ type, workload }: Challenge): AttestedFacts {
+  #facts({ type, workload }: Challenge): AttestedAttributes {
     const { node, identity, rootOf, workload: stated } = this.#parts;
     switch (type) {
       case "NODE_IDENTITY":

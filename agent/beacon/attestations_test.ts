@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { memoryIdentity } from "./testing.ts";
-import { type AttestationParts, Attestations, MAX_ATTEST_CALLS } from "./attestations.ts";
+import { Attestations, type AttestationsOptions, MAX_ATTEST_CALLS } from "./attestations.ts";
 
 const QUESTION = { node: "other", type: "NODE_IDENTITY", workload: "" };
 
@@ -8,7 +8,7 @@ const QUESTION = { node: "other", type: "NODE_IDENTITY", workload: "" };
 function waiting() {
   const { nodeId, publicKey, rotations } = memoryIdentity();
   let open = 0;
-  const parts: Partial<AttestationParts> = {
+  const parts: Partial<AttestationsOptions> = {
     node: { id: "own", name: "own", version: "1" },
     membership: {
       ask: (_name, { signal }) => {
@@ -26,7 +26,7 @@ function waiting() {
     claimOf: () => ({ nodeId, publicKey, rotations }),
     elapsedMs: () => 0,
   };
-  return { attestations: new Attestations(parts as AttestationParts), open: () => open };
+  return { attestations: new Attestations(parts as AttestationsOptions), open: () => open };
 }
 
 Deno.test("rule 8: concurrent attestations are limited", async () => {

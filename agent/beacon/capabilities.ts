@@ -2,7 +2,7 @@ import { hasVirtualization } from "../../runtime/catalog/catalog.ts";
 import { HOST_ARCHITECTURE } from "../../runtime/image/platform.ts";
 
 /** Properties of a machine from which its capabilities are derived. */
-export interface MachineFacts {
+export interface MachineInfo {
   /** CPU architecture as in image platforms, such as "amd64". */
   arch: string;
   /** Absent if containerd does not respond. */
@@ -21,7 +21,7 @@ export const MAX_CAPABILITIES = 32;
 export const MAX_CAPABILITY_LENGTH = 64;
 
 /** Returns the sorted capabilities of a machine, such as `arch:amd64` and `kvm`, for beacons and policies. */
-export function capabilityList(facts: MachineFacts): string[] {
+export function capabilityList(facts: MachineInfo): string[] {
   const { arch, containerdVersion, runtimes, hasKvm, cgroupVersion, gpus } = facts;
   const capabilities = [
     `arch:${arch}`,

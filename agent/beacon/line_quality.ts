@@ -11,7 +11,7 @@ export interface ProbeResult {
 }
 
 /** Measured quality of the network path to a peer. */
-export interface LineFigures {
+export interface LineMetrics {
   /** Median of the latest round-trip times. */
   latencyMs?: number;
   /** Standard deviation of the latest round-trip times. */
@@ -67,7 +67,7 @@ export class LineQuality {
   }
 
   /** Returns the measured quality of the path to a peer; empty if there are no probes. */
-  to(node: string, nowMs: number): LineFigures {
+  to(node: string, nowMs: number): LineMetrics {
     const line = this.#lines.get(node);
     if (line === undefined) return {};
     const { rttsMs } = line;
@@ -84,9 +84,9 @@ export class LineQuality {
    * dominate. Exception: if half or more of the peers have too few probes, packet loss is calculated from the pooled probes of all
    * peers.
    */
-  overall(nowMs: number): LineFigures {
+  overall(nowMs: number): LineMetrics {
     const lines = Array.from(this.#lines.keys(), (node) => this.to(node, nowMs));
-    const figures: LineFigures = {};
+    const figures: LineMetrics = {};
     for (const key of ["latencyMs", "jitterMs", "packetLossPercent"] as const) {
       const values = lines.flatMap((line) => line[key] ?? []);
       if (values.length > 0) figures[key] = lowerMedian(values);

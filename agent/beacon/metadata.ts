@@ -6,10 +6,10 @@ import {
 import { canonicalBytes } from "../../runtime/lib/json.ts";
 import type { NodeIdentity } from "./identity.ts";
 import { isSameBytes } from "./identity_rotation.ts";
-import type { LineFigures } from "./line_quality.ts";
+import type { LineMetrics } from "./line_quality.ts";
 
 /** Values in a beacon, the signed measurements that a node publishes about itself. */
-export interface BeaconFacts extends LineFigures {
+export interface BeaconStatus extends LineMetrics {
   capabilities: readonly string[];
   queueDepth: number;
   pricePerGb: number;
@@ -48,7 +48,7 @@ export class BeaconPublisher {
   }
 
   /** Returns the beacon for these values, or the previous object if no value has changed significantly. */
-  publish(facts: BeaconFacts, nowMs: number): BeaconMetadata {
+  publish(facts: BeaconStatus, nowMs: number): BeaconMetadata {
     const { nodeId, publicKey } = this.#identity;
     const next = create(BeaconMetadataSchema, {
       beaconNodeId: nodeId,

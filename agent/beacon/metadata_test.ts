@@ -5,10 +5,10 @@ import {
   BeaconMetadataSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { verifyBeacon } from "./testing.ts";
-import { type BeaconFacts, BeaconPublisher } from "./metadata.ts";
+import { BeaconPublisher, type BeaconStatus } from "./metadata.ts";
 import { memoryIdentity } from "./testing.ts";
 
-const facts: BeaconFacts = {
+const facts: BeaconStatus = {
   capabilities: ["arch:amd64", "runtime:runc"],
   latencyMs: 12.34567,
   jitterMs: 1.5,

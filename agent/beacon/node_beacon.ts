@@ -7,11 +7,11 @@ import {
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
-import type { LocalFacts } from "../policy/local_candidate.ts";
+import type { LocalNodeInfo } from "../policy/local_candidate.ts";
 import type { Measured } from "../policy/remote_candidate.ts";
 import { detectCapabilities, type DetectingEngine } from "./capabilities.ts";
 import { idBytes, idText, type NodeIdentity } from "./identity.ts";
-import { type LineFigures, LineQuality, type ProbeResult } from "./line_quality.ts";
+import { type LineMetrics, LineQuality, type ProbeResult } from "./line_quality.ts";
 import { BeaconPublisher } from "./metadata.ts";
 import type { BeaconObservation } from "./observation.ts";
 import { registrationText } from "./registration.ts";
@@ -163,7 +163,7 @@ export class NodeBeacon implements AsyncDisposable {
   }
 
   /** Returns the capabilities, load, price and reputation of this node, for policies. */
-  localFacts(): LocalFacts {
+  localNodeInfo(): LocalNodeInfo {
     const { capabilities, queueDepth, pricePerGb, reputation } = this.#facts();
     return { capabilities, queueDepth, pricePerGb, reputation };
   }
@@ -175,7 +175,7 @@ export class NodeBeacon implements AsyncDisposable {
    */
   measured(node: Pick<NodeSummary, "id" | "name" | "header" | "isVerified">): Measured {
     const { name } = node;
-    const figures: LineFigures = this.#lines.to(name, performance.now());
+    const figures: LineMetrics = this.#lines.to(name, performance.now());
     const serf = this.#membership?.serf;
     const byCoordinates = serf?.isAlive(name) ? serf.rttMs(name) : undefined;
     return {

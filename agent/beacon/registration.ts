@@ -4,7 +4,7 @@ import type { NodeIdentity } from "./identity.ts";
 import { rotationText } from "./identity_rotation.ts";
 
 /** Content of a registration with the external beacon registry. */
-export interface RegistrationFacts {
+export interface RegistrationInfo {
   nodeName: string;
   version: string;
   beacon: BeaconMetadata;
@@ -15,7 +15,7 @@ export interface RegistrationFacts {
  * Formats a registration with the external beacon registry: `{"registration":TEXT,"signature":BASE64}`. TEXT is canonical JSON,
  * which the node signs in the context `hypercore/register/1`. Fractions are strings, because this canonical JSON has only integers.
  */
-export function registrationText(identity: NodeIdentity, facts: RegistrationFacts): string {
+export function registrationText(identity: NodeIdentity, facts: RegistrationInfo): string {
   const { nodeName, version, beacon, nowMs } = facts;
   const registration = canonicalJson({
     agent_version: version,

@@ -1,4 +1,4 @@
-import type { VirtualAddresses, VirtualReplica } from "../../runtime/network/mod.ts";
+import type { DnatTarget, VirtualAddresses } from "../../runtime/network/mod.ts";
 import type { NetworkMember } from "../cluster/core/network_plan.ts";
 import type { AddressBook } from "./address_book.ts";
 
@@ -6,7 +6,7 @@ import type { AddressBook } from "./address_book.ts";
 export interface LocalNetwork {
   name: string;
   /** IP addresses of the members' containers on this node. */
-  guests: string[];
+  containers: string[];
   /**
    * Members on all nodes, by name: the replicas of one service, or a single workload. If several services or workloads have the
    * same name, the name refers to the oldest one that accepts new connections.
@@ -23,11 +23,11 @@ export function localNetworks(
 ): LocalNetwork[] {
   const networks = new Map<string, LocalNetwork>();
   for (const { id, networks: names, nodeIds } of members) {
-    const guest = nodeIds.includes(selfId) ? guestOf(id) : undefined;
-    if (guest === undefined) continue;
+    const container = nodeIds.includes(selfId) ? guestOf(id) : undefined;
+    if (container === undefined) continue;
     for (const name of names) {
-      const network: LocalNetwork = networks.get(name) ?? { name, guests: [], members: new Map() };
-      network.guests.push(guest);
+      const network: LocalNetwork = networks.get(name) ?? { name, containers: [], members: new Map() };
+      network.containers.push(container);
       networks.set(name, network);
     }
   }
@@ -76,12 +76,12 @@ export function networkRules(
   },
 ): NetworkRules {
   const relayed = new Map<string, NetworkMember[]>();
-  const replicas: VirtualReplica[] = [], draining: VirtualReplica[] = [];
+  const replicas: DnatTarget[] = [], draining: DnatTarget[] = [];
   const localGuests = (members: readonly NetworkMember[]) =>
     members.flatMap(({ id, nodeIds, canSleep }) =>
       nodeIds[0] === selfId && !canSleep ? guestOf(id) ?? [] : []
     );
-  const rules = networks.map(({ name: network, guests, members }) => {
+  const rules = networks.map(({ name: network, containers, members }) => {
     const addresses: string[] = [];
     for (const [name, holders] of members) {
       const address = book.find(network, name);
@@ -91,12 +91,12 @@ export function networkRules(
         holders.filter(({ isServing }) => isServing === each)
       );
       const local = localGuests(serving);
-      for (const guest of local) replicas.push({ address, guest });
-      for (const guest of localGuests(others)) draining.push({ address, guest });
+      for (const container of local) replicas.push({ address, container });
+      for (const container of localGuests(others)) draining.push({ address, container });
       const running = serving.filter(({ nodeIds }) => nodeIds.length > 0);
       if (local.length === 0 && running.length > 0) relayed.set(address, running);
     }
-    return { guests, addresses };
+    return { containers, addresses };
   });
   const relay = { port: relayPort, addresses: [...relayed.keys()] };
   return { firewall: { networks: rules, replicas, draining, ...(relayed.size > 0 && { relay }) }, relayed };

@@ -38,8 +38,8 @@ Deno.test("connections go to the container where a member runs best, or to the r
   ]);
   const addresses = ["db", "cache", "mail", "down", "wiki"].map(address);
   assert.deepEqual(firewall, {
-    networks: [{ guests: ["@a", "@b", "@c", "@f"], addresses }],
-    replicas: [{ address: address("db"), guest: "@b" }],
+    networks: [{ containers: ["@a", "@b", "@c", "@f"], addresses }],
+    replicas: [{ address: address("db"), container: "@b" }],
     draining: [],
     relay: { port: RELAY_PORT, addresses: [address("cache"), address("mail"), address("wiki")] },
   });
@@ -52,8 +52,10 @@ Deno.test("the names of a service lead to its serving replicas on this node, els
   const [there, elsewhere] = [{ nodeIds: ["n2"] }, { nodeIds: ["n3"], createdAtMs: 0 }];
   const draining = [web("old", { isServing: false, createdAtMs: 0 })];
   const { firewall, address } = plan([...draining, web("a", {}), web("b", {}), web("c", there)]);
-  const lead = (...guests: string[]) =>
-    ["web", "web.shop"].flatMap((name) => guests.map((guest) => ({ address: address(name), guest })));
+  const lead = (...containers: string[]) =>
+    ["web", "web.shop"].flatMap((name) =>
+      containers.map((container) => ({ address: address(name), container }))
+    );
   assert.deepEqual([firewall.replicas, firewall.draining], [lead("@a", "@b"), lead("@old")]);
   assert.equal(firewall.relay, undefined);
 
@@ -69,7 +71,7 @@ Deno.test("a node has only the networks of its workloads, and a name belongs to 
     member("c", "web", elsewhere),
   ]);
   assert.deepEqual(names, [{ network: "shop", name: "db" }]);
-  assert.deepEqual(firewall.replicas.map(({ guest }) => guest), ["@b"]);
+  assert.deepEqual(firewall.replicas.map(({ container }) => container), ["@b"]);
   assert.deepEqual(plan([member("c", "web", elsewhere)]).firewall, {
     networks: [],
     replicas: [],

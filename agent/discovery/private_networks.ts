@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { GuestNetworks } from "../../runtime/network/mod.ts";
+import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { NetworkMember } from "../cluster/core/network_plan.ts";
 import type { PeerUpstream, RelayTable, RelayTarget } from "../proxy/mod.ts";
@@ -23,7 +23,7 @@ const START_POLL_MS = 10;
 
 /** Options of {@linkcode PrivateNetworks}. */
 export interface PrivateNetworksOptions extends Pick<AgentConfig, "dataDir" | "stateDir"> {
-  networks: Pick<GuestNetworks, "gateway" | "setVirtualAddresses">;
+  networks: Pick<ContainerNetworks, "gateway" | "setVirtualAddresses">;
   manager: Pick<WorkloadManager, "find" | "at" | "syncRoutes">;
   /** DNS servers for workloads that specify none. If absent or empty, these workloads use the DNS servers of the node. */
   dns?: readonly string[];
@@ -205,7 +205,7 @@ export class PrivateNetworks implements AsyncDisposable {
 
   /** Returns the search domains of each container in a private network, by its IP address. */
   #domainsOf(local: readonly LocalNetwork[]): Map<string, string[]> {
-    const guests = new Set(local.flatMap(({ guests }) => guests));
+    const guests = new Set(local.flatMap(({ containers }) => containers));
     return new Map(Array.from(guests, (guest) => {
       const workload = this.#options.manager.at(guest);
       return [guest, workload === undefined ? [] : searchDomains(workload)];

@@ -14,14 +14,16 @@ export const MAX_ASKED_BLOBS = 129;
 const MAX_INLINE_BYTES = 64 << 10;
 
 /** Dependencies of {@linkcode blobService}. */
-export interface BlobServiceParts {
+export interface BlobServiceOptions {
   blobs: Pick<LocalBlobs, "present" | "open">;
   fetchers: Fetchers;
   network: Pick<PeerNetwork, "streams">;
 }
 
 /** Returns the RPC service from which other nodes download image blobs. */
-export function blobService({ blobs, fetchers, network }: BlobServiceParts): ServiceImpl<typeof BlobService> {
+export function blobService(
+  { blobs, fetchers, network }: BlobServiceOptions,
+): ServiceImpl<typeof BlobService> {
   const slots = new Slots("image blobs for other nodes", MAX_SENT_BLOBS);
   return {
     async find({ image, digests, starting }, context) {

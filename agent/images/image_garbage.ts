@@ -22,7 +22,7 @@ export interface RequiredImages {
 }
 
 /** Dependencies of {@linkcode ImageGarbage}. */
-export interface ImageGarbageParts {
+export interface ImageGarbageOptions {
   nodeName: string;
   images: Pick<Images, "removeUnused">;
   imageRecords: Pick<ImageRecords, "digests">;
@@ -39,9 +39,9 @@ export interface ImageGarbageParts {
 
 /** Deletes unused images of this node when its disk is nearly full. */
 export class ImageGarbage {
-  readonly #parts: ImageGarbageParts;
+  readonly #parts: ImageGarbageOptions;
 
-  constructor(parts: ImageGarbageParts) {
+  constructor(parts: ImageGarbageOptions) {
     this.#parts = parts;
   }
 

@@ -7,7 +7,7 @@ import {
 } from "../../proto/gen/hypercore/v1/blob_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { startPeer } from "../peer/testing.ts";
-import { blobService, type BlobServiceParts, MAX_ASKED_BLOBS, MAX_SENT_BLOBS } from "./blob_service.ts";
+import { blobService, type BlobServiceOptions, MAX_ASKED_BLOBS, MAX_SENT_BLOBS } from "./blob_service.ts";
 import { Fetchers, MAX_FETCHED_IMAGES, MAX_FETCHERS } from "./fetchers.ts";
 import { MemberImages } from "./member_images.ts";
 
@@ -36,7 +36,7 @@ Deno.test("rule 8: the known fetchers of images are limited", () => {
 Deno.test("rule 8: a node sends a limited number of blobs at the same time", async () => {
   const opened = Promise.withResolvers<never>();
   const blobs = { open: () => opened.promise };
-  const { read, find } = blobService({ blobs } as unknown as BlobServiceParts);
+  const { read, find } = blobService({ blobs } as unknown as BlobServiceOptions);
   const open = (digest = DIGEST) =>
     (read({ digest, offset: 0n } as ReadBlobRequest, context) as AsyncGenerator).next();
   await assert.rejects(open("sha256:../../etc"), { code: "invalid" });

@@ -21,7 +21,7 @@ const MAX_ASKED = 32;
 export const MAX_SILENCE_MS = 2_000;
 
 /** Dependencies of {@linkcode MemberImages}. */
-export interface MemberImagesParts {
+export interface MemberImagesOptions {
   nodeId: string;
   core: Pick<ClusterCore, "arbiters" | "list">;
   network: Pick<PeerNetwork, "client" | "streams">;
@@ -33,9 +33,9 @@ export interface MemberImagesParts {
 
 /** Finds images on other members and downloads them from there. */
 export class MemberImages implements ImageMembers {
-  readonly #parts: MemberImagesParts;
+  readonly #parts: MemberImagesOptions;
 
-  constructor(parts: MemberImagesParts) {
+  constructor(parts: MemberImagesOptions) {
     this.#parts = parts;
   }
 

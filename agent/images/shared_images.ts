@@ -8,7 +8,7 @@ import type { Images } from "./images.ts";
 const MAX_USERS_SHOWN = 16;
 
 /** Dependencies of {@linkcode SharedImages}. */
-export interface SharedImagesParts {
+export interface SharedImagesOptions {
   /** Images of this node. */
   images: Images;
   imageRecords: Pick<ImageRecords, "get" | "resolve" | "put" | "remove">;
@@ -22,9 +22,9 @@ export interface SharedImagesParts {
  * that all members can pull it. The record is removed together with the image, or when a client pulls the registry's version.
  */
 export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "remove"> {
-  readonly #parts: SharedImagesParts;
+  readonly #parts: SharedImagesOptions;
 
-  constructor(parts: SharedImagesParts) {
+  constructor(parts: SharedImagesOptions) {
     this.#parts = parts;
   }
 

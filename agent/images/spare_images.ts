@@ -19,7 +19,7 @@ export const SPARE_INTERVAL_MS = 3_000;
 export const SPARE_AGAIN_MS = 300_000;
 
 /** Dependencies of {@linkcode SpareImages}. */
-export interface SpareImagesParts {
+export interface SpareImagesOptions {
   nodeId: string;
   core: Pick<ClusterCore, "list" | "nodes">;
   schedules: { list(): readonly { request: VmSpawnRequest }[] };
@@ -45,12 +45,12 @@ interface Needed {
  * any other one asks for this image.
  */
 export class SpareImages {
-  readonly #parts: SpareImagesParts;
+  readonly #parts: SpareImagesOptions;
   /** Time of the next check of each image that this node keeps, and the number of failed downloads in a row, by `versionName`. */
   readonly #kept = new Map<string, { dueMs: number; failures: number }>();
   #isFetching = false;
 
-  constructor(parts: SpareImagesParts) {
+  constructor(parts: SpareImagesOptions) {
     this.#parts = parts;
   }
 

@@ -10,7 +10,7 @@ import {
   SPARE_AGAIN_MS,
   SPARE_INTERVAL_MS,
   SpareImages,
-  type SpareImagesParts,
+  type SpareImagesOptions,
 } from "./spare_images.ts";
 
 type Request = MessageInitShape<typeof VmSpawnRequestSchema>;
@@ -49,7 +49,7 @@ async function scene(size: number, workloads: Request[], schedules: Request[] = 
       steadyMs: () => state.nowMs,
       signal: new AbortController().signal,
       log: silentLog,
-    } as unknown as SpareImagesParts)
+    } as unknown as SpareImagesOptions)
   );
   /** Lets time pass. Returns the downloads of the live nodes. */
   const after = async (ms: number) => {

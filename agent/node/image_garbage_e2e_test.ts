@@ -4,7 +4,7 @@ import { startRegistry } from "../../tests/support/registry.ts";
 import { KEPT_IMAGE_MS } from "../../runtime/image/unused_images.ts";
 import { ImageBench } from "../../runtime/image/testing.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { ImageGarbage, type ImageGarbageParts } from "../images/image_garbage.ts";
+import { ImageGarbage, type ImageGarbageOptions } from "../images/image_garbage.ts";
 import { requiredImages } from "./cluster_images.ts";
 
 Deno.test("a nearly full node keeps only images of workloads, schedules, rollbacks and archives", async () => {
@@ -64,7 +64,7 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
     nowMs: () => Date.now() + KEPT_IMAGE_MS + 1,
     signal: new AbortController().signal,
     log: silentLog,
-  } as unknown as ImageGarbageParts);
+  } as unknown as ImageGarbageOptions);
   const present = async () => new Set((await bench.holdings()).images);
   const all = await present();
 

@@ -47,13 +47,13 @@ export async function startNode(
     proxy: parts.proxy,
     readersCutOff: () => manager.readersCutOff,
   });
-  proofs.keeper.start();
+  proofs.recorder.start();
   await manager.start(signal);
   stack.use(manager.watchDisk({ reserve: config.diskReserve, heldSpace: parts.heldSpace }));
   const networks = link.networks = await openNetworks(config, { parts, manager, stack });
   manager.applyNetworkPolicies();
   stack.defer(policies.store.onChange(() => manager.applyNetworkPolicies()));
-  await proofs.keeper.resume();
+  await proofs.recorder.resume();
 
   const addresses = stack.use(
     new NodeAddresses(config, { gateway: parts.networks?.gateway, log: parts.log }),

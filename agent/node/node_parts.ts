@@ -4,7 +4,7 @@ import type { Ballast } from "../../runtime/ballast.ts";
 import type { HeldSpace } from "../../runtime/held_space.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { GuestNetworks } from "../../runtime/network/mod.ts";
+import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import type { DomainNetwork } from "../certificates/domain_check.ts";
 import type { NameServer } from "../discovery/name_server.ts";
 import type { Images } from "../images/images.ts";
@@ -22,7 +22,7 @@ export interface NodeParts extends NodeKeys {
   fence: Fence;
   proxy: Proxy;
   /** Container network, on which the private networks of workloads are based; absent if private networks are not supported. */
-  networks?: Pick<GuestNetworks, "gateway" | "setVirtualAddresses">;
+  networks?: Pick<ContainerNetworks, "gateway" | "setVirtualAddresses">;
   /** Name server of the containers, which needs {@linkcode NodeParts.networks}. */
   nameServer?: Pick<NameServer, "resolveBy">;
   /** Disk space for the time when the disk is full; absent for none. */

@@ -6,20 +6,20 @@ import type { Log } from "../../runtime/lib/log.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import type { AgentConfig } from "../config.ts";
 import { ProofMetrics } from "./metrics/proof_metrics.ts";
-import { ProofKeeper, type ProofObservation } from "../proof/keeper.ts";
+import { type ProofObservation, ProofRecorder } from "../proof/recorder.ts";
 import { ProofLogs, PROOFS_DIR } from "../proof/log_store.ts";
 import { proofService } from "../api/proof_service.ts";
-import { ProofQueries, type ProofQueryParts } from "../proof/query.ts";
+import { ProofQueries, type ProofQueriesOptions } from "../proof/query.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 
 /** Components for the proofs of a running node. A proof is a signed record of a workload's resource use. */
 export interface NodeProofs extends AsyncDisposable {
   /** Writes the proofs. Call `start` before the workloads of a previous agent process are adopted, and `resume` afterwards. */
-  readonly keeper: ProofKeeper;
+  readonly recorder: ProofRecorder;
   /** API service for the proofs of this node's workloads. */
   readonly service: ServiceImpl<typeof ProofService>;
   /** Returns the handler for PROOF_VERIFY queries; `remote` verifies proofs of workloads on other nodes. */
-  queries(remote?: ProofQueryParts["remote"]): ProofQueries;
+  queries(remote?: ProofQueriesOptions["remote"]): ProofQueries;
   /** Counts an event for the metrics. */
   observe(observation: ProofObservation): void;
 }
@@ -35,7 +35,7 @@ export interface NodeProofsOptions {
   log: Log;
 }
 
-/** Creates the components for proofs. Does no I/O before `keeper.start`. */
+/** Creates the components for proofs. Does no I/O before `recorder.start`. */
 export function openProofs(
   config: Pick<AgentConfig, "dataDir" | "nodeName" | "proofIntervalMs">,
   options: NodeProofsOptions,
@@ -43,7 +43,7 @@ export function openProofs(
   const { manager, engine, identity, registry, log } = options;
   const metrics = new ProofMetrics(registry);
   const observe = (observation: ProofObservation) => metrics.observe(observation);
-  const keeper = new ProofKeeper({
+  const recorder = new ProofRecorder({
     workloads: manager,
     engine,
     identity,
@@ -60,16 +60,16 @@ export function openProofs(
     observe,
   });
   return {
-    keeper,
+    recorder,
     observe,
     service: proofService({
-      keeper,
+      recorder,
       identity,
       nodeName: config.nodeName,
       get: (idOrName) => manager.get(idOrName),
       observe,
     }),
-    queries: (remote) => new ProofQueries({ keeper, identity, remote, observe }),
-    [Symbol.asyncDispose]: () => keeper[Symbol.asyncDispose](),
+    queries: (remote) => new ProofQueries({ recorder, identity, remote, observe }),
+    [Symbol.asyncDispose]: () => recorder[Symbol.asyncDispose](),
   };
 }

@@ -2,7 +2,7 @@ import type { Candidate, PlacedWorkload } from "./facts.ts";
 import type { WorkloadSpec } from "../spec/spec.ts";
 
 /** Properties of this node that its beacon provides. */
-export type LocalFacts = Pick<
+export type LocalNodeInfo = Pick<
   Candidate,
   "capabilities" | "pricePerGb" | "reputation" | "queueDepth" | "latencyMs" | "jitterMs" | "packetLossPercent"
 >;
@@ -16,7 +16,7 @@ export function localCandidate(options: {
   capacity: { milliCpus: number; memoryBytes: number };
   usage: { milliCpus: number; memoryBytes: number };
   cordoned?: boolean;
-  facts: LocalFacts;
+  facts: LocalNodeInfo;
 }): Candidate {
   const { id, name, tags, capacity, usage, cordoned = false } = options;
   return {

@@ -30,7 +30,7 @@ export interface KnownWorkload {
 }
 
 /** Dependencies of {@linkcode answerPolicyQuery}. */
-export interface PolicyQueryParts {
+export interface PolicyQueriesOptions {
   /** This node. */
   node: { id: string; name: string };
   /** Finds a workload by id or name; undefined if it is unknown. */
@@ -59,7 +59,7 @@ const CONTEXT_KEYS = ["image_ref", "cores", "memory", "ports", "labels", "env_ke
  */
 export async function answerPolicyQuery(
   query: PolicyQuery,
-  parts: PolicyQueryParts,
+  parts: PolicyQueriesOptions,
 ): Promise<ClusterMessage> {
   try {
     const { id, request } = await subjectOf(query, parts);
@@ -84,7 +84,7 @@ export async function answerPolicyQuery(
 
 function findings(
   type: string,
-  options: { policy: Policy | undefined; placement: PlacementRequest; judge: PolicyQueryParts["judge"] },
+  options: { policy: Policy | undefined; placement: PlacementRequest; judge: PolicyQueriesOptions["judge"] },
 ): Record<string, string> {
   const { policy, placement, judge } = options;
   switch (type) {
@@ -142,7 +142,7 @@ function network(rules: NetworkRules | undefined): Record<string, string> {
  */
 async function subjectOf(
   { workloadId, context }: PolicyQuery,
-  parts: PolicyQueryParts,
+  parts: PolicyQueriesOptions,
 ): Promise<{ id?: string; request: VmSpawnRequest }> {
   if (workloadId === "") return { request: described(context) };
   const known = await parts.find(workloadId);

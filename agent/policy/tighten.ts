@@ -5,7 +5,7 @@ import {
   formatCidr,
   intersectCidr,
   intersectPorts,
-  MAX_GUEST_RULES,
+  MAX_NETWORK_RULES,
   type NetworkRules,
   parseCidr,
 } from "../../runtime/network/rules.ts";
@@ -47,7 +47,7 @@ export function tighten(cluster: Policy, spawn: Policy): Policy {
 
 /**
  * Returns the intersection of two sets of network rules. Absent rules permit everything. Throws `exhausted` if the result has more
- * than {@linkcode MAX_GUEST_RULES} egress rules.
+ * than {@linkcode MAX_NETWORK_RULES} egress rules.
  */
 export function tightenNetwork(
   a: NetworkRules | undefined,
@@ -150,10 +150,10 @@ function intersectEgress(a: readonly EgressRule[], b: readonly EgressRule[]): Eg
       if (both !== undefined) rules.set(JSON.stringify(both), both);
     }
   }
-  if (rules.size > MAX_GUEST_RULES) {
+  if (rules.size > MAX_NETWORK_RULES) {
     throw new RuntimeError(
       "exhausted",
-      `Cannot combine network policies: together they have ${rules.size} egress rules, at most ${MAX_GUEST_RULES}`,
+      `Cannot combine network policies: together they have ${rules.size} egress rules, at most ${MAX_NETWORK_RULES}`,
     );
   }
   return [...rules.values()];

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../gossip/random.ts";
-import { includesPort, MAX_GUEST_RULES } from "../../runtime/network/rules.ts";
+import { includesPort, MAX_NETWORK_RULES } from "../../runtime/network/rules.ts";
 import { evaluate } from "./evaluate.ts";
 import type { Candidate } from "./facts.ts";
 import type { Policy } from "./policy.ts";
@@ -105,7 +105,7 @@ Deno.test("too many combined network rules are an error", () => {
       ports: [{ from: 1 + i * octet, to: 60_000 + i * octet }],
     })),
   });
-  assert.throws(() => tightenNetwork(many(7), many(11)), new RegExp(`at most ${MAX_GUEST_RULES}`));
+  assert.throws(() => tightenNetwork(many(7), many(11)), new RegExp(`at most ${MAX_NETWORK_RULES}`));
 });
 
 Deno.test("a combined policy admits exactly what both admit", () => {

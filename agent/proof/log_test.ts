@@ -20,7 +20,7 @@ async function inTempDir(test: (dir: string) => Promise<void>): Promise<void> {
   }
 }
 
-/** Appends proofs to a log, like a keeper. */
+/** Appends proofs to a log, like a recorder. */
 async function extend(log: ProofLog, count: number): Promise<void> {
   for (let i = 0; i < count; i++) {
     const { tail } = log;

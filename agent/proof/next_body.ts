@@ -2,7 +2,7 @@ import type { ContainerMetrics } from "../../runtime/engine.ts";
 import { type ProofBody, type ProofKind, ZERO_HASH } from "./body.ts";
 
 /** Constant properties of a run. A run lasts from a start of the workload to its exit. */
-export interface RunFacts {
+export interface RunInfo {
   workload: string;
   node: string;
   generation: number;
@@ -46,7 +46,7 @@ export interface ProofTail {
  * Returns the content of the proof that follows `tail`. Cumulative values never decrease, even if the clock was set back or
  * the last values of a run are missing.
  */
-export function nextBody(facts: RunFacts, moment: Moment, tail?: ProofTail): ProofBody {
+export function nextBody(facts: RunInfo, moment: Moment, tail?: ProofTail): ProofBody {
   const { kind, nowMs, exitCode } = moment;
   const previous = tail?.body;
   // After a stop the workload may have come back from another node with another image.
@@ -105,7 +105,7 @@ type GrowingField =
  * wait for its start. Afterwards it is calculated from the duration in the previous proof.
  */
 function wallMs(
-  facts: RunFacts,
+  facts: RunInfo,
   moment: Moment,
   known: { before: ProofBody | undefined; ageMs: number | undefined },
 ): number {

@@ -4,7 +4,7 @@ import type { ListedCopy } from "../cluster/core/reads.ts";
 import { verifyMessage } from "./message.ts";
 
 /** Dependencies of {@linkcode sampleProof}. */
-export interface ProofSampleParts {
+export interface ProofSampleOptions {
   /** Returns the workloads of the cluster. */
   list(): readonly ListedCopy[];
   /** Returns the verified identity of a node; undefined if no verified state of the node is known. */
@@ -17,7 +17,7 @@ export interface ProofSampleParts {
  * Spot-checks another node: verifies the published proof of a random workload on it. Returns the result as an event for the node's
  * reputation; undefined if there is no proof, or if the node's key is unknown.
  */
-export function sampleProof(parts: ProofSampleParts): { nodeId: string; deed: Deed } | undefined {
+export function sampleProof(parts: ProofSampleOptions): { nodeId: string; deed: Deed } | undefined {
   const proven = parts.list().filter(({ isSelf, isLive, workload }) =>
     !isSelf && isLive && workload.proof !== undefined
   );

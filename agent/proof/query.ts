@@ -10,7 +10,7 @@ import { rotationText } from "../beacon/identity_rotation.ts";
 import { encodeClusterMessage, unwrap } from "../rpc/cluster_messages.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
 import { hashOf } from "./entry.ts";
-import type { ProofKeeper, ProofObservation } from "./keeper.ts";
+import type { ProofObservation, ProofRecorder } from "./recorder.ts";
 import type { RemoteVerdict } from "./remote_log.ts";
 import type { ProofVerdict } from "./verifier.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
@@ -22,8 +22,8 @@ export const MAX_CONCURRENT_QUERIES = 8;
 const MAX_REASON_LENGTH = 200;
 
 /** Dependencies of {@linkcode ProofQueries}. */
-export interface ProofQueryParts {
-  keeper: Pick<ProofKeeper, "verify" | "has">;
+export interface ProofQueriesOptions {
+  recorder: Pick<ProofRecorder, "verify" | "has">;
   identity: IdentityClaim;
   /**
    * Verifies the proof log of a workload on another node. Resolves to undefined if no node is known to have the log. Never rejects.
@@ -38,10 +38,10 @@ export interface ProofQueryParts {
  * verification.
  */
 export class ProofQueries {
-  readonly #parts: ProofQueryParts;
+  readonly #parts: ProofQueriesOptions;
   readonly #slots = new Slots("verifications for other nodes", MAX_CONCURRENT_QUERIES);
 
-  constructor(parts: ProofQueryParts) {
+  constructor(parts: ProofQueriesOptions) {
     this.#parts = parts;
   }
 
@@ -70,9 +70,9 @@ export class ProofQueries {
     };
     try {
       using _slot = this.#slots.take();
-      const { keeper, identity, remote } = this.#parts;
-      if (await keeper.has(workloadId)) {
-        return answer(await keeper.verify(workloadId, { wantedHash }), identity);
+      const { recorder, identity, remote } = this.#parts;
+      if (await recorder.has(workloadId)) {
+        return answer(await recorder.verify(workloadId, { wantedHash }), identity);
       }
       const known = await remote?.(workloadId, { wantedHash });
       if (known === undefined) return answer(unknown("no node is known to have proofs of it"));

@@ -21,7 +21,7 @@ function queries(lines = testLog(identity, 3), remote = theirs) {
   const results: string[] = [];
   const answers = new ProofQueries({
     identity,
-    keeper: {
+    recorder: {
       has: (id) => Promise.resolve(id === here),
       verify: (id, options) =>
         Promise.resolve(verifyLines(lines, { claim: identity, workload: id, ...options })),
@@ -73,7 +73,7 @@ Deno.test("verification queries beyond the limit return UNKNOWN", async () => {
   const release = Promise.withResolvers<boolean>();
   const answers = new ProofQueries({
     identity,
-    keeper: { has: () => release.promise, verify: () => Promise.reject(new Error("cannot read")) },
+    recorder: { has: () => release.promise, verify: () => Promise.reject(new Error("cannot read")) },
   });
   assert.equal(await answers.answer(decodeClusterMessage(new Uint8Array()) as never), undefined);
   const query = create(ProofVerificationSchema, { workloadId: here });

@@ -4,7 +4,7 @@ import { parseExport } from "./export.ts";
 import { type ProofVerdict, verifyInPortions } from "./verifier.ts";
 
 /** Expected properties of a proof log that was received from another node. */
-export interface RemoteLogFacts {
+export interface RemoteLogSource {
   /** Id of the node that wrote the log. */
   nodeId: string;
   workload: string;
@@ -26,7 +26,7 @@ export interface RemoteVerdict {
 }
 
 /** Verifies a proof log that was received from another node as an export. */
-export async function verifyExport(file: Uint8Array, facts: RemoteLogFacts): Promise<RemoteVerdict> {
+export async function verifyExport(file: Uint8Array, facts: RemoteLogSource): Promise<RemoteVerdict> {
   const { nodeId, workload, announcedHash, wantedHash } = facts;
   const read = parseExport(file);
   const given = "claim" in read ? read.claim : undefined;

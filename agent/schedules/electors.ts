@@ -23,7 +23,7 @@ const VOTE_MS = 5_000;
 const MAX_RANK = 6;
 
 /** Dependencies of {@linkcode Electors}. */
-export interface ElectorsParts {
+export interface ElectorsOptions {
   nodeId: string;
   config: Pick<ClusterConfig, "quorum">;
   core: Pick<ClusterCore, "nodes" | "hasMajority" | "headcount">;
@@ -39,9 +39,9 @@ export interface ElectorsParts {
  * schedules, do not vote.
  */
 export class Electors {
-  readonly #parts: ElectorsParts;
+  readonly #parts: ElectorsOptions;
 
-  constructor(parts: ElectorsParts) {
+  constructor(parts: ElectorsOptions) {
     this.#parts = parts;
   }
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { NodeSummary } from "../cluster/core/reads.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { Electors, type ElectorsParts, MAX_ELECTORS } from "./electors.ts";
+import { Electors, type ElectorsOptions, MAX_ELECTORS } from "./electors.ts";
 import { RunVotes } from "./run_votes.ts";
 
 /** Creates the electors of `count` members that reach each other, except for the `dead` first ones. */
@@ -33,7 +33,7 @@ async function cluster(dir: string, { count, dead = 0 }: { count: number; dead?:
             return await votes.get(id)!.vote(scheduleId, { dueMs: Number(dueMs), nodeId }, 0);
           },
         }),
-      } as unknown as ElectorsParts["network"],
+      } as unknown as ElectorsOptions["network"],
       runVotes: votes.get(nodeId)!,
       scheduleClock: () => 0,
       log: silentLog,

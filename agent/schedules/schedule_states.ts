@@ -14,7 +14,7 @@ import { redactRequest } from "../workloads/convert.ts";
 import type { Schedule, ScheduleRecords } from "./schedule_records.ts";
 
 /** Dependencies of {@linkcode ScheduleStates}. */
-export interface ScheduleStatesParts {
+export interface ScheduleStatesOptions {
   schedules: Pick<ScheduleRecords, "list" | "find" | "lastRun">;
   core: Pick<ClusterCore, "list">;
   /** Returns the current time, milliseconds since the epoch. */
@@ -23,9 +23,9 @@ export interface ScheduleStatesParts {
 
 /** Converts schedules to API messages. The API lists a schedule as a workload without a node. */
 export class ScheduleStates {
-  readonly #parts: ScheduleStatesParts;
+  readonly #parts: ScheduleStatesOptions;
 
-  constructor(parts: ScheduleStatesParts) {
+  constructor(parts: ScheduleStatesOptions) {
     this.#parts = parts;
   }
 

@@ -38,7 +38,7 @@ export const CLOCK_WAIT_MS = 300_000;
 const RECENT_MS = 600_000;
 
 /** Dependencies of {@linkcode Scheduler}. */
-export interface SchedulerParts {
+export interface SchedulerOptions {
   nodeId: string;
   nodeName: string;
   schedules: ScheduleRecords;
@@ -61,7 +61,7 @@ export interface SchedulerParts {
  * starts the run again after a failure. A run is skipped if the previous one is still in progress.
  */
 export class Scheduler implements Disposable {
-  readonly #parts: SchedulerParts;
+  readonly #parts: SchedulerOptions;
   /** Pending decisions of this node about scheduled runs, by schedule id. */
   readonly #busy = new Map<string, Promise<void>>();
   /** Time at which this node asks the electors again after an objection, by schedule id. */
@@ -72,7 +72,7 @@ export class Scheduler implements Disposable {
   readonly #aheadMs = new Map<string, number>();
   #timer: ReturnType<typeof setTimeout> | undefined;
 
-  constructor(parts: SchedulerParts) {
+  constructor(parts: SchedulerOptions) {
     this.#parts = parts;
     parts.schedules.listen({
       changed: () => this.#arm(0),

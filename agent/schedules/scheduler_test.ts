@@ -6,12 +6,12 @@ import type { ListedCopy } from "../cluster/core/reads.ts";
 import { memoryStore } from "../records/testing.ts";
 import { CronTimes } from "./cron_times.ts";
 import { ScheduleRecords } from "./schedule_records.ts";
-import { CLOCK_WAIT_MS, MAX_ENDED_RUNS, Scheduler, type SchedulerParts } from "./scheduler.ts";
+import { CLOCK_WAIT_MS, MAX_ENDED_RUNS, Scheduler, type SchedulerOptions } from "./scheduler.ts";
 
 const HOUR_MS = 3_600_000;
 
 /** Returns a scheduler with an hourly schedule `s`, and what it uses. */
-async function startScheduler(parts: Partial<SchedulerParts> = {}) {
+async function startScheduler(parts: Partial<SchedulerOptions> = {}) {
   const schedules = new ScheduleRecords(await memoryStore());
   const request = create(VmSpawnRequestSchema, { imageRef: "a:1" });
   await schedules.add({

@@ -8,7 +8,7 @@ import { checkOptions, invalidRuntime } from "./plans.ts";
 export const GVISOR_PLATFORMS = ["systrap", "ptrace", "kvm"] as const;
 
 /** Capabilities of the installed runsc. */
-export interface GvisorFacts {
+export interface GvisorHost {
   /** Whether the shim `containerd-shim-runsc-v1` is on PATH. */
   hasShim: boolean;
   platforms: readonly string[];
@@ -42,7 +42,7 @@ export function parsePlatforms(flags: string): string[] {
  * - `network`: network stack of the container. `host`: the kernel's, in the container's network namespace (default). `sandbox`:
  *   gVisor's own. `none`: loopback only.
  */
-export function planGvisor(selection: RuntimeSelection, facts: GvisorFacts): GvisorPlan {
+export function planGvisor(selection: RuntimeSelection, facts: GvisorHost): GvisorPlan {
   checkOptions(selection, ["platform", "network"]);
   const { platform, network = "host" } = selection.options;
   if (!["host", "sandbox", "none"].includes(network)) {

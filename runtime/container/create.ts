@@ -10,7 +10,7 @@ import { type EngineContext, findContainer, snapshotKey } from "./context.ts";
 import { createTask, TASK_TIMEOUT_MS } from "./task.ts";
 import { EarlyMounts } from "./early_mounts.ts";
 import { endTask } from "./end_task.ts";
-import type { GuestNetwork } from "../network/mod.ts";
+import type { ContainerNetwork } from "../network/mod.ts";
 import type { UnpackedImage } from "./contract.ts";
 import { updateLabels } from "./labels.ts";
 import { endLostProcesses } from "./lost_processes.ts";
@@ -40,7 +40,7 @@ const ANNOUNCED: Record<string, string> = { snapshot: "unpacking", network: "net
 /** Wait for an image after which the lease is created again, milliseconds, because a pull can take until the lease has expired. */
 const RENEW_LEASE_MS = 1_000;
 
-type Reachable = Pick<GuestNetwork, "netnsPath" | "address" | "gateway" | "firstHostId">;
+type Reachable = Pick<ContainerNetwork, "netnsPath" | "address" | "gateway" | "firstHostId">;
 
 /**
  * Creates and starts a container in steps. Each step sets the fields that later steps use. After a failure, the steps are rolled

@@ -5,7 +5,7 @@ import type { RestartOptions } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { MountedFiles } from "../files/ram_files.ts";
 import { mergeEnv } from "../io/process_spec.ts";
-import type { GuestNetwork } from "../network/mod.ts";
+import type { ContainerNetwork } from "../network/mod.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { allDone } from "../lib/async.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
@@ -71,7 +71,7 @@ class Restart {
   #isDiskNew = false;
   /** Pending removal of the previous task. Runs concurrently with the preparation of the new task. */
   #clearing: Promise<void> | undefined;
-  #guest!: GuestNetwork;
+  #guest!: ContainerNetwork;
   #namespace: TaskNamespace | undefined;
   #files: MountedFiles | undefined;
   #stdio!: Awaited<ReturnType<EngineContext["io"]["prepare"]>>;

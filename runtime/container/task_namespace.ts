@@ -5,7 +5,7 @@ import { OptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts"
 import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { anyMessage } from "../containerd/any.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import type { GuestNetwork } from "../network/mod.ts";
+import type { ContainerNetwork } from "../network/mod.ts";
 import { inUserNamespace, type SpecMount } from "../oci/mod.ts";
 import { planDirectoryMounts, planLayerMounts } from "../userns/second_mounts.ts";
 import type { EngineContext } from "./context.ts";
@@ -84,7 +84,7 @@ export class TaskNamespace implements AsyncDisposable {
   constructor(
     context: Pick<EngineContext, "userNamespaces" | "folders" | "log">,
     id: string,
-    { netnsPath, firstHostId }: Pick<GuestNetwork, "netnsPath" | "firstHostId">,
+    { netnsPath, firstHostId }: Pick<ContainerNetwork, "netnsPath" | "firstHostId">,
   ) {
     this.#context = context;
     this.#id = id;

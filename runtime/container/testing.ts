@@ -10,7 +10,7 @@ import type { ContainerSpec } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ContainerIo } from "../io/mod.ts";
 import { type Log, silentLog } from "../lib/log.ts";
-import { GuestNetworks } from "../network/mod.ts";
+import { ContainerNetworks } from "../network/mod.ts";
 import { CONTAINER_CAPABILITIES, LayerFiles, type SpecMount } from "../oci/mod.ts";
 import { FolderMounts } from "../volumes/folder_mounts.ts";
 import { defaultSeccomp } from "../oci/seccomp.ts";
@@ -128,7 +128,7 @@ export class EngineBench implements AsyncDisposable {
     await this.io.start();
     const agent = this.#agent = Symbol("agent");
     const mountCalls = new MountCalls();
-    const network = new GuestNetworks({
+    const network = new ContainerNetworks({
       dataDir: scratch,
       subnet: "192.168.127.0/24",
       cniPath: ["/usr/lib/cni"],
@@ -239,7 +239,7 @@ export class EngineBench implements AsyncDisposable {
       netns: netns.sort().join(" "),
       links: links.stdout.split("\n").map((line) => line.split(/[\s@]/)[0]).join(" "),
       rules: rules.stdout.replaceAll(/packets \d+ bytes \d+/g, "").split(/^(?=table )/m).sort().join(""),
-      guests: names(`${scratch}/network/guests`),
+      guests: names(`${scratch}/network/records`),
       addresses: names(`${scratch}/network/ipam/hypercore`, /^(lock|last_reserved)/),
       logs: names(`${scratch}/logs`),
       layerMounts: names(`${scratch}/layers`),

@@ -6,14 +6,14 @@ import { type Reference, repositoryOf } from "./reference.ts";
 import type { RegistryClient } from "./registry.ts";
 
 /** Dependencies of {@linkcode ImageSource}. */
-export interface ImageSourceParts {
+export interface ImageSourceOptions {
   registry: RegistryClient;
   members?: ImageMembers;
 }
 
 /** Reads the content of an image during a pull, from other nodes if they have it, otherwise from its registry. */
 export class ImageSource {
-  readonly #parts: ImageSourceParts;
+  readonly #parts: ImageSourceOptions;
   readonly #image: { reference: Reference; signal: AbortSignal };
   /** Digests of the blobs that were read at least partially from another node. */
   readonly #fromMembers = new Set<string>();
@@ -21,7 +21,7 @@ export class ImageSource {
   /** Registry endpoint that returned the most recently read manifest or index. */
   #endpoint: Endpoint | undefined;
 
-  constructor(parts: ImageSourceParts, image: { reference: Reference; signal: AbortSignal }) {
+  constructor(parts: ImageSourceOptions, image: { reference: Reference; signal: AbortSignal }) {
     this.#parts = parts;
     this.#image = image;
   }

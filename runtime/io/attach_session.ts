@@ -7,7 +7,7 @@ import type { OutputChunk } from "./output_queue.ts";
 import type { TaskProcess } from "./task_process.ts";
 
 /** Dependencies of {@linkcode AttachSession}. */
-export interface AttachParts {
+export interface AttachSessionOptions {
   process: TaskProcess;
   pid: number;
   tty: boolean;
@@ -35,14 +35,14 @@ export class AttachSession implements ProcessSession {
   readonly output: AsyncIterable<OutputChunk>;
   readonly #drained = Promise.withResolvers<void>();
   readonly #exited = Promise.withResolvers<number>();
-  readonly #parts: AttachParts;
+  readonly #parts: AttachSessionOptions;
   readonly #detach = new AbortController();
   readonly #ended = new AbortController();
   readonly #onAbort = () => this.#close();
   /** Offset in the log at which the output of the container's next process begins. */
   #limit = Infinity;
 
-  constructor(parts: AttachParts) {
+  constructor(parts: AttachSessionOptions) {
     this.#parts = parts;
     this.pid = parts.pid;
     this.tty = parts.tty;

@@ -1,7 +1,7 @@
 import type { AttachOptions } from "../engine.ts";
 import type { Log } from "../lib/log.ts";
 import { reasonOf } from "../lib/errors.ts";
-import { type PipedParts, PipedProcess } from "./piped_process.ts";
+import { PipedProcess, type PipedProcessOptions } from "./piped_process.ts";
 
 /** Timeout for a client to attach to a new container, milliseconds. Afterwards, the output goes to the log only. */
 export const ATTACH_MS = 30_000;
@@ -17,7 +17,7 @@ export class ClientSession extends PipedProcess {
   readonly #timer: ReturnType<typeof setTimeout>;
 
   /** `logPath` is the container's log, to which the output is appended. */
-  constructor(parts: PipedParts, { logPath, log }: { logPath: string; log: Log }) {
+  constructor(parts: PipedProcessOptions, { logPath, log }: { logPath: string; log: Log }) {
     super(parts);
     this.#log = log;
     this.#file = Deno.openSync(logPath, { append: true });

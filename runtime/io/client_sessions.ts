@@ -10,7 +10,7 @@ import type { StdioOptions, TaskStdio } from "./stdio.ts";
 import { TaskProcess } from "./task_process.ts";
 
 /** Dependencies of {@linkcode ClientSessions}. */
-export interface ClientSessionsParts {
+export interface ClientSessionsOptions {
   client: ContainerdClient;
   /** See {@linkcode TaskProcess}. */
   exitCodes: ReadonlyMap<string, number>;
@@ -33,12 +33,12 @@ interface Pipes {
  * open while the agent is stopped. During this time, the containers keep running, but block once a pipe is full.
  */
 export class ClientSessions implements Disposable {
-  readonly #parts: ClientSessionsParts;
+  readonly #parts: ClientSessionsOptions;
   readonly #pipes = new Map<string, Pipes>();
   readonly #sessions = new Map<string, ClientSession>();
   readonly #closing = new AbortController();
 
-  constructor(parts: ClientSessionsParts) {
+  constructor(parts: ClientSessionsOptions) {
     this.#parts = parts;
   }
 

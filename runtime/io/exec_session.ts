@@ -1,7 +1,7 @@
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { isProcessOf } from "../process_of.ts";
-import { type PipedParts, PipedProcess } from "./piped_process.ts";
+import { PipedProcess, type PipedProcessOptions } from "./piped_process.ts";
 
 /** Maximum time to wait for a killed process to exit, in milliseconds. */
 const KILL_TIMEOUT_MS = 10_000;
@@ -12,7 +12,7 @@ const DELETE_TIMEOUT_MS = 5_000;
 const SIGKILL = 9;
 
 /** Resources that an exec session owns, and releases at its end. */
-export interface ExecParts extends PipedParts {
+export interface ExecSessionOptions extends PipedProcessOptions {
   /** Cancels waiting for `exited`. */
   stopWaiting: () => void;
   /** Whether disposal kills the whole process group. */
@@ -24,10 +24,10 @@ export interface ExecParts extends PipedParts {
 
 /** A running exec process. Disposing the session kills it. */
 export class ExecSession extends PipedProcess {
-  readonly #parts: ExecParts;
+  readonly #parts: ExecSessionOptions;
   readonly #finished: Promise<void>;
 
-  constructor(parts: ExecParts) {
+  constructor(parts: ExecSessionOptions) {
     super(parts);
     this.#parts = parts;
     this.#finished = this.exitCode.then(() => {}, () => {}).then(() => this.#release());

@@ -14,7 +14,7 @@ export const MAX_DRAIN_BYTES = 1 << 20;
 const DRAIN_IDLE_MS = 1_000;
 
 /** A process and its pipes. {@linkcode PipedProcess} closes the pipes. */
-export interface PipedParts {
+export interface PipedProcessOptions {
   process: TaskProcess;
   pid: number;
   tty: boolean;
@@ -33,12 +33,12 @@ export abstract class PipedProcess implements ProcessSession {
   readonly exitCode: Promise<number>;
   protected readonly queue = new OutputQueue();
   protected hasEnded = false;
-  readonly #parts: PipedParts;
+  readonly #parts: PipedProcessOptions;
   #activity = 0;
   /** Number of pending calls of {@linkcode record}. */
   #recording = 0;
 
-  constructor(parts: PipedParts) {
+  constructor(parts: PipedProcessOptions) {
     this.#parts = parts;
     this.pid = parts.pid;
     this.tty = parts.tty;

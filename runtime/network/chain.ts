@@ -1,5 +1,5 @@
 import type { CniPlugin, CniResult } from "./cni.ts";
-import { GUEST_INTERFACE, newVethName } from "./interface_names.ts";
+import { CONTAINER_INTERFACE, newVethName } from "./interface_names.ts";
 import type { Subnet } from "./subnet.ts";
 
 /** Name of the CNI network, and of the directory in which the IPAM plugin host-local stores its leases. */
@@ -44,12 +44,12 @@ export function requiredPlugins(options: { tap: boolean }): string[] {
 
 /** Adds a veth pair with a new name to the result of the IPAM plugin, as later plugins expect it. */
 export function withInterfaces(lease: CniResult, netnsPath: string): CniResult {
-  const interfaces = [{ name: newVethName() }, { name: GUEST_INTERFACE, sandbox: netnsPath }];
+  const interfaces = [{ name: newVethName() }, { name: CONTAINER_INTERFACE, sandbox: netnsPath }];
   return { ...lease, interfaces, ips: lease.ips?.map((ip) => ({ ...ip, interface: 1 })) };
 }
 
 /** Network link of a container: its address, its gateway, and the host's end of its veth pair. */
-export interface GuestLink {
+export interface VethLink {
   address: string;
   gateway: string;
   hostInterface: string;
@@ -59,7 +59,7 @@ export interface GuestLink {
  * Returns a container's address and interface from the result of the CNI operation ADD; undefined if a value is missing or
  * malformed.
  */
-export function guestLink(result: CniResult): GuestLink | undefined {
+export function vethLink(result: CniResult): VethLink | undefined {
   const ip = result.ips?.find((ip) => IPV4_CIDR.test(ip.address));
   const host = result.interfaces?.find((face) => !face.sandbox);
   if (ip?.gateway === undefined || host === undefined || !INTERFACE_NAME.test(host.name)) return undefined;

@@ -1,4 +1,4 @@
-import type { GuestLink } from "./chain.ts";
+import type { VethLink } from "./chain.ts";
 
 /**
  * Default maximum number of open connections of a container. Higher limits cost CPU time: once a container reaches its limit, the
@@ -16,7 +16,7 @@ const CONNECTION_BURST = 4_096;
 const CLOSED_S = 10;
 
 /** A container with its limit of open connections. */
-export interface LimitedGuest extends Pick<GuestLink, "address"> {
+export interface LimitedContainer extends Pick<VethLink, "address"> {
   /** Maximum number of open connections; {@linkcode DEFAULT_CONNECTIONS} by default. */
   connectionsLimit?: number;
 }
@@ -26,9 +26,9 @@ export interface LimitedGuest extends Pick<GuestLink, "address"> {
  * table (conntrack), and no program on the host could open new connections. The chain `new_connections` drops the first packet of
  * each connection that exceeds a limit.
  */
-export function connectionLimitBlocks(guests: readonly LimitedGuest[]): string {
-  const elements = guests.map(connectionElement).join(", ");
-  const addresses = guests.map(({ address }) => address).join(", ");
+export function connectionLimitBlocks(containers: readonly LimitedContainer[]): string {
+  const elements = containers.map(connectionElement).join(", ");
+  const addresses = containers.map(({ address }) => address).join(", ");
   return `  ct timeout closed {
     protocol tcp;
     l3proto ip;
@@ -53,7 +53,9 @@ export function connectionLimitBlocks(guests: readonly LimitedGuest[]): string {
 }
 
 /** Returns a container's element of the nft set `connections`. */
-export function connectionElement({ address, connectionsLimit = DEFAULT_CONNECTIONS }: LimitedGuest): string {
+export function connectionElement(
+  { address, connectionsLimit = DEFAULT_CONNECTIONS }: LimitedContainer,
+): string {
   return `${address} ct count over ${connectionsLimit}`;
 }
 

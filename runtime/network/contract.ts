@@ -3,7 +3,7 @@ import type { HostAccess } from "./ruleset.ts";
 import type { VirtualAddresses } from "./virtual_addresses.ts";
 
 /** The network of a container. */
-export interface GuestNetwork {
+export interface ContainerNetwork {
   /** Path of the container's network namespace. */
   netnsPath: string;
   /** IPv4 address without prefix length. */
@@ -28,7 +28,7 @@ export interface NetworkAttachOptions {
    * Called once a new network has a namespace and an address, but before it is isolated. The container can be created from then on,
    * but must not be started before {@linkcode Network.attach} resolves.
    */
-  onAddress?: (guest: GuestNetwork) => void;
+  onAddress?: (container: ContainerNetwork) => void;
 }
 
 /** Numbers of objects removed by {@linkcode Network.collectGarbage}. */
@@ -59,7 +59,7 @@ export interface Network {
   /**
    * Creates the container's network. If it exists already, replaces its rules and returns it. If the creation fails, rolls it back.
    */
-  attach(id: string, options?: NetworkAttachOptions): Promise<GuestNetwork>;
+  attach(id: string, options?: NetworkAttachOptions): Promise<ContainerNetwork>;
   /**
    * Pauses filling the pool of prepared networks until the result is disposed. Call it while other work on containers is in
    * progress.
@@ -75,7 +75,7 @@ export interface Network {
    */
   detach(id: string): Promise<void>;
   /** Returns the network of a container; undefined if it is missing or incomplete. */
-  get(id: string): Promise<GuestNetwork | undefined>;
+  get(id: string): Promise<ContainerNetwork | undefined>;
   /**
    * Checks a container's network with the operation CHECK of every plugin, and verifies the isolation rules.
    * Throws `not-found`, or `failed` with the reason.

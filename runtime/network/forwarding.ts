@@ -89,7 +89,7 @@ export class Forwarding {
     if (code === 0) return stdout;
     throw new RuntimeError(
       "failed",
-      `Cannot let guests through iptables: ${stderr.trim() || `exit code ${code}`}`,
+      `Cannot let containers through iptables: ${stderr.trim() || `exit code ${code}`}`,
     );
   }
 }

@@ -14,7 +14,7 @@ const MAX_LOGGED = 10;
  * Matches the names of chains that contain the rules of a single container. {@linkcode HostWatch} ignores changes of these chains
  * and of {@linkcode VIRTUAL_CHAIN}, because the agent itself changes them with every container.
  */
-const GUEST_CHAIN = /^(egress|ingress)_/;
+const CONTAINER_CHAIN = /^(egress|ingress)_/;
 
 /** Options of {@linkcode HostWatch}. */
 export interface HostWatchOptions {
@@ -51,7 +51,7 @@ export class HostWatch implements AsyncDisposable {
       this.#forwardingEvents = new LinkEvents();
       this.#ruleEvents = new RuleEvents();
     } catch (error) {
-      options.log.warn("the network of guests is checked periodically", { error: String(error) });
+      options.log.warn("the network of containers is checked periodically", { error: String(error) });
     }
     const nowMs = performance.now();
     this.#rules = new CheckSchedule(nowMs, this.#ruleEvents ? IDLE_CHECK_MS : BLIND_CHECK_MS);
@@ -76,7 +76,7 @@ export class HostWatch implements AsyncDisposable {
   #start(schedule: CheckSchedule, poll: () => Promise<void>): void {
     if (this.#running.has(schedule)) return;
     const polled = poll().catch((error) => {
-      this.#options.log.warn("cannot restore the network of guests", { error: String(error) });
+      this.#options.log.warn("cannot restore the network of containers", { error: String(error) });
       schedule.checked(performance.now(), "failed");
     });
     this.#running.set(schedule, polled.finally(() => this.#running.delete(schedule)));
@@ -91,7 +91,7 @@ export class HostWatch implements AsyncDisposable {
     if (!this.#rules.isDue(performance.now())) return;
     const restored = await ensure();
     this.#rules.checked(performance.now(), restored ? "restored" : "intact");
-    if (restored) log.warn("another program removed firewall rules of guests: they are restored");
+    if (restored) log.warn("another program removed firewall rules of containers: they are restored");
   }
 
   async #pollLinks(): Promise<void> {
@@ -101,7 +101,7 @@ export class HostWatch implements AsyncDisposable {
     const restored = await restoreLinks();
     this.#links.checked(performance.now(), restored.length > 0 ? "restored" : "intact");
     if (restored.length === 0) return;
-    log.warn("another program changed interfaces, addresses or routes of guests: they are restored", {
+    log.warn("another program changed interfaces, addresses or routes of containers: they are restored", {
       count: restored.length,
       of: restored.slice(0, MAX_LOGGED),
     });
@@ -116,5 +116,5 @@ function matters({ kind, family, table, chain }: RuleEvent, own: string): boolea
   if (family === "ip") {
     return table === "filter" && (kind === "table-removed" || chain === "FORWARD" || chain === "INPUT");
   }
-  return table === own && !GUEST_CHAIN.test(chain ?? "") && !VIRTUAL_CHAIN.test(chain ?? "");
+  return table === own && !CONTAINER_CHAIN.test(chain ?? "") && !VIRTUAL_CHAIN.test(chain ?? "");
 }

@@ -2,7 +2,7 @@
 export const INTERFACE_PREFIX = "hc-";
 
 /** Name of the container's interface in its network namespace. */
-export const GUEST_INTERFACE = "eth0";
+export const CONTAINER_INTERFACE = "eth0";
 
 /** Returns a random name for the node's end of a container's veth pair, such as `hc-v0a1b2c3d4e`. */
 export function newVethName(): string {

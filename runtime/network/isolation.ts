@@ -2,14 +2,14 @@ import { isDeepStrictEqual } from "node:util";
 import type { RunCommand } from "../lib/command.ts";
 import { connectionElement } from "./connection_limits.ts";
 import { GroupCommit } from "./group_commit.ts";
-import { chainNames, guestChains } from "./guest_rules.ts";
+import { chainNames, containerChains } from "./container_rules.ts";
 import { Nft } from "./nft.ts";
 import type { Routed } from "./routing.ts";
 import {
   accessChange,
   elementChange,
   type HostAccess,
-  type IsolatedGuest,
+  type IsolatedContainer,
   type Listing,
   NO_ACCESS,
   parseListing,
@@ -23,19 +23,19 @@ import {
   leadsTo,
   NO_VIRTUAL_ADDRESSES,
   type VirtualAddresses,
-  withoutGuest,
+  withoutContainer,
 } from "./virtual_addresses.ts";
 
 /** Placeholder for the body of an nft chain that was not read from the kernel yet. It differs from every real body. */
 const UNKNOWN_BODY = "?";
 
 /**
- * Conntrack filter: selects the flows to the virtual address `address`. If `guest` is set, selects only those that DNAT translates
+ * Conntrack filter: selects the flows to the virtual address `address`. If `container` is set, selects only those that DNAT translates
  * to this container's address.
  */
 export interface Flows {
   address: string;
-  guest?: string;
+  container?: string;
 }
 
 /**
@@ -64,17 +64,21 @@ export class Isolation {
 
   /** Replaces the table if it is damaged, or if other interfaces are routed now. Returns whether it was damaged. */
   async ensure(
-    guests: readonly IsolatedGuest[],
+    containers: readonly IsolatedContainer[],
     { routed, signal }: { routed: Routed; signal?: AbortSignal },
   ): Promise<boolean> {
-    const isIntact = await this.isIntact(guests, signal);
+    const isIntact = await this.isIntact(containers, signal);
     if (isIntact && isDeepStrictEqual(routed, this.#routed)) return false;
-    await this.apply(guests, signal, routed);
+    await this.apply(containers, signal, routed);
     return !isIntact;
   }
 
-  /** Replaces the whole nft table atomically. The new table contains only the containers in `guests`. */
-  async apply(guests: readonly IsolatedGuest[], signal?: AbortSignal, routed = this.#routed): Promise<void> {
+  /** Replaces the whole nft table atomically. The new table contains only the containers in `containers`. */
+  async apply(
+    containers: readonly IsolatedContainer[],
+    signal?: AbortSignal,
+    routed = this.#routed,
+  ): Promise<void> {
     if (this.#rules === undefined && this.#access === NO_ACCESS) {
       // Until the agent has received the cluster's members, the closed ports and virtual addresses of an earlier agent remain in
       // effect.
@@ -86,7 +90,7 @@ export class Isolation {
       ruleset({
         subnet: this.#subnet,
         proxyHosts: this.#proxyHosts,
-        guests,
+        containers,
         access: this.#access,
         virtual: this.#virtual,
         routed,
@@ -105,18 +109,19 @@ export class Isolation {
    * Reports whether the table is unchanged and contains exactly these containers. Returns false before the first
    * {@linkcode apply}.
    */
-  async isIntact(guests: readonly IsolatedGuest[], signal?: AbortSignal): Promise<boolean> {
+  async isIntact(containers: readonly IsolatedContainer[], signal?: AbortSignal): Promise<boolean> {
     if (this.#rules === undefined) return false;
     const listing = await this.#nft.list({ signal });
     if (listing === undefined) return false;
     const { rules, sources, access, virtual, connections, chains, jumps } = parseListing(listing);
-    const expected = guests.flatMap(({ address, rules }) =>
-      guestChains(address, rules).map(({ name }) => ({ name, jump: `${address} ${name}` }))
+    const expected = containers.flatMap(({ address, rules }) =>
+      containerChains(address, rules).map(({ name }) => ({ name, jump: `${address} ${name}` }))
     );
     return rules === this.#rules && isSameAccess(access, this.#access) &&
-      virtual !== undefined && isSameVirtual(virtual, this.#virtual) && sources.size === guests.length &&
-      guests.every((guest) =>
-        sources.has(`${guest.hostInterface} ${guest.address}`) && connections.has(connectionElement(guest))
+      virtual !== undefined && isSameVirtual(virtual, this.#virtual) && sources.size === containers.length &&
+      containers.every((container) =>
+        sources.has(`${container.hostInterface} ${container.address}`) &&
+        connections.has(connectionElement(container))
       ) &&
       chains.size === expected.length && jumps.size === expected.length &&
       expected.every(({ name, jump }) =>
@@ -125,32 +130,32 @@ export class Isolation {
   }
 
   /** Adds a container to the nft table, or replaces its rules there. Throws if the table is missing. */
-  async add(guest: IsolatedGuest, signal?: AbortSignal): Promise<void> {
-    const hadRules = this.#mayHaveRules(guest.address);
-    const names = guestChains(guest.address, guest.rules).map(({ name }) => name);
+  async add(container: IsolatedContainer, signal?: AbortSignal): Promise<void> {
+    const hadRules = this.#mayHaveRules(container.address);
+    const names = containerChains(container.address, container.rules).map(({ name }) => name);
     // Recorded before the change, because the chains may exist even if the change fails.
     for (const name of names) this.#chains.set(name, UNKNOWN_BODY);
-    await this.#changes.change(elementChange(this.#subnet, guest, { verb: "add", hadRules }), signal);
-    for (const name of chainNames(guest.address)) if (!names.includes(name)) this.#chains.delete(name);
+    await this.#changes.change(elementChange(this.#subnet, container, { verb: "add", hadRules }), signal);
+    for (const name of chainNames(container.address)) if (!names.includes(name)) this.#chains.delete(name);
     for (const name of names) this.#chains.set(name, await this.#chainBody(name, signal));
   }
 
   /** Removes a container from the nft table. Does not throw if the table is missing. */
-  async remove(guest: IsolatedGuest): Promise<void> {
-    const hadRules = guest.rules !== undefined || this.#mayHaveRules(guest.address);
+  async remove(container: IsolatedContainer): Promise<void> {
+    const hadRules = container.rules !== undefined || this.#mayHaveRules(container.address);
     // Removes the container from its private networks, because the next container with this address may belong to other networks.
-    const virtual = withoutGuest(this.#virtual, guest.address);
+    const virtual = withoutContainer(this.#virtual, container.address);
     const isMember = virtual !== this.#virtual;
     this.#virtual = virtual;
     try {
       await this.#changes.change(
-        elementChange(this.#subnet, guest, { verb: "delete", hadRules }) +
+        elementChange(this.#subnet, container, { verb: "delete", hadRules }) +
           (isMember ? virtualAddressChange(this.#subnet, virtual) : ""),
       );
     } catch (error) {
       if (await this.#nft.list() !== undefined) throw error;
     }
-    for (const name of chainNames(guest.address)) this.#chains.delete(name);
+    for (const name of chainNames(container.address)) this.#chains.delete(name);
   }
 
   /**
@@ -177,13 +182,13 @@ export class Isolation {
       await this.#nft.change(virtualAddressChange(this.#subnet, virtual));
     }
     const [current, open] = [virtual.replicas, [...virtual.replicas, ...virtual.draining ?? []]].map((all) =>
-      new Set(all.map(({ address, guest }) => `${address} ${guest}`))
+      new Set(all.map(({ address, container }) => `${address} ${container}`))
     );
     return {
       tcp: [...before.replicas, ...before.draining ?? []]
-        .filter(({ address, guest }) => !open.has(`${address} ${guest}`)),
+        .filter(({ address, container }) => !open.has(`${address} ${container}`)),
       udp: [
-        ...before.replicas.filter(({ address, guest }) => !current.has(`${address} ${guest}`)),
+        ...before.replicas.filter(({ address, container }) => !current.has(`${address} ${container}`)),
         ...unrelayed.map((address) => ({ address })),
       ],
     };

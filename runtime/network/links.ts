@@ -1,7 +1,7 @@
 import { RuntimeError } from "../lib/errors.ts";
-import type { GuestLink } from "./chain.ts";
+import type { VethLink } from "./chain.ts";
 import type { RunCommand } from "../lib/command.ts";
-import { GUEST_INTERFACE } from "./interface_names.ts";
+import { CONTAINER_INTERFACE } from "./interface_names.ts";
 import type { LinkEvent } from "./link_events.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import type { Subnet } from "./subnet.ts";
@@ -23,7 +23,7 @@ export interface LinkListing {
  * Creates, removes and repairs the veth pairs between the node and its containers. The node's end of each pair has the gateway's
  * address and a route to the container; the container sends everything to the gateway. Every method throws `failed`.
  */
-export class GuestLinks {
+export class VethLinks {
   readonly #subnet: Subnet;
   readonly #run: RunCommand;
   readonly #writeSysctl: WriteSysctl;
@@ -47,7 +47,7 @@ export class GuestLinks {
 
   /** Connects the network namespace at `netnsPath` to the node. {@linkcode configure} completes the link. */
   async create(
-    link: GuestLink,
+    link: VethLink,
     { netnsPath, signal }: { netnsPath: string; signal?: AbortSignal },
   ): Promise<void> {
     const { hostInterface, address, gateway } = link;
@@ -55,12 +55,13 @@ export class GuestLinks {
     const action = `create interface "${hostInterface}"`;
     this.#wanted.set(hostInterface, address);
     // udev replaces a MAC address that the kernel chose, after the container may have learned it.
-    const pair = `link add ${hostInterface} address ${randomMac()} type veth peer name ${GUEST_INTERFACE}`;
+    const pair =
+      `link add ${hostInterface} address ${randomMac()} type veth peer name ${CONTAINER_INTERFACE}`;
     await this.#ip(action, { commands: [`${pair} netns ${netnsPath}`, ...hostCommands(link)], signal });
     const commands = [
-      `address add ${address}/${cidr.split("/")[1]} broadcast + dev ${GUEST_INTERFACE} noprefixroute`,
-      `link set ${GUEST_INTERFACE} up`,
-      `route add ${gateway}/32 dev ${GUEST_INTERFACE} scope link src ${address}`,
+      `address add ${address}/${cidr.split("/")[1]} broadcast + dev ${CONTAINER_INTERFACE} noprefixroute`,
+      `link set ${CONTAINER_INTERFACE} up`,
+      `route add ${gateway}/32 dev ${CONTAINER_INTERFACE} scope link src ${address}`,
       `route add ${cidr} via ${gateway} src ${address}`,
       `route add default via ${gateway}`,
     ];
@@ -68,18 +69,18 @@ export class GuestLinks {
   }
 
   /** Sets the kernel parameters of the node's end of a link. */
-  async configure({ hostInterface }: GuestLink): Promise<void> {
+  async configure({ hostInterface }: VethLink): Promise<void> {
     for (const [name, value] of vethSettings(hostInterface)) await this.#writeSysctl(name, value);
   }
 
   /** Stops watching a link. Call it before the link or its namespace is removed. */
-  forget({ hostInterface }: GuestLink): void {
+  forget({ hostInterface }: VethLink): void {
     this.#wanted.delete(hostInterface);
   }
 
   /** Removes the veth pair of a network namespace, if it has one. The kernel would do so only some time after the namespace. */
   async remove(netnsPath: string): Promise<void> {
-    const commands = [`link delete ${GUEST_INTERFACE}`];
+    const commands = [`link delete ${CONTAINER_INTERFACE}`];
     await this.#ip(`remove the interface of "${netnsPath}"`, { commands, netnsPath, mayBeMissing: true });
   }
 
@@ -117,7 +118,7 @@ export class GuestLinks {
    * `listing` may be older than the link.
    */
   async restore(
-    link: GuestLink,
+    link: VethLink,
     { netnsPath, listing }: { netnsPath: string; listing: LinkListing },
   ): Promise<boolean> {
     const { hostInterface, address } = link;
@@ -167,7 +168,7 @@ export class GuestLinks {
 }
 
 /** Reports whether the node's end of a link is up, outside of any bridge, and has its address and route. */
-function isIntact({ hostInterface, address, gateway }: GuestLink, listing: LinkListing): boolean {
+function isIntact({ hostInterface, address, gateway }: VethLink, listing: LinkListing): boolean {
   const found = listing.interfaces.find(({ ifname }) => ifname === hostInterface);
   return found !== undefined && found.flags.includes("UP") && found.master === undefined &&
     found.addr_info.some(({ local }) => local === gateway) &&
@@ -175,7 +176,7 @@ function isIntact({ hostInterface, address, gateway }: GuestLink, listing: LinkL
 }
 
 /** Returns the commands of `ip` that set up the node's end of a link. They are idempotent. */
-function hostCommands({ hostInterface, address, gateway }: GuestLink): string[] {
+function hostCommands({ hostInterface, address, gateway }: VethLink): string[] {
   return [
     `link set ${hostInterface} up`,
     `address replace ${gateway}/32 dev ${hostInterface}`,

@@ -6,10 +6,10 @@ import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";
 /** Watches the networks of a site from a process in its host's network namespace, whose events only such a process receives. */
 function watchInside(site: Site): AsyncDisposable {
   const module = (path: string) => JSON.stringify(new URL(path, import.meta.url));
-  const script = `import { GuestNetworks } from ${module("./network.ts")};
+  const script = `import { ContainerNetworks } from ${module("./network.ts")};
     import { MountCalls } from ${module("../userns/mount_calls.ts")};
     import { silentLog } from ${module("../lib/log.ts")};
-    const networks = new GuestNetworks({
+    const networks = new ContainerNetworks({
       dataDir: "${site.dir}", subnet: "${SUBNET}", cniPath: [], mounts: new MountCalls(), log: silentLog,
     });
     await networks.ensureHost();
@@ -28,10 +28,10 @@ Deno.test("links that another program changes are restored", async (t) => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
-  const guest = await networks.attach(site.id("a"));
+  const container = await networks.attach(site.id("a"));
   await using _outside = await serve(site.outside.netnsPath);
   const sh = async (script: string) => (await site.host.run("sh", "-c", script)).stdout;
-  const name = /dev (\S+)/.exec(await sh(`ip route get ${guest.address}`))![1];
+  const name = /dev (\S+)/.exec(await sh(`ip route get ${container.address}`))![1];
   assert.match(name, /^hc-v[0-9a-f]{10}$/);
   await sh(`ip link add bridge0 type bridge; ip route add local ${VIRTUAL_NETWORK} dev lo`);
   const state = () =>
@@ -46,7 +46,7 @@ Deno.test("links that another program changes are restored", async (t) => {
   const restored = async () => {
     let found = "";
     await until(() => `restored:\n${found}`, async () => (found = await state()) === intact);
-    await assertReaches(guest.netnsPath, { host: OUTSIDE });
+    await assertReaches(container.netnsPath, { host: OUTSIDE });
   };
 
   await sh(`ip -4 address flush dev ${name}`);
@@ -54,12 +54,12 @@ Deno.test("links that another program changes are restored", async (t) => {
   await t.step("while no agent ran", restored);
   const changes = [
     `sysctl -qw net/ipv6/conf/${name}/disable_ipv6=0; ip -4 address flush dev ${name}`,
-    `ip route delete ${guest.address}`,
+    `ip route delete ${container.address}`,
     `ip link set ${name} down`,
     `ip link set ${name} master bridge0`,
     `ip link delete ${name}`,
     `sysctl -qw net/ipv4/conf/${name}/forwarding=0`,
-    `ip address delete ${guest.gateway}/32 dev lo`,
+    `ip address delete ${container.gateway}/32 dev lo`,
     `ip route delete local ${VIRTUAL_NETWORK} dev lo`,
   ];
   for (const change of changes) {

@@ -2,27 +2,27 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { KeyedLock, Semaphore, SharedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import {
-  type GuestLink,
-  guestLink,
   NETWORK_NAME,
   pluginChain,
   requiredPlugins,
+  type VethLink,
+  vethLink,
   withInterfaces,
 } from "./chain.ts";
 import { type CniCall, CniDriver, type CniResult, inNetns } from "./cni.ts";
 import { type RunCommand, runCommand } from "../lib/command.ts";
 import { conntrack } from "./conntrack.ts";
-import type { GuestNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
+import type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
 import { Forwarding } from "./forwarding.ts";
 import { checkId, isValidId } from "./guest_id.ts";
-import { GUEST_INTERFACE } from "./interface_names.ts";
+import { CONTAINER_INTERFACE } from "./interface_names.ts";
 import { Isolation } from "./isolation.ts";
 import { readLeases, removeEmptyLeases } from "./leases.ts";
-import { GuestLinks } from "./links.ts";
+import { VethLinks } from "./links.ts";
 import { NetnsDriver } from "./netns.ts";
 import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
 import { RelayRoute } from "./relay_route.ts";
-import { completeLink, type GuestRecord, GuestRecords, isolatedGuest } from "./records.ts";
+import { completeLink, isolatedContainer, type NetworkRecord, NetworkRecords } from "./records.ts";
 import { Routing } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
@@ -34,7 +34,7 @@ import { VIRTUAL_NETWORK, type VirtualAddresses } from "./virtual_addresses.ts";
 /** Maximum number of concurrent attach and detach operations; others are queued. */
 export const MAX_CONCURRENT_CHANGES = 8;
 
-export interface GuestNetworksOptions {
+export interface ContainerNetworksOptions {
   /** Directory for leases and CNI results. */
   dataDir: string;
   /** Subnet of the containers, IPv4 CIDR. */
@@ -54,19 +54,19 @@ export interface GuestNetworksOptions {
  * veth pair. iptables rules permit the forwarding of packets, and an nft table isolates the containers. All state is on disk and in
  * the kernel, so the networks survive a restart of the agent.
  */
-export class GuestNetworks implements Network {
+export class ContainerNetworks implements Network {
   /** Gateway address of all containers, at which they reach the host. */
   readonly gateway: string;
   readonly #subnet: Subnet;
   readonly #ipamDir: string;
-  readonly #records: GuestRecords;
+  readonly #records: NetworkRecords;
   readonly #netns: NetnsDriver;
   readonly #cni: CniDriver;
-  readonly #links: GuestLinks;
+  readonly #links: VethLinks;
   readonly #isolation: Isolation;
   readonly #forwarding: Forwarding;
   readonly #relayRoute: RelayRoute;
-  readonly #guests = new KeyedLock();
+  readonly #containers = new KeyedLock();
   readonly #changes = new Semaphore(MAX_CONCURRENT_CHANGES);
   /** Lock of the nft table. Shared by changes for single containers. */
   readonly #tableLock = new SharedLock();
@@ -76,12 +76,12 @@ export class GuestNetworks implements Network {
   readonly #routing: Routing;
 
   /** Throws `invalid` for an invalid subnet. */
-  constructor(options: GuestNetworksOptions) {
+  constructor(options: ContainerNetworksOptions) {
     const run = this.#run = options.run ?? runCommand;
     this.#subnet = parseSubnet(options.subnet);
     this.gateway = this.#subnet.gateway;
     this.#ipamDir = `${options.dataDir}/network/ipam`;
-    this.#records = new GuestRecords(`${options.dataDir}/network/guests`);
+    this.#records = new NetworkRecords(`${options.dataDir}/network/records`);
     this.#netns = new NetnsDriver({ mounts: options.mounts });
     this.#cni = new CniDriver({ cniPath: options.cniPath, run });
     this.#isolation = new Isolation({ subnet: this.#subnet, proxyHosts: options.proxyHosts, run });
@@ -90,7 +90,7 @@ export class GuestNetworks implements Network {
     this.#log = options.log;
     const write = options.writeSysctl ?? writeSysctl;
     this.#routing = new Routing({ dataDir: options.dataDir, run, writeSysctl: write, log: options.log });
-    this.#links = new GuestLinks({ subnet: this.#subnet, run, writeSysctl: write });
+    this.#links = new VethLinks({ subnet: this.#subnet, run, writeSysctl: write });
   }
 
   async ensureHost(signal?: AbortSignal): Promise<boolean> {
@@ -133,7 +133,7 @@ export class GuestNetworks implements Network {
           for (const type of requiredPlugins({ tap: false })) this.#cni.find(type);
           await this.#create(id, { hasUserNamespace, signal });
         }, signal),
-      remove: (id) => this.#guests.run(id, async () => void await this.#detach(id)),
+      remove: (id) => this.#containers.run(id, async () => void await this.#detach(id)),
       log: this.#log,
     });
   }
@@ -148,14 +148,14 @@ export class GuestNetworks implements Network {
     const changed = await this.#tableLock.run(() => this.#isolation.setVirtual(virtual));
     // Deletes stale conntrack entries, which would still direct packets to the earlier container or relay.
     for (const protocol of ["tcp", "udp"] as const) {
-      for (const { address, guest } of changed[protocol]) {
-        const replies = guest === undefined ? [] : ["--reply-src", guest];
+      for (const { address, container } of changed[protocol]) {
+        const replies = container === undefined ? [] : ["--reply-src", container];
         await conntrack(this.#run, ["-D", "-p", protocol, "-d", address, ...replies]);
       }
     }
   }
 
-  attach(id: string, options: NetworkAttachOptions = {}): Promise<GuestNetwork> {
+  attach(id: string, options: NetworkAttachOptions = {}): Promise<ContainerNetwork> {
     checkId(id);
     return this.#change(id, async () => {
       using _pause = this.pause();
@@ -195,7 +195,7 @@ export class GuestNetworks implements Network {
     return this.#change(id, async () => void await this.#detach(id));
   }
 
-  get(id: string): Promise<GuestNetwork | undefined> {
+  get(id: string): Promise<ContainerNetwork | undefined> {
     checkId(id);
     return this.#existing(id);
   }
@@ -233,12 +233,14 @@ export class GuestNetworks implements Network {
     ]);
     const liveIds = await live();
     for (const id of candidates) {
-      if (liveIds.has(id) || this.#guests.isBusy(id) || this.#prepared?.has(id) || !isValidId(id)) continue;
+      if (liveIds.has(id) || this.#containers.isBusy(id) || this.#prepared?.has(id) || !isValidId(id)) {
+        continue;
+      }
       const removed = await this.#change(id, () => this.#detach(id));
       for (const key of Object.keys(total) as (keyof NetworkGarbage)[]) total[key] += removed[key];
     }
     await removeEmptyLeases(`${this.#ipamDir}/${NETWORK_NAME}`, await this.#records.links());
-    if (await this.ensureHost()) this.#log.warn("guest isolation rules were put back in place");
+    if (await this.ensureHost()) this.#log.warn("container isolation rules were put back in place");
     return total;
   }
 
@@ -248,7 +250,7 @@ export class GuestNetworks implements Network {
     const restored = await this.#links.restoreGateway(listing) ? [this.gateway] : [];
     if (await this.#relayRoute.restore()) restored.push(VIRTUAL_NETWORK);
     await this.#records.forEachId((id) =>
-      this.#guests.run(id, async () => {
+      this.#containers.run(id, async () => {
         const link = completeLink(await this.#records.read(id));
         if (link === undefined || !this.#netns.isUsable(id)) return;
         if (await this.#links.restore(link, { netnsPath: this.#netns.path(id), listing })) restored.push(id);
@@ -262,23 +264,23 @@ export class GuestNetworks implements Network {
    * are queued until `signal` aborts.
    */
   #change<T>(id: string, work: () => Promise<T>, signal?: AbortSignal): Promise<T> {
-    return this.#guests.run(id, () => this.#changes.run(work, signal));
+    return this.#containers.run(id, () => this.#changes.run(work, signal));
   }
 
-  async #existing(id: string): Promise<GuestNetwork | undefined> {
+  async #existing(id: string): Promise<ContainerNetwork | undefined> {
     const record = await this.#records.read(id);
     const link = completeLink(record);
     if (link === undefined || !this.#netns.isUsable(id)) return undefined;
-    return this.#guest(record!, link);
+    return this.#container(record!, link);
   }
 
-  #guest({ id, firstHostId }: GuestRecord, { address, gateway }: GuestLink): GuestNetwork {
+  #container({ id, firstHostId }: NetworkRecord, { address, gateway }: VethLink): ContainerNetwork {
     const netnsPath = this.#netns.path(id);
     return { netnsPath, address, gateway, ...(firstHostId !== undefined && { firstHostId }) };
   }
 
   /** Creates a network. Rolls back if this fails. */
-  async #create(id: string, options: NetworkAttachOptions): Promise<GuestNetwork> {
+  async #create(id: string, options: NetworkAttachOptions): Promise<ContainerNetwork> {
     const { tap = false, rules, connectionsLimit, hasUserNamespace = false } = options;
     try {
       const firstHostId = hasUserNamespace ? (await this.#records.idRanges()).take(id) : undefined;
@@ -297,11 +299,11 @@ export class GuestNetworks implements Network {
   }
 
   /** Assigns a suitable prepared network to a container; returns undefined if there is none. */
-  async #takePrepared(id: string, options: NetworkAttachOptions): Promise<GuestNetwork | undefined> {
+  async #takePrepared(id: string, options: NetworkAttachOptions): Promise<ContainerNetwork | undefined> {
     const preparedId = this.#prepared?.take(options);
     if (preparedId === undefined) return undefined;
     // Without this lock, a concurrent garbage collection that has already listed the network as unused could remove it.
-    return await this.#guests.run(preparedId, async () => {
+    return await this.#containers.run(preparedId, async () => {
       try {
         await this.#records.rename(preparedId, id);
         (await this.#records.knownRanges)?.rename(preparedId, id);
@@ -316,7 +318,7 @@ export class GuestNetworks implements Network {
     });
   }
 
-  async #attach(record: GuestRecord, options: NetworkAttachOptions): Promise<GuestNetwork> {
+  async #attach(record: NetworkRecord, options: NetworkAttachOptions): Promise<ContainerNetwork> {
     const { id } = record;
     const { signal } = options;
     await this.#records.write(record);
@@ -324,47 +326,47 @@ export class GuestNetworks implements Network {
     const call = this.#caller({ cniId: id, netnsPath, signal });
     const [first, ...rest] = this.#chain(record);
     let result = withInterfaces(await call({ verb: "ADD", plugin: first }) as CniResult, netnsPath);
-    const link = guestLink(result);
+    const link = vethLink(result);
     if (link === undefined) {
       throw new RuntimeError(
         "failed",
         `Cannot attach network of "${id}": CNI plugin ${first.type} gave no address`,
       );
     }
-    const guest = this.#guest(record, link);
+    const container = this.#container(record, link);
     try {
       await this.#links.create(link, { netnsPath, signal });
-      options.onAddress?.(guest);
+      options.onAddress?.(container);
       await this.#links.configure(link);
-      await this.#addGuest({ ...record, result }, signal);
+      await this.#addContainer({ ...record, result }, signal);
     } catch (error) {
       this.#links.forget(link);
       throw error;
     }
     for (const plugin of rest) result = await call({ verb: "ADD", plugin, prevResult: result }) ?? result;
     await this.#records.write({ ...record, result, complete: true });
-    return guest;
+    return container;
   }
 
   async #setRules(id: string, rules: NetworkRules | undefined): Promise<void> {
     const record = await this.#records.read(id);
-    if (record === undefined || isolatedGuest(record) === undefined) {
+    if (record === undefined || isolatedContainer(record) === undefined) {
       throw new RuntimeError("not-found", `Cannot set network rules of "${id}": it has no network`);
     }
     if (JSON.stringify(record.rules) === JSON.stringify(rules)) return;
-    await this.#addGuest({ ...record, rules });
+    await this.#addContainer({ ...record, rules });
   }
 
   /**
    * Adds a container that has an address to the nft table. Stores its record first, so that the next agent process can remove the
    * rules if this one is killed.
    */
-  async #addGuest(record: GuestRecord, signal?: AbortSignal): Promise<void> {
-    const guest = isolatedGuest(record)!;
+  async #addContainer(record: NetworkRecord, signal?: AbortSignal): Promise<void> {
+    const container = isolatedContainer(record)!;
     // Record and rules change under one lock, so that no check finds a difference between them.
     const failure = await this.#tableLock.share(async () => {
       await this.#records.write(record);
-      return await this.#isolation.add(guest, signal).then(() => undefined, (error) => ({ error }));
+      return await this.#isolation.add(container, signal).then(() => undefined, (error) => ({ error }));
     });
     if (failure === undefined) return;
     if (signal?.aborted) throw failure.error;
@@ -383,7 +385,7 @@ export class GuestNetworks implements Network {
     // A container may have taken the network since garbage collection listed it as prepared.
     const isTaken = !record && isPreparedId(id) && (await this.#records.owners()).has(id);
     const cniId = record?.cniId ?? id;
-    const link = record && isolatedGuest(record);
+    const link = record && isolatedContainer(record);
     const leases = link || isTaken ? [] : (await this.#leases()).filter((lease) => lease.id === cniId);
     removed.addresses = link ? 1 : leases.length;
     const isUsable = this.#netns.isUsable(id);
@@ -405,7 +407,7 @@ export class GuestNetworks implements Network {
     await this.#tableLock.share(async () => {
       await (link && this.#isolation.remove(link))?.catch((error) =>
         // The remaining rules refer to a missing interface; the next check replaces the table.
-        this.#log.warn("isolation rules of a removed guest stay until the next check", {
+        this.#log.warn("isolation rules of a removed container stay until the next check", {
           id,
           error: String(error),
         })
@@ -432,7 +434,7 @@ export class GuestNetworks implements Network {
     return (call: Pick<CniCall, "verb" | "plugin" | "prevResult">) =>
       this.#cni.call({
         ...call,
-        ifName: GUEST_INTERFACE,
+        ifName: CONTAINER_INTERFACE,
         network: NETWORK_NAME,
         containerId: context.cniId,
         netnsPath: context.netnsPath,

@@ -13,7 +13,7 @@ async function rejectsWith(work: Promise<unknown>, code: RuntimeErrorCode, messa
   });
 }
 
-Deno.test("a guest reaches the outside, but no host, guest or metadata address", async () => {
+Deno.test("a container reaches the outside, but no host, container or metadata address", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   assert.equal(await networks.ensureHost(), true);
@@ -24,15 +24,15 @@ Deno.test("a guest reaches the outside, but no host, guest or metadata address",
   assert.notEqual(a.address, b.address);
   await using _host = await serve(site.host.netnsPath);
   await using _outside = await serve(site.outside.netnsPath);
-  await using _guest = await serve(b.netnsPath);
+  await using _container = await serve(b.netnsPath);
 
-  await assertReaches(site.host.netnsPath, { host: b.address, what: "host to guest" });
-  await assertReaches(a.netnsPath, { host: OUTSIDE, what: "guest to outside" });
-  await assertCutOff(a.netnsPath, { host: a.gateway, what: "guest to gateway" });
-  await assertCutOff(a.netnsPath, { host: "10.91.0.1", what: "guest to the host's uplink address" });
-  await assertCutOff(a.netnsPath, { host: b.address, what: "guest to guest" });
+  await assertReaches(site.host.netnsPath, { host: b.address, what: "host to container" });
+  await assertReaches(a.netnsPath, { host: OUTSIDE, what: "container to outside" });
+  await assertCutOff(a.netnsPath, { host: a.gateway, what: "container to gateway" });
+  await assertCutOff(a.netnsPath, { host: "10.91.0.1", what: "container to the host's uplink address" });
+  await assertCutOff(a.netnsPath, { host: b.address, what: "container to container" });
   await assertReaches(site.host.netnsPath, { host: METADATA, what: "the metadata address answers the host" });
-  await assertCutOff(a.netnsPath, { host: METADATA, what: "guest to metadata" });
+  await assertCutOff(a.netnsPath, { host: METADATA, what: "container to metadata" });
   await using _dns = await serve(site.outside.netnsPath, 53);
   await assertReaches(a.netnsPath, { host: METADATA, port: 53, what: "some clouds serve DNS there" });
   const { stdout } = await site.host.run(
@@ -46,11 +46,11 @@ Deno.test("a guest reaches the outside, but no host, guest or metadata address",
   await networks.check(site.id("a"));
 });
 
-Deno.test("guests tell servers the smaller packet size of the host's uplink", async () => {
+Deno.test("containers tell servers the smaller packet size of the host's uplink", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
-  const guest = await networks.attach(site.id("a"));
+  const container = await networks.attach(site.id("a"));
   await using _outside = await serve(site.outside.netnsPath);
   const uplink = (await site.host.run("ip", "route", "get", OUTSIDE)).stdout.match(/dev (\S+)/)
     ?.[1] as string;
@@ -60,14 +60,14 @@ Deno.test("guests tell servers the smaller packet size of the host's uplink", as
     "add table ip probe; add chain ip probe in { type filter hook input priority 0; }; " +
       "add rule ip probe in tcp flags syn tcp option maxseg size 1360 counter",
   );
-  await assertReaches(guest.netnsPath, { host: OUTSIDE });
+  await assertReaches(container.netnsPath, { host: OUTSIDE });
   assert.match(
     (await site.outside.run("nft", "list", "table", "ip", "probe")).stdout,
     /counter packets [1-9]/,
   );
 });
 
-Deno.test("a guest can neither reach the host by IPv6 nor spoof its address", async () => {
+Deno.test("a container can neither reach the host by IPv6 nor spoof its address", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
@@ -135,7 +135,7 @@ Deno.test("a workload ends even if nft fails, and its rules are removed later", 
   assert.deepEqual(await site.traces(), NOTHING);
 });
 
-Deno.test("guests reach only the proxied ports of their host, at all its addresses", async () => {
+Deno.test("containers reach only the proxied ports of their host, at all its addresses", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
@@ -164,7 +164,7 @@ Deno.test("guests reach only the proxied ports of their host, at all its address
   await assertCutOff(a.netnsPath, { host: OUTSIDE, port: 9090, what: "also at the next agent's start" });
 });
 
-Deno.test("a guest cannot fill the connection table of its host", async () => {
+Deno.test("a container cannot fill the connection table of its host", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
@@ -192,7 +192,7 @@ Deno.test("a guest cannot fill the connection table of its host", async () => {
   const flood = 10_000;
   assert.ok(await open(many, flood) < flood);
   await using _outside = await serve(site.outside.netnsPath);
-  await assertCutOff(few.netnsPath, { host: OUTSIDE, what: "a guest beyond its limit" });
+  await assertCutOff(few.netnsPath, { host: OUTSIDE, what: "a container beyond its limit" });
   await assertReaches((await networks.attach(site.id("c"))).netnsPath, {
     host: OUTSIDE,
     what: "its neighbor",
@@ -200,7 +200,7 @@ Deno.test("a guest cannot fill the connection table of its host", async () => {
   assert.equal(await networks.ensureHost(), false, "the rules are recognized while the limits apply");
 });
 
-Deno.test("guests reach the outside beside a firewall that drops forwarded packets", async () => {
+Deno.test("containers reach the outside beside a firewall that drops forwarded packets", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
@@ -225,12 +225,12 @@ Deno.test("interfaces of other software are not affected", async () => {
   await assertReaches(other.netnsPath, { host: "10.92.0.1" });
 });
 
-Deno.test("the outside cannot open connections to a guest by routing through the host", async () => {
+Deno.test("the outside cannot open connections to a container by routing through the host", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
   const a = await networks.attach(site.id("a"));
-  await using _guest = await serve(a.netnsPath);
+  await using _container = await serve(a.netnsPath);
   await site.outside.run("ip", "route", "add", SUBNET, "via", "10.91.0.1");
   await assertReaches(site.host.netnsPath, { host: a.address });
   await assertCutOff(site.outside.netnsPath, { host: a.address });
@@ -266,7 +266,7 @@ Deno.test("attach is idempotent and survives a restart of the agent", async () =
   await after.check(site.id("a"));
 });
 
-Deno.test("every version of nft can read the sets of the guests' table", async () => {
+Deno.test("every version of nft can read the sets of the containers' table", async () => {
   await using site = await Site.create();
   await site.networks().ensureHost();
   const { stdout } = await site.host.run("nft", "list", "ruleset");
@@ -275,7 +275,7 @@ Deno.test("every version of nft can read the sets of the guests' table", async (
   assert.deepEqual(new Set(declarations), new Set(["typeof"]), stdout);
 });
 
-Deno.test("flushed rules are detected and restored for all guests", async () => {
+Deno.test("flushed rules are detected and restored for all containers", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
@@ -305,13 +305,13 @@ Deno.test("a check of the rules during an attach finds them intact", async () =>
   assert.deepEqual(restored, [false]);
 });
 
-Deno.test("twenty guests attached concurrently get unique addresses and leave no trace", async () => {
+Deno.test("twenty containers attached concurrently get unique addresses and leave no trace", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
   const ids = Array.from({ length: 20 }, (_, index) => site.id(`n${index}`));
-  const guests = await Promise.all(ids.map((id) => networks.attach(id)));
-  assert.equal(new Set(guests.map((guest) => guest.address)).size, 20);
+  const containers = await Promise.all(ids.map((id) => networks.attach(id)));
+  assert.equal(new Set(containers.map((container) => container.address)).size, 20);
   assert.equal(await networks.ensureHost(), false);
   await Promise.all(ids.map((id) => networks.detach(id)));
   assert.deepEqual(await site.traces(), NOTHING);
@@ -374,7 +374,7 @@ Deno.test("garbage collection cleans up an attach interrupted at any step", asyn
   assert.equal((await site.networks().attach(site.id("live"))).address, live.address);
 });
 
-Deno.test("garbage collection keeps live guests and removes orphaned leases", async () => {
+Deno.test("garbage collection keeps live containers and removes orphaned leases", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
@@ -382,7 +382,7 @@ Deno.test("garbage collection keeps live guests and removes orphaned leases", as
   await networks.attach(kept);
   const lost = site.id("lost");
   await networks.attach(lost);
-  await Deno.remove(`${site.dir}/network/guests/${lost}.json`);
+  await Deno.remove(`${site.dir}/network/records/${lost}.json`);
   const attaching = networks.attach(site.id("new"));
   const garbage = await networks.collectGarbage(() => Promise.resolve(new Set([kept, site.id("new")])));
   await attaching;
@@ -397,7 +397,7 @@ Deno.test("garbage collection removes partially written records and leases", asy
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
-  const records = `${site.dir}/network/guests`;
+  const records = `${site.dir}/network/records`;
   await Deno.writeTextFile(`${records}/${site.id("cut")}.json.tmp`, "{");
   const leases = `${site.dir}/network/ipam/hypercore`;
   await Deno.mkdir(leases, { recursive: true });
@@ -412,8 +412,8 @@ Deno.test("an incomplete network namespace is replaced", async () => {
   const networks = site.networks();
   await networks.ensureHost();
   await Deno.writeTextFile(`/run/netns/hc-${site.id("a")}`, "");
-  const guest = await networks.attach(site.id("a"));
-  assert.ok(guest.address);
+  const container = await networks.attach(site.id("a"));
+  assert.ok(container.address);
   await networks.detach(site.id("a"));
   assert.deepEqual(await site.traces(), NOTHING);
 });

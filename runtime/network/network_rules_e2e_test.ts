@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { GuestNetwork } from "./contract.ts";
+import type { ContainerNetwork } from "./contract.ts";
 import type { NetworkRules } from "./rules.ts";
 import { assertCutOff, assertReaches, OUTSIDE, serve, Site } from "./testing.ts";
 
@@ -15,11 +15,11 @@ async function openSite() {
   return { site, networks, [Symbol.asyncDispose]: () => owned.disposeAsync() };
 }
 
-/** Asserts that a guest reaches exactly these ports of the outside machine. */
-async function reaches(guest: GuestNetwork, ports: readonly number[], what?: string): Promise<void> {
+/** Asserts that a container reaches exactly these ports of the outside machine. */
+async function reaches(container: ContainerNetwork, ports: readonly number[], what?: string): Promise<void> {
   await Promise.all([8080, 9090].map((port) => {
     const target = { host: OUTSIDE, port, what };
-    const { netnsPath } = guest;
+    const { netnsPath } = container;
     return ports.includes(port) ? assertReaches(netnsPath, target) : assertCutOff(netnsPath, target);
   }));
 }
@@ -28,7 +28,7 @@ const ONLY_8080: NetworkRules = {
   egress: [{ cidr: `${OUTSIDE}/32`, protocol: "tcp", ports: [{ from: 8000, to: 8080 }] }],
 };
 
-Deno.test("egress rules restrict a guest and no others", async () => {
+Deno.test("egress rules restrict a container and no others", async () => {
   await using opened = await openSite();
   const { site, networks } = opened;
   const free = await networks.attach(site.id("free"));
@@ -45,23 +45,23 @@ Deno.test("egress rules restrict a guest and no others", async () => {
   assert.equal(await networks.ensureHost(), false, "the table is as it should be");
 });
 
-Deno.test("a guest without egress still responds on its allowed ports", async () => {
+Deno.test("a container without egress still responds on its allowed ports", async () => {
   await using opened = await openSite();
   const { site, networks } = opened;
-  const guest = await networks.attach(site.id("a"), {
+  const container = await networks.attach(site.id("a"), {
     rules: { egress: [], ingressPorts: [{ from: 8080, to: 8081 }] },
   });
-  await using _open = await serve(guest.netnsPath, 8080);
-  await using _shut = await serve(guest.netnsPath, 9090);
-  await assertReaches(site.host.netnsPath, { host: guest.address });
-  await assertCutOff(site.host.netnsPath, { host: guest.address, port: 9090 });
+  await using _open = await serve(container.netnsPath, 8080);
+  await using _shut = await serve(container.netnsPath, 9090);
+  await assertReaches(site.host.netnsPath, { host: container.address });
+  await assertCutOff(site.host.netnsPath, { host: container.address, port: 9090 });
   const shut = await networks.attach(site.id("b"), { rules: { ingressPorts: [] } });
   await using _none = await serve(shut.netnsPath, 8080);
   await assertCutOff(site.host.netnsPath, { host: shut.address });
   await reaches(shut, [8080, 9090]);
 });
 
-Deno.test("rules are removed with their guest and do not affect later ones", async () => {
+Deno.test("rules are removed with their container and do not affect later ones", async () => {
   await using opened = await openSite();
   const { site, networks } = opened;
   const chains = async () => (await site.host.run("nft", "list", "ruleset")).stdout.match(/gress_\d+/g) ?? [];
@@ -80,49 +80,49 @@ Deno.test("rules are restored after an agent restart and a firewall flush", asyn
   await using opened = await openSite();
   const { site, networks } = opened;
   const id = site.id("a");
-  const guest = await networks.attach(id, { rules: ONLY_8080 });
+  const container = await networks.attach(id, { rules: ONLY_8080 });
   const restarted = site.networks();
   assert.equal(await restarted.ensureHost(), true);
-  await reaches(guest, [8080]);
+  await reaches(container, [8080]);
   assert.equal(await restarted.ensureHost(), false);
   await site.host.run("nft", "flush", "ruleset");
-  await reaches(guest, [], "without the table there is no masquerading either");
+  await reaches(container, [], "without the table there is no masquerading either");
   assert.equal(await restarted.ensureHost(), true);
-  await reaches(guest, [8080]);
+  await reaches(container, [8080]);
   await site.host.run("nft", "flush", "ruleset");
   await restarted.attach(site.id("b"));
-  await reaches(guest, [8080], "put back by the next attach");
+  await reaches(container, [8080], "put back by the next attach");
 });
 
-Deno.test("changes to a guest's chain are detected and reverted", async () => {
+Deno.test("changes to a container's chain are detected and reverted", async () => {
   await using opened = await openSite();
   const { site, networks } = opened;
-  const guest = await networks.attach(site.id("a"), { rules: ONLY_8080 });
-  const chain = ["inet", "hypercore_192_168_127_0_24", `egress_${guest.address.replaceAll(".", "_")}`];
+  const container = await networks.attach(site.id("a"), { rules: ONLY_8080 });
+  const chain = ["inet", "hypercore_192_168_127_0_24", `egress_${container.address.replaceAll(".", "_")}`];
   await site.host.run("nft", "insert", "rule", ...chain, "accept");
-  await reaches(guest, [8080, 9090]);
+  await reaches(container, [8080, 9090]);
   await assert.rejects(networks.check(site.id("a")), /isolation rules are not in place/);
   assert.equal(await networks.ensureHost(), true);
-  await reaches(guest, [8080]);
+  await reaches(container, [8080]);
   await site.host.run("nft", "flush", "map", chain[0], chain[1], "egress");
   assert.equal(await networks.ensureHost(), true);
-  await reaches(guest, [8080]);
+  await reaches(container, [8080]);
 });
 
-Deno.test("a running guest's rules can be changed", async () => {
+Deno.test("a running container's rules can be changed", async () => {
   await using opened = await openSite();
   const { site, networks } = opened;
   const id = site.id("a");
-  const guest = await networks.attach(id);
+  const container = await networks.attach(id);
   await networks.setRules(id, ONLY_8080);
-  await reaches(guest, [8080]);
+  await reaches(container, [8080]);
   assert.equal(await networks.ensureHost(), false);
   await networks.setRules(id, { egress: [] });
-  await reaches(guest, []);
-  assert.deepEqual(await networks.attach(id, { rules: ONLY_8080 }), guest);
-  await reaches(guest, [8080]);
+  await reaches(container, []);
+  assert.deepEqual(await networks.attach(id, { rules: ONLY_8080 }), container);
+  await reaches(container, [8080]);
   await networks.setRules(id, undefined);
-  await reaches(guest, [8080, 9090]);
+  await reaches(container, [8080, 9090]);
   assert.equal(await networks.ensureHost(), false);
   await assert.rejects(networks.setRules(site.id("none"), undefined), /has no network/);
 });
@@ -130,7 +130,7 @@ Deno.test("a running guest's rules can be changed", async () => {
 Deno.test("restored rules apply to connections opened without them", async () => {
   await using opened = await openSite();
   const { site, networks } = opened;
-  const guest = await networks.attach(site.id("a"));
+  const container = await networks.attach(site.id("a"));
   await using _host = await serve(site.host.netnsPath);
   await site.outside.run(
     "nft",
@@ -145,9 +145,9 @@ Deno.test("restored rules apply to connections opened without them", async () =>
   );
   // Opens a TCP and a UDP connection, and uses them again after a line on stdin.
   const script =
-    `exec 3<>/dev/tcp/${guest.gateway}/8080 4>/dev/udp/${OUTSIDE}/9; echo one >&4; echo open; read; ` +
+    `exec 3<>/dev/tcp/${container.gateway}/8080 4>/dev/udp/${OUTSIDE}/9; echo one >&4; echo open; read; ` +
     "echo two >&4; printf 'GET / HTTP/1.0\\r\\n\\r\\n' >&3; timeout 1 head -n 1 <&3; echo end";
-  const child = site.host.spawn("nsenter", [`--net=${guest.netnsPath}`, "bash", "-c", script], {
+  const child = site.host.spawn("nsenter", [`--net=${container.netnsPath}`, "bash", "-c", script], {
     stdin: "piped",
     stdout: "piped",
   });

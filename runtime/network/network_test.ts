@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../lib/errors.ts";
-import { guestLink, pluginChain } from "./chain.ts";
+import { pluginChain, vethLink } from "./chain.ts";
 import { CniDriver } from "./cni.ts";
 import { type CommandRequest, MAX_COMMAND_OUTPUT_BYTES, runCommand } from "../lib/command.ts";
 import { Nft } from "./nft.ts";
@@ -36,15 +36,15 @@ Deno.test("incomplete CNI results yield no link", () => {
     interfaces: [{ name: "veth1" }, { name: "eth0", sandbox: "/n" }],
     ips: [{ address: "10.1.0.2/24", gateway: "10.1.0.1" }],
   };
-  assert.deepEqual(guestLink(good), { address: "10.1.0.2", gateway: "10.1.0.1", hostInterface: "veth1" });
-  assert.equal(guestLink({ ...good, ips: [] }), undefined);
-  assert.equal(guestLink({ ...good, interfaces: [{ name: "eth0", sandbox: "/n" }] }), undefined);
-  assert.equal(guestLink({ ...good, interfaces: [{ name: 'x" drop' }] }), undefined);
+  assert.deepEqual(vethLink(good), { address: "10.1.0.2", gateway: "10.1.0.1", hostInterface: "veth1" });
+  assert.equal(vethLink({ ...good, ips: [] }), undefined);
+  assert.equal(vethLink({ ...good, interfaces: [{ name: "eth0", sandbox: "/n" }] }), undefined);
+  assert.equal(vethLink({ ...good, interfaces: [{ name: 'x" drop' }] }), undefined);
 });
 
 Deno.test("a ruleset can be parsed from its listing", () => {
-  const guest = { address: "10.1.0.2", gateway: "10.1.0.1", hostInterface: "veth1" };
-  const text = ruleset({ subnet: parseSubnet("10.1.0.0/24"), guests: [guest] });
+  const container = { address: "10.1.0.2", gateway: "10.1.0.1", hostInterface: "veth1" };
+  const text = ruleset({ subnet: parseSubnet("10.1.0.0/24"), containers: [container] });
   assert.match(text, /^table inet hypercore_10_1_0_0_24$/m);
   const { rules, sources } = parseListing(text);
   assert.deepEqual([...sources], ["veth1 10.1.0.2"]);

@@ -6,7 +6,7 @@ import { assertCutOff, assertReaches, NOTHING, OUTSIDE, serve, Site } from "./te
 /** Waits until networks are ready for the next containers; returns their addresses. */
 async function prepared(site: Site): Promise<string[]> {
   return await until("the networks are prepared", async () => {
-    const dir = `${site.dir}/network/guests`;
+    const dir = `${site.dir}/network/records`;
     const names = [...Deno.readDirSync(dir)].map(({ name }) => name).filter((name) =>
       /^ready--\w+\.json$/.test(name)
     );
@@ -46,7 +46,7 @@ Deno.test("a container takes a prepared network, isolated by its own rules", asy
   assert.deepEqual(await site.traces(), NOTHING);
 });
 
-Deno.test("prepared networks of a killed agent are removed, those that containers took are kept", async () => {
+Deno.test("prepared networks of a killed agent are removed, unless containers took them", async () => {
   await using site = await Site.create();
   const killed = site.networks();
   await killed.ensureHost();
@@ -61,7 +61,7 @@ Deno.test("prepared networks of a killed agent are removed, those that container
   await next.collectGarbage(() => Promise.resolve(live));
   const traces = await site.traces();
   assert.deepEqual([traces.netns, traces.veths, traces.elements], [2, 2, 4]);
-  await using _guest = await serve(taken.netnsPath);
+  await using _container = await serve(taken.netnsPath);
   await assertReaches(site.host.netnsPath, { host: taken.address });
   await next.collectGarbage(() => Promise.resolve(new Set()));
   assert.deepEqual(await site.traces(), NOTHING);

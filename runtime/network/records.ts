@@ -1,6 +1,6 @@
-import { type GuestLink, guestLink } from "./chain.ts";
+import { type VethLink, vethLink } from "./chain.ts";
 import type { CniResult } from "./cni.ts";
-import type { IsolatedGuest } from "./ruleset.ts";
+import type { IsolatedContainer } from "./ruleset.ts";
 import type { NetworkRules } from "./rules.ts";
 import { IdRanges } from "../userns/id_ranges.ts";
 import { writeAtomically } from "../lib/files.ts";
@@ -9,7 +9,7 @@ import { writeAtomically } from "../lib/files.ts";
  * Persistent description of a container's network. After a restart, the agent uses it to restore the firewall rules or to remove
  * the network.
  */
-export interface GuestRecord {
+export interface NetworkRecord {
   id: string;
   /**
    * Container id that was passed to the CNI plugins; `id` by default. It differs from `id` if the container uses a prepared
@@ -33,18 +33,18 @@ export interface GuestRecord {
  * Stores one JSON file per container network. The file is created before the network and removed after it, so that no network lacks
  * a file. Like host-local's leases, the files survive a reboot. They are not synced, because a power failure also ends the networks.
  */
-export class GuestRecords {
+export class NetworkRecords {
   #ranges: Promise<IdRanges> | undefined;
 
   constructor(readonly dir: string) {}
 
-  async write(record: GuestRecord): Promise<void> {
+  async write(record: NetworkRecord): Promise<void> {
     const path = this.#path(record.id);
     await writeAtomically(path, JSON.stringify(record), { draft: `${path}.tmp`, isVolatile: true });
   }
 
   /** Returns the record of a container. Treats a malformed file as the record of a partially created network. */
-  async read(id: string): Promise<GuestRecord | undefined> {
+  async read(id: string): Promise<NetworkRecord | undefined> {
     let text: string;
     try {
       text = await Deno.readTextFile(this.#path(id));
@@ -103,8 +103,8 @@ export class GuestRecords {
   }
 
   /** Returns the entries of the nft table for all containers that have an address. */
-  async links(): Promise<IsolatedGuest[]> {
-    return (await this.#all()).flatMap((record) => isolatedGuest(record) ?? []);
+  async links(): Promise<IsolatedContainer[]> {
+    return (await this.#all()).flatMap((record) => isolatedContainer(record) ?? []);
   }
 
   /** Id ranges of all containers' user namespaces; undefined until {@linkcode idRanges} is called. */
@@ -131,7 +131,7 @@ export class GuestRecords {
     return ranges;
   }
 
-  async #all(): Promise<GuestRecord[]> {
+  async #all(): Promise<NetworkRecord[]> {
     const records = await Promise.all((await this.ids()).map((id) => this.read(id)));
     return records.filter((record) => record !== undefined);
   }
@@ -142,15 +142,15 @@ export class GuestRecords {
 }
 
 /** Returns the link of a network that was created completely; otherwise undefined. */
-export function completeLink(record: GuestRecord | undefined): GuestLink | undefined {
-  return record?.complete && record.result ? guestLink(record.result) : undefined;
+export function completeLink(record: NetworkRecord | undefined): VethLink | undefined {
+  return record?.complete && record.result ? vethLink(record.result) : undefined;
 }
 
 /** Returns a container's entry of the nft table; undefined if the record has no address. */
-export function isolatedGuest(
-  { result, rules, connectionsLimit }: Pick<GuestRecord, "result" | "rules" | "connectionsLimit">,
-): IsolatedGuest | undefined {
-  const link = result === undefined ? undefined : guestLink(result);
+export function isolatedContainer(
+  { result, rules, connectionsLimit }: Pick<NetworkRecord, "result" | "rules" | "connectionsLimit">,
+): IsolatedContainer | undefined {
+  const link = result === undefined ? undefined : vethLink(result);
   if (link === undefined) return undefined;
   return {
     ...link,

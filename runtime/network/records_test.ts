@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
-import { GuestRecords } from "./records.ts";
+import { NetworkRecords } from "./records.ts";
 
 Deno.test("id ranges are read again after a failure", async () => {
   const dir = await Deno.makeTempDir();
   try {
-    const records = new GuestRecords(`${dir}/guests`);
+    const records = new NetworkRecords(`${dir}/containers`);
     await Deno.writeTextFile(records.dir, "");
     await assert.rejects(records.idRanges(), Deno.errors.NotADirectory);
     await Deno.remove(records.dir);

@@ -5,7 +5,7 @@ import { assertCutOff, assertReaches, OUTSIDE, serve, Site } from "./testing.ts"
 /** Address of a machine in the node's private LAN. */
 const PRIVATE = "10.92.0.2";
 
-Deno.test("a node routes for its guests, and for others only as it would without them", async (t) => {
+Deno.test("a node routes for its containers, and for others only as it would without them", async (t) => {
   await using site = await Site.create();
   await using lan = await TestHost.create();
   const { host, outside: stranger } = site;
@@ -27,7 +27,7 @@ Deno.test("a node routes for its guests, and for others only as it would without
     return networks;
   };
   let networks = await boot();
-  const guest = await networks.attach(site.id("a"));
+  const container = await networks.attach(site.id("a"));
 
   await t.step("a router stays one, and so does a machine that becomes one", async () => {
     networks = await boot("sysctl -qw net.ipv4.ip_forward=1");
@@ -43,7 +43,7 @@ Deno.test("a node routes for its guests, and for others only as it would without
     await sh("nft flush ruleset");
     networks = site.networks();
     await networks.ensureHost();
-    for (const to of [PRIVATE, OUTSIDE]) await assertReaches(guest.netnsPath, { host: to });
+    for (const to of [PRIVATE, OUTSIDE]) await assertReaches(container.netnsPath, { host: to });
     await Promise.all([
       assertCutOff(stranger.netnsPath, { host: PRIVATE }),
       assertCutOff(lan.netnsPath, { host: OUTSIDE }),
@@ -51,7 +51,7 @@ Deno.test("a node routes for its guests, and for others only as it would without
     assert.equal(await networks.ensureHost(), false);
   });
 
-  await t.step("a stranger with a guest's address is not masqueraded into the LAN", async () => {
+  await t.step("a stranger with a container's address is not masqueraded into the LAN", async () => {
     const chain = "add table ip probe; add chain ip probe in { type filter hook input priority 0; }";
     await lan.run("nft", `${chain}; add rule ip probe in tcp dport 9 counter`);
     await sh(
@@ -59,7 +59,7 @@ Deno.test("a node routes for its guests, and for others only as it would without
     );
     const packets = async () =>
       Number(/packets (\d+)/.exec((await lan.run("nft", "list", "ruleset")).stdout)![1]);
-    await assertCutOff(guest.netnsPath, { host: PRIVATE, port: 9 });
+    await assertCutOff(container.netnsPath, { host: PRIVATE, port: 9 });
     const before = await packets();
     assert.ok(before > 0);
     await stranger.run(

@@ -22,7 +22,7 @@ export interface NetworkRules {
 }
 
 /** Maximum number of egress rules per container, and of ingress port ranges. */
-export const MAX_GUEST_RULES = 256;
+export const MAX_NETWORK_RULES = 256;
 
 /** An IPv4 network in numeric form. */
 export interface Cidr {

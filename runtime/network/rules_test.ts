@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { guestChains, parseChains, withoutChains } from "./guest_rules.ts";
+import { containerChains, parseChains, withoutChains } from "./container_rules.ts";
 import { formatCidr, formatPorts, intersectCidr, intersectPorts, mergePorts, parseCidr } from "./rules.ts";
 
 Deno.test("networks are parsed, formatted and intersected", () => {
@@ -47,8 +47,8 @@ Deno.test("port ranges are merged and intersected", () => {
   assert.equal(formatPorts([{ from: 1, to: 2 }, { from: 9, to: 9 }]), "1-2, 9");
 });
 
-Deno.test("a guest's chains end with a drop and can be parsed from a listing", () => {
-  const chains = guestChains("10.1.0.2", {
+Deno.test("a container's chains end with a drop and can be parsed from a listing", () => {
+  const chains = containerChains("10.1.0.2", {
     egress: [
       { cidr: "0.0.0.0/0", protocol: "udp", ports: [{ from: 53, to: 53 }] },
       { cidr: "10.0.0.0/8", protocol: "icmp" },
@@ -65,10 +65,10 @@ Deno.test("a guest's chains end with a drop and can be parsed from a listing", (
     ],
     ["meta l4proto { tcp, udp } th dport { 80-81 } accept", "counter drop"],
   ]);
-  assert.deepEqual(guestChains("10.1.0.2", undefined), []);
-  assert.deepEqual(guestChains("10.1.0.2", {}), []);
+  assert.deepEqual(containerChains("10.1.0.2", undefined), []);
+  assert.deepEqual(containerChains("10.1.0.2", {}), []);
   const own = "\tchain egress_10_1_0_2 {\n\t\tudp dport 53 accept\n\t\tcounter drop\n\t}\n\n";
-  const shared = "\tchain from_guests {\n\t\tip saddr vmap @egress\n\t}\n";
+  const shared = "\tchain from_containers {\n\t\tip saddr vmap @egress\n\t}\n";
   const listing =
     `table inet h {\n\tmap egress {\n\t\telements = { 10.1.0.2 : goto egress_10_1_0_2 }\n\t}\n\n${own}${shared}}\n`;
   const { chains: found, jumps } = parseChains(listing);

@@ -1,8 +1,8 @@
-import type { GuestLink } from "./chain.ts";
+import type { VethLink } from "./chain.ts";
 import {
   connectionElement,
   connectionLimitBlocks,
-  type LimitedGuest,
+  type LimitedContainer,
   parseConnectionElements,
 } from "./connection_limits.ts";
 import {
@@ -12,7 +12,7 @@ import {
   parseChains,
   removeChains,
   withoutChains,
-} from "./guest_rules.ts";
+} from "./container_rules.ts";
 import { type Routed, routingChain } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
 import type { Subnet } from "./subnet.ts";
@@ -27,7 +27,7 @@ import {
 } from "./virtual_addresses.ts";
 
 /** A container's entry in the nft table. */
-export interface IsolatedGuest extends GuestLink, LimitedGuest {
+export interface IsolatedContainer extends VethLink, LimitedContainer {
   /** Network rules that restrict the container's connections. If absent, there are no restrictions. */
   rules?: NetworkRules;
 }
@@ -72,7 +72,7 @@ export function tableName(subnet: Subnet): string {
 
 export interface RulesetOptions {
   subnet: Subnet;
-  guests: readonly IsolatedGuest[];
+  containers: readonly IsolatedContainer[];
   access?: HostAccess;
   virtual?: VirtualAddresses;
   /** Interfaces for which the machine is a router; none by default. */
@@ -99,7 +99,7 @@ export interface RulesetOptions {
  * - Sets are declared with `typeof`, so that nft 1.0 and 1.1 can read each other's sets.
  */
 export function ruleset(options: RulesetOptions): string {
-  const { subnet, proxyHosts, guests, access = NO_ACCESS, virtual = NO_VIRTUAL_ADDRESSES, routed = [] } =
+  const { subnet, proxyHosts, containers, access = NO_ACCESS, virtual = NO_VIRTUAL_ADDRESSES, routed = [] } =
     options;
   const table = `inet ${tableName(subnet)}`;
   const toDns = `ip daddr ${subnet.gateway} meta l4proto { tcp, udp } th dport 53`;
@@ -107,7 +107,7 @@ export function ruleset(options: RulesetOptions): string {
   return `table ${table}
 delete table ${table}
 table ${table} {
-${setBlocks(guests, access)}${chainBlocks(guests)}${connectionLimitBlocks(guests)}${
+${setBlocks(containers, access)}${chainBlocks(containers)}${connectionLimitBlocks(containers)}${
     virtualBlocks(virtual, OPEN_PORT_MARK)
   }  chain metadata {
     meta l4proto { tcp, udp } th dport 53 return
@@ -115,11 +115,11 @@ ${setBlocks(guests, access)}${chainBlocks(guests)}${connectionLimitBlocks(guests
   }
   chain prerouting {
     type filter hook prerouting priority mangle; policy accept;
-    iifname @veths goto from_guests
+    iifname @veths goto from_containers
     iifname != "lo" ${toDns} drop
     iifname != "lo" ip daddr ${subnet.gateway} meta l4proto udp drop
   }
-  chain from_guests {
+  chain from_containers {
     meta nfproto ipv6 drop
     iifname . ip saddr != @sources drop
     ct state established,related ct direction reply accept
@@ -142,7 +142,7 @@ ${setBlocks(guests, access)}${chainBlocks(guests)}${connectionLimitBlocks(guests
     ip daddr vmap @ingress
     accept
   }
-  chain to_guests {
+  chain to_containers {
     type filter hook forward priority filter - 10; policy accept;
     tcp flags syn iifname @veths tcp option maxseg size set rt mtu
     ip saddr ${subnet.cidr} iifname != @veths drop
@@ -151,14 +151,14 @@ ${setBlocks(guests, access)}${chainBlocks(guests)}${connectionLimitBlocks(guests
     iifname @veths ct status dnat ct original ip daddr ${VIRTUAL_NETWORK} goto to_replica
     drop
   }
-  chain host_to_guests {
+  chain host_to_containers {
     type filter hook output priority filter - 10; policy accept;
     oifname != @veths accept
     meta skuid != 0 jump rejected
     ct state established,related accept
     ip daddr vmap @ingress
   }
-  chain guests_out {
+  chain containers_out {
     type nat hook postrouting priority srcnat; policy accept;
     ip saddr . ip daddr @hairpins masquerade
     ip saddr ${subnet.cidr} ip daddr != ${subnet.cidr} masquerade
@@ -168,9 +168,12 @@ ${routingChain(routed)}}
 }
 
 /** Returns the definitions of the nft sets and maps for the containers, and for the ports that are open or closed to them. */
-function setBlocks(guests: RulesetOptions["guests"], access: NonNullable<RulesetOptions["access"]>): string {
-  const veths = guests.map((guest) => `"${guest.hostInterface}"`);
-  const sources = guests.map((guest) => `"${guest.hostInterface}" . ${guest.address}`);
+function setBlocks(
+  containers: RulesetOptions["containers"],
+  access: NonNullable<RulesetOptions["access"]>,
+): string {
+  const veths = containers.map((container) => `"${container.hostInterface}"`);
+  const sources = containers.map((container) => `"${container.hostInterface}" . ${container.address}`);
   const elements = (items: readonly (string | number)[]) =>
     items.length > 0 ? `elements = { ${items.join(", ")} }` : "";
   return `  set veths {
@@ -191,11 +194,11 @@ function setBlocks(guests: RulesetOptions["guests"], access: NonNullable<Ruleset
   }
   map egress {
     typeof ip saddr : verdict
-    ${elements(mapElements("egress", guests))}
+    ${elements(mapElements("egress", containers))}
   }
   map ingress {
     typeof ip daddr : verdict
-    ${elements(mapElements("ingress", guests))}
+    ${elements(mapElements("ingress", containers))}
   }
 `;
 }
@@ -219,22 +222,22 @@ function hostCondition(hosts: readonly string[] = ["::"]): string {
  */
 export function elementChange(
   subnet: Subnet,
-  guest: IsolatedGuest,
+  container: IsolatedContainer,
   options: { verb: "add" | "delete"; hadRules: boolean },
 ): string {
   const { verb, hadRules } = options;
   const table = `inet ${tableName(subnet)}`;
   const lines = (verb: string) => [
-    `${verb} element ${table} veths { "${guest.hostInterface}" }`,
-    `${verb} element ${table} sources { "${guest.hostInterface}" . ${guest.address} }`,
-    `${verb} element ${table} connections { ${connectionElement(guest)} }`,
-    `${verb} element ${table} connection_rates { ${guest.address} }`,
+    `${verb} element ${table} veths { "${container.hostInterface}" }`,
+    `${verb} element ${table} sources { "${container.hostInterface}" . ${container.address} }`,
+    `${verb} element ${table} connections { ${connectionElement(container)} }`,
+    `${verb} element ${table} connection_rates { ${container.address} }`,
   ];
   // Deleting a missing object fails, but adding an existing one succeeds, so elements are added before they are deleted. A
   // container's chains are created first, so that its packets are never accepted without them.
   return [
-    ...hadRules ? removeChains(table, guest.address) : [],
-    ...verb === "add" ? addChains(table, guest) : [],
+    ...hadRules ? removeChains(table, container.address) : [],
+    ...verb === "add" ? addChains(table, container) : [],
     ...lines("add"),
     ...verb === "delete" ? lines("delete") : [],
   ].join("\n") + "\n";

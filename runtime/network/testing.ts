@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { TestHost } from "../../tests/support/host.ts";
 import { silentLog } from "../lib/log.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
-import { GuestNetworks, type GuestNetworksOptions } from "./network.ts";
+import { ContainerNetworks, type ContainerNetworksOptions } from "./network.ts";
 
 const CNI_PATH = ["/usr/lib/cni"];
 /** Subnet of the test containers. */
@@ -39,9 +39,10 @@ export class Site implements AsyncDisposable {
   }
 
   networks(
-    options: Partial<Pick<GuestNetworksOptions, "run" | "writeSysctl" | "cniPath" | "subnet" | "log">> = {},
-  ): GuestNetworks {
-    return new GuestNetworks({
+    options: Partial<Pick<ContainerNetworksOptions, "run" | "writeSysctl" | "cniPath" | "subnet" | "log">> =
+      {},
+  ): ContainerNetworks {
+    return new ContainerNetworks({
       dataDir: this.dir,
       subnet: SUBNET,
       cniPath: CNI_PATH,
@@ -83,7 +84,7 @@ export class Site implements AsyncDisposable {
           .length,
       netns: (await this.host.guestNetns({ isAll: true })).length,
       leases: await files(`${this.dir}/network/ipam/hypercore`),
-      records: await files(`${this.dir}/network/guests`),
+      records: await files(`${this.dir}/network/records`),
       rules: rules.filter((line) => line.includes("192.168.127.") && !line.includes(SUBNET)),
       elements: [...table.matchAll(/"hc-v[^"]*"/g)].length,
     };

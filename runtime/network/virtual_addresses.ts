@@ -4,14 +4,14 @@ export const VIRTUAL_NETWORK = "10.127.0.0/16";
 /** Addresses at which containers reach workloads of their private networks. */
 export interface VirtualAddresses {
   /** Addresses of the containers in each private network, and the virtual addresses that these containers may use. */
-  networks: readonly { guests: readonly string[]; addresses: readonly string[] }[];
+  networks: readonly { containers: readonly string[]; addresses: readonly string[] }[];
   /**
    * DNAT targets: the local containers behind each virtual address. If an address has several containers, each new connection goes
    * to a random one.
    */
-  replicas: readonly VirtualReplica[];
+  replicas: readonly DnatTarget[];
   /** Containers that keep their open connections but receive no new ones; none by default. */
-  draining?: readonly VirtualReplica[];
+  draining?: readonly DnatTarget[];
   /**
    * Virtual addresses whose packets are redirected to the relay. The relay listens on `port`: for TCP on 127.0.0.1 (TPROXY), for
    * UDP on the containers' gateway address.
@@ -20,9 +20,9 @@ export interface VirtualAddresses {
 }
 
 /** A DNAT target: a virtual address, and the address of a local container behind it. */
-export interface VirtualReplica {
+export interface DnatTarget {
   address: string;
-  guest: string;
+  container: string;
 }
 
 /** Default without virtual addresses: no container can reach another one. */
@@ -125,15 +125,17 @@ export function parseVirtual(listing: string): VirtualAddresses | undefined {
   const elementsOf = (name: string) =>
     new RegExp(`\\b(?:map|set) ${name} \\{[^{}]*elements = \\{([^}]*)\\}`).exec(listing)?.[1] ?? "";
   return {
-    networks: [...rules.matchAll(NETWORK_RULE)].map(([, addresses, guests]) => ({
-      guests: addressesIn(guests),
+    networks: [...rules.matchAll(NETWORK_RULE)].map(([, addresses, containers]) => ({
+      containers: addressesIn(containers),
       addresses: addressesIn(addresses),
     })),
     replicas: [
       ...[...elementsOf("replicas").matchAll(/([\d.]+) : ([\d.]+)/g)]
-        .map(([, address, guest]) => ({ address, guest })),
+        .map(([, address, container]) => ({ address, container })),
       ...[...spread.matchAll(SPREAD_RULE)]
-        .flatMap(([, address, guests]) => addressesIn(guests).map((guest) => ({ address, guest }))),
+        .flatMap(([, address, containers]) =>
+          addressesIn(containers).map((container) => ({ address, container }))
+        ),
     ],
     ...(port !== undefined &&
       { relay: { port: Number(port), addresses: addressesIn(elementsOf("relayed")) } }),
@@ -150,27 +152,27 @@ export function isSameVirtual(a: VirtualAddresses, b: VirtualAddresses): boolean
   return a === b || canonical(a) === canonical(b);
 }
 
-/** Returns the virtual addresses without the entries of a removed container. `guest` is the container's address. */
-export function withoutGuest(virtual: VirtualAddresses, guest: string): VirtualAddresses {
-  const isMember = virtual.networks.some(({ guests }) => guests.includes(guest));
-  if (!isMember && !leadsTo(virtual, guest)) return virtual;
+/** Returns the virtual addresses without the entries of a removed container. `container` is the container's address. */
+export function withoutContainer(virtual: VirtualAddresses, container: string): VirtualAddresses {
+  const isMember = virtual.networks.some(({ containers }) => containers.includes(container));
+  if (!isMember && !leadsTo(virtual, container)) return virtual;
   return {
     ...virtual,
-    networks: virtual.networks.map(({ guests, addresses }) => ({
-      guests: guests.filter((each) => each !== guest),
+    networks: virtual.networks.map(({ containers, addresses }) => ({
+      containers: containers.filter((each) => each !== container),
       addresses,
     })),
-    replicas: virtual.replicas.filter((replica) => replica.guest !== guest),
-    draining: virtual.draining?.filter((replica) => replica.guest !== guest),
+    replicas: virtual.replicas.filter((replica) => replica.container !== container),
+    draining: virtual.draining?.filter((replica) => replica.container !== container),
   };
 }
 
 /**
- * Reports whether any virtual address leads to the container with the address `guest`. Includes draining containers, which keep
+ * Reports whether any virtual address leads to the container with the address `container`. Includes draining containers, which keep
  * their open connections but receive no new ones.
  */
-export function leadsTo({ replicas, draining = [] }: VirtualAddresses, guest: string): boolean {
-  return [...replicas, ...draining].some((replica) => replica.guest === guest);
+export function leadsTo({ replicas, draining = [] }: VirtualAddresses, container: string): boolean {
+  return [...replicas, ...draining].some((replica) => replica.container === container);
 }
 
 /** Matches the chains whose rules depend on the virtual addresses, in a listing of the nft table. */
@@ -189,9 +191,9 @@ const SPREAD_RULE = /\t\tip daddr ([\d.]+) dnat ip to numgen random mod \d+ map 
 const RELAY_RULES = /^\t\tmeta l4proto tcp tproxy ip to 127\.0\.0\.1:(\d+) accept\n\t\tjump rejected\n$/;
 
 function networkRules({ networks }: VirtualAddresses): string[] {
-  return networks.filter(({ guests, addresses }) => guests.length > 0 && addresses.length > 0)
-    .map(({ guests, addresses }) =>
-      `ip daddr { ${addresses.join(", ")} } ip saddr { ${guests.join(", ")} } goto members`
+  return networks.filter(({ containers, addresses }) => containers.length > 0 && addresses.length > 0)
+    .map(({ containers, addresses }) =>
+      `ip daddr { ${addresses.join(", ")} } ip saddr { ${containers.join(", ")} } goto members`
     );
 }
 
@@ -213,23 +215,25 @@ function udpRelayRules({ relay }: VirtualAddresses): string[] {
 }
 
 /** Returns the containers of each virtual address, sorted. */
-function guestsByAddress({ replicas }: VirtualAddresses): [address: string, guests: string[]][] {
+function containersByAddress({ replicas }: VirtualAddresses): [address: string, containers: string[]][] {
   return Array.from(
     Map.groupBy(replicas, ({ address }) => address),
-    ([address, entries]) => [address, entries.map(({ guest }) => guest).sort()],
+    ([address, entries]) => [address, entries.map(({ container }) => container).sort()],
   );
 }
 
 function replicaElements(virtual: VirtualAddresses): string[] {
-  return guestsByAddress(virtual).filter(([, guests]) => guests.length === 1)
-    .map(([address, [guest]]) => `${address} : ${guest}`);
+  return containersByAddress(virtual).filter(([, containers]) => containers.length === 1)
+    .map(([address, [container]]) => `${address} : ${container}`);
 }
 
 function spreadRules(virtual: VirtualAddresses): string[] {
-  return guestsByAddress(virtual).filter(([, guests]) => guests.length > 1).map(([address, guests]) => {
-    const elements = guests.map((guest, at) => `${at} : ${guest}`).join(", ");
-    return `ip daddr ${address} dnat ip to numgen random mod ${guests.length} map { ${elements} }`;
-  });
+  return containersByAddress(virtual).filter(([, containers]) => containers.length > 1).map(
+    ([address, containers]) => {
+      const elements = containers.map((container, at) => `${at} : ${container}`).join(", ");
+      return `ip daddr ${address} dnat ip to numgen random mod ${containers.length} map { ${elements} }`;
+    },
+  );
 }
 
 /**
@@ -237,7 +241,7 @@ function spreadRules(virtual: VirtualAddresses): string[] {
  * are masqueraded, so that the responses pass through the host, which translates the addresses back.
  */
 function hairpinElements({ replicas }: VirtualAddresses): string[] {
-  return [...new Set(replicas.map(({ guest }) => `${guest} . ${guest}`))];
+  return [...new Set(replicas.map(({ container }) => `${container} . ${container}`))];
 }
 
 function addressesIn(text: string): string[] {

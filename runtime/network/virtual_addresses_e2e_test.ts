@@ -66,7 +66,7 @@ async function ask(netns: string, target: string, seconds = PATIENT_S): Promise<
   return new TextDecoder().decode(stdout).trim();
 }
 
-Deno.test("guests reach the members of their private networks at virtual addresses, others nothing", async () => {
+Deno.test("only members of a private network reach each other at virtual addresses", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
@@ -77,10 +77,10 @@ Deno.test("guests reach the members of their private networks at virtual address
   const outsider = await attach("outsider");
   const virtual: VirtualAddresses = {
     networks: [
-      { guests: [db.address, app.address, narrow.address], addresses: [DB, UNUSED] },
-      { guests: [outsider.address], addresses: [OF_OTHERS] },
+      { containers: [db.address, app.address, narrow.address], addresses: [DB, UNUSED] },
+      { containers: [outsider.address], addresses: [OF_OTHERS] },
     ],
-    replicas: [{ address: DB, guest: db.address }, { address: OF_OTHERS, guest: outsider.address }],
+    replicas: [{ address: DB, container: db.address }, { address: OF_OTHERS, container: outsider.address }],
   };
   await networks.setVirtualAddresses(virtual);
   assert.equal(await networks.ensureHost(), false, "the table is as it should be");
@@ -95,8 +95,8 @@ Deno.test("guests reach the members of their private networks at virtual address
   await assertReaches(narrow.netnsPath, { host: DB, what: "as its policy allows" });
   assert.equal(await ask(narrow.netnsPath, `udp/${DB}/8081`, BRIEF_S), "", "its policy allows no UDP");
   await assertCutOff(app.netnsPath, { host: DB, port: 9090, what: "a port that the policy of db closes" });
-  await assertCutOff(app.netnsPath, { host: UNUSED, what: "an address that leads to no guest" });
-  await assertCutOff(app.netnsPath, { host: db.address, what: "the guest's own address" });
+  await assertCutOff(app.netnsPath, { host: UNUSED, what: "an address that leads to no container" });
+  await assertCutOff(app.netnsPath, { host: db.address, what: "the container's own address" });
   await assertCutOff(app.netnsPath, { host: OF_OTHERS, what: "another network" });
   await assertCutOff(site.host.netnsPath, { host: DB, what: "from the host" });
   await assertCutOff(outsider.netnsPath, { host: DB, what: "from outside the network" });
@@ -134,7 +134,7 @@ Deno.test("connections and datagrams to relayed addresses arrive at transparent 
   const [member, outsider] = await Promise.all(["a", "b"].map((name) => networks.attach(site.id(name))));
   const port = freePort();
   await networks.setVirtualAddresses({
-    networks: [{ guests: [member.address], addresses: [DB, UNUSED] }],
+    networks: [{ containers: [member.address], addresses: [DB, UNUSED] }],
     replicas: [],
     relay: { port, addresses: [DB] },
   });
@@ -154,17 +154,17 @@ Deno.test("connections and datagrams to relayed addresses arrive at transparent 
   assert.equal(await ask(member.netnsPath, `tcp/${DB}/5432`), `${DB}:5432`, "after a restart of the agent");
 });
 
-Deno.test("connections to a virtual address end when it leads to another guest", async () => {
+Deno.test("connections to a virtual address end when it leads to another container", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
   const [client, first, second] = await Promise.all(
     ["client", "first", "second"].map((name) => networks.attach(site.id(name))),
   );
-  const leadTo = (guest: string) =>
+  const leadTo = (container: string) =>
     networks.setVirtualAddresses({
-      networks: [{ guests: [client.address], addresses: [DB] }],
-      replicas: [{ address: DB, guest }],
+      networks: [{ containers: [client.address], addresses: [DB] }],
+      replicas: [{ address: DB, container }],
     });
   await using _first = await serve(first.netnsPath);
   await using _second = await serve(second.netnsPath);
@@ -194,16 +194,17 @@ Deno.test("connections to a virtual address end when it leads to another guest",
   await output.cancel();
 });
 
-Deno.test("connections to a virtual address are spread over its guests, and drained ones continue", async () => {
+Deno.test("a virtual address spreads connections over containers; drained ones continue", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
   const names = ["client", "first", "second", "third"];
-  const [client, ...guests] = await Promise.all(names.map((name) => networks.attach(site.id(name))));
+  const [client, ...containers] = await Promise.all(names.map((name) => networks.attach(site.id(name))));
   const lead = async (to: number[], draining: number[] = []) => {
-    const replicas = (indices: number[]) => indices.map((at) => ({ address: DB, guest: guests[at].address }));
+    const replicas = (indices: number[]) =>
+      indices.map((at) => ({ address: DB, container: containers[at].address }));
     await networks.setVirtualAddresses({
-      networks: [{ guests: [client.address], addresses: [DB] }],
+      networks: [{ containers: [client.address], addresses: [DB] }],
       replicas: replicas(to),
       draining: replicas(draining),
     });
@@ -216,14 +217,14 @@ Deno.test("connections to a virtual address are spread over its guests, and drai
     "  for await (const _ of connection.readable) {" +
     "    await connection.write(encode(connection.localAddr.hostname + '\\n')); } })().catch(() => {}); }";
   await using stack = new AsyncDisposableStack();
-  for (const { netnsPath } of guests) stack.use(await runScript(netnsPath, script));
+  for (const { netnsPath } of containers) stack.use(await runScript(netnsPath, script));
   const reached = async () => {
     const all = await Promise.all(
       Array.from({ length: 48 }, () => ask(client.netnsPath, `tcp/${DB}/${port}`)),
     );
     return [...new Set(all)].sort();
   };
-  const addresses = (...indices: number[]) => indices.map((at) => guests[at].address).sort();
+  const addresses = (...indices: number[]) => indices.map((at) => containers[at].address).sort();
   await lead([0, 1, 2]);
   assert.deepEqual(await reached(), addresses(0, 1, 2));
 
@@ -242,9 +243,9 @@ Deno.test("connections to a virtual address are spread over its guests, and drai
     await input.write(new TextEncoder().encode("\n"));
     return (await output.read()).value?.trim();
   };
-  assert.equal(await use(), guests[0].address);
+  assert.equal(await use(), containers[0].address);
   await lead([1, 2], [0]);
-  assert.equal(await use(), guests[0].address, "an open connection continues");
+  assert.equal(await use(), containers[0].address, "an open connection continues");
   assert.deepEqual(await reached(), addresses(1, 2));
   await input.close();
   await output.cancel();

@@ -6,7 +6,7 @@ import { RuntimeCatalog, searchPath } from "../catalog/mod.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerSpec } from "../engine.ts";
 import { silentLog } from "../lib/log.ts";
-import { GuestNetworks } from "../network/mod.ts";
+import { ContainerNetworks } from "../network/mod.ts";
 import { HostSpecBuilder } from "./builder.ts";
 import { LayerFiles } from "./layer_files.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
@@ -18,13 +18,13 @@ class Bench implements AsyncDisposable {
   private constructor(
     readonly containerd: TestContainerd,
     readonly host: TestHost,
-    readonly networks: GuestNetworks,
+    readonly networks: ContainerNetworks,
   ) {}
 
   static async start(): Promise<Bench> {
     const containerd = await startContainerd();
     const host = await TestHost.create();
-    const networks = new GuestNetworks({
+    const networks = new ContainerNetworks({
       dataDir: containerd.scratch,
       subnet: "192.168.127.0/24",
       cniPath: ["/usr/lib/cni"],

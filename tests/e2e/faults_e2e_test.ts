@@ -258,7 +258,7 @@ async function disappears(
 function isPrepared({ dataDir }: LiveAgent, address: string): boolean {
   try {
     const [owner] = Deno.readTextFileSync(`${dataDir}/network/ipam/hypercore/${address}`).split(/\r?\n/);
-    return exists(`${dataDir}/network/guests/${owner}.json`) && owner.startsWith("ready--");
+    return exists(`${dataDir}/network/records/${owner}.json`) && owner.startsWith("ready--");
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) return true; // it is free again
     throw error;
@@ -267,7 +267,7 @@ function isPrepared({ dataDir }: LiveAgent, address: string): boolean {
 
 /** Returns the id of the only workload, from the name of the first file that a spawn creates. */
 function workloadId(agent: LiveAgent): string | undefined {
-  const [file] = entries(`${agent.dataDir}/network/guests`)
+  const [file] = entries(`${agent.dataDir}/network/records`)
     .filter((name) => name.endsWith(".json") && !name.startsWith("ready--"));
   return file?.replace(/\.json$/, "");
 }

@@ -59,7 +59,7 @@ async function everything(agent: LiveAgent): Promise<Inventory> {
     rules: [...rules.matchAll(/hc-v[0-9a-f]{10}|192\.168\.127\.\d+(?![\d/])/g)].map(([rule]) => rule).sort(),
     files: [
       ...withoutTimes(fileNames(`${dataDir}/logs`)),
-      ...["containers", "network/guests"].flatMap((name) => fileNames(`${dataDir}/${name}`)),
+      ...["containers", "network/records"].flatMap((name) => fileNames(`${dataDir}/${name}`)),
       ...fileNames(`${stateDir}/io`),
     ],
   };
@@ -70,7 +70,7 @@ async function everything(agent: LiveAgent): Promise<Inventory> {
  * one of them is being created or removed.
  */
 function preparedNetworks(dataDir: string): string[] | undefined {
-  const dir = `${dataDir}/network/guests`;
+  const dir = `${dataDir}/network/records`;
   const names: string[] = [];
   for (const file of fileNames(dir).filter((name) => name.startsWith("/ready--"))) {
     try {

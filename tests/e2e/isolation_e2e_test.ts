@@ -167,6 +167,6 @@ Deno.test("isolation and connectivity are restored after firewall changes", asyn
     );
   }
   const log = await Deno.readTextFile(agent.logFile);
-  assert.match(log, /another program removed firewall rules of guests/);
+  assert.match(log, /another program removed firewall rules of containers/);
   assert.match(log, /another program turned IP forwarding off/);
 });

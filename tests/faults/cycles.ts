@@ -78,7 +78,7 @@ async function logged(agent: LiveAgent, message: string): Promise<number> {
 /** Returns what the containers of an agent have left, and the number of excess networks in its pool, as JSON. */
 async function leftBy(agent: LiveAgent, ids: readonly string[]): Promise<string> {
   const { agentFds: _, containerdFds: __, ...residue } = await residueOf(agent, ids);
-  const networks = [...Deno.readDirSync(`${agent.dataDir}/network/guests`)];
+  const networks = [...Deno.readDirSync(`${agent.dataDir}/network/records`)];
   const prepared = networks.filter(({ name }) => name.startsWith("ready--")).length;
   return JSON.stringify({ ...residue, excess: Math.max(0, prepared - MAX_PREPARED) });
 }

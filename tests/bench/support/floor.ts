@@ -3,7 +3,7 @@ import { AnySchema } from "@bufbuild/protobuf/wkt";
 import { OptionsSchema } from "../../../proto/gen/containerd/runc/v1/options_pb.ts";
 import type { ContainerdClient } from "../../../runtime/containerd/client.ts";
 import { CniDriver, type CniPlugin, type CniResult } from "../../../runtime/network/cni.ts";
-import { guestLink, pluginChain } from "../../../runtime/network/chain.ts";
+import { pluginChain, vethLink } from "../../../runtime/network/chain.ts";
 import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
 import { parseSubnet } from "../../../runtime/network/subnet.ts";
 
@@ -69,7 +69,7 @@ export class Floor {
   async cycle(id: string): Promise<Record<string, number>> {
     const { client } = this.#options;
     const { steps, createTask, ...container } = await this.start(id);
-    const address = guestLink(container.result!)!.address;
+    const address = vethLink(container.result!)!.address;
     await serves(address);
     await this.#kill(container.key);
     const diedMs = performance.now();

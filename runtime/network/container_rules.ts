@@ -7,7 +7,7 @@ import type { EgressRule, NetworkRules, PortRange } from "./rules.ts";
 export const RULE_MAPS = ["egress", "ingress"] as const;
 
 /** A chain with the rules of one container. */
-interface GuestChain {
+interface ContainerChain {
   map: (typeof RULE_MAPS)[number];
   name: string;
   /** Rules in nft's syntax, each without its line break. */
@@ -15,9 +15,9 @@ interface GuestChain {
 }
 
 /** Returns the nft chains for a container's network rules; none if there are no restrictions. */
-export function guestChains(address: string, rules: NetworkRules | undefined): GuestChain[] {
-  const chains: GuestChain[] = [];
-  const add = (map: GuestChain["map"], accepted: string[]) => {
+export function containerChains(address: string, rules: NetworkRules | undefined): ContainerChain[] {
+  const chains: ContainerChain[] = [];
+  const add = (map: ContainerChain["map"], accepted: string[]) => {
     chains.push({ map, name: chainName(map, address), rules: [...accepted, "counter drop"] });
   };
   if (rules?.egress !== undefined) add("egress", rules.egress.map(egressText));
@@ -32,19 +32,19 @@ export function guestChains(address: string, rules: NetworkRules | undefined): G
 }
 
 /** Returns the definitions of the chains of all containers, as a part of the nft table. */
-export function chainBlocks(guests: readonly { address: string; rules?: NetworkRules }[]): string {
-  return guests.flatMap(({ address, rules }) => guestChains(address, rules)).map(({ name, rules }) =>
+export function chainBlocks(containers: readonly { address: string; rules?: NetworkRules }[]): string {
+  return containers.flatMap(({ address, rules }) => containerChains(address, rules)).map(({ name, rules }) =>
     `  chain ${name} {\n${rules.map((rule) => `    ${rule}\n`).join("")}  }\n`
   ).join("");
 }
 
 /** Returns the elements of the verdict map `map`, which assign each container's address to its chain. */
 export function mapElements(
-  map: GuestChain["map"],
-  guests: readonly { address: string; rules?: NetworkRules }[],
+  map: ContainerChain["map"],
+  containers: readonly { address: string; rules?: NetworkRules }[],
 ): string[] {
-  return guests.flatMap(({ address, rules }) =>
-    guestChains(address, rules).filter((chain) => chain.map === map).map(({ name }) =>
+  return containers.flatMap(({ address, rules }) =>
+    containerChains(address, rules).filter((chain) => chain.map === map).map(({ name }) =>
       `${address} : goto ${name}`
     )
   );
@@ -67,11 +67,11 @@ export function removeChains(table: string, address: string): string[] {
 }
 
 /** Returns nft commands that create the chains of a container, which must have none yet. */
-export function addChains(table: string, guest: { address: string; rules?: NetworkRules }): string[] {
-  return guestChains(guest.address, guest.rules).flatMap(({ map, name, rules }) => [
+export function addChains(table: string, container: { address: string; rules?: NetworkRules }): string[] {
+  return containerChains(container.address, container.rules).flatMap(({ map, name, rules }) => [
     `add chain ${table} ${name}`,
     ...rules.map((rule) => `add rule ${table} ${name} ${rule}`),
-    `add element ${table} ${map} { ${guest.address} : goto ${name} }`,
+    `add element ${table} ${map} { ${container.address} : goto ${name} }`,
   ]);
 }
 
@@ -100,7 +100,7 @@ export function withoutChains(listing: string): string {
 /** Matches a container's chain in a listing. */
 const CHAIN = /^\tchain ((?:egress|ingress)_\d+_\d+_\d+_\d+) \{\n((?:\t\t.*\n)*)\t\}\n/gm;
 
-function chainName(map: GuestChain["map"], address: string): string {
+function chainName(map: ContainerChain["map"], address: string): string {
   return `${map}_${address.replaceAll(".", "_")}`;
 }
 

@@ -6,14 +6,14 @@ import { memoryIdentity } from "../beacon/testing.ts";
 import { drain, FakeClock, request, settle, startManager } from "../workloads/testing.ts";
 import type { ProofBody } from "./body.ts";
 import { peekLine } from "./entry.ts";
-import { MAX_CONCURRENT_PROOFS, ProofKeeper, type ProofObservation, TELL_DELAY_MS } from "./keeper.ts";
+import { MAX_CONCURRENT_PROOFS, type ProofObservation, ProofRecorder, TELL_DELAY_MS } from "./recorder.ts";
 import { ProofLogs } from "./log_store.ts";
 import { verifyMessage } from "./message.ts";
 
 const INTERVAL_MS = 60_000;
 
-/** Starts a workload manager with a proof keeper; `parts` are those that survive a restart of the agent. */
-async function startKeeper(
+/** Starts a workload manager with a proof recorder; `parts` are those that survive a restart of the agent. */
+async function startRecorder(
   dir: string,
   parts: Partial<Awaited<ReturnType<typeof startManager>>> & {
     identity?: ReturnType<typeof memoryIdentity>;
@@ -28,7 +28,7 @@ async function startKeeper(
   const skew = { ms: 0 };
   const logs = new ProofLogs({ dir: `${dir}/proofs`, log: silentLog });
   const engine = parts.engine ?? new MemoryEngine({ nowMs: () => clock.nowMs });
-  let keeper!: ProofKeeper;
+  let recorder!: ProofRecorder;
   let cutOff = () => {};
   /** Awaited before each event is delivered. */
   const slow = { events: Promise.resolve() };
@@ -38,7 +38,7 @@ async function startKeeper(
     engine,
     clock,
     beforeStart(manager) {
-      keeper = new ProofKeeper({
+      recorder = new ProofRecorder({
         workloads: {
           list: () => manager.list(),
           find: (id) => manager.find(id),
@@ -63,14 +63,14 @@ async function startKeeper(
         onProofs: () => told.times++,
         observe: (observation) => observed.push(observation),
       });
-      keeper.start();
+      recorder.start();
     },
   });
-  await keeper.resume();
+  await recorder.resume();
   const quiet = async () => {
     for (let i = 0; i < 3; i++) {
       await settle();
-      await keeper.settled();
+      await recorder.settled();
     }
   };
   await quiet();
@@ -81,7 +81,7 @@ async function startKeeper(
     clock,
     skew,
     identity,
-    keeper,
+    recorder,
     logs,
     observed,
     quiet,
@@ -95,7 +95,7 @@ async function startKeeper(
     },
     bodies: async (id: string) => (await logs.lines(id)).map((line) => peekLine(line)!.body as ProofBody),
     async stop() {
-      await keeper[Symbol.asyncDispose]();
+      await recorder[Symbol.asyncDispose]();
       await manager[Symbol.asyncDispose]();
     },
   };
@@ -112,8 +112,8 @@ async function inTempDir(test: (dir: string) => Promise<void>): Promise<void> {
 
 Deno.test("proofs are written at start, interval, exit, restart and stop", () =>
   inTempDir(async (dir) => {
-    const node = await startKeeper(dir);
-    const { manager, engine, clock, keeper, identity } = node;
+    const node = await startRecorder(dir);
+    const { manager, engine, clock, recorder, identity } = node;
     const workload = await manager.spawn(request());
     await node.quiet();
     await node.pass(INTERVAL_MS);
@@ -148,7 +148,7 @@ Deno.test("proofs are written at start, interval, exit, restart and stop", () =>
       "last",
     ]);
     assert.deepEqual([bodies[2].cpu_us, bodies[3].exit_code, bodies[6].exit_code], [60_000_000, 3, 143]);
-    const verdict = await keeper.verify(workload.id);
+    const verdict = await recorder.verify(workload.id);
     assert(verdict.result === "VALID", JSON.stringify(verdict));
     assert.deepEqual([verdict.summary.count, verdict.summary.wallMs], [7, 180_000]);
     assert.equal(node.observed.filter(({ kind }) => kind === "generated").length, 7);
@@ -158,18 +158,18 @@ Deno.test("proofs are written at start, interval, exit, restart and stop", () =>
 
 Deno.test("the proofs of a workload that uses idle CPUs are valid", () =>
   inTempDir(async (dir) => {
-    const node = await startKeeper(dir);
+    const node = await startRecorder(dir);
     const { id } = await node.manager.spawn(request({ exceedsDefaults: true }));
     node.engine.use(id, { cpuUs: 4 * INTERVAL_MS * 1_000 });
     await node.pass(INTERVAL_MS);
-    const verdict = await node.keeper.verify(id);
+    const verdict = await node.recorder.verify(id);
     assert.equal(verdict.result, "VALID", JSON.stringify(verdict));
     await node.stop();
   }));
 
 Deno.test("the duration of a run excludes the sleep before it, also after a restart of the agent", () =>
   inTempDir(async (dir) => {
-    const first = await startKeeper(dir);
+    const first = await startRecorder(dir);
     const { id, container } = await first.manager.spawn(request({ sleepAfterMs: 3 * INTERVAL_MS }));
     const { clock, engine, identity, proxy } = first;
     await first.pass(3 * INTERVAL_MS);
@@ -178,7 +178,7 @@ Deno.test("the duration of a run excludes the sleep before it, also after a rest
     await first.quiet();
     await first.pass(INTERVAL_MS);
     await first.stop();
-    const second = await startKeeper(dir, { clock, engine, identity, proxy });
+    const second = await startRecorder(dir, { clock, engine, identity, proxy });
     await second.pass(INTERVAL_MS);
     engine.exit(id, 1);
     await second.quiet();
@@ -189,13 +189,13 @@ Deno.test("the duration of a run excludes the sleep before it, also after a rest
       bodies.filter(({ generation }) => generation === run).map(({ wall_ms }) => wall_ms);
     assert.deepEqual(durations(2), [0, 60_000, 60_000, 120_000, 120_000]);
     assert.deepEqual(durations(3), [0, 60_000]);
-    assert.equal((await second.keeper.verify(id)).result, "VALID");
+    assert.equal((await second.recorder.verify(id)).result, "VALID");
     await second.stop();
   }));
 
 Deno.test("a restarted agent continues the hash chain", () =>
   inTempDir(async (dir) => {
-    const first = await startKeeper(dir);
+    const first = await startRecorder(dir);
     const [stays, ends, vanishes] = [
       await first.manager.spawn(request()),
       await first.manager.spawn(request({ ports: {} })),
@@ -209,7 +209,7 @@ Deno.test("a restarted agent continues the hash chain", () =>
     engine.exit(ends.id, 9);
     await engine.remove(vanishes.id);
     clock.nowMs += 30_000;
-    const second = await startKeeper(dir, { clock, engine, identity, proxy });
+    const second = await startRecorder(dir, { clock, engine, identity, proxy });
     await second.pass(INTERVAL_MS);
     const kinds = async (id: string) => (await second.bodies(id)).map(({ kind }) => kind);
     assert.deepEqual(await kinds(stays.id), ["start", "interval", "resume", "interval"]);
@@ -223,20 +223,20 @@ Deno.test("a restarted agent continues the hash chain", () =>
     assert.deepEqual(await kinds(vanishes.id), ["start", "interval", "gone"]);
     assert.equal((await second.bodies(ends.id))[2].exit_code, 9);
     for (const { id } of [stays, ends, vanishes]) {
-      const verdict = await second.keeper.verify(id);
+      const verdict = await second.recorder.verify(id);
       assert.equal(verdict.result, "VALID", JSON.stringify(verdict));
     }
     assert.equal((await second.bodies(stays.id))[3].wall_ms, 180_000);
     await second.stop();
     // A further restart does not record the end of the workload again.
-    const third = await startKeeper(dir, { clock, engine, identity, proxy });
+    const third = await startRecorder(dir, { clock, engine, identity, proxy });
     assert.deepEqual(await kinds(vanishes.id), ["start", "interval", "gone"]);
     await third.stop();
   }));
 
 Deno.test("clock changes produce no contradicting proofs", () =>
   inTempDir(async (dir) => {
-    const node = await startKeeper(dir);
+    const node = await startRecorder(dir);
     const { id } = await node.manager.spawn(request());
     await node.quiet();
     await node.pass(INTERVAL_MS);
@@ -249,14 +249,14 @@ Deno.test("clock changes produce no contradicting proofs", () =>
     const bodies = await node.bodies(id);
     assert.equal(bodies.length, 6);
     assert(bodies.every(({ at_ms }, i) => i === 0 || at_ms >= bodies[i - 1].at_ms));
-    const verdict = await node.keeper.verify(id);
+    const verdict = await node.recorder.verify(id);
     assert.equal(verdict.result, "VALID", JSON.stringify(verdict));
     await node.stop();
   }));
 
 Deno.test("missing measurements never decrease cumulative values", () =>
   inTempDir(async (dir) => {
-    const node = await startKeeper(dir);
+    const node = await startRecorder(dir);
     const { id } = await node.manager.spawn(request());
     await node.quiet();
     await node.pass(INTERVAL_MS);
@@ -267,33 +267,33 @@ Deno.test("missing measurements never decrease cumulative values", () =>
     const [, second, third, fourth] = await node.bodies(id);
     assert.deepEqual([third.measured, third.cpu_us, third.wall_ms], ["none", second.cpu_us, 120_000]);
     assert.deepEqual([fourth.cpu_us, fourth.memory_bytes], [second.cpu_us, 7]);
-    assert.equal((await node.keeper.verify(id)).result, "VALID");
+    assert.equal((await node.recorder.verify(id)).result, "VALID");
     await node.stop();
   }));
 
 Deno.test("running logs continue after a key rotation", () =>
   inTempDir(async (dir) => {
-    const node = await startKeeper(dir);
+    const node = await startRecorder(dir);
     const { id } = await node.manager.spawn(request());
     await node.quiet();
     await node.identity.rotate(1);
     await node.pass(INTERVAL_MS);
     const keys = (await node.logs.lines(id)).map((line) => peekLine(line)!.key);
     assert.equal(new Set(keys).size, 2);
-    assert.equal((await node.keeper.verify(id)).result, "VALID");
+    assert.equal((await node.recorder.verify(id)).result, "VALID");
     await node.stop();
   }));
 
 Deno.test("a log modified or truncated on disk is detected", () =>
   inTempDir(async (dir) => {
-    const node = await startKeeper(dir);
+    const node = await startRecorder(dir);
     const { id } = await node.manager.spawn(request());
     await node.quiet();
     for (let i = 0; i < 3; i++) await node.pass(INTERVAL_MS);
     const path = `${dir}/proofs/${id}.jsonl`;
     const text = await Deno.readTextFile(path);
-    assert.equal((await node.keeper.verify(id)).result, "VALID");
-    assert.equal((await node.keeper.verify(id, { wantedHash: "0".repeat(64) })).result, "UNKNOWN");
+    assert.equal((await node.recorder.verify(id)).result, "VALID");
+    assert.equal((await node.recorder.verify(id, { wantedHash: "0".repeat(64) })).result, "UNKNOWN");
     const lines = text.split("\n");
     const changes = [
       text.replace('"cpu_us":3', '"cpu_us":4'),
@@ -302,16 +302,16 @@ Deno.test("a log modified or truncated on disk is detected", () =>
     ];
     for (const changed of changes) {
       await Deno.writeTextFile(path, changed);
-      assert.equal((await node.keeper.verify(id)).result, "INVALID");
+      assert.equal((await node.recorder.verify(id)).result, "INVALID");
     }
     await Deno.writeTextFile(path, text);
-    assert.equal((await node.keeper.verify(id)).result, "VALID");
+    assert.equal((await node.recorder.verify(id)).result, "VALID");
     await node.stop();
   }));
 
 Deno.test("a failed write loses only that proof", () =>
   inTempDir(async (dir) => {
-    const node = await startKeeper(dir);
+    const node = await startRecorder(dir);
     const { id } = await node.manager.spawn(request());
     await node.quiet();
     await Deno.rename(`${dir}/proofs`, `${dir}/away`);
@@ -320,30 +320,30 @@ Deno.test("a failed write loses only that proof", () =>
     await Deno.rename(`${dir}/away`, `${dir}/proofs`);
     await node.pass(INTERVAL_MS);
     assert.deepEqual((await node.bodies(id)).map(({ seq }) => seq), [1, 2]);
-    assert.equal((await node.keeper.verify(id)).result, "VALID");
+    assert.equal((await node.recorder.verify(id)).result, "VALID");
     await node.stop();
   }));
 
 Deno.test("logs of stopped workloads expire", () =>
   inTempDir(async (dir) => {
-    const node = await startKeeper(dir);
+    const node = await startRecorder(dir);
     const { id } = await node.manager.spawn(request());
     await node.quiet();
     await drain(node.clock, node.manager.stop(id));
     await node.quiet();
-    assert.equal((await node.keeper.verify(id)).result, "VALID");
+    assert.equal((await node.recorder.verify(id)).result, "VALID");
     // The file's modification time uses the machine's clock.
     node.clock.nowMs = Date.now() + 25 * 3_600_000;
     await node.pass(10 * INTERVAL_MS);
     // Runs in the background, so the test polls.
     while ((await node.logs.ids()).length > 0) await node.quiet();
-    assert.equal((await node.keeper.verify(id)).result, "UNKNOWN");
+    assert.equal((await node.recorder.verify(id)).result, "UNKNOWN");
     await node.stop();
   }));
 
 Deno.test("concurrent measurements are bounded", () =>
   inTempDir(async (dir) => {
-    const node = await startKeeper(dir);
+    const node = await startRecorder(dir);
     for (let i = 0; i < 3 * MAX_CONCURRENT_PROOFS; i++) {
       await node.manager.spawn(request({ ports: {}, milliCpus: 100 }));
     }
@@ -371,7 +371,7 @@ Deno.test("concurrent measurements are bounded", () =>
 
 Deno.test("a run has one start proof even if the timer fires first", () =>
   inTempDir(async (dir) => {
-    const node = await startKeeper(dir);
+    const node = await startRecorder(dir);
     const { promise, resolve } = Promise.withResolvers<void>();
     node.slow.events = promise;
     const { id } = await node.manager.spawn(request());
@@ -381,13 +381,13 @@ Deno.test("a run has one start proof even if the timer fires first", () =>
     await node.quiet();
     await node.pass(INTERVAL_MS);
     assert.deepEqual((await node.bodies(id)).map(({ kind }) => kind), ["start", "interval"]);
-    assert.equal((await node.keeper.verify(id)).result, "VALID");
+    assert.equal((await node.recorder.verify(id)).result, "VALID");
     await node.stop();
   }));
 
 Deno.test("workloads that ended during a disconnect from the events are recorded", () =>
   inTempDir(async (dir) => {
-    const node = await startKeeper(dir);
+    const node = await startRecorder(dir);
     const { id } = await node.manager.spawn(request());
     await node.quiet();
     const { nodeId } = node.identity;
@@ -400,6 +400,6 @@ Deno.test("workloads that ended during a disconnect from the events are recorded
     await node.pass(1_000);
     await node.quiet();
     assert.deepEqual((await node.bodies(id)).map(({ kind }) => kind), ["start", "exit", "gone"]);
-    assert.equal((await node.keeper.verify(id)).result, "VALID");
+    assert.equal((await node.recorder.verify(id)).result, "VALID");
     await node.stop();
   }));

@@ -10,7 +10,7 @@ import { hashOf, type ProofEntry, signBody } from "./entry.ts";
 import type { ProofLog } from "./log_file.ts";
 import type { ProofLogs } from "./log_store.ts";
 import { proofMessage } from "./message.ts";
-import { nextBody, type ProofTail, type RunFacts } from "./next_body.ts";
+import { nextBody, type ProofTail, type RunInfo } from "./next_body.ts";
 import { specObject } from "./spec_object.ts";
 import { type ProofVerdict, type VerifierOptions, verifyInPortions } from "./verifier.ts";
 
@@ -25,7 +25,7 @@ export const TELL_DELAY_MS = 5_000;
 /** Delay before the stream of workload events is reopened after it has closed, milliseconds. */
 const RETRY_MS = 1_000;
 
-export interface ProofKeeperOptions {
+export interface ProofRecorderOptions {
   workloads: Pick<WorkloadManager, "list" | "find" | "watch">;
   engine: Pick<ContainerEngine, "metrics">;
   identity: NodeIdentity;
@@ -53,7 +53,7 @@ export type ProofObservation =
 /** State that is kept per workload between two proofs. */
 interface Tracked {
   log?: ProofLog;
-  facts?: RunFacts;
+  facts?: RunInfo;
   /** Monotonic time of the workload's newest proof, milliseconds; absent until this agent process has written one. */
   lastMs?: number;
 }
@@ -63,7 +63,7 @@ interface Occasion {
   id: string;
   kind: ProofKind;
   workload?: Workload;
-  facts?: RunFacts;
+  facts?: RunInfo;
   endedAtMs?: number;
   exitCode?: number;
 }
@@ -73,8 +73,8 @@ interface Occasion {
  * workload runs. Operations on a log are serialized. If a proof cannot be written, the failure is logged and counted, and the next
  * proof also covers the time since the last successful one.
  */
-export class ProofKeeper implements AsyncDisposable {
-  readonly #options: ProofKeeperOptions;
+export class ProofRecorder implements AsyncDisposable {
+  readonly #options: ProofRecorderOptions;
   readonly #tracked = new Map<string, Tracked>();
   readonly #queue = new KeyedLock({ maxPerKey: MAX_QUEUED_PER_LOG });
   readonly #places = new Semaphore(MAX_CONCURRENT_PROOFS);
@@ -85,7 +85,7 @@ export class ProofKeeper implements AsyncDisposable {
   #isTicking = false;
   #sweptMs = -Infinity;
 
-  constructor(options: ProofKeeperOptions) {
+  constructor(options: ProofRecorderOptions) {
     this.#options = options;
   }
 
@@ -210,7 +210,7 @@ export class ProofKeeper implements AsyncDisposable {
     }
   }
 
-  #factsOf({ id, spec, record, container }: Workload): RunFacts {
+  #factsOf({ id, spec, record, container }: Workload): RunInfo {
     return {
       workload: id,
       node: this.#options.identity.nodeId,
@@ -356,7 +356,7 @@ function hasEnded({ body }: ProofTail): boolean {
 }
 
 /** Restores the constant properties of a run from its newest proof. */
-function factsOf({ body }: ProofTail): RunFacts {
+function factsOf({ body }: ProofTail): RunInfo {
   return {
     workload: body.workload,
     node: body.node,
