@@ -6,7 +6,6 @@ import { hasContainers } from "../runtime/traces.ts";
 import { WatchdogFence } from "../runtime/container/fence.ts";
 import { shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
-import { shortenPacketThreads } from "../runtime/deno/time_slices.ts";
 import type { Log } from "../runtime/lib/log.ts";
 import { openFilesLimit } from "../runtime/oci/open_files.ts";
 import { lockAgent } from "./node/agent_lock.ts";
@@ -70,7 +69,6 @@ export async function runAgent(config: AgentConfig, options: AgentOptions): Prom
     await Promise.race([checked.promise, end.promise]);
     await options.onReady?.();
     returnFreeMemory();
-    shortenPacketThreads();
     await end.promise;
     if (await options.isMachineStopping?.()) {
       options.log.info("the machine shuts down, stopping the workloads");

@@ -40,35 +40,3 @@ export class TimeSlices implements Disposable {
     this.#library.close();
   }
 }
-
-/** Threads of the kernel that process network packets, one per CPU, by their name in `/proc/PID/comm`. */
-const PACKET_THREAD = /^ksoftirqd\//;
-/** Process id of kthreadd, the parent of all kernel threads. Belongs to another process in a container with its own process ids. */
-const KTHREADD = 2;
-
-/**
- * Shortens the time slices of the kernel threads that process network packets under load. Otherwise, a busy workload delays the packets
- * of all others by one or more timer ticks. The setting lasts until the next boot. Does nothing where these threads are not visible.
- */
-export function shortenPacketThreads(): void {
-  using slices = new TimeSlices();
-  for (const thread of kernelThreads()) {
-    if (PACKET_THREAD.test(commandOf(thread))) slices.shorten(Number(thread));
-  }
-}
-
-function kernelThreads(): string[] {
-  try {
-    return Deno.readTextFileSync(`/proc/${KTHREADD}/task/${KTHREADD}/children`).trim().split(" ");
-  } catch {
-    return [];
-  }
-}
-
-function commandOf(pid: string): string {
-  try {
-    return Deno.readTextFileSync(`/proc/${pid}/comm`);
-  } catch {
-    return "";
-  }
-}

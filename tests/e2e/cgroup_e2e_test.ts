@@ -45,7 +45,7 @@ Deno.test("the kernel enforces limits and devices, and cgroups are removed", asy
 });
 
 Deno.test({
-  name: "only threads that process requests and packets have short time slices",
+  name: "only threads that process requests have short time slices",
   ignore: !hasTimeSlices(),
   async fn() {
     await using agent = await LiveAgent.start();
@@ -63,10 +63,6 @@ Deno.test({
     assert.equal(hasShortSlice(agent.pid!), false);
     const threads = [...Deno.readDirSync(`/proc/${agent.pid}/task`)].map(({ name }) => Number(name));
     assert.ok(threads.some(hasShortSlice));
-    const packetThread = new TextDecoder().decode(
-      new Deno.Command("pgrep", { args: ["ksoftirqd/0"] }).outputSync().stdout,
-    );
-    await until("the packet thread has a short slice", () => hasShortSlice(Number(packetThread)));
   },
 });
 
