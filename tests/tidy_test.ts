@@ -136,7 +136,7 @@ Deno.test("no export is used by tests only", () => {
 
 Deno.test("proxy workers load modules of Node only when they use them", () => {
   const texts = new Map(code.map(({ path, text }) => [path, text]));
-  const loaded = new Set(["agent/proxy/worker.ts"]);
+  const loaded = new Set(["agent/proxy/workers/worker.ts"]);
   for (const path of loaded) for (const target of imports(path, texts.get(path)!)) loaded.add(target);
   assert.ok(loaded.has("agent/proxy/hop/protocol.ts"));
   const eager = [...loaded].filter((path) => /^import (?!type ).* from "node:/m.test(texts.get(path)!));

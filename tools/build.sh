@@ -44,7 +44,7 @@ check_esbuild() {
 bundle() {
   local kind=$1 dir=$work/$1
   "$2" "$dir" >"$work/log" 2>&1 &&
-    deno bundle --frozen --quiet --platform deno -o "$dir/proxy_worker.js" agent/proxy/worker.ts >>"$work/log" 2>&1 &&
+    deno bundle --frozen --quiet --platform deno -o "$dir/proxy_worker.js" agent/proxy/workers/worker.ts >>"$work/log" 2>&1 &&
     deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/dashboard/main.tsx >>"$work/log" 2>&1 || {
     cat "$work/log" >&2
     die "cannot bundle"

@@ -3,7 +3,7 @@ import { EventEmitter } from "node:events";
 import type net from "node:net";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { writeCertificate } from "../proxy/test_certificate.ts";
+import { writeCertificate } from "../proxy/testing/certificate.ts";
 import { Connections } from "./connections.ts";
 import { apiHandler } from "./handler.ts";
 import { IDLE_TIMEOUT_MS, listenApi } from "./listener.ts";

@@ -4,7 +4,7 @@ import type { ServerResponse } from "node:http";
 import tls from "node:tls";
 import http2 from "../../runtime/deno/http2.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { writeCertificate } from "../proxy/test_certificate.ts";
+import { writeCertificate } from "../proxy/testing/certificate.ts";
 import { type ApiListenerOptions, IDLE_TIMEOUT_MS, listenApi } from "./listener.ts";
 
 type Handler = ApiListenerOptions["handler"];

@@ -6,7 +6,7 @@ import http2 from "../../runtime/deno/http2.ts";
 import { keepAccepting } from "../../runtime/deno/keep_accepting.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { HostPort, TlsFiles } from "../config.ts";
-import { CertificateFiles } from "../proxy/certificate.ts";
+import { CertificateFiles } from "../proxy/tls/certificate_files.ts";
 import { Connections } from "./connections.ts";
 import type { ApiHandler } from "./handler.ts";
 import { endWhenIdle, type SessionTimes } from "./idle.ts";

@@ -5,7 +5,7 @@ import net from "node:net";
 import tls from "node:tls";
 import http2 from "../../runtime/deno/http2.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { writeCertificate } from "../proxy/test_certificate.ts";
+import { writeCertificate } from "../proxy/testing/certificate.ts";
 import {
   type ApiListener,
   type ApiListenerOptions,

@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { until } from "../../tests/support/until.ts";
-import { writeCertificate } from "../proxy/test_certificate.ts";
+import { writeCertificate } from "../proxy/testing/certificate.ts";
 import { ACCESS_LOST } from "./guard.ts";
 import { apiHandler } from "./handler.ts";
 import { listenApi } from "./listener.ts";

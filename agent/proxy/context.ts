@@ -1,17 +1,17 @@
-import type { Place, Shares } from "./shares.ts";
-import type { AccessLog } from "./access_log.ts";
-import type { BufferPool } from "./buffers.ts";
-import type { Closer } from "./closer.ts";
-import type { Counters } from "./counters.ts";
-import type { Deadlines } from "./deadlines.ts";
-import type { TrustedProxies } from "./forwarded.ts";
-import type { StaleRoutes } from "./hop/stale_routes.ts";
+import type { BufferPool } from "./io/buffers.ts";
+import type { Closer } from "./io/closer.ts";
+import type { Deadlines } from "./io/deadlines.ts";
 import type { ProxyLimits } from "./limits.ts";
-import type { Notices } from "./notices.ts";
-import type { RouteTable } from "./route_table.ts";
-import type { Guests } from "./sleep/guests.ts";
-import type { Sites } from "./sites.ts";
-import type { UpstreamPool } from "./upstream_pool.ts";
+import type { TrustedProxies } from "./routing/forwarded.ts";
+import type { RouteTable } from "./routing/route_table.ts";
+import type { StaleRoutes } from "./routing/stale_routes.ts";
+import type { Place, Shares } from "./shares.ts";
+import type { Guests } from "./sleep/local_workloads.ts";
+import type { AccessLog } from "./telemetry/access_log.ts";
+import type { Counters } from "./telemetry/counters.ts";
+import type { Notices } from "./telemetry/notices.ts";
+import type { Sites } from "./tls/sites.ts";
+import type { UpstreamPool } from "./upstream/pool.ts";
 
 /** State that all connections of one worker share. */
 export interface WorkerContext {

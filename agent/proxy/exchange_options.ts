@@ -1,7 +1,7 @@
 import type { WorkerContext } from "./context.ts";
 import type { ResponseHead } from "./http1/head.ts";
-import type { ContentSink } from "./sink.ts";
-import type { ChosenRoute } from "./replica_set.ts";
+import type { ContentSink } from "./io/sink.ts";
+import type { ChosenRoute } from "./routing/replica_set.ts";
 import type { Upstream } from "./types.ts";
 
 export interface ExchangeOptions {

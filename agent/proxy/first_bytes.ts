@@ -1,6 +1,6 @@
 import { CR, LF, SPACE, TAB, TOKEN } from "./http1/bytes.ts";
 import { endsWithVersion } from "./http1/head.ts";
-import type { Source } from "./source.ts";
+import type { Source } from "./io/source.ts";
 
 /** Number of initial bytes that are examined to detect a binary protocol; most such protocols start with a length or a type. */
 const BINARY_PREFIX_BYTES = 8;

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { writeCertificate } from "./test_certificate.ts";
-import { echo, exchangeRaw, proxyTo, TestUpstream } from "./test_support.ts";
+import { writeCertificate } from "./testing/certificate.ts";
+import { echo, exchangeRaw, proxyTo, TestUpstream } from "./testing/support.ts";
 
 /** Timeouts so long that only an immediate response passes the test. */
 const PATIENT = { handshakeTimeoutMs: 600_000, headTimeoutMs: 600_000, shutdownGraceMs: 200 };

@@ -1,4 +1,4 @@
-import type { ContentSink } from "./sink.ts";
+import type { ContentSink } from "./io/sink.ts";
 
 /** Body of an HTTP/2 response, with backpressure: each write waits for the client's flow-control window. */
 export class ResponseBody implements ContentSink {

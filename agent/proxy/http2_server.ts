@@ -1,4 +1,4 @@
-import { closeQuietly } from "./sink.ts";
+import { closeQuietly } from "./io/sink.ts";
 
 /** Deno's HTTP server for a single HTTP/2 connection, and the proxy's end of that connection. */
 export interface Http2Server {

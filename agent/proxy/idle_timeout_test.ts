@@ -3,9 +3,9 @@ import { once } from "node:events";
 import { freePort } from "../../tests/support/free_port.ts";
 import { pair } from "./hop/test_node.ts";
 import { latin1Bytes } from "./http1/bytes.ts";
-import { APP, withSession } from "./http2_test_support.ts";
-import { writeAll } from "./sink.ts";
-import { appRoute, proxyTo, RawConnection, TestUpstream } from "./test_support.ts";
+import { APP, withSession } from "./testing/http2.ts";
+import { writeAll } from "./io/sink.ts";
+import { appRoute, proxyTo, RawConnection, TestUpstream } from "./testing/support.ts";
 import { until } from "../../tests/support/until.ts";
 
 /** An idle timeout so short that only exempt connections outlive the test's pauses. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { Deadlines } from "./deadlines.ts";
+import { Deadlines } from "./io/deadlines.ts";
 import { DEFAULT_LIMITS } from "./limits.ts";
 import { lingerBound } from "./linger.ts";
 

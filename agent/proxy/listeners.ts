@@ -1,31 +1,22 @@
-import {
-  accept,
-  type Accepting,
-  closeAll,
-  type Connection,
-  isPeerFailure,
-  Occupying,
-  Opening,
-  stopAccepting,
-} from "./accepting.ts";
-import { type Place, Shares } from "./shares.ts";
-import { Source } from "./source.ts";
-import { addressOf, isSecure, type WriteHalf } from "./conn.ts";
-import { classifyFirstBytes } from "./first_bytes.ts";
-import type { ClientInfo, WorkerContext } from "./context.ts";
-import { Http1Connection } from "./http1_connection.ts";
-import { Http2Connection, isHttp2Preface } from "./http2_connection.ts";
-import { Http2Front } from "./http2/front.ts";
-import { OwnPortConnection } from "./own_port_connection.ts";
-import type { Destination, Relays } from "./relay/relays.ts";
-import type { PortFailure } from "./types.ts";
 import { listenPlain, listenTls } from "../../runtime/deno/no_delay.ts";
 import { byServerName } from "../../runtime/deno/server_names.ts";
-import { closeQuietly } from "./sink.ts";
-import { preferNewest } from "./newest_listener.ts";
-import type { Sites } from "./sites.ts";
-import { whenFree } from "./when_free.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { ClientInfo, WorkerContext } from "./context.ts";
+import { classifyFirstBytes } from "./first_bytes.ts";
+import { Http1Connection } from "./http1/connection.ts";
+import { Http2Connection, isHttp2Preface } from "./http2/connection.ts";
+import { Http2Front } from "./http2/front.ts";
+import { accept, type Accepting, closeAll, type Connection, isPeerFailure, Occupying, Opening, stopAccepting } from "./io/accepting.ts";
+import { addressOf, isSecure, type WriteHalf } from "./io/conn.ts";
+import { closeQuietly } from "./io/sink.ts";
+import { Source } from "./io/source.ts";
+import { preferNewest } from "./newest_listener.ts";
+import { OwnPortConnection } from "./own_port_connection.ts";
+import type { Destination, Relays } from "./relay/relays.ts";
+import { type Place, Shares } from "./shares.ts";
+import type { Sites } from "./tls/sites.ts";
+import type { PortFailure } from "./types.ts";
+import { whenFree } from "./when_free.ts";
 
 export interface ListenersOptions {
   context: WorkerContext;

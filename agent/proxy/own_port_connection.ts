@@ -1,10 +1,10 @@
-import { type Connection, evict } from "./accepting.ts";
-import type { Conn, WriteHalf } from "./conn.ts";
+import { type Connection, evict } from "./io/accepting.ts";
+import type { Conn, WriteHalf } from "./io/conn.ts";
 import type { WorkerContext } from "./context.ts";
 import { speaksHttp } from "./first_bytes.ts";
 import type { Destination, Relays } from "./relay/relays.ts";
-import { closeQuietly } from "./sink.ts";
-import type { Source } from "./source.ts";
+import { closeQuietly } from "./io/sink.ts";
+import type { Source } from "./io/source.ts";
 import { isWithin } from "./within.ts";
 
 /**

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
-import { SMALL_BUFFER_BYTES } from "./buffers.ts";
+import { SMALL_BUFFER_BYTES } from "./io/buffers.ts";
 import { local, TestNode } from "./hop/test_node.ts";
-import { writeCertificate } from "./test_certificate.ts";
-import { echo, exchangeRaw, RawConnection, TestUpstream } from "./test_support.ts";
+import { writeCertificate } from "./testing/certificate.ts";
+import { echo, exchangeRaw, RawConnection, TestUpstream } from "./testing/support.ts";
 import type { RelayTarget } from "./types.ts";
 
 const GET = "GET /p HTTP/1.1\r\nHost: any.example.org\r\nConnection: close\r\n\r\n";

@@ -14,8 +14,8 @@ import {
 } from "./http2/frames.ts";
 import { encodeFields } from "./http2/hpack.ts";
 import { DEFAULT_LIMITS, type ProxyLimits, workerLimits } from "./limits.ts";
-import { writeAll } from "./sink.ts";
-import { RawConnection, TestUpstream } from "./test_support.ts";
+import { writeAll } from "./io/sink.ts";
+import { RawConnection, TestUpstream } from "./testing/support.ts";
 import type { Route, Upstream } from "./types.ts";
 
 /** Size of the pool under test. */

@@ -1,4 +1,4 @@
-import type { ChosenRoute, ReplicaSet } from "./replica_set.ts";
+import type { ChosenRoute, ReplicaSet } from "./routing/replica_set.ts";
 
 /**
  * Returns the route to the replica that is specified in the client's cookie. Returns `route` if the service is not sticky, there is

@@ -1,12 +1,12 @@
-import { CertificateFiles } from "./certificate.ts";
-import { sumStats } from "./counters.ts";
-import { HandOvers } from "./hand_overs.ts";
+import { CertificateFiles } from "./tls/certificate_files.ts";
+import { sumStats } from "./telemetry/counters.ts";
+import { HandOvers } from "./tls/hand_overs.ts";
 import { fingerprintOf } from "./hop/protocol.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
-import { PortChecks } from "./port_checks.ts";
+import { PortChecks } from "./ports.ts";
 import { parsePortKey, portKey, type RelayPort } from "./relay/port_key.ts";
 import { portsOf, without } from "./relay/relay_ports.ts";
-import { GuestsOfWorkers } from "./sleep/sleeping_guests.ts";
+import { GuestsOfWorkers } from "./sleep/sleeping_workloads.ts";
 import type {
   ApplyOptions,
   DomainCertificate,
@@ -21,7 +21,7 @@ import type {
   Service,
 } from "./types.ts";
 import type { WorkloadRequests } from "./workload_requests.ts";
-import { WorkerHandle } from "./worker_handle.ts";
+import { WorkerHandle } from "./workers/handle.ts";
 import { moduleUrl } from "../../runtime/deno/module_url.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 
@@ -438,6 +438,6 @@ async function toOne<T = PortFailure[]>(
 /** Starts a worker thread. Its module is in the same folder, under another name in a bundle. */
 function newWorker(): Worker {
   const url = moduleUrl(import.meta);
-  const file = url.endsWith(".ts") ? "./worker.ts" : "./proxy_worker.js";
+  const file = url.endsWith(".ts") ? "./workers/worker.ts" : "./proxy_worker.js";
   return new Worker(new URL(file, url), { type: "module", name: "hypercore proxy" });
 }

@@ -1,6 +1,6 @@
 import type { Log } from "../../runtime/lib/log.ts";
 import type { HopEnd, PeerUpstream, StaleRoute } from "./hop/contract.ts";
-import type { AccessLogOptions } from "./access_log.ts";
+import type { AccessLogOptions } from "./telemetry/access_log.ts";
 import type { ProxyLimits } from "./limits.ts";
 import type { RelayPort } from "./relay/port_key.ts";
 import type { WorkloadRequests } from "./workload_requests.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { openCLibrary } from "./c_library.ts";
 import { setOptionsOnListeners } from "./no_delay.ts";
 import { freePort } from "../../tests/support/free_port.ts";
-import { socketsOf } from "../../agent/proxy/test_support.ts";
+import { socketsOf } from "../../agent/proxy/testing/support.ts";
 
 const NODELAY = [6, 1] as const, KEEPALIVE = [1, 9] as const;
 

@@ -1,6 +1,6 @@
 import { makeNodeCertificate } from "../../agent/proxy/hop/test_node.ts";
 import { fingerprintOf, type Upstream } from "../../agent/proxy/mod.ts";
-import { writeCertificate } from "../../agent/proxy/test_certificate.ts";
+import { writeCertificate } from "../../agent/proxy/testing/certificate.ts";
 import { freePort } from "../support/free_port.ts";
 import type { HopProcessOptions } from "./support/hop_process.ts";
 import { cpuMs, wrk } from "./support/measure.ts";

@@ -1,4 +1,4 @@
-import { writeCertificate } from "../../agent/proxy/test_certificate.ts";
+import { writeCertificate } from "../../agent/proxy/testing/certificate.ts";
 import { freePort } from "../support/free_port.ts";
 import { proxyMemoryBench } from "./proxy_memory.ts";
 import { constantRate } from "./support/constant_rate.ts";

@@ -1,7 +1,7 @@
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
 import http2 from "../../runtime/deno/http2.ts";
-import { writeCertificate } from "../../agent/proxy/test_certificate.ts";
+import { writeCertificate } from "../../agent/proxy/testing/certificate.ts";
 import { freePort } from "../support/free_port.ts";
 import { machineFacts } from "./support/agent.ts";
 import { rssMiB, wrk } from "./support/measure.ts";

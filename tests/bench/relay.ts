@@ -1,7 +1,7 @@
 import { makeNodeCertificate } from "../../agent/proxy/hop/test_node.ts";
 import { fingerprintOf, type RelayTable, type RelayTarget } from "../../agent/proxy/mod.ts";
-import { writeCertificate } from "../../agent/proxy/test_certificate.ts";
-import { writeAll } from "../../agent/proxy/sink.ts";
+import { writeCertificate } from "../../agent/proxy/testing/certificate.ts";
+import { writeAll } from "../../agent/proxy/io/sink.ts";
 import { freePort } from "../support/free_port.ts";
 import { machineFacts } from "./support/agent.ts";
 import { rssMiB } from "./support/measure.ts";

@@ -3,7 +3,7 @@ import { until } from "../support/until.ts";
 import { CertificateRecords } from "../../agent/certificates/certificate_records.ts";
 import { pem } from "../../agent/peer/certificate.ts";
 import { makeCertificate, makeKey } from "../../agent/peer/make_certificate.ts";
-import { recordingLog } from "../../agent/proxy/test_support.ts";
+import { recordingLog } from "../../agent/proxy/testing/support.ts";
 import { FakeProxy } from "../../agent/workloads/testing.ts";
 import { startNodes } from "./nodes.ts";
 

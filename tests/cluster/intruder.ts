@@ -11,7 +11,7 @@ import { HandshakeError } from "../../agent/peer/handshake/refusal.ts";
 import { hopProver } from "../../agent/peer/hop_prover.ts";
 import { HopDialer, MembershipRefused } from "../../agent/proxy/hop/dialer.ts";
 import { openProxy, type Proxy } from "../../agent/proxy/mod.ts";
-import { closeQuietly } from "../../agent/proxy/sink.ts";
+import { closeQuietly } from "../../agent/proxy/io/sink.ts";
 import type { TestNode } from "./nodes.ts";
 
 /** A node in this process, or a member of any cluster as gossip shows it. */

@@ -4,7 +4,7 @@ import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/clust
 import { freePort } from "../support/free_port.ts";
 import { until } from "../support/until.ts";
 import { openProxy } from "../../agent/proxy/mod.ts";
-import { RawConnection, recordingLog, TestUpstream } from "../../agent/proxy/test_support.ts";
+import { RawConnection, recordingLog, TestUpstream } from "../../agent/proxy/testing/support.ts";
 import { startNodes, type TestNode } from "./nodes.ts";
 
 function spawn({ running }: TestNode, fields: MessageInitShape<typeof VmSpawnRequestSchema>) {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { ClusterSecrets } from "../../agent/members/cluster_secrets.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RawConnection } from "../../agent/proxy/test_support.ts";
+import { RawConnection } from "../../agent/proxy/testing/support.ts";
 import { until } from "../support/until.ts";
 import { clientsWith, dialHop, realProxy } from "./intruder.ts";
 import { startNodes } from "./nodes.ts";

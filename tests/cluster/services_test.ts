@@ -6,7 +6,7 @@ import { withoutShell } from "../../runtime/testing/memory_session.ts";
 import { freePort } from "../support/free_port.ts";
 import { until } from "../support/until.ts";
 import { openProxy } from "../../agent/proxy/mod.ts";
-import { RawConnection, recordingLog, TestUpstream } from "../../agent/proxy/test_support.ts";
+import { RawConnection, recordingLog, TestUpstream } from "../../agent/proxy/testing/support.ts";
 import { clientOf, startNodes, type TestNode } from "./nodes.ts";
 
 /** Address of each node's proxy, and the network of its containers. */

@@ -3,7 +3,7 @@ import { seededRandom } from "../../gossip/random.ts";
 import { freePort } from "../support/free_port.ts";
 import { until } from "../support/until.ts";
 import { openProxy } from "../../agent/proxy/mod.ts";
-import { RawConnection, recordingLog, TestUpstream } from "../../agent/proxy/test_support.ts";
+import { RawConnection, recordingLog, TestUpstream } from "../../agent/proxy/testing/support.ts";
 import { startNodes } from "./nodes.ts";
 
 /** Address of each node's proxy, and the network of its containers. */

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import net from "node:net";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { writeCertificate } from "../../proxy/test_certificate.ts";
+import { writeCertificate } from "../../proxy/testing/certificate.ts";
 import { UnreadClient } from "../testing/unread.ts";
 import { httpApp, MAX_BODY_BYTES } from "./app.ts";
 import { localToken } from "../guard.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import tls from "node:tls";
 import { Hono } from "hono";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { writeCertificate } from "../../proxy/test_certificate.ts";
+import { writeCertificate } from "../../proxy/testing/certificate.ts";
 import type { Bindings } from "./app.ts";
 import { IDLE_TIMEOUT_MS, MAX_CONNECTIONS } from "../listener.ts";
 import { listenHttp } from "./server.ts";

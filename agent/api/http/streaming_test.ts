@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { Hono } from "hono";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { writeCertificate } from "../../proxy/test_certificate.ts";
+import { writeCertificate } from "../../proxy/testing/certificate.ts";
 import type { Bindings } from "./app.ts";
 import { listenHttp } from "./server.ts";
 

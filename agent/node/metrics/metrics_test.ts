@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { Bench, local, START_MS, workload } from "../../cluster/core/testing.ts";
-import { Counters, sumStats } from "../../proxy/counters.ts";
+import { Counters, sumStats } from "../../proxy/telemetry/counters.ts";
 import { AgentMetrics, type ClusterFigures, proxyText } from "./metrics.ts";
 
 Deno.test("cluster metrics count the core's events", async () => {

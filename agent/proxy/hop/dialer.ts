@@ -1,10 +1,10 @@
 import { nodeModule } from "../../../runtime/deno/node_module.ts";
+import { untilAborted } from "../../../runtime/lib/async.ts";
+import type { Closer } from "../io/closer.ts";
 import { Certificates } from "./certificates.ts";
 import type { Handshake, PeerUpstream } from "./contract.ts";
 import { type BeginHandshake, shakeHands } from "./handshake.ts";
 import { HOP_ALPN, HOP_SERVER_NAME, parseFingerprint } from "./protocol.ts";
-import type { Closer } from "../closer.ts";
-import { untilAborted } from "../../../runtime/lib/async.ts";
 
 /** Thrown if another node does not take this one for a member. */
 export class MembershipRefused extends Error {

@@ -1,4 +1,4 @@
-import { writeAll } from "../sink.ts";
+import { writeAll } from "../io/sink.ts";
 import type { Handshake, HandshakeSide, HandshakeStep } from "./contract.ts";
 
 /** Size of the length (big-endian) that precedes each message of a handshake, bytes. It also limits the size of a message. */

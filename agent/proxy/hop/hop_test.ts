@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { freePort } from "../../../tests/support/free_port.ts";
-import { echo, exchangeRaw, RawConnection, socketsOf, TestUpstream } from "../test_support.ts";
+import { echo, exchangeRaw, RawConnection, socketsOf, TestUpstream } from "../testing/support.ts";
 import { local, pair, TestNode } from "./test_node.ts";
 import { until } from "../../../tests/support/until.ts";
 

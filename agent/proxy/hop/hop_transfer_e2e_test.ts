@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { writeAll } from "../sink.ts";
-import { RawConnection, TestUpstream } from "../test_support.ts";
+import { writeAll } from "../io/sink.ts";
+import { RawConnection, TestUpstream } from "../testing/support.ts";
 import { pair } from "./test_node.ts";
 import { until } from "../../../tests/support/until.ts";
 

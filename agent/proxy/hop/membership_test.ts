@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { once } from "node:events";
 import tls from "node:tls";
-import { echo, exchangeRaw, RawConnection, TestUpstream } from "../test_support.ts";
-import { writeAll } from "../sink.ts";
+import { echo, exchangeRaw, RawConnection, TestUpstream } from "../testing/support.ts";
+import { writeAll } from "../io/sink.ts";
 import { testIdentity } from "../../peer/handshake/test_identity.ts";
 import type { Handshake, HopProver } from "./contract.ts";
 import { shakeHands } from "./handshake.ts";
@@ -308,7 +308,7 @@ Deno.test("a restarted worker serves the hop port", async () => {
   const workers: Worker[] = [];
   await using nodes = await pair(upstream, {
     createWorker: () => {
-      const worker = new Worker(new URL("../test_crash_worker.ts", import.meta.url), { type: "module" });
+      const worker = new Worker(new URL("../testing/crash_worker.ts", import.meta.url), { type: "module" });
       workers.push(worker);
       return worker;
     },

@@ -1,9 +1,9 @@
-import type { BufferPool } from "../buffers.ts";
-import type { Closer } from "../closer.ts";
-import type { Deadlines, Watched } from "../deadlines.ts";
-import type { ProxyLimits } from "../limits.ts";
-import { Source } from "../source.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
+import type { BufferPool } from "../io/buffers.ts";
+import type { Closer } from "../io/closer.ts";
+import type { Deadlines, Watched } from "../io/deadlines.ts";
+import { Source } from "../io/source.ts";
+import type { ProxyLimits } from "../limits.ts";
 import type { PeerUpstream } from "./contract.ts";
 import type { HopDialer } from "./dialer.ts";
 import { MAX_STREAMS, MuxSession } from "./mux/session.ts";

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
-import { BufferPool } from "../buffers.ts";
-import { Deadlines } from "../deadlines.ts";
+import { BufferPool } from "../io/buffers.ts";
+import { Deadlines } from "../io/deadlines.ts";
 import { DEFAULT_LIMITS } from "../limits.ts";
-import { closeQuietly, writeAll } from "../sink.ts";
-import { echo, exchangeRaw, RawConnection, TestUpstream } from "../test_support.ts";
+import { closeQuietly, writeAll } from "../io/sink.ts";
+import { echo, exchangeRaw, RawConnection, TestUpstream } from "../testing/support.ts";
 import { shakeHands } from "./handshake.ts";
 import { fingerprintOf, HOP_ALPN } from "./protocol.ts";
 import { HOP_KEY } from "./test_prover.ts";

@@ -4,7 +4,7 @@ import type { IncomingMessage } from "node:http";
 import type { AddressInfo } from "node:net";
 // @ts-types="@types/ws"
 import { WebSocket, WebSocketServer } from "ws";
-import { writeCertificate } from "../test_certificate.ts";
+import { writeCertificate } from "../testing/certificate.ts";
 import { pair } from "./test_node.ts";
 
 /** A WebSocket workload on another node; clients use HTTP or HTTPS. */

@@ -1,17 +1,17 @@
-import { type Connection, evict } from "../accepting.ts";
-import { parseAuthority } from "../authority.ts";
-import type { WriteHalf } from "../conn.ts";
+import { type Connection, evict } from "../io/accepting.ts";
+import { parseAuthority } from "../routing/authority.ts";
+import type { WriteHalf } from "../io/conn.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
-import type { Watched } from "../deadlines.ts";
-import { Http2Connection } from "../http2_connection.ts";
+import type { Watched } from "../io/deadlines.ts";
+import { Http2Connection } from "./connection.ts";
 import { HttpError } from "../http_error.ts";
-import { workloadOf } from "../route_table.ts";
-import type { Source } from "../source.ts";
-import type { ChosenRoute } from "../replica_set.ts";
+import { workloadOf } from "../routing/route_table.ts";
+import type { Source } from "../io/source.ts";
+import type { ChosenRoute } from "../routing/replica_set.ts";
 import { encodeNumbers, ErrorCode, FrameType, Http2Error } from "./frames.ts";
 import { readOpening } from "./opening.ts";
-import { Http2Relay } from "./relay.ts";
-import { RelayRouter } from "./relay_router.ts";
+import { Http2Relay } from "./passthrough.ts";
+import { RelayRouter } from "./passthrough_router.ts";
 import { WorkloadDialer } from "./workload_dialer.ts";
 
 /**

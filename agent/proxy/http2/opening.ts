@@ -1,7 +1,7 @@
-import type { WriteHalf } from "../conn.ts";
+import type { WriteHalf } from "../io/conn.ts";
 import type { ProxyLimits } from "../limits.ts";
-import { writeAll } from "../sink.ts";
-import type { Source } from "../source.ts";
+import { writeAll } from "../io/sink.ts";
+import type { Source } from "../io/source.ts";
 import {
   encodeFrame,
   encodeSettings,
@@ -18,7 +18,7 @@ import {
   Setting,
 } from "./frames.ts";
 import { type HeaderBlock, HeaderReader } from "./header_reader.ts";
-import { authorityOf } from "./relay_router.ts";
+import { authorityOf } from "./passthrough_router.ts";
 
 /** Maximum amount of data that a client may send before its first request can be routed, bytes. */
 export const MAX_OPENING_BYTES = 128 * 1024;

@@ -1,4 +1,4 @@
-import type { Conn } from "../conn.ts";
+import type { Conn } from "../io/conn.ts";
 import { Flag, FrameType, HEADER_BYTES, PREFACE, readUint32 } from "./frames.ts";
 
 /** Maximum number of tracked requests. More than any server accepts; one that shuts down ignores requests instead of ending them. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { Conn } from "../conn.ts";
+import type { Conn } from "../io/conn.ts";
 import { encodeHeaders, PREFACE } from "./frames.ts";
 import { Http2WorkloadConn, MAX_TRACKED } from "./workload_conn.ts";
 

@@ -1,13 +1,13 @@
 import type { ClientInfo, WorkerContext } from "../context.ts";
-import type { Watched } from "../deadlines.ts";
-import { Exchange } from "../exchange.ts";
+import type { Watched } from "../io/deadlines.ts";
+import { Exchange } from "../upstream/exchange.ts";
 import { hopLine } from "../hop/hop_field.ts";
 import { latin1Bytes } from "../http1/bytes.ts";
 import { ResponseHead } from "../http1/head.ts";
 import { HttpError } from "../http_error.ts";
-import type { ChosenRoute } from "../replica_set.ts";
+import type { ChosenRoute } from "../routing/replica_set.ts";
 import type { Upstream } from "../types.ts";
-import type { UpstreamConnection } from "../upstream_pool.ts";
+import type { UpstreamConnection } from "../upstream/pool.ts";
 
 /** A connection to a workload, directly or through the proxy of its node. */
 export interface WorkloadConnection {

@@ -1,6 +1,6 @@
-import type { Conn } from "../conn.ts";
-import type { Deadlines, Watched } from "../deadlines.ts";
-import { closeQuietly, writeAll } from "../sink.ts";
+import type { Conn } from "../io/conn.ts";
+import type { Deadlines, Watched } from "../io/deadlines.ts";
+import { closeQuietly, writeAll } from "../io/sink.ts";
 
 /** Idle timeout of a datagram relay, milliseconds. */
 export const DATAGRAM_IDLE_MS = 60_000;

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { until } from "../../../tests/support/until.ts";
-import { Deadlines } from "../deadlines.ts";
+import { Deadlines } from "../io/deadlines.ts";
 import { pipe } from "../hop/mux/test_pipe.ts";
 import {
   DATAGRAM_IDLE_MS,
@@ -12,7 +12,7 @@ import {
   PENDING_OVERHEAD_BYTES,
   StreamDatagrams,
 } from "./datagrams.ts";
-import { MAX_UDP_CLIENTS, UdpPort } from "./udp_port.ts";
+import { MAX_UDP_CLIENTS, UdpPort } from "./udp_ports.ts";
 
 Deno.test("rule 8: datagrams for a stalled link are dropped beyond the limit, others stay whole", async () => {
   const [near, far] = pipe();

@@ -1,8 +1,8 @@
-import type { Conn } from "../conn.ts";
+import type { Conn } from "../io/conn.ts";
 import type { HopSessions } from "../hop/sessions.ts";
 import type { ProxyLimits } from "../limits.ts";
-import { closeQuietly, writeAll } from "../sink.ts";
-import type { Attempt, Guests } from "../sleep/guests.ts";
+import { closeQuietly, writeAll } from "../io/sink.ts";
+import type { Attempt, Guests } from "../sleep/local_workloads.ts";
 import type { PeerUpstream, RelayTarget } from "../types.ts";
 import { type Datagrams, GuestDatagrams, StreamDatagrams } from "./datagrams.ts";
 import { encodeRelayRequest, RelayAnswer, type RelayRequest } from "./request.ts";

@@ -1,6 +1,6 @@
 import { shareUdpPort } from "../../../runtime/deno/no_delay.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { type ClientDatagrams, type Endpoint, UdpPort } from "./udp_port.ts";
+import { type ClientDatagrams, type Endpoint, UdpPort } from "./udp_ports.ts";
 
 /** Wildcard addresses that a port can listen on, and the address families that they include. */
 const WILDCARDS: Record<string, readonly string[]> = { "0.0.0.0": ["IPv4"], "::": ["IPv4", "IPv6"] };

@@ -1,6 +1,6 @@
-import type { BufferPool } from "../buffers.ts";
-import type { Conn } from "../conn.ts";
-import { writeAll } from "../sink.ts";
+import type { BufferPool } from "../io/buffers.ts";
+import type { Conn } from "../io/conn.ts";
+import { writeAll } from "../io/sink.ts";
 
 /**
  * Size of the read buffer of an idle relayed connection, bytes. A larger buffer is used only while data flows, because most

@@ -6,8 +6,8 @@ import { until } from "../../../tests/support/until.ts";
 import type { HopIdentity } from "../hop/contract.ts";
 import { TestNode, type TestNodeOptions } from "../hop/test_node.ts";
 import { TestRelay } from "../hop/test_relay.ts";
-import { exchangeRaw, RawConnection, socketsOf, TestUpstream } from "../test_support.ts";
-import { closeQuietly, writeAll } from "../sink.ts";
+import { exchangeRaw, RawConnection, socketsOf, TestUpstream } from "../testing/support.ts";
+import { closeQuietly, writeAll } from "../io/sink.ts";
 import type { RelayTarget } from "../types.ts";
 
 const NO_TABLE = { services: [], published: [], guests: [] };

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { openProxy } from "../mod.ts";
-import { recordingLog } from "../test_support.ts";
+import { recordingLog } from "../testing/support.ts";
 
 // Publishes an echo server on UDP port 7000 of all addresses. Prints a line when the port is open.
 const echo = Deno.listenDatagram({ transport: "udp", hostname: "127.0.0.1", port: 7001 });

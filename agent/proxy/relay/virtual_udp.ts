@@ -1,5 +1,5 @@
 import { OriginalDestinations } from "../../../runtime/deno/original_destination.ts";
-import { type ClientDatagrams, type Endpoint, UdpPort } from "./udp_port.ts";
+import { type ClientDatagrams, type Endpoint, UdpPort } from "./udp_ports.ts";
 
 /** Port to which the kernel redirects UDP datagrams for virtual addresses. */
 export class VirtualUdp {

@@ -1,4 +1,4 @@
-import "../../../agent/proxy/worker.ts";
+import "../../../agent/proxy/workers/worker.ts";
 import { collectGarbage, MEMORY_CHANNEL } from "./collect_garbage.ts";
 
 // A proxy worker that collects its garbage on request and reports the remaining memory.

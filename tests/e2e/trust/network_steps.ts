@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { writeCertificate } from "../../../agent/proxy/test_certificate.ts";
+import { writeCertificate } from "../../../agent/proxy/testing/certificate.ts";
 import { TestLan } from "../../support/lan.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
 import { LiveAgent } from "../live_agent.ts";

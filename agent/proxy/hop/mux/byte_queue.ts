@@ -1,4 +1,4 @@
-import type { BufferPool } from "../../buffers.ts";
+import type { BufferPool } from "../../io/buffers.ts";
 
 /** Queue of received bytes in pooled buffers. A buffer is filled completely before the next one is taken. */
 export class ByteQueue {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { seededRandom } from "../../../../gossip/random.ts";
-import { SMALL_BUFFER_BYTES } from "../../buffers.ts";
+import { SMALL_BUFFER_BYTES } from "../../io/buffers.ts";
 import { ByteQueue } from "./byte_queue.ts";
 import { OwnedPool } from "./test_session.ts";
 

@@ -1,5 +1,5 @@
-import type { WriteHalf } from "../../conn.ts";
-import { writeAll } from "../../sink.ts";
+import type { WriteHalf } from "../../io/conn.ts";
+import { writeAll } from "../../io/sink.ts";
 import { type FrameHeader, HEADER_BYTES, writeHeader } from "./frames.ts";
 
 /**

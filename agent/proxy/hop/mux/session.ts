@@ -1,18 +1,10 @@
 import { asError } from "../../../../runtime/lib/errors.ts";
-import { type BufferPool, LARGE_BUFFER_BYTES } from "../../buffers.ts";
-import type { WriteHalf } from "../../conn.ts";
-import type { Deadlines, Watched } from "../../deadlines.ts";
-import type { Source } from "../../source.ts";
-import {
-  Flag,
-  type FrameHeader,
-  FrameType,
-  GOING_AWAY_NORMALLY,
-  HEADER_BYTES,
-  MuxProtocolError,
-  readHeader,
-} from "./frames.ts";
+import { type BufferPool, LARGE_BUFFER_BYTES } from "../../io/buffers.ts";
+import type { WriteHalf } from "../../io/conn.ts";
+import type { Deadlines, Watched } from "../../io/deadlines.ts";
+import type { Source } from "../../io/source.ts";
 import { FrameWriter } from "./frame_writer.ts";
+import { Flag, type FrameHeader, FrameType, GOING_AWAY_NORMALLY, HEADER_BYTES, MuxProtocolError, readHeader } from "./frames.ts";
 import { MuxStream, SessionLost, type StreamCarrier } from "./stream.ts";
 import { ReceiveWindow, type WindowBudget } from "./windows.ts";
 

@@ -1,5 +1,5 @@
-import type { BufferPool } from "../../buffers.ts";
-import type { Conn } from "../../conn.ts";
+import type { BufferPool } from "../../io/buffers.ts";
+import type { Conn } from "../../io/conn.ts";
 import { ByteQueue } from "./byte_queue.ts";
 import { INITIAL_WINDOW_BYTES } from "./frames.ts";
 import type { ReceiveWindow } from "./windows.ts";

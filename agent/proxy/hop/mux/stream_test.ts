@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../../gossip/random.ts";
-import { SMALL_BUFFER_BYTES } from "../../buffers.ts";
+import { SMALL_BUFFER_BYTES } from "../../io/buffers.ts";
 import { Flag, FrameType, INITIAL_WINDOW_BYTES } from "./frames.ts";
 import { type MuxStream, SessionLost } from "./stream.ts";
 import { settled } from "./test_pipe.ts";

@@ -1,5 +1,5 @@
 import { setImmediate } from "node:timers";
-import type { Conn } from "../../conn.ts";
+import type { Conn } from "../../io/conn.ts";
 
 /** Default capacity of each direction, bytes. Writes block when this amount of data is in flight. */
 const CAPACITY_BYTES = 64 * 1024;

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import { BufferPool } from "../../buffers.ts";
-import { Deadlines, type Watched } from "../../deadlines.ts";
-import { Source } from "../../source.ts";
+import { BufferPool } from "../../io/buffers.ts";
+import { Deadlines, type Watched } from "../../io/deadlines.ts";
+import { Source } from "../../io/source.ts";
 import { FrameType, HEADER_BYTES } from "./frames.ts";
 import { MuxSession } from "./session.ts";
 import type { MuxStream } from "./stream.ts";

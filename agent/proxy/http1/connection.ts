@@ -1,0 +1,450 @@
+import { loggedRequest } from "../telemetry/access_log.ts";
+import { moveContent } from "./content.ts";
+import type { WriteHalf } from "../io/conn.ts";
+import type { ClientInfo, WorkerContext } from "../context.ts";
+import type { Watched } from "../io/deadlines.ts";
+import { acceptField, errorAnswer } from "../own_responses.ts";
+import { Exchange } from "../upstream/exchange.ts";
+import { CR, putBytes, splice } from "./bytes.ts";
+import { RequestHead, ResponseHead } from "./head.ts";
+import { REWRITE_SLACK_BYTES, rewriteRequest, rewriteResponse } from "./rewrite.ts";
+import type { MuxStream } from "../hop/mux/stream.ts";
+import { Http1Router } from "./router.ts";
+import { lingerBound } from "../linger.ts";
+import { RequestTally } from "../telemetry/request_tally.ts";
+import { HttpError, malformed } from "../http_error.ts";
+import { ChunkingSink, ConnectionSink, type ContentSink, writeAll } from "../io/sink.ts";
+import type { Source } from "../io/source.ts";
+import { tunnel } from "../io/tunnel.ts";
+
+const CONSUMED = -1;
+
+type Phase = "idle" | "head" | "exchange" | "body" | "answered" | "linger";
+
+/**
+ * An HTTP/1.x client connection. Relays its requests sequentially and streams their bodies. A read is always pending, so that a
+ * disconnect is detected while a request is served.
+ */
+export class Http1Connection implements Watched {
+  deadlineMs = Infinity;
+  readonly #context: WorkerContext;
+  readonly #client: ClientInfo;
+  readonly #request = new RequestHead();
+  readonly #response = new ResponseHead();
+  #phase: Phase = "idle";
+  #exchange?: Exchange;
+  #served = 0;
+  #draining = false;
+  #expired = false;
+  /** Offset at which the current request head ends in the buffer; CONSUMED if the buffer no longer contains the head. */
+  #requestEnd = CONSUMED;
+  /** Whether the complete request body is sent to the upstream together with the head. */
+  #isWhole = false;
+  #accept = "";
+  #closed = false;
+  /** Whether a pending write to the upstream may still read from the source's buffer, which must then not be released. */
+  #isMoving = false;
+  readonly #tally: RequestTally;
+  /** Idle timeout of the current request and its response, milliseconds. */
+  #idleTimeoutMs = Infinity;
+  readonly #router: Http1Router;
+
+  constructor(
+    private readonly conn: WriteHalf<Deno.Conn> | MuxStream,
+    private readonly source: Source,
+    options: { context: WorkerContext; client: ClientInfo },
+  ) {
+    this.#context = options.context;
+    this.#client = options.client;
+    this.#tally = new RequestTally(options.context, options.client);
+    this.#router = new Http1Router(options.context, options.client);
+  }
+
+  get isIdle(): boolean {
+    return this.#phase === "idle";
+  }
+
+  /** Serves requests until either side closes the connection. */
+  async run(): Promise<void> {
+    this.#context.deadlines.add(this);
+    try {
+      for (let goesOn = true; goesOn;) {
+        this.#begin();
+        try {
+          goesOn = await this.#relayOne();
+        } catch (error) {
+          goesOn = await this.#fail(error);
+        } finally {
+          this.#count();
+          this.#exchange = undefined;
+        }
+      }
+    } finally {
+      this.#end();
+      if (!this.#isMoving) this.source.release();
+    }
+  }
+
+  /**
+   * Drains the connection: closes it after the current request. A new connection stays open for a grace period, because its first
+   * request may be in flight.
+   */
+  drain(): void {
+    this.#draining = true;
+    const { deadlines, limits: { firstRequestGraceMs } } = this.#context;
+    if (this.isIdle && this.#served > 1) this.#end();
+    else if (this.isIdle) this.deadlineMs = Math.min(this.deadlineMs, deadlines.nowMs + firstRequestGraceMs);
+  }
+
+  /** Closes the connection; responses that are already written are delivered. A request that waits for the workload gets 504. */
+  close(): void {
+    if (this.isIdle) this.#end();
+    else if (this.#phase === "exchange" && this.#exchange?.connection?.closed === false) {
+      this.#exchange.timeOut();
+      this.#linger(); // the exchange cannot end while the client blocks the write of an interim response
+    } else this.cut();
+  }
+
+  /** Closes the connection without waiting for pending writes. HTTP/1.0 clients need a reset (RST) to detect a truncated response. */
+  cut(): void {
+    const how = this.#request.minor === 0 && this.#phase === "body" ? "reset" : "cut";
+    if (this.#leave()) this.#context.closer[how](this.conn);
+  }
+
+  /** Closes the connection once all pending writes are complete. */
+  #end(): void {
+    if (this.#leave()) this.#context.closer.end(this.conn);
+  }
+
+  /** Aborts the exchange and removes the deadline, but leaves the connection open. Returns false if this was already done. */
+  #leave(): boolean {
+    if (this.#closed) return false;
+    this.#closed = true;
+    this.#context.deadlines.remove(this);
+    this.#exchange?.abort();
+    return true;
+  }
+
+  onDeadline(): void {
+    this.deadlineMs = Infinity;
+    if (this.#phase === "head") this.#expire();
+    else if (this.#phase === "answered" && this.#exchange?.connection) {
+      // The workload has stopped reading the request. Closing its connection makes the next write fail, which ends the wait.
+      this.#exchange.drop();
+      this.#linger();
+    } else this.close();
+  }
+
+  #begin(): void {
+    this.#tally.reset();
+    this.#idleTimeoutMs = this.#context.limits.idleTimeoutMs;
+    this.#requestEnd = CONSUMED;
+    this.#isWhole = false;
+    this.#accept = "";
+  }
+
+  /** Sends an error response unless a response was started. Returns whether the connection can serve further requests. */
+  async #fail(error: unknown): Promise<boolean> {
+    if (this.#closed) return false;
+    // No second response is possible: close the connection, so that the client detects the truncation.
+    if (this.#tally.status !== 0 && this.#request.minor === 0) this.cut();
+    if (this.#tally.status !== 0 || !(error instanceof HttpError)) return false;
+    if (this.#requestEnd !== CONSUMED) {
+      this.#accept = acceptField(this.source.buffer, this.#requestEnd, this.source.start);
+    }
+    return await this.#answer(error);
+  }
+
+  /** Relays one request. Reports whether the connection can serve another one. */
+  async #relayOne(): Promise<boolean> {
+    const { limits, counters, buffers, accessLog } = this.#context;
+    const { source } = this, request = this.#request;
+    const headEnd = await this.#readHead();
+    if (headEnd < 0 || this.#expired || this.#closed) return false;
+    request.parse(source.buffer, source.start, headEnd, limits);
+    if (accessLog !== undefined) this.#tally.request = loggedRequest(request, source.buffer);
+    const headBytes = headEnd - source.start;
+    counters.bytesIn += headBytes;
+    this.#requestEnd = headEnd;
+    const route = this.#router.route(request, source.buffer);
+    if (request.contentLength > limits.maxBodyBytes) throw new HttpError(413, "the body is too large");
+    this.#idleTimeoutMs = route.idleTimeoutMs ?? this.#idleTimeoutMs;
+    const pooled = buffers.takeSmall();
+    const most = headBytes + this.#router.mostForwarding + REWRITE_SLACK_BYTES;
+    const out = most <= pooled.length ? pooled : new Uint8Array(most);
+    // If the whole body is already buffered, it is sent with the head, so that both can be retried on another upstream.
+    const isWhole = this.#isWhole = request.contentLength > 0 && !request.expectsContinue &&
+      request.contentLength <= Math.min(source.end - headEnd, out.length - most);
+    const hasBody = request.hasBody && !isWhole;
+    const upgrade = request.upgrade && !hasBody && request.minor === 1;
+    const forwarding = this.#router.forwarding(route.upstream, route);
+    const headLength = rewriteRequest(out, source.buffer, request, { forwarding, upgrade });
+    source.start = headEnd;
+    this.#requestEnd = CONSUMED;
+    let length = headLength;
+    if (isWhole) {
+      length = putBytes(out, headLength, source.buffer, headEnd, headEnd + request.contentLength);
+      source.start += request.contentLength;
+      counters.bytesIn += request.contentLength;
+    }
+    this.#phase = "exchange";
+    const first = out.subarray(0, length);
+    const exchange = this.#exchange = new Exchange({
+      context: this.#context,
+      route,
+      client: this.#router.clientAddress,
+      currentRoute: this.#client.hop ? undefined : this.#router.current,
+      requestHead: (upstream, to) => {
+        const other = this.#router.forwarding(upstream, to);
+        return other === forwarding ? first : splice(first, request.forwardingAt, forwarding, other);
+      },
+      isHead: request.isHead,
+      canRetry: request.isSafe && !request.hasBody,
+      upgrade,
+      sendBody: hasBody ? (sink) => this.#sendBody(sink) : undefined,
+      onInterim: this.#passInterim,
+      owner: this,
+      response: this.#response,
+    });
+    if (!hasBody) this.#watch();
+    try {
+      const responseEnd = await exchange.respond();
+      if (this.#closed) return false;
+      return await this.#relayResponse(exchange, responseEnd);
+    } catch (error) {
+      if (this.#tally.status === 0) this.#accept = acceptField(out, headLength);
+      throw error;
+    } finally {
+      exchange.drop();
+      // The buffer must not be reused while a write of the head may be pending.
+      if (exchange.isHeadFree) buffers.give(pooled);
+    }
+  }
+
+  /** Returns the offset after the next request head, or -1 if the client sends no more requests. */
+  async #readHead(): Promise<number> {
+    const { limits, deadlines } = this.#context, { source } = this;
+    this.#phase = "idle";
+    const isFirst = this.#served++ === 0;
+    if (this.#draining && !isFirst && !source.hasUnread) return -1;
+    const firstMs = this.#draining ? limits.firstRequestGraceMs : limits.headTimeoutMs;
+    this.deadlineMs = deadlines.nowMs + (isFirst ? firstMs : limits.keepAliveTimeoutMs);
+    if (source.buffered === 0) await source.fill();
+    // One empty line before a request is tolerated (RFC 9112 §2.2).
+    if (source.buffer[source.start] <= CR) await source.skipEmptyLine();
+    const headEnd = source.head(limits.maxHeadBytes, this.#onFirstByte);
+    return typeof headEnd === "number" ? headEnd : await headEnd;
+  }
+
+  readonly #onFirstByte = () => {
+    const { deadlines, limits } = this.#context;
+    this.#phase = "head";
+    this.#tally.start();
+    this.deadlineMs = deadlines.nowMs + limits.headTimeoutMs;
+  };
+
+  async #sendBody(sink: ContentSink): Promise<void> {
+    const { limits, counters } = this.#context, request = this.#request;
+    this.#isMoving = true;
+    await moveContent(
+      this.source,
+      request.chunked ? { kind: "chunked" } : { kind: "length", bytes: request.contentLength },
+      sink,
+      {
+        limits,
+        raw: true,
+        maxBytes: limits.maxBodyBytes,
+        onProgress: (bytes) => {
+          counters.bytesIn += bytes;
+          this.#touch();
+        },
+      },
+    );
+    this.#isMoving = false;
+    this.#watch();
+  }
+
+  /** Reads ahead while a request is served, to receive the next request or detect a disconnect. */
+  #watch(): void {
+    this.source.readAhead().then(this.#onWatched, this.#onClientFailed);
+  }
+
+  readonly #onWatched = () => {
+    // No grace period for a half-close from another node, because its proxy has already applied one.
+    if (this.source.ended) {
+      this.#exchange?.clientEnded(this.#client.hop ? 0 : this.#context.limits.halfCloseGraceMs);
+    }
+  };
+
+  readonly #onClientFailed = () => this.#end();
+
+  readonly #passInterim = async (response: ResponseHead, buffer: Uint8Array): Promise<void> => {
+    if (this.#request.minor !== 0) await this.#sendHead(response, buffer, "");
+  };
+
+  /** Sends an informational (1xx) response, which has no body. */
+  async #sendHead(response: ResponseHead, buffer: Uint8Array, connection: "" | "Upgrade"): Promise<void> {
+    const most = this.#exchange!.connection!.source.buffered + REWRITE_SLACK_BYTES;
+    const sink = new ConnectionSink(this.conn, this.#context.buffers, most);
+    try {
+      sink.filled = rewriteResponse(sink.buffer, buffer, response, { framing: "none", connection });
+      this.#tally.sent(sink.filled);
+      await sink.flush();
+    } finally {
+      sink.release();
+    }
+  }
+
+  /** Relays the response. Reports whether the client connection can be reused. */
+  async #relayResponse(exchange: Exchange, headEnd: number): Promise<boolean> {
+    const { source } = exchange.connection!, response = this.#response, request = this.#request;
+    if (response.status === 101) return await this.#relayUpgrade(exchange, headEnd);
+    const framing = exchange.framing();
+    const isOld = request.minor === 0;
+    const rechunk = framing.kind === "until-close" && !isOld;
+    // If a final response to `Expect: 100-continue` precedes the body, the next bytes can be the body or another request.
+    const close = isOld || request.close || this.#draining || (request.expectsContinue && !exchange.sent);
+    const most = headEnd - source.start + REWRITE_SLACK_BYTES;
+    const sink = new ConnectionSink(this.conn, this.#context.buffers, most);
+    this.#phase = "body";
+    this.#touch();
+    this.#tally.status = response.status;
+    try {
+      sink.filled = rewriteResponse(sink.buffer, source.buffer, response, {
+        framing: rechunk ? "chunk" : (isOld && response.chunked) || response.status === 204 ? "none" : "keep",
+        connection: close ? "close" : "",
+        fields: this.#router.responseLines(exchange.route),
+      });
+      this.#tally.sent(sink.filled);
+      source.start = headEnd;
+      const chunking = rechunk ? new ChunkingSink(sink) : undefined;
+      if (
+        framing.kind === "length" && framing.bytes <= source.buffered && exchange.sent &&
+        sink.fits(framing.bytes)
+      ) {
+        // The response is complete: release the upstream connection before writing to the client.
+        const end = source.start + framing.bytes;
+        const length = putBytes(sink.buffer, sink.filled, source.buffer, source.start, end);
+        source.start = end;
+        this.#tally.sent(framing.bytes);
+        exchange.finish();
+        const answer = sink.buffer.subarray(0, length);
+        const written = await this.conn.write(answer);
+        if (written < length) await writeAll(this.conn, answer.subarray(written));
+      } else {
+        if (exchange.followsEvents()) this.deadlineMs = this.#idleTimeoutMs = Infinity;
+        await moveContent(source, framing, chunking ?? sink, {
+          limits: this.#context.limits,
+          raw: !isOld,
+          maxBytes: Infinity,
+          onProgress: (bytes) => {
+            this.#tally.sent(bytes);
+            this.#touch();
+          },
+        });
+        await chunking?.end();
+        if (!exchange.sent) {
+          this.#phase = "answered"; // the wait for the rest of the request ends if that pauses for the linger timeout
+          this.#touch();
+          await exchange.sending;
+        }
+        exchange.finish();
+      }
+    } catch (error) {
+      if (!(error instanceof HttpError) || sink.started) throw error;
+      this.#tally.status = 0; // nothing was sent, so an error response is still possible
+      throw malformed(error);
+    } finally {
+      sink.release();
+    }
+    if (exchange.sent && !close && !this.#closed) return true;
+    await this.#closeGently();
+    return false;
+  }
+
+  async #relayUpgrade(exchange: Exchange, headEnd: number): Promise<boolean> {
+    const { conn, source } = exchange.connection!;
+    this.#tally.status = 101;
+    this.#phase = "body";
+    await this.#sendHead(this.#response, source.buffer, "Upgrade");
+    source.start = headEnd;
+    this.deadlineMs = Infinity; // TCP keep-alive detects lost clients
+    this.#isMoving = true;
+    await tunnel({ conn: this.conn, source: this.source }, { conn, source }, (bytes, direction) => {
+      if (direction === "in") this.#context.counters.bytesIn += bytes;
+      else this.#tally.sent(bytes);
+      // No bytes: the workload has closed the connection. The client gets the last data, and must then notice the end.
+      if ((bytes === 0) === (this.deadlineMs === Infinity)) this.#linger();
+    });
+    this.#isMoving = false;
+    exchange.finish();
+    return false;
+  }
+
+  #linger(): void {
+    this.deadlineMs = this.#context.deadlines.nowMs + this.#context.limits.lingerTimeoutMs;
+  }
+
+  #touch(): void {
+    if (this.#phase === "exchange") this.#exchange?.touch();
+    else if (this.#phase === "body") this.deadlineMs = this.#context.deadlines.nowMs + this.#idleTimeoutMs;
+    else this.#linger();
+  }
+
+  /** Responds with 408 after the request head has timed out, then closes the connection. */
+  #expire(): void {
+    this.#expired = true;
+    this.#tally.status = 0;
+    this.#answer(new HttpError(408, "the request head did not arrive in time")).finally(() => this.#end());
+  }
+
+  /** Sends a response that the proxy itself generates. Returns whether the connection can be reused. */
+  async #answer(failure: HttpError): Promise<boolean> {
+    const request = this.#request, { status } = failure;
+    const isParsed = status < 400 || status === 404 || status === 421 || status >= 502;
+    const next = isParsed ? this.#nextRequest() : CONSUMED;
+    const goesOn = next !== CONSUMED && !request.close && request.minor === 1 && !this.#draining;
+    if (goesOn) this.source.start = next;
+    const bytes = errorAnswer(failure, {
+      accept: this.#accept,
+      isHop: this.#client.hop !== undefined,
+      isHead: isParsed && request.isHead,
+      close: !goesOn,
+    });
+    this.#tally.status = status;
+    this.#phase = goesOn ? "body" : "linger";
+    this.#touch();
+    try {
+      this.#tally.sent(bytes.length);
+      await writeAll(this.conn, bytes);
+      if (!goesOn && !this.#expired) await this.#closeGently();
+    } catch {
+      return false; // the client has disconnected
+    }
+    return goesOn;
+  }
+
+  /** Returns the offset at which the next request starts; CONSUMED if the current body was not received completely. */
+  #nextRequest(): number {
+    if (this.#requestEnd !== CONSUMED) return this.#request.next(this.#requestEnd, this.source.end);
+    return this.#request.hasBody && !this.#isWhole ? CONSUMED : this.source.start;
+  }
+
+  #count(): void {
+    if (this.#tally.request) this.#tally.request.clientAddress = this.#router.clientAddress;
+    this.#tally.count(this.#exchange?.route.id);
+  }
+
+  /** Lingering close: half-closes and discards further input, because a close with unread input would reset the connection. */
+  async #closeGently(): Promise<void> {
+    this.#count();
+    this.#phase = "linger";
+    const goesOn = lingerBound(this.#context, this);
+    try {
+      await this.conn.closeWrite();
+      await this.source.discard(goesOn);
+    } catch {
+      // The client has disconnected.
+    }
+  }
+}

@@ -1,0 +1,170 @@
+import { LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "../io/buffers.ts";
+import { ChunkScanner, findTrailerEnd } from "./chunked.ts";
+import { type ResponseHead, Trailers } from "./head.ts";
+import { allowedTrailers } from "./rewrite.ts";
+import { HttpError } from "../http_error.ts";
+import type { ProxyLimits } from "../limits.ts";
+import type { ContentSink } from "../io/sink.ts";
+import type { Source } from "../io/source.ts";
+
+/** Framing of a body, which determines its length (RFC 9112 §6.3). */
+export type Framing =
+  | { kind: "none" }
+  | { kind: "length"; bytes: number }
+  | { kind: "chunked" }
+  | { kind: "until-close" };
+
+const NO_CONTENT: Framing = { kind: "none" };
+const CHUNKED: Framing = { kind: "chunked" };
+const UNTIL_CLOSE: Framing = { kind: "until-close" };
+
+/** Returns the framing of a response's body. `isHead`: whether it answers a HEAD request. */
+export function framingOf(response: ResponseHead, isHead: boolean): Framing {
+  if (isHead || response.status === 204 || response.status === 304) return NO_CONTENT;
+  if (response.chunked) return CHUNKED;
+  if (response.contentLength >= 0) return { kind: "length", bytes: response.contentLength };
+  return UNTIL_CLOSE;
+}
+
+export interface ContentOptions {
+  limits: ProxyLimits;
+  /** Whether to preserve the chunk framing of chunked bodies. If false, they are decoded. */
+  raw: boolean;
+  /**
+   * Maximum size of a chunked body, bytes. Larger bodies are rejected with status 413. For bodies that have a Content-Length, the
+   * caller enforces the limit.
+   */
+  maxBytes: number;
+  /** Called after each relayed part of the body, with its size in bytes. */
+  onProgress(bytes: number): void;
+}
+
+/**
+ * Streams a whole body from `source` to `sink`, with at most one buffer in memory. Rethrows errors of the sink. Throws
+ * {@linkcode HttpError} with one of these statuses:
+ *
+ * - 400: invalid framing, or a truncated body.
+ * - 413: a chunked body larger than `maxBytes`.
+ * - 431: trailers that are too long.
+ */
+export async function moveContent(
+  source: Source,
+  framing: Framing,
+  sink: ContentSink,
+  options: ContentOptions,
+): Promise<void> {
+  switch (framing.kind) {
+    case "none":
+      break;
+    case "length":
+      await moveLength(source, framing.bytes, sink, options);
+      break;
+    case "chunked":
+      await moveChunked(source, sink, options);
+      break;
+    case "until-close":
+      await moveLength(source, Infinity, sink, options);
+      break;
+  }
+  await sink.flush();
+}
+
+async function moveLength(
+  source: Source,
+  bytes: number,
+  sink: ContentSink,
+  options: ContentOptions,
+): Promise<void> {
+  let left = bytes;
+  try {
+    // The first read may have returned only the first TLS record of the body.
+    if (source.buffered > 0 && left > source.buffered) await source.fillReady();
+    while (left > 0) {
+      if (source.buffered === 0) {
+        await sink.flush();
+        if (left > SMALL_BUFFER_BYTES) source.resize(LARGE_BUFFER_BYTES);
+        await source.fill();
+        if (left > source.buffered) await source.fillReady();
+        if (source.buffered === 0 && source.ended) {
+          if (left === Infinity) return;
+          throw new HttpError(400, "the connection ended within a body");
+        }
+      }
+      const take = Math.min(left, source.buffered);
+      await sink.write(source.buffer.subarray(source.start, source.start + take), source.start);
+      source.start += take;
+      left -= take;
+      options.onProgress(take);
+    }
+  } finally {
+    source.resize(SMALL_BUFFER_BYTES);
+  }
+}
+
+async function moveChunked(source: Source, sink: ContentSink, options: ContentOptions): Promise<void> {
+  const { limits, raw, maxBytes } = options;
+  const scanner = new ChunkScanner(limits.maxChunkLineBytes);
+  const ranges: number[] = [];
+  const onData = raw ? undefined : (start: number, end: number) => void ranges.push(start, end);
+  let filled = 0;
+  try {
+    while (!scanner.done) {
+      if (source.buffered === 0) {
+        await sink.flush();
+        // A full buffer indicates a large body.
+        if (filled >= SMALL_BUFFER_BYTES / 2) source.resize(LARGE_BUFFER_BYTES);
+        filled = await source.fill();
+        if (filled >= SMALL_BUFFER_BYTES / 2) await source.fillReady();
+        if (source.buffered === 0 && source.ended) {
+          throw new HttpError(400, "the connection ended within a body");
+        }
+      }
+      const from = source.start;
+      const to = scanner.scan(source.buffer, from, source.end, onData);
+      if (scanner.dataBytes > maxBytes) throw new HttpError(413, "the body is too large");
+      if (raw) {
+        // Includes the size line of the last chunk. `moveTrailers` writes the trailers that follow.
+        await sink.write(source.buffer.subarray(from, to), from);
+      } else {
+        for (let i = 0; i < ranges.length; i += 2) {
+          await sink.write(source.buffer.subarray(ranges[i], ranges[i + 1]));
+        }
+        ranges.length = 0;
+      }
+      source.start = to;
+      options.onProgress(to - from);
+    }
+    await moveTrailers(source, sink, options);
+  } finally {
+    source.resize(SMALL_BUFFER_BYTES);
+  }
+}
+
+async function moveTrailers(source: Source, sink: ContentSink, options: ContentOptions): Promise<void> {
+  const { limits, raw } = options;
+  let end = findTrailerEnd(source.buffer, source.start, source.end);
+  while (end < 0) {
+    if (source.buffered > limits.maxTrailerBytes) throw new HttpError(431, "the trailers are too long");
+    await sink.flush();
+    await source.fill();
+    end = findTrailerEnd(source.buffer, source.start, source.end);
+    if (end < 0 && source.ended) throw new HttpError(400, "the connection ended within a body");
+  }
+  const bytes = end - source.start;
+  if (bytes > limits.maxTrailerBytes) throw new HttpError(431, "the trailers are too long");
+  let fields: [string, string][] = [];
+  if (bytes > 2) {
+    const trailers = new Trailers();
+    trailers.parse(source.buffer, source.start, end, limits.maxHeaders);
+    fields = allowedTrailers(source.buffer, trailers);
+  }
+  source.start = end;
+  options.onProgress(bytes);
+  if (raw) await sink.write(encodeTrailers(fields));
+  else if (fields.length > 0) sink.trailers?.(fields);
+}
+
+function encodeTrailers(fields: [string, string][]): Uint8Array {
+  const text = fields.map(([name, value]) => `${name}: ${value}\r\n`).join("") + "\r\n";
+  return Uint8Array.from(text, (char) => char.charCodeAt(0));
+}

@@ -1,0 +1,178 @@
+import { type Authority, parseAuthority } from "../routing/authority.ts";
+import type { ClientInfo, WorkerContext } from "../context.ts";
+import { forwardedFacts } from "../routing/forwarded.ts";
+import { type HopFacts, hopLine, parseHopField } from "../hop/hop_field.ts";
+import { equalsIgnoreCase, latin1, latin1Bytes } from "./bytes.ts";
+import { Field, type RequestHead } from "./head.ts";
+import { forwardingFields } from "./rewrite.ts";
+import { HttpError } from "../http_error.ts";
+import type { ChosenRoute } from "../routing/replica_set.ts";
+import { workloadOf } from "../routing/route_table.ts";
+import { newCookie, stick } from "../sticky.ts";
+import type { Upstream } from "../types.ts";
+
+const NOTHING = new Uint8Array(0);
+
+/**
+ * Routes the requests of one connection, and returns the header lines to add to them. Caches the last result, because the next
+ * request usually has the same Host field.
+ */
+export class Http1Router {
+  #host = "";
+  #authority: Authority = { hostname: "", label: "" };
+  #forwarding = NOTHING;
+  /** Host field to add to the last request; empty unless that is an HTTP/1.0 request without one. */
+  #ownHost = "";
+  /** Value of the `Hypercore-Hop` header in the last request. */
+  #hop = "";
+  /** Forwarding fields of the last request from a trusted proxy or another node, one per line. */
+  #fields = "";
+  #facts: HopFacts;
+  #hopLine = NOTHING;
+  /** Cookies of the last request for a sticky service. */
+  #cookies = "";
+
+  constructor(private readonly context: WorkerContext, private readonly client: ClientInfo) {
+    this.#facts = connectionFacts(client);
+  }
+
+  /** Returns the route of a request that was parsed from `buffer`. Throws {@linkcode HttpError}: 400, 404, 421, 503. */
+  route(head: RequestHead, buffer: Uint8Array): ChosenRoute {
+    const route = this.#route(head, buffer);
+    this.client.place?.assign(this.#facts.clientAddress, workloadOf(route));
+    return route;
+  }
+
+  #route(head: RequestHead, buffer: Uint8Array): ChosenRoute {
+    const { hostStart, hostEnd, hopStart, hopEnd } = head;
+    const isHop = this.client.hop !== undefined;
+    const isSameHop = !isHop || (this.#hop !== "" && equalsText(buffer, hopStart, hopEnd, this.#hop));
+    const fields = isHop || this.client.isTrusted ? forwardingLines(head, buffer) : "";
+    const hasHost = hostStart > 0;
+    if (
+      !isSameHop || !hasHost || fields !== this.#fields || !equalsText(buffer, hostStart, hostEnd, this.#host)
+    ) {
+      const host = hasHost ? latin1(buffer, hostStart, hostEnd) : this.client.host ?? "";
+      this.#authority = parseAuthority(host);
+      if (isHop) this.#hop = latin1(buffer, hopStart, hopEnd);
+      this.#facts = this.#factsOf(fields, host);
+      this.#fields = fields;
+      this.#host = host;
+      this.#ownHost = hasHost ? "" : `Host: ${host}\r\n`;
+      this.#forwarding = latin1Bytes(this.#ownHost + forwardingFields(this.#facts, host));
+    }
+    if (this.#host === "") throw new HttpError(400, "empty Host");
+    if (isHop) return this.#localRoute();
+    const { sites } = this.context;
+    if (sites.mayAnswer(this.client)) {
+      const path = latin1(buffer, head.targetStart, head.targetEnd);
+      const answer = sites.answer({ scheme: this.#facts.scheme, host: this.#authority, path });
+      if (answer) throw answer;
+    }
+    const route = this.current();
+    if (!route) {
+      throw this.context.routes.refusal(this.client.hostPort, this.#authority, Date.now());
+    }
+    if (!route.replica?.service.isSticky) return route;
+    this.#cookies = cookiesOf(head, buffer);
+    return stick(route, this.#cookies);
+  }
+
+  /**
+   * Returns the header lines that the proxy adds to a response: the cookie of a sticky service, and Strict-Transport-Security. If
+   * the workload sends its own Strict-Transport-Security, that takes precedence, because it comes first (RFC 6797 §8.1).
+   */
+  responseLines(route: ChosenRoute): string {
+    if (this.client.hop) return "";
+    const cookie = route.replica?.service.isSticky ? newCookie(route, this.#cookies) : undefined;
+    const security = this.context.sites.transportSecurity(this.#facts.scheme, this.#authority.hostname);
+    return (cookie ? `Set-Cookie: ${cookie}\r\n` : "") +
+      (security ? `Strict-Transport-Security: ${security}\r\n` : "");
+  }
+
+  /** Returns the current route of the last requested host. */
+  readonly current = (): ChosenRoute | undefined =>
+    this.context.routes.lookup(this.client.hostPort, this.#authority);
+
+  /**
+   * Returns the header lines that identify the client: `X-Forwarded-*` and `Forwarded` for a container,
+   * `Hypercore-Hop` for another node's proxy.
+   */
+  forwarding(upstream: Upstream, { id }: ChosenRoute): Uint8Array {
+    if (upstream.kind === "tcp") return this.#forwarding;
+    if (this.#facts.id !== id) {
+      this.#facts = { ...this.#facts, id };
+      this.#hopLine = latin1Bytes(this.#ownHost + hopLine(this.#facts));
+    }
+    return this.#hopLine;
+  }
+
+  /** Client address of the last request: as reported by a trusted proxy, or otherwise the peer address of the connection. */
+  get clientAddress(): string {
+    return this.#facts.clientAddress;
+  }
+
+  /** Maximum length of the header lines that `forwarding` returns, in bytes. */
+  get mostForwarding(): number {
+    return this.#forwarding.length;
+  }
+
+  #factsOf(lines: string, host: string): HopFacts {
+    const { client, context } = this;
+    const direct = client.hop ? parseHopField(this.#hop) : connectionFacts(client);
+    if (lines === "") return direct;
+    const fields = new Map<string, string>();
+    for (const line of lines.split("\n").slice(1)) {
+      const colon = line.indexOf(":");
+      const [name, value] = [line.slice(0, colon), line.slice(colon + 1)];
+      const before = fields.get(name);
+      fields.set(name, before === undefined ? value : `${before},${value}`);
+    }
+    return { ...direct, ...forwardedFacts(fields, { ...direct, host }, context.isTrustedProxy) };
+  }
+
+  /**
+   * Returns the route of a request that another node has forwarded. Throws 421 if the workload has no container on this node,
+   * because such requests are not forwarded again.
+   */
+  #localRoute(): ChosenRoute {
+    const { id, hostPort, isTunnel } = this.#facts;
+    const route = this.context.routes.lookupLocal(hostPort, id);
+    if (!route) throw new HttpError(421, "the workload does not run on this node", { hop: "not-here" });
+    this.context.counters.hopsReceived++;
+    return isTunnel ? { ...route, isTunnel } : route;
+  }
+}
+
+function connectionFacts({ address, hostPort, secure }: ClientInfo): HopFacts {
+  return { id: "", hostPort, clientAddress: address, scheme: secure ? "https" : "http", port: hostPort };
+}
+
+/** Returns the forwarding fields of a request, each in the form `\nname:value` with a lower-case name. */
+function forwardingLines(head: RequestHead, buffer: Uint8Array): string {
+  let text = "";
+  for (let i = 0; i < head.count; i++) {
+    if (head.kind(i) !== Field.Forwarding) continue;
+    const name = latin1(buffer, head.nameStart(i), head.nameEnd(i), true);
+    text += `\n${name}:${latin1(buffer, head.valueStart(i), head.valueEnd(i))}`;
+  }
+  return text;
+}
+
+function cookiesOf(head: RequestHead, buffer: Uint8Array): string {
+  const values: string[] = [];
+  for (let i = 0; i < head.count; i++) {
+    if (!equalsIgnoreCase(buffer, head.nameStart(i), head.nameEnd(i), "cookie")) continue;
+    values.push(latin1(buffer, head.valueStart(i), head.valueEnd(i)));
+  }
+  return values.join(";");
+}
+
+/** Reports whether `buffer[start, end)` equals a Latin-1 text. */
+function equalsText(buffer: Uint8Array, start: number, end: number, text: string): boolean {
+  if (end - start !== text.length) return false;
+  for (let i = 0; i < text.length; i++) {
+    if (buffer[start + i] !== text.charCodeAt(i)) return false;
+  }
+  return true;
+}

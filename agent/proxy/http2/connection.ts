@@ -1,0 +1,229 @@
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { ClientInfo, WorkerContext } from "../context.ts";
+import { type Http2Server, openHttp2Server } from "../http2_server.ts";
+import { HttpError } from "../http_error.ts";
+import type { WriteHalf } from "../io/conn.ts";
+import type { Watched } from "../io/deadlines.ts";
+import { closeQuietly } from "../io/sink.ts";
+import { Source } from "../io/source.ts";
+import { tunnel } from "../io/tunnel.ts";
+import { PREFACE } from "./frames.ts";
+import { passSettings } from "./opening.ts";
+import { Http2Stream } from "./stream.ts";
+import { StreamPlaces } from "./stream_places.ts";
+import { Http2WorkloadConn } from "./workload_conn.ts";
+
+const RESET_WINDOW_MS = 10_000;
+
+/** Reports whether the buffered data starts with the HTTP/2 preface (RFC 9113 §3.4); undefined if more data is needed. */
+export function isHttp2Preface(source: Source): boolean | undefined {
+  const count = Math.min(source.buffered, PREFACE.length);
+  for (let i = 0; i < count; i++) {
+    if (source.buffer[source.start + i] !== PREFACE[i]) return false;
+  }
+  return count === PREFACE.length ? true : undefined;
+}
+
+export interface Http2ConnectionOptions {
+  context: WorkerContext;
+  client: ClientInfo;
+  /** Whether the proxy has already exchanged HTTP/2 settings with the client. */
+  isGreeted?: boolean;
+  /**
+   * Error response to requests for HTTP/2 workloads, which this connection cannot serve. By default 421, after which clients can
+   * retry on a new connection.
+   */
+  refusal?: HttpError;
+}
+
+/**
+ * An HTTP/2 client connection. Its bytes are passed to a dedicated HTTP server of Deno that serves only this
+ * connection, and {@linkcode Http2Stream} relays each stream. `Deno.serve` cannot take over accepted
+ * connections, and node:http2 of Deno 2.9 is not robust enough for a server.
+ */
+export class Http2Connection implements Watched {
+  deadlineMs: number;
+  readonly #context: WorkerContext;
+  readonly #client: ClientInfo;
+  readonly #refusal: HttpError;
+  readonly #streams = new Set<Http2Stream>();
+  /** One place for each stream, and one for the file descriptors of Deno's server. */
+  readonly #places: StreamPlaces;
+  readonly #closing = new AbortController();
+  #server?: Http2Server;
+  /** Connection to `#server`. */
+  #inner?: Http2WorkloadConn;
+  #served = false;
+  #draining = false;
+  /** Whether the requests in progress were ended because the drain took too long. */
+  #isOverdue = false;
+  #resets = 0;
+  #resetsSinceMs = 0;
+
+  constructor(
+    private readonly conn: WriteHalf<Deno.Conn>,
+    private readonly source: Source,
+    private readonly options: Http2ConnectionOptions,
+  ) {
+    this.#context = options.context;
+    this.#client = options.client;
+    this.#places = new StreamPlaces(options, () => this.cut());
+    this.#refusal = options.refusal ?? new HttpError(421, "the workload needs a connection of its own");
+    this.deadlineMs = this.#context.deadlines.nowMs + this.#context.limits.headTimeoutMs;
+  }
+
+  get isIdle(): boolean {
+    return this.#streams.size === 0;
+  }
+
+  /** Serves requests until either side closes the connection. */
+  async run(): Promise<void> {
+    const { deadlines, buffers } = this.#context;
+    deadlines.add(this);
+    try {
+      this.#count();
+      const server = await this.#open();
+      if (!server) return;
+      const conn = this.#inner = new Http2WorkloadConn(server.conn, () => {});
+      const inner = new Source(conn, buffers);
+      if (this.options.isGreeted) await passSettings(this.source, { conn, source: inner });
+      if (this.#draining) this.#shutdown(server);
+      await tunnel(
+        { conn: this.conn, source: this.source },
+        { conn, source: inner },
+        () => {
+          this.#count();
+          // Restarts the idle timeout, because the end of a response may still be in transit after its stream has ended.
+          if (this.#served && this.isIdle) this.deadlineMs = this.#idleDeadline();
+        },
+      );
+      // The buffers are not released after a failure, because one direction may still be writing from its buffer.
+      inner.release();
+      this.source.release();
+    } finally {
+      this.#end();
+      await this.#server?.close();
+    }
+  }
+
+  /** Drains the connection: sends GOAWAY, so that the client opens no new streams, and closes it after the open ones. */
+  drain(): void {
+    if (this.#draining) return;
+    this.#draining = true;
+    if (this.#server) this.#shutdown(this.#server);
+  }
+
+  /**
+   * Closes the connection; responses that are already written are still delivered. If the connection is draining, requests that wait
+   * for their workload first get 504.
+   */
+  close(): void {
+    const { deadlines, limits } = this.#context;
+    if (this.isIdle) this.#end();
+    else if (this.#draining && !this.#isOverdue) {
+      this.#isOverdue = true;
+      this.deadlineMs = deadlines.nowMs + limits.lingerTimeoutMs;
+      for (const stream of this.#streams) stream.onDeadline();
+    } else this.cut();
+  }
+
+  cut(): void {
+    if (this.#leave()) this.#context.closer.cut(this.conn);
+  }
+
+  /** Closes the connection once all pending writes are complete. */
+  #end(): void {
+    if (this.#leave()) this.#context.closer.end(this.conn);
+  }
+
+  /**
+   * Aborts all streams and removes the deadline, but leaves the client's connection open. Returns false if this was already done.
+   */
+  #leave(): boolean {
+    if (this.#closing.signal.aborted) return false;
+    this.#closing.abort(new Deno.errors.Interrupted("the connection has been closed"));
+    this.#context.deadlines.remove(this);
+    this.#places.close();
+    for (const stream of this.#streams) stream.abort();
+    if (this.#server) closeQuietly(this.#server.conn);
+    return true;
+  }
+
+  /**
+   * Drains an idle connection, so that the client knows whether a request that it has just sent was processed. If the client has not
+   * closed it by the next deadline, closes it.
+   */
+  onDeadline(): void {
+    if (this.isIdle && !this.#draining) this.drain();
+    else this.close();
+  }
+
+  async #open(): Promise<Http2Server | undefined> {
+    const { signal } = this.#closing;
+    try {
+      return this.#server = await openHttp2Server((request) => this.#serve(request), signal);
+    } catch (error) {
+      if (!signal.aborted) {
+        console.error(`proxy: Cannot serve HTTP/2 to "${this.#client.address}": ${describe(error)}`);
+      }
+      return undefined;
+    }
+  }
+
+  #shutdown(server: Http2Server): void {
+    server.shutdown().catch((error) => this.#context.notices.fault(error));
+    if (this.isIdle) this.deadlineMs = this.#context.deadlines.nowMs + this.#context.limits.lingerTimeoutMs;
+  }
+
+  #serve(request: Request): Promise<Response> {
+    this.#served = true;
+    const stream = new Http2Stream(request, {
+      context: this.#context,
+      client: this.#client,
+      isCrowded: this.#streams.size >= this.#context.limits.maxStreams,
+      refuseHttp2: () => {
+        this.drain(); // the client's next connection reaches the workload
+        return this.#refusal;
+      },
+      onEnd: ({ isReset }) => {
+        this.#streams.delete(stream);
+        this.#count();
+        if (this.isIdle) this.deadlineMs = this.#idleDeadline();
+        if (isReset) this.#countReset();
+      },
+    });
+    this.#streams.add(stream);
+    this.deadlineMs = Infinity;
+    const response = stream.respond(); // routes the request first
+    this.#count();
+    return response;
+  }
+
+  /** Takes a place for each stream. That includes those whose responses Deno's server holds because the client does not accept them. */
+  #count(): void {
+    const unsent = Math.min(this.#inner?.openStreams ?? 0, this.#context.limits.maxStreams);
+    this.#places.resize(1 + Math.max(this.#streams.size, unsent));
+  }
+
+  /**
+   * Counts streams that the client resets, and closes the connection at the limit (rapid reset,
+   * CVE-2023-44487).
+   */
+  #countReset(): void {
+    const now = this.#context.now();
+    if (now - this.#resetsSinceMs > RESET_WINDOW_MS) {
+      this.#resetsSinceMs = now;
+      this.#resets = 0;
+    }
+    if (++this.#resets > this.#context.limits.maxStreamResets) this.close();
+  }
+
+  #idleDeadline(): number {
+    const { deadlines, limits } = this.#context;
+    return deadlines.nowMs + (this.#draining ? limits.lingerTimeoutMs : limits.keepAliveTimeoutMs);
+  }
+}
+
+function describe(error: unknown): string {
+  return reasonOf(error);
+}

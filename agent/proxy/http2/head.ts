@@ -1,0 +1,199 @@
+import type { LoggedRequest } from "../telemetry/access_log.ts";
+import { parseAuthority } from "../routing/authority.ts";
+import type { ClientInfo, WorkerContext } from "../context.ts";
+import { latin1, latin1Bytes, TARGET, TOKEN } from "../http1/bytes.ts";
+import { forwardedFacts } from "../routing/forwarded.ts";
+import { type HopFacts, hopLine } from "../hop/hop_field.ts";
+import { HOP_FIELD } from "../http1/fields.ts";
+import { Field, type ResponseHead } from "../http1/head.ts";
+import { forwardingFields } from "../http1/rewrite.ts";
+import { isGrpc } from "./grpc_status.ts";
+import { HttpError } from "../http_error.ts";
+import type { ChosenRoute } from "../routing/replica_set.ts";
+import { workloadOf } from "../routing/route_table.ts";
+import { stick } from "../sticky.ts";
+import type { Upstream } from "../types.ts";
+
+/**
+ * Fields that are not forwarded: those that HTTP/2 does not allow (RFC 9113 §8.2.2), hop-by-hop fields, and
+ * fields that the proxy sets itself.
+ */
+const DROPPED = new Set([
+  "connection",
+  "keep-alive",
+  "proxy-connection",
+  "transfer-encoding",
+  "upgrade",
+  "te",
+  "trailer",
+  "host",
+  "content-length",
+  "http2-settings",
+  "proxy-authenticate",
+  "proxy-authorization",
+  "expect",
+  HOP_FIELD,
+]);
+
+/** An HTTP/2 request with its route, to be sent as HTTP/1.1. */
+export interface RoutedRequest {
+  route: ChosenRoute;
+  currentRoute(): ChosenRoute | undefined;
+  /** IP address of the client. */
+  client: string;
+  /** Content-Length; -1 if absent. */
+  contentLength: number;
+  /** Strict-Transport-Security value for the response; undefined to add none. A value that the workload sends takes precedence. */
+  transportSecurity?: string;
+  /**
+   * Returns the HTTP/1.1 request head for an upstream of a route. `body` is the body's length in bytes, or `chunked`; undefined if
+   * there is no body.
+   */
+  head(upstream: Upstream, route: Pick<ChosenRoute, "id">, body: number | "chunked" | undefined): Uint8Array;
+}
+
+/** Validates and routes a request. Throws {@linkcode HttpError}: 400, 404, 413, 414, 421, 431, 501, 503. */
+export function routeRequest(
+  request: Request,
+  { context, client }: { context: WorkerContext; client: ClientInfo },
+): RoutedRequest {
+  const { limits, routes } = context;
+  const { method, headers } = request;
+  const { authority: host, path } = splitUrl(request.url);
+  if (!isEach(method, TOKEN) || !isEach(path, TARGET)) throw new HttpError(400, "malformed request");
+  if (method.length + path.length > limits.maxRequestLineBytes) {
+    throw new HttpError(414, `the request line is longer than ${limits.maxRequestLineBytes} bytes`);
+  }
+  const fields = fieldLines(headers, limits.maxHeaders);
+  const authority = parseAuthority(host);
+  const hostField = headers.get("host");
+  if (hostField !== null && hostField.toLowerCase() !== host.toLowerCase()) {
+    throw new HttpError(400, "Host and :authority differ");
+  }
+  if (context.sites.mayAnswer(client)) {
+    const { scheme } = requestFacts(headers, host, { context, client });
+    const answer = context.sites.answer({ scheme, host: authority, path });
+    if (answer) throw answer;
+  }
+  const found = routes.lookup(client.hostPort, authority);
+  if (!found) throw routes.refusal(client.hostPort, authority, Date.now());
+  const route = stick(found, headers.get("cookie") ?? "");
+  const contentLength = parseLength(headers.get("content-length"));
+  if (contentLength > limits.maxBodyBytes) throw new HttpError(413, "the body is too large");
+  if (contentLength > 0 && request.body === null) {
+    throw new HttpError(501, "a GET or HEAD request with a body is served over HTTP/1.1 only");
+  }
+  if (!route.isHttp2 && isGrpc(headers.get("content-type") ?? "")) {
+    throw new HttpError(
+      501,
+      "the workload gets HTTP/1.1, without gRPC; --ports HOST:CONTAINER/h2c enables HTTP/2",
+    );
+  }
+  const line = `${method} ${
+    path === "/*" && method === "OPTIONS" ? "*" : path
+  } HTTP/1.1\r\nHost: ${host}\r\n`;
+  const facts = requestFacts(headers, host, { context, client });
+  client.place?.assign(facts.clientAddress, workloadOf(route));
+  return {
+    route,
+    client: facts.clientAddress,
+    currentRoute: () => context.routes.lookup(client.hostPort, authority),
+    contentLength,
+    transportSecurity: context.sites.transportSecurity(facts.scheme, authority.hostname),
+    head(upstream, { id }, body) {
+      const forwarding = upstream.kind === "peer" ? hopLine({ ...facts, id }) : forwardingFields(facts, host);
+      let text = line + fields + forwarding;
+      if (body === "chunked") text += "Transfer-Encoding: chunked\r\n";
+      else if (body !== undefined) text += `Content-Length: ${body}\r\n`;
+      text += "\r\n";
+      return latin1Bytes(text);
+    },
+  };
+}
+
+/**
+ * Returns the end-to-end fields of a parsed response whose head is in `buffer`. Omits the Trailer field, because trailers are not
+ * relayed.
+ */
+export function responseHeaders(response: ResponseHead, buffer: Uint8Array): Headers {
+  const headers = new Headers();
+  for (let i = 0; i < response.count; i++) {
+    const kind = response.kind(i);
+    if (kind !== Field.Other && kind !== Field.Forwarding) continue;
+    const name = latin1(buffer, response.nameStart(i), response.nameEnd(i), true);
+    if (name === "trailer") continue; // trailers are not relayed
+    headers.append(name, latin1(buffer, response.valueStart(i), response.valueEnd(i)));
+  }
+  if (response.contentLength >= 0 && response.status !== 204) {
+    headers.set("content-length", String(response.contentLength));
+  }
+  return headers;
+}
+
+/** Returns authority and path of a URL that Deno.serve built from `:scheme`, `:authority` and `:path`. Neither is normalized. */
+function splitUrl(url: string): { authority: string; path: string } {
+  const start = url.indexOf("://") + "://".length;
+  const slash = url.indexOf("/", start);
+  if (slash < 0) throw new HttpError(400, "malformed request target");
+  return { authority: url.slice(start, slash), path: url.slice(slash) };
+}
+
+/** Returns the properties of a request for the access log. */
+export function loggedHttp2Request(
+  { method, url, headers }: Request,
+  options: { context: Pick<WorkerContext, "isTrustedProxy">; client: ClientInfo },
+): LoggedRequest {
+  const [, host, target] = /^\w+:\/\/([^/?#]*)(.*)$/s.exec(url)!;
+  const [referer, userAgent] = ["referer", "user-agent"].map((name) => headers.get(name) ?? "");
+  const { clientAddress } = requestFacts(headers, host, options);
+  return { clientAddress, host, method, target, protocol: "HTTP/2.0", referer, userAgent };
+}
+
+/** Returns the client's address, scheme, host and port: as reported by a trusted proxy, or otherwise those of the connection. */
+export function requestFacts(
+  headers: Headers,
+  host: string,
+  { context, client }: { context: Pick<WorkerContext, "isTrustedProxy">; client: ClientInfo },
+): Omit<HopFacts, "id"> {
+  const { address, hostPort, secure } = client;
+  const scheme = secure ? "https" as const : "http" as const;
+  const direct = { hostPort, clientAddress: address, scheme, port: hostPort };
+  if (!client.isTrusted) return direct;
+  const forwarding = new Map(
+    [...headers].filter(([name]) => name === "forwarded" || name.startsWith("x-forwarded-")),
+  );
+  return { ...direct, ...forwardedFacts(forwarding, { ...direct, host }, context.isTrustedProxy) };
+}
+
+/**
+ * Reports whether a field, named in lower case, identifies the client. Such fields are set by the proxy itself. Underscores count as
+ * hyphens, because some applications treat them alike.
+ */
+export function isForwarding(name: string): boolean {
+  return name === "forwarded" || /^x[-_](forwarded|real[-_]ip$)/.test(name);
+}
+
+/** Returns the header lines to forward to the upstream. Throws {@linkcode HttpError}: 400, 431. */
+function fieldLines(headers: Headers, maxHeaders: number): string {
+  let text = "", count = 0;
+  for (const [name, value] of headers) {
+    if (++count > maxHeaders) throw new HttpError(431, `more than ${maxHeaders} header fields`);
+    if (!isEach(name, TOKEN) || /[\r\n\0]/.test(value)) throw new HttpError(400, "malformed header field");
+    if (DROPPED.has(name) || isForwarding(name)) continue;
+    text += `${name}: ${value}\r\n`;
+  }
+  return text;
+}
+
+function parseLength(value: string | null): number {
+  if (value === null) return -1;
+  if (!/^\d{1,15}$/.test(value)) throw new HttpError(400, "malformed Content-Length");
+  return Number(value);
+}
+
+function isEach(text: string, table: Readonly<Uint8Array>): boolean {
+  for (let i = 0; i < text.length; i++) {
+    if (table[text.charCodeAt(i)] !== 1) return false;
+  }
+  return text.length > 0;
+}

@@ -1,0 +1,212 @@
+import type { Connection } from "../io/accepting.ts";
+import { LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "../io/buffers.ts";
+import type { WriteHalf } from "../io/conn.ts";
+import type { ClientInfo, WorkerContext } from "../context.ts";
+import type { Watched } from "../io/deadlines.ts";
+import { HttpError } from "../http_error.ts";
+import { writeAll } from "../io/sink.ts";
+import type { Source } from "../io/source.ts";
+import { StreamPlaces } from "./stream_places.ts";
+import type { UpstreamConnection } from "../upstream/pool.ts";
+import { type Frame, HEADER_BYTES, Http2Error, joinBytes, PREFACE, readFrame } from "./frames.ts";
+import { RelayCore, type RelayedStream, type RequestRouter } from "./passthrough_core.ts";
+import { loggedFields } from "./passthrough_router.ts";
+
+export interface Http2RelayOptions {
+  context: Pick<
+    WorkerContext,
+    "accessLog" | "closer" | "counters" | "deadlines" | "isTrustedProxy" | "limits" | "now" | "streams"
+  >;
+  client: ClientInfo;
+  /** Connection to the workload; not shared with other clients. */
+  upstream: UpstreamConnection;
+  router: RequestRouter;
+  /** Id of the workload. */
+  workload: string;
+}
+
+/** An HTTP/2 client connection that is relayed to a workload that speaks HTTP/2 itself. */
+export class Http2Relay implements Connection, Watched {
+  deadlineMs = Infinity;
+  readonly #core: RelayCore;
+  readonly #places: StreamPlaces;
+  /**
+   * Last queued write to the client. Writes are queued, because forwarded frames and the relay's own frames must not be
+   * interleaved.
+   */
+  #writing: Promise<void> = Promise.resolve();
+  #isDraining = false;
+  /** Whether the client has half-closed or closed the connection. */
+  #isClientDone = false;
+  #isWorkloadLost = false;
+  #isClosed = false;
+
+  constructor(
+    private readonly conn: WriteHalf<Deno.Conn>,
+    private readonly source: Source,
+    private readonly options: Http2RelayOptions,
+  ) {
+    const { context: { limits, now }, router } = options;
+    this.#places = new StreamPlaces(options, () => this.close());
+    this.#core = new RelayCore({ limits, router, now, onResponse: (stream) => this.#count(stream) });
+  }
+
+  get isIdle(): boolean {
+    return this.#core.openStreams === 0;
+  }
+
+  /** Relays until either side closes the connection. */
+  async run(): Promise<void> {
+    this.options.context.deadlines.add(this);
+    try {
+      await Promise.all([this.#relayRequests(), this.#relayResponses()]);
+      // Not released after a failure, because a write from the buffers may still be pending.
+      this.source.release();
+      this.options.upstream.source.release();
+    } finally {
+      this.#end();
+    }
+  }
+
+  #count({ status, startedMs, fields, bytes }: RelayedStream): void {
+    const { context, client, workload } = this.options;
+    const { accessLog, counters, now } = context;
+    counters.observe(status, now() - startedMs, workload);
+    accessLog?.add(loggedFields(fields, { context, client }), { hostPort: client.hostPort, status, bytes });
+  }
+
+  /** Drains the connection: accepts no new streams, and closes it after the open ones. */
+  drain(): void {
+    if (this.#isDraining) return;
+    this.#isDraining = true;
+    this.#core.goAway();
+    this.#reply().catch(() => {}); // the pending read reports the disconnect
+    this.#touch();
+  }
+
+  /** Closes the connection immediately. */
+  close(): void {
+    if (this.#leave()) this.options.context.closer.cut(this.conn);
+  }
+
+  /** Drains an idle connection. If the client has not closed it by the next deadline, closes it. */
+  onDeadline(): void {
+    if (this.#isDraining || this.#isClientDone) this.#end();
+    else this.drain();
+  }
+
+  /** Closes the connection once all pending writes are complete. */
+  #end(): void {
+    if (this.#leave()) this.options.context.closer.end(this.conn);
+  }
+
+  #leave(): boolean {
+    if (this.#isClosed) return false;
+    this.#isClosed = true;
+    this.options.context.deadlines.remove(this);
+    this.#places.close();
+    this.options.upstream.close();
+    return true;
+  }
+
+  async #relayRequests(): Promise<void> {
+    const { upstream: { conn }, context: { counters } } = this.options;
+    await this.#toWorkload(PREFACE);
+    this.source.start += PREFACE.length;
+    try {
+      await this.#pump(this.source, (frame) => this.#core.fromClient(frame), async (frames) => {
+        await this.#toWorkload(frames);
+        counters.bytesIn += frames.length;
+      });
+    } catch (error) {
+      if (error instanceof Http2Error) this.#core.goAway(error.code);
+      await this.#reply();
+      throw error;
+    }
+    this.#isClientDone = true;
+    if (this.isIdle || this.#isWorkloadLost) return this.#end();
+    this.#touch();
+    await conn.closeWrite().catch(() => {}); // the pending read reports a lost workload
+  }
+
+  async #relayResponses(): Promise<void> {
+    const { upstream, context: { counters } } = this.options;
+    let cause: unknown;
+    try {
+      await this.#pump(upstream.source, (frame) => this.#core.fromWorkload(frame), async (frames) => {
+        await this.#toClient(frames);
+        counters.bytesOut += frames.length;
+      });
+    } catch (error) {
+      cause = error;
+    }
+    if (this.#isClosed) return;
+    this.#isWorkloadLost = this.#isDraining = true;
+    this.#core.fail(new HttpError(502, "the workload closed the connection before it answered", { cause }));
+    await this.#reply();
+    this.#touch();
+  }
+
+  /** Forwards whole frames from `source` until it ends. `take` receives each frame and may return bytes that replace it. */
+  async #pump(
+    source: Source,
+    take: (frame: Frame) => Uint8Array | undefined,
+    write: (frames: Uint8Array) => Promise<void>,
+  ): Promise<void> {
+    for (;;) {
+      const { buffer, start } = source;
+      const parts: Uint8Array[] = [];
+      let at = start, unchangedFrom = start;
+      for (let frame = readFrame(buffer, at, source.end); frame; frame = readFrame(buffer, at, source.end)) {
+        const next = at + HEADER_BYTES + frame.payload.length;
+        const replacement = take(frame);
+        if (replacement) {
+          parts.push(buffer.subarray(unchangedFrom, at), replacement);
+          unchangedFrom = next;
+        }
+        at = next;
+      }
+      parts.push(buffer.subarray(unchangedFrom, at));
+      this.#places.resize(this.#core.openStreams);
+      await this.#reply();
+      const frames = joinBytes(parts.filter(({ length }) => length > 0));
+      if (frames.length > 0) await write(frames);
+      source.start = at;
+      this.#touch();
+      source.resize(at - start >= SMALL_BUFFER_BYTES / 2 ? LARGE_BUFFER_BYTES : SMALL_BUFFER_BYTES);
+      const added = await source.fill();
+      if (added === 0 && source.ended) return;
+      if (added >= SMALL_BUFFER_BYTES / 2) await source.fillReady();
+    }
+  }
+
+  /** Sends the relay's own frames to the client. */
+  async #reply(): Promise<void> {
+    const frames = this.#core.takeReplies();
+    if (frames.length > 0) await this.#toClient(frames);
+  }
+
+  #toClient(frames: Uint8Array): Promise<void> {
+    const write = this.#writing.then(() => writeAll(this.conn, frames));
+    this.#writing = write.catch(() => {});
+    return write;
+  }
+
+  async #toWorkload(frames: Uint8Array): Promise<void> {
+    if (this.#isWorkloadLost) return;
+    try {
+      await writeAll(this.options.upstream.conn, frames);
+    } catch {
+      this.#isWorkloadLost = true; // the pending read reports it
+    }
+  }
+
+  /** Restarts the idle timeout. While streams are open, it applies only if the client has half-closed the connection. */
+  #touch(): void {
+    const { deadlines, limits } = this.options.context;
+    if (this.isIdle) {
+      const idleMs = this.#isDraining ? limits.lingerTimeoutMs : limits.keepAliveTimeoutMs;
+      this.deadlineMs = deadlines.nowMs + idleMs;
+    } else this.deadlineMs = this.#isClientDone ? deadlines.nowMs + limits.idleTimeoutMs : Infinity;
+  }
+}

@@ -1,0 +1,336 @@
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { ClientInfo, WorkerContext } from "../context.ts";
+import { moveContent } from "../http1/content.ts";
+import { ResponseHead } from "../http1/head.ts";
+import { RequestBody, ResponseBody } from "../http2_body.ts";
+import { HttpError } from "../http_error.ts";
+import type { Watched } from "../io/deadlines.ts";
+import { ChunkingSink, type ContentSink } from "../io/sink.ts";
+import { lingerBound } from "../linger.ts";
+import { errorPage } from "../own_responses.ts";
+import { newCookie } from "../sticky.ts";
+import { RequestTally } from "../telemetry/request_tally.ts";
+import { Exchange } from "../upstream/exchange.ts";
+import { grpcFailure, isGrpc } from "./grpc_status.ts";
+import { loggedHttp2Request, responseHeaders, type RoutedRequest, routeRequest } from "./head.ts";
+
+/**
+ * Maximum wait for the first body byte of a request without Content-Length, in milliseconds. If neither data nor the end of the
+ * body arrives in this time, the body is sent chunked.
+ */
+const EMPTY_BODY_WAIT_MS = 2;
+/**
+ * Number of event-loop turns to wait for the reset of a stream. Deno reports resets with a delay; the longest observed delay was
+ * two turns.
+ */
+const RESET_TURNS = 5;
+/** Status 205 (Reset Content). A Response object with this status cannot have a body. */
+const RESET_CONTENT = 205;
+const HSTS = "strict-transport-security";
+
+export interface Http2StreamOptions {
+  context: WorkerContext;
+  client: ClientInfo;
+  /** Whether the connection has reached its stream limit. */
+  isCrowded: boolean;
+  /** Returns the error response to a request for an HTTP/2 workload, which this connection cannot serve. */
+  refuseHttp2(): HttpError;
+  /** Called once, after request and response have ended. */
+  onEnd(outcome: { isReset: boolean }): void;
+}
+
+/**
+ * An HTTP/2 request, relayed to its upstream as HTTP/1.1. Trailers and interim responses are dropped, because
+ * Request and Response cannot carry them. gRPC needs trailers: `http2/relay.ts` serves it.
+ */
+export class Http2Stream implements Watched {
+  deadlineMs = Infinity;
+  readonly #context: WorkerContext;
+  readonly #response = new ResponseHead();
+  readonly #tally: RequestTally;
+  #exchange?: Exchange;
+  #requestBody?: RequestBody;
+  #responseBody?: ResponseBody;
+  /** Idle timeout of the request and its response, milliseconds. */
+  #idleTimeoutMs = 0;
+  #isReset = false;
+  #aborted = false;
+  #ended = false;
+  #lingering?: PromiseWithResolvers<void>;
+
+  constructor(private readonly request: Request, private readonly options: Http2StreamOptions) {
+    this.#context = options.context;
+    this.#tally = new RequestTally(this.#context, options.client);
+    this.#tally.start();
+    if (this.#context.accessLog !== undefined) this.#tally.request = loggedHttp2Request(request, options);
+  }
+
+  /** Resolves with the response once its head is known. Never rejects. */
+  async respond(): Promise<Response> {
+    this.#context.deadlines.add(this);
+    this.request.signal.addEventListener("abort", this.#onReset);
+    try {
+      return await this.#relay();
+    } catch (error) {
+      this.#exchange?.abort();
+      if (error instanceof HttpError) return this.#answer(error);
+      if (!this.#aborted && !this.#requestBody?.ended) this.#context.notices.fault(error);
+      this.#end();
+      return new Response(null, { status: 500 }); // the client has disconnected
+    }
+  }
+
+  /** Aborts the upstream request, because the client has disconnected or reset the stream. */
+  abort(): void {
+    this.#aborted = true;
+    this.#exchange?.abort();
+    this.#responseBody?.abandon();
+    this.#lingering?.resolve();
+  }
+
+  onDeadline(): void {
+    this.deadlineMs = Infinity;
+    if (this.#lingering) return this.#lingering.resolve();
+    if (this.#tally.status === 0) return this.#exchange?.timeOut();
+    this.#responseBody?.fail("nothing has moved for too long");
+    this.#exchange?.abort();
+  }
+
+  readonly #onReset = () => {
+    if (this.#ended) return;
+    this.#isReset = true;
+    this.abort();
+  };
+
+  async #relay(): Promise<Response> {
+    const { request, options: { isCrowded } } = this;
+    if (isCrowded) throw new HttpError(503, "the connection has as many streams as it may");
+    if (request.body) this.#requestBody = new RequestBody(request.body);
+    const routed = routeRequest(request, this.options);
+    if (routed.route.isHttp2) throw this.options.refuseHttp2();
+    this.#idleTimeoutMs = routed.route.idleTimeoutMs ?? this.#context.limits.idleTimeoutMs;
+    const length = await this.#bodyLength(routed.contentLength);
+    this.#throwIfAborted();
+    const hasBody = length === "chunked" || (length ?? 0) > 0;
+    this.#context.counters.bytesIn += routed.head(routed.route.upstream, routed.route, length).length;
+    const exchange = this.#exchange = new Exchange({
+      context: this.#context,
+      route: routed.route,
+      client: routed.client,
+      currentRoute: routed.currentRoute,
+      requestHead: (upstream, route) => routed.head(upstream, route, length),
+      isHead: request.method === "HEAD",
+      canRetry: !hasBody && ["GET", "HEAD", "OPTIONS"].includes(request.method),
+      upgrade: false,
+      sendBody: hasBody ? (sink) => this.#sendBody(sink, routed.contentLength) : undefined,
+      onInterim: () => Promise.resolve(),
+      owner: this,
+      response: this.#response,
+    });
+    const headEnd = await exchange.respond();
+    this.#throwIfAborted();
+    return await this.#relayResponse(exchange, headEnd, routed);
+  }
+
+  /** Returns the length of the request body for the HTTP/1.1 head, or `chunked`; undefined for no body. */
+  async #bodyLength(announced: number): Promise<number | "chunked" | undefined> {
+    if (announced >= 0) return announced;
+    if (!this.#requestBody) return undefined;
+    if (!await this.#requestBody.isEmpty(EMPTY_BODY_WAIT_MS)) return "chunked";
+    await this.#throwIfReset();
+    // Servers expect `Content-Length: 0` for methods that usually have a body (RFC 9110 §8.6).
+    return ["POST", "PUT", "PATCH"].includes(this.request.method) ? 0 : undefined;
+  }
+
+  async #relayResponse(
+    exchange: Exchange,
+    headEnd: number,
+    { transportSecurity }: Pick<RoutedRequest, "transportSecurity">,
+  ): Promise<Response> {
+    const { source } = exchange.connection!;
+    const { status } = this.#response;
+    if (status > 599) throw new HttpError(502, `the workload answered with status ${status}`);
+    const headers = responseHeaders(this.#response, source.buffer);
+    const cookie = newCookie(exchange.route, this.request.headers.get("cookie") ?? "");
+    if (cookie) headers.append("set-cookie", cookie);
+    if (transportSecurity && !headers.has(HSTS)) headers.set(HSTS, transportSecurity);
+    if (exchange.followsEvents()) this.#idleTimeoutMs = Infinity;
+    source.start = headEnd;
+    const framing = exchange.framing();
+    this.#tally.status = status;
+    this.#touch();
+    if (framing.kind === "none" || status === RESET_CONTENT) {
+      if (!exchange.sent) await this.#linger(exchange.sending);
+      if (framing.kind === "none" && exchange.sent) exchange.finish();
+      else exchange.abort();
+      if (status === RESET_CONTENT) headers.delete("content-length");
+      this.#end();
+      return new Response(null, { status, headers });
+    }
+    if (framing.kind === "length" && framing.bytes <= source.buffered && exchange.sent) {
+      // The response is complete: release the upstream connection before the client reads it.
+      const content = source.buffer.slice(source.start, source.start + framing.bytes);
+      source.start += framing.bytes;
+      this.#tally.sent(framing.bytes);
+      exchange.finish();
+      this.#end();
+      return new Response(content, { status, headers });
+    }
+    const body = this.#responseBody = new ResponseBody(this.#onReset);
+    this.#relayBody(exchange, body);
+    return new Response(body.stream, { status, headers });
+  }
+
+  /** Relays the response body. Never rejects. */
+  async #relayBody(exchange: Exchange, body: ResponseBody): Promise<void> {
+    const { limits } = this.#context;
+    try {
+      await moveContent(exchange.connection!.source, exchange.framing(), body, {
+        limits,
+        raw: false,
+        maxBytes: Infinity,
+        onProgress: (bytes) => {
+          this.#tally.sent(bytes);
+          this.#touch();
+        },
+      });
+      if (!exchange.sent) await this.#linger(exchange.sending);
+      // Discard the rest of the request, which the upstream did not read: some clients read the response only
+      // after they have sent the whole request.
+      if (!exchange.sent) {
+        exchange.drop(); // otherwise, the workload could receive a body with gaps
+        await this.#discardRequest();
+      }
+      exchange.finish();
+      body.end();
+    } catch (error) {
+      exchange.abort();
+      body.fail(reasonOf(error));
+    } finally {
+      this.#end();
+    }
+  }
+
+  async #sendBody(sink: ContentSink, contentLength: number): Promise<void> {
+    const { counters, limits } = this.#context;
+    const body = this.#requestBody!;
+    const chunking = contentLength < 0 ? new ChunkingSink(sink) : undefined;
+    const out = chunking ?? sink;
+    let total = 0;
+    await sink.flush();
+    for (let chunk = await body.read(); chunk; chunk = await body.read()) {
+      total += chunk.length;
+      counters.bytesIn += chunk.length;
+      if (total > limits.maxBodyBytes) throw new HttpError(413, "the body is too large");
+      await out.write(chunk);
+      await sink.flush();
+      if (this.#tally.status === 0) this.#exchange?.touch();
+      else this.#touch();
+    }
+    if (contentLength >= 0 && total !== contentLength) {
+      throw new HttpError(400, "the body is not as long as said");
+    }
+    if (chunking) {
+      await this.#throwIfReset();
+      await chunking.end();
+    }
+  }
+
+  /** Returns a response that the proxy itself generates. */
+  #answer(error: HttpError): Response {
+    const { status, message, retryAfterSeconds, location } = error;
+    const { headers, method } = this.request;
+    if (isGrpc(headers.get("content-type") ?? "")) {
+      this.#tally.status = status;
+      this.#end();
+      return new Response(null, { status: 200, headers: Object.fromEntries(grpcFailure(error)) });
+    }
+    const { contentType, body } = errorPage(status, message, headers.get("accept") ?? "");
+    const bytes = new TextEncoder().encode(body);
+    const init = {
+      status,
+      headers: {
+        "content-type": contentType,
+        "content-length": String(bytes.length),
+        "cache-control": "no-store",
+        ...(status === 503 && { "retry-after": String(retryAfterSeconds) }),
+        ...(location !== undefined && { location }),
+      },
+    };
+    this.#tally.status = status;
+    this.#tally.sent(bytes.length);
+    if (!this.#requestBody || this.#requestBody.ended || method === "HEAD") {
+      this.#end();
+      return new Response(method === "HEAD" ? null : bytes, init);
+    }
+    const responseBody = this.#responseBody = new ResponseBody(this.#onReset);
+    this.#finishAnswer(responseBody, bytes);
+    return new Response(responseBody.stream, init);
+  }
+
+  /**
+   * Sends a response while the client is still sending the request. The response ends only after the request, because an earlier
+   * end would reset the stream, which clients treat as a failure.
+   */
+  async #finishAnswer(body: ResponseBody, bytes: Uint8Array): Promise<void> {
+    try {
+      await body.write(bytes);
+      await this.#discardRequest();
+      body.end();
+    } catch {
+      body.abandon(); // a write fails only after a disconnect
+    } finally {
+      this.#end();
+    }
+  }
+
+  async #discardRequest(): Promise<void> {
+    const read = this.#requestBody?.discard(lingerBound(this.#context, this));
+    // A failed read means that the client has reset the stream or disconnected, so there is nothing left to discard.
+    if (read) await this.#linger(read.catch(() => {}));
+  }
+
+  /** Waits for the given promise, until the request pauses for the linger timeout. */
+  async #linger(until: Promise<void>): Promise<void> {
+    const { deadlines, limits } = this.#context;
+    const lingering = this.#lingering = Promise.withResolvers<void>();
+    this.deadlineMs = deadlines.nowMs + limits.lingerTimeoutMs;
+    until.then(lingering.resolve);
+    await lingering.promise;
+    this.#lingering = undefined;
+  }
+
+  #touch(): void {
+    const { deadlines, limits } = this.#context;
+    this.deadlineMs = deadlines.nowMs + (this.#lingering ? limits.lingerTimeoutMs : this.#idleTimeoutMs);
+  }
+
+  /**
+   * Throws if the client has reset the stream. Must be called at the end of the request body to detect a truncated body: if the
+   * client aborts an upload (CANCEL), Deno's server first ends the body normally and reports the reset shortly after.
+   */
+  async #throwIfReset(): Promise<void> {
+    for (let turn = 0; turn < RESET_TURNS && !this.#aborted; turn++) {
+      await new Promise((resolve) => setTimeout(resolve, 0));
+    }
+    this.#throwIfAborted();
+  }
+
+  #throwIfAborted(): void {
+    if (this.#aborted) throw new DOMException("The client is gone", "AbortError");
+  }
+
+  /** Ends the stream and releases its upstream connection; later calls have no effect. */
+  #end(): void {
+    if (this.#ended) return;
+    this.#ended = true;
+    const workload = this.#exchange?.route.id;
+    this.#exchange = undefined;
+    this.#responseBody = undefined;
+    const { deadlines } = this.#context;
+    deadlines.remove(this);
+    this.request.signal.removeEventListener("abort", this.#onReset);
+    this.#tally.count(workload);
+    this.options.onEnd({ isReset: this.#isReset });
+  }
+}

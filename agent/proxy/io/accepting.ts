@@ -1,0 +1,152 @@
+import type { WorkerContext } from "../context.ts";
+import type { MuxStream } from "../hop/mux/stream.ts";
+import type { Counters } from "../telemetry/counters.ts";
+import type { Occupant, Place } from "./shares.ts";
+import { closeQuietly } from "./sink.ts";
+
+/** A listener and its accept loop. `ended` resolves once the loop has stopped, shortly after the listener is closed. */
+export interface Accepting {
+  listener: Deno.Listener<Deno.Conn>;
+  ended: Promise<void>;
+}
+
+/** An accepted connection. */
+export interface Connection {
+  readonly isIdle: boolean;
+  run(): Promise<void>;
+  /** Closes the connection after the current request. */
+  drain(): void;
+  /** Closes the connection immediately. */
+  close(): void;
+  /** Closes a busy connection without answering its requests. Absent if {@linkcode close} does that. */
+  cut?(): void;
+}
+
+/** Closes a connection that was evicted from its pool. */
+export function evict(connection: Connection): void {
+  if (connection.isIdle || connection.cut === undefined) connection.close();
+  else connection.cut();
+}
+
+/** A connection as the occupant of a place. `connection` is replaced once its protocol is known. */
+export class Occupying implements Occupant {
+  place?: Place;
+  connection?: Connection;
+
+  constructor(private readonly counters: Pick<Counters, "evicted">) {}
+
+  /** A connection that has not yet named a workload counts as idle, so that slow request heads are evicted by their age. */
+  get isIdle(): boolean {
+    return this.place!.workload === "" || this.connection!.isIdle;
+  }
+
+  evict(): void {
+    this.counters.evicted++;
+    evict(this.connection!);
+  }
+}
+
+/** Delay before a failed accept is retried, milliseconds. The usual cause of the failure is a lack of file descriptors. */
+const ACCEPT_RETRY_MS = 50;
+
+/**
+ * Maximum time between closing a connection and the end of its requests, milliseconds. TLS connections take up to one sweep interval
+ * of `Deadlines`.
+ */
+const CLOSED_MS = 1_000;
+const POLL_MS = 10;
+
+/** Accepts connections and passes them to `serve` until the listener is closed. */
+export function accept<C extends Deno.Conn>(listener: Deno.Listener<C>, serve: (conn: C) => void): Accepting {
+  return { listener, ended: acceptAll(listener, serve) };
+}
+
+async function acceptAll<C extends Deno.Conn>(
+  listener: Deno.Listener<C>,
+  serve: (conn: C) => void,
+): Promise<void> {
+  for (;;) {
+    try {
+      serve(await listener.accept());
+    } catch (error) {
+      // The listener was closed by the proxy.
+      if (error instanceof Deno.errors.BadResource || error instanceof Deno.errors.Interrupted) return;
+      // The client disconnected before the accept, or there are no file descriptors left.
+      await new Promise((resolve) => setTimeout(resolve, ACCEPT_RETRY_MS));
+    }
+  }
+}
+
+/** Closes listeners, and waits for their accept loops to end, because a pending accept keeps the port open. */
+export async function stopAccepting(accepting: Accepting[]): Promise<void> {
+  for (const { listener } of accepting) closeQuietly(listener);
+  await Promise.all(accepting.map(({ ended }) => ended));
+}
+
+/** Waits up to `graceMs` for draining connections to close, then closes the rest. Their requests are counted and logged afterwards. */
+export async function closeAll(
+  connections: ReadonlyMap<Connection, unknown>,
+  graceMs: number,
+): Promise<void> {
+  const poll = () => new Promise((resolve) => setTimeout(resolve, POLL_MS));
+  const endMs = performance.now() + graceMs;
+  while (connections.size > 0 && performance.now() < endMs) await poll();
+  for (const connection of connections.keys()) connection.close();
+  // Counts polls instead of time, so that a stall of the process does not cut off the last responses.
+  for (let left = CLOSED_MS / POLL_MS; connections.size > 0 && left > 0; left--) await poll();
+}
+
+/** An accepted connection before its protocol is known. */
+export class Opening implements Connection {
+  deadlineMs: number;
+  readonly isIdle = true;
+  /** Whether the connection was closed because of a timeout, an eviction or a shutdown. */
+  isClosed = false;
+
+  constructor(
+    private readonly conn: Deno.Conn | MuxStream,
+    private readonly context: Pick<WorkerContext, "deadlines" | "limits" | "closer">,
+  ) {
+    this.deadlineMs = context.deadlines.nowMs + context.limits.handshakeTimeoutMs;
+    context.deadlines.add(this);
+  }
+
+  run(): Promise<void> {
+    return Promise.resolve();
+  }
+
+  /**
+   * Shortens the timeout to a grace period. The connection is not closed at once, because the client's first request may be in
+   * flight.
+   */
+  drain(): void {
+    const { deadlines, limits } = this.context;
+    this.deadlineMs = Math.min(this.deadlineMs, deadlines.nowMs + limits.firstRequestGraceMs);
+  }
+
+  done(): void {
+    this.context.deadlines.remove(this);
+  }
+
+  close(): void {
+    if (this.isClosed) return;
+    this.isClosed = true;
+    this.done();
+    this.context.closer.cut(this.conn);
+  }
+
+  onDeadline(): void {
+    this.close();
+  }
+}
+
+/**
+ * Reports whether an error ended a connection in an expected way: a disconnect, a timeout, a protocol violation by the peer, or a
+ * close by the proxy itself. Any other error is a fault of the proxy.
+ */
+export function isPeerFailure(error: unknown): boolean {
+  return error instanceof Deno.errors.ConnectionReset || error instanceof Deno.errors.BrokenPipe ||
+    error instanceof Deno.errors.UnexpectedEof || error instanceof Deno.errors.BadResource ||
+    error instanceof Deno.errors.Interrupted || error instanceof Deno.errors.InvalidData ||
+    error instanceof Deno.errors.NotConnected || error instanceof Deno.errors.TimedOut;
+}

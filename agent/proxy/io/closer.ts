@@ -1,0 +1,194 @@
+import { endpointsOf, SocketScan } from "../../../runtime/deno/socket_scan.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { MuxStream } from "../hop/mux/stream.ts";
+import type { ProxyLimits } from "../limits.ts";
+import type { Counters } from "../telemetry/counters.ts";
+import { addressOf, isSecure, type WriteHalf } from "./conn.ts";
+import type { Deadlines, Watched } from "./deadlines.ts";
+import { type Place, Shares } from "./shares.ts";
+import { closeQuietly, writeAll } from "./sink.ts";
+
+/**
+ * Maximum number of closing connections per worker that wait for pending writes. At the limit, the oldest one of the client with
+ * the most is closed forcibly.
+ */
+export const MAX_ENDING = 1024;
+/**
+ * Maximum number of connections that are queued for a forced close in the next sweep. At the limit, all of them are closed
+ * immediately.
+ */
+export const MAX_COLLECTED = 256;
+/** Number of file descriptors to check per turn of the event loop in a scan for the sockets of connections to close. */
+const SCAN_STEP = 256;
+
+export interface CloserOptions {
+  deadlines: Deadlines;
+  limits: Pick<ProxyLimits, "lingerTimeoutMs">;
+  counters: Counters;
+}
+
+/**
+ * Closes accepted connections. After `close()` Deno keeps the socket of a TLS connection until its pending
+ * handshake or write completes, so an unresponsive client could hold a file descriptor indefinitely. Pending
+ * writes therefore get a short time to complete, then the socket is shut down with `shutdown(2)`.
+ */
+export class Closer implements Watched {
+  deadlineMs = Infinity;
+  readonly #ending = new Map<Watched, Place | undefined>();
+  readonly #places = new Shares(MAX_ENDING);
+  /**
+   * Connections to close forcibly in the next scan of the file descriptors, by local and remote address. They stay open until then.
+   */
+  readonly #doomed = new Map<string, WriteHalf<Deno.Conn>>();
+  /** Connections to close forcibly in the current scan of the file descriptors, by local and remote address. */
+  readonly #sought = new Map<string, WriteHalf<Deno.Conn>>();
+  #scan?: SocketScan;
+  #isBlind = false;
+  #timer?: ReturnType<typeof setTimeout>;
+
+  constructor(private readonly options: CloserOptions) {}
+
+  /**
+   * Closes a connection gracefully: writes `last`, if given, and waits for pending writes to complete. After `lingerTimeoutMs`, the
+   * connection is closed forcibly.
+   */
+  end(conn: WriteHalf<Deno.Conn> | MuxStream, last?: Uint8Array): void {
+    if (conn instanceof MuxStream) return conn.end();
+    if (!isSecure(conn) && last === undefined) return closeQuietly(conn);
+    const { deadlines, limits } = this.options;
+    const ending: Watched = {
+      deadlineMs: deadlines.nowMs + limits.lingerTimeoutMs,
+      onDeadline: () => {
+        this.#ended(ending);
+        this.cut(conn);
+      },
+    };
+    const client = addressOf(conn.remoteAddr);
+    this.#ending.set(
+      ending,
+      this.#places.take({ client, workload: "" }, { isIdle: true, evict: ending.onDeadline }),
+    );
+    deadlines.add(ending);
+    finish(conn, last).finally(() => {
+      if (this.#ended(ending)) closeQuietly(conn);
+    });
+  }
+
+  /**
+   * Closes a connection without waiting for pending writes: a plain connection immediately, a TLS connection within one sweep
+   * interval of {@linkcode Deadlines}.
+   */
+  cut(conn: WriteHalf<Deno.Conn> | MuxStream): void {
+    if (conn instanceof MuxStream || !isSecure(conn) || this.#isBlind) return closeQuietly(conn);
+    this.options.counters.cut++;
+    this.#cutSoon(conn);
+    if (this.#doomed.size >= MAX_COLLECTED) this.#cutAll();
+  }
+
+  /**
+   * Resets a plain TCP connection (RST) within one sweep interval of {@linkcode Deadlines}, so that its peer does not mistake
+   * truncated data for complete data. Cuts a TLS connection, and closes other kinds of connections normally.
+   */
+  reset(conn: { close(): void }): void {
+    if ("handshake" in conn) return this.cut(conn as Deno.TlsConn);
+    const isPlain = "remoteAddr" in conn;
+    if (!isPlain || this.#isBlind) closeQuietly(conn);
+    else this.#cutSoon(conn as WriteHalf<Deno.Conn>);
+  }
+
+  #cutSoon(conn: WriteHalf<Deno.Conn>): void {
+    this.#doomed.set(endpointsOf(conn), conn);
+    if (this.deadlineMs !== Infinity) return;
+    // Each sweep must handle this object after all other deadlines, so that it cuts the connections that time out in the same
+    // sweep.
+    this.options.deadlines.remove(this);
+    this.options.deadlines.add(this);
+    this.deadlineMs = -Infinity;
+  }
+
+  onDeadline(): void {
+    this.deadlineMs = Infinity;
+    if (this.#sought.size > 0) return; // the next scan follows the current one
+    this.#seek();
+    this.#step();
+  }
+
+  /** Closes all remaining connections immediately. */
+  stop(): void {
+    for (const { onDeadline } of this.#ending.keys()) onDeadline();
+    this.#cutAll();
+    this.options.deadlines.remove(this);
+    this.#scan?.[Symbol.dispose]();
+    this.#scan = undefined;
+    this.#isBlind = true;
+  }
+
+  /** Removes a connection from `#ending`. Returns false if it was already removed. */
+  #ended(ending: Watched): boolean {
+    this.options.deadlines.remove(ending);
+    this.#ending.get(ending)?.release();
+    return this.#ending.delete(ending);
+  }
+
+  #cutAll(): void {
+    clearTimeout(this.#timer);
+    while (this.#sought.size > 0 || this.#doomed.size > 0) {
+      if (this.#sought.size === 0) this.#seek();
+      this.#look(Infinity);
+      this.#giveUp();
+    }
+    this.deadlineMs = Infinity;
+  }
+
+  #step(): void {
+    if (this.#sought.size > 0 && !this.#look(SCAN_STEP)) {
+      this.#timer = setTimeout(() => this.#step(), 0);
+      return;
+    }
+    this.#giveUp();
+    if (this.#doomed.size === 0) return;
+    this.#seek();
+    this.#step();
+  }
+
+  /** Starts a scan for the sockets of all connections that are to be closed forcibly. */
+  #seek(): void {
+    for (const [endpoints, conn] of this.#doomed) this.#sought.set(endpoints, conn);
+    this.#doomed.clear();
+    try {
+      this.#scan ??= new SocketScan();
+      this.#scan.begin(this.#sought);
+    } catch (error) {
+      this.#isBlind = true;
+      const reason = reasonOf(error);
+      console.error(`proxy: TLS connections of silent clients stay until those close them: ${reason}`);
+    }
+  }
+
+  /**
+   * Checks the next `descriptors` file descriptors, and closes the connections in `#sought` that are among them. Reports whether
+   * the scan is complete.
+   */
+  #look(descriptors: number): boolean {
+    if (this.#isBlind || this.#scan === undefined) return true;
+    return this.#scan.step(descriptors, (endpoints) => {
+      closeQuietly(this.#sought.get(endpoints)!);
+      this.#sought.delete(endpoints);
+    });
+  }
+
+  /** Closes the connections whose sockets were not found: their clients have disconnected. */
+  #giveUp(): void {
+    for (const conn of this.#sought.values()) closeQuietly(conn);
+    this.#sought.clear();
+  }
+}
+
+async function finish(conn: WriteHalf, last: Uint8Array | undefined): Promise<void> {
+  try {
+    if (last !== undefined) await writeAll(conn, last);
+    await conn.closeWrite();
+  } catch {
+    // The client has disconnected.
+  }
+}

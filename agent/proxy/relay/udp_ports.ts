@@ -1,0 +1,155 @@
+import { addressOf } from "../io/conn.ts";
+import { closeQuietly } from "../io/sink.ts";
+import { type Place, Shares } from "../shares.ts";
+import { DATAGRAM_BYTES, type Datagrams, DatagramSender } from "./datagrams.ts";
+
+/**
+ * Maximum number of clients of a UDP socket. The limit is necessary because source addresses can be spoofed. At the limit, a new
+ * client evicts the oldest one of the largest holder (see `Shares`).
+ */
+export const MAX_UDP_CLIENTS = 1_024;
+/**
+ * Maximum number of pending datagrams per client; further ones are dropped. Datagrams are queued, for example, while the relay
+ * connects to the workload.
+ */
+const MAX_WAITING = 64;
+/** Maximum total size of a client's pending datagrams, bytes; further ones are dropped. */
+const MAX_WAITING_BYTES = DATAGRAM_BYTES;
+
+/** An IPv4 address and a port. */
+export interface Endpoint {
+  hostname: string;
+  port: number;
+}
+
+/** The datagrams of one client. */
+export interface ClientDatagrams extends Datagrams {
+  /** IP address of the client. */
+  readonly hostname: string;
+}
+
+/** A UDP socket shared by many clients, which are distinguished by source address and port. */
+export class UdpPort {
+  readonly #socket: Deno.DatagramConn;
+  readonly #sender: DatagramSender;
+  /** Clients by address and port. */
+  readonly #clients = new Map<string, UdpClient>();
+  readonly #places = new Shares(MAX_UDP_CLIENTS);
+  readonly #ended: Promise<void>;
+
+  /**
+   * Binds the port. Throws an Error if that fails.
+   *
+   * - `reuseAddress` binds the port although a socket on a wildcard address has it, if that socket permits it.
+   * - `serve` is called with each new client.
+   * - `destinationOf` is needed if the kernel redirects datagrams to this port. It returns the original destination of a client's
+   *   datagrams, or undefined to drop them. It is called for each datagram, because a client can change the destination at any
+   *   time.
+   */
+  constructor(
+    address: Endpoint & { reuseAddress?: boolean },
+    private readonly serve: (client: ClientDatagrams, to: Endpoint | undefined) => void,
+    private readonly destinationOf?: (from: Endpoint) => Endpoint | undefined,
+  ) {
+    this.#socket = Deno.listenDatagram({ transport: "udp", ...address });
+    this.#sender = new DatagramSender(this.#socket);
+    this.#ended = this.#receive();
+  }
+
+  /** The bound port; chosen by the kernel if port 0 was requested. */
+  get port(): number {
+    return (this.#socket.addr as Deno.NetAddr).port;
+  }
+
+  async close(): Promise<void> {
+    closeQuietly(this.#socket);
+    for (const client of this.#clients.values()) client.close();
+    await this.#ended;
+  }
+
+  async #receive(): Promise<void> {
+    const buffer = new Uint8Array(DATAGRAM_BYTES);
+    for (;;) {
+      try {
+        const [datagram, from] = await this.#socket.receive(buffer);
+        const to = this.destinationOf?.(from as Deno.NetAddr);
+        if (to === undefined && this.destinationOf !== undefined) continue;
+        this.#client(from as Deno.NetAddr, to).deliver(datagram.slice());
+      } catch (error) {
+        if (error instanceof Deno.errors.BadResource || error instanceof Deno.errors.Interrupted) return;
+        // Ignored: the error means that an earlier datagram could not be delivered.
+      }
+    }
+  }
+
+  #client(address: Deno.NetAddr, to: Endpoint | undefined): UdpClient {
+    const key = `${address.hostname} ${address.port}`;
+    const known = this.#clients.get(key);
+    if (known && known.to?.hostname === to?.hostname && known.to?.port === to?.port) return known;
+    known?.close();
+    const client = new UdpClient(this.#sender, { address, to }, () => {
+      if (this.#clients.get(key) === client) this.#clients.delete(key);
+      place?.release();
+    });
+    const holder = { client: client.hostname, workload: to?.hostname ?? "" };
+    const place: Place | undefined = this.#places.take(holder, { isIdle: true, evict: () => client.close() });
+    this.#clients.set(key, client);
+    this.serve(client, to);
+    return client;
+  }
+}
+
+/** One client of a {@linkcode UdpPort}, with the queue of its pending datagrams. */
+class UdpClient implements ClientDatagrams {
+  readonly #waiting: Uint8Array[] = [];
+  #waitingBytes = 0;
+  #reader?: (datagram: Uint8Array | undefined) => void;
+  #isClosed = false;
+
+  constructor(
+    private readonly sender: DatagramSender,
+    private readonly ends: { address: Deno.NetAddr; to: Endpoint | undefined },
+    private readonly onClose: () => void,
+  ) {}
+
+  get hostname(): string {
+    return addressOf(this.ends.address);
+  }
+
+  get to(): Endpoint | undefined {
+    return this.ends.to;
+  }
+
+  deliver(datagram: Uint8Array): void {
+    if (this.#reader) {
+      this.#reader(datagram);
+      this.#reader = undefined;
+    } else if (
+      this.#waiting.length < MAX_WAITING && this.#waitingBytes + datagram.length <= MAX_WAITING_BYTES
+    ) {
+      this.#waiting.push(datagram);
+      this.#waitingBytes += datagram.length;
+    }
+  }
+
+  receive(): Promise<Uint8Array | undefined> {
+    if (this.#isClosed || this.#waiting.length > 0) {
+      const datagram = this.#waiting.shift();
+      this.#waitingBytes -= datagram?.length ?? 0;
+      return Promise.resolve(datagram);
+    }
+    return new Promise((resolve) => this.#reader = resolve);
+  }
+
+  send(datagram: Uint8Array): void {
+    this.sender.send(datagram, this.ends.address);
+  }
+
+  close(): void {
+    if (this.#isClosed) return;
+    this.#isClosed = true;
+    this.#waiting.length = 0;
+    this.#reader?.(undefined);
+    this.onClose();
+  }
+}

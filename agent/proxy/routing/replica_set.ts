@@ -1,0 +1,83 @@
+import type { Balancer, Load } from "./balancer.ts";
+import type { Destination, Outage, Route, Service } from "../types.ts";
+
+/** Route of a request after load balancing. */
+export interface ChosenRoute extends Route {
+  /** Whether the request opens a tunnel to the workload. */
+  isTunnel?: boolean;
+  /** The chosen replica of a service; absent if the request is for a single workload. */
+  replica?: Replica;
+}
+
+/** A replica of a service in a worker's route table. */
+export interface Replica {
+  /** Route to the replica's workload. */
+  readonly route: ChosenRoute;
+  readonly load: Load;
+  /** Index of the replica within its service, from 1. */
+  readonly slot: number;
+  readonly service: ReplicaSet;
+}
+
+/** The replicas that serve the host names of a service on a host port. */
+export class ReplicaSet implements Destination {
+  readonly id: string;
+  readonly aliases: readonly string[];
+  readonly domains?: readonly string[];
+  readonly createdAtMs?: number;
+  readonly hostPort: number;
+  readonly ownsPort?: boolean;
+  readonly isSticky: boolean;
+  readonly replicas: readonly Replica[];
+  /** Outage of the service; absent if any replica can receive requests. */
+  readonly outage?: Outage;
+
+  /** `find` looks up a workload by id. It returns the workload's route or outage, or undefined if the workload is unknown. */
+  constructor(
+    service: Service,
+    find: (id: string) => Route | Outage | undefined,
+    private readonly balancer: Balancer,
+  ) {
+    const { id, aliases, domains, createdAtMs, hostPort, ownsPort, isSticky = false, replicas } = service;
+    this.id = id;
+    this.aliases = aliases;
+    this.domains = domains;
+    this.createdAtMs = createdAtMs;
+    this.hostPort = hostPort;
+    this.ownsPort = ownsPort;
+    this.isSticky = isSticky;
+    const found = replicas.map(({ id, slot }) => ({ slot, target: find(id) }));
+    this.replicas = found.flatMap(({ slot, target }) => {
+      if (target === undefined || !("upstream" in target)) return [];
+      const route: ChosenRoute = { ...target };
+      return route.replica = { route, load: balancer.load(route.id), slot, service: this };
+    });
+    if (this.replicas.length > 0) return;
+    this.outage =
+      found.map(({ target }) => target).find((target) => target !== undefined && "reason" in target) ??
+        { ...service, reason: "does not run" };
+  }
+
+  /** Chooses the route for a request. There must be at least one replica. */
+  choose(): ChosenRoute {
+    return this.balancer.choose(this.replicas).route;
+  }
+
+  /** Counts a request that is about to be sent to a replica, see {@linkcode Balancer.use}. Returns the load of the replica. */
+  use({ load }: Replica): Load {
+    this.balancer.use(load);
+    load.inFlight++;
+    return load;
+  }
+
+  /**
+   * Ejects an unreachable replica from load balancing and adds it to `tried`. Returns the route to a replica that is not in
+   * `tried`; undefined if there is none.
+   */
+  instead(failed: Replica, tried: Set<string>): ChosenRoute | undefined {
+    this.balancer.failed(failed.load);
+    tried.add(failed.route.id);
+    const others = this.replicas.filter(({ route }) => !tried.has(route.id));
+    return others.length === 0 ? undefined : this.balancer.choose(others).route;
+  }
+}

@@ -1,0 +1,91 @@
+import type { KeyPair } from "../../../runtime/deno/server_names.ts";
+
+export interface CertificateOptions {
+  certFile: string;
+  keyFile: string;
+  pollMs: number;
+  /** Called with each valid new key pair. */
+  onChange(pair: KeyPair): void;
+  /**
+   * Called if the changed files are unusable. Consecutive identical errors are reported only once. The last valid pair stays in
+   * use.
+   */
+  onRefused(reason: Error): void;
+}
+
+/**
+ * Certificate of the proxy, which is reloaded when its files change. The files are polled instead of watched, because polling also
+ * detects renamed files, replaced symbolic links and new mounts.
+ */
+export class CertificateFiles implements Disposable {
+  #pair: KeyPair;
+  /** Message of the last reported error; empty if the files are usable. */
+  #refusal = "";
+  #timer?: ReturnType<typeof setInterval>;
+  #isReading = false;
+
+  private constructor(private readonly options: CertificateOptions, pair: KeyPair) {
+    this.#pair = pair;
+    this.#timer = setInterval(() => this.#poll(), options.pollMs);
+  }
+
+  /** Reads and validates the files. Throws an Error that contains the path if a file is missing or not usable. */
+  static async open(options: CertificateOptions): Promise<CertificateFiles> {
+    const pair = await read(options);
+    check(pair, options);
+    return new CertificateFiles(options, pair);
+  }
+
+  get pair(): KeyPair {
+    return this.#pair;
+  }
+
+  [Symbol.dispose](): void {
+    clearInterval(this.#timer);
+    this.#timer = undefined;
+  }
+
+  async #poll(): Promise<void> {
+    // Reads must not overlap, because a slow read could finish after a newer one.
+    if (this.#isReading) return;
+    this.#isReading = true;
+    try {
+      const pair = await read(this.options);
+      if (this.#timer === undefined) return;
+      const isNew = pair.cert !== this.#pair.cert || pair.key !== this.#pair.key;
+      // Unusable files are validated again in each poll, because the error may be temporary, such as a lack of file descriptors.
+      if (isNew) check(pair, this.options);
+      this.#refusal = "";
+      if (!isNew) return;
+      this.#pair = pair;
+      this.options.onChange(pair);
+    } catch (error) {
+      if (this.#timer === undefined) return;
+      const refusal = error as Error;
+      if (refusal.message !== this.#refusal) this.options.onRefused(refusal);
+      this.#refusal = refusal.message;
+    } finally {
+      this.#isReading = false;
+    }
+  }
+}
+
+async function read({ certFile, keyFile }: CertificateOptions): Promise<KeyPair> {
+  const text = async (file: string) => {
+    try {
+      return await Deno.readTextFile(file);
+    } catch (cause) {
+      throw new Error(`Cannot read the proxy certificate "${file}": ${(cause as Error).message}`, { cause });
+    }
+  };
+  return { cert: await text(certFile), key: await text(keyFile) };
+}
+
+/** Validates that certificate and key can be parsed and match, by opening a TLS listener with them. */
+function check(pair: KeyPair, { certFile }: CertificateOptions): void {
+  try {
+    Deno.listenTls({ hostname: "127.0.0.1", port: 0, ...pair }).close();
+  } catch (cause) {
+    throw new Error(`Cannot use the proxy certificate "${certFile}": ${(cause as Error).message}`, { cause });
+  }
+}

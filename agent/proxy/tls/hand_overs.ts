@@ -1,0 +1,67 @@
+import { setTimeout } from "node:timers/promises";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { migrateConnections } from "../migrate_connections.ts";
+
+/** Options of {@linkcode HandOvers}. */
+export interface HandOversOptions {
+  /** Time for which replaced listeners stay open, milliseconds. */
+  openMs: number;
+  /** Serializes an action with all other changes to the workers. */
+  serially(action: () => Promise<void>): Promise<void>;
+  /** Opens new TLS listeners in all workers. */
+  open(): Promise<void>;
+  /** Closes the listeners that were replaced. */
+  close(): Promise<unknown>;
+  log: Pick<Log, "warn" | "error">;
+}
+
+/**
+ * Graceful replacement of the proxy's TLS listeners. If a listener closes at the moment when a TCP handshake completes, the kernel
+ * resets the connection. Therefore, replaced listeners stay open for a while, and {@linkcode preferNewest} directs new connections
+ * to the new ones.
+ */
+export class HandOvers implements AsyncDisposable {
+  /** Queued replacement; undefined once it has started. */
+  #queued?: Promise<void>;
+  /** Resolves once the last replacement is complete. Never rejects. */
+  #previous: Promise<void> = Promise.resolve();
+  readonly #disposing = new AbortController();
+
+  constructor(private readonly options: HandOversOptions) {}
+
+  /**
+   * Replaces all TLS listeners. Resolves once the new ones receive all new connections. Concurrent calls share a queued replacement.
+   */
+  request(): Promise<void> {
+    return this.#queued ??= this.#replace();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#disposing.abort();
+    await this.#previous;
+  }
+
+  async #replace(): Promise<void> {
+    await this.#previous;
+    await this.options.serially(async () => {
+      this.#queued = undefined;
+      if (this.#disposing.signal.aborted) return;
+      const opened = this.options.open();
+      this.#previous = opened.catch(() => {}).then(() => this.#close()); // the caller receives the error
+      await opened;
+    });
+  }
+
+  async #close(): Promise<void> {
+    const { openMs, close, log } = this.options;
+    const { signal } = this.#disposing;
+    try {
+      await setTimeout(openMs, undefined, { signal });
+      using _migration = await migrateConnections(log, signal);
+      await close();
+    } catch (error) {
+      if (!signal.aborted) log.error("replaced proxy listeners not closed", { reason: reasonOf(error) });
+    }
+  }
+}

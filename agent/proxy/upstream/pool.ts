@@ -1,0 +1,333 @@
+import { MembershipRefused } from "../hop/dialer.ts";
+import { MuxStream, SessionLost } from "../hop/mux/stream.ts";
+import { type HopSessions, keyOfPeer } from "../hop/sessions.ts";
+import { Http2WorkloadConn } from "../http2/workload_conn.ts";
+import { HttpError } from "../http_error.ts";
+import type { BufferPool } from "../io/buffers.ts";
+import type { Conn, WriteHalf } from "../io/conn.ts";
+import type { Deadlines, Watched } from "../io/deadlines.ts";
+import { Source } from "../io/source.ts";
+import type { ProxyLimits } from "../limits.ts";
+import { type Attempt, Guest, type Guests } from "../sleep/local_workloads.ts";
+import type { PeerUpstream, Upstream } from "../types.ts";
+import { type Holder, type Place, Shares } from "./shares.ts";
+
+export interface UpstreamPoolOptions {
+  limits: ProxyLimits;
+  buffers: BufferPool;
+  deadlines: Deadlines;
+  hops: HopSessions;
+  guests: Guests;
+}
+
+/** Thrown if a request gets no connection to an upstream, or loses it, because its client or workload has the largest share. */
+export class UpstreamFull extends HttpError {
+  constructor(options: { unsent: boolean }) {
+    super(503, "the workload has as many connections as it may", options);
+  }
+}
+
+/** Connections to one upstream address. */
+interface Target {
+  /** Idle connections, reused in LIFO order so that surplus connections reach their idle timeout. */
+  readonly idle: UpstreamConnection[];
+  /** Places of all connections, including those that are being opened. */
+  readonly places: Shares;
+  retired: boolean;
+  /** Usage counters of the workload at this address; unused if the address is another node's proxy. */
+  readonly guest: Guest;
+}
+
+/** A connection to an upstream; serves one request at a time. */
+export class UpstreamConnection implements Watched {
+  deadlineMs = Infinity;
+  readonly conn: WriteHalf;
+  readonly source: Source;
+  /** Whether the connection has already served a request. If so, the upstream may have closed it in the meantime. */
+  reused = false;
+  closed = false;
+  /** Whether the current response is long-lived, such as an event stream. */
+  isLasting = false;
+  /** Place among the connections to the upstream. It counts for the client and workload of the latest request. */
+  place?: Place;
+  /** Whether the connection was closed to make room for another client or workload. */
+  isEvicted = false;
+
+  constructor(
+    conn: Conn,
+    readonly target: Target,
+    private readonly pool: UpstreamPool,
+    buffers: BufferPool,
+  ) {
+    this.conn = conn;
+    this.source = new Source(conn, buffers, "responses");
+  }
+
+  /** Closes the connection after its idle timeout. */
+  onDeadline(): void {
+    this.close();
+  }
+
+  /**
+   * Handles the end of an idle connection's pending read: the upstream has disconnected or sent unexpected data, so the connection
+   * is closed. Has no effect if the connection is in use again.
+   */
+  readonly onIdleRead = (): void => {
+    if (this.deadlineMs !== Infinity) this.close();
+  };
+
+  /** Whether the connection can serve another request. */
+  get isReusable(): boolean {
+    return !(this.conn instanceof MuxStream) || this.conn.isReusable;
+  }
+
+  /** Reports whether a request may have failed only because the upstream had already closed the idle connection. */
+  isStale(failure: unknown): boolean {
+    return this.reused || (failure instanceof SessionLost && failure.wasKept);
+  }
+
+  /**
+   * Closes the connection immediately; pending reads and writes reject. Buffered data is kept, because a request in progress may
+   * still parse or forward it.
+   */
+  close(): void {
+    if (this.closed) return;
+    this.closed = true;
+    const isIdle = this.deadlineMs !== Infinity;
+    this.pool.forget(this);
+    try {
+      this.conn.close();
+    } catch (error) {
+      if (!(error instanceof Deno.errors.BadResource)) throw error;
+    }
+    if (isIdle) this.source.release();
+  }
+
+  /** Returns the connection to the pool, or closes it if it cannot be reused. */
+  release(): void {
+    this.pool.park(this);
+  }
+
+  /** Marks the current response as long-lived, such as an event stream. Drains do not wait for it. */
+  last(): void {
+    this.pool.setLasting(this, true);
+  }
+}
+
+/** Occupies the place of a connection to an upstream, from the attempt to open it. */
+class UpstreamOccupant {
+  constructor(private state: AbortController | UpstreamConnection) {}
+
+  opened(connection: UpstreamConnection): void {
+    this.state = connection;
+  }
+
+  evict(): void {
+    if (this.state instanceof AbortController) return this.state.abort(new UpstreamFull({ unsent: true }));
+    this.state.isEvicted = true;
+    this.state.close();
+  }
+}
+
+/** Connection pool for upstreams, with limits per upstream. */
+export class UpstreamPool {
+  readonly #targets = new Map<string, Target>();
+  readonly #byUpstream = new WeakMap<Upstream, Target>();
+
+  constructor(private readonly options: UpstreamPoolOptions) {
+    options.hops.onGoingAway = () => this.#closeUseless();
+  }
+
+  /**
+   * Removes an idle connection to an upstream from the pool and returns it; undefined if there is none. With `fresh`, returns only
+   * a connection that was used recently.
+   */
+  takeIdle(upstream: Upstream, { fresh }: { fresh: boolean }): UpstreamConnection | undefined {
+    const { idle } = this.#target(upstream);
+    while (idle.length > 0 && !idle[idle.length - 1].isReusable) idle[idle.length - 1].close();
+    if (fresh && idle.length > 0 && !this.#isFresh(idle[idle.length - 1])) return undefined;
+    const conn = idle.pop();
+    if (conn) {
+      if (conn.conn instanceof MuxStream) conn.conn.askIfSilent();
+      conn.reused = true;
+      conn.deadlineMs = Infinity;
+      conn.target.guest.inUse++;
+    }
+    return conn;
+  }
+
+  /**
+   * Reports whether an idle connection was used recently enough for a request that cannot be retried. The upstream may already have
+   * closed an older connection. Streams to other nodes always qualify, because a node drains them before it closes them.
+   */
+  #isFresh({ conn, deadlineMs }: UpstreamConnection): boolean {
+    const { deadlines, limits: { upstreamIdleTimeoutMs, upstreamFreshMs } } = this.options;
+    return conn instanceof MuxStream ||
+      deadlines.nowMs + upstreamIdleTimeoutMs - deadlineMs < upstreamFreshMs;
+  }
+
+  /**
+   * Opens a connection to an upstream. If `isHttp2` is set, drains wait for the connection only while requests are in progress.
+   * Rejects with the reason of `signal` if it aborts first. Other failures throw {@linkcode HttpError}, marked `unsent`:
+   *
+   * - 502: the workload is unreachable, or its node does not accept this node as a member
+   * - 503: the workload's node is unreachable, or the connection limit is reached
+   * - 504: the connection attempt timed out
+   */
+  async connect(
+    upstream: Upstream,
+    { holder, signal, isHttp2 = false }: { holder: Holder; signal?: AbortSignal; isHttp2?: boolean },
+  ): Promise<UpstreamConnection> {
+    const target = this.#target(upstream);
+    const { limits, guests } = this.options;
+    const timeout = new AbortController();
+    const opening = new UpstreamOccupant(timeout);
+    if (target.places.size >= target.places.max) target.idle[0]?.close();
+    const place = target.places.take(holder, opening);
+    if (place === undefined) throw new UpstreamFull({ unsent: true });
+    target.guest.inUse++;
+    const timeoutMs = upstream.kind === "tcp"
+      ? guests.timeoutMs(target.guest, upstream.port)
+      : limits.connectTimeoutMs;
+    const timer = setTimeout(() => timeout.abort(), timeoutMs);
+    const stop = () => timeout.abort();
+    signal?.addEventListener("abort", stop, { once: true });
+    try {
+      const dialed = await this.#dial(upstream, { signal: timeout.signal, client: holder.client });
+      const conn = isHttp2 && upstream.kind === "tcp"
+        ? new Http2WorkloadConn(dialed, (isBusy) => this.setLasting(upstreamConn, !isBusy))
+        : dialed;
+      const upstreamConn = new UpstreamConnection(conn, target, this, this.options.buffers);
+      upstreamConn.place = place;
+      opening.opened(upstreamConn);
+      this.options.deadlines.add(upstreamConn);
+      return upstreamConn;
+    } catch (error) {
+      place.release();
+      guests.leave(target.guest);
+      signal?.throwIfAborted();
+      if (timeout.signal.reason instanceof UpstreamFull) throw timeout.signal.reason;
+      if (error instanceof HttpError) throw error;
+      const options = { unsent: true, cause: error };
+      const isPeer = upstream.kind === "peer";
+      if (timeout.signal.aborted) {
+        const who = isPeer ? "the workload's node" : "the workload";
+        throw new HttpError(504, `${who} did not accept the connection in time`, options);
+      }
+      if (error instanceof MembershipRefused) {
+        throw new HttpError(502, "the workload's node refuses this one", options);
+      }
+      if (isPeer) throw new HttpError(503, "the workload's node cannot be reached", options);
+      if (!(error instanceof Deno.errors.ConnectionRefused)) {
+        throw new HttpError(502, "the workload cannot be reached", options);
+      }
+      throw new HttpError(502, "the workload does not accept connections", { ...options, hop: "closed" });
+    } finally {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", stop);
+    }
+  }
+
+  /**
+   * Removes all upstreams except the given ones. Closes the connections to removed upstreams: idle ones immediately, those in use
+   * after the current request.
+   */
+  retain(upstreams: Iterable<Upstream>): void {
+    const kept = new Set<Target>(), peers: PeerUpstream[] = [];
+    for (const upstream of upstreams) {
+      kept.add(this.#target(upstream));
+      if (upstream.kind === "peer") peers.push(upstream);
+    }
+    for (const [key, target] of this.#targets) if (!kept.has(target)) this.#retire(key, target);
+    this.options.hops.retain(peers);
+  }
+
+  /**
+   * Returns a connection to the pool. Closes it if it has unread bytes, its upstream was removed, or too many
+   * are idle.
+   */
+  park(conn: UpstreamConnection): void {
+    const { target, source } = conn;
+    const { limits, deadlines } = this.options;
+    if (conn.closed) return;
+    if (
+      target.retired || !conn.isReusable || source.hasUnread || source.ended || source.isReading ||
+      target.idle.length >= limits.maxIdleUpstreamConnections
+    ) return conn.close();
+    conn.deadlineMs = deadlines.nowMs + limits.upstreamIdleTimeoutMs;
+    this.#leave(conn);
+    target.idle.push(conn);
+    // The read for the next response also detects a disconnect of the upstream.
+    source.readAhead().then(conn.onIdleRead, conn.onIdleRead);
+  }
+
+  forget(conn: UpstreamConnection): void {
+    this.options.deadlines.remove(conn);
+    conn.place?.release();
+    const at = conn.target.idle.indexOf(conn);
+    if (at >= 0) conn.target.idle.splice(at, 1);
+    else this.#leave(conn);
+  }
+
+  /** Sets whether drains ignore a connection. */
+  setLasting(conn: UpstreamConnection, isLasting: boolean): void {
+    if (conn.closed || conn.isLasting === isLasting) return; // a closed connection no longer counts
+    conn.isLasting = isLasting;
+    this.options.guests.setLasting(conn.target.guest, isLasting);
+  }
+
+  #leave(conn: UpstreamConnection): void {
+    this.options.guests.leave(conn.target.guest, conn);
+    conn.isLasting = false;
+  }
+
+  /** Closes the idle connections to a workload of this node. */
+  closeIdle(guest: Guest): void {
+    for (const target of this.#targets.values()) {
+      if (target.guest === guest) { for (const conn of target.idle.slice()) conn.close(); }
+    }
+  }
+
+  #closeUseless(): void {
+    for (const { idle } of this.#targets.values()) {
+      for (const conn of idle.slice()) if (!conn.isReusable) conn.close();
+    }
+  }
+
+  async #dial(upstream: Upstream, attempt: Attempt): Promise<Conn> {
+    if (upstream.kind === "peer") return await this.options.hops.open(upstream, attempt.signal);
+    const conn = await this.options.guests.connect(upstream, attempt);
+    conn.setNoDelay(true);
+    return conn;
+  }
+
+  #target(upstream: Upstream): Target {
+    const known = this.#byUpstream.get(upstream);
+    if (known && !known.retired) return known;
+    const key = keyOf(upstream);
+    const guest = upstream.kind === "tcp" ? this.options.guests.of(upstream.hostname) : undefined;
+    let target = this.#targets.get(key);
+    // The previous workload at this address woke up at another one. The connections still lead to the previous workload.
+    if (target !== undefined && guest !== undefined && target.guest !== guest) {
+      this.#retire(key, target);
+      target = undefined;
+    }
+    if (target === undefined) {
+      const places = new Shares(this.options.limits.maxUpstreamConnections);
+      this.#targets.set(key, target = { idle: [], places, retired: false, guest: guest ?? new Guest(0) });
+    }
+    this.#byUpstream.set(upstream, target);
+    return target;
+  }
+
+  #retire(key: string, target: Target): void {
+    target.retired = true;
+    this.#targets.delete(key);
+    for (const conn of target.idle.slice()) conn.close();
+  }
+}
+
+/** Returns the connection-pool key of an upstream. All workloads on the same remote node share one key. */
+export function keyOf(upstream: Upstream): string {
+  return upstream.kind === "peer" ? keyOfPeer(upstream) : `${upstream.hostname} ${upstream.port}`;
+}

@@ -1,0 +1,42 @@
+import assert from "node:assert/strict";
+import { Counters } from "../telemetry/counters.ts";
+import { DEFAULT_LIMITS } from "../limits.ts";
+import type { ProxyStats } from "../types.ts";
+import { WorkerHandle } from "./handle.ts";
+import type { WorkerRequest } from "./messages.ts";
+
+/** A worker that reports its counters once and then crashes. */
+class CrashingWorker extends EventTarget {
+  #reports = 0;
+
+  postMessage({ type, id }: WorkerRequest): void {
+    const reply = (data: unknown) => this.dispatchEvent(new MessageEvent("message", { data }));
+    if (type !== "stats") reply({ type: "done", id, failures: [] });
+    else if (this.#reports++ === 0) reply({ type, id, stats: new Counters().snapshot() });
+    else this.dispatchEvent(new ErrorEvent("error", { message: "crash" }));
+  }
+
+  terminate(): void {}
+}
+
+Deno.test("the counters of a worker that crashes while they are fetched are reported once", async () => {
+  const reported: (ProxyStats | undefined)[] = [];
+  const handle = new WorkerHandle({
+    createWorker: () => new CrashingWorker() as unknown as Worker,
+    onDeath: (_reason, last) => reported.push(last),
+    onNotice() {},
+    onWanted() {},
+    onCrowded() {},
+  });
+  await handle.start({
+    limits: DEFAULT_LIMITS,
+    http2: true,
+    sites: { plainPorts: [], httpsPort: 443 },
+    bindHosts: [],
+    trustedProxies: [],
+    workers: 1,
+  });
+  assert.ok(await handle.stats());
+  reported.push(await handle.stats());
+  assert.equal(reported.filter((stats) => stats !== undefined).length, 1);
+});
