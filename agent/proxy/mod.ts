@@ -1,7 +1,454 @@
+// The node's proxy: forwards HTTP requests, and relays TCP and UDP, to workloads on this node or, in one hop, on another.
+// This file is its main thread, which supervises the workers (`workers/worker.ts`) and sends them the routes. A request goes from
+// `listeners.ts` through `http1/connection.ts` or `http2/stream.ts` to `upstream/exchange.ts`, and arrives from another node in `hop/listener.ts`.
+
+import { CertificateFiles } from "./tls/certificate_files.ts";
+import { sumStats } from "./telemetry/counters.ts";
+import { HandOvers } from "./tls/hand_overs.ts";
+import { fingerprintOf } from "./hop/protocol.ts";
+import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
+import { PortChecks } from "./ports.ts";
+import { parsePortKey, portKey, type RelayPort } from "./relay/port_key.ts";
+import { portsOf, without } from "./relay/relay_ports.ts";
+import { GuestsOfWorkers } from "./sleep/sleeping_workloads.ts";
+import type {
+  ApplyOptions,
+  DomainCertificate,
+  HopIdentity,
+  Outage,
+  PortFailure,
+  Proxy,
+  ProxyOptions,
+  ProxyStats,
+  RelayTable,
+  Route,
+  Service,
+} from "./types.ts";
+import type { WorkloadRequests } from "./workload_requests.ts";
+import { WorkerHandle } from "./workers/handle.ts";
+import { moduleUrl } from "../../runtime/deno/module_url.ts";
+import { reasonOf } from "../../runtime/lib/reason.ts";
+
 export { fingerprintOf, HOP_ALPN } from "./hop/protocol.ts";
-export { openProxy } from "./supervisor.ts";
-export { AccessLogFile } from "./telemetry/access_log_file.ts";
-export { parseNetwork } from "./routing/forwarded.ts";
 export { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits } from "./limits.ts";
-export type * from "./types.ts";
+export { parseNetwork } from "./routing/forwarded.ts";
+export { AccessLogFile } from "./telemetry/access_log_file.ts";
 export { percentileMs, type WorkloadRequests } from "./workload_requests.ts";
+export type * from "./types.ts";
+
+const TLS_POLL_MS = 2_000;
+const MAX_WORKERS = 64;
+/**
+ * Base delay of the exponential backoff before a crashed worker is restarted, milliseconds. The backoff is reset once a worker has
+ * run for `STABLE_AFTER_MS`.
+ */
+const FIRST_BACKOFF_MS = 100;
+const MAX_BACKOFF_MS = 10_000;
+const STABLE_AFTER_MS = 60_000;
+
+/** Starts the proxy with its workers; no port is open yet. Throws an Error if the certificate is not usable. */
+export async function openProxy(options: ProxyOptions): Promise<Proxy> {
+  const supervisor = new Supervisor(options);
+  try {
+    await supervisor.start();
+  } catch (error) {
+    await supervisor[Symbol.asyncDispose]();
+    throw error;
+  }
+  return supervisor;
+}
+
+interface Slot {
+  handle?: WorkerHandle;
+  startedMs: number;
+  backoffMs: number;
+  timer?: ReturnType<typeof setTimeout>;
+}
+
+/**
+ * The main thread's part of the proxy: distributes the route table, sums counters and restarts crashed
+ * workers. It relays no traffic itself.
+ */
+class Supervisor implements Proxy {
+  readonly #slots: Slot[];
+  readonly #limits: ProxyLimits;
+  readonly guests = new GuestsOfWorkers(() => this.#running());
+  readonly #reserved = new Map<number, number>();
+  readonly #checks = new PortChecks();
+  #routes: readonly Route[] = [];
+  #outages: readonly Outage[] = [];
+  #services: readonly Service[] = [];
+  #isInternal = false;
+  #ports = new Set<number>();
+  #relays: RelayTable = { services: [], published: [], guests: [] };
+  /**
+   * The last applied relay table as JSON, to skip unchanged tables. Undefined if a port could not be opened, so that the next call
+   * retries it.
+   */
+  #appliedRelays?: string;
+  #certificate?: CertificateFiles;
+  #domains: readonly DomainCertificate[] = [];
+  #challenges: ReadonlyMap<string, string> = new Map();
+  /** Version of the certificates, see {@linkcode TlsCertificates}. */
+  #version = 1;
+  readonly #handOvers: HandOvers;
+  /** Summed counters of workers that have crashed. */
+  #past: ProxyStats[] = [];
+  #hop?: HopIdentity;
+  /** Queue of changes, which are applied one at a time. */
+  #queue: Promise<unknown> = Promise.resolve();
+  #closed = false;
+
+  constructor(private readonly options: ProxyOptions) {
+    const count = Math.min(MAX_WORKERS, options.workers || navigator.hardwareConcurrency || 1);
+    this.#slots = Array.from({ length: count }, () => ({ startedMs: 0, backoffMs: FIRST_BACKOFF_MS }));
+    const limits = { ...DEFAULT_LIMITS, ...options.limits };
+    this.#limits = workerLimits(limits, { workers: count, openFiles: options.openFiles ?? Infinity });
+    this.#handOvers = new HandOvers({
+      openMs: limits.replacedListenerMs,
+      serially: (action) => this.#serially(action),
+      open: () => this.#replaceListeners(),
+      close: () => this.#toRunning((handle) => handle.closeReplaced()),
+      log: options.log,
+    });
+  }
+
+  async start(): Promise<void> {
+    const { tls, log } = this.options;
+    if (tls) {
+      this.#certificate = await CertificateFiles.open({
+        ...tls,
+        pollMs: this.options.tlsPollMs ?? TLS_POLL_MS,
+        onChange: () => {
+          this.#handOvers.request().then(
+            () => log.info("proxy certificate renewed", { file: tls.certFile }),
+            (error) =>
+              log.error("proxy certificate not renewed", { file: tls.certFile, error: String(error) }),
+          );
+        },
+        onRefused: (error) =>
+          log.error("new proxy certificate refused, the old one stays", { error: error.message }),
+      });
+    }
+    await Promise.all(this.#slots.map((slot) => this.#startWorker(slot)));
+  }
+
+  apply(routes: readonly Route[], options: ApplyOptions = {}): Promise<PortFailure[]> {
+    const { outages = [], services = [], isInternal = false } = options;
+    return this.#serially(async () => {
+      this.#routes = structuredClone(routes) as Route[];
+      this.#outages = structuredClone(outages) as Outage[];
+      this.#services = structuredClone(services) as Service[];
+      this.#isInternal = isInternal;
+      for (const { hostPort } of routes) this.#reserved.delete(hostPort);
+      return await this.#distribute();
+    });
+  }
+
+  async reserve(hostPort: number): Promise<{ release(): Promise<void> }> {
+    await this.#serially(async () => {
+      this.#reserved.set(hostPort, (this.#reserved.get(hostPort) ?? 0) + 1);
+      const failure = (await this.#updatePorts()).find((one) => one.hostPort === hostPort);
+      if (!failure) return;
+      this.#unreserve(hostPort);
+      throw new Error(`Cannot open host port "${hostPort}": ${failure.reason}`);
+    });
+    let released = false;
+    return {
+      release: async () => {
+        if (released) return;
+        released = true;
+        await this.#serially(async () => {
+          this.#unreserve(hostPort);
+          await this.#updatePorts();
+        });
+      },
+    };
+  }
+
+  async setHop(identity: HopIdentity): Promise<void> {
+    fingerprintOf(identity.certificate.cert); // throws for an invalid certificate
+    await this.#serially(async () => {
+      const before = this.#hop;
+      const { bindHosts, port } = identity;
+      const isOpen = before?.port === port && before.bindHosts.join() === bindHosts.join();
+      const taken = isOpen
+        ? undefined
+        : await this.#checks.problem({ hostPort: port, protocol: "tcp" }, bindHosts);
+      const [failure] = taken ? [{ reason: taken }] : await this.#sendHop(identity);
+      if (!failure) {
+        this.#hop = identity;
+        return;
+      }
+      if (!taken && before) await this.#sendHop(before);
+      throw new Error(`Cannot open hop port "${port}": ${failure.reason}`);
+    });
+  }
+
+  checkPort(port: RelayPort): Promise<void> {
+    return this.#serially(async () => {
+      for (const { reason } of await this.#relayFailures([portKey(port)])) {
+        throw new Error(`Cannot publish host port "${portKey(port)}": ${reason}`);
+      }
+    });
+  }
+
+  applyRelays(table: RelayTable): Promise<PortFailure[]> {
+    return this.#serially(async () => {
+      // Skips an unchanged relay table: the agent applies both tables after each change, but usually only the routes have changed.
+      const text = JSON.stringify(table);
+      if (text === this.#appliedRelays) return [];
+      this.#appliedRelays = undefined;
+      const failures = await this.#relayFailures(portsOf(table));
+      this.#relays = without(structuredClone(table), failures);
+      const failed = await this.#toAll((handle) => this.#sendRelays(handle));
+      if (failed.length === 0) {
+        if (failures.length === 0) this.#appliedRelays = text;
+        return failures;
+      }
+      this.#relays = without(this.#relays, failed);
+      await this.#toAll((handle) => this.#sendRelays(handle));
+      return [...failures, ...failed];
+    });
+  }
+
+  /** Returns the ports that cannot be opened for relayed connections, with the reasons. Ports that are open already are skipped. */
+  async #relayFailures(ports: Iterable<string>): Promise<PortFailure[]> {
+    const added = [...new Set(ports).difference(portsOf(this.#relays))].map(parsePortKey);
+    return await this.#checks.failures(added, this.options.bindHosts, ({ hostPort, protocol }) => {
+      return protocol === "tcp" && this.#ports.has(hostPort) ? "the port serves HTTP" : undefined;
+    });
+  }
+
+  /** Sends the relay table to a worker. Only the first worker receives the UDP ports, because workers cannot share them. */
+  #sendRelays(handle: WorkerHandle): Promise<PortFailure[]> {
+    const { published } = this.#relays;
+    const isFirst = handle === this.#slots[0].handle;
+    const own = { redirected: undefined, published: published.filter(({ protocol }) => protocol === "tcp") };
+    return handle.relay({ table: isFirst ? this.#relays : { ...this.#relays, ...own } });
+  }
+
+  async drain(address: string, timeoutMs: number): Promise<void> {
+    await this.#toRunning((handle) => handle.drain({ address, timeoutMs }));
+  }
+
+  setCertificates(certificates: readonly DomainCertificate[]): Promise<void> {
+    this.#domains = certificates;
+    return this.#handOvers.request();
+  }
+
+  setChallenges(challenges: ReadonlyMap<string, string>): Promise<PortFailure[]> {
+    this.#challenges = challenges;
+    return this.#serially(async () => {
+      await this.#toAll((handle) => handle.setChallenges({ challenges }));
+      return this.#challengePorts().every((port) => this.#ports.has(port)) ? [] : await this.#distribute();
+    });
+  }
+
+  async stats(): Promise<ProxyStats> {
+    const live = await Promise.all(this.#running().map((handle) => handle.stats()));
+    return sumStats([...this.#past, ...live.filter((one) => one !== undefined)]);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    if (this.#closed) return;
+    this.#closed = true;
+    this.#certificate?.[Symbol.dispose]();
+    await this.#handOvers[Symbol.asyncDispose]();
+    await this.#queue;
+    await Promise.all(this.#slots.map(async (slot) => {
+      clearTimeout(slot.timer);
+      await slot.handle?.stop(this.#limits.shutdownGraceMs);
+    }));
+  }
+
+  async requests(): Promise<WorkloadRequests[]> {
+    return (await Promise.all(this.#running().map((handle) => handle.requests()))).flat();
+  }
+
+  /**
+   * Returns the workers that have started. A call to a worker that is still loading its modules would time out, and the worker
+   * would be terminated.
+   */
+  #running(): WorkerHandle[] {
+    return this.#slots.flatMap(({ handle }) => handle?.isStarted ? [handle] : []);
+  }
+
+  #wantedPorts(): Set<number> {
+    const destinations = this.#isInternal ? [] : [...this.#routes, ...this.#outages];
+    return new Set([
+      ...destinations.map(({ hostPort }) => hostPort),
+      ...this.#reserved.keys(),
+      ...this.#challengePorts(),
+    ]);
+  }
+
+  /** Opens and closes ports. Unlike `#distribute`, sends nothing if the wanted ports are the open ones. */
+  async #updatePorts(): Promise<PortFailure[]> {
+    return this.#wantedPorts().symmetricDifference(this.#ports).size === 0 ? [] : await this.#distribute();
+  }
+
+  /** Sends the routes to all workers, and opens and closes ports. A port is open on all of them or, after a failure, on none. */
+  async #distribute(): Promise<PortFailure[]> {
+    const wanted = this.#wantedPorts();
+    const before = this.#ports;
+    const added = [...wanted.difference(before)].map((hostPort) => ({ hostPort, protocol: "tcp" as const }));
+    const published = portsOf(this.#relays);
+    const taken = await this.#checks.failures(added, this.options.bindHosts, (port) => {
+      return published.has(portKey(port)) ? "the port is published for another protocol" : undefined;
+    });
+    const failures = new Map(taken.map(({ hostPort, reason }) => [hostPort, reason]));
+    this.#ports = new Set([...wanted].filter((port) => !failures.has(port)));
+    const failed = await this.#send();
+    for (const { hostPort, reason } of failed) failures.set(hostPort, reason);
+    // Ports that were open before keep their old listeners. All other failed ports are closed on all workers.
+    const closed = failed.filter(({ hostPort }) => !before.has(hostPort));
+    for (const { hostPort } of closed) this.#ports.delete(hostPort);
+    if (closed.length > 0) await this.#send();
+    if (this.#ports.symmetricDifference(before).size > 0) this.options.onPorts?.([...this.#ports]);
+    return [...failures].map(([hostPort, reason]) => ({ hostPort, reason }));
+  }
+
+  #challengePorts(): readonly number[] {
+    return this.#challenges.size > 0 ? this.options.plainPorts ?? [PLAIN_HTTP_PORT] : [];
+  }
+
+  #sendHop(identity: HopIdentity): Promise<PortFailure[]> {
+    return this.#toAll((handle) => handle.hop({ identity }));
+  }
+
+  #send(): Promise<PortFailure[]> {
+    return this.#toAll((handle) => this.#sendRoutes(handle));
+  }
+
+  #sendRoutes(handle: WorkerHandle): Promise<PortFailure[]> {
+    return handle.apply({
+      routes: this.#routes,
+      outages: this.#outages,
+      services: this.#services,
+      ports: [...this.#ports],
+    });
+  }
+
+  #sendCertificates(handle: WorkerHandle): Promise<PortFailure[]> {
+    const certificates = { version: this.#version, files: this.#certificate?.pair, domains: this.#domains };
+    return handle.setCertificates({ certificates });
+  }
+
+  async #toAll(send: (handle: WorkerHandle) => Promise<PortFailure[]>): Promise<PortFailure[]> {
+    const results = await Promise.all(this.#slots.map(({ handle }) => handle ? toOne(handle, send) : []));
+    return results.flat();
+  }
+
+  async #toRunning(send: (handle: WorkerHandle) => Promise<unknown>): Promise<void> {
+    await Promise.all(this.#running().map((handle) => toOne(handle, send)));
+  }
+
+  /** Opens new TLS listeners with the current certificates. */
+  async #replaceListeners(): Promise<void> {
+    this.#version++;
+    for (const { hostPort, reason } of await this.#toAll((handle) => this.#sendCertificates(handle))) {
+      this.options.log.error("proxy worker cannot open a port again", { hostPort, reason });
+    }
+  }
+
+  async #startWorker(slot: Slot): Promise<void> {
+    const { bindHosts, baseDomain, createWorker, http2 = true, plainPorts = [PLAIN_HTTP_PORT] } =
+      this.options;
+    const { trustedProxies = [], httpsPort = HTTPS_PORT, hstsSeconds, accessLog } = this.options;
+    slot.startedMs = performance.now();
+    const handle = new WorkerHandle({
+      createWorker: createWorker ?? newWorker,
+      onDeath: (reason, last) => this.#onDeath(slot, handle, { reason, last }),
+      onStale: this.options.onStale,
+      onCrowded: () => {
+        this.#handOvers.request().catch((error) =>
+          this.options.log.error("crowded proxy listeners not replaced", { reason: reasonOf(error) })
+        );
+      },
+      onAccess: accessLog?.write,
+      onWanted: (address) => this.guests.requested(address),
+      onNotice: ({ level, message, fields }) => this.options.log[level](message, fields),
+    });
+    slot.handle = handle;
+    await handle.start({
+      limits: this.#limits,
+      http2,
+      sites: { plainPorts, httpsPort, hstsSeconds },
+      bindHosts,
+      baseDomain,
+      accessLog: accessLog && { hasQueries: accessLog.hasQueries },
+      trustedProxies,
+      workers: this.#slots.length,
+    });
+    await this.guests.restore(handle);
+    await toOne(handle, () => this.#sendCertificates(handle));
+    await toOne(handle, () => handle.setChallenges({ challenges: this.#challenges }));
+    const identity = this.#hop;
+    for (const failure of identity ? await toOne(handle, () => handle.hop({ identity })) : []) {
+      this.options.log.error("proxy worker cannot open the hop port", { ...failure });
+    }
+  }
+
+  #onDeath(slot: Slot, handle: WorkerHandle, { reason, last }: { reason: string; last?: ProxyStats }): void {
+    if (slot.handle !== handle) return;
+    slot.handle = undefined;
+    if (last) this.#past = [sumStats([...this.#past, { ...last, openConnections: 0 }])];
+    if (this.#closed) return;
+    if (performance.now() - slot.startedMs > STABLE_AFTER_MS) slot.backoffMs = FIRST_BACKOFF_MS;
+    this.options.log.error("proxy worker died, starting another", { reason, afterMs: slot.backoffMs });
+    slot.timer = setTimeout(() => this.#replace(slot), slot.backoffMs);
+    slot.backoffMs = Math.min(slot.backoffMs * 2, MAX_BACKOFF_MS);
+  }
+
+  #replace(slot: Slot): void {
+    this.#serially(async () => {
+      if (this.#closed) return;
+      await this.#startWorker(slot);
+      const { handle } = slot;
+      if (!handle) return;
+      const failures = [
+        ...await toOne(handle, () => this.#sendRoutes(handle)),
+        ...await toOne(handle, () => this.#sendRelays(handle)),
+      ];
+      for (const failure of failures) {
+        this.options.log.error("proxy worker cannot open a port", { ...failure });
+      }
+    }).catch((error) => this.options.log.error("proxy worker not started", { error: String(error) }));
+  }
+
+  #unreserve(hostPort: number): void {
+    const count = (this.#reserved.get(hostPort) ?? 0) - 1;
+    if (count > 0) this.#reserved.set(hostPort, count);
+    else this.#reserved.delete(hostPort);
+  }
+
+  #serially<T>(action: () => Promise<T>): Promise<T> {
+    const result = this.#queue.then(action);
+    this.#queue = result.catch(() => {});
+    return result;
+  }
+}
+
+/**
+ * Sends settings to a worker and returns the ports that it could not open. A crash during the call is not an error, because the
+ * worker gets the settings after its restart.
+ */
+async function toOne<T = PortFailure[]>(
+  handle: WorkerHandle,
+  send: (handle: WorkerHandle) => Promise<T>,
+): Promise<T | never[]> {
+  try {
+    return await send(handle);
+  } catch (error) {
+    if (!handle.isDead) throw error;
+    return [];
+  }
+}
+
+/** Starts a worker thread. In a bundle, its module is a file beside the main one. */
+function newWorker(): Worker {
+  const url = moduleUrl(import.meta);
+  const file = url.endsWith(".ts") ? "./workers/worker.ts" : "./proxy_worker.js";
+  return new Worker(new URL(file, url), { type: "module", name: "hypercore proxy" });
+}
