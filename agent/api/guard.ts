@@ -39,7 +39,7 @@ export interface RequestFacts {
 }
 
 /** Collects the headers for the authorization of a request. `header` returns a header by its name in lower case. */
-export function requestFacts(
+export function requestOrigin(
   host: string | undefined,
   header: (name: string) => string | string[] | undefined,
 ): RequestFacts {

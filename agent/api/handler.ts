@@ -25,7 +25,7 @@ import {
   holdCall,
   isLoopbackName,
   peerHost,
-  requestFacts,
+  requestOrigin,
 } from "./guard.ts";
 import { ACCESS_ENDED, accessLost, stopAtLostAccess } from "./lost_access.ts";
 import type { OpenCall } from "./open_calls.ts";
@@ -134,7 +134,7 @@ async function answer(
   const handler = options.handlers.get((request.url ?? "").split("?", 1)[0]);
   const call = handler && callName(handler.requestPath);
   const host = peerHost(request.socket.remoteAddress);
-  const facts = requestFacts(
+  const facts = requestOrigin(
     ("authority" in request ? request.authority : undefined) ?? headers.host,
     (name) => headers[name],
   );

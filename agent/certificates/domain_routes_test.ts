@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { Route } from "../proxy/mod.ts";
 import { domainsToSecure, MAX_SECURED_DOMAINS, siblingsOf, withHttps } from "./domain_routes.ts";
 
-const relays = { services: [], published: [], guests: [] };
+const relays = { services: [], published: [], workloads: [] };
 
 function route(id: string, hostPort: number, domains: string[]): Route {
   return { id, aliases: [], domains, hostPort, upstream: { kind: "tcp", hostname: "10.0.0.1", port: 80 } };

@@ -41,8 +41,8 @@ export class ClusterRoutes {
     };
   }
 
-  #published({ guests }: RelayTable): RelayTable["published"] {
-    const addresses = new Map(guests.map(({ id, address }) => [id, address]));
+  #published({ workloads }: RelayTable): RelayTable["published"] {
+    const addresses = new Map(workloads.map(({ id, address }) => [id, address]));
     const targetOf = (id: string, target: RouteTarget): RelayTarget[] => {
       if (target.kind === "local") {
         const hostname = addresses.get(id);

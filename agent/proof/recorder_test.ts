@@ -174,7 +174,7 @@ Deno.test("the duration of a run excludes the sleep before it, also after a rest
     const { clock, engine, identity, proxy } = first;
     await first.pass(3 * INTERVAL_MS);
     await first.pass(100 * INTERVAL_MS);
-    proxy.guests.held.get(container!.address!)!();
+    proxy.sleeping.held.get(container!.address!)!();
     await first.quiet();
     await first.pass(INTERVAL_MS);
     await first.stop();

@@ -6,7 +6,7 @@ import type { TrustedProxies } from "./routing/forwarded.ts";
 import type { RouteTable } from "./routing/route_table.ts";
 import type { StaleRoutes } from "./routing/stale_routes.ts";
 import type { Place, Shares } from "./shares.ts";
-import type { Guests } from "./sleep/local_workloads.ts";
+import type { LocalWorkloads } from "./sleep/local_workloads.ts";
 import type { AccessLog } from "./telemetry/access_log.ts";
 import type { Counters } from "./telemetry/counters.ts";
 import type { Notices } from "./telemetry/notices.ts";
@@ -24,7 +24,7 @@ export interface WorkerContext {
   readonly accessLog?: AccessLog;
   readonly notices: Notices;
   readonly upstreams: UpstreamPool;
-  readonly guests: Guests;
+  readonly workloads: LocalWorkloads;
   readonly stale: StaleRoutes;
   /** Parent of the pools whose places need file descriptors, see {@linkcode ProxyLimits.maxTotal}. */
   readonly total: Shares;

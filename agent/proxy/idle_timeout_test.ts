@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { freePort } from "../../tests/support/free_port.ts";
+import { until } from "../../tests/support/until.ts";
 import { pair } from "./hop/test_node.ts";
 import { latin1Bytes } from "./http1/bytes.ts";
+import { writeAll } from "./io/conn.ts";
 import { APP, withSession } from "./testing/http2.ts";
-import { writeAll } from "./io/sink.ts";
 import { appRoute, proxyTo, RawConnection, TestUpstream } from "./testing/support.ts";
-import { until } from "../../tests/support/until.ts";
 
 /** An idle timeout so short that only exempt connections outlive the test's pauses. */
 const IMPATIENT = { shutdownGraceMs: 200, idleTimeoutMs: 60 };

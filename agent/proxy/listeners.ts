@@ -1,4 +1,4 @@
-import { listenPlain, listenTls } from "../../runtime/deno/no_delay.ts";
+import { listenPlain, listenTls, type SocketOption } from "../../runtime/deno/no_delay.ts";
 import { byServerName } from "../../runtime/deno/server_names.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClientInfo, WorkerContext } from "./context.ts";
@@ -6,17 +6,24 @@ import { classifyFirstBytes } from "./first_bytes.ts";
 import { Http1Connection } from "./http1/connection.ts";
 import { Http2Connection, isHttp2Preface } from "./http2/connection.ts";
 import { Http2Front } from "./http2/front.ts";
-import { accept, type Accepting, closeAll, type Connection, isPeerFailure, Occupying, Opening, stopAccepting } from "./io/accepting.ts";
-import { addressOf, isSecure, type WriteHalf } from "./io/conn.ts";
-import { closeQuietly } from "./io/sink.ts";
+import {
+  accept,
+  type Accepting,
+  closeAll,
+  type Connection,
+  isPeerFailure,
+  Occupying,
+  Opening,
+  stopAccepting,
+  whenFree,
+} from "./io/accepting.ts";
+import { addressOf, closeQuietly, isSecure, type WriteHalf } from "./io/conn.ts";
 import { Source } from "./io/source.ts";
-import { preferNewest } from "./newest_listener.ts";
 import { OwnPortConnection } from "./own_port_connection.ts";
 import type { Destination, Relays } from "./relay/relays.ts";
 import { type Place, Shares } from "./shares.ts";
 import type { Sites } from "./tls/sites.ts";
 import type { PortFailure } from "./types.ts";
-import { whenFree } from "./when_free.ts";
 
 export interface ListenersOptions {
   context: WorkerContext;
@@ -289,4 +296,35 @@ export class Listeners {
     counters.unrecognized++;
     notices.warn(`${hostPort} ${reason}`, "proxy does not recognize a protocol", { hostPort, reason });
   }
+}
+
+/** Constants of `setsockopt(2)` on Linux. */
+const SOL_SOCKET = 1, SO_ATTACH_REUSEPORT_CBPF = 51;
+/** BPF instruction that ends a program with a constant result (BPF_RET | BPF_K). */
+const RETURN_CONSTANT = 0x06;
+/** Size of `struct sock_fprog`, which contains the length and the address of a program, bytes. */
+const PROGRAM_BYTES = 16;
+/** Size of `struct sock_filter`, an instruction, bytes. */
+const INSTRUCTION_BYTES = 8;
+
+/**
+ * Returns the socket option that makes the kernel pass all new connections to a new listener of a port while the old ones are being
+ * replaced. `count` is the number of listeners that usually share the port (SO_REUSEPORT).
+ *
+ * The kernel runs a BPF program that returns the index of the listener for a connection. Listeners are indexed from 0, in the order
+ * in which they were opened. This program always returns `count`, the index of the first additional listener. If there is none, the
+ * kernel distributes the connections among all listeners.
+ *
+ * Until the old listeners are closed, for `replacedListenerMs` of the limits, one worker therefore accepts all new
+ * connections of the port.
+ */
+export function preferNewest(count: number): SocketOption {
+  const bytes = new Uint8Array(PROGRAM_BYTES + INSTRUCTION_BYTES);
+  const view = new DataView(bytes.buffer);
+  const address = Deno.UnsafePointer.value(Deno.UnsafePointer.of(bytes));
+  view.setUint16(0, 1, true); // number of instructions
+  view.setBigUint64(8, address + BigInt(PROGRAM_BYTES), true);
+  view.setUint16(PROGRAM_BYTES, RETURN_CONSTANT, true);
+  view.setUint32(PROGRAM_BYTES + 4, count, true);
+  return [SOL_SOCKET, SO_ATTACH_REUSEPORT_CBPF, bytes.subarray(0, PROGRAM_BYTES)];
 }

@@ -2,15 +2,15 @@
 // This file is its main thread, which supervises the workers (`workers/worker.ts`) and sends them the routes. A request goes from
 // `listeners.ts` through `http1/connection.ts` or `http2/stream.ts` to `upstream/exchange.ts`, and arrives from another node in `hop/listener.ts`.
 
-import { CertificateFiles } from "./tls/certificate_files.ts";
-import { sumStats } from "./telemetry/counters.ts";
-import { HandOvers } from "./tls/hand_overs.ts";
+import { reasonOf } from "../../gossip/reason.ts";
+import { moduleUrl } from "../../runtime/deno/module_url.ts";
 import { fingerprintOf } from "./hop/protocol.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
-import { PortChecks } from "./ports.ts";
-import { parsePortKey, portKey, type RelayPort } from "./relay/port_key.ts";
-import { portsOf, without } from "./relay/relay_ports.ts";
-import { GuestsOfWorkers } from "./sleep/sleeping_workloads.ts";
+import { parsePortKey, PortChecks, portKey, portsOf, without } from "./ports.ts";
+import { SleepingInWorkers } from "./sleep/sleeping_workloads.ts";
+import { sumStats } from "./telemetry/counters.ts";
+import { CertificateFiles } from "./tls/certificate_files.ts";
+import { HandOvers } from "./tls/hand_overs.ts";
 import type {
   ApplyOptions,
   DomainCertificate,
@@ -20,20 +20,19 @@ import type {
   Proxy,
   ProxyOptions,
   ProxyStats,
+  RelayPort,
   RelayTable,
   Route,
   Service,
+  WorkloadRequests,
 } from "./types.ts";
-import type { WorkloadRequests } from "./workload_requests.ts";
 import { WorkerHandle } from "./workers/handle.ts";
-import { moduleUrl } from "../../runtime/deno/module_url.ts";
-import { reasonOf } from "../../runtime/lib/reason.ts";
 
 export { fingerprintOf, HOP_ALPN } from "./hop/protocol.ts";
 export { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits } from "./limits.ts";
 export { parseNetwork } from "./routing/forwarded.ts";
 export { AccessLogFile } from "./telemetry/access_log_file.ts";
-export { percentileMs, type WorkloadRequests } from "./workload_requests.ts";
+export { percentileMs } from "./telemetry/counters.ts";
 export type * from "./types.ts";
 
 const TLS_POLL_MS = 2_000;
@@ -72,7 +71,7 @@ interface Slot {
 class Supervisor implements Proxy {
   readonly #slots: Slot[];
   readonly #limits: ProxyLimits;
-  readonly guests = new GuestsOfWorkers(() => this.#running());
+  readonly sleeping = new SleepingInWorkers(() => this.#running());
   readonly #reserved = new Map<number, number>();
   readonly #checks = new PortChecks();
   #routes: readonly Route[] = [];
@@ -80,7 +79,7 @@ class Supervisor implements Proxy {
   #services: readonly Service[] = [];
   #isInternal = false;
   #ports = new Set<number>();
-  #relays: RelayTable = { services: [], published: [], guests: [] };
+  #relays: RelayTable = { services: [], published: [], workloads: [] };
   /**
    * The last applied relay table as JSON, to skip unchanged tables. Undefined if a port could not be opened, so that the next call
    * retries it.
@@ -367,7 +366,7 @@ class Supervisor implements Proxy {
         );
       },
       onAccess: accessLog?.write,
-      onWanted: (address) => this.guests.requested(address),
+      onWanted: (address) => this.sleeping.requested(address),
       onNotice: ({ level, message, fields }) => this.options.log[level](message, fields),
     });
     slot.handle = handle;
@@ -381,7 +380,7 @@ class Supervisor implements Proxy {
       trustedProxies,
       workers: this.#slots.length,
     });
-    await this.guests.restore(handle);
+    await this.sleeping.restore(handle);
     await toOne(handle, () => this.#sendCertificates(handle));
     await toOne(handle, () => handle.setChallenges({ challenges: this.#challenges }));
     const identity = this.#hop;

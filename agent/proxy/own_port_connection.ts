@@ -1,11 +1,10 @@
-import { type Connection, evict } from "./io/accepting.ts";
-import type { Conn, WriteHalf } from "./io/conn.ts";
 import type { WorkerContext } from "./context.ts";
 import { speaksHttp } from "./first_bytes.ts";
-import type { Destination, Relays } from "./relay/relays.ts";
-import { closeQuietly } from "./io/sink.ts";
+import { type Connection, evict } from "./io/accepting.ts";
+import { closeQuietly, type Conn, type WriteHalf } from "./io/conn.ts";
 import type { Source } from "./io/source.ts";
-import { isWithin } from "./within.ts";
+import type { Destination, Relays } from "./relay/relays.ts";
+import { isWithin } from "./io/deadlines.ts";
 
 /**
  * Timeout for detecting HTTP in a client's first data, milliseconds. If the client pauses for longer, the proxy connects to the

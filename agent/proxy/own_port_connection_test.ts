@@ -17,7 +17,7 @@ async function owned(upstream: TestUpstream, options: Parameters<typeof TestNode
     { hostPort: port, protocol: "tcp" as const, port: upstream.port, isHttp: true, targets: [target] },
   ];
   assert.deepEqual(await proxy.apply([{ ...node.route(local(upstream)), ownsPort: true }]), []);
-  assert.deepEqual(await proxy.applyRelays({ services: [], published, guests: [] }), []);
+  assert.deepEqual(await proxy.applyRelays({ services: [], published, workloads: [] }), []);
   return node;
 }
 

@@ -1,7 +1,6 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import { portKey, type RelayPort } from "./relay/port_key.ts";
-import type { PortFailure } from "./types.ts";
-import { whenFree } from "./when_free.ts";
+import { whenFree } from "./io/accepting.ts";
+import type { PortFailure, RelayPort, RelayTable } from "./types.ts";
 
 /** Checks whether the proxy can open ports. */
 export class PortChecks {
@@ -51,4 +50,36 @@ export class PortChecks {
       return "the port is taken by another program";
     }
   }
+}
+
+/** Returns the key of a port, such as `5432/tcp`. */
+export function portKey({ hostPort, protocol }: RelayPort): string {
+  return `${hostPort}/${protocol}`;
+}
+
+export function parsePortKey(key: string): RelayPort {
+  const [hostPort, protocol] = key.split("/");
+  return { hostPort: Number(hostPort), protocol: protocol === "udp" ? "udp" : "tcp" };
+}
+
+/**
+ * Returns the keys of the ports in a relay table that `RelayListeners` opens. Ports with `isHttp` are opened by the HTTP listeners
+ * instead.
+ */
+export function portsOf({ transparentPort, published }: RelayTable): Set<string> {
+  const ports = published.filter(({ isHttp }) => !isHttp).map(portKey);
+  if (transparentPort !== undefined) ports.push(portKey({ hostPort: transparentPort, protocol: "tcp" }));
+  return new Set(ports);
+}
+
+/** Returns a copy of a relay table without the ports that could not be opened. */
+export function without(table: RelayTable, failures: readonly PortFailure[]): RelayTable {
+  const failed = new Set(failures.map(({ hostPort, protocol = "tcp" }) => portKey({ hostPort, protocol })));
+  const { transparentPort: hostPort = 0, published } = table;
+  const hasFailed = failed.has(portKey({ hostPort, protocol: "tcp" }));
+  return {
+    ...table,
+    transparentPort: hasFailed ? undefined : table.transparentPort,
+    published: published.filter((port) => !failed.has(portKey(port))),
+  };
 }

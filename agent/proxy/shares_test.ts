@@ -13,8 +13,8 @@ import {
   Setting,
 } from "./http2/frames.ts";
 import { encodeFields } from "./http2/hpack.ts";
+import { writeAll } from "./io/conn.ts";
 import { DEFAULT_LIMITS, type ProxyLimits, workerLimits } from "./limits.ts";
-import { writeAll } from "./io/sink.ts";
 import { RawConnection, TestUpstream } from "./testing/support.ts";
 import type { Route, Upstream } from "./types.ts";
 
@@ -62,7 +62,11 @@ async function scene(
       { id, aliases: [], hostPort: port, upstream: via ?? local(upstream), isHttp2: isHttp2 && id === "slow" }
     ));
   await b?.proxy.apply(routes());
-  await b?.proxy.applyRelays({ services: [], published: [], guests: [{ id: "slow", address: "127.0.0.1" }] });
+  await b?.proxy.applyRelays({
+    services: [],
+    published: [],
+    workloads: [{ id: "slow", address: "127.0.0.1" }],
+  });
   const [slow, shop] = routes(b?.asUpstream());
   assert.deepEqual(await a.proxy.apply([slow, shop, { ...slow, hostPort: ownPort, ownsPort: true }]), []);
   const targets = [{
@@ -72,7 +76,7 @@ async function scene(
   const relayed = { protocol: "tcp" as const, port: upstreams.slow.port, targets };
   await a.proxy.applyRelays({
     services: [],
-    guests: [],
+    workloads: [],
     published: [{ ...relayed, hostPort: ownPort, isHttp: true }, { ...relayed, hostPort: published }],
   });
   const open = async (to: number, text: string | Uint8Array, from = GREEDY) => {
@@ -164,7 +168,7 @@ Deno.test("rule 8: a client that fills the pool of UDP clients evicts only itsel
   const targets = [{ id: "dns", upstream: { kind: "local" as const, hostname: "127.0.0.1" } }];
   const { port } = workload.addr as Deno.NetAddr;
   const published = [{ hostPort: nodes.published, protocol: "udp" as const, port, targets }];
-  assert.deepEqual(await nodes.a.proxy.applyRelays({ services: [], guests: [], published }), []);
+  assert.deepEqual(await nodes.a.proxy.applyRelays({ services: [], workloads: [], published }), []);
   /** Sends a datagram, and returns the address of its relay. */
   const send = async (client: Deno.DatagramConn) => {
     await client.send(Uint8Array.of(1), { transport: "udp", hostname: "127.0.0.1", port: nodes.published });
@@ -220,17 +224,17 @@ Deno.test("rule 8: responses that an HTTP/2 client does not accept count as its 
 
 Deno.test("rule 8: a client that fills the waits for a sleeping workload keeps nobody out", async () => {
   await using nodes = await scene({ a: { maxHeldRequests: POOL } });
-  const { guests } = nodes.a.proxy;
-  await guests.hold("127.0.0.1", () => {});
+  const { sleeping } = nodes.a.proxy;
+  await sleeping.hold("127.0.0.1", () => {});
   const answers: Promise<string>[] = [];
   while (answers.length < POOL) answers.push((await nodes.open(nodes.port, request("slow"))).rest());
-  await until("the requests wait", async () => (await guests.use("127.0.0.1")).inUse === POOL);
+  await until("the requests wait", async () => (await sleeping.use("127.0.0.1")).inUse === POOL);
   const visitor = await nodes.open(nodes.port, request("slow"), VISITOR);
   assert.match(
     await Promise.race([...answers, visitor.rest()]),
     /^HTTP\/1\.1 503 [^]*too many requests wait/,
   );
-  await guests.release("127.0.0.1");
+  await sleeping.release("127.0.0.1");
   assert.match(await visitor.rest(), DONE);
   assert.equal((await Promise.all(answers)).filter((answer) => DONE.test(answer)).length, POOL - 1);
 });

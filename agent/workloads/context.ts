@@ -1,32 +1,32 @@
-import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
+import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
+import { EventFanout } from "../../runtime/lib/channel.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { OpenedSecrets, WorkloadSecrets } from "../secrets/workload_secrets.ts";
+import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "../spec/limits.ts";
+import type { ParseContext } from "../spec/mod.ts";
+import type { ReplicaSpec } from "../spec/spec.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
-import { AdmissionLedger, type Capacity } from "./admission.ts";
-import type { DependencyLookup } from "./boot_order.ts";
-import { EventFanout } from "../../runtime/lib/channel.ts";
-import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { ServiceGroup } from "../volumes/service_groups.ts";
+import { AdmissionLedger, type Capacity } from "./admission.ts";
+import type { AdmissionPolicies } from "./admission_policies.ts";
+import type { DependencyLookup } from "./boot_order.ts";
 import { HealthChecks } from "./health/mod.ts";
 import { encodeState } from "./labels.ts";
-import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "../spec/limits.ts";
 import type { NodeDevices } from "./node_devices.ts";
-import type { ParseContext } from "../spec/mod.ts";
-import type { AdmissionPolicies } from "./admission_policies.ts";
-import { planGuests, planRoutes, type UrlOptions } from "./routes.ts";
 import { type RouteSet, RouteSync } from "./route_sync.ts";
-import type { ReplicaSpec } from "../spec/spec.ts";
+import { planRelayed, planRoutes, type UrlOptions } from "./routes.ts";
 import type { TransferPeers } from "./transfer/peers.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
 
 /** Options of {@linkcode WorkloadManager}. */
 export interface WorkloadManagerOptions {
   engine: ContainerEngine;
-  proxy: Pick<Proxy, "apply" | "applyRelays" | "checkPort" | "drain" | "guests" | "reserve">;
+  proxy: Pick<Proxy, "apply" | "applyRelays" | "checkPort" | "drain" | "reserve" | "sleeping">;
   log: Log;
   node: ParseContext & UrlOptions;
   /** Total CPU and memory that the workloads of this node can use. */
@@ -130,7 +130,7 @@ export class WorkloadContext {
         const workloads = Array.from(this.workloads.values(), (workload) => workload.routable);
         const own = {
           routes: planRoutes(workloads),
-          relays: { services: [], published: [], guests: planGuests(workloads) },
+          relays: { services: [], published: [], workloads: planRelayed(workloads) },
         };
         return options.routes?.(own) ?? own;
       },

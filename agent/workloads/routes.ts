@@ -62,7 +62,7 @@ export function planRoutes(workloads: Iterable<Routable>): Route[] {
  * Returns the targets of the proxy's TCP and UDP relays. These are running and sleeping workloads with published ports, exclusive
  * host ports or private networks, even if they are unhealthy.
  */
-export function planGuests(workloads: readonly Routable[]): RelayTable["guests"] {
+export function planRelayed(workloads: readonly Routable[]): RelayTable["workloads"] {
   return workloads.flatMap(({ id, spec: { published, ownPorts, networks }, containerAddress: address }) => {
     const isRelayed = published.length + ownPorts.length + networks.length > 0;
     return address !== undefined && isRelayed ? [{ id, address }] : [];

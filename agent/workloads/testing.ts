@@ -7,11 +7,11 @@ import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import type {
   DomainCertificate,
-  GuestUse,
   PortFailure,
   RelayTable,
   Route,
-  SleepingGuests,
+  SleepingWorkloads,
+  WorkloadActivity,
   WorkloadRequests,
 } from "../proxy/mod.ts";
 import type { WorkloadManagerOptions } from "./context.ts";
@@ -53,19 +53,19 @@ export class FakeClock {
 }
 
 /** Fake of the proxy's functions for sleeping workloads. Tests set the usage of workloads and simulate requests. */
-export class FakeGuests implements SleepingGuests {
+export class FakeSleepingWorkloads implements SleepingWorkloads {
   /** Simulated usage of each workload, by its IP address. A workload without an entry is idle. */
-  readonly uses = new Map<string, GuestUse>();
+  readonly uses = new Map<string, WorkloadActivity>();
   /** Callbacks that simulate a request to a workload whose requests are held, by the workload's IP address. */
   readonly held = new Map<string, () => void>();
   /** Outcomes of held requests, in order: `to ADDRESS` for forwarded requests, otherwise the reason of the rejection. */
   readonly outcomes: string[] = [];
 
-  use(address: string): Promise<GuestUse> {
+  use(address: string): Promise<WorkloadActivity> {
     return Promise.resolve(this.uses.get(address) ?? { inUse: 0, idleMs: Infinity });
   }
 
-  hold(address: string, onRequest: () => void): Promise<GuestUse> {
+  hold(address: string, onRequest: () => void): Promise<WorkloadActivity> {
     this.held.set(address, onRequest);
     return this.use(address);
   }
@@ -84,9 +84,9 @@ export class FakeGuests implements SleepingGuests {
 
 /** Fake proxy that records the applied routes and simulates port conflicts. */
 export class FakeProxy {
-  readonly guests = new FakeGuests();
+  readonly sleeping = new FakeSleepingWorkloads();
   routes: readonly Route[] = [];
-  relays: RelayTable = { services: [], published: [], guests: [] };
+  relays: RelayTable = { services: [], published: [], workloads: [] };
   readonly reserved: number[] = [];
   readonly takenPorts = new Set<number>();
   failures: PortFailure[] = [];

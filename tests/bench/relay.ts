@@ -1,12 +1,12 @@
 import { makeNodeCertificate } from "../../agent/proxy/hop/test_node.ts";
+import { writeAll } from "../../agent/proxy/io/conn.ts";
 import { fingerprintOf, type RelayTable, type RelayTarget } from "../../agent/proxy/mod.ts";
 import { writeCertificate } from "../../agent/proxy/testing/certificate.ts";
-import { writeAll } from "../../agent/proxy/io/sink.ts";
 import { freePort } from "../support/free_port.ts";
 import { machineFacts } from "./support/agent.ts";
 import { rssMiB } from "./support/measure.ts";
-import { type Peer, start, startHaproxyRelay } from "./support/proxy_peers.ts";
 import { selectMs, startPostgres } from "./support/postgres_server.ts";
+import { type Peer, start, startHaproxyRelay } from "./support/proxy_peers.ts";
 import type { RelayProcessOptions } from "./support/relay_process.ts";
 import { median } from "./support/stats.ts";
 
@@ -131,7 +131,7 @@ async function startNodes(port: number): Promise<Nodes> {
     const table: RelayTable = {
       services: [],
       published: [{ hostPort, protocol: "tcp", port, targets: [{ id: "app", upstream }] }],
-      guests: [{ id: "app", address: "127.0.0.1" }],
+      workloads: [{ id: "app", address: "127.0.0.1" }],
     };
     const options: RelayProcessOptions = { identity, table, workers: 1 };
     const peer = await startScript("relay", hostPort, () => JSON.stringify(options), address);

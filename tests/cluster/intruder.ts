@@ -1,6 +1,4 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../runtime/lib/log.ts";
-import { DEADLINE_MS } from "../support/until.ts";
 import type { NodeIdentity } from "../../agent/beacon/identity.ts";
 import { memoryHandshakeIdentity, memoryIdentity } from "../../agent/beacon/testing.ts";
 import { TAG } from "../../agent/cluster/core/tags.ts";
@@ -10,8 +8,10 @@ import { PeerKeys } from "../../agent/peer/handshake/peer_keys.ts";
 import { HandshakeError } from "../../agent/peer/handshake/refusal.ts";
 import { hopProver } from "../../agent/peer/hop_prover.ts";
 import { HopDialer, MembershipRefused } from "../../agent/proxy/hop/dialer.ts";
+import { closeQuietly } from "../../agent/proxy/io/conn.ts";
 import { openProxy, type Proxy } from "../../agent/proxy/mod.ts";
-import { closeQuietly } from "../../agent/proxy/io/sink.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
+import { DEADLINE_MS } from "../support/until.ts";
 import type { TestNode } from "./nodes.ts";
 
 /** A node in this process, or a member of any cluster as gossip shows it. */

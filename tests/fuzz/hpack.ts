@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { latin1 } from "../../agent/proxy/http1/bytes.ts";
 import { Http2Error } from "../../agent/proxy/http2/frames.ts";
 import { encodeFields, type HeaderField, HpackDecoder } from "../../agent/proxy/http2/hpack.ts";
-import { loggedFields, RelayRouter } from "../../agent/proxy/http2/passthrough_router.ts";
+import { loggedFields, PassthroughRouter } from "../../agent/proxy/http2/passthrough_router.ts";
 import { HttpError } from "../../agent/proxy/http_error.ts";
 import { RouteTable } from "../../agent/proxy/routing/route_table.ts";
 import { type Random, seededRandom } from "../../gossip/random.ts";
@@ -107,7 +107,7 @@ function isRelayed(fields: readonly HeaderField[], { isTrusted }: { isTrusted: b
   loggedFields(fields, { context, client }); // refused requests are logged too
   let relayed: HeaderField[];
   try {
-    relayed = new RelayRouter({ context, client, route, upstream: route.upstream }).route(fields)!;
+    relayed = new PassthroughRouter({ context, client, route, upstream: route.upstream }).route(fields)!;
   } catch (error) {
     if (error instanceof HttpError) return false;
     throw error;

@@ -1,5 +1,5 @@
 import { type Context, Hono } from "hono";
-import { bearerOf, type GuardPolicy, type RequestFacts, requestFacts } from "../guard.ts";
+import { bearerOf, type GuardPolicy, type RequestFacts, requestOrigin } from "../guard.ts";
 import type { Principal } from "../principal.ts";
 import type { BrowserSessions } from "./browser_sessions.ts";
 import type { LoginCodes } from "./login_codes.ts";
@@ -48,7 +48,7 @@ export function dashboardRoutes(logins: Logins | undefined): Hono<Env> {
  */
 export function dashboardFacts(c: Context, logins: Logins | undefined): RequestFacts {
   const { path } = c.req;
-  const facts = requestFacts(hostOf(c), (name) => c.req.header(name));
+  const facts = requestOrigin(hostOf(c), (name) => c.req.header(name));
   if (path === "/login") return logins?.codes.redeem(facts) ?? facts;
   // Sec-Fetch-Site is ignored for the dashboard's pages, so that links from other sites work. This is safe, because the pages
   // contain no data until they call the API.

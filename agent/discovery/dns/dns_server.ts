@@ -1,7 +1,7 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { accept } from "../../proxy/io/accepting.ts";
-import { closeQuietly } from "../../proxy/io/sink.ts";
+import { closeQuietly } from "../../proxy/io/conn.ts";
 import { forward } from "./forwarder.ts";
 import { addressResponse, type DnsQuery, failureResponse, parseQuery } from "./message.ts";
 import { readMessage, writeMessage } from "./stream.ts";

@@ -1,4 +1,4 @@
-import { writeAll } from "../../proxy/io/sink.ts";
+import { writeAll } from "../../proxy/io/conn.ts";
 
 /** Reads a length-prefixed DNS message from a stream (RFC 1035, section 4.2.2). Returns undefined at the end of the stream. */
 export async function readMessage(

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
-import { Certificates, MAX_CERTIFICATES } from "./certificates.ts";
+import { Certificates, MAX_CERTIFICATES } from "./dialer.ts";
 
 /** Returns a fingerprint and bytes that match it. */
 function certificate(n: number): [string, Uint8Array] {

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { writeAll } from "../io/sink.ts";
+import { until } from "../../../tests/support/until.ts";
+import { writeAll } from "../io/conn.ts";
 import { RawConnection, TestUpstream } from "../testing/support.ts";
 import { pair } from "./test_node.ts";
-import { until } from "../../../tests/support/until.ts";
 
 const TOTAL = 512 << 20;
 /**

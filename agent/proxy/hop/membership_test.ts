@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
-import { freePort } from "../../../tests/support/free_port.ts";
 import { once } from "node:events";
 import tls from "node:tls";
-import { echo, exchangeRaw, RawConnection, TestUpstream } from "../testing/support.ts";
-import { writeAll } from "../io/sink.ts";
+import { freePort } from "../../../tests/support/free_port.ts";
+import { until } from "../../../tests/support/until.ts";
 import { testIdentity } from "../../peer/handshake/test_identity.ts";
-import type { Handshake, HopProver } from "./contract.ts";
+import { writeAll } from "../io/conn.ts";
+import { echo, exchangeRaw, RawConnection, TestUpstream } from "../testing/support.ts";
+import type { Handshake, HopProver } from "../types.ts";
 import { shakeHands } from "./handshake.ts";
 import { fingerprintOf, HOP_ALPN, HOP_SERVER_NAME } from "./protocol.ts";
-import { HOP_KEY as KEY, testProver } from "./test_prover.ts";
 import { local, makeNodeCertificate, pair, TestNode } from "./test_node.ts";
-import { until } from "../../../tests/support/until.ts";
+import { HOP_KEY as KEY, testProver } from "./test_prover.ts";
 
 const LAST_GET = "GET /p HTTP/1.1\r\nHost: app.test\r\nConnection: close\r\n\r\n";
 const OTHER_KEY = new Uint8Array(32).fill(1);

@@ -4,7 +4,7 @@ import type { Closer } from "../io/closer.ts";
 import type { Deadlines, Watched } from "../io/deadlines.ts";
 import { Source } from "../io/source.ts";
 import type { ProxyLimits } from "../limits.ts";
-import type { PeerUpstream } from "./contract.ts";
+import type { PeerUpstream } from "../types.ts";
 import type { HopDialer } from "./dialer.ts";
 import { MAX_STREAMS, MuxSession } from "./mux/session.ts";
 import type { MuxStream } from "./mux/stream.ts";

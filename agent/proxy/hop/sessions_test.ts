@@ -1,19 +1,19 @@
 import assert from "node:assert/strict";
+import { until } from "../../../tests/support/until.ts";
 import { BufferPool } from "../io/buffers.ts";
+import { closeQuietly, writeAll } from "../io/conn.ts";
 import { Deadlines } from "../io/deadlines.ts";
 import { DEFAULT_LIMITS } from "../limits.ts";
-import { closeQuietly, writeAll } from "../io/sink.ts";
 import { echo, exchangeRaw, RawConnection, TestUpstream } from "../testing/support.ts";
+import type { HopIdentity } from "../types.ts";
 import { shakeHands } from "./handshake.ts";
-import { fingerprintOf, HOP_ALPN } from "./protocol.ts";
-import { HOP_KEY } from "./test_prover.ts";
-import type { HopIdentity } from "./contract.ts";
 import { MAX_STREAMS } from "./mux/session.ts";
 import { WindowBudget } from "./mux/windows.ts";
+import { fingerprintOf, HOP_ALPN } from "./protocol.ts";
 import { HopSessions, MAX_DIALS, STREAMS_BEFORE_NEXT } from "./sessions.ts";
 import { pair, type TestNodeOptions } from "./test_node.ts";
+import { HOP_KEY } from "./test_prover.ts";
 import { TestRelay } from "./test_relay.ts";
-import { until } from "../../../tests/support/until.ts";
 
 const GET = "GET /p HTTP/1.1\r\nHost: app.test\r\n\r\n";
 const LAST_GET = "GET /p HTTP/1.1\r\nHost: app.test\r\nConnection: close\r\n\r\n";

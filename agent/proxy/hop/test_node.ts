@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { type HopIdentity, openProxy, type PeerUpstream, type Proxy, type ProxyOptions } from "../mod.ts";
-import type { LocalUpstream, Route, StaleRoute, Upstream } from "../types.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
+import { type HopIdentity, openProxy, type PeerUpstream, type Proxy, type ProxyOptions } from "../mod.ts";
 import { recordingLog } from "../testing/support.ts";
+import type { LocalUpstream, Route, StaleRoute, Upstream } from "../types.ts";
 import { fingerprintOf, HOP_SERVER_NAME } from "./protocol.ts";
 import { testProver } from "./test_prover.ts";
 

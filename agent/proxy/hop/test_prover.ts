@@ -1,7 +1,7 @@
 import { PeerKeys } from "../../peer/handshake/peer_keys.ts";
 import { testIdentity } from "../../peer/handshake/test_identity.ts";
 import { hopProver, type HopProverOptions } from "../../peer/hop_prover.ts";
-import type { HopProver } from "./contract.ts";
+import type { HopProver } from "../types.ts";
 
 /** Cluster key of test nodes. */
 export const HOP_KEY = new Uint8Array(32);

@@ -1,4 +1,4 @@
-import { closeQuietly, writeAll } from "../io/sink.ts";
+import { closeQuietly, writeAll } from "../io/conn.ts";
 
 /** Pace of a {@linkcode TestRelay}: size of the next read, and delay before its data is forwarded. */
 export interface Pace {

@@ -1,21 +1,21 @@
-import { loggedRequest } from "../telemetry/access_log.ts";
-import { moveContent } from "./content.ts";
-import type { WriteHalf } from "../io/conn.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
-import type { Watched } from "../io/deadlines.ts";
-import { acceptField, errorAnswer } from "../own_responses.ts";
-import { Exchange } from "../upstream/exchange.ts";
-import { CR, putBytes, splice } from "./bytes.ts";
-import { RequestHead, ResponseHead } from "./head.ts";
-import { REWRITE_SLACK_BYTES, rewriteRequest, rewriteResponse } from "./rewrite.ts";
 import type { MuxStream } from "../hop/mux/stream.ts";
-import { Http1Router } from "./router.ts";
-import { lingerBound } from "../linger.ts";
-import { RequestTally } from "../telemetry/request_tally.ts";
 import { HttpError, malformed } from "../http_error.ts";
-import { ChunkingSink, ConnectionSink, type ContentSink, writeAll } from "../io/sink.ts";
+import { writeAll, type WriteHalf } from "../io/conn.ts";
+import type { Watched } from "../io/deadlines.ts";
+import { ChunkingSink, ConnectionSink, type ContentSink } from "../io/sink.ts";
 import type { Source } from "../io/source.ts";
 import { tunnel } from "../io/tunnel.ts";
+import { lingerBound } from "../io/closer.ts";
+import { acceptField, errorAnswer } from "../own_responses.ts";
+import { loggedRequest } from "../telemetry/access_log.ts";
+import { RequestTally } from "../telemetry/request_tally.ts";
+import { Exchange } from "../upstream/exchange.ts";
+import { CR, putBytes, splice } from "./bytes.ts";
+import { moveContent } from "./content.ts";
+import { RequestHead, ResponseHead } from "./head.ts";
+import { REWRITE_SLACK_BYTES, rewriteRequest, rewriteResponse } from "./rewrite.ts";
+import { Http1Router } from "./router.ts";
 
 const CONSUMED = -1;
 

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { eventuallyIdle } from "../testing/http2.ts";
-import { writeAll } from "../io/sink.ts";
-import { exchangeRaw, proxyTo, RawConnection, TestUpstream } from "../testing/support.ts";
 import { until } from "../../../tests/support/until.ts";
+import { writeAll } from "../io/conn.ts";
+import { eventuallyIdle } from "../testing/http2.ts";
+import { exchangeRaw, proxyTo, RawConnection, TestUpstream } from "../testing/support.ts";
 
 const LAST_GET = "GET / HTTP/1.1\r\nHost: app.test\r\nConnection: close\r\n\r\n";
 const UPGRADE = "GET / HTTP/1.1\r\nHost: app.test\r\nConnection: upgrade\r\nUpgrade: test\r\n\r\n";

@@ -8,7 +8,7 @@ import { Field, type RequestHead, type ResponseHead, type Trailers } from "./hea
 export const REWRITE_SLACK_BYTES = 512;
 
 /** Properties of the client and its connection that are forwarded to the upstream. */
-export interface ForwardingFacts {
+export interface Origin {
   clientAddress: string;
   scheme: "http" | "https";
   /** Port that the client connected to. */
@@ -21,9 +21,9 @@ export interface ForwardingFacts {
  * Returns the `X-Forwarded-*` and `Forwarded` (RFC 7239) lines that describe a client. Their values need no escaping: the host was
  * validated and contains no quotes or control characters.
  */
-export function forwardingFields(facts: ForwardingFacts, host: string): string {
-  const { clientAddress, scheme, port } = facts;
-  const asked = facts.host ?? host;
+export function forwardingFields(origin: Origin, host: string): string {
+  const { clientAddress, scheme, port } = origin;
+  const asked = origin.host ?? host;
   const node = clientAddress.includes(":") ? `"[${clientAddress}]"` : clientAddress;
   return `X-Forwarded-For: ${clientAddress}\r\nX-Forwarded-Host: ${asked}\r\nX-Forwarded-Port: ${port}\r\n` +
     `X-Forwarded-Proto: ${scheme}\r\nForwarded: for=${node};host="${asked}";proto=${scheme}\r\n`;

@@ -1,14 +1,13 @@
 import { type Authority, parseAuthority } from "../routing/authority.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
-import { forwardedFacts } from "../routing/forwarded.ts";
-import { type HopFacts, hopLine, parseHopField } from "../hop/hop_field.ts";
+import { forwardedOrigin } from "../routing/forwarded.ts";
+import { type HopField, hopLine, parseHopField } from "../hop/protocol.ts";
 import { equalsIgnoreCase, latin1, latin1Bytes } from "./bytes.ts";
 import { Field, type RequestHead } from "./head.ts";
 import { forwardingFields } from "./rewrite.ts";
 import { HttpError } from "../http_error.ts";
-import type { ChosenRoute } from "../routing/replica_set.ts";
+import { type ChosenRoute, newCookie, stick } from "../routing/replica_set.ts";
 import { workloadOf } from "../routing/route_table.ts";
-import { newCookie, stick } from "../sticky.ts";
 import type { Upstream } from "../types.ts";
 
 const NOTHING = new Uint8Array(0);
@@ -27,19 +26,19 @@ export class Http1Router {
   #hop = "";
   /** Forwarding fields of the last request from a trusted proxy or another node, one per line. */
   #fields = "";
-  #facts: HopFacts;
+  #origin: HopField;
   #hopLine = NOTHING;
   /** Cookies of the last request for a sticky service. */
   #cookies = "";
 
   constructor(private readonly context: WorkerContext, private readonly client: ClientInfo) {
-    this.#facts = connectionFacts(client);
+    this.#origin = connectionOrigin(client);
   }
 
   /** Returns the route of a request that was parsed from `buffer`. Throws {@linkcode HttpError}: 400, 404, 421, 503. */
   route(head: RequestHead, buffer: Uint8Array): ChosenRoute {
     const route = this.#route(head, buffer);
-    this.client.place?.assign(this.#facts.clientAddress, workloadOf(route));
+    this.client.place?.assign(this.#origin.clientAddress, workloadOf(route));
     return route;
   }
 
@@ -55,18 +54,18 @@ export class Http1Router {
       const host = hasHost ? latin1(buffer, hostStart, hostEnd) : this.client.host ?? "";
       this.#authority = parseAuthority(host);
       if (isHop) this.#hop = latin1(buffer, hopStart, hopEnd);
-      this.#facts = this.#factsOf(fields, host);
+      this.#origin = this.#originOf(fields, host);
       this.#fields = fields;
       this.#host = host;
       this.#ownHost = hasHost ? "" : `Host: ${host}\r\n`;
-      this.#forwarding = latin1Bytes(this.#ownHost + forwardingFields(this.#facts, host));
+      this.#forwarding = latin1Bytes(this.#ownHost + forwardingFields(this.#origin, host));
     }
     if (this.#host === "") throw new HttpError(400, "empty Host");
     if (isHop) return this.#localRoute();
     const { sites } = this.context;
     if (sites.mayAnswer(this.client)) {
       const path = latin1(buffer, head.targetStart, head.targetEnd);
-      const answer = sites.answer({ scheme: this.#facts.scheme, host: this.#authority, path });
+      const answer = sites.answer({ scheme: this.#origin.scheme, host: this.#authority, path });
       if (answer) throw answer;
     }
     const route = this.current();
@@ -85,7 +84,7 @@ export class Http1Router {
   responseLines(route: ChosenRoute): string {
     if (this.client.hop) return "";
     const cookie = route.replica?.service.isSticky ? newCookie(route, this.#cookies) : undefined;
-    const security = this.context.sites.transportSecurity(this.#facts.scheme, this.#authority.hostname);
+    const security = this.context.sites.transportSecurity(this.#origin.scheme, this.#authority.hostname);
     return (cookie ? `Set-Cookie: ${cookie}\r\n` : "") +
       (security ? `Strict-Transport-Security: ${security}\r\n` : "");
   }
@@ -100,16 +99,16 @@ export class Http1Router {
    */
   forwarding(upstream: Upstream, { id }: ChosenRoute): Uint8Array {
     if (upstream.kind === "tcp") return this.#forwarding;
-    if (this.#facts.id !== id) {
-      this.#facts = { ...this.#facts, id };
-      this.#hopLine = latin1Bytes(this.#ownHost + hopLine(this.#facts));
+    if (this.#origin.id !== id) {
+      this.#origin = { ...this.#origin, id };
+      this.#hopLine = latin1Bytes(this.#ownHost + hopLine(this.#origin));
     }
     return this.#hopLine;
   }
 
   /** Client address of the last request: as reported by a trusted proxy, or otherwise the peer address of the connection. */
   get clientAddress(): string {
-    return this.#facts.clientAddress;
+    return this.#origin.clientAddress;
   }
 
   /** Maximum length of the header lines that `forwarding` returns, in bytes. */
@@ -117,9 +116,9 @@ export class Http1Router {
     return this.#forwarding.length;
   }
 
-  #factsOf(lines: string, host: string): HopFacts {
+  #originOf(lines: string, host: string): HopField {
     const { client, context } = this;
-    const direct = client.hop ? parseHopField(this.#hop) : connectionFacts(client);
+    const direct = client.hop ? parseHopField(this.#hop) : connectionOrigin(client);
     if (lines === "") return direct;
     const fields = new Map<string, string>();
     for (const line of lines.split("\n").slice(1)) {
@@ -128,7 +127,7 @@ export class Http1Router {
       const before = fields.get(name);
       fields.set(name, before === undefined ? value : `${before},${value}`);
     }
-    return { ...direct, ...forwardedFacts(fields, { ...direct, host }, context.isTrustedProxy) };
+    return { ...direct, ...forwardedOrigin(fields, { ...direct, host }, context.isTrustedProxy) };
   }
 
   /**
@@ -136,7 +135,7 @@ export class Http1Router {
    * because such requests are not forwarded again.
    */
   #localRoute(): ChosenRoute {
-    const { id, hostPort, isTunnel } = this.#facts;
+    const { id, hostPort, isTunnel } = this.#origin;
     const route = this.context.routes.lookupLocal(hostPort, id);
     if (!route) throw new HttpError(421, "the workload does not run on this node", { hop: "not-here" });
     this.context.counters.hopsReceived++;
@@ -144,7 +143,7 @@ export class Http1Router {
   }
 }
 
-function connectionFacts({ address, hostPort, secure }: ClientInfo): HopFacts {
+function connectionOrigin({ address, hostPort, secure }: ClientInfo): HopField {
   return { id: "", hostPort, clientAddress: address, scheme: secure ? "https" : "http", port: hostPort };
 }
 

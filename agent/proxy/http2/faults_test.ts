@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import http2 from "../../../runtime/deno/http2.ts";
-import { answering, answerOf, APP, curl, eventuallyIdle, SHORT, withSession } from "../testing/http2.ts";
-import { writeAll } from "../io/sink.ts";
-import { proxyTo, TestUpstream } from "../testing/support.ts";
 import { until } from "../../../tests/support/until.ts";
+import { writeAll } from "../io/conn.ts";
+import { answering, answerOf, APP, curl, eventuallyIdle, SHORT, withSession } from "../testing/http2.ts";
+import { proxyTo, TestUpstream } from "../testing/support.ts";
 
 Deno.test("a stream reset aborts the upstream request before and during the response", async () => {
   for (const answer of ["", "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nabc"]) {

@@ -1,27 +1,32 @@
-import { type Connection, evict } from "../io/accepting.ts";
-import { parseAuthority } from "../routing/authority.ts";
-import type { WriteHalf } from "../io/conn.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
-import type { Watched } from "../io/deadlines.ts";
-import { Http2Connection } from "./connection.ts";
+import { hopLine } from "../hop/protocol.ts";
+import { latin1Bytes } from "../http1/bytes.ts";
+import { ResponseHead } from "../http1/head.ts";
 import { HttpError } from "../http_error.ts";
-import { workloadOf } from "../routing/route_table.ts";
+import { type Connection, evict } from "../io/accepting.ts";
+import type { WriteHalf } from "../io/conn.ts";
+import type { Watched } from "../io/deadlines.ts";
 import type { Source } from "../io/source.ts";
+import { parseAuthority } from "../routing/authority.ts";
 import type { ChosenRoute } from "../routing/replica_set.ts";
+import { workloadOf } from "../routing/route_table.ts";
+import type { Upstream } from "../types.ts";
+import { Exchange } from "../upstream/exchange.ts";
+import type { UpstreamConnection } from "../upstream/pool.ts";
+import { Http2Connection } from "./connection.ts";
 import { encodeNumbers, ErrorCode, FrameType, Http2Error } from "./frames.ts";
 import { readOpening } from "./opening.ts";
-import { Http2Relay } from "./passthrough.ts";
-import { RelayRouter } from "./passthrough_router.ts";
-import { WorkloadDialer } from "./workload_dialer.ts";
+import { Http2Passthrough } from "./passthrough.ts";
+import { PassthroughRouter } from "./passthrough_router.ts";
 
 /**
  * An HTTP/2 client connection on a port with HTTP/2 workloads. If the first request is for such a workload, the whole connection is
- * relayed to it ({@linkcode Http2Relay}). Otherwise the proxy serves the requests individually ({@linkcode Http2Connection}).
+ * relayed to it ({@linkcode Http2Passthrough}). Otherwise the proxy serves the requests individually ({@linkcode Http2Connection}).
  */
 export class Http2Front implements Connection, Watched {
   deadlineMs: number;
   readonly #dialer: WorkloadDialer;
-  #connection?: Http2Connection | Http2Relay;
+  #connection?: Http2Connection | Http2Passthrough;
   #isWaiting = true;
   #isDraining = false;
   #isClosed = false;
@@ -91,15 +96,15 @@ export class Http2Front implements Connection, Watched {
     this.#end();
   }
 
-  async #select(host: string): Promise<Http2Connection | Http2Relay> {
+  async #select(host: string): Promise<Http2Connection | Http2Passthrough> {
     const { conn, source, options } = this;
     const route = this.#route(host);
     if (route) options.client.place?.assign(options.client.address, workloadOf(route));
     if (!route?.isHttp2) return new Http2Connection(conn, source, { ...options, isGreeted: true });
     try {
       const { connection, ...reached } = await this.#dialer.dial(route, () => this.#route(host));
-      const router = new RelayRouter({ ...options, ...reached });
-      return new Http2Relay(conn, source, {
+      const router = new PassthroughRouter({ ...options, ...reached });
+      return new Http2Passthrough(conn, source, {
         ...options,
         upstream: connection,
         router,
@@ -132,5 +137,80 @@ export class Http2Front implements Connection, Watched {
     const { deadlines, closer } = this.options.context;
     deadlines.remove(this);
     closer.end(this.conn, encodeNumbers(FrameType.GoAway, 0, 0, code));
+  }
+}
+
+/** A connection to a workload, directly or through the proxy of its node. */
+export interface WorkloadConnection {
+  connection: UpstreamConnection;
+  upstream: Upstream;
+  /** Route to the workload: the requested route, or that of another replica of the service. */
+  route: ChosenRoute;
+}
+
+/** Opens the tunnel through which one HTTP/2 client connection is relayed to a workload. */
+export class WorkloadDialer implements Watched {
+  deadlineMs = Infinity;
+  #exchange?: Exchange;
+
+  constructor(private readonly options: { context: WorkerContext; client: ClientInfo }) {}
+
+  /**
+   * Opens a tunnel to the workload of a route, or to another replica of its service. `currentRoute` returns the latest route, for a
+   * retry after the workload has moved. Throws {@linkcode HttpError}.
+   */
+  async dial(route: ChosenRoute, currentRoute: () => ChosenRoute | undefined): Promise<WorkloadConnection> {
+    const { context, client: { address, hostPort, secure } } = this.options;
+    const response = new ResponseHead();
+    let reached = { upstream: route.upstream, route };
+    const exchange = this.#exchange = new Exchange({
+      context,
+      route: { ...route, isTunnel: true },
+      client: address,
+      currentRoute,
+      requestHead: (upstream, to) => {
+        reached = { upstream, route: to };
+        const scheme = secure ? "https" : "http";
+        const origin = { hostPort, clientAddress: address, scheme, port: hostPort } as const;
+        return latin1Bytes(
+          `GET / HTTP/1.1\r\nHost: ${to.id}\r\nConnection: Upgrade\r\nUpgrade: tunnel\r\n` +
+            `${hopLine({ ...origin, id: to.id, isTunnel: true })}\r\n`,
+        );
+      },
+      isHead: false,
+      canRetry: true,
+      upgrade: true,
+      onInterim: () => Promise.resolve(),
+      owner: this,
+      response,
+    });
+    context.deadlines.add(this);
+    try {
+      const headEnd = await exchange.respond();
+      const { connection } = exchange;
+      if (response.status !== 101 || !connection) {
+        exchange.drop();
+        throw new HttpError(502, "the workload's node does not relay HTTP/2");
+      }
+      connection.source.start = headEnd;
+      return { connection, ...reached };
+    } finally {
+      context.deadlines.remove(this);
+    }
+  }
+
+  /** Aborts the current attempt to connect. */
+  abort(): void {
+    this.#exchange?.abort();
+  }
+
+  /** Closes the connection to the workload. */
+  close(): void {
+    this.#exchange?.drop();
+  }
+
+  onDeadline(): void {
+    this.deadlineMs = Infinity;
+    this.#exchange?.timeOut();
   }
 }

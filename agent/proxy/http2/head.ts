@@ -2,16 +2,15 @@ import type { LoggedRequest } from "../telemetry/access_log.ts";
 import { parseAuthority } from "../routing/authority.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import { latin1, latin1Bytes, TARGET, TOKEN } from "../http1/bytes.ts";
-import { forwardedFacts } from "../routing/forwarded.ts";
-import { type HopFacts, hopLine } from "../hop/hop_field.ts";
+import { forwardedOrigin } from "../routing/forwarded.ts";
+import { type HopField, hopLine } from "../hop/protocol.ts";
 import { HOP_FIELD } from "../http1/fields.ts";
 import { Field, type ResponseHead } from "../http1/head.ts";
 import { forwardingFields } from "../http1/rewrite.ts";
 import { isGrpc } from "./grpc_status.ts";
 import { HttpError } from "../http_error.ts";
-import type { ChosenRoute } from "../routing/replica_set.ts";
+import { type ChosenRoute, stick } from "../routing/replica_set.ts";
 import { workloadOf } from "../routing/route_table.ts";
-import { stick } from "../sticky.ts";
 import type { Upstream } from "../types.ts";
 
 /**
@@ -71,7 +70,7 @@ export function routeRequest(
     throw new HttpError(400, "Host and :authority differ");
   }
   if (context.sites.mayAnswer(client)) {
-    const { scheme } = requestFacts(headers, host, { context, client });
+    const { scheme } = requestOrigin(headers, host, { context, client });
     const answer = context.sites.answer({ scheme, host: authority, path });
     if (answer) throw answer;
   }
@@ -92,16 +91,18 @@ export function routeRequest(
   const line = `${method} ${
     path === "/*" && method === "OPTIONS" ? "*" : path
   } HTTP/1.1\r\nHost: ${host}\r\n`;
-  const facts = requestFacts(headers, host, { context, client });
-  client.place?.assign(facts.clientAddress, workloadOf(route));
+  const origin = requestOrigin(headers, host, { context, client });
+  client.place?.assign(origin.clientAddress, workloadOf(route));
   return {
     route,
-    client: facts.clientAddress,
+    client: origin.clientAddress,
     currentRoute: () => context.routes.lookup(client.hostPort, authority),
     contentLength,
-    transportSecurity: context.sites.transportSecurity(facts.scheme, authority.hostname),
+    transportSecurity: context.sites.transportSecurity(origin.scheme, authority.hostname),
     head(upstream, { id }, body) {
-      const forwarding = upstream.kind === "peer" ? hopLine({ ...facts, id }) : forwardingFields(facts, host);
+      const forwarding = upstream.kind === "peer"
+        ? hopLine({ ...origin, id })
+        : forwardingFields(origin, host);
       let text = line + fields + forwarding;
       if (body === "chunked") text += "Transfer-Encoding: chunked\r\n";
       else if (body !== undefined) text += `Content-Length: ${body}\r\n`;
@@ -145,16 +146,16 @@ export function loggedHttp2Request(
 ): LoggedRequest {
   const [, host, target] = /^\w+:\/\/([^/?#]*)(.*)$/s.exec(url)!;
   const [referer, userAgent] = ["referer", "user-agent"].map((name) => headers.get(name) ?? "");
-  const { clientAddress } = requestFacts(headers, host, options);
+  const { clientAddress } = requestOrigin(headers, host, options);
   return { clientAddress, host, method, target, protocol: "HTTP/2.0", referer, userAgent };
 }
 
 /** Returns the client's address, scheme, host and port: as reported by a trusted proxy, or otherwise those of the connection. */
-export function requestFacts(
+export function requestOrigin(
   headers: Headers,
   host: string,
   { context, client }: { context: Pick<WorkerContext, "isTrustedProxy">; client: ClientInfo },
-): Omit<HopFacts, "id"> {
+): Omit<HopField, "id"> {
   const { address, hostPort, secure } = client;
   const scheme = secure ? "https" as const : "http" as const;
   const direct = { hostPort, clientAddress: address, scheme, port: hostPort };
@@ -162,7 +163,7 @@ export function requestFacts(
   const forwarding = new Map(
     [...headers].filter(([name]) => name === "forwarded" || name.startsWith("x-forwarded-")),
   );
-  return { ...direct, ...forwardedFacts(forwarding, { ...direct, host }, context.isTrustedProxy) };
+  return { ...direct, ...forwardedOrigin(forwarding, { ...direct, host }, context.isTrustedProxy) };
 }
 
 /**

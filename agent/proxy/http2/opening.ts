@@ -1,7 +1,6 @@
-import type { WriteHalf } from "../io/conn.ts";
-import type { ProxyLimits } from "../limits.ts";
-import { writeAll } from "../io/sink.ts";
+import { writeAll, type WriteHalf } from "../io/conn.ts";
 import type { Source } from "../io/source.ts";
+import type { ProxyLimits } from "../limits.ts";
 import {
   encodeFrame,
   encodeSettings,

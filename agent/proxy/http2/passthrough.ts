@@ -1,18 +1,17 @@
+import type { ClientInfo, WorkerContext } from "../context.ts";
+import { HttpError } from "../http_error.ts";
 import type { Connection } from "../io/accepting.ts";
 import { LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "../io/buffers.ts";
-import type { WriteHalf } from "../io/conn.ts";
-import type { ClientInfo, WorkerContext } from "../context.ts";
+import { writeAll, type WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
-import { HttpError } from "../http_error.ts";
-import { writeAll } from "../io/sink.ts";
 import type { Source } from "../io/source.ts";
-import { StreamPlaces } from "./stream_places.ts";
 import type { UpstreamConnection } from "../upstream/pool.ts";
 import { type Frame, HEADER_BYTES, Http2Error, joinBytes, PREFACE, readFrame } from "./frames.ts";
-import { RelayCore, type RelayedStream, type RequestRouter } from "./passthrough_core.ts";
+import { PassthroughCore, type PassthroughStream, type RequestRouter } from "./passthrough_core.ts";
 import { loggedFields } from "./passthrough_router.ts";
+import { StreamPlaces } from "./stream_places.ts";
 
-export interface Http2RelayOptions {
+export interface Http2PassthroughOptions {
   context: Pick<
     WorkerContext,
     "accessLog" | "closer" | "counters" | "deadlines" | "isTrustedProxy" | "limits" | "now" | "streams"
@@ -26,9 +25,9 @@ export interface Http2RelayOptions {
 }
 
 /** An HTTP/2 client connection that is relayed to a workload that speaks HTTP/2 itself. */
-export class Http2Relay implements Connection, Watched {
+export class Http2Passthrough implements Connection, Watched {
   deadlineMs = Infinity;
-  readonly #core: RelayCore;
+  readonly #core: PassthroughCore;
   readonly #places: StreamPlaces;
   /**
    * Last queued write to the client. Writes are queued, because forwarded frames and the relay's own frames must not be
@@ -44,11 +43,11 @@ export class Http2Relay implements Connection, Watched {
   constructor(
     private readonly conn: WriteHalf<Deno.Conn>,
     private readonly source: Source,
-    private readonly options: Http2RelayOptions,
+    private readonly options: Http2PassthroughOptions,
   ) {
     const { context: { limits, now }, router } = options;
     this.#places = new StreamPlaces(options, () => this.close());
-    this.#core = new RelayCore({ limits, router, now, onResponse: (stream) => this.#count(stream) });
+    this.#core = new PassthroughCore({ limits, router, now, onResponse: (stream) => this.#count(stream) });
   }
 
   get isIdle(): boolean {
@@ -68,7 +67,7 @@ export class Http2Relay implements Connection, Watched {
     }
   }
 
-  #count({ status, startedMs, fields, bytes }: RelayedStream): void {
+  #count({ status, startedMs, fields, bytes }: PassthroughStream): void {
     const { context, client, workload } = this.options;
     const { accessLog, counters, now } = context;
     counters.observe(status, now() - startedMs, workload);

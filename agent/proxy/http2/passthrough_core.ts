@@ -28,17 +28,17 @@ export interface RequestRouter {
   route(fields: readonly HeaderField[]): HeaderField[] | undefined;
 }
 
-export interface RelayCoreOptions {
+export interface PassthroughCoreOptions {
   limits: HeaderLimits & { maxStreams: number };
   router: RequestRouter;
   /** Monotonic clock, milliseconds. */
   now: () => number;
   /** Called at the end of each request that has received a response. */
-  onResponse: (stream: RelayedStream) => void;
+  onResponse: (stream: PassthroughStream) => void;
 }
 
 /** A relayed request and the state of its response. */
-export interface RelayedStream {
+export interface PassthroughStream {
   readonly startedMs: number;
   /** Head of the request. */
   readonly fields: readonly HeaderField[];
@@ -55,8 +55,8 @@ export interface RelayedStream {
  * Relays the frames between an HTTP/2 client and one workload. Streams, flow control and pings are
  * end-to-end; the relay rewrites the heads, and refuses requests for other workloads.
  */
-export class RelayCore {
-  readonly #streams = new Map<number, RelayedStream>();
+export class PassthroughCore {
+  readonly #streams = new Map<number, PassthroughStream>();
   readonly #requests: HeaderReader;
   readonly #responses: HeaderReader;
   #replies: Uint8Array[] = [];
@@ -70,7 +70,7 @@ export class RelayCore {
   /** Highest stream id that the workload accepts, from its GOAWAY frame. */
   #mostStream = Infinity;
 
-  constructor(private readonly options: RelayCoreOptions) {
+  constructor(private readonly options: PassthroughCoreOptions) {
     this.#requests = new HeaderReader(options.limits);
     this.#responses = new HeaderReader(options.limits);
   }
@@ -232,7 +232,7 @@ export class RelayCore {
    * Responds with an error. The response has no body, because a body would consume flow-control credit that the client has granted
    * to the workload.
    */
-  #refuse(id: number, stream: RelayedStream, error: HttpError): void {
+  #refuse(id: number, stream: PassthroughStream, error: HttpError): void {
     const head: HeaderField[] = stream.isGrpc
       ? [[":status", "200"], ...grpcFailure(error)]
       : [[":status", String(error.status)], ["content-length", "0"], ["cache-control", "no-store"]];
@@ -243,7 +243,7 @@ export class RelayCore {
   }
 
   /** Ends a stream whose response has begun. Clients would otherwise wait for the rest until the connection closes. */
-  #cut(id: number, { isGrpc, isRequestDone, isResponseDone }: RelayedStream): void {
+  #cut(id: number, { isGrpc, isRequestDone, isResponseDone }: PassthroughStream): void {
     if (isGrpc && !isResponseDone) {
       const error = new HttpError(502, "the workload closed the connection during its response");
       this.#replies.push(encodeHeaders(id, encodeFields(grpcTrailers(error)), true));
@@ -267,22 +267,22 @@ export class RelayCore {
     );
   }
 
-  #requestDone(id: number, stream: RelayedStream): void {
+  #requestDone(id: number, stream: PassthroughStream): void {
     stream.isRequestDone = true;
     if (stream.isResponseDone) this.#end(id, stream);
   }
 
-  #responseDone(id: number, stream: RelayedStream): void {
+  #responseDone(id: number, stream: PassthroughStream): void {
     stream.isResponseDone = true;
     if (stream.isRequestDone) this.#end(id, stream);
   }
 
-  #end(id: number, stream: RelayedStream): void {
+  #end(id: number, stream: PassthroughStream): void {
     this.#streams.delete(id);
     this.#observe(stream);
   }
 
-  #observe(stream: RelayedStream): void {
+  #observe(stream: PassthroughStream): void {
     if (stream.status !== 0) this.options.onResponse(stream);
   }
 }

@@ -16,7 +16,7 @@ import {
   Setting,
 } from "./frames.ts";
 import { encodeFields, type HeaderField, HpackDecoder } from "./hpack.ts";
-import { RelayCore } from "./passthrough_core.ts";
+import { PassthroughCore } from "./passthrough_core.ts";
 
 const LIMITS = { maxHeaders: 9, maxHeadBytes: 20_000, maxStreams: 2 };
 const REQUEST: HeaderField[] = [[":method", "POST"], [":authority", "app"]];
@@ -24,7 +24,7 @@ const REQUEST: HeaderField[] = [[":method", "POST"], [":authority", "app"]];
 /** Runs a relay whose router refuses `other`, and sends clients of `moved` to a new connection. */
 function relay() {
   const statuses: number[] = [];
-  const core = new RelayCore({
+  const core = new PassthroughCore({
     limits: LIMITS,
     now: () => 0,
     onResponse: ({ status }) => statuses.push(status),

@@ -4,7 +4,7 @@ import type { ClientInfo, WorkerContext } from "../context.ts";
 import { TOKEN } from "../http1/bytes.ts";
 import { HOP_FIELD } from "../http1/fields.ts";
 import { forwardingFields } from "../http1/rewrite.ts";
-import { isForwarding, requestFacts } from "./head.ts";
+import { isForwarding, requestOrigin } from "./head.ts";
 import { HttpError } from "../http_error.ts";
 import { candidates } from "../routing/route_table.ts";
 import type { ChosenRoute } from "../routing/replica_set.ts";
@@ -20,7 +20,7 @@ const DROPPED = new Set([
 ]);
 const NO_HEADERS = new Headers();
 
-export interface RelayRouterOptions {
+export interface PassthroughRouterOptions {
   context: Pick<WorkerContext, "routes" | "isTrustedProxy">;
   client: ClientInfo;
   /** Route of the first request. */
@@ -33,11 +33,11 @@ export interface RelayRouterOptions {
  * Routes the requests of a connection that is relayed to one workload: refuses requests for other workloads,
  * and adds the forwarding fields that identify the client.
  */
-export class RelayRouter implements RequestRouter {
+export class PassthroughRouter implements RequestRouter {
   /** Forwarding fields of the last request, reused for the next request to the same host. */
   #forwarding: { host: string; fields: HeaderField[] } = { host: "", fields: [] };
 
-  constructor(private readonly options: RelayRouterOptions) {}
+  constructor(private readonly options: PassthroughRouterOptions) {}
 
   route(fields: readonly HeaderField[]): HeaderField[] | undefined {
     const host = authorityOf(fields);
@@ -84,7 +84,7 @@ export class RelayRouter implements RequestRouter {
     const headers = given.length === 0
       ? NO_HEADERS
       : new Headers(given.map(([name, value]) => [name, value]));
-    return forwardingFields(requestFacts(headers, host, this.options), host).trimEnd().split("\r\n")
+    return forwardingFields(requestOrigin(headers, host, this.options), host).trimEnd().split("\r\n")
       .map((line) => {
         const colon = line.indexOf(":");
         return [line.slice(0, colon).toLowerCase(), line.slice(colon + 2)];
@@ -105,7 +105,7 @@ export function loggedFields(
     ) => [name, value]),
   );
   return {
-    clientAddress: requestFacts(forwarding, host, options).clientAddress,
+    clientAddress: requestOrigin(forwarding, host, options).clientAddress,
     host,
     method: valueOf(":method"),
     target: valueOf(":path"),

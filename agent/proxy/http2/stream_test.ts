@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RequestBody } from "../http2_body.ts";
+import { RequestBody } from "./stream.ts";
 
 Deno.test("a body that ended while the event loop was blocked counts as empty", async () => {
   using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });

@@ -6,7 +6,7 @@ import { makeNodeCertificate } from "../hop/test_node.ts";
 import { Listeners } from "../listeners.ts";
 import { RouteTable } from "../routing/route_table.ts";
 import { Sites } from "../tls/sites.ts";
-import { whenFree } from "../when_free.ts";
+import { whenFree } from "./accepting.ts";
 
 /** Options of listeners that get no connections. */
 const sites = new Sites({ domains: [] }, { plainPorts: [], httpsPort: 443 });

@@ -7,7 +7,8 @@ import { Http1Connection } from "../http1/connection.ts";
 import { DEFAULT_LIMITS } from "../limits.ts";
 import { RouteTable } from "../routing/route_table.ts";
 import { StaleRoutes } from "../routing/stale_routes.ts";
-import { Guests } from "../sleep/local_workloads.ts";
+import { Shares } from "../shares.ts";
+import { LocalWorkloads } from "../sleep/local_workloads.ts";
 import { Counters } from "../telemetry/counters.ts";
 import { Notices } from "../telemetry/notices.ts";
 import { Sites } from "../tls/sites.ts";
@@ -15,7 +16,6 @@ import { UpstreamConnection, UpstreamPool } from "../upstream/pool.ts";
 import { BufferPool } from "./buffers.ts";
 import { Closer } from "./closer.ts";
 import { Deadlines } from "./deadlines.ts";
-import { Shares } from "./shares.ts";
 import { Source } from "./source.ts";
 
 /** Tracks the owner of each buffer, and overwrites returned buffers to expose later use. */
@@ -117,11 +117,11 @@ function relay(): Relay {
   const limits = DEFAULT_LIMITS;
   const now = () => 0;
   const deadlines = new Deadlines({ sweepMs: 1_000_000, now });
-  const guests = new Guests({ limits, now, onRequest: () => {} });
+  const workloads = new LocalWorkloads({ limits, now, onRequest: () => {} });
   const client = new FakeConn(), upstream = new FakeConn();
   class FakeUpstreams extends UpstreamPool {
     override connect(): Promise<UpstreamConnection> {
-      const target = { idle: [], places: new Shares(1), retired: false, guest: guests.of("a") };
+      const target = { idle: [], places: new Shares(1), retired: false, workload: workloads.of("a") };
       const conn = upstream as unknown as Deno.Conn;
       return Promise.resolve(new UpstreamConnection(conn, target, this, buffers));
     }
@@ -137,8 +137,8 @@ function relay(): Relay {
     counters,
     notices: new Notices({ counters, now, post: ({ fields }) => assert.fail(String(fields.stack)) }),
     closer,
-    upstreams: new FakeUpstreams({ limits, buffers, deadlines, hops, guests }),
-    guests,
+    upstreams: new FakeUpstreams({ limits, buffers, deadlines, hops, workloads }),
+    workloads,
     stale: new StaleRoutes({ waitMs: 0, maxWaits: 0, now, report: () => {} }),
     total: new Shares(1),
     streams: new Shares(1),

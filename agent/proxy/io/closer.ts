@@ -1,12 +1,11 @@
 import { endpointsOf, SocketScan } from "../../../runtime/deno/socket_scan.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { MuxStream } from "../hop/mux/stream.ts";
 import type { ProxyLimits } from "../limits.ts";
+import { type Place, Shares } from "../shares.ts";
 import type { Counters } from "../telemetry/counters.ts";
-import { addressOf, isSecure, type WriteHalf } from "./conn.ts";
+import { addressOf, closeQuietly, isSecure, writeAll, type WriteHalf } from "./conn.ts";
 import type { Deadlines, Watched } from "./deadlines.ts";
-import { type Place, Shares } from "./shares.ts";
-import { closeQuietly, writeAll } from "./sink.ts";
 
 /**
  * Maximum number of closing connections per worker that wait for pending writes. At the limit, the oldest one of the client with
@@ -23,7 +22,7 @@ const SCAN_STEP = 256;
 
 export interface CloserOptions {
   deadlines: Deadlines;
-  limits: Pick<ProxyLimits, "lingerTimeoutMs">;
+  limits: Pick<ProxyLimits, "lingerTimeoutMs" | "lingerTotalMs" | "lingerBytes">;
   counters: Counters;
 }
 
@@ -191,4 +190,21 @@ async function finish(conn: WriteHalf, last: Uint8Array | undefined): Promise<vo
   } catch {
     // The client has disconnected.
   }
+}
+
+/**
+ * Returns the callback that limits a lingering close, which discards the rest of a request after an early response. The callback
+ * receives the number of bytes read so far and returns whether to continue reading. Each call postpones the deadline of `owner`.
+ */
+export function lingerBound(
+  { deadlines, limits }: Pick<CloserOptions, "deadlines" | "limits">,
+  owner: { deadlineMs: number },
+): (bytes: number) => boolean {
+  const untilMs = deadlines.nowMs + limits.lingerTotalMs;
+  const touch = () => owner.deadlineMs = deadlines.nowMs + limits.lingerTimeoutMs;
+  touch();
+  return (bytes) => {
+    touch();
+    return bytes < limits.lingerBytes && deadlines.nowMs < untilMs;
+  };
 }

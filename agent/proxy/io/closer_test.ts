@@ -1,13 +1,14 @@
 import assert from "node:assert/strict";
-import { openProxy, type Proxy, type ProxyLimits } from "../mod.ts";
-import { Closer, MAX_COLLECTED, MAX_ENDING } from "./closer.ts";
-import { Counters } from "../telemetry/counters.ts";
-import { Deadlines } from "./deadlines.ts";
-import { makeNodeCertificate, TestNode } from "../hop/test_node.ts";
-import { writeCertificate } from "../testing/certificate.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
-import { appRoute, recordingLog, socketsOf, TestUpstream } from "../testing/support.ts";
 import { until } from "../../../tests/support/until.ts";
+import { makeNodeCertificate, TestNode } from "../hop/test_node.ts";
+import { DEFAULT_LIMITS } from "../limits.ts";
+import { openProxy, type Proxy, type ProxyLimits } from "../mod.ts";
+import { Counters } from "../telemetry/counters.ts";
+import { writeCertificate } from "../testing/certificate.ts";
+import { appRoute, recordingLog, socketsOf, TestUpstream } from "../testing/support.ts";
+import { Closer, lingerBound, MAX_COLLECTED, MAX_ENDING } from "./closer.ts";
+import { Deadlines } from "./deadlines.ts";
 
 const GET = "GET / HTTP/1.1\r\nHost: app.test\r\n\r\n";
 const LONG = { handshakeTimeoutMs: 600_000, headTimeoutMs: 600_000, keepAliveTimeoutMs: 600_000 };
@@ -181,7 +182,7 @@ async function accepted(count: number) {
   let nowMs = 0;
   const deadlines = new Deadlines({ sweepMs: 1_000_000, now: () => nowMs });
   stack.defer(() => deadlines.stop());
-  const closer = new Closer({ deadlines, limits: { lingerTimeoutMs: 1_000 }, counters });
+  const closer = new Closer({ deadlines, limits: { ...DEFAULT_LIMITS, lingerTimeoutMs: 1_000 }, counters });
   const conns: Deno.Conn[] = [], clients: Deno.Conn[] = [];
   for (let n = 0; n < count; n++) {
     clients.push(stack.use(await Deno.connect({ hostname: "127.0.0.1", port: listener.addr.port })));
@@ -221,4 +222,25 @@ Deno.test("rule 8: connections to cut are batched up to a limit", async () => {
   at.closer.cut(spared);
   at.closer.stop();
   assert.ok(await isOver(at.clients[0]));
+});
+
+Deno.test("rule 8: input after an early response is bounded in pause, time and bytes", () => {
+  let nowMs = 0;
+  const limits = DEFAULT_LIMITS;
+  const deadlines = new Deadlines({ sweepMs: 1_000, now: () => nowMs });
+  try {
+    const owner = { deadlineMs: 0 };
+    const goesOn = lingerBound({ deadlines, limits }, owner);
+    assert.equal(goesOn(limits.lingerBytes - 1), true);
+    assert.equal(goesOn(limits.lingerBytes), false);
+    for (let second = 1; second <= 30; second++) {
+      assert.equal(goesOn(second), true);
+      assert.equal(owner.deadlineMs, deadlines.nowMs + limits.lingerTimeoutMs);
+      nowMs += 1_000;
+      deadlines.sweep();
+    }
+    assert.equal(goesOn(0), false);
+  } finally {
+    deadlines.stop();
+  }
 });

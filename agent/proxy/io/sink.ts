@@ -1,6 +1,6 @@
 import { latin1Bytes } from "../http1/bytes.ts";
 import type { BufferPool } from "./buffers.ts";
-import type { Conn, WriteHalf } from "./conn.ts";
+import { writeAll, type WriteHalf } from "./conn.ts";
 
 /** Destination of a body. Methods return a promise if the caller must wait for the receiver (backpressure), otherwise undefined. */
 export interface ContentSink {
@@ -105,20 +105,5 @@ export class ChunkingSink implements ContentSink {
       latin1Bytes(`0\r\n${trailers.map(([name, value]) => `${name}: ${value}\r\n`).join("")}\r\n`),
     );
     await this.inner.flush();
-  }
-}
-
-/** Writes all bytes, with as many writes as necessary. */
-export async function writeAll(conn: Pick<Conn, "write">, bytes: Uint8Array): Promise<void> {
-  let written = await conn.write(bytes);
-  while (written < bytes.length) written += await conn.write(bytes.subarray(written));
-}
-
-/** Closes a resource; has no effect if it is already closed. */
-export function closeQuietly(resource: { close(): void }): void {
-  try {
-    resource.close();
-  } catch (error) {
-    if (!(error instanceof Deno.errors.BadResource)) throw error;
   }
 }

@@ -1,6 +1,5 @@
 import { LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "./buffers.ts";
-import type { WriteHalf } from "./conn.ts";
-import { writeAll } from "./sink.ts";
+import { writeAll, type WriteHalf } from "./conn.ts";
 import type { Source } from "./source.ts";
 
 export interface TunnelEnd {

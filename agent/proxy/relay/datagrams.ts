@@ -1,6 +1,5 @@
-import type { Conn } from "../io/conn.ts";
+import { closeQuietly, type Conn, writeAll } from "../io/conn.ts";
 import type { Deadlines, Watched } from "../io/deadlines.ts";
-import { closeQuietly, writeAll } from "../io/sink.ts";
 
 /** Idle timeout of a datagram relay, milliseconds. */
 export const DATAGRAM_IDLE_MS = 60_000;
@@ -75,19 +74,19 @@ export class DatagramSender {
 }
 
 /** A UDP socket that exchanges datagrams with one port of a workload of this node. */
-export class GuestDatagrams implements Datagrams {
+export class LocalDatagrams implements Datagrams {
   readonly #socket = Deno.listenDatagram({ transport: "udp", hostname: "0.0.0.0", port: 0 });
   readonly #sender = new DatagramSender(this.#socket);
   readonly #buffer = new Uint8Array(DATAGRAM_BYTES);
 
-  constructor(private readonly guest: { hostname: string; port: number }) {}
+  constructor(private readonly workload: { hostname: string; port: number }) {}
 
   async receive(): Promise<Uint8Array | undefined> {
     try {
       for (;;) {
         const [datagram, from] = await this.#socket.receive(this.#buffer);
         const { hostname, port } = from as Deno.NetAddr;
-        if (hostname === this.guest.hostname && port === this.guest.port) return datagram.slice();
+        if (hostname === this.workload.hostname && port === this.workload.port) return datagram.slice();
       }
     } catch {
       return undefined; // closed
@@ -95,7 +94,7 @@ export class GuestDatagrams implements Datagrams {
   }
 
   send(datagram: Uint8Array): void {
-    this.#sender.send(datagram, { transport: "udp", ...this.guest });
+    this.#sender.send(datagram, { transport: "udp", ...this.workload });
   }
 
   close(): void {

@@ -7,7 +7,7 @@ import {
   type Datagrams,
   DatagramSender,
   exchangeDatagrams,
-  GuestDatagrams,
+  LocalDatagrams,
   MAX_PENDING_BYTES,
   PENDING_OVERHEAD_BYTES,
   StreamDatagrams,
@@ -58,7 +58,7 @@ Deno.test("rule 8: datagrams for a slow link are limited, and keep their order",
 
 Deno.test("a workload's datagram stays whole while later ones arrive", async () => {
   const workload = Deno.listenDatagram({ transport: "udp", hostname: "127.0.0.1", port: 0 });
-  const relay = new GuestDatagrams(workload.addr as Deno.NetAddr);
+  const relay = new LocalDatagrams(workload.addr as Deno.NetAddr);
   relay.send(Uint8Array.of(0));
   const [, from] = await workload.receive();
   const datagrams: (Uint8Array | undefined)[] = [];

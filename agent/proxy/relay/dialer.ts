@@ -1,10 +1,9 @@
-import type { Conn } from "../io/conn.ts";
-import type { HopSessions } from "../hop/sessions.ts";
-import type { ProxyLimits } from "../limits.ts";
-import { closeQuietly, writeAll } from "../io/sink.ts";
-import type { Attempt, Guests } from "../sleep/local_workloads.ts";
 import type { PeerUpstream, RelayTarget } from "../types.ts";
-import { type Datagrams, GuestDatagrams, StreamDatagrams } from "./datagrams.ts";
+import type { HopSessions } from "../hop/sessions.ts";
+import { closeQuietly, type Conn, writeAll } from "../io/conn.ts";
+import type { ProxyLimits } from "../limits.ts";
+import type { Attempt, LocalWorkloads } from "../sleep/local_workloads.ts";
+import { type Datagrams, LocalDatagrams, StreamDatagrams } from "./datagrams.ts";
 import { encodeRelayRequest, RelayAnswer, type RelayRequest } from "./request.ts";
 
 const REASONS: Readonly<Record<number, string>> = {
@@ -16,7 +15,7 @@ const REASONS: Readonly<Record<number, string>> = {
 export interface RelayDialerOptions {
   limits: Pick<ProxyLimits, "connectTimeoutMs">;
   hops: Pick<HopSessions, "open">;
-  guests: Pick<Guests, "connect" | "awake">;
+  workloads: Pick<LocalWorkloads, "connect" | "awake">;
 }
 
 /** Connects to ports of workloads, on this node or through the proxy of another node. */
@@ -28,7 +27,7 @@ export class RelayDialer {
     return this.#attempt(signal, (attempt) => {
       const { id, upstream } = target;
       return upstream.kind === "local"
-        ? this.#connectGuest(upstream.hostname, port, { signal: attempt, client })
+        ? this.#connectLocal(upstream.hostname, port, { signal: attempt, client })
         : this.#connectPeer(upstream, { id, client, port, protocol: "tcp" }, attempt);
     });
   }
@@ -37,8 +36,8 @@ export class RelayDialer {
   datagrams({ id, upstream }: RelayTarget, port: number, { signal, client }: Attempt): Promise<Datagrams> {
     return this.#attempt(signal, async (attempt) => {
       if (upstream.kind === "local") {
-        return new GuestDatagrams({
-          hostname: await this.options.guests.awake(upstream.hostname, { signal: attempt, client }),
+        return new LocalDatagrams({
+          hostname: await this.options.workloads.awake(upstream.hostname, { signal: attempt, client }),
           port,
         });
       }
@@ -64,8 +63,8 @@ export class RelayDialer {
     }
   }
 
-  async #connectGuest(hostname: string, port: number, attempt: Attempt): Promise<Conn> {
-    const conn = await this.options.guests.connect({ kind: "tcp", hostname, port }, attempt);
+  async #connectLocal(hostname: string, port: number, attempt: Attempt): Promise<Conn> {
+    const conn = await this.options.workloads.connect({ kind: "tcp", hostname, port }, attempt);
     conn.setNoDelay(true);
     conn.setKeepAlive(true);
     return conn;

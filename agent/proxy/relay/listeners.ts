@@ -1,15 +1,11 @@
-import { accept, stopAccepting } from "../io/accepting.ts";
-import { addressOf } from "../io/conn.ts";
-import { closeQuietly } from "../io/sink.ts";
-import type { PortFailure, RelayTable, RelayTarget } from "../types.ts";
-import { whenFree } from "../when_free.ts";
 import { listenPlain, listenTransparent } from "../../../runtime/deno/no_delay.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { parsePortKey, portKey } from "./port_key.ts";
-import { PublishedUdp } from "./published_udp.ts";
+import { accept, stopAccepting, whenFree } from "../io/accepting.ts";
+import { addressOf, closeQuietly } from "../io/conn.ts";
+import { parsePortKey, portKey } from "../ports.ts";
+import type { PortFailure, RelayTable, RelayTarget } from "../types.ts";
 import type { Destination, Relays } from "./relays.ts";
-import type { ClientDatagrams } from "./udp_ports.ts";
-import { VirtualUdp } from "./virtual_udp.ts";
+import { type ClientDatagrams, PublishedUdp, VirtualUdp } from "./udp_ports.ts";
 
 /** Address of the listener to which the kernel redirects TCP connections to virtual addresses (TPROXY). */
 const TRANSPARENT_HOST = "127.0.0.1";
@@ -83,7 +79,7 @@ export class RelayListeners {
     const address = { hostname: TRANSPARENT_HOST, port, reusePort: true };
     const listener = await whenFree(() => listenTransparent(address));
     const accepting = accept(listener, (conn) => {
-      const to = conn.localAddr as Deno.NetAddr; // what the guest connected to
+      const to = conn.localAddr as Deno.NetAddr; // what the workload connected to
       this.options.relays.serve(conn, { address: addressOf(conn.remoteAddr), find: () => this.#virtual(to) });
     });
     return () => stopAccepting([accepting]);

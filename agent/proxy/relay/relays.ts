@@ -1,23 +1,22 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { WorkerContext } from "../context.ts";
 import { isPeerFailure } from "../io/accepting.ts";
-import type { Conn } from "../io/conn.ts";
-import { closeQuietly, writeAll } from "../io/sink.ts";
+import type { BufferPool } from "../io/buffers.ts";
+import { closeQuietly, type Conn, writeAll } from "../io/conn.ts";
+import { isWithin } from "../io/deadlines.ts";
 import type { Source } from "../io/source.ts";
 import { type Balancer, type Load, readmit } from "../routing/balancer.ts";
 import { type Holder, type Occupant, Shares } from "../shares.ts";
-import type { Attempt, Guest } from "../sleep/local_workloads.ts";
+import type { Attempt, LocalWorkload } from "../sleep/local_workloads.ts";
 import type { RelayTable, RelayTarget } from "../types.ts";
-import { isWithin } from "../within.ts";
 import { type Datagrams, exchangeDatagrams, StreamDatagrams } from "./datagrams.ts";
 import type { RelayDialer } from "./dialer.ts";
-import { Pump } from "./pump.ts";
 import { parseRelayRequest, RelayAnswer, type RelayRequest } from "./request.ts";
 
 export interface RelaysOptions {
   context: Pick<
     WorkerContext,
-    "buffers" | "closer" | "counters" | "deadlines" | "guests" | "limits" | "notices" | "now" | "total"
+    "buffers" | "closer" | "counters" | "deadlines" | "workloads" | "limits" | "notices" | "now" | "total"
   >;
   dialer: RelayDialer;
   /** Chooses the replicas of services. */
@@ -45,7 +44,7 @@ export interface Ends {
 export class Relays {
   readonly #open = new Set<Relay>();
   /** Addresses of this node's workloads by id. */
-  #guests: ReadonlyMap<string, string> = new Map();
+  #addresses: ReadonlyMap<string, string> = new Map();
   /** Resolved by the next {@linkcode Relays.apply}. */
   #changed = Promise.withResolvers<void>();
   #isStopped = false;
@@ -64,14 +63,14 @@ export class Relays {
   /**
    * Replaces the addresses of this node's workloads. Resets the connections to workloads that were removed or have a new address.
    */
-  apply({ guests, services, published }: RelayTable): void {
+  apply({ workloads, services, published }: RelayTable): void {
     const targets = [...services, ...published].flatMap((one) => one.targets);
     this.options.balancer.retain(new Set(targets.map(({ id }) => id)));
-    const before = this.#guests;
-    this.#guests = new Map(guests.map(({ id, address }) => [id, address]));
+    const before = this.#addresses;
+    this.#addresses = new Map(workloads.map(({ id, address }) => [id, address]));
     for (const relay of this.#open) {
-      const { guest } = relay;
-      if (guest !== undefined && before.get(guest) !== this.#guests.get(guest)) relay.abort();
+      const { localId } = relay;
+      if (localId !== undefined && before.get(localId) !== this.#addresses.get(localId)) relay.abort();
     }
     this.#changed.resolve();
     this.#changed = Promise.withResolvers();
@@ -116,7 +115,7 @@ export class Relays {
       const isAdmitted = await this.#run(
         stream,
         { protocol, holder: { client, workload } },
-        (relay) => this.#serveGuest(relay, stream, request),
+        (relay) => this.#serveLocal(relay, stream, request),
       );
       if (!isAdmitted) await refuse(stream, RelayAnswer.full);
     } finally {
@@ -154,9 +153,9 @@ export class Relays {
     return true;
   }
 
-  async #serveGuest(relay: Relay, stream: Conn, { id, port, protocol }: RelayRequest): Promise<void> {
+  async #serveLocal(relay: Relay, stream: Conn, { id, port, protocol }: RelayRequest): Promise<void> {
     const { dialer } = this.options;
-    const hostname = this.#guests.get(id);
+    const hostname = this.#addresses.get(id);
     if (hostname === undefined) return await refuse(stream, RelayAnswer.notHere);
     const target: RelayTarget = { id, upstream: { kind: "local", hostname } };
     const connected = () => writeAll(stream, Uint8Array.of(RelayAnswer.connected));
@@ -231,8 +230,8 @@ export class Relays {
   ): Promise<T | undefined> {
     const { counters, notices } = this.options.context;
     const { id, upstream } = target;
-    relay.guest = upstream.kind === "local" ? id : undefined;
-    relay.use(upstream.kind === "local" ? this.options.context.guests.of(upstream.hostname) : undefined);
+    relay.localId = upstream.kind === "local" ? id : undefined;
+    relay.use(upstream.kind === "local" ? this.options.context.workloads.of(upstream.hostname) : undefined);
     try {
       return relay.connected(
         await connect(target, port, { signal: relay.connecting!.signal, client: relay.address }),
@@ -266,7 +265,7 @@ class Relay implements Occupant {
   /** True for a UDP client, whose next datagram opens a new relay. */
   readonly isIdle: boolean;
   /** Id of the workload if it runs on this node. */
-  guest?: string;
+  localId?: string;
   isClosed = false;
   /** Load of the connected replica; absent if there is only one replica. */
   #load?: Load;
@@ -277,29 +276,29 @@ class Relay implements Occupant {
   #workload?: Closable;
 
   /** Counters of the workload; absent if it runs on another node. */
-  #used?: Guest;
+  #used?: LocalWorkload;
 
   constructor(
     private readonly client: Client,
     { address, protocol }: { address: string; protocol: Protocol },
-    private readonly context: Pick<WorkerContext, "closer" | "counters" | "guests">,
+    private readonly context: Pick<WorkerContext, "closer" | "counters" | "workloads">,
   ) {
     this.address = address;
     this.isIdle = protocol === "udp";
   }
 
   /**
-   * Adds the relay to the counters of `guest`, and removes it from those of the previous workload. `guest` is undefined if the new
+   * Adds the relay to the counters of `workload`, and removes it from those of the previous workload. `workload` is undefined if the new
    * workload runs on another node.
    */
-  use(guest: Guest | undefined): void {
-    const { guests } = this.context;
-    if (this.#used !== undefined) guests.leave(this.#used, { isLasting: true });
-    if (guest !== undefined) {
-      guest.inUse++;
-      guests.setLasting(guest, true);
+  use(workload: LocalWorkload | undefined): void {
+    const { workloads } = this.context;
+    if (this.#used !== undefined) workloads.leave(this.#used, { isLasting: true });
+    if (workload !== undefined) {
+      workload.inUse++;
+      workloads.setLasting(workload, true);
     }
-    this.#used = guest;
+    this.#used = workload;
   }
 
   /** Adds the connection to the load of the replica that has accepted it. */
@@ -365,4 +364,71 @@ async function readRequest(source: Source): Promise<RelayRequest | undefined> {
 async function refuse(stream: Conn, answer: number): Promise<void> {
   await writeAll(stream, Uint8Array.of(answer));
   closeQuietly(stream);
+}
+
+/**
+ * Size of the read buffer of an idle relayed connection, bytes. A larger buffer is used only while data flows, because most
+ * connections, such as those of a database pool, are idle most of the time.
+ */
+const WAITING_BYTES = 512;
+/**
+ * Maximum number of large buffers per worker that relays keep between reads. Above it, a relay returns its large buffer to the pool
+ * after each read. It then reads the next data into its small buffer first, which costs an additional read and write.
+ */
+const MAX_LARGE_WAITING = 64;
+
+export interface PumpOptions {
+  /** Called with the size of each write and its direction: `in` is towards the workload, `out` towards the client. */
+  onBytes: (bytes: number, direction: "in" | "out") => void;
+  /** Called when one connection has failed; must close both. */
+  onFailure: () => void;
+}
+
+/** Forwards the bytes of all relayed TCP connections of a worker. */
+export class Pump {
+  /** Number of large buffers that the worker's relays use. */
+  #large = 0;
+
+  constructor(private readonly buffers: BufferPool) {}
+
+  /**
+   * Relays data in both directions and forwards half-closes. Resolves once both directions have ended or a connection has failed.
+   * There is no idle timeout.
+   */
+  async run(client: Conn, workload: Conn, { onBytes, onFailure }: PumpOptions): Promise<void> {
+    const inward = this.#forward(client, workload, (bytes) => onBytes(bytes, "in"));
+    const outward = this.#forward(workload, client, (bytes) => onBytes(bytes, "out"));
+    await Promise.all([inward.catch(onFailure), outward.catch(onFailure)]);
+  }
+
+  /**
+   * Forwards data until `from` ends or a write to `to` fails. Rejects only if a read fails. A failed write does not close the
+   * connections, so that the other direction can still deliver data that was already received, such as the reason for a disconnect.
+   */
+  async #forward(from: Conn, to: Conn, onBytes: (bytes: number) => void): Promise<void> {
+    const waiting = new Uint8Array(WAITING_BYTES);
+    let buffer = waiting;
+    try {
+      for (;;) {
+        const count = await from.read(buffer);
+        try {
+          if (count === null) return await to.closeWrite();
+          await writeAll(to, count === buffer.length ? buffer : buffer.subarray(0, count));
+        } catch {
+          return; // a write may be pending, so the buffer is left to the garbage collector
+        }
+        onBytes(count);
+        if (buffer === waiting && count === buffer.length) {
+          buffer = this.buffers.takeLarge();
+          this.#large++;
+        } else if (buffer !== waiting && (count < WAITING_BYTES || this.#large > MAX_LARGE_WAITING)) {
+          this.buffers.give(buffer);
+          buffer = waiting;
+          this.#large--;
+        }
+      }
+    } finally {
+      if (buffer !== waiting) this.#large--;
+    }
+  }
 }

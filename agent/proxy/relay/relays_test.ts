@@ -3,14 +3,13 @@ import { Buffer } from "node:buffer";
 import { seededRandom } from "../../../gossip/random.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { until } from "../../../tests/support/until.ts";
-import type { HopIdentity } from "../hop/contract.ts";
+import type { HopIdentity, RelayTarget } from "../types.ts";
 import { TestNode, type TestNodeOptions } from "../hop/test_node.ts";
 import { TestRelay } from "../hop/test_relay.ts";
+import { closeQuietly, writeAll } from "../io/conn.ts";
 import { exchangeRaw, RawConnection, socketsOf, TestUpstream } from "../testing/support.ts";
-import { closeQuietly, writeAll } from "../io/sink.ts";
-import type { RelayTarget } from "../types.ts";
 
-const NO_TABLE = { services: [], published: [], guests: [] };
+const NO_TABLE = { services: [], published: [], workloads: [] };
 const BULK_BYTES = 5_000_000;
 const SLOW_CONNECTIONS = 8, MAX_SLOW_BYTES = 1_000_000;
 const BUSY_CONNECTIONS = 32;
@@ -29,8 +28,8 @@ async function scene(
     const published = [{ hostPort, protocol, port: upstream.port, targets }];
     assert.deepEqual(await a.proxy.applyRelays({ ...NO_TABLE, published }), []);
   };
-  const guests = [{ id: "db", address: "127.0.0.1" }];
-  assert.deepEqual(await b.proxy.applyRelays({ ...NO_TABLE, guests }), []);
+  const workloads = [{ id: "db", address: "127.0.0.1" }];
+  assert.deepEqual(await b.proxy.applyRelays({ ...NO_TABLE, workloads }), []);
   await publish(remote);
   const owned = stack.move();
   return { a, b, remote, hostPort, publish, [Symbol.asyncDispose]: () => owned.disposeAsync() };

@@ -7,6 +7,6 @@ const echo = Deno.listenDatagram({ transport: "udp", hostname: "127.0.0.1", port
 const proxy = await openProxy({ bindHosts: ["::"], workers: 1, log: recordingLog() });
 const targets = [{ id: "echo", upstream: { kind: "local", hostname: "127.0.0.1" } }] as const;
 const published = [{ hostPort: 7000, protocol: "udp", port: 7001, targets }] as const;
-assert.deepEqual(await proxy.applyRelays({ services: [], guests: [], published }), []);
+assert.deepEqual(await proxy.applyRelays({ services: [], workloads: [], published }), []);
 console.log("open");
 for await (const [datagram, from] of echo) await echo.send(datagram, from);

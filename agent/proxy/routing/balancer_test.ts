@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { Balancer, FIRST_RETRY_MS, MAX_RETRY_MS, readmit } from "./balancer.ts";
 import { RouteTable } from "./route_table.ts";
-import { stick } from "../sticky.ts";
+import { stick } from "./replica_set.ts";
 
 /** A balancer with three replicas and a clock that the test sets. */
 function scene() {

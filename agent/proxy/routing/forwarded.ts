@@ -1,6 +1,6 @@
 import { nodeModule } from "../../../runtime/deno/node_module.ts";
 import { parseAuthority } from "./authority.ts";
-import type { ForwardingFacts } from "../http1/rewrite.ts";
+import type { Origin } from "../http1/rewrite.ts";
 
 /** Reports whether an address belongs to a trusted proxy. */
 export type TrustedProxies = (address: string) => boolean;
@@ -37,7 +37,7 @@ export function parseNetwork(text: string): { address: string; prefix: number; f
  * Values of a request's forwarding header fields. Each list has one entry per proxy, in the order in which the proxies added them.
  * Entries may be empty.
  */
-interface Hops {
+interface ProxyChain {
   for: readonly string[];
   proto: readonly string[];
   host: readonly string[];
@@ -53,39 +53,39 @@ interface Hops {
  * @param fields Values by lower-case name; those of repeated fields are joined by commas.
  * @param direct Connection to this proxy. Its address, scheme and port replace missing or malformed values.
  */
-export function forwardedFacts(
+export function forwardedOrigin(
   fields: ReadonlyMap<string, string>,
-  direct: ForwardingFacts & { host: string },
+  direct: Origin & { host: string },
   isTrusted: TrustedProxies,
-): ForwardingFacts {
-  const hops = [...fields.keys()].some((name) => name.startsWith("x-forwarded-"))
+): Origin {
+  const chain = [...fields.keys()].some((name) => name.startsWith("x-forwarded-"))
     ? xForwarded(fields)
     : forwarded(fields.get("forwarded") ?? "");
   let { clientAddress } = direct;
   let passed = 0;
-  for (let i = hops.for.length - 1; i >= 0; i--) {
-    const address = addressOf(hops.for[i]);
+  for (let i = chain.for.length - 1; i >= 0; i--) {
+    const address = addressOf(chain.for[i]);
     if (address === undefined) break;
     clientAddress = address;
-    passed = hops.for.length - 1 - i;
+    passed = chain.for.length - 1 - i;
     if (!isTrusted(address)) break;
   }
   // A field with a single value describes the client's connection, even if there are several proxies.
   const of = (entries: readonly string[]) => entries[Math.max(0, entries.length - 1 - passed)] ?? "";
-  const scheme = schemeOf(of(hops.proto));
-  const host = hostOf(of(hops.host));
+  const scheme = schemeOf(of(chain.proto));
+  const host = hostOf(of(chain.host));
   return {
     clientAddress,
     scheme: scheme ?? direct.scheme,
     host,
-    port: portOf(of(hops.port)) ?? (scheme && (portOfHost(host ?? direct.host) ?? DEFAULT_PORTS[scheme])) ??
+    port: portOf(of(chain.port)) ?? (scheme && (portOfHost(host ?? direct.host) ?? DEFAULT_PORTS[scheme])) ??
       direct.port,
   };
 }
 
 const DEFAULT_PORTS = { http: 80, https: 443 };
 
-function xForwarded(fields: ReadonlyMap<string, string>): Hops {
+function xForwarded(fields: ReadonlyMap<string, string>): ProxyChain {
   const list = (name: string) => {
     const value = fields.get(`x-forwarded-${name}`);
     return value === undefined ? [] : value.split(",").map((entry) => entry.trim());
@@ -93,7 +93,7 @@ function xForwarded(fields: ReadonlyMap<string, string>): Hops {
   return { for: list("for"), proto: list("proto"), host: list("host"), port: list("port") };
 }
 
-function forwarded(value: string): Hops {
+function forwarded(value: string): ProxyChain {
   const elements = splitQuoted(value, ",").map((element) =>
     new Map(
       splitQuoted(element, ";").map((pair): [string, string] => {

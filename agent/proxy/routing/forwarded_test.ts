@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { forwardedFacts, parseNetwork, trustedProxies } from "./forwarded.ts";
+import { forwardedOrigin, parseNetwork, trustedProxies } from "./forwarded.ts";
 import { pair } from "../hop/test_node.ts";
 import { answerOf, SHORT, withSession } from "../testing/http2.ts";
 import { echo, exchangeRaw, proxyTo, TestUpstream } from "../testing/support.ts";
@@ -55,8 +55,8 @@ const CASES: [what: string, fields: Record<string, string>, expected: object][] 
 
 for (const [what, fields, expected] of CASES) {
   Deno.test(`a trusted proxy names the client: ${what}`, () => {
-    const facts = forwardedFacts(new Map(Object.entries(fields)), direct, isTrusted);
-    assert.deepEqual({ ...facts, ...expected }, facts);
+    const origin = forwardedOrigin(new Map(Object.entries(fields)), direct, isTrusted);
+    assert.deepEqual({ ...origin, ...expected }, origin);
   });
 }
 

@@ -1,21 +1,21 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { once } from "node:events";
-import https from "node:https";
 import http from "node:http";
+import https from "node:https";
 // @ts-types="@types/ws"
 import { WebSocket } from "ws";
-import http2 from "../../../runtime/deno/http2.ts";
 import { type Random, seededRandom } from "../../../gossip/random.ts";
+import http2 from "../../../runtime/deno/http2.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { DEADLINE_MS, until } from "../../../tests/support/until.ts";
-import { SMALL_BUFFER_BYTES } from "../io/buffers.ts";
+import type { PeerUpstream, Route } from "../types.ts";
 import { local, TestNode } from "../hop/test_node.ts";
-import { writeAll } from "../io/sink.ts";
+import { SMALL_BUFFER_BYTES } from "../io/buffers.ts";
+import { writeAll } from "../io/conn.ts";
 import { writeCertificate } from "../testing/certificate.ts";
 import { CuttingRelay } from "../testing/cutting_relay.ts";
 import { RawConnection, TestUpstream } from "../testing/support.ts";
-import type { PeerUpstream, Route } from "../types.ts";
 
 /** Number of messages per kind of route. `ROUNDS=…` changes it, `SEED=…` repeats a run. */
 const ROUNDS = Number(Deno.env.get("ROUNDS") ?? 3);
@@ -207,9 +207,9 @@ async function openPorts(
   const published = ports.filter(({ isRelayed }) => isRelayed).map(({ hostPort, workload, route }) => (
     { hostPort, protocol: "tcp" as const, port: workload.port, isHttp: route !== undefined, targets }
   ));
-  const guests = peer ? [] : [{ id: "app", address: WORKLOAD_HOST }];
+  const workloads = peer ? [] : [{ id: "app", address: WORKLOAD_HOST }];
   assert.deepEqual(await proxy.apply(routes), []);
-  assert.deepEqual(await proxy.applyRelays({ services: [], published, guests }), []);
+  assert.deepEqual(await proxy.applyRelays({ services: [], published, workloads }), []);
 }
 
 Deno.test(`every kind of port and route relays content unchanged, seed ${SEED}`, async (t) => {
@@ -248,13 +248,13 @@ Deno.test(`every kind of port and route relays content unchanged, seed ${SEED}`,
   );
 
   // The first round of each kind waits for a sleeping workload.
-  const { guests } = owner.proxy;
-  await guests.hold(WORKLOAD_HOST, () => {});
+  const { sleeping } = owner.proxy;
+  await sleeping.hold(WORKLOAD_HOST, () => {});
   const waking = until(
     "all clients wait",
-    async () => (await guests.use(WORKLOAD_HOST)).inUse >= kinds.length,
+    async () => (await sleeping.use(WORKLOAD_HOST)).inUse >= kinds.length,
   )
-    .finally(() => guests.release(WORKLOAD_HOST));
+    .finally(() => sleeping.release(WORKLOAD_HOST));
   const steps = kinds.map(({ name, client, isTls, ...address }, n) =>
     t.step({
       name,

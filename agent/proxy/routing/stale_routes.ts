@@ -1,5 +1,5 @@
-import type { StaleRoute } from "../hop/contract.ts";
 import { Shares } from "../shares.ts";
+import type { StaleRoute } from "../types.ts";
 import type { ChosenRoute } from "./replica_set.ts";
 import { candidates, workloadOf } from "./route_table.ts";
 

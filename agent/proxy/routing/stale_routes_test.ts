@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
-import type { Route } from "../types.ts";
-import type { StaleRoute } from "../hop/contract.ts";
+import type { Route, StaleRoute } from "../types.ts";
 import { StaleRoutes, type StaleRoutesOptions } from "./stale_routes.ts";
 
 const request = { client: "192.0.2.1", signal: new AbortController().signal };

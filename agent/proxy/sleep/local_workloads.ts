@@ -1,8 +1,8 @@
-import { Shares } from "../shares.ts";
+import { untilAborted } from "../../../runtime/lib/async.ts";
 import { HttpError } from "../http_error.ts";
 import type { ProxyLimits } from "../limits.ts";
-import type { GuestUse, LocalUpstream } from "../types.ts";
-import { untilAborted } from "../../../runtime/lib/async.ts";
+import { Shares } from "../shares.ts";
+import type { LocalUpstream, WorkloadActivity } from "../types.ts";
 
 /** Maximum retry delay while a starting workload refuses connections, in milliseconds. */
 const MAX_RETRY_MS = 250;
@@ -15,7 +15,7 @@ const RETRY_AFTER_SECONDS = 5;
  * State of a workload on this node, as one worker sees it: requests and connections in progress, and whether the workload is asleep
  * or starting.
  */
-export class Guest {
+export class LocalWorkload {
   /** Number of requests and connections in progress, including those that wait until the workload is awake. */
   inUse = 0;
   /**
@@ -29,7 +29,7 @@ export class Guest {
    * which have already accepted a connection.
    */
   starting?: { untilMs: number; ports: Set<number> };
-  /** Start time that was last passed to {@linkcode Guests.started}, milliseconds since the epoch. */
+  /** Start time that was last passed to {@linkcode LocalWorkloads.started}, milliseconds since the epoch. */
   startedAtMs?: number;
 
   /** `endedMs` is the time when the last request or connection ended. */
@@ -51,13 +51,13 @@ interface DialTarget {
 
 /** The requests that wait for a sleeping workload. */
 interface Held {
-  /** Whether {@linkcode GuestsOptions.onRequest} was called for the workload. */
+  /** Whether {@linkcode LocalWorkloadsOptions.onRequest} was called for the workload. */
   isAsked: boolean;
   /** Resolves with the workload's address once it is awake; rejects with the reason if it cannot be woken. */
   awake: PromiseWithResolvers<string>;
 }
 
-export interface GuestsOptions {
+export interface LocalWorkloadsOptions {
   limits: Pick<ProxyLimits, "connectTimeoutMs" | "maxHeldRequests" | "startTimeoutMs" | "wakeTimeoutMs">;
   /** Monotonic clock, milliseconds. */
   now: () => number;
@@ -66,24 +66,26 @@ export interface GuestsOptions {
 }
 
 /** Counts one worker's requests and connections to workloads of this node, and holds requests for sleeping workloads. */
-export class Guests {
-  readonly #guests = new Map<string, Guest>();
+export class LocalWorkloads {
+  readonly #workloads = new Map<string, LocalWorkload>();
   /** New addresses of workloads that woke at another one, by the old address, until the routes contain the new one. */
   readonly #moved = new Map<string, string>();
   readonly #waits: Shares;
   /** Completion checks of the pending drains, called whenever a request or connection ends or becomes long-lived. */
   readonly #drains = new Set<() => void>();
 
-  constructor(private readonly options: GuestsOptions) {
+  constructor(private readonly options: LocalWorkloadsOptions) {
     this.#waits = new Shares(options.limits.maxHeldRequests);
   }
 
   /** Returns the counters of the workload with this IP address. */
-  of(address: string): Guest {
+  of(address: string): LocalWorkload {
     const current = this.#currentOf(address);
-    let guest = this.#guests.get(current);
-    if (guest === undefined) this.#guests.set(current, guest = new Guest(this.options.now()));
-    return guest;
+    let workload = this.#workloads.get(current);
+    if (workload === undefined) {
+      this.#workloads.set(current, workload = new LocalWorkload(this.options.now()));
+    }
+    return workload;
   }
 
   #currentOf(address: string): string {
@@ -99,33 +101,33 @@ export class Guests {
       if (addresses.has(to) || !addresses.has(from)) this.#moved.delete(from);
     }
     const kept = new Set(Array.from(addresses, (address) => this.#currentOf(address)));
-    for (const [address, { inUse, held }] of this.#guests) {
-      if (inUse === 0 && held === undefined && !kept.has(address)) this.#guests.delete(address);
+    for (const [address, { inUse, held }] of this.#workloads) {
+      if (inUse === 0 && held === undefined && !kept.has(address)) this.#workloads.delete(address);
     }
   }
 
-  use(address: string): GuestUse {
+  use(address: string): WorkloadActivity {
     const { inUse, endedMs } = this.of(address);
     return { inUse, idleMs: this.options.now() - endedMs };
   }
 
   /** Counts the end of a request or connection. */
-  leave(guest: Guest, { isLasting = false } = {}): void {
-    guest.inUse--;
-    if (isLasting) guest.lasting--;
-    guest.endedMs = this.options.now();
+  leave(workload: LocalWorkload, { isLasting = false } = {}): void {
+    workload.inUse--;
+    if (isLasting) workload.lasting--;
+    workload.endedMs = this.options.now();
     this.#checkDrains();
   }
 
   /** Sets whether a request or connection in progress is long-lived, such as a WebSocket. Drains do not wait for those. */
-  setLasting(guest: Guest, isLasting: boolean): void {
-    guest.lasting += isLasting ? 1 : -1;
+  setLasting(workload: LocalWorkload, isLasting: boolean): void {
+    workload.lasting += isLasting ? 1 : -1;
     this.#checkDrains();
   }
 
   /** Waits up to `timeoutMs` for the in-flight requests to a workload. Long-lived ones do not count. */
   drain(address: string, timeoutMs: number): Promise<void> {
-    const guest = this.of(address);
+    const workload = this.of(address);
     return new Promise((resolve) => {
       const end = () => {
         clearTimeout(timer);
@@ -133,7 +135,7 @@ export class Guests {
         resolve();
       };
       const check = () => {
-        if (guest.inUse === guest.lasting) end();
+        if (workload.inUse === workload.lasting) end();
       };
       const timer = setTimeout(end, timeoutMs);
       this.#drains.add(check);
@@ -146,7 +148,7 @@ export class Guests {
     for (const check of this.#drains) check();
   }
 
-  /** Holds new requests for a workload until {@linkcode Guests.release} or {@linkcode Guests.refuse} is called. */
+  /** Holds new requests for a workload until {@linkcode LocalWorkloads.release} or {@linkcode LocalWorkloads.refuse} is called. */
   hold(address: string): void {
     this.of(address).held ??= newHeld();
   }
@@ -156,15 +158,15 @@ export class Guests {
    * `address` to `to`. Until the routes contain `to`, requests for `address` are forwarded as well.
    */
   release(address: string, to: string): void {
-    const guest = this.of(address);
+    const workload = this.of(address);
     if (to !== address) {
-      this.#guests.delete(address);
-      this.#guests.set(to, guest);
+      this.#workloads.delete(address);
+      this.#workloads.set(to, workload);
       this.#moved.set(address, to);
     }
-    this.#starts(guest, this.options.limits.wakeTimeoutMs);
-    guest.held?.awake.resolve(to);
-    guest.held = undefined;
+    this.#starts(workload, this.options.limits.wakeTimeoutMs);
+    workload.held?.awake.resolve(to);
+    workload.held = undefined;
   }
 
   /**
@@ -172,9 +174,9 @@ export class Guests {
    * to wake it.
    */
   refuse(address: string, reason: string): void {
-    const guest = this.of(address);
-    guest.held?.awake.reject(refusal(reason));
-    guest.held = newHeld();
+    const workload = this.of(address);
+    workload.held?.awake.reject(refusal(reason));
+    workload.held = newHeld();
   }
 
   /**
@@ -182,29 +184,29 @@ export class Guests {
    * recorded. Both times are in milliseconds since the epoch.
    */
   started(address: string, { startedAtMs, nowMs }: { startedAtMs: number; nowMs: number }): void {
-    const guest = this.of(address);
-    if (guest.startedAtMs === startedAtMs) return;
-    guest.startedAtMs = startedAtMs;
-    this.#starts(guest, this.options.limits.startTimeoutMs - Math.max(0, nowMs - startedAtMs));
+    const workload = this.of(address);
+    if (workload.startedAtMs === startedAtMs) return;
+    workload.startedAtMs = startedAtMs;
+    this.#starts(workload, this.options.limits.startTimeoutMs - Math.max(0, nowMs - startedAtMs));
   }
 
-  #starts(guest: Guest, timeoutMs: number): void {
-    const untilMs = Math.max(this.options.now() + timeoutMs, guest.starting?.untilMs ?? 0);
-    guest.starting = { untilMs, ports: new Set() };
+  #starts(workload: LocalWorkload, timeoutMs: number): void {
+    const untilMs = Math.max(this.options.now() + timeoutMs, workload.starting?.untilMs ?? 0);
+    workload.starting = { untilMs, ports: new Set() };
   }
 
   /** Returns the timeout for connecting to a port, milliseconds. It is longer while the workload is asleep or may be starting. */
-  timeoutMs(guest: Guest, port: number): number {
+  timeoutMs(workload: LocalWorkload, port: number): number {
     const { connectTimeoutMs, wakeTimeoutMs } = this.options.limits;
-    if (guest.held !== undefined) return wakeTimeoutMs;
-    return connectTimeoutMs + this.#startingMs(guest, port);
+    if (workload.held !== undefined) return wakeTimeoutMs;
+    return connectTimeoutMs + this.#startingMs(workload, port);
   }
 
   /**
    * Returns the rest of the startup period, in which refused connections to a port are retried, milliseconds. Zero once the port
    * has accepted a connection.
    */
-  #startingMs({ starting }: Guest, port: number): number {
+  #startingMs({ starting }: LocalWorkload, port: number): number {
     if (starting === undefined || starting.ports.has(port)) return 0;
     return Math.max(0, starting.untilMs - this.options.now());
   }
@@ -247,33 +249,36 @@ export class Guests {
   async connect({ hostname: address, port }: LocalUpstream, attempt: Attempt): Promise<Deno.TcpConn> {
     const isAwake = this.of(address).held === undefined;
     const hostname = isAwake ? this.#currentOf(address) : await this.awake(address, attempt);
-    const guest = this.of(hostname);
-    return await this.#dial(guest, { hostname, port, signal: attempt.signal }) ??
+    const workload = this.of(hostname);
+    return await this.#dial(workload, { hostname, port, signal: attempt.signal }) ??
       await this.#wait(
         { address, attempt, state: "starting" },
-        (signal) => this.#dialAgain(guest, { hostname, port, signal }),
+        (signal) => this.#dialAgain(workload, { hostname, port, signal }),
       );
   }
 
-  async #dialAgain(guest: Guest, target: DialTarget): Promise<Deno.TcpConn> {
+  async #dialAgain(workload: LocalWorkload, target: DialTarget): Promise<Deno.TcpConn> {
     const { now } = this.options;
     const startedMs = now();
     for (;;) {
       const waitMs = Math.max(1, Math.min(MAX_RETRY_MS, (now() - startedMs) * RETRY_SHARE));
       await new Promise((resolve) => setTimeout(resolve, waitMs)); // after an abort, the next attempt throws
-      const conn = await this.#dial(guest, target);
+      const conn = await this.#dial(workload, target);
       if (conn !== undefined) return conn;
     }
   }
 
   /** Tries to connect once. Returns undefined if the connection is refused while the workload may still be starting. */
-  async #dial(guest: Guest, { hostname, port, signal }: DialTarget): Promise<Deno.TcpConn | undefined> {
+  async #dial(
+    workload: LocalWorkload,
+    { hostname, port, signal }: DialTarget,
+  ): Promise<Deno.TcpConn | undefined> {
     try {
       const conn = await Deno.connect({ hostname, port, autoSelectFamily: false, signal });
-      guest.starting?.ports.add(port);
+      workload.starting?.ports.add(port);
       return conn;
     } catch (error) {
-      if (error instanceof Deno.errors.ConnectionRefused && this.#startingMs(guest, port) > 0) {
+      if (error instanceof Deno.errors.ConnectionRefused && this.#startingMs(workload, port) > 0) {
         return undefined;
       }
       throw error;

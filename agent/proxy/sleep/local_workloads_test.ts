@@ -33,12 +33,12 @@ Deno.test("requests on all nodes wait for a sleeping workload, and each reaches 
   await using cluster = await nodes();
   const { one: { proxy }, port, upstream } = cluster;
   const wakes: string[] = [];
-  assert.equal((await proxy.guests.hold(ADDRESS, () => wakes.push("wake"))).inUse, 0);
+  assert.equal((await proxy.sleeping.hold(ADDRESS, () => wakes.push("wake"))).inUse, 0);
   const bodies = Array.from({ length: 40 }, (_, i) => String(100 + i));
   const answers = bodies.map((body, i) => post(port, i % 2 === 0 ? "127.0.0.1" : "127.0.0.2", body));
-  await until("all requests wait", async () => (await proxy.guests.use(ADDRESS)).inUse === bodies.length);
+  await until("all requests wait", async () => (await proxy.sleeping.use(ADDRESS)).inUse === bodies.length);
   assert.deepEqual(wakes, ["wake"]);
-  await proxy.guests.release(ADDRESS);
+  await proxy.sleeping.release(ADDRESS);
   // It starts to listen after its release.
   const seen: string[] = [];
   await using _workload = new TestUpstream(async (connection) => {
@@ -51,14 +51,14 @@ Deno.test("requests on all nodes wait for a sleeping workload, and each reaches 
     assert.match(answer, new RegExp(`${bodies[i]}$`));
   }
   assert.deepEqual(seen.sort(), bodies);
-  await until("none is in use", async () => (await proxy.guests.use(ADDRESS)).inUse === 0);
+  await until("none is in use", async () => (await proxy.sleeping.use(ADDRESS)).inUse === 0);
 });
 
 Deno.test("a workload that wakes at a new address is in use while requests that waited for it are served", async () => {
   await using cluster = await nodes();
   const { one: { proxy }, port, upstream } = cluster;
   const hostname = "127.0.0.10";
-  await proxy.guests.hold(ADDRESS, () => void proxy.guests.release(ADDRESS, hostname));
+  await proxy.sleeping.hold(ADDRESS, () => void proxy.sleeping.release(ADDRESS, hostname));
   const arrived = Promise.withResolvers<void>(), over = Promise.withResolvers<void>();
   await using _workload = new TestUpstream(async (connection) => {
     await connection.until(/\r\n\r\n/);
@@ -68,7 +68,7 @@ Deno.test("a workload that wakes at a new address is in use while requests that 
   }, { ...upstream, hostname });
   const answer = post(port, "127.0.0.1", "100");
   await arrived.promise;
-  const use = await proxy.guests.use(hostname);
+  const use = await proxy.sleeping.use(hostname);
   over.resolve();
   assert.match(await answer, /^HTTP\/1\.1 204 /);
   assert.equal(use.inUse, 1);
@@ -86,8 +86,8 @@ Deno.test("requests reach a workload that woke at a new address before its route
       hostPort: port,
       upstream: { kind: "tcp", ...upstream, hostname },
     }]);
-  await proxy.guests.hold(ADDRESS, () => {});
-  await proxy.guests.release(ADDRESS, hostname);
+  await proxy.sleeping.hold(ADDRESS, () => {});
+  await proxy.sleeping.release(ADDRESS, hostname);
   assert.match(await post(port, "127.0.0.1", "100"), /^HTTP\/1\.1 200 /);
   await apply(ADDRESS); // a change of other routes
   assert.match(await post(port, "127.0.0.1", "100"), /^HTTP\/1\.1 200 /);
@@ -109,14 +109,14 @@ Deno.test("requests neither reach nor count for the workload that had the addres
     await over.promise;
     await connection.send("HTTP/1.1 204 No Content\r\n\r\n");
   }, upstream);
-  await proxy.guests.hold(ADDRESS, () => void proxy.guests.release(ADDRESS, hostname));
+  await proxy.sleeping.hold(ADDRESS, () => void proxy.sleeping.release(ADDRESS, hostname));
   assert.match(await post(port, "127.0.0.1", "100"), /^HTTP\/1\.1 200 /);
   const route = (id: string, hostname: string) =>
     ({ id, aliases: [], hostPort: port, upstream: { kind: "tcp", ...upstream, hostname } }) as const;
   await proxy.apply([route("other", hostname), route("app", ADDRESS)]);
   const answer = post(port, "127.0.0.1", "100");
   await Promise.race([arrived.promise, answer]);
-  const uses = await Promise.all([ADDRESS, hostname].map((address) => proxy.guests.use(address)));
+  const uses = await Promise.all([ADDRESS, hostname].map((address) => proxy.sleeping.use(address)));
   over.resolve();
   assert.match(await answer, /^HTTP\/1\.1 204 /);
   assert.deepEqual(uses.map(({ inUse }) => inUse), [1, 0]);
@@ -126,9 +126,9 @@ Deno.test("requests for a workload that cannot wake get 503, and the next one as
   await using cluster = await nodes();
   const { one: { proxy }, port } = cluster;
   let wakes = 0;
-  await proxy.guests.hold(ADDRESS, () => {
+  await proxy.sleeping.hold(ADDRESS, () => {
     wakes++;
-    void proxy.guests.refuse(ADDRESS, "the workload is asleep, and 3 MiB are left");
+    void proxy.sleeping.refuse(ADDRESS, "the workload is asleep, and 3 MiB are left");
   });
   const text = "GET / HTTP/1.1\r\nHost: app\r\nConnection: close\r\n\r\n";
   assert.match(await exchangeRaw(port, text), /^HTTP\/1\.1 503 [^]*Retry-After: 5\r\n[^]*3 MiB are left/i);
@@ -141,7 +141,7 @@ Deno.test("requests for a workload that cannot wake get 503, and the next one as
 Deno.test("rule 8: the number and time of requests that wait for a sleeping workload are limited", async () => {
   await using cluster = await nodes({ limits: { maxHeldRequests: 2, wakeTimeoutMs: 500 } });
   const { one: { proxy }, port } = cluster;
-  await proxy.guests.hold(ADDRESS, () => {});
+  await proxy.sleeping.hold(ADDRESS, () => {});
   const answers = await Promise.all(["100", "101", "102"].map((body) => post(port, "127.0.0.1", body)));
   const statuses = answers.map((answer) => /^HTTP\/1\.1 (\d+)/.exec(answer)?.[1]);
   assert.deepEqual(statuses.sort(), ["503", "504", "504"]);
@@ -151,7 +151,7 @@ Deno.test("requests right after a start wait on all nodes until the workload acc
   await using cluster = await nodes({ route: { startedAtMs: Date.now() } });
   const { one: { proxy }, port, upstream } = cluster;
   const answers = ["127.0.0.1", "127.0.0.2"].map((hostname) => post(port, hostname, "100"));
-  await until("both requests wait", async () => (await proxy.guests.use(ADDRESS)).inUse === 2);
+  await until("both requests wait", async () => (await proxy.sleeping.use(ADDRESS)).inUse === 2);
   await using _workload = new TestUpstream(async (connection) => {
     await connection.until(/\r\n\r\n100/);
     await connection.send("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
@@ -190,7 +190,7 @@ Deno.test("a stop waits for HTTP/2 requests from all nodes, but not for their id
       await asked.promise;
       let isDrained = false;
       void proxy.drain(ADDRESS, 10 * DEADLINE_MS).then(() => isDrained = true);
-      await proxy.guests.use(ADDRESS); // the worker has received the previous message
+      await proxy.sleeping.use(ADDRESS); // the worker has received the previous message
       assert.ok(!isDrained, hostname);
       answer.resolve();
       assert.equal((await late).body, "late");

@@ -1,5 +1,5 @@
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /**
  * Size at which the access log is rotated, bytes. The rotation renames the file to `FILE.1` and overwrites the previous `FILE.1`.

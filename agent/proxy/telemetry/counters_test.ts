@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { percentileMs, RequestCounters } from "../workload_requests.ts";
+import { percentileMs, RequestCounters } from "./counters.ts";
 
 Deno.test("requests are counted by workload, with percentiles of their durations", () => {
   const counters = new RequestCounters();

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { freePort } from "../../../tests/support/free_port.ts";
-import type { Proxy, ProxyOptions, Route } from "../types.ts";
+import { writeAll } from "../io/conn.ts";
 import { openProxy } from "../mod.ts";
-import { writeAll } from "../io/sink.ts";
+import type { Proxy, ProxyOptions, Route } from "../types.ts";
 
 /** State of listening sockets in `/proc/net/tcp`. */
 const LISTENING = "0A";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import tls from "node:tls";
 import { freePort } from "../../../tests/support/free_port.ts";
-import { migrateConnections } from "../migrate_connections.ts";
+import { migrateConnections } from "./hand_overs.ts";
 import {
   appRoute,
   echo,

@@ -1,15 +1,16 @@
-import { type Load, readmit } from "../routing/balancer.ts";
-import { type Framing, framingOf } from "../http1/content.ts";
-import { isEventStream } from "../event_stream.ts";
-import type { ExchangeOptions } from "../exchange_options.ts";
-import { MembershipRefused } from "../hop/dialer.ts";
-import { latin1, latin1Bytes } from "../http1/bytes.ts";
-import { HttpError, malformed } from "../http_error.ts";
-import type { ChosenRoute } from "../routing/replica_set.ts";
+import type { WorkerContext } from "../context.ts";
 import type { PeerUpstream, Upstream } from "../types.ts";
-import { candidates, workloadOf } from "../routing/route_table.ts";
-import { ConnectionSink, writeAll } from "../io/sink.ts";
+import { MembershipRefused } from "../hop/dialer.ts";
+import { equalsIgnoreCase, latin1, latin1Bytes } from "../http1/bytes.ts";
+import { type Framing, framingOf } from "../http1/content.ts";
+import type { ResponseHead } from "../http1/head.ts";
+import { HttpError, malformed } from "../http_error.ts";
+import { writeAll } from "../io/conn.ts";
+import { ConnectionSink, type ContentSink } from "../io/sink.ts";
 import type { Source } from "../io/source.ts";
+import { type Load, readmit } from "../routing/balancer.ts";
+import type { ChosenRoute } from "../routing/replica_set.ts";
+import { candidates, workloadOf } from "../routing/route_table.ts";
 import { keyOf, type UpstreamConnection, UpstreamFull } from "./pool.ts";
 
 /** Details of the failed attempts to send a request. None of them had an effect, so the request can be retried. */
@@ -439,4 +440,58 @@ export class Exchange {
     await this.sending;
     return this.#isUnsent;
   }
+}
+
+export interface ExchangeOptions {
+  context: WorkerContext;
+  /**
+   * Route of the request. If a retry is safe, a failed request is sent to the route's other upstreams in order, then to the other
+   * replicas of its service, if any.
+   */
+  route: ChosenRoute;
+  /** IP address of the client, for whose shares the request counts. */
+  client: string;
+  /** Returns the current route, for a retry after the workload has moved; absent if the request must not be rerouted. */
+  currentRoute?: () => ChosenRoute | undefined;
+  /**
+   * Returns the request head to send to an upstream of a route, followed by the body if that is already completely buffered. The
+   * bytes must not change until `respond` resolves.
+   */
+  requestHead(upstream: Upstream, route: ChosenRoute): Uint8Array;
+  isHead: boolean;
+  /**
+   * Whether the request can be retried even if the workload may have received it. This requires a safe request (RFC 9110 §9.2.1)
+   * without a body.
+   */
+  canRetry: boolean;
+  /** Whether the request is for a protocol upgrade, which needs a new upstream connection instead of a pooled one. */
+  upgrade: boolean;
+  /**
+   * Streams the request body; absent if the request has no body or `requestHead` includes it. An exception is treated as a client
+   * error, unless the sink has failed.
+   */
+  sendBody?: (sink: ContentSink) => Promise<void>;
+  /** Forwards an interim response (1xx); its fields are in `buffer`. */
+  onInterim(response: ResponseHead, buffer: Uint8Array): Promise<void>;
+  /**
+   * Client connection or stream of the request; its deadline is set while the upstream response is pending.
+   */
+  owner: { deadlineMs: number };
+  /** Object that `respond` fills with the parsed response head. */
+  response: ResponseHead;
+}
+
+const CONTENT_TYPE = "content-type", EVENT_STREAM = "text/event-stream";
+
+/**
+ * Reports whether a response whose head is in `buffer` is an event stream (HTML standard §9.2), which may be
+ * idle indefinitely.
+ */
+export function isEventStream(response: ResponseHead, buffer: Uint8Array): boolean {
+  for (let i = 0; i < response.count; i++) {
+    if (!equalsIgnoreCase(buffer, response.nameStart(i), response.nameEnd(i), CONTENT_TYPE)) continue;
+    const start = response.valueStart(i), end = start + EVENT_STREAM.length;
+    return end <= response.valueEnd(i) && equalsIgnoreCase(buffer, start, end, EVENT_STREAM);
+  }
+  return false;
 }

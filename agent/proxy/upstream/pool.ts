@@ -8,16 +8,16 @@ import type { Conn, WriteHalf } from "../io/conn.ts";
 import type { Deadlines, Watched } from "../io/deadlines.ts";
 import { Source } from "../io/source.ts";
 import type { ProxyLimits } from "../limits.ts";
-import { type Attempt, Guest, type Guests } from "../sleep/local_workloads.ts";
+import { type Holder, type Place, Shares } from "../shares.ts";
+import { type Attempt, LocalWorkload, type LocalWorkloads } from "../sleep/local_workloads.ts";
 import type { PeerUpstream, Upstream } from "../types.ts";
-import { type Holder, type Place, Shares } from "./shares.ts";
 
 export interface UpstreamPoolOptions {
   limits: ProxyLimits;
   buffers: BufferPool;
   deadlines: Deadlines;
   hops: HopSessions;
-  guests: Guests;
+  workloads: LocalWorkloads;
 }
 
 /** Thrown if a request gets no connection to an upstream, or loses it, because its client or workload has the largest share. */
@@ -35,7 +35,7 @@ interface Target {
   readonly places: Shares;
   retired: boolean;
   /** Usage counters of the workload at this address; unused if the address is another node's proxy. */
-  readonly guest: Guest;
+  readonly workload: LocalWorkload;
 }
 
 /** A connection to an upstream; serves one request at a time. */
@@ -151,7 +151,7 @@ export class UpstreamPool {
       if (conn.conn instanceof MuxStream) conn.conn.askIfSilent();
       conn.reused = true;
       conn.deadlineMs = Infinity;
-      conn.target.guest.inUse++;
+      conn.target.workload.inUse++;
     }
     return conn;
   }
@@ -179,15 +179,15 @@ export class UpstreamPool {
     { holder, signal, isHttp2 = false }: { holder: Holder; signal?: AbortSignal; isHttp2?: boolean },
   ): Promise<UpstreamConnection> {
     const target = this.#target(upstream);
-    const { limits, guests } = this.options;
+    const { limits, workloads } = this.options;
     const timeout = new AbortController();
     const opening = new UpstreamOccupant(timeout);
     if (target.places.size >= target.places.max) target.idle[0]?.close();
     const place = target.places.take(holder, opening);
     if (place === undefined) throw new UpstreamFull({ unsent: true });
-    target.guest.inUse++;
+    target.workload.inUse++;
     const timeoutMs = upstream.kind === "tcp"
-      ? guests.timeoutMs(target.guest, upstream.port)
+      ? workloads.timeoutMs(target.workload, upstream.port)
       : limits.connectTimeoutMs;
     const timer = setTimeout(() => timeout.abort(), timeoutMs);
     const stop = () => timeout.abort();
@@ -204,7 +204,7 @@ export class UpstreamPool {
       return upstreamConn;
     } catch (error) {
       place.release();
-      guests.leave(target.guest);
+      workloads.leave(target.workload);
       signal?.throwIfAborted();
       if (timeout.signal.reason instanceof UpstreamFull) throw timeout.signal.reason;
       if (error instanceof HttpError) throw error;
@@ -273,18 +273,18 @@ export class UpstreamPool {
   setLasting(conn: UpstreamConnection, isLasting: boolean): void {
     if (conn.closed || conn.isLasting === isLasting) return; // a closed connection no longer counts
     conn.isLasting = isLasting;
-    this.options.guests.setLasting(conn.target.guest, isLasting);
+    this.options.workloads.setLasting(conn.target.workload, isLasting);
   }
 
   #leave(conn: UpstreamConnection): void {
-    this.options.guests.leave(conn.target.guest, conn);
+    this.options.workloads.leave(conn.target.workload, conn);
     conn.isLasting = false;
   }
 
   /** Closes the idle connections to a workload of this node. */
-  closeIdle(guest: Guest): void {
+  closeIdle(workload: LocalWorkload): void {
     for (const target of this.#targets.values()) {
-      if (target.guest === guest) { for (const conn of target.idle.slice()) conn.close(); }
+      if (target.workload === workload) { for (const conn of target.idle.slice()) conn.close(); }
     }
   }
 
@@ -296,7 +296,7 @@ export class UpstreamPool {
 
   async #dial(upstream: Upstream, attempt: Attempt): Promise<Conn> {
     if (upstream.kind === "peer") return await this.options.hops.open(upstream, attempt.signal);
-    const conn = await this.options.guests.connect(upstream, attempt);
+    const conn = await this.options.workloads.connect(upstream, attempt);
     conn.setNoDelay(true);
     return conn;
   }
@@ -305,16 +305,19 @@ export class UpstreamPool {
     const known = this.#byUpstream.get(upstream);
     if (known && !known.retired) return known;
     const key = keyOf(upstream);
-    const guest = upstream.kind === "tcp" ? this.options.guests.of(upstream.hostname) : undefined;
+    const workload = upstream.kind === "tcp" ? this.options.workloads.of(upstream.hostname) : undefined;
     let target = this.#targets.get(key);
     // The previous workload at this address woke up at another one. The connections still lead to the previous workload.
-    if (target !== undefined && guest !== undefined && target.guest !== guest) {
+    if (target !== undefined && workload !== undefined && target.workload !== workload) {
       this.#retire(key, target);
       target = undefined;
     }
     if (target === undefined) {
       const places = new Shares(this.options.limits.maxUpstreamConnections);
-      this.#targets.set(key, target = { idle: [], places, retired: false, guest: guest ?? new Guest(0) });
+      this.#targets.set(
+        key,
+        target = { idle: [], places, retired: false, workload: workload ?? new LocalWorkload(0) },
+      );
     }
     this.#byUpstream.set(upstream, target);
     return target;

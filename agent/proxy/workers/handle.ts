@@ -1,8 +1,14 @@
+import { type HandshakeQuestion, MainHandshakes } from "../hop/handshake.ts";
 import { fingerprintOf } from "../hop/protocol.ts";
-import { type HandshakeQuestion, MainHandshakes } from "../hop/remote_handshakes.ts";
 import type { Notice } from "../telemetry/notices.ts";
-import type { GuestUse, HopIdentity, PortFailure, ProxyStats, StaleRoute } from "../types.ts";
-import type { WorkloadRequests } from "../workload_requests.ts";
+import type {
+  HopIdentity,
+  PortFailure,
+  ProxyStats,
+  StaleRoute,
+  WorkloadActivity,
+  WorkloadRequests,
+} from "../types.ts";
 import type { WorkerNews, WorkerReply, WorkerRequest } from "./messages.ts";
 
 /** Timeout for a worker's reply, in milliseconds. After that, the worker counts as crashed. */
@@ -110,9 +116,9 @@ export class WorkerHandle {
    * Holds, forwards or rejects the requests for a workload of this node, or only queries its activity. Returns the number of
    * requests in progress and the idle time; undefined if the worker crashes.
    */
-  async changeGuest(body: Body<"guest">): Promise<GuestUse | undefined> {
+  async changeSleep(body: Body<"sleep">): Promise<WorkloadActivity | undefined> {
     try {
-      const reply = await this.#ask({ type: "guest", ...body });
+      const reply = await this.#ask({ type: "sleep", ...body });
       return reply.type === "use" ? reply.use : undefined;
     } catch (error) {
       if (!this.#dead) throw error;

@@ -1,9 +1,8 @@
-import type { AccessLogOptions } from "../telemetry/access_log.ts";
 import type { ProxyLimits } from "../limits.ts";
+import type { AccessLogOptions } from "../telemetry/access_log.ts";
 import type { Notice } from "../telemetry/notices.ts";
 import type { SiteOptions, TlsCertificates } from "../tls/sites.ts";
 import type {
-  GuestUse,
   HopSettings,
   Outage,
   PortFailure,
@@ -12,11 +11,12 @@ import type {
   Route,
   Service,
   StaleRoute,
+  WorkloadActivity,
+  WorkloadRequests,
 } from "../types.ts";
-import type { WorkloadRequests } from "../workload_requests.ts";
 
-/** Command to hold, forward or reject requests for a workload of this node, see {@linkcode SleepingGuests}. */
-export type GuestChange =
+/** Command to hold, forward or reject requests for a workload of this node, see {@linkcode SleepingWorkloads}. */
+export type SleepChange =
   | { kind: "hold" }
   | { kind: "release"; to: string }
   | { kind: "refuse"; reason: string };
@@ -57,7 +57,7 @@ export type WorkerRequest =
    * Holds, forwards or rejects the requests for a workload, according to `change`. Without `change`, only queries the workload's
    * activity. The reply contains the number of requests in progress and the idle time.
    */
-  | { type: "guest"; id: number; address: string; change?: GuestChange }
+  | { type: "sleep"; id: number; address: string; change?: SleepChange }
   /** Waits up to `timeoutMs` for the in-flight requests to the workload at an address. */
   | { type: "drain"; id: number; address: string; timeoutMs: number }
   | { type: "stats"; id: number }
@@ -84,6 +84,6 @@ export type WorkerNews = { type: "stale"; route: StaleRoute } | { type: "notice"
 /** A worker's reply to a {@linkcode WorkerRequest}. */
 export type WorkerReply =
   | { type: "done"; id: number; failures: PortFailure[] }
-  | { type: "use"; id: number; use: GuestUse }
+  | { type: "use"; id: number; use: WorkloadActivity }
   | { type: "stats"; id: number; stats: ProxyStats }
   | { type: "requests"; id: number; workloads: WorkloadRequests[] };

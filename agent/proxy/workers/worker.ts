@@ -1,11 +1,11 @@
 /// <reference lib="deno.worker" />
 import { TimeSlices } from "../../../runtime/deno/time_slices.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { WorkerContext } from "../context.ts";
 import { HopDialer } from "../hop/dialer.ts";
+import { type HandshakeAnswer, WorkerHandshakes } from "../hop/handshake.ts";
 import { HopListener } from "../hop/listener.ts";
 import { WindowBudget } from "../hop/mux/windows.ts";
-import { type HandshakeAnswer, WorkerHandshakes } from "../hop/remote_handshakes.ts";
 import { HopSessions } from "../hop/sessions.ts";
 import { BufferPool } from "../io/buffers.ts";
 import { Closer } from "../io/closer.ts";
@@ -19,15 +19,15 @@ import { Balancer } from "../routing/balancer.ts";
 import { trustedProxies } from "../routing/forwarded.ts";
 import { candidates, RouteTable } from "../routing/route_table.ts";
 import { StaleRoutes } from "../routing/stale_routes.ts";
-import { Guests } from "../sleep/local_workloads.ts";
+import { Shares } from "../shares.ts";
+import { LocalWorkloads } from "../sleep/local_workloads.ts";
 import { AccessLog } from "../telemetry/access_log.ts";
 import { Counters } from "../telemetry/counters.ts";
 import { Notices } from "../telemetry/notices.ts";
 import { Sites } from "../tls/sites.ts";
-import type { GuestUse, PortFailure, Upstream } from "../types.ts";
+import type { PortFailure, Upstream, WorkloadActivity } from "../types.ts";
 import { UpstreamPool } from "../upstream/pool.ts";
 import type { WorkerNews, WorkerReply, WorkerRequest } from "./messages.ts";
-import { Shares } from "./shares.ts";
 
 /**
  * Number of checks for expired timeouts during the shortest timeout. The resulting interval between checks is clamped to the limits
@@ -54,7 +54,7 @@ class ProxyWorker {
    */
   #upstreams: { routes: Upstream[]; relays: Upstream[] } = { routes: [], relays: [] };
   /** Addresses of this node's workloads that accept relayed connections. */
-  #guests: string[] = [];
+  #relayedAddresses: string[] = [];
 
   async handle(request: WorkerRequest): Promise<WorkerReply> {
     switch (request.type) {
@@ -75,10 +75,10 @@ class ProxyWorker {
         return { type: "done", id: request.id, failures: await this.#relay(request) };
       case "hop":
         return { type: "done", id: request.id, failures: await this.#setHop(request) };
-      case "guest":
-        return { type: "use", id: request.id, use: this.#changeGuest(request) };
+      case "sleep":
+        return { type: "use", id: request.id, use: this.#changeSleep(request) };
       case "drain":
-        await this.#started().context.guests.drain(request.address, request.timeoutMs);
+        await this.#started().context.workloads.drain(request.address, request.timeoutMs);
         return { type: "done", id: request.id, failures: [] };
       case "stats":
         return { type: "stats", id: request.id, stats: this.#started().context.counters.snapshot() };
@@ -130,7 +130,7 @@ class ProxyWorker {
     const windows = new WindowBudget();
     const hops = new HopSessions({ dialer, limits, buffers, deadlines, closer, budget: windows, now });
     this.#sessions = hops;
-    const guests = new Guests({
+    const workloads = new LocalWorkloads({
       limits,
       now,
       onRequest: (address) => self.postMessage({ type: "wanted", address } satisfies WorkerNews),
@@ -147,8 +147,8 @@ class ProxyWorker {
         self.postMessage({ type: "access", lines } satisfies WorkerNews);
       }),
       notices,
-      upstreams: new UpstreamPool({ limits, buffers, deadlines, hops, guests }),
-      guests,
+      upstreams: new UpstreamPool({ limits, buffers, deadlines, hops, workloads }),
+      workloads,
       stale: new StaleRoutes({
         waitMs: limits.staleRouteWaitMs,
         maxWaits: limits.maxStaleWaits,
@@ -164,7 +164,7 @@ class ProxyWorker {
     };
     const relays = new Relays({
       context: this.#context,
-      dialer: new RelayDialer({ limits, hops, guests }),
+      dialer: new RelayDialer({ limits, hops, workloads }),
       balancer: new Balancer({ now, random: Math.random }),
     });
     const relayListeners = new RelayListeners({ relays, bindHosts });
@@ -206,21 +206,21 @@ class ProxyWorker {
     this.#retainUpstreams();
     for (const { upstream, startedAtMs } of routes) {
       if (upstream.kind !== "tcp" || startedAtMs === undefined) continue;
-      context.guests.started(upstream.hostname, { startedAtMs, nowMs: Date.now() });
+      context.workloads.started(upstream.hostname, { startedAtMs, nowMs: Date.now() });
     }
     context.stale.changed();
     return listeners.apply(ports);
   }
 
-  #changeGuest({ address, change }: Extract<WorkerRequest, { type: "guest" }>): GuestUse {
-    const { guests, upstreams } = this.#started().context;
-    const use = guests.use(address);
+  #changeSleep({ address, change }: Extract<WorkerRequest, { type: "sleep" }>): WorkloadActivity {
+    const { workloads, upstreams } = this.#started().context;
+    const use = workloads.use(address);
     if (change?.kind === "hold") {
-      guests.hold(address);
-      upstreams.closeIdle(guests.of(address));
+      workloads.hold(address);
+      upstreams.closeIdle(workloads.of(address));
     }
-    if (change?.kind === "release") guests.release(address, change.to);
-    if (change?.kind === "refuse") guests.refuse(address, change.reason);
+    if (change?.kind === "release") workloads.release(address, change.to);
+    if (change?.kind === "refuse") workloads.refuse(address, change.reason);
     return use;
   }
 
@@ -235,7 +235,7 @@ class ProxyWorker {
   #relay({ table }: Extract<WorkerRequest, { type: "relay" }>): Promise<PortFailure[]> {
     const { relays } = this.#started();
     const targets = [...table.services, ...table.published].flatMap(({ targets }) => targets);
-    this.#guests = table.guests.map(({ address }) => address);
+    this.#relayedAddresses = table.workloads.map(({ address }) => address);
     this.#upstreams.relays = targets.map(({ upstream }) => upstream).filter((one) => one.kind === "peer");
     this.#retainUpstreams();
     const failures = relays.listeners.apply(table);
@@ -245,10 +245,10 @@ class ProxyWorker {
 
   #retainUpstreams(): void {
     const { routes, relays } = this.#upstreams;
-    const { context: { upstreams, guests }, dialer } = this.#started();
+    const { context: { upstreams, workloads }, dialer } = this.#started();
     const used = [...routes, ...relays];
     const addresses = routes.flatMap((upstream) => upstream.kind === "tcp" ? [upstream.hostname] : []);
-    guests.retain(new Set([...addresses, ...this.#guests])); // first, because it detects addresses that have a new workload
+    workloads.retain(new Set([...addresses, ...this.#relayedAddresses])); // first, because it detects addresses that have a new workload
     upstreams.retain(used);
     if (used.some(({ kind }) => kind === "peer")) dialer.prepare();
   }

@@ -3,9 +3,9 @@ import type { ContainerInfo } from "../../../runtime/engine.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
-import type { GuestUse } from "../../proxy/mod.ts";
-import type { WorkloadContext, WorkloadSleeper } from "../context.ts";
+import type { WorkloadActivity } from "../../proxy/mod.ts";
 import type { OpenedSecrets } from "../../secrets/workload_secrets.ts";
+import type { WorkloadContext, WorkloadSleeper } from "../context.ts";
 import { encodeState, type WorkloadRecord } from "../labels.ts";
 import type { Workload } from "../workload.ts";
 import { allocationOf, CANNOT_WAKE, msUntilSleep } from "./sleep_plan.ts";
@@ -155,7 +155,7 @@ export class Sleeper implements WorkloadSleeper {
     const { id, spec: { sleepAfterMs = 0 } } = watch.workload;
     let delayMs = sleepAfterMs;
     try {
-      const untilMs = this.#msUntilSleep(watch, await proxy.guests.use(watch.container.address ?? ""));
+      const untilMs = this.#msUntilSleep(watch, await proxy.sleeping.use(watch.container.address ?? ""));
       if (untilMs > 0) {
         delayMs = untilMs;
         return;
@@ -169,7 +169,7 @@ export class Sleeper implements WorkloadSleeper {
     }
   }
 
-  #msUntilSleep({ workload, sinceMs, sessions }: Watch, use: GuestUse): number {
+  #msUntilSleep({ workload, sinceMs, sessions }: Watch, use: WorkloadActivity): number {
     const { health, spec: { sleepAfterMs = 0 } } = workload;
     // While a workload is not healthy, it receives no HTTP requests, so their absence does not mean that it is idle.
     if (health !== undefined && health.status !== "healthy") return sleepAfterMs;
@@ -371,7 +371,7 @@ export class Sleeper implements WorkloadSleeper {
   #hold({ id, container }: Workload) {
     const address = container?.address ?? "";
     this.#held.set(id, address);
-    return this.#context.options.proxy.guests.hold(address, () => {
+    return this.#context.options.proxy.sleeping.hold(address, () => {
       this.wake(id).catch((error) => {
         const isRefused = error instanceof RuntimeError && error.code === "exhausted";
         const { closing, options: { log } } = this.#context;
@@ -392,10 +392,10 @@ export class Sleeper implements WorkloadSleeper {
     if (phase === "running" || phase === "backing-off") {
       this.#context.ledger.adopt(id, allocationOf(workload));
     }
-    const { proxy: { guests } } = this.#context.options;
+    const { proxy: { sleeping } } = this.#context.options;
     this.#context.background("cannot release the requests of a workload", id, async () => {
-      if (phase !== "running") await guests.refuse(address, `the workload is ${phase}`);
-      await guests.release(address, container?.address);
+      if (phase !== "running") await sleeping.refuse(address, `the workload is ${phase}`);
+      await sleeping.release(address, container?.address);
     });
   }
 
@@ -406,7 +406,7 @@ export class Sleeper implements WorkloadSleeper {
       workload.enter("sleeping", text);
       this.#context.emit("wake-failed", id, text);
     }
-    await this.#context.options.proxy.guests.refuse(
+    await this.#context.options.proxy.sleeping.refuse(
       this.#held.get(id) ?? "",
       `the workload is asleep, and ${text}`,
     );

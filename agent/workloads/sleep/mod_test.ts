@@ -47,13 +47,13 @@ Deno.test("a workload sleeps after the time since its last use, its start and it
 Deno.test("an unused workload sleeps without CPU and memory, keeps its route, and wakes for a request", async () => {
   await using test = await withWorkload();
   const { manager, engine, proxy, workload, events } = test;
-  proxy.guests.uses.set(ADDRESS, { inUse: 1, idleMs: 0 });
+  proxy.sleeping.uses.set(ADDRESS, { inUse: 1, idleMs: 0 });
   await test.pass(SLEEP_AFTER_MS);
   assert.equal(workload.phase, "running");
-  proxy.guests.uses.set(ADDRESS, { inUse: 0, idleMs: 20_000 });
+  proxy.sleeping.uses.set(ADDRESS, { inUse: 0, idleMs: 20_000 });
   await test.pass(SLEEP_AFTER_MS);
   assert.equal(workload.phase, "running");
-  proxy.guests.uses.clear();
+  proxy.sleeping.uses.clear();
   await test.pass(40_000);
   assert.equal(workload.phase, "sleeping");
   const { status, pid } = await engine.get(workload.id);
@@ -61,7 +61,7 @@ Deno.test("an unused workload sleeps without CPU and memory, keeps its route, an
   assert.deepEqual(manager.usage, { milliCpus: 0, memoryBytes: SLEEPING_BYTES, workloads: 1 });
   assert.equal(proxy.routes.length, 1);
 
-  const requested = proxy.guests.held.get(ADDRESS)!;
+  const requested = proxy.sleeping.held.get(ADDRESS)!;
   requested();
   requested(); // by another worker of the proxy
   await settle();
@@ -69,7 +69,7 @@ Deno.test("an unused workload sleeps without CPU and memory, keeps its route, an
   assert.equal((await engine.get(workload.id)).pid, pid);
   assert.equal(workload.record.generation, 2);
   assert.equal(manager.usage.milliCpus, 1000);
-  assert.deepEqual(proxy.guests.outcomes, [`to ${ADDRESS}`]);
+  assert.deepEqual(proxy.sleeping.outcomes, [`to ${ADDRESS}`]);
   assert.deepEqual(events, ["sleeping", "woken"]);
 });
 
@@ -79,14 +79,14 @@ Deno.test("a workload whose node has no room stays asleep with a reason until th
   await test.pass(SLEEP_AFTER_MS);
   const other = await manager.spawn(request({ ports: { 81: 80 } }));
   for (let i = 0; i < 2; i++) {
-    proxy.guests.held.get(ADDRESS)!();
+    proxy.sleeping.held.get(ADDRESS)!();
     await settle();
   }
   assert.match(
-    proxy.guests.outcomes[0],
+    proxy.sleeping.outcomes[0],
     /^the workload is asleep, and it cannot wake: 8 vCPUs are asked for, 7 of 8/,
   );
-  assert.equal(proxy.guests.outcomes.length, 2);
+  assert.equal(proxy.sleeping.outcomes.length, 2);
   assert.equal(workload.phase, "sleeping");
   await assert.rejects(manager.keepAwake(workload.id), /8 vCPUs are asked for/);
   await assert.rejects(manager.restart(workload.id), /8 vCPUs are asked for/);
@@ -118,12 +118,12 @@ Deno.test("sessions of workloads that never sleep do not wait for other operatio
 Deno.test("a request that arrives while a workload falls asleep is served", async () => {
   await using test = await withWorkload();
   const { engine, proxy, workload } = test;
-  const { guests } = proxy;
-  const hold = guests.hold.bind(guests);
-  guests.hold = async (address, onRequest) => ({ ...await hold(address, onRequest), inUse: 1 });
+  const { sleeping } = proxy;
+  const hold = sleeping.hold.bind(sleeping);
+  sleeping.hold = async (address, onRequest) => ({ ...await hold(address, onRequest), inUse: 1 });
   await test.pass(SLEEP_AFTER_MS);
-  assert.deepEqual(guests.outcomes, [`to ${ADDRESS}`]);
-  guests.hold = async (address, onRequest) => {
+  assert.deepEqual(sleeping.outcomes, [`to ${ADDRESS}`]);
+  sleeping.hold = async (address, onRequest) => {
     const use = await hold(address, onRequest);
     onRequest();
     return use;
@@ -153,7 +153,7 @@ Deno.test("rule 8: few workloads prepare their next start at a time, and a reque
   assert.equal(entered.length, 2);
   const [waiting, other] = ids.filter((id) => !entered.includes(id));
   const { address } = manager.get(waiting).container!;
-  proxy.guests.held.get(address!)!();
+  proxy.sleeping.held.get(address!)!();
   await settle();
   assert.equal(manager.get(waiting).phase, "running");
   assert.equal((await engine.get(other)).status, "no-task");
@@ -194,7 +194,7 @@ Deno.test("rule 8: few workloads fall asleep or wake at a time, in the order of 
   gate = Promise.withResolvers();
   steps.length = 0;
   const requested = ids.toReversed();
-  for (const id of requested) proxy.guests.held.get(manager.get(id).container!.address!)!();
+  for (const id of requested) proxy.sleeping.held.get(manager.get(id).container!.address!)!();
   await settle();
   assert.equal(steps.length, 8);
   gate.resolve();
@@ -216,7 +216,7 @@ Deno.test("no workload falls asleep while requests wait for their turn to wake o
   const gate = Promise.withResolvers<void>();
   const { start } = engine;
   engine.start = (...args) => gate.promise.then(() => start.apply(engine, args));
-  for (const { container } of wanted) proxy.guests.held.get(container!.address!)!();
+  for (const { container } of wanted) proxy.sleeping.held.get(container!.address!)!();
   await settle();
   clock.advance(SLEEP_AFTER_MS);
   await settle();
@@ -239,7 +239,7 @@ Deno.test("a sleeping workload needs no CPU while it moves, and stays asleep on 
   assert.deepEqual([workload.phase, manager.usage.milliCpus], ["sleeping", 1000]);
   assert.equal((await engine.get(workload.id)).status, "created");
   await drain(clock, manager.stop(other.id));
-  proxy.guests.held.get(ADDRESS)!();
+  proxy.sleeping.held.get(ADDRESS)!();
   await settle();
   assert.deepEqual([workload.phase, manager.usage.milliCpus], ["running", 8000]);
 });
@@ -249,7 +249,7 @@ Deno.test("a workload wakes without its prepared process too, also after a reboo
   const { engine, clock, proxy, workload: { id } } = test;
   await test.pass(SLEEP_AFTER_MS);
   engine.failNext("start", new RuntimeError("failed", "Cannot start it: the shim is gone"));
-  proxy.guests.held.get(ADDRESS)!();
+  proxy.sleeping.held.get(ADDRESS)!();
   await settle();
   assert.equal((await engine.get(id)).status, "running");
 
@@ -259,7 +259,7 @@ Deno.test("a workload wakes without its prepared process too, also after a reboo
   await settle();
   assert.equal(next.manager.get(id).phase, "sleeping");
   assert.equal((await engine.get(id)).status, "created");
-  next.proxy.guests.held.get(ADDRESS)!();
+  next.proxy.sleeping.held.get(ADDRESS)!();
   await settle();
   assert.equal(next.manager.get(id).phase, "running");
   await next.manager[Symbol.asyncDispose]();
@@ -315,7 +315,7 @@ Deno.test("a sleeping workload can be adopted, restarted and stopped, and a fail
   await settle();
   assert.equal(workload.phase, "sleeping");
   await drain(clock, next.manager.stop(id));
-  assert.match(next.proxy.guests.outcomes.join(), /the workload is stopping/);
+  assert.match(next.proxy.sleeping.outcomes.join(), /the workload is stopping/);
   assert.deepEqual(await engine.list(), []);
   await next.manager[Symbol.asyncDispose]();
 });
@@ -336,7 +336,7 @@ Deno.test("a check in progress sets no timer after the agent has stopped", async
   const { manager, clock, proxy } = await startManager();
   await manager.spawn(request({ sleepAfterMs: SLEEP_AFTER_MS }));
   const use = Promise.withResolvers<{ inUse: number; idleMs: number }>();
-  proxy.guests.use = () => use.promise;
+  proxy.sleeping.use = () => use.promise;
   clock.advance(SLEEP_AFTER_MS);
   await manager[Symbol.asyncDispose]();
   use.resolve({ inUse: 1, idleMs: 0 });

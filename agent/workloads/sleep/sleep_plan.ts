@@ -1,4 +1,4 @@
-import type { GuestUse } from "../../proxy/mod.ts";
+import type { WorkloadActivity } from "../../proxy/mod.ts";
 import type { Allocation } from "../admission.ts";
 import type { WorkloadRecord } from "../labels.ts";
 import type { Phase } from "../reconcile.ts";
@@ -11,7 +11,7 @@ export interface Usage {
   /** Idle time after which the workload sleeps. */
   sleepAfterMs: number;
   /** Requests and connections that the proxy relays to the workload. */
-  use: GuestUse;
+  use: WorkloadActivity;
   /** Number of `exec` and `attach` sessions. */
   sessions: number;
   /** Time since the workload's start or the end of its last session, whichever is later. */

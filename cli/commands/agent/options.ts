@@ -1,11 +1,25 @@
 import { type Command, Option } from "@commander-js/extra-typings";
 import { parseRegistryEndpoint } from "../../../agent/beacon/registry_endpoint.ts";
 import { parseJoin } from "../../../agent/cluster/join_address.ts";
-import { parseNetwork } from "../../../agent/proxy/forwarded.ts";
-import { collected, configOption, DEFAULT_API, DEFAULT_DATA_DIR, type OptionsOf, parsed } from "../../options/mod.ts";
+import { parseNetwork } from "../../../agent/proxy/routing/forwarded.ts";
+import {
+  collected,
+  configOption,
+  DEFAULT_API,
+  DEFAULT_DATA_DIR,
+  type OptionsOf,
+  parsed,
+} from "../../options/mod.ts";
 import { parseDuration } from "../../parse/duration.ts";
 import { isHostName, isIpv4, isIpv6, parseHostPort } from "../../parse/host_port.ts";
-import { parseBytes, parseDecimal, parseInteger, parseIpv4Address, parsePair, parseSubnet } from "../../parse/values.ts";
+import {
+  parseBytes,
+  parseDecimal,
+  parseInteger,
+  parseIpv4Address,
+  parsePair,
+  parseSubnet,
+} from "../../parse/values.ts";
 
 /** Default bind address of gossip. */
 export const DEFAULT_CLUSTER_BIND = ":7946";

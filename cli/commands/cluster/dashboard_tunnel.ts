@@ -4,7 +4,13 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import { pipeline } from "node:stream/promises";
 import { Hono } from "hono";
 import { ACCESS } from "../../../agent/api/access_table.ts";
-import { authorize, type GuardPolicy, holdCall, localToken, requestFacts } from "../../../agent/api/guard.ts";
+import {
+  authorize,
+  type GuardPolicy,
+  holdCall,
+  localToken,
+  requestOrigin,
+} from "../../../agent/api/guard.ts";
 import type { ApiHandler } from "../../../agent/api/handler.ts";
 import type { Bindings } from "../../../agent/api/http/app.ts";
 import { BrowserSessions } from "../../../agent/api/http/browser_sessions.ts";
@@ -72,7 +78,7 @@ export async function openTunnel(api: Pick<Api, "forward">): Promise<Tunnel> {
 function forwardTo(api: Pick<Api, "forward">, guard: GuardPolicy): ApiHandler {
   return (request, response, accepted) => {
     const { headers } = request;
-    const facts = requestFacts(headers.host, (name) => headers[name]);
+    const facts = requestOrigin(headers.host, (name) => headers[name]);
     const { principal, refusal } = authorize(facts, guard, { role: "read", scope: "any" });
     if (refusal !== undefined || request.url === CREATE_LOGIN) {
       response.statusCode = refusal === undefined || refusal.kind === "foreign" ? 403 : 401;

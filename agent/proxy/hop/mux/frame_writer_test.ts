@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { Flag, FrameType, HEADER_BYTES } from "./frames.ts";
-import { FrameWriter, MAX_HELD_BYTES, MAX_UNSENT_BYTES } from "./frame_writer.ts";
+import { FrameWriter, MAX_HELD_BYTES, MAX_UNSENT_BYTES } from "./session.ts";
 import { pipe, settled } from "./test_pipe.ts";
 import { ascii, isPending, rawFrame, RawPeer } from "./test_session.ts";
 
