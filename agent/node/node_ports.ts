@@ -12,8 +12,8 @@ import { type ApiCertificate, apiCertificate } from "../api/tls/own_certificate.
 import { lockToken } from "../api/token.ts";
 import { ApiTokens } from "../api/tokens/api_tokens.ts";
 import { tokenService } from "../api/tokens/token_service.ts";
-import { httpApp } from "../api/http/app.ts";
-import { BrowserSessions } from "../api/http/browser_sessions.ts";
+import { httpApp } from "../api/http/mod.ts";
+import { BrowserSessions } from "../api/http/logins.ts";
 import { LoginCodes } from "../api/http/login_codes.ts";
 import { listenHttp } from "../api/http/server.ts";
 import { SessionList } from "../api/http/session_list.ts";

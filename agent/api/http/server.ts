@@ -4,7 +4,7 @@ import type { Hono } from "hono";
 import { type ApiListener, type ApiListenerOptions, listenApi } from "../listener.ts";
 import { peerHost } from "../guard.ts";
 import type { ApiHandler } from "../handler.ts";
-import type { Bindings } from "./app.ts";
+import type { Bindings } from "./mod.ts";
 
 /** Options for {@linkcode listenHttp}. */
 export interface HttpListenerOptions extends Omit<ApiListenerOptions, "handler" | "http2"> {

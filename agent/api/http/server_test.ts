@@ -3,8 +3,8 @@ import tls from "node:tls";
 import { Hono } from "hono";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { writeCertificate } from "../../proxy/testing/certificate.ts";
-import type { Bindings } from "./app.ts";
 import { IDLE_TIMEOUT_MS, MAX_CONNECTIONS } from "../listener.ts";
+import type { Bindings } from "./mod.ts";
 import { listenHttp } from "./server.ts";
 import { exchange } from "./testing.ts";
 

@@ -12,9 +12,9 @@ import {
   requestOrigin,
 } from "../../../agent/api/guard.ts";
 import type { ApiHandler } from "../../../agent/api/handler.ts";
-import type { Bindings } from "../../../agent/api/http/app.ts";
-import { BrowserSessions } from "../../../agent/api/http/browser_sessions.ts";
-import { dashboardFacts, dashboardRoutes, loginToken } from "../../../agent/api/http/dashboard_routes.ts";
+import type { Bindings } from "../../../agent/api/http/mod.ts";
+import { BrowserSessions } from "../../../agent/api/http/logins.ts";
+import { dashboardFacts, dashboardRoutes, loginToken } from "../../../agent/api/http/dashboard.ts";
 import { LoginCodes } from "../../../agent/api/http/login_codes.ts";
 import { listenHttp } from "../../../agent/api/http/server.ts";
 import { SessionList } from "../../../agent/api/http/session_list.ts";

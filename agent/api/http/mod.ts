@@ -18,7 +18,7 @@ import { ACCESS_LOST, authorize, type GuardPolicy, holdCall, isLoopbackName } fr
 import type { Principal } from "../principal.ts";
 import { Scope } from "../scope.ts";
 import { limitRequest } from "../scope_fields.ts";
-import { dashboardFacts, dashboardRoutes, type Logins, loginToken } from "./dashboard_routes.ts";
+import { dashboardFacts, dashboardRoutes, type Logins, loginToken } from "./dashboard.ts";
 import { listView } from "./json_view.ts";
 import { openApiDocument } from "./openapi.ts";
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { bearerOf, type RequestFacts } from "../guard.ts";
-import { BrowserSessions, MAX_SESSION_MS } from "./browser_sessions.ts";
+import { BrowserSessions, MAX_SESSION_MS } from "./logins.ts";
 import { LoginCodes, MAX_CODE_MS, MAX_CODES } from "./login_codes.ts";
 import { MAX_BROWSER_SESSIONS, SessionList, SESSIONS_FILE } from "./session_list.ts";
 

@@ -1,7 +1,7 @@
 import { type Context, Hono } from "hono";
 import { bearerOf, type GuardPolicy, type RequestFacts, requestOrigin } from "../guard.ts";
 import type { Principal } from "../principal.ts";
-import type { BrowserSessions } from "./browser_sessions.ts";
+import type { BrowserSessions } from "./logins.ts";
 import type { LoginCodes } from "./login_codes.ts";
 import { PAGE_PATHS, Pages } from "./pages.ts";
 

@@ -4,7 +4,7 @@ import net from "node:net";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { writeCertificate } from "../../proxy/testing/certificate.ts";
 import { UnreadClient } from "../testing/unread.ts";
-import { httpApp, MAX_BODY_BYTES } from "./app.ts";
+import { httpApp, MAX_BODY_BYTES } from "./mod.ts";
 import { localToken } from "../guard.ts";
 import { listenHttp } from "./server.ts";
 import { NO_AUDIT } from "../testing/no_audit.ts";
