@@ -171,22 +171,6 @@ export const ACCESS: Readonly<Record<string, AccessRule>> = {
   "VolumeService/Acknowledge": changes("operate", "name"),
   "VolumeService/Export": { role: "operate", recorded: { fields: ["name", "node"], isSession: true } },
   "VolumeService/Import": { role: "operate", recorded: { fields: ["name", "node"], isSession: true } },
-
-  "/spawn": spawn,
-  "/stop": stop,
-  "/list": list,
-  "/logs": readLog,
-  "/healthz": { role: "none" },
-  "/readyz": { role: "none" },
-  // Clients on loopback need no token.
-  "/metrics": read,
-  "/": { role: "none" },
-  "/dashboard.css": { role: "none" },
-  "/dashboard.js": { role: "none" },
-  "/dashboard.svg": { role: "none" },
-  "/login": { role: "read", scope: "any", recorded: { fields: [] } },
-  "/logout": { role: "none" },
-  "/openapi.json": { role: "read", scope: "any" },
 };
 
 /** Methods that succeed without a majority, although the other side of a partition can change the same thing, and only one change wins. */

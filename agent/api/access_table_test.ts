@@ -1,7 +1,5 @@
 import assert from "node:assert/strict";
 import { ACCESS, callName, RECORDED_PEER_CALLS } from "./access_table.ts";
-import { openApiDocument } from "./http/openapi.ts";
-import { PAGE_PATHS } from "./http/pages.ts";
 import { allMethods } from "./testing/methods.ts";
 
 /** Services that nodes offer only to each other. */
@@ -30,15 +28,10 @@ async function methods(): Promise<{ service: string; name: string; fields: Set<s
   }));
 }
 
-Deno.test("every API method and HTTP path has a required role", async () => {
+Deno.test("every API method has a required role", async () => {
   const served = (await methods()).filter(({ service }) => !OF_NODES.includes(service));
   assert(served.length > 30);
-  const paths = Object.keys(openApiDocument({ version: "" }).paths as object);
-  const expected = [
-    ...served.map(({ service, name }) => callName(`${service}/${name}`)),
-    ...paths.filter((path) => !path.includes("Service/")),
-    ...[...PAGE_PATHS, "/login", "/logout"],
-  ];
+  const expected = served.map(({ service, name }) => callName(`${service}/${name}`));
   assert.deepEqual(Object.keys(ACCESS).sort(), [...new Set(expected)].sort());
 });
 
@@ -60,7 +53,7 @@ Deno.test("recorded calls name existing methods and fields", async () => {
       rule.recorded ? [[call, rule.recorded] as const] : []
     ),
     ...Object.entries(RECORDED_PEER_CALLS),
-  ].filter(([call]) => !call.startsWith("/"));
+  ];
   for (const [call, { fields, isSession }] of recorded) {
     const known = all.get(call);
     assert(known, call);

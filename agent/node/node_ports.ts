@@ -1,3 +1,4 @@
+import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Audit } from "../api/audit/audit_log.ts";
 import { CallLimits } from "../api/call_limits.ts";
 import { guardDisk } from "../api/full_disk.ts";
@@ -13,10 +14,8 @@ import { lockToken } from "../api/token.ts";
 import { ApiTokens } from "../api/tokens/api_tokens.ts";
 import { tokenService } from "../api/tokens/token_service.ts";
 import { httpApp } from "../api/http/mod.ts";
-import { BrowserSessions } from "../api/http/logins.ts";
-import { LoginCodes } from "../api/http/login_codes.ts";
+import { BrowserSessions, LoginCodes, SessionList } from "../api/http/logins.ts";
 import { listenHttp } from "../api/http/server.ts";
-import { SessionList } from "../api/http/session_list.ts";
 import { type ApiListener, listenApi } from "../api/listener.ts";
 import { routes, type ServiceOptions } from "../api/services.ts";
 import type { AgentConfig, HostPort } from "../config.ts";
@@ -94,6 +93,7 @@ export async function openPorts(
     audit,
     log,
     version,
+    services: [ClusterService],
     metrics: () => metrics.text(),
     async ready() {
       options.addresses.assertPresent();

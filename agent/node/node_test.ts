@@ -348,10 +348,7 @@ Deno.test("health checks, metrics and OpenAPI are served", async () => {
   assert.match(metrics, /^hypercore_proxy_requests_total\{code="2xx"\} 0$/m);
   const document = JSON.parse((await text("/openapi.json", JSON_HEADERS))[1]);
   assert.equal(document.openapi, "3.1.0");
-  const refs = [...JSON.stringify(document).matchAll(/"#\/components\/schemas\/(\w+)"/g)].map((match) =>
-    match[1]
-  );
-  for (const name of refs) assert(document.components.schemas[name], name);
+  assert("/cluster.services.api.ClusterService/Spawn" in document.paths);
 });
 
 Deno.test("two agents can run in one process", async () => {

@@ -12,10 +12,12 @@ import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { until } from "../support/until.ts";
-import { ACCESS } from "../../agent/api/access_table.ts";
+import { ACCESS as API_ACCESS } from "../../agent/api/access_table.ts";
+import { HTTP_ACCESS } from "../../agent/api/http/mod.ts";
 import { MAX_OPEN_CALLS } from "../../agent/api/call_limits.ts";
 import { startNodes, type TestNode } from "./nodes.ts";
 
+const ACCESS = { ...API_ACCESS, ...HTTP_ACCESS };
 const LOCAL = "the-token-in-the-data-dir";
 const PACKAGES = ["hypercore.v1", "cluster.services.api"];
 

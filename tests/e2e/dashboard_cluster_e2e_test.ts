@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import axe from "axe-core";
-import { SESSIONS_FILE } from "../../agent/api/http/session_list.ts";
+import { SESSIONS_FILE } from "../../agent/api/http/logins.ts";
 import { Browser, type Page } from "../support/browser.ts";
 import { until } from "../support/until.ts";
 import { busyboxImage } from "../support/images.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { type Page, Pages } from "./pages.ts";
+import { type Page, Pages } from "./dashboard.ts";
 
 Deno.test("a page that cannot be read is read again at the next request", async () => {
   const page: Page = { headers: {}, body: new Uint8Array() };

@@ -1,9 +1,16 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { bearerOf, type RequestFacts } from "../guard.ts";
-import { BrowserSessions, MAX_SESSION_MS } from "./logins.ts";
-import { LoginCodes, MAX_CODE_MS, MAX_CODES } from "./login_codes.ts";
-import { MAX_BROWSER_SESSIONS, SessionList, SESSIONS_FILE } from "./session_list.ts";
+import {
+  BrowserSessions,
+  LoginCodes,
+  MAX_BROWSER_SESSIONS,
+  MAX_CODE_MS,
+  MAX_CODES,
+  MAX_SESSION_MS,
+  SessionList,
+  SESSIONS_FILE,
+} from "./logins.ts";
 
 const ANN = { client: "ann", host: "127.0.0.1:8001", isSecure: false };
 

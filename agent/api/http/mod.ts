@@ -1,26 +1,33 @@
-import { fromJson, toJson } from "@bufbuild/protobuf";
+// The HTTP port of an agent: the JSON API of the Go original, health checks, metrics and an OpenAPI document.
+// It also serves the files of the dashboard and logs browsers in (dashboard.ts, logins.ts).
+// server.ts opens the port, and passes the API calls of the dashboard to the handler of the API port.
+
+import { Buffer } from "node:buffer";
+import { type DescService, fromJson, type JsonObject, toJson } from "@bufbuild/protobuf";
 import { type Context, Hono } from "hono";
+import { reasonOf } from "../../../gossip/reason.ts";
 import {
   NodeSchema,
+  type NodesStateResponse,
+  NodesStateResponseSchema,
   type VmSpawnRequest,
   VmSpawnRequestSchema,
   VmSpawnResponseSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { parseStrictJson } from "../../../runtime/lib/json.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterView } from "../../cluster/cluster_view.ts";
-import type { ClusterCalls } from "../cluster_calls.ts";
-import { parseStrictJson } from "../../../runtime/lib/json.ts";
-import { ACCESS } from "../access_table.ts";
+import type { AccessRule } from "../access_table.ts";
 import type { Audit } from "../audit/audit_log.ts";
 import { recordRefusal } from "../audit/record_refusal.ts";
+import type { ClusterCalls } from "../cluster_calls.ts";
 import { ACCESS_LOST, authorize, type GuardPolicy, holdCall, isLoopbackName } from "../guard.ts";
 import type { Principal } from "../principal.ts";
 import { Scope } from "../scope.ts";
 import { limitRequest } from "../scope_fields.ts";
-import { dashboardFacts, dashboardRoutes, type Logins, loginToken } from "./dashboard.ts";
-import { listView } from "./json_view.ts";
-import { openApiDocument } from "./openapi.ts";
+import { DASHBOARD_ACCESS, dashboardFacts, dashboardRoutes, type Logins, loginToken } from "./dashboard.ts";
+import { NUMBER_FIELDS, openApiDocument, type Operation, type QueryParameter } from "./openapi.ts";
 
 /** Maximum size of a request body, bytes. */
 export const MAX_BODY_BYTES = 1 << 20;
@@ -35,10 +42,12 @@ export interface HttpAppOptions {
   audit: Audit;
   log: Log;
   version: string;
+  /** Services of the API port, for the OpenAPI document. */
+  services: readonly DescService[];
   /** Readiness check. Throws an Error with the reason if the node cannot accept workloads. */
   ready: () => Promise<void>;
   /** Called with the HTTP status of each response. */
-  count?: (status: number) => void;
+  count: (status: number) => void;
   /** Returns the Prometheus metrics. */
   metrics: () => Promise<{ contentType: string; body: string }>;
 }
@@ -58,6 +67,8 @@ interface Env {
   Variables: {
     /** The authorized client; absent on paths that need no token. */
     client?: Principal;
+    /** The objects that the client may see and change. */
+    scope: Scope;
     /** Aborts if the client disconnects or loses its access. */
     signal: AbortSignal;
     /** Aborts if the client loses its access; absent if it cannot. */
@@ -71,36 +82,125 @@ interface Env {
 
 type AppContext = Context<Env>;
 
-const METHODS: Readonly<Record<string, readonly string[]>> = {
-  "/spawn": ["POST"],
-  // GET also stops a workload, as in the Go original. This does not allow CSRF through links and images on other sites: such
-  // requests are refused because of their Sec-Fetch-Site header or the missing token.
-  "/stop": ["POST", "GET", "DELETE"],
-  "/list": ["GET", "POST"],
-  "/logs": ["GET", "POST"],
-  "/healthz": ["GET"],
-  "/readyz": ["GET"],
-  "/metrics": ["GET"],
-  "/openapi.json": ["GET"],
-  "/login": ["POST"],
-  "/logout": ["POST"],
+/** A path of the HTTP API with its handler. */
+interface Route extends Operation {
+  handle(c: AppContext, options: HttpAppOptions): Response | Promise<Response>;
+}
+
+const ID: QueryParameter = {
+  name: "id",
+  description: "Id or name",
+  required: true,
+  schema: { type: "string" },
+};
+const TAIL: QueryParameter = {
+  name: "tail",
+  description: "Only the last lines",
+  required: false,
+  schema: { type: "integer", minimum: 0 },
 };
 
-/**
- * Returns the app for the plain HTTP API of the original Go implementation, extended by health checks, metrics and an OpenAPI
- * document.
- */
+/** Routes by their path. The router, the access rules and the OpenAPI document are all derived from them. */
+const ROUTES: Readonly<Record<string, Route>> = {
+  "/spawn": {
+    summary: "Start a workload",
+    methods: ["POST"],
+    access: { role: "operate", scope: "spawn", recorded: { fields: ["name"] } },
+    request: VmSpawnRequestSchema,
+    response: VmSpawnResponseSchema,
+    async handle(c, { api }) {
+      const request = await readSpawn(c);
+      limitRequest(request, { schema: VmSpawnRequestSchema, scope: c.var.scope });
+      const response = await api.spawn(request, { signal: c.var.signal, by: c.var.client?.name });
+      c.set("object", `${request.name} ${response.id}`.trim());
+      return answer(c, toJson(VmSpawnResponseSchema, response, { useProtoFieldName: true }));
+    },
+  },
+  "/stop": {
+    summary: "Stop and remove a workload",
+    // GET also stops a workload, as in the Go original. This does not allow CSRF through links and images on other sites: such
+    // requests are refused because of their Sec-Fetch-Site header or the missing token.
+    methods: ["POST", "GET", "DELETE"],
+    access: { role: "operate", scope: "workload", recorded: { fields: ["id"] } },
+    query: [ID],
+    response: NodeSchema,
+    async handle(c, { api }) {
+      const id = c.var.scope.workload(c.req.query(ID.name) ?? "");
+      const node = await api.stop(id, { by: c.var.client?.name });
+      c.set("object", id);
+      return answer(c, toJson(NodeSchema, node, { useProtoFieldName: true }));
+    },
+  },
+  "/list": {
+    summary: "List the workloads, by node",
+    methods: ["GET", "POST"],
+    access: { role: "read", scope: "list" },
+    response: NodesStateResponseSchema,
+    handle: (c, { api }) => answer(c, listJson(c.var.scope.list(api.list()))),
+  },
+  "/logs": {
+    summary: "Read the log of a workload",
+    methods: ["GET", "POST"],
+    access: { role: "operate", scope: "workload" },
+    query: [ID, TAIL],
+    response: "string",
+    async handle(c, { api }) {
+      const tail = readTail(c.req.query(TAIL.name));
+      const id = c.var.scope.workload(c.req.query(ID.name) ?? "");
+      return answer(c, await api.logs(id, { tail, signal: c.var.signal }));
+    },
+  },
+  "/healthz": {
+    summary: "Check that the agent runs",
+    methods: ["GET"],
+    access: { role: "none" },
+    response: "text/plain",
+    handle: (c) => c.text("ok\n"),
+  },
+  "/readyz": {
+    summary: "Check that the node accepts workloads; otherwise status 503, with the reason as text",
+    methods: ["GET"],
+    access: { role: "none" },
+    response: "text/plain",
+    handle: (c, { ready }) =>
+      ready().then(() => c.text("ready\n"), (error) => c.text(`not ready: ${reasonOf(error)}\n`, 503)),
+  },
+  "/metrics": {
+    summary: "Read the Prometheus metrics; clients on loopback need no token",
+    methods: ["GET"],
+    access: { role: "read" },
+    response: "text/plain",
+    async handle(c, { metrics }) {
+      const { contentType, body } = await metrics();
+      return c.body(body, 200, { "content-type": contentType });
+    },
+  },
+  "/openapi.json": {
+    summary: "Read this document",
+    methods: ["GET"],
+    access: { role: "read", scope: "any" },
+    response: "application/json",
+    handle: (c, { version, services }) => c.json(openApiDocument({ version, operations: ROUTES, services })),
+  },
+};
+
+/** Access rules of all paths of the HTTP port. */
+export const HTTP_ACCESS: Readonly<Record<string, AccessRule>> = {
+  ...Object.fromEntries(Object.entries(ROUTES).map(([path, { access }]) => [path, access])),
+  ...DASHBOARD_ACCESS,
+};
+
+/** Returns the app that authorizes requests, and answers those for the {@linkcode ROUTES} and the dashboard. */
 export function httpApp(options: HttpAppOptions): Hono<Env> {
-  const { api, view, guard, audit, logins } = options;
+  const { view, guard, audit, logins } = options;
   const app = new Hono<Env>();
-  const scopeOf = (c: AppContext) => new Scope(c.get("client"), view);
   app.use(async (c, next) => {
     await next();
-    options.count?.(c.res.status);
+    options.count(c.res.status);
   });
   app.use(async (c, next) => {
     const { path } = c.req, { host } = c.env;
-    const rule = Object.hasOwn(ACCESS, path) ? ACCESS[path] : undefined;
+    const rule = HTTP_ACCESS[path] as AccessRule | undefined;
     const isLocalScrape = path === "/metrics" && isLoopbackName(host);
     const facts = dashboardFacts(c, logins);
     const access = authorize(
@@ -116,8 +216,9 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     if (refusal !== undefined) return c.json({ error: refusal.reason }, refusal.kind === "limit" ? 429 : 403);
     if (principal !== undefined) c.env.accepted(principal.name);
     c.set("client", principal);
+    c.set("scope", new Scope(principal, view));
     if (path === "/login") c.set("token", loginToken(facts, guard));
-    const allowed = METHODS[path];
+    const allowed = ["/login", "/logout"].includes(path) ? ["POST"] : ROUTES[path]?.methods;
     const method = c.req.method === "HEAD" ? "GET" : c.req.method;
     if (allowed !== undefined && !allowed.includes(method)) {
       const error = `Cannot answer ${c.req.method} ${c.req.path}: use ${allowed.join(" or ")}`;
@@ -131,40 +232,10 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     const result = c.res.ok ? "ok" : String(c.res.status);
     audit.record({ who: principal.name, from: host, call: path, object: c.get("object"), result });
   });
-  app.post("/spawn", async (c) => {
-    const request = await readSpawn(c);
-    limitRequest(request, { schema: VmSpawnRequestSchema, scope: scopeOf(c) });
-    const response = await api.spawn(request, { signal: c.get("signal"), by: c.get("client")?.name });
-    c.set("object", `${request.name} ${response.id}`.trim());
-    return answer(c, toJson(VmSpawnResponseSchema, response, { useProtoFieldName: true }));
-  });
-  app.on(["POST", "GET", "DELETE"], "/stop", async (c) => {
-    const id = scopeOf(c).workload(c.req.query("id") ?? "");
-    const node = await api.stop(id, { by: c.get("client")?.name });
-    c.set("object", id);
-    return answer(c, toJson(NodeSchema, node, { useProtoFieldName: true }));
-  });
-  app.on(["GET", "POST"], "/list", (c) => answer(c, listView(scopeOf(c).list(api.list()))));
-  app.on(["GET", "POST"], "/logs", async (c) => {
-    const tail = readTail(c.req.query("tail"));
-    const id = scopeOf(c).workload(c.req.query("id") ?? "");
-    return answer(c, await api.logs(id, { tail, signal: c.get("signal") }));
-  });
+  for (const [path, { methods, handle }] of Object.entries(ROUTES)) {
+    app.on([...methods], path, (c) => handle(c, options));
+  }
   app.route("/", dashboardRoutes(logins));
-  app.get("/healthz", (c) => c.text("ok\n"));
-  app.get("/readyz", async (c) => {
-    try {
-      await options.ready();
-      return c.text("ready\n");
-    } catch (error) {
-      return c.text(`not ready: ${error instanceof Error ? error.message : error}\n`, 503);
-    }
-  });
-  app.get("/metrics", async (c) => {
-    const { contentType, body } = await options.metrics();
-    return c.body(body, 200, { "content-type": contentType });
-  });
-  app.get("/openapi.json", (c) => c.json(openApiDocument({ version: options.version })));
   app.notFound((c) => c.json({ error: `Cannot find ${c.req.path}: see /openapi.json` }, 404));
   app.onError((error, c) => failure(error, c, options.log));
   return app;
@@ -178,6 +249,16 @@ class HttpError extends Error {
 
 function answer(c: AppContext, response: unknown): Response {
   return c.json({ response } as never);
+}
+
+/** Converts a list of workloads to the JSON of the Go original: field names as in the .proto file, and {@linkcode NUMBER_FIELDS}. */
+function listJson(list: NodesStateResponse): unknown {
+  const json = toJson(NodesStateResponseSchema, list, { useProtoFieldName: true });
+  const { states = [] } = json as { states?: { workloads?: JsonObject[]; tombstones?: JsonObject[] }[] };
+  for (const each of states.flatMap(({ workloads = [], tombstones = [] }) => [...workloads, ...tombstones])) {
+    for (const name of NUMBER_FIELDS) if (name in each) each[name] = Number(each[name]);
+  }
+  return json;
 }
 
 function failure(error: unknown, c: AppContext, log: Log): Response {
@@ -196,10 +277,7 @@ async function readSpawn(c: AppContext): Promise<VmSpawnRequest> {
   try {
     return fromJson(VmSpawnRequestSchema, parseStrictJson(body) as never, { ignoreUnknownFields: false });
   } catch (error) {
-    throw new HttpError(
-      400,
-      `Cannot read the request body: ${error instanceof Error ? error.message : error}`,
-    );
+    throw new HttpError(400, `Cannot read the request body: ${reasonOf(error)}`);
   }
 }
 
@@ -218,13 +296,7 @@ async function readBody(request: Request): Promise<Uint8Array> {
     if (error instanceof HttpError) throw error;
     throw new HttpError(400, "Cannot read the request body: the client broke off");
   }
-  const body = new Uint8Array(length);
-  let at = 0;
-  for (const chunk of chunks) {
-    body.set(chunk, at);
-    at += chunk.length;
-  }
-  return body;
+  return Buffer.concat(chunks);
 }
 
 function readTail(text: string | undefined): number | undefined {

@@ -1,6 +1,9 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import net from "node:net";
+import { create, toJson } from "@bufbuild/protobuf";
+import { Ajv2020 } from "ajv/dist/2020.js";
+import { NodesStateResponseSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { writeCertificate } from "../../proxy/testing/certificate.ts";
 import { UnreadClient } from "../testing/unread.ts";
@@ -9,6 +12,7 @@ import { localToken } from "../guard.ts";
 import { listenHttp } from "./server.ts";
 import { NO_AUDIT } from "../testing/no_audit.ts";
 import { exchange } from "./testing.ts";
+import { allMethods } from "../testing/methods.ts";
 
 const HEAD = "POST /spawn HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n";
 
@@ -21,6 +25,7 @@ Deno.test("an oversized body is refused, a truncated one is the client's error",
     view: {} as never,
     log: silentLog,
     version: "test",
+    services: [],
     ready: () => Promise.resolve(),
     metrics: () => Promise.resolve({ contentType: "text/plain", body: "" }),
     count: (status) => counted.resolve(status),
@@ -62,6 +67,7 @@ Deno.test("only authorized calls protect a connection from eviction", async () =
         view: {} as never,
         log: silentLog,
         version: "test",
+        services: [],
         ready: wait,
         metrics: async () => (await wait(), { contentType: "text/plain", body: "" }),
         count: () => asked.resolve(),
@@ -97,4 +103,68 @@ Deno.test("only authorized calls protect a connection from eviction", async () =
       await refused.drain(); // with TLS, the connection stays open until it is evicted
     }
   }
+});
+
+/** Returns the JSON that an app without tokens answers to a GET. Its cluster has these nodes. */
+async function get(path: string, list = create(NodesStateResponseSchema)) {
+  const app = httpApp({
+    api: { list: () => list } as never,
+    guard: { hosts: new Set() },
+    audit: NO_AUDIT,
+    view: {} as never,
+    log: silentLog,
+    version: "test",
+    services: [...new Set((await allMethods()).map(({ parent }) => parent))],
+    ready: () => Promise.resolve(),
+    metrics: () => Promise.resolve({ contentType: "text/plain", body: "" }),
+    count() {},
+  });
+  const client = { host: "127.0.0.1", signal: new AbortController().signal, accepted() {} };
+  return JSON.parse(await (await app.request(`http://localhost${path}`, {}, client)).text());
+}
+
+const LIST = create(NodesStateResponseSchema, {
+  states: [{
+    node: { id: "n1" },
+    incarnation: 7n,
+    publicKey: Uint8Array.of(1),
+    cordoned: true,
+    beacon: { latencyMs: 0.5 },
+    tombstones: [{ id: "old", generation: 2n }],
+    workloads: [{
+      generation: 3n,
+      createdAtMs: 4n,
+      sourceRequest: { ports: { 80: 8080 }, env: ["A"], labels: { generation: "blue" } },
+    }],
+  }],
+});
+
+Deno.test("the list has numbers where the original has them, and labels stay text", async () => {
+  const [{ workloads: [workload], tombstones }] = (await get("/list", LIST)).response.states;
+  assert.deepEqual([workload.generation, workload.created_at_ms, tombstones[0].generation], [3, 4, 2]);
+  assert.deepEqual(workload.source_request.labels, { generation: "blue" });
+});
+
+Deno.test("responses over HTTP and Connect match the OpenAPI document", async () => {
+  const { paths, components } = await get("/openapi.json");
+  // The document allows unknown fields, so that a wrong name would go unnoticed.
+  for (const schema of Object.values<object>(components.schemas)) {
+    Object.assign(schema, { additionalProperties: false });
+  }
+  const validator = (path: string) => {
+    const { schema } = paths[path].post.responses[200].content["application/json"];
+    return new Ajv2020({ strict: false }).compile({ ...schema, components });
+  };
+  const [http, connect] = ["/list", "/cluster.services.api.ClusterService/List"].map(validator);
+  const [plain, canonical] = [await get("/list", LIST), toJson(NodesStateResponseSchema, LIST)];
+  assert(http(plain), JSON.stringify(http.errors));
+  assert(connect(canonical), JSON.stringify(connect.errors));
+  assert(!http({ response: canonical }) && !connect(plain.response));
+});
+
+Deno.test("the OpenAPI document has the methods of each path, and no streams", async () => {
+  const { paths } = await get("/openapi.json");
+  assert.deepEqual(Object.keys(paths["/stop"]), ["post", "get", "delete"]);
+  assert.deepEqual([paths["/healthz"].get.security, paths["/list"].get.security], [[], undefined]);
+  assert("/hypercore.v1.AppService/List" in paths && !("/hypercore.v1.AppService/Deploy" in paths));
 });

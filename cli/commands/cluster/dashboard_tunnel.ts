@@ -3,7 +3,6 @@ import { once } from "node:events";
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { pipeline } from "node:stream/promises";
 import { Hono } from "hono";
-import { ACCESS } from "../../../agent/api/access_table.ts";
 import {
   authorize,
   type GuardPolicy,
@@ -12,12 +11,15 @@ import {
   requestOrigin,
 } from "../../../agent/api/guard.ts";
 import type { ApiHandler } from "../../../agent/api/handler.ts";
+import {
+  DASHBOARD_ACCESS,
+  dashboardFacts,
+  dashboardRoutes,
+  loginToken,
+} from "../../../agent/api/http/dashboard.ts";
+import { BrowserSessions, LoginCodes, SessionList } from "../../../agent/api/http/logins.ts";
 import type { Bindings } from "../../../agent/api/http/mod.ts";
-import { BrowserSessions } from "../../../agent/api/http/logins.ts";
-import { dashboardFacts, dashboardRoutes, loginToken } from "../../../agent/api/http/dashboard.ts";
-import { LoginCodes } from "../../../agent/api/http/login_codes.ts";
 import { listenHttp } from "../../../agent/api/http/server.ts";
-import { SessionList } from "../../../agent/api/http/session_list.ts";
 import { OpenCalls } from "../../../agent/api/open_calls.ts";
 import { LOCAL, type Principal } from "../../../agent/api/principal.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
@@ -53,7 +55,7 @@ export async function openTunnel(api: Pick<Api, "forward">): Promise<Tunnel> {
     const { principal, refusal } = authorize(
       facts,
       guard,
-      ACCESS[c.req.path] ?? { role: "read", scope: "any" },
+      DASHBOARD_ACCESS[c.req.path] ?? { role: "read", scope: "any" },
     );
     if (refusal !== undefined) {
       return c.json({ error: refusal.reason }, refusal.kind === "foreign" ? 403 : 401);
