@@ -2,7 +2,7 @@
 // This file is its main thread, which supervises the workers (`workers/worker.ts`) and sends them the routes. A request goes from
 // `listeners.ts` through `http1/connection.ts` or `http2/stream.ts` to `upstream/exchange.ts`, and arrives from another node in `hop/listener.ts`.
 
-import { reasonOf } from "../../gossip/reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { moduleUrl } from "../../runtime/deno/module_url.ts";
 import { fingerprintOf } from "./hop/protocol.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";

@@ -5,7 +5,7 @@
 import { Buffer } from "node:buffer";
 import { type DescService, fromJson, type JsonObject, toJson } from "@bufbuild/protobuf";
 import { type Context, Hono } from "hono";
-import { reasonOf } from "../../../gossip/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import {
   NodeSchema,
   type NodesStateResponse,

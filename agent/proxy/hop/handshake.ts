@@ -1,4 +1,4 @@
-import { reasonOf } from "../../../gossip/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAll } from "../io/conn.ts";
 import type { Handshake, HandshakeSide, HandshakeStep, HopProver } from "../types.ts";
 

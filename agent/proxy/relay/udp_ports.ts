@@ -1,4 +1,4 @@
-import { reasonOf } from "../../../gossip/reason.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { shareUdpPort } from "../../../runtime/deno/no_delay.ts";
 import { OriginalDestinations } from "../../../runtime/deno/original_destination.ts";
 import { addressOf, closeQuietly } from "../io/conn.ts";
