@@ -9,7 +9,7 @@ import {
   followRemoval,
   followRollout,
   type RolloutMessage,
-  type RolloutStreamOptions,
+  type RolloutSources,
 } from "../apps/rollout_stream.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { CLIENT, clientName } from "./principal.ts";
@@ -22,7 +22,7 @@ export interface AppServiceParts {
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
   backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge">;
-  rollouts: RolloutStreamOptions;
+  rollouts: RolloutSources;
   view: Pick<ClusterView, "find">;
 }
 
@@ -33,7 +33,7 @@ export interface AppServiceParts {
 export function appService(parts: AppServiceParts): ServiceImpl<typeof AppService> {
   const { changes, adoption, states, backups, rollouts, view } = parts;
   const follow = (name: string, change: Change, { signal }: HandlerContext) =>
-    followRollout(name, change, { parts: rollouts, signal });
+    followRollout(name, change, { sources: rollouts, signal });
   return {
     async *deploy({ application, dryRun, backup }, context) {
       if (application === undefined) {
@@ -68,7 +68,7 @@ export function appService(parts: AppServiceParts): ServiceImpl<typeof AppServic
     },
     async *remove({ application, removeVolumes: removesVolumes }, context) {
       const removal = await changes.remove(application, { ...optionsOf(context), removesVolumes });
-      yield* followRemoval(application, removal, { parts: rollouts, signal: context.signal });
+      yield* followRemoval(application, removal, { sources: rollouts, signal: context.signal });
     },
     async backup({ application }, { signal }) {
       const { folders, ...moment } = await backups.backUp(application, signal);

@@ -283,6 +283,7 @@ export class AppChanges {
       isChanged = true;
       await store.addRevision(name, { key, value: revision }, contents);
       const byMinority = !core.hasMajority;
+      // Wakes the controller, which starts the replicas.
       await store.putRecord(name, {
         revision: key,
         isRemoving: false,

@@ -8,7 +8,6 @@ import type { ClusterMoves } from "../moves/cluster_moves.ts";
 import type { StandbyPlacer } from "../placement/standby_placer.ts";
 import type { AppChanges } from "./app_changes.ts";
 import type { AppGarbage } from "./app_garbage.ts";
-import type { AppSignals } from "./app_signals.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";
 import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
@@ -51,7 +50,6 @@ export interface AppControllerOptions {
   nodeId: string;
   nodeName: string;
   store: AppStore;
-  signals: Pick<AppSignals, "listen">;
   view: AppsView;
   changes: Pick<AppChanges, "replace">;
   garbage: Pick<AppGarbage, "collect">;
@@ -75,7 +73,6 @@ export class AppController implements Disposable {
   constructor(options: AppControllerOptions) {
     this.#options = options;
     this.#core = new AppsCore({ selfId: options.nodeId, view: options.view });
-    options.signals.listen((application) => this.#changed(application));
     this.#arm(MAX_SLEEP_MS);
   }
 
@@ -84,7 +81,7 @@ export class AppController implements Disposable {
   }
 
   /** Schedules the evaluation of an application after a change of its records or replicas. */
-  #changed(application: string): void {
+  wake(application: string): void {
     this.#core.changed(application);
     this.#arm(MIN_SLEEP_MS);
   }

@@ -43,6 +43,7 @@ export interface StoredRevision {
 /** Typed access to the records of applications, which all members store. */
 export class AppStore implements AddressOwners, ServiceGroups {
   readonly #records: Records;
+  readonly #watchers: ((name: string) => void)[] = [];
   readonly #names = new Set<string>();
   readonly #decoded = new WeakMap<StoredRecord, AppRecord | AppRollout>();
   /** Decoded revisions, least recently used first. */
@@ -53,13 +54,21 @@ export class AppStore implements AddressOwners, ServiceGroups {
   constructor(records: Records) {
     this.#records = records;
     for (const { key } of records.list(APP)) this.#names.add(key.slice(APP.length));
-    records.listen(APP, ({ key, value }) => {
-      if (value === undefined) this.#names.delete(key.slice(APP.length));
-      else this.#names.add(key.slice(APP.length));
-    });
-    for (const prefix of [APP, REVISION, ROLLOUT]) {
-      records.listen(prefix, ({ key }) => this.#groups.delete(key.split("/")[1]));
-    }
+    for (const prefix of [APP, REVISION, ROLLOUT]) records.listen(prefix, (record) => this.#stored(record));
+  }
+
+  /** Calls `changed` with the name of an application after each write of one of its records, by this node or another one. */
+  watch(changed: (name: string) => void): void {
+    this.#watchers.push(changed);
+  }
+
+  /** Handles a record that is on this node's disk now, whichever member has written it. */
+  #stored({ key, value }: StoredRecord): void {
+    const [, name] = key.split("/");
+    if (key.startsWith(APP) && value === undefined) this.#names.delete(name);
+    else if (key.startsWith(APP)) this.#names.add(name);
+    this.#groups.delete(name);
+    for (const changed of this.#watchers) changed(name);
   }
 
   /** Names of all applications, unordered. */
@@ -212,7 +221,10 @@ export class AppStore implements AddressOwners, ServiceGroups {
     await this.#records.put(`${REVISION}${name}/${key}`, value, { isSecret: true });
   }
 
-  /** Stores the record of an application. If `adoptedId` is absent, the stored `adoptedId` is kept. */
+  /**
+   * Stores the record of an application, which names its desired revision. This begins the rollout: the write wakes the controllers of
+   * all members through {@linkcode AppStore.watch}. If `adoptedId` is absent, the stored one is kept.
+   */
   async putRecord(
     name: string,
     record: Omit<AppRecord, "$typeName" | "adoptedId"> & { adoptedId?: string },
@@ -224,7 +236,7 @@ export class AppStore implements AddressOwners, ServiceGroups {
 
   /**
    * Stores the state of a rollout (compare-and-swap). `replaced` is the expected current state; throws `precondition` if another
-   * one is stored.
+   * one is stored. Through {@linkcode AppStore.watch}, all members then route requests to its `servingIds`.
    */
   async putRollout(name: string, rollout: AppRollout, replaced: AppRollout | undefined): Promise<void> {
     const key = `${ROLLOUT}${name}`;
@@ -280,13 +292,6 @@ export class AppStore implements AddressOwners, ServiceGroups {
       .filter((key) => this.#records.get(key) === undefined);
   }
 
-  /** Calls `changed` with the name of an application after each change of its records. */
-  listen(changed: (name: string) => void): void {
-    for (const prefix of [APP, REVISION, ROLLOUT]) {
-      this.#records.listen(prefix, ({ key }) => changed(key.slice(prefix.length).split("/")[0]));
-    }
-  }
-
   #decode<T extends AppRecord | AppRollout>(key: string, decode: (value: Uint8Array) => T): T | undefined {
     const record = this.#records.get(key);
     if (record === undefined) return undefined;
@@ -297,7 +302,7 @@ export class AppStore implements AddressOwners, ServiceGroups {
       this.#decoded.set(record, value);
       return value;
     } catch {
-      return undefined; // Written by another version of the agent.
+      return undefined; // malformed
     }
   }
 
@@ -315,7 +320,7 @@ export class AppStore implements AddressOwners, ServiceGroups {
       const revision = fromBinary(AppRevisionSchema, this.#records.open(record));
       return revision.services.every(({ service }) => service?.template !== undefined) ? revision : undefined;
     } catch {
-      return undefined; // sealed with a key that this node lacks, or written by a later version
+      return undefined; // sealed with a key that this node lacks, or malformed
     }
   }
 }

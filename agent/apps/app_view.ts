@@ -1,7 +1,5 @@
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
-import type { NodeSummary } from "../cluster/core/reads.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
-import { TAG } from "../cluster/core/tags.ts";
 import type { ClusterConfig } from "../config.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { RecordSync } from "../records/record_sync.ts";
@@ -65,7 +63,9 @@ export class LiveAppsView implements AppsView {
   rank(application: string): number {
     const nowMs = performance.now();
     if (this.#ranking === undefined || nowMs - this.#ranking.atMs > RANKING_MS) {
-      const live = this.#options.core.nodes().filter((node) => node.life === "live" && hasController(node));
+      const live = this.#options.core.nodes().filter(({ life, kind }) =>
+        life === "live" && kind === "hypercore"
+      );
       this.#ranking = { nodes: new Rendezvous(live.map(({ id }) => id)), atMs: nowMs };
     }
     const rank = this.#ranking.nodes.position(`app/${application}`, this.#options.nodeId, { most: MAX_RANK });
@@ -80,8 +80,4 @@ export class LiveAppsView implements AppsView {
   get hasQuorum(): boolean {
     return this.#options.config.quorum === "any" || this.#options.core.hasMajority;
   }
-}
-
-function hasController({ isSelf, member }: NodeSummary): boolean {
-  return isSelf || member?.tags[TAG.applications] === "1";
 }

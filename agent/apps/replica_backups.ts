@@ -8,7 +8,6 @@ import { groupWith, isOfGroup } from "../volumes/service_groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import type { Workload } from "../workloads/workload.ts";
-import type { AppSignals } from "./app_signals.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";
 
@@ -18,7 +17,7 @@ const RETRY_MS = 5_000;
 /** Dependencies of {@linkcode ReplicaBackups}. */
 export interface ReplicaBackupsOptions {
   nodeId: string;
-  store: Pick<AppStore, "names" | "adopted" | "groupOf" | "releases">;
+  store: Pick<AppStore, "adopted" | "groupOf" | "releases">;
   appVolumes: Pick<AppVolumes, "used">;
   manager: Pick<WorkloadManager, "list" | "changeBackups">;
   core: Pick<ClusterCore, "unreachable">;
@@ -34,12 +33,6 @@ export class ReplicaBackups {
 
   constructor(options: ReplicaBackupsOptions) {
     this.#options = options;
-  }
-
-  /** Keeps the settings of the replicas equal to those of their revision from now on. */
-  follow(signals: Pick<AppSignals, "listen">): void {
-    signals.listen((application) => this.#adjust(application));
-    for (const application of this.#options.store.names) this.#adjust(application);
   }
 
   /**
@@ -68,7 +61,8 @@ export class ReplicaBackups {
     return { group: scope(own), joint: scope([...own, ...others]) };
   }
 
-  #adjust(application: string): void {
+  /** Gives the replicas of an application the backup settings of their revision. */
+  adjust(application: string): void {
     const { store, manager, signal, log } = this.#options;
     const replicas = manager.list().filter((each) => this.#replicaOf(each)?.application === application);
     if (replicas.length === 0 || signal.aborted) return;
@@ -84,7 +78,7 @@ export class ReplicaBackups {
         await setTimeout(RETRY_MS, undefined, { signal }).catch(() => {}); // the agent is stopping
       }).then(() => {
         this.#changing.delete(id);
-        this.#adjust(application);
+        this.adjust(application);
       });
     }
   }

@@ -6,7 +6,7 @@ import {
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { Change } from "./app_changes.ts";
-import type { AppSignals } from "./app_signals.ts";
+import type { AppWatcher } from "./app_watcher.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolume, Removal } from "./app_volumes.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
@@ -18,16 +18,16 @@ import type { AppUrls } from "./app_urls.ts";
 export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;
 
 /**
- * Polling interval for the progress of a rollout, in milliseconds. Polling detects progress that {@linkcode AppSignals} does not
+ * Polling interval for the progress of a rollout, in milliseconds. Polling detects progress that {@linkcode AppWatcher} does not
  * report.
  */
 const POLL_MS = 1_000;
 
 /** Dependencies of {@linkcode followRollout}. */
-export interface RolloutStreamOptions {
+export interface RolloutSources {
   store: AppStore;
   core: Pick<ClusterCore, "replicas">;
-  signals: AppSignals;
+  watcher: Pick<AppWatcher, "next">;
   urls: AppUrls;
 }
 
@@ -38,14 +38,14 @@ export interface RolloutStreamOptions {
 export async function* followRollout(
   name: string,
   { plan, revision }: Change,
-  { parts, signal }: { parts: RolloutStreamOptions; signal: AbortSignal },
+  { sources, signal }: { sources: RolloutSources; signal: AbortSignal },
 ): AsyncGenerator<RolloutMessage> {
-  const { store, signals, urls } = parts;
+  const { store, watcher, urls } = sources;
   yield { event: { case: "plan", value: plan } };
   const known = new Map<string, string>();
   for (;;) {
-    const changed = signals.next(name, { signal, timeoutMs: POLL_MS });
-    yield* newSteps(name, { revision, known, parts });
+    const changed = watcher.next(name, { signal, timeoutMs: POLL_MS });
+    yield* newSteps(name, { revision, known, sources });
     const end = outcomeOf(name, revision, store);
     if (end !== undefined) {
       const outcome = {
@@ -89,9 +89,9 @@ function outcomeOf(
  */
 function* newSteps(
   name: string,
-  { revision, known, parts }: { revision: string; known: Map<string, string>; parts: RolloutStreamOptions },
+  { revision, known, sources }: { revision: string; known: Map<string, string>; sources: RolloutSources },
 ): Generator<RolloutMessage> {
-  const { store, core } = parts;
+  const { store, core } = sources;
   const serving = store.rollout(name)?.value.servingIds ?? [];
   const copies = new Map(core.replicas(name).map((copy) => [copy.workload.id, copy]));
   const releases = new Map(
@@ -115,17 +115,17 @@ function* newSteps(
 export async function* followRemoval(
   name: string,
   { plan, volumes, removesVolumes }: Removal,
-  { parts, signal }: { parts: Pick<RolloutStreamOptions, "store" | "signals">; signal: AbortSignal },
+  { sources, signal }: { sources: Pick<RolloutSources, "store" | "watcher">; signal: AbortSignal },
 ): AsyncGenerator<RolloutMessage> {
   // A deleted volume is no longer listed, and a replica that was starting can still create one.
   const seen = new Map<string, AppVolume>();
   const look = () => volumes().forEach((volume) => seen.set(`${volume.name}@${volume.nodeId}`, volume));
   look();
   yield { event: { case: "plan", value: plan } };
-  for (let record; (record = parts.store.record(name))?.isRemoving; look()) {
+  for (let record; (record = sources.store.record(name))?.isRemoving; look()) {
     // Another client can add the deletion of the volumes, or withdraw it.
     removesVolumes = record.removesVolumes;
-    await parts.signals.next(name, { signal, timeoutMs: POLL_MS });
+    await sources.watcher.next(name, { signal, timeoutMs: POLL_MS });
     signal.throwIfAborted();
   }
   const left = new Set(volumes().map(({ name, nodeId }) => `${name}@${nodeId}`));

@@ -2,7 +2,6 @@ import { create } from "@bufbuild/protobuf";
 import { FetchStateRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { asError } from "../../runtime/lib/errors.ts";
-import { isUnimplemented } from "../peer/errors.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import type { ClusterEffect } from "./core/contract.ts";
@@ -62,15 +61,12 @@ export class StateFetcher {
     }
   }
 
-  /** Performs the effect `ask-witness`: asks a witness whether other nodes really failed. */
+  /** Performs the effect `ask-witness`: asks a witness whether other nodes really failed. An error confirms nothing. */
   async askWitness(effect: ClusterEffect & { kind: "ask-witness" }): Promise<void> {
     const { core, driver, network, signal } = this.#options;
     const nodeIds = [...effect.about];
-    const unreachable = await network.peer(effect.nodeId).checkNodes({ nodeIds }, { signal })
-      .then((answer) => answer.unreachableNodeIds, (error) => {
-        // A witness with an older agent does not support the call. Such a witness counts as confirming all the failures.
-        if (isUnimplemented(error)) return nodeIds;
-      });
-    if (unreachable !== undefined) driver.input((nowMs) => core.witnessed(nowMs, effect, unreachable));
+    const answer = await network.peer(effect.nodeId).checkNodes({ nodeIds }, { signal }).catch(() => {});
+    if (answer === undefined) return;
+    driver.input((nowMs) => core.witnessed(nowMs, effect, answer.unreachableNodeIds));
   }
 }

@@ -11,12 +11,10 @@ import type { BackupCustody } from "../backups/backup_custody.ts";
 import type { Restic } from "../backups/restic.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { signCommand } from "../beacon/signed_command.ts";
-import { isUnimplemented } from "../peer/errors.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { MAX_GRACE_MS } from "../spec/limits.ts";
-import { requestedVolumes } from "../spec/mounts.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { CopyProgress } from "./copy_progress.ts";
@@ -77,9 +75,12 @@ export class VolumeReceiver implements IncomingVolumes {
   }
 
   async receive(request: VmSpawnRequest, options: ReceiveOptions): Promise<SourceLease | undefined> {
-    const { id, from } = options;
+    const { id, from, companions, signal } = options;
     const source = this.#options.network.client(TransferService, from);
-    const { volumes } = await this.#describe(source, request, options);
+    const { volumes } = await source.describe({ id, companionIds: idsOf(companions) }, {
+      signal,
+      timeoutMs: 0,
+    });
     if (volumes.length === 0) return undefined;
     if (volumes.some(({ name }) => this.#receiving.has(name))) {
       throw refusal(id, "its volumes are being copied to this node already");
@@ -89,21 +90,6 @@ export class VolumeReceiver implements IncomingVolumes {
       return await this.#receive(request, { ...options, source, volumes });
     } finally {
       for (const { name } of volumes) this.#receiving.delete(name);
-    }
-  }
-
-  async #describe(
-    source: Client<typeof TransferService>,
-    request: VmSpawnRequest,
-    { id, companions, signal }: ReceiveOptions,
-  ): Promise<{ volumes: TransferredVolume[] }> {
-    try {
-      return await source.describe({ id, companionIds: idsOf(companions) }, { signal, timeoutMs: 0 });
-    } catch (error) {
-      // Agents of earlier versions do not support this call. They move only workloads without named volumes, and do not transfer
-      // anonymous volumes.
-      if (isUnimplemented(error) && requestedVolumes(request).length === 0) return { volumes: [] };
-      throw error;
     }
   }
 

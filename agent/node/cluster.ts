@@ -22,7 +22,6 @@ import { dashboardService } from "../api/dashboard/dashboard_service.ts";
 import { LocalMetrics } from "../api/dashboard/local_metrics.ts";
 import type { QueryAnswers } from "../api/query_answers.ts";
 import type { ClusterFacts, ClusterServices } from "../api/services.ts";
-import { AppSignals } from "../apps/app_signals.ts";
 import type { BackupCustody } from "../backups/backup_custody.ts";
 import type { Backups } from "../backups/backups.ts";
 import type { InPlaceRestores } from "../backups/in_place_restores.ts";
@@ -32,7 +31,6 @@ import { ClusterView } from "../cluster/cluster_view.ts";
 import { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { isForeign, TAG } from "../cluster/core/tags.ts";
 import { CoreDriver } from "../cluster/core_driver.ts";
-import { followRollouts } from "../cluster/rollouts.ts";
 import { SerfMember } from "../cluster/serf_member.ts";
 import { StateFetcher } from "../cluster/state_fetcher.ts";
 import { ImageGarbage } from "../images/image_garbage.ts";
@@ -132,7 +130,6 @@ export class Cluster implements ClusterServices, AsyncDisposable {
         ...(parts.hopPort !== undefined && { [TAG.hopPort]: String(parts.hopPort) }),
         ...(config.respawn && { [TAG.respawn]: "1" }),
         [TAG.schedules]: "1",
-        [TAG.applications]: "1",
         [TAG.voter]: parts.registers.voter.id,
         ...(parts.acme && { [TAG.certificates]: "1" }),
       },
@@ -182,8 +179,10 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     const backups = nodeBackups(shared);
     const recordSync = this.recordSync = joinRecords(shared);
     const placement = clusterPlacement(shared, { backups, recordSync });
-    const signals = new AppSignals();
-    driver.performWith(new ClusterEffects({ ...shared, ...placement, beacon, recordSync, signals }).perform);
+    const replicasChanged = (application: string) => this.#apps.watcher.replicasChanged(application);
+    driver.performWith(
+      new ClusterEffects({ ...shared, ...placement, beacon, recordSync, replicasChanged }).perform,
+    );
     const certificates = this.certificates = new ClusterCertificates(shared, { ...placement, recordSync });
     this.certificateService = certificateService(certificates);
     const offsite = this.offsite = nodeOffsite(shared, { placer: placement.placer, recordSync });
@@ -198,7 +197,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     const { placer } = placement;
     const { calls } = services;
     this.scheduler = startScheduler(shared, { placer, calls, recordSync });
-    this.#apps = startApps(shared, { placement, calls, recordSync, signals, backups });
+    this.#apps = startApps(shared, { placement, calls, recordSync, backups });
     this.membership = membership;
     this.core = core;
     this.events = events;
@@ -237,7 +236,7 @@ export class Cluster implements ClusterServices, AsyncDisposable {
     beacon.connect();
     this.localChanged();
     this.#closing.signal.addEventListener("abort", shared.enrolled.listen(() => membership.membersChanged()));
-    this.#closing.signal.addEventListener("abort", followRollouts(shared));
+    this.#apps.watcher.start();
     // The state of a workload tells whether its volumes were restored.
     const volumeChanged = ({ holder }: { holder: string }) => holder === parts.nodeId && this.localChanged();
     this.#closing.signal.addEventListener("abort", shared.volumeRecords.listen(volumeChanged));

@@ -10,12 +10,11 @@ import { AppChanges } from "../apps/app_changes.ts";
 import { AppLocks } from "../apps/app_locks.ts";
 import { AppController, type WorkloadCalls } from "../apps/app_controller.ts";
 import { AppGarbage } from "../apps/app_garbage.ts";
-import type { AppSignals } from "../apps/app_signals.ts";
+import { AppWatcher } from "../apps/app_watcher.ts";
 import { AppStates } from "../apps/app_states.ts";
 import { AppUrls } from "../apps/app_urls.ts";
 import { LiveAppsView } from "../apps/app_view.ts";
 import { AppVolumes } from "../apps/app_volumes.ts";
-import { isUnimplemented } from "../peer/errors.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import { RequestFinder } from "../placement/request_finder.ts";
 import { StandbyPlacer } from "../placement/standby_placer.ts";
@@ -29,27 +28,22 @@ import type { ClusterPlacement } from "./cluster_placement.ts";
 export interface ClusterApps {
   service: ServiceImpl<typeof AppService>;
   controller: AppController;
+  watcher: AppWatcher;
 }
 
-/** Starts this node's application controller. `signals` notifies the controller when replicas change. */
+/** Starts this node's application controller. */
 export function startApps(
   shared: SharedParts,
-  { placement, calls, recordSync, signals, backups }: {
+  { placement, calls, recordSync, backups }: {
     placement: ClusterPlacement;
     calls: ClusterCalls;
     recordSync: RecordSync;
-    signals: AppSignals;
     backups: NodeBackups;
   },
 ): ClusterApps {
   const store = shared.apps;
-  store.listen((application) => {
-    signals.changed(application);
-    // This node's published state marks adopted workloads, so it must be published again.
-    if (store.record(application)?.adoptedId) placement.local.changed();
-  });
   const appVolumes = new AppVolumes({ ...shared, store });
-  const parts = { ...shared, ...placement, store, appVolumes, signals, recordSync };
+  const parts = { ...shared, ...placement, store, appVolumes, recordSync };
   const locks = new AppLocks(parts);
   const changes = new AppChanges({ ...parts, locks, nowMs: Date.now });
   const urls = new AppUrls(parts);
@@ -63,17 +57,19 @@ export function startApps(
   });
   const states = new AppStates({ ...parts, urls });
   const adoption = new Adoption({ ...parts, locks, requests: new RequestFinder(shared), nowMs: Date.now });
-  backups.replicaBackups.follow(signals);
+  const { core, driver } = shared;
+  const { replicaBackups } = backups;
+  const watcher = new AppWatcher({ store, controller, replicaBackups, core, driver, local: placement.local });
   const appBackups = new AppBackups({ ...parts, ...backups, locks });
   const service = appService({
     changes,
     adoption,
     states,
     backups: appBackups,
-    rollouts: { ...parts, urls },
+    rollouts: { store, core, watcher, urls },
     view: shared.view,
   });
-  return { controller, service };
+  return { controller, watcher, service };
 }
 
 /** Performs the application controller's operations on replicas, images and volumes by calling the nodes that have them. */
@@ -106,12 +102,8 @@ class ReplicaCalls implements WorkloadCalls {
       await images.ensure(parseImage(imageRef), { digest: imageDigest || undefined, signal });
       return;
     }
-    try {
-      const options = { signal, timeoutMs: 0, headers: onBehalfOf(by) };
-      await network.peer(nodeId).fetchImage({ imageRef, imageDigest }, options);
-    } catch (error) {
-      if (!isUnimplemented(error)) throw error; // an older agent pulls the image when it starts the replica
-    }
+    const options = { signal, timeoutMs: 0, headers: onBehalfOf(by) };
+    await network.peer(nodeId).fetchImage({ imageRef, imageDigest }, options);
   }
 
   logs(id: string, options: { tail: number; signal: AbortSignal }): Promise<string> {

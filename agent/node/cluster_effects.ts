@@ -3,7 +3,6 @@ import type { Audit } from "../api/audit/audit_log.ts";
 import { GOSSIP } from "../api/audit/entry.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ClusterEffect, RequestPlan } from "../cluster/core/contract.ts";
-import type { AppSignals } from "../apps/app_signals.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
@@ -41,7 +40,8 @@ export interface ClusterEffectsParts {
   view: Pick<ClusterView, "nodeName">;
   beacon: Pick<ClusterBeacon, "refused">;
   recordSync: Pick<RecordSync, "heard">;
-  signals: Pick<AppSignals, "changed">;
+  /** Called after a change of the replicas of an application, or of their nodes. */
+  replicasChanged: (application: string) => void;
   /** Called after a change of the workloads in private networks. */
   networksChanged: () => void;
   signal: AbortSignal;
@@ -95,7 +95,7 @@ export class ClusterEffects {
       case "routes":
         return this.#background(() => manager.syncRoutes());
       case "application":
-        return this.#parts.signals.changed(effect.name);
+        return this.#parts.replicasChanged(effect.name);
       case "networks":
         return this.#parts.networksChanged();
       case "workload":

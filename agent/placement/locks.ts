@@ -103,7 +103,7 @@ export class Locks {
           signal: timeout.signal,
         });
       } catch {
-        // An older agent, or a node that has just failed: try the next one.
+        // The node may have just failed: try the next one.
       }
     }
     return { granted: true, holder: "", nodeId: "" };

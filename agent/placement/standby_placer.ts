@@ -2,7 +2,6 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { signCommand } from "../beacon/signed_command.ts";
-import { isUnimplemented } from "../peer/errors.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import { requiredRecords } from "../secrets/requested_secrets.ts";
 import { STANDBY_MS } from "../spec/limits.ts";
@@ -37,7 +36,7 @@ export class StandbyPlacer {
   }
 
   /**
-   * Asks a node to create a workload's standby. If the node has no room, does not answer or is of an earlier version, the container
+   * Asks a node to create a workload's standby. If the node has no room or does not answer, the container
    * is created at its start. Throws only `precondition`, if the node admits no workloads: the predecessor must not stop then.
    */
   async standBy(request: VmSpawnRequest, options: PlaceStandby): Promise<void> {
@@ -49,7 +48,7 @@ export class StandbyPlacer {
         this.#standbys.set(id, { nodeId: to, endMs: nowMs + STANDBY_MS });
       }
     } catch (error) {
-      if (error instanceof RuntimeError && error.code === "precondition" && !isUnimplemented(error)) {
+      if (error instanceof RuntimeError && error.code === "precondition") {
         throw error;
       }
       this.#options.log.info("a workload gets no standby", { id, reason: reasonOf(error) });

@@ -30,6 +30,6 @@ Deno.test("the first placement of a workload prefers the node with its standby",
 
 Deno.test("a workload is placed as usual if its node has created no standby", async () => {
   assert.deepEqual(await preferred(() => Promise.resolve({ created: false })), [undefined, undefined]);
-  const ofOlderAgent = new RuntimeError("failed", 'Cannot stand by on node "n2": it is not implemented');
-  assert.deepEqual(await preferred(() => Promise.reject(ofOlderAgent)), [undefined, undefined]);
+  const timeout = new RuntimeError("timeout", 'Cannot stand by on node "n2": it did not answer in time');
+  assert.deepEqual(await preferred(() => Promise.reject(timeout)), [undefined, undefined]);
 });

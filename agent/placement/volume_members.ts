@@ -5,7 +5,6 @@ import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import type { ClusterConfig } from "../config.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
-import { isUnimplemented } from "../peer/errors.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { MAX_VOTERS } from "../volumes/core/voter_choice.ts";
@@ -101,9 +100,8 @@ export class VolumeMembers implements VolumeCluster {
       try {
         const client = network.client(VolumeService, id);
         return (await client.list({ name }, { timeoutMs: ANSWER_MS })).volumes;
-      } catch (error) {
-        // An earlier version of the agent has no volumes.
-        return isUnimplemented(error) ? [] : undefined;
+      } catch {
+        return undefined; // counted below
       }
     }));
     const holder = answers.flatMap((volumes) => volumes ?? []).at(0);

@@ -3,7 +3,6 @@ import { LiveAppsView } from "../../agent/apps/app_view.ts";
 import { AppStore } from "../../agent/apps/app_store.ts";
 import { AppsCore } from "../../agent/apps/core/apps_core.ts";
 import { SWEEP_MS } from "../../agent/apps/core/limits.ts";
-import { TAG } from "../../agent/cluster/core/tags.ts";
 import { clientOf, startNodes, type TestNode } from "../cluster/nodes.ts";
 import { memoryStore } from "../../agent/records/testing.ts";
 import {
@@ -88,7 +87,7 @@ function cpuMs(store: AppStore, nodes: number): number {
     id: `node-${i}`,
     life: "live",
     isSelf: i === 0,
-    member: { tags: { [TAG.applications]: "1" } },
+    kind: "hypercore",
   }));
   const copy = (id: string) => ({
     nodeId: "node-0",

@@ -37,6 +37,8 @@ type Done = (failure?: { reason: string; isFinal: boolean }) => void;
 export class AppNode implements AppsView {
   /** Number of records of applications that the controller has read: a measure of its work. */
   reads = 0;
+  /** Number of starts of replicas that the controller has asked for. */
+  starts = 0;
   readonly #cluster: AppCluster;
   readonly #agent: SimAgent;
   readonly #records: SimRecords;
@@ -164,6 +166,7 @@ export class AppNode implements AppsView {
       case "pull":
         return done();
       case "start":
+        this.starts++;
         return this.#start(step, done);
       case "halt":
         return this.#agent.call<true>(

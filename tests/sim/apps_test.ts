@@ -1,7 +1,10 @@
 import assert from "node:assert/strict";
-import { APP_CANARIES } from "./app_cluster.ts";
+import { fromJson } from "@bufbuild/protobuf";
+import { ServiceSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { APP_CANARIES, AppCluster } from "./app_cluster.ts";
 import { appReplayCommand, runAppScenario } from "./app_scenario.ts";
 import { Violation } from "./checks.ts";
+import { ClusterWorld } from "./cluster_world.ts";
 
 Deno.test("simulated applications converge to one revision after any faults", () => {
   const random = Math.floor(Math.random() * 0x7fff_ffff);
@@ -13,6 +16,36 @@ Deno.test("simulated applications converge to one revision after any faults", ()
       throw new Error(`Seed ${seed} fails. See it again: ${appReplayCommand(options)}`, { cause });
     }
   }
+});
+
+Deno.test("the rescheduler alone replaces a new replica whose node fails during the rollout", () => {
+  const world = new ClusterWorld({ seed: 1, nodes: 5, profile: "lan", quorum: "majority" });
+  const apps = new AppCluster(world);
+  const [through] = world.agents;
+  const node = apps.nodes.get(through)!;
+  const until = (check: () => boolean) =>
+    assert.notEqual(world.gossip.advanceUntil(check, { stepMs: 100, limitMs: 60_000 }), undefined);
+  world.startKnown();
+  world.gossip.advance(30_000);
+  apps.names.push("shop");
+  const template = { imageRef: "web:1", memory: 64 };
+  node.deploy("shop", [
+    fromJson(ServiceSchema, { name: "web", replicas: 5, template }),
+    // Keeps the rollout going until the failure is detected.
+    fromJson(ServiceSchema, {
+      name: "last",
+      template,
+      dependsOn: [{ service: "web", condition: "healthy" }],
+    }),
+  ]);
+  until(() => node.replicas("shop").filter(({ workload }) => workload.status === "running").length === 5);
+  world.gossip.advance(world.nowMs + 8_000);
+  const failed = world.agents.find((agent) => agent !== through && agent.runtime.workloads.size > 0)!;
+  const lost = failed.runtime.workloads.size;
+  world.kill(failed, { machine: true });
+  until(() => node.rollout("shop")!.value.phase !== "rolling");
+  assert.deepEqual([node.rollout("shop")!.value.phase, apps.running("shop", "web")], ["done", 5]);
+  assert.deepEqual([node.starts, world.counts.reschedules], [6, lost]);
 });
 
 /** Seeds of the runs with an injected bug. Not each run has the faults under which the bug does harm. */

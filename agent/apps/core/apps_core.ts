@@ -137,7 +137,11 @@ export class AppsCore {
     const view = this.#view;
     const record = view.record(application);
     const known = view.rollout(application)?.value;
-    const copies = new Map(view.replicas(application).map((copy) => [copy.workload.id, copy]));
+    // A node that has failed in the middle of a halt never reports its end, and the rescheduler ignores copies that are stopping.
+    const isGone = ({ isLive, workload: { id, status } }: ListedCopy) =>
+      !isLive && status === "stopping" && known?.halted.some((each) => each.id === id);
+    const present = view.replicas(application).filter((copy) => !isGone(copy));
+    const copies = new Map(present.map((copy) => [copy.workload.id, copy]));
     const isStopped = (id: string) => view.isStopped(id);
     if (record === undefined) {
       // The application was removed on the other side of a partition, or its record has not arrived yet.

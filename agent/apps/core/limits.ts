@@ -34,6 +34,11 @@ export const MAX_STARTS = 4;
 export const DRAIN_MS = 5_000;
 /** Grace period before a missing replica (one that no node reports) is started again, in milliseconds. */
 export const MISSING_MS = 30_000;
+/**
+ * Time for which a rollout waits for a new replica on an unreachable node to return or be rescheduled, in milliseconds. Then the rollout
+ * fails.
+ */
+export const UNREACHABLE_MS = 60_000;
 /** Assumed maximum propagation delay of a record to all nodes, in milliseconds. */
 export const ARRIVAL_MS = 10_000;
 /** Grace period before the replicas of an application without a record are stopped, in milliseconds. */

@@ -15,7 +15,7 @@ import {
   READY_MS,
   UNKNOWN_MS,
 } from "./limits.ts";
-import { failureOf, hasCompleted, isReady, waitOf } from "./readiness.ts";
+import { failureOf, hasCompleted, isReady, lossOf, waitOf } from "./readiness.ts";
 import { survivorsOf } from "./releases.ts";
 import { type AppStep, type DesiredReplica, desiredReplicas, type Situation } from "./situation.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
@@ -55,6 +55,9 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
 /**
  * Returns the next steps of a rollout. They start the replicas of the desired revision and, once all are ready, direct requests to
  * them. If one of the replicas fails, the rollout has failed.
+ *
+ * Only replicas that no node has are started. One on a node that has failed is replaced by the `Rescheduler`, during a rollout as at any
+ * other time. See docs/decisions/one-rescheduler.md.
  */
 function roll(situation: Situation): AppStep[] {
   const { rollout, copies, target, memory, nowMs } = situation;
@@ -62,7 +65,8 @@ function roll(situation: Situation): AppStep[] {
   const desired = desiredReplicas(target);
   const starts = new StartPlan(situation, desired);
   for (const replica of desired) {
-    const reason = serving.has(replica.id) ? undefined : failureOf(situation, replica);
+    if (serving.has(replica.id)) continue;
+    const reason = failureOf(situation, replica) ?? lossOf(situation, replica);
     if (reason !== undefined) return [failed(situation, replica, reason)];
   }
   const isDesired = new Set(desired.map(({ id }) => id));
@@ -75,10 +79,9 @@ function roll(situation: Situation): AppStep[] {
   let areReady = true;
   for (const replica of desired) {
     const { id, release: { service } } = replica;
-    const copy = copies.get(id);
-    if (hasCompleted(situation, id) || (copy !== undefined && serving.has(id))) continue;
+    if (hasCompleted(situation, id)) continue;
     if (!serving.has(id) && !isReady(situation, replica)) areReady = false;
-    if (copy?.isLive) continue;
+    if (copies.has(id)) continue;
     const wait = waitOf(situation, service!);
     if (wait === undefined) starts.start(replica);
     else if (wait.hasLimit && memory.hasHeld(`waiting ${id}`, READY_MS, nowMs)) {

@@ -3,7 +3,14 @@ import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isRunning } from "../../cluster/core/copies.ts";
 import { hasData } from "../../spec/folders.ts";
 import { MIN_UPTIME_MS } from "../../spec/limits.ts";
-import { INITIAL_DATA_MS, MAX_LONE_RESTARTS, MAX_RESTARTS, MAX_STARTS, READY_MS } from "./limits.ts";
+import {
+  INITIAL_DATA_MS,
+  MAX_LONE_RESTARTS,
+  MAX_RESTARTS,
+  MAX_STARTS,
+  READY_MS,
+  UNREACHABLE_MS,
+} from "./limits.ts";
 import { type DesiredReplica, desiredReplicas, type Situation } from "./situation.ts";
 
 /** Reports whether a service is a job, that is, whether another service depends on its completion. */
@@ -89,8 +96,16 @@ export function failureOf(situation: Situation, replica: DesiredReplica): string
   if (copy.isLive && copy.workload.startedAtMs === 0n) return undefined;
   const limitMs = READY_MS + (copy.workload.sourceRequest?.health?.startPeriodMs ?? 0);
   if (!memory.hasHeld(`unready ${id}`, limitMs, nowMs)) return undefined;
-  const where = copy.isLive ? "" : `, and its node "${copy.nodeName}" is unreachable`;
-  return `it is not ready after ${limitMs / 60_000} minutes${where}`;
+  return `it is not ready after ${limitMs / 60_000} minutes`;
+}
+
+/** Returns why a rollout no longer waits for a new replica on an unreachable node to return or be rescheduled; otherwise undefined. */
+export function lossOf(situation: Situation, { id }: DesiredReplica): string | undefined {
+  const { copies, memory, nowMs } = situation;
+  const copy = copies.get(id);
+  if (copy === undefined || copy.isLive || hasCompleted(situation, id)) return undefined;
+  const isLost = memory.hasHeld(`unreachable ${id}`, UNREACHABLE_MS, nowMs);
+  return isLost ? `its node "${copy.nodeName}" is unreachable` : undefined;
 }
 
 /** Reports whether another service is still starting, which can explain crashes of replicas of `service`. */

@@ -4,7 +4,15 @@ import { MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.
 import { AppRecordSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { Serving } from "../../cluster/core/serving.ts";
 import { AppMemory } from "./app_memory.ts";
-import { ARRIVAL_MS, MAX_RETRY_MS, MISSING_MS, READY_MS, SWEEP_MS, UNRECORDED_MS } from "./limits.ts";
+import {
+  ARRIVAL_MS,
+  MAX_RETRY_MS,
+  MISSING_MS,
+  READY_MS,
+  SWEEP_MS,
+  UNREACHABLE_MS,
+  UNRECORDED_MS,
+} from "./limits.ts";
 import { AppBench, type Services } from "./testing.ts";
 
 const SETTLED_MS = 30_000;
@@ -325,6 +333,17 @@ Deno.test("volumes are restored also if their node fails while no replica has th
   }
 });
 
+Deno.test("volumes are restored also if their node fails while the old replica is stopping", () => {
+  const bench = interruptedUpdate(600);
+  const [[id, stopping]] = bench.copies;
+  bench.advance(200);
+  // The node has not published the end of the stop.
+  bench.copies.set(id, stopping);
+  bench.changed();
+  bench.advance(600_000 + 2 * MISSING_MS);
+  assert.deepEqual([stopping.workload.status, bench.running], ["stopping", ["db.1 v1"]]);
+});
+
 Deno.test("a replica whose volumes must not be restored starts soon after their node is back", () => {
   for (const hasLeft of [false, true]) {
     const bench = interruptedUpdate(hasLeft ? 1 : 0);
@@ -363,6 +382,27 @@ Deno.test("a rollout continues on other nodes if that of a new replica is lost",
   bench.kill("n1");
   bench.advance(SETTLED_MS);
   assert.deepEqual([bench.phase, bench.running], ["done", ["web.1 v2", "web.2 v2"]]);
+  const starts = bench.log.filter((step) => step.startsWith("start"));
+  assert.deepEqual(starts, ["start web.1 v2", "start web.2 v2"], "the controller starts each only once");
+});
+
+Deno.test("a rollout fails if a new replica of an unreachable node is not rescheduled", () => {
+  const dependsOn = [{ service: "migrate", condition: "completed" }];
+  for (const service of ["web", "migrate"]) {
+    const bench = new AppBench();
+    bench.controller = "n2";
+    bench.deploy({
+      web: { image: "web:slow", dependsOn },
+      migrate: { image: service === "web" ? "migrate:job" : "migrate:slow" },
+    });
+    bench.advance(2_000);
+    bench.left.add("n1");
+    bench.kill("n1");
+    bench.advance(UNREACHABLE_MS - 1_000);
+    assert.equal(bench.phase, "rolling");
+    bench.advance(2_000);
+    assert.equal(bench.latest!.value.problem, `replica 1 of "${service}": its node "n1" is unreachable`);
+  }
 });
 
 Deno.test("a new revision replaces one that is being rolled out", () => {

@@ -101,9 +101,9 @@ export class StartPlan {
     }
   }
 
-  /** Starts a replica as soon as no old replica uses its data. `lostNodeId` is a failed node whose volumes are restored for it. */
+  /** Starts a replica that no node has, as soon as no old one uses its data. `lostNodeId` is a failed node whose volumes are restored for it. */
   start(replica: DesiredReplica, lostNodeId?: string): void {
-    const { nowMs, memory, copies, rollout } = this.#situation;
+    const { nowMs, memory, rollout } = this.#situation;
     const { id, release } = replica;
     const step = `start ${id}`;
     if (memory.isBusy(step) || memory.isBackingOff(step, nowMs)) return;
@@ -121,12 +121,11 @@ export class StartPlan {
     if (this.#starting.some((other) => this.#mustWaitFor(replica, other))) return;
     this.#starting.push(replica);
     const halted = rollout.halted.find((each) => each.id === id);
-    const known = halted?.generation ?? copies.get(id)?.workload.generation ?? 0n;
     this.#steps.push({
       kind: "start",
       id,
       request: this.#request(replica),
-      generation: Number(known) + 1,
+      generation: Number(halted?.generation ?? 0) + 1,
       to: this.#nodeWithData(replica),
       lostNodeId,
     });

@@ -27,6 +27,8 @@ const STEP_MS = 100;
 const [RUNNING_MS, HEALTHY_MS, SLOW_MS, PULL_MS] = [300, 500, 10_000, 2 * READY_MS];
 /** Time from the start of a replica with an "initial" image until it can be used, in milliseconds. */
 const INITIAL_MS = 60_000;
+/** Time from the failure of a node until its replicas are rescheduled, in milliseconds. */
+const RESCHEDULE_MS = 2_000;
 
 /** Services by name. The tag of the image determines the behavior of its replicas: see {@linkcode AppBench}. */
 export type Services = Record<string, { image: string; volume?: string } & Record<string, unknown>>;
@@ -117,11 +119,19 @@ export class AppBench implements AppsView {
     }
   }
 
-  /** Simulates the failure of a node: its replicas become unreachable, and another node takes over its applications. */
+  /**
+   * Simulates the failure of a node: its replicas become unreachable, and another node takes over its applications. Unless the node is
+   * in {@linkcode left}, the replicas without data are rescheduled.
+   */
   kill(nodeId: string): void {
     this.down.add(nodeId);
     for (const [id, copy] of this.copies) {
-      if (copy.nodeId === nodeId) this.copies.set(id, { ...copy, isLive: false });
+      if (copy.nodeId !== nodeId) continue;
+      this.copies.set(id, { ...copy, isLive: false });
+      const request = copy.workload.sourceRequest!;
+      if (this.left.has(nodeId) || request.mounts.length > 0) continue;
+      const start = { kind: "start", id, request, generation: Number(copy.workload.generation) + 1 } as const;
+      this.#after(RESCHEDULE_MS, () => this.stopped.has(id) || this.#start(start, () => {}));
     }
     if (this.controller === nodeId) this.controller = this.#pick();
     this.changed();

@@ -38,7 +38,7 @@ Deno.test("rule 3c: copies rank by generation, then running ones, then the lowes
 });
 
 Deno.test("rule 3c: a copy that ran or was started with a majority beats all others", () => {
-  const { MAJORITY, MINORITY, RESUMED, UNSPECIFIED } = Rank;
+  const { MAJORITY, MINORITY, RESUMED } = Rank;
   const rank = (nodeId: string, generation: bigint, rank: Rank): Copy => {
     return { nodeId, state: workload("w", { generation, rank }) };
   };
@@ -50,9 +50,6 @@ Deno.test("rule 3c: a copy that ran or was started with a majority beats all oth
     rank("rebooted", 10n, RESUMED),
   ];
   assertRanked(ordered, { "cut-off": MINORITY });
-  // An older agent compares only generations, so all nodes must do so.
-  const byGeneration = [copy("older", 3n), copy("cut-off", 2n), copy("whole", 1n)];
-  assertRanked(byGeneration, { "cut-off": MINORITY, older: UNSPECIFIED });
 });
 
 Deno.test("copies are live if their node is reachable and they are not being stopped", () => {

@@ -247,13 +247,15 @@ export class Failover implements RescheduleView {
     if (best === undefined) return undefined;
     const { copies, requests } = this.#context;
     const { replica, imageDigest = "" } = best.state.sourceRequest ?? {};
-    const template = isInRevision(best.state) ? requests.templateOf(replica!.application, id) : undefined;
+    const template = replica && requests.templateOf(replica.application, id);
     // The best copy's node may have failed before it stored the request that an earlier node still has.
     const stored = [best, ...copies.of(id)].values()
       .map(({ nodeId }) => requests.ofNode(nodeId)?.copies.get(id)?.request).find((each) =>
         each !== undefined
       );
-    const request = template ?? stored ?? completeRequest(best.state);
+    // A replica that has just started may have no stored request yet.
+    const preferred = isInRevision(best.state) ? template : undefined;
+    const request = preferred ?? stored ?? completeRequest(best.state) ?? template;
     return request &&
       create(VmSpawnRequestSchema, { ...request, replica, imageDigest: imageDigest || request.imageDigest });
   }
@@ -342,7 +344,7 @@ function hasVolumes({ sourceRequest }: WorkloadState): boolean {
 /**
  * Reports whether a workload needs no stored request, because its application's revision has it. If its node becomes absent, the
  * application's controller starts it as a missing replica. That does not apply to a replica with volumes: the controller restores
- * no backups, and the revision lacks the volumes that the image declares.
+ * no backups of a node that it has not seen fail, and the revision lacks the volumes that the image declares.
  */
 function isInRevision(state: WorkloadState): boolean {
   return state.sourceRequest?.replica !== undefined && !hasVolumes(state);

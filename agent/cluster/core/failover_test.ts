@@ -7,7 +7,7 @@ import {
   type WorkloadState,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS, TAKEOVER_MS } from "./limits.ts";
-import { Bench, local, spawnRequest, workload } from "./testing.ts";
+import { Bench, local, member, spawnRequest, workload } from "./testing.ts";
 
 const ID = "aaaaaaaaaaaa";
 const DIGEST = `sha256:${"a".repeat(64)}`;
@@ -80,6 +80,24 @@ Deno.test("rule 4e: a replica without volumes is rescheduled from its revision",
   bench.advance(8_000);
   const [{ request }] = started(bench);
   assert.deepEqual([request.env, request.imageDigest, request.replica], [["KEY=template"], DIGEST, replica]);
+});
+
+Deno.test("rule 4e: a replica whose request is not stored yet gets that of its revision", () => {
+  const bench = cluster([{ ...withSecret({ replica, mounts, backup }), status: "starting", backupAtMs: 1n }]);
+  bench.requests.templates.set(ID, spawnRequest({ env: ["KEY=template"], mounts, backup }));
+  assert.deepEqual(stored(bench, "a"), []);
+  fail(bench, "a");
+  bench.advance(RESTORE_MS + 8_000);
+  assert.deepEqual(started(bench)[0]?.request.env, ["KEY=template"]);
+});
+
+Deno.test("nodes of the Go original are no witnesses, and are not needed as such", () => {
+  const bench = cluster([withSecret()]);
+  for (const id of ["go1", "go2", "go3"]) bench.members.set(id, member(id, { tags: {} }));
+  fail(bench, "a");
+  bench.advance(8_000);
+  const asked = bench.log.flatMap(({ effect }) => effect.kind === "ask-witness" ? effect.nodeId : []);
+  assert.deepEqual([started(bench).length > 0, asked.filter((id) => id.startsWith("go"))], [true, []]);
 });
 
 Deno.test("a workload whose secrets were not stored is not rescheduled", () => {

@@ -71,7 +71,7 @@ Deno.test("replicas have the names of their service, and only serving ones get n
   const [{ names, owner }] = plan.list();
   assert.deepEqual([names, owner], [["db", "db.shop", "postgres"], "shop/DB"]);
   assert.deepEqual(receivers(), ["old", "next"]);
-  serving.set("shop", servingRevision("next"));
+  serving.set("shop", servingRevision("next", ["DB"]));
   plan.servingChanged();
   assert.equal(plan.update(), true);
   assert.deepEqual(receivers(), ["next"]);

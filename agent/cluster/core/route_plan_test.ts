@@ -163,7 +163,7 @@ Deno.test("a port that moves to another service of its application does so with 
     set(service, "n1", { sourceRequest, createdAtMs: BigInt(createdAtMs) });
   }
   for (const service of ["web", "front"]) {
-    serving.set("shop", servingRevision(service));
+    serving.set("shop", servingRevision(service, ["web", "front"]));
     plan.servingChanged();
     plan.update();
     assert.deepEqual(plan.published().map(({ id }) => id), [service]);

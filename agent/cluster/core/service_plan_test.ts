@@ -43,7 +43,7 @@ Deno.test("the name of an application leads to its only public service, also whi
   const [web, api] = [replica("a"), replica("b", { service: "My_API" })];
   assert.deepEqual(aliases(web, api), { "shop/web": ["shop--web"], "shop/My_API": ["shop--my-api"] });
   assert.deepEqual(aliases(web, { ...api, ownPorts: [80] })["shop/web"], ["shop--web", "shop"]);
-  serving.set("shop", servingRevision("a"));
+  serving.set("shop", servingRevision("a", ["web", "My_API"]));
   assert.deepEqual(aliases(web, api)["shop/web"], ["shop--web", "shop"]);
   assert.deepEqual(aliases(web, replica("c", { application: "blog" })), {
     "shop/web": ["shop--web", "shop"],

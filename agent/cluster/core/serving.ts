@@ -17,8 +17,8 @@ export type ServingRevision = Pick<AppRollout, "serving" | "servingIds" | "servi
 
 interface Selection {
   ids: ReadonlySet<string>;
-  /** Services of the selected replicas; undefined if unknown. */
-  services: ReadonlySet<string> | undefined;
+  /** Services of the selected replicas. */
+  services: ReadonlySet<string>;
   /** Number of the revision to which the replicas belong; 0 if there is none. */
   revision: number;
 }
@@ -35,10 +35,9 @@ export class Serving {
     const before = this.#selections.get(application);
     if (revision === undefined) return this.#selections.delete(application);
     const { serving, servingIds, servingServices } = revision;
-    const isUnknown = servingIds.length > 0 && servingServices.length === 0;
     const after = {
       ids: new Set(servingIds),
-      services: isUnknown ? undefined : new Set(servingServices),
+      services: new Set(servingServices),
       revision: numberOf(serving),
     };
     this.#selections.set(application, after);
@@ -78,6 +77,6 @@ export class Serving {
    */
   #hasEnded(application: string, { service, revision }: ServiceReplica): boolean {
     const selection = this.#selections.get(application);
-    return selection?.services?.has(service) === false && numberOf(revision) <= selection.revision;
+    return selection?.services.has(service) === false && numberOf(revision) <= selection.revision;
   }
 }

@@ -12,8 +12,6 @@ export const TAG = {
   respawn: "respawn",
   /** "1" if the agent starts scheduled jobs. */
   schedules: "jobs",
-  /** "1" if the agent rolls out applications. */
-  applications: "apps",
   /** "1" if the agent orders certificates for domains. */
   certificates: "acme",
   /** Id of the node's store of votes on volumes. */

@@ -32,9 +32,9 @@ export function spawnRequest(init: Omit<Partial<VmSpawnRequest>, "$typeName"> = 
   return create(VmSpawnRequestSchema, { ...base, ...init });
 }
 
-/** Returns a revision in which the replicas with these ids receive requests. The services of the replicas are unknown. */
-export function servingRevision(...servingIds: string[]): ServingRevision {
-  return { serving: "1-a", servingIds, servingServices: [] };
+/** Returns a revision in which the replica with this id receives requests. It has no replicas of other services than these. */
+export function servingRevision(id: string, servingServices = ["web"]): ServingRevision {
+  return { serving: "1-a", servingIds: [id], servingServices };
 }
 
 /** Returns the state of a node with these workloads. */

@@ -1191,7 +1191,7 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
   failures: FailedRevision[];
 
   /**
-   * Services of the replicas in serving_ids. An earlier agent left it empty.
+   * Services of the replicas in serving_ids.
    *
    * @generated from field: repeated string serving_services = 11;
    */
