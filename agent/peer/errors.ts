@@ -51,12 +51,6 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
   return new RuntimeError(CODES[failure.code] ?? "failed", message, { cause: error });
 }
 
-/** Reports whether a call failed because the other node runs an older agent that does not have the method. */
-export function isUnimplemented(error: unknown): boolean {
-  const cause = error instanceof RuntimeError ? error.cause : error;
-  return cause instanceof ConnectError && cause.code === Code.Unimplemented;
-}
-
 /** Returns the reason of a connection failure for error messages, such as "connection refused". */
 export function connectionReason(error: unknown): string {
   if (error instanceof HandshakeError) return error.message;
