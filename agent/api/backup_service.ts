@@ -1,8 +1,7 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import { BackupService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { findBackedUp } from "../backups/backed_up_volume.ts";
-import type { BackupRecords } from "../backups/backup_records.ts";
+import { type BackupRecords, findBackedUp } from "../backups/backup_records.ts";
 import type { Backups } from "../backups/backups.ts";
 import type { Restorer } from "../backups/restorer.ts";
 import type { VolumeRepositories } from "../backups/volume_repositories.ts";

@@ -1,12 +1,16 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { LossPeerService, LossPlanSchema, LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { type AbandonedVolumesParts, restoreAbandoned } from "../loss/abandoned_volumes.ts";
-import type { ClusterCheck } from "../loss/cluster_check.ts";
+import {
+  type AbandonedVolumesParts,
+  endMove,
+  listMoves,
+  type NodeLoss,
+  type ReceivedMovesParts,
+  restoreAbandoned,
+} from "../loss/node_loss.ts";
+import { type ClusterCheck, probeNode, type ProbeParts } from "../loss/cluster_check.ts";
 import { isGone, type LossPlan } from "../loss/core/loss_plan.ts";
-import type { NodeLoss } from "../loss/node_loss.ts";
-import { probeNode, type ProbeParts } from "../loss/probe.ts";
-import { endMove, listMoves, type ReceivedMovesParts } from "../loss/received_moves.ts";
 import { callerOf } from "../peer/mod.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { clientName } from "./principal.ts";

@@ -11,9 +11,8 @@ import {
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { volumeSize } from "../../runtime/volumes/volume_size.ts";
 import { isAnonymous, isOfSlot } from "../../runtime/volumes/names.ts";
-import { listBackups, type ListedBackup } from "../backups/backup_list.ts";
+import { listBackups, type ListedBackup, type RepositoryNodes } from "../backups/repository_nodes.ts";
 import type { BackupRecords } from "../backups/backup_records.ts";
-import type { RepositoryNodes } from "../backups/repository_nodes.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { NO_TIMEOUT } from "../peer/client.ts";
 import { onBehalfOf } from "../peer/on_behalf.ts";

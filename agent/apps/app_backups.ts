@@ -2,7 +2,7 @@ import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts
 import type { BackupRecords } from "../backups/backup_records.ts";
 import type { Backups } from "../backups/backups.ts";
 import type { InPlaceRestores } from "../backups/in_place_restores.ts";
-import { type Moment, momentsOf } from "../backups/moments.ts";
+import { type Moment, momentsOf } from "../backups/catalog.ts";
 import type { VolumeRepositories } from "../backups/volume_repositories.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";

@@ -1,7 +1,7 @@
 import { setTimeout } from "node:timers/promises";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import type { BackupScope, PlannedVolume } from "../backups/backup_scope.ts";
+import type { BackupScope, PlannedVolume } from "../backups/backups.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { isSamePolicy } from "../spec/backup_plan.ts";
 import { groupWith, isOfGroup } from "../volumes/service_groups.ts";

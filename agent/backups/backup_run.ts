@@ -6,11 +6,10 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { MAX_BACKUP_COPIES } from "../spec/backup_plan.ts";
 import type { NodeVolume, WorkloadManager } from "../workloads/manager.ts";
 import type { BackupRecords } from "./backup_records.ts";
-import { MAX_DATE_MS, newestBackup } from "./catalog.ts";
+import { commonTimes, expiredSnapshots, MAX_DATE_MS, newestBackup } from "./catalog.ts";
 import { backUpConsistently } from "./consistent_backup.ts";
 import type { Party } from "./joint_run.ts";
 import { MAX_MOMENT_VOLUMES, MAX_PAUSED_WAIT_MS } from "./limits.ts";
-import { commonTimes, expiredSnapshots } from "./moments.ts";
 import type { Restic } from "./restic.ts";
 import type { OpenRepository, VolumeRepositories } from "./volume_repositories.ts";
 

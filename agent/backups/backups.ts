@@ -4,17 +4,19 @@ import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
+import { type BackupPlan, DEFAULT_BACKUPS, MAX_KEPT_BACKUPS } from "../spec/backup_plan.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { isReplaced } from "../volumes/core/epochs.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
-import type { BackupRecords } from "./backup_records.ts";
+import type { BackupPlace, BackupRecords } from "./backup_records.ts";
 import { BackupRuns, type BackupRunsParts, type CompletedBackup } from "./backup_run.ts";
-import { BackupSchedule, type Scheduled } from "./backup_schedule.ts";
-import { type BackupScope, tasksOf } from "./backup_scope.ts";
 import { type Connect, type Party, type Report, runJointly } from "./joint_run.ts";
-import { LostPlaces, type LostPlacesParts } from "./lost_places.ts";
-import { commonTimes } from "./moments.ts";
+import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, MAX_CONCURRENT_BACKUPS } from "./limits.ts";
+import { commonTimes } from "./catalog.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
 
 /** Interval for checking which backups are due, milliseconds. */
@@ -287,3 +289,146 @@ export class Backups implements AsyncDisposable {
 
 /** Ends a periodic backup because one that another workload or an operator began has included its volumes. */
 class Superseded extends Error {}
+
+/** A workload with periodic backups. */
+export interface Scheduled {
+  id: string;
+  everyMs: number;
+}
+
+/** Decides when workloads are backed up. All times are milliseconds since the epoch. */
+export class BackupSchedule {
+  readonly #running = new Set<string>();
+  readonly #next = new Map<string, { atMs: number; failures: number }>();
+
+  /**
+   * Returns the workloads whose backups are due, the most overdue first. Their backups count as running until {@linkcode done} is
+   * called; at most {@linkcode MAX_CONCURRENT_BACKUPS} run at the same time. Workloads that are missing in `workloads` are removed
+   * from the schedule.
+   */
+  due<W extends Scheduled>(workloads: readonly W[], nowMs: number): W[] {
+    const known = new Set(workloads.map(({ id }) => id));
+    for (const id of this.#next.keys()) if (!known.has(id)) this.#next.delete(id);
+    const atMs = ({ id, everyMs }: W) => {
+      const next = this.#next.get(id);
+      if (next === undefined || this.#running.has(id)) return Infinity;
+      // Later than an interval from now only if the clock was set back since the newest backup.
+      return next.atMs > nowMs + everyMs ? nowMs : next.atMs;
+    };
+    const due = workloads.filter((each) => atMs(each) <= nowMs).sort((a, b) => atMs(a) - atMs(b))
+      .slice(0, Math.max(0, MAX_CONCURRENT_BACKUPS - this.#running.size));
+    for (const { id } of due) this.#running.add(id);
+    return due;
+  }
+
+  has(id: string): boolean {
+    return this.#next.has(id);
+  }
+
+  /** Adds a workload. `newestMs` is the time of its newest backup; absent if it has none. With `isUrgent`, the next is due now. */
+  start(
+    { id, everyMs }: Scheduled,
+    { newestMs, isUrgent, nowMs }: { newestMs?: number; isUrgent?: boolean; nowMs: number },
+  ): void {
+    const atMs = Math.max(nowMs, newestMs === undefined ? nowMs + FIRST_BACKUP_MS : newestMs + everyMs);
+    this.#next.set(id, { atMs: isUrgent ? nowMs : atMs, failures: 0 });
+  }
+
+  /** Removes a workload, so that it is added again. */
+  forget(id: string): void {
+    this.#next.delete(id);
+  }
+
+  /** Schedules the next backup of a workload after one that began elsewhere has included its volumes at `atMs`. */
+  included({ id, everyMs }: Scheduled, atMs: number): void {
+    if (!this.#running.has(id)) this.#next.set(id, { atMs: atMs + everyMs, failures: 0 });
+  }
+
+  /**
+   * Records the end of a backup that began at `beganMs`, and schedules the next one. Failed backups are retried with exponential
+   * backoff.
+   */
+  done(
+    { id, everyMs }: Scheduled,
+    { ok, beganMs, nowMs }: { ok: boolean; beganMs: number; nowMs: number },
+  ): void {
+    this.#running.delete(id);
+    const failures = ok ? 0 : (this.#next.get(id)?.failures ?? 0) + 1;
+    const retryMs = Math.min(everyMs, BACKUP_RETRY_MS * 2 ** Math.min(failures - 1, 16));
+    this.#next.set(id, { atMs: ok ? Math.max(nowMs, beganMs + everyMs) : nowMs + retryMs, failures });
+  }
+}
+
+/** Dependencies of {@linkcode LostPlaces}. */
+export interface LostPlacesParts {
+  nodeId: string;
+  core: Pick<ClusterCore, "nodes">;
+  enrolled: Pick<EnrolledNodes, "isDenied">;
+  backupRecords: Pick<BackupRecords, "places">;
+  volumeRecords: Pick<VolumeRecords, "get">;
+}
+
+/** Notices when a node with backups of this node's volumes is revoked or declared lost. It may have had the only recent ones. */
+export class LostPlaces {
+  readonly #parts: LostPlacesParts;
+  #known = new Map<string, BackupPlace & { isRevoked: boolean }>();
+
+  constructor(parts: LostPlacesParts) {
+    this.#parts = parts;
+  }
+
+  /** Returns the names of the volumes that have lost such a node since the last call. */
+  take(): string[] {
+    const { nodeId: selfId, core, enrolled, backupRecords, volumeRecords } = this.#parts;
+    const isHeld = ({ volume }: BackupPlace) => volumeRecords.get(volume)?.holder === selfId;
+    const before = this.#known;
+    this.#known = new Map(
+      backupRecords.places().filter(isHeld).map((place) => [
+        `${place.volume}@${place.nodeId}`,
+        { ...place, isRevoked: enrolled.isDenied(place.nodeId) },
+      ]),
+    );
+    const revoked = [...this.#known].filter(([key, { isRevoked }]) =>
+      isRevoked && !before.get(key)?.isRevoked
+    );
+    // A live node has only given up backups that others have.
+    const isLive = (nodeId: string) => core.nodes().some(({ id, life }) => id === nodeId && life === "live");
+    const removed = [...before].filter(([key, place]) =>
+      !this.#known.has(key) && !place.isRevoked && isHeld(place) && !isLive(place.nodeId)
+    );
+    return [...new Set([...revoked, ...removed].map(([, { volume }]) => volumeRecords.get(volume)!.name))];
+  }
+}
+
+/** A volume that is to be backed up. */
+export interface PlannedVolume {
+  name: string;
+  /** Id of its holder. */
+  nodeId: string;
+  /** Absent if it has no periodic backups. */
+  plan?: BackupPlan;
+}
+
+/** Volumes that are backed up at one moment. */
+export interface BackupScope {
+  volumes: readonly PlannedVolume[];
+  /** Whether they are all volumes of their application or workload. */
+  isWhole: boolean;
+}
+
+/**
+ * Returns the first orders of a backup, by the id of the holder. The largest `keep` applies to all volumes, so that they retain the same
+ * moments. If none has periodic backups, all earlier backups are kept, on as many nodes as before.
+ */
+export function tasksOf({ volumes, isWhole }: BackupScope) {
+  const plans = volumes.flatMap(({ plan }) => plan ?? []);
+  const [first = { ...DEFAULT_BACKUPS, keep: MAX_KEPT_BACKUPS }] = plans;
+  const keep = Math.max(first.keep, ...plans.map(({ keep }) => keep));
+  const retrySeconds = Math.min(first.everySeconds, ...plans.map(({ everySeconds }) => everySeconds));
+  const holders = Map.groupBy(volumes, ({ nodeId }) => nodeId);
+  return new Map(Array.from(holders, ([nodeId, own]) => {
+    const copies = Object.fromEntries(own.map(({ name, plan }) => [name, plan?.copies ?? 0]));
+    const value = { copies, keep, retrySeconds, isWhole, hasOthers: holders.size > 1 };
+    return [nodeId, { order: { case: "backup" as const, value } }];
+  }));
+}

@@ -4,7 +4,7 @@ import { BackupCatalogSchema } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import type { BackupPlace } from "./backup_records.ts";
-import { Backups, type BackupsParts } from "./backups.ts";
+import { Backups, type BackupsParts, LostPlaces, type LostPlacesParts } from "./backups.ts";
 import { type Connect, takePart } from "./joint_run.ts";
 import { REPLACE_PLACE_MS } from "./limits.ts";
 import type { CatalogChange } from "./repository_store.ts";
@@ -190,4 +190,26 @@ Deno.test("a workload that is still moving to this node is not scheduled yet", a
   } as unknown as BackupsParts);
   backups.start();
   assert.equal(await scheduled.promise, "settled");
+});
+
+Deno.test("each revoked or lost node with backups is reported once", () => {
+  const places = new Set(["revoked", "lost", "live"]), denied = new Set<string>();
+  const lostPlaces = new LostPlaces({
+    nodeId: "n1",
+    core: { nodes: () => [{ id: "live", life: "live" }] },
+    enrolled: { isDenied: (id: string) => denied.has(id) },
+    backupRecords: {
+      places: () =>
+        ["own", "other"].flatMap((volume) => Array.from(places, (nodeId) => ({ volume, nodeId }))),
+    },
+    volumeRecords: { get: (name: string) => ({ name, holder: name === "own" ? "n1" : "n2" }) },
+  } as unknown as LostPlacesParts);
+  assert.deepEqual(lostPlaces.take(), []);
+  denied.add("revoked");
+  assert.deepEqual([lostPlaces.take(), lostPlaces.take()], [["own"], []]);
+  places.delete("revoked");
+  places.delete("live");
+  assert.deepEqual(lostPlaces.take(), []);
+  places.delete("lost");
+  assert.deepEqual([lostPlaces.take(), lostPlaces.take()], [["own"], []]);
 });

@@ -49,3 +49,72 @@ export function wouldLoseBackups(
   return !other.backups.some(({ snapshot }) => known.has(snapshot)) &&
     hasMoreBackups(other, catalog, keep);
 }
+
+/**
+ * Moments: volumes that are backed up together get the same time in their catalogs. Times are milliseconds since the epoch.
+ *
+ * @module
+ */
+/** Returns the times that are in all lists, oldest first. */
+export function commonTimes([first = [], ...others]: readonly (readonly number[])[]): number[] {
+  const sets = others.map((times) => new Set(times));
+  return [...new Set(first)].filter((atMs) => sets.every((set) => set.has(atMs))).sort((a, b) => a - b);
+}
+
+/** A volume of an application, with its backups on all nodes. */
+export interface VolumeHistory {
+  id: string;
+  createdAtMs: number;
+  /** Whether a moment must have it, unless it was created later. */
+  isRequired: boolean;
+  /** `volumes` are the ids of all that were backed up with it, and `node` is the name of the node that stores the backup. */
+  backups: readonly { atMs: number; volumes: readonly string[]; node: string }[];
+}
+
+/** A time to which an application can be restored. */
+export interface Moment {
+  atMs: number;
+  /** Ids of the volumes that have a backup of it. */
+  volumes: string[];
+  /** Names of the nodes that store these. */
+  nodes: string[];
+}
+
+/** Returns the moments of an application, oldest first. Omits those whose backup was interrupted, or has only a part of it. */
+export function momentsOf(histories: readonly VolumeHistory[]): Moment[] {
+  const all = histories.flatMap(({ id, backups }) => backups.map((backup) => ({ id, ...backup })));
+  return Array.from(Map.groupBy(all, ({ atMs }) => atMs)).flatMap(([atMs, backups]) => {
+    const found = new Set(backups.map(({ id }) => id));
+    const named = new Set(backups.flatMap(({ volumes }) => volumes));
+    const isWhole = histories.every(({ id, createdAtMs, isRequired }) =>
+      found.has(id) || !(named.has(id) || (isRequired && createdAtMs <= atMs))
+    );
+    const nodes = [...new Set(backups.map(({ node }) => node))].sort();
+    return isWhole ? { atMs, volumes: [...found], nodes } : [];
+  }).sort((a, b) => a.atMs - b.atMs);
+}
+
+/** What a new backup of several volumes retains. */
+export interface Retention {
+  /** Ids of these volumes. */
+  volumes: readonly string[];
+  /** Whether they are all volumes of their application or workload. */
+  isWhole: boolean;
+  /** Times of which all of them have a backup, oldest first. */
+  times: readonly number[];
+  keep: number;
+}
+
+/**
+ * Returns the snapshots of one of the volumes that are older than the newest `keep` moments. All of them lose the same moments. A moment
+ * that includes other volumes remains until a backup that includes those too.
+ */
+export function expiredSnapshots(
+  backups: readonly Pick<Backup, "snapshot" | "atMs" | "volumes">[],
+  { volumes, isWhole, times, keep }: Retention,
+): string[] {
+  const oldestMs = times.at(-Math.max(1, keep)) ?? 0;
+  return backups.filter((backup) =>
+    backup.atMs < oldestMs && (isWhole || backup.volumes.every((id) => volumes.includes(id)))
+  ).map(({ snapshot }) => snapshot);
+}

@@ -1,19 +1,37 @@
+import { statfs } from "node:fs/promises";
 import { setImmediate } from "node:timers/promises";
-import { LossPeerService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
+import { create } from "@bufbuild/protobuf";
+import {
+  LossPeerService,
+  type NodeProbe,
+  NodeProbeSchema,
+  type ProbeRequest,
+} from "../../proto/gen/hypercore/v1/loss_pb.ts";
+import type { ContainerEngine } from "../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { AppStore } from "../apps/app_store.ts";
+import type { Restic } from "../backups/restic.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
+import type { ClusterConfig } from "../config.ts";
+import type { Images } from "../images/images.ts";
 import { IMAGE_KEEPERS } from "../images/spare_images.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { ClusterPolicies } from "../placement/cluster_policies.ts";
-import { compareFindings, type Finding, nodeFinding, ownerFindings, ownerOf } from "./core/findings.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import {
+  compareFindings,
+  type Finding,
+  nodeFinding,
+  ownerFindings,
+  ownerOf,
+  problemsOf,
+} from "./core/findings.ts";
 import { type Fate, Forecast } from "./core/forecast.ts";
-import { problemsOf } from "./core/problems.ts";
 import type { NodeFacts, Snapshot, WorkloadFacts } from "./core/snapshot.ts";
-import { MAX_TRIED_PEERS, probeNode, type ProbeParts } from "./probe.ts";
 import type { Snapshots } from "./snapshots.ts";
 
 /** Maximum number of nodes that are probed at once. In a cluster of this size, the check of one application probes all too. */
@@ -183,4 +201,93 @@ function keepersOf(workloads: readonly WorkloadFacts[], snapshot: Snapshot): Nod
     return new Rendezvous(able.map(({ id }) => id)).first(`image/${digest}`, IMAGE_KEEPERS);
   });
   return Array.from(new Set(ids), (id) => snapshot.nodes.get(id)!);
+}
+
+/** Maximum number of members whose ports one node tries. */
+export const MAX_TRIED_PEERS = 4;
+/** Timeout of a connection to a member's port, milliseconds. */
+const CONNECT_MS = 5_000;
+
+/** Dependencies of {@linkcode probeNode}. */
+export interface ProbeParts {
+  config: Pick<ClusterConfig, "quorum">;
+  dataDir: string;
+  /** Fraction of the disk that must stay free. */
+  diskReserve: number;
+  engine: Pick<ContainerEngine, "diskSpace">;
+  images: Pick<Images, "names">;
+  manager: Pick<WorkloadManager, "checkNode">;
+  restic: Pick<Restic, "require">;
+  membership: Pick<SerfMember, "members">;
+  network: Pick<PeerNetwork, "peer">;
+  log: Log;
+}
+
+/** Returns the facts about this node that gossip does not carry. */
+export async function probeNode(
+  parts: ProbeParts,
+  { imageDigests, peerIds }: Pick<ProbeRequest, "imageDigests" | "peerIds">,
+): Promise<NodeProbe> {
+  const { config, diskReserve, images, manager, restic } = parts;
+  const nowMs = BigInt(Date.now());
+  const [disk, stored, refusal, hasRestic, closed] = await Promise.all([
+    fullestDisk(parts),
+    imageDigests.length === 0 ? [] : images.names().catch(fallBack(parts, "images", [])),
+    manager.checkNode().then(() => "", reasonOf),
+    restic.require().then(() => true, fallBack(parts, "restic", false)),
+    Promise.all(peerIds.slice(0, MAX_TRIED_PEERS).map((nodeId) => closedPorts(parts, nodeId))),
+  ]);
+  const present = new Set(stored.map(({ digest }) => digest));
+  return create(NodeProbeSchema, {
+    nowMs,
+    diskFreeBytes: BigInt(disk.freeBytes),
+    diskTotalBytes: BigInt(disk.totalBytes),
+    diskReserve,
+    needsNoMajority: config.quorum === "any",
+    hasRestic,
+    refusal,
+    imageDigests: imageDigests.filter((digest) => present.has(digest)),
+    closedPorts: closed.flat(),
+  });
+}
+
+async function fullestDisk(
+  parts: ProbeParts,
+): Promise<{ freeBytes: number; totalBytes: number }> {
+  const { dataDir, engine } = parts;
+  const { bavail, blocks, bsize } = await statfs(dataDir);
+  const data = { freeBytes: bavail * bsize, totalBytes: blocks * bsize };
+  const containers = await engine.diskSpace().catch(fallBack(parts, "disk of containers", data));
+  return containers.freeBytes / containers.totalBytes < data.freeBytes / data.totalBytes ? containers : data;
+}
+
+/** Tries a member's port for calls, and the one for requests to its workloads. */
+async function closedPorts(
+  { membership, network, log }: ProbeParts,
+  nodeId: string,
+): Promise<{ nodeId: string; port: number }[]> {
+  const member = membership.members().get(nodeId);
+  if (member === undefined) return [];
+  const { address: { host: hostname, port: callPort }, tags } = member;
+  const tries = new Map<number, Promise<unknown>>();
+  tries.set(callPort, network.peer(nodeId).checkNodes({}, { timeoutMs: CONNECT_MS }));
+  const port = Number(tags[TAG.hopPort]);
+  if (port > 0) {
+    const connected = Deno.connect({ hostname, port, signal: AbortSignal.timeout(CONNECT_MS) });
+    tries.set(port, connected.then((conn) => conn.close()));
+  }
+  const closed = Array.from(tries, ([port, tried]) =>
+    tried.then(() => [], (error) => {
+      log.info("cannot reach a port of a member", { nodeId, port, reason: reasonOf(error) });
+      return [{ nodeId, port }];
+    }));
+  return (await Promise.all(closed)).flat();
+}
+
+/** Returns a handler that logs why a fact is unknown, and continues with `value`. */
+function fallBack<T>({ log }: ProbeParts, fact: string, value: T): (error: unknown) => T {
+  return (error) => {
+    log.warn("a check of this node is incomplete", { fact, reason: reasonOf(error) });
+    return value;
+  };
 }

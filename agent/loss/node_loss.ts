@@ -1,10 +1,15 @@
 import { setTimeout } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { LossPeerService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
+import {
+  type EndMoveRequest,
+  LossPeerService,
+  type RestoreAbandonedRequest,
+} from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { BackupRecords } from "../backups/backup_records.ts";
+import type { Restorer } from "../backups/restorer.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { MAX_WITNESSES } from "../cluster/core/limits.ts";
@@ -23,9 +28,10 @@ import { withoutVolumes } from "../placement/volume_nodes.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { abandon, remove } from "../volumes/core/epochs.ts";
 import type { Register } from "../volumes/core/register.ts";
-import type { Registers } from "../volumes/registers.ts";
-import { wentBack } from "../volumes/restores.ts";
-import { type AbandonedVolumesParts, restoreAbandoned } from "./abandoned_volumes.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import { noMajority, type Registers } from "../volumes/registers.ts";
+import { type Restore, wentBack } from "../volumes/restores.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
 import {
   type GroupPlan,
   isGone,
@@ -35,7 +41,6 @@ import {
   type VolumePlan,
 } from "./core/loss_plan.ts";
 import { type ReceivedMove, resourcesOf, someOf, type WorkloadFacts } from "./core/snapshot.ts";
-import { endMove, listMoves, type ReceivedMovesParts } from "./received_moves.ts";
 import type { Snapshots } from "./snapshots.ts";
 
 /** Timeout of a call that finds out whether a node is alive, milliseconds. */
@@ -418,4 +423,97 @@ export class NodeLoss {
     if (nodeId !== undefined) await requestRecords.remove(move?.from ?? nodeId, [id]);
     report({ text: `started ${name} on ${node}` });
   }
+}
+
+/** Dependencies of {@linkcode restoreAbandoned}. */
+export interface AbandonedVolumesParts {
+  nodeId: string;
+  registers: Pick<Registers, "records" | "read">;
+  restorer: Pick<Restorer, "open">;
+  offsite: Pick<Offsite, "openBackup">;
+  volumes: Pick<NodeVolumes, "restores">;
+}
+
+/**
+ * Restores volumes of a lost node on this one.
+ * Resolves once they can be mounted. Throws `precondition` for a volume of which a copy still counts.
+ */
+export async function restoreAbandoned(
+  { nodeId, registers, restorer, offsite, volumes }: AbandonedVolumesParts,
+  { atMs: times, offsiteIds }: Pick<RestoreAbandonedRequest, "atMs" | "offsiteIds">,
+  signal: AbortSignal,
+): Promise<void> {
+  const planned: Restore[] = [];
+  for (const [id, atMs] of Object.entries(times)) {
+    const known = registers.records.get(id);
+    if (known === undefined) {
+      throw new RuntimeError(
+        "not-found",
+        `Cannot restore volume "${id.slice(0, 40)}": this node lacks its record`,
+      );
+    }
+    const { value: register, isCurrent } = await registers.read(known);
+    if (!isCurrent) throw noMajority(register);
+    if (register.holder === nodeId && register.copyId !== "") continue;
+    if (register.holder === "" || register.copyId !== "") {
+      throw new RuntimeError(
+        "precondition",
+        `Cannot restore volume "${register.name}": it has changed meanwhile`,
+      );
+    }
+    const choice = { atMs: Number(atMs), signal };
+    const backup = offsiteIds.includes(id)
+      ? offsite.openBackup(register, choice)
+      : restorer.open(register, { ...choice, isExact: true });
+    planned.push({ register, ...await backup });
+  }
+  if (planned.length > 0) await volumes.restores.failOver(planned, () => {});
+}
+
+/**
+ * The receiver's side of moves whose sender is declared lost before it has decided.
+ *
+ * @module
+ */
+/** Dependencies of {@linkcode listMoves} and {@linkcode endMove}. */
+export interface ReceivedMovesParts {
+  nodeId: string;
+  manager: Pick<WorkloadManager, "undecidedMoves" | "decideMove">;
+  volumes: Pick<NodeVolumes, "handover">;
+  registers: Pick<Registers, "records">;
+}
+
+/** Returns the undecided moves from these nodes to this one that have brought named volumes. */
+export async function listMoves(
+  { manager, volumes: { handover } }: ReceivedMovesParts,
+  nodeIds: readonly string[],
+  signal: AbortSignal,
+): Promise<ReceivedMove[]> {
+  const moves = [];
+  for (const { id, from, volumes } of await manager.undecidedMoves(nodeIds, signal)) {
+    const copies = await handover.received(volumes, from);
+    if (copies.length === 0) continue;
+    const atMs = Math.min(...copies.map(({ atMs }) => atMs));
+    moves.push({ id, from, volumeIds: copies.map(({ id }) => id), atMs });
+  }
+  return moves;
+}
+
+/**
+ * Ends a move whose volumes are abandoned. With `isKept`, they and the workload continue on this node; throws `precondition` if they
+ * cannot. Otherwise the workload is removed, and the copies are set aside.
+ */
+export async function endMove(
+  { nodeId, manager, volumes: { handover }, registers: { records } }: ReceivedMovesParts,
+  { id, from, volumeIds, isKept }: Omit<EndMoveRequest, "$typeName">,
+): Promise<void> {
+  const known = () => volumeIds.flatMap((each) => records.get(each) ?? []);
+  await handover.acceptAbandoned(known().map(({ name }) => name), { from, isKept });
+  const missed = isKept ? known().find(({ holder }) => holder !== nodeId) : undefined;
+  if (missed !== undefined) {
+    const message =
+      `Cannot continue volume "${missed.name}" with the copy of its move: it has changed meanwhile`;
+    throw new RuntimeError("precondition", message);
+  }
+  await manager.decideMove(id);
 }

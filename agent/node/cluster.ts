@@ -41,7 +41,7 @@ import type { LocalNode } from "../placement/local_node.ts";
 import type { Mover } from "../moves/mover.ts";
 import { VolumeMembers } from "../placement/volume_members.ts";
 import type { PeerUpstream } from "../proxy/mod.ts";
-import type { VolumeCluster } from "../volumes/volume_cluster.ts";
+import type { VolumeCluster } from "../volumes/volume_copies.ts";
 import type { RecordStore } from "../records/records.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { TransferPeers } from "../workloads/transfer/peers.ts";

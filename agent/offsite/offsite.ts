@@ -2,7 +2,7 @@ import type { SetOffsiteRequest } from "../../proto/gen/hypercore/v1/offsite_pb.
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import { nameWithTime } from "../../runtime/volumes/names.ts";
-import type { BackedUpVolume } from "../backups/backed_up_volume.ts";
+import type { BackedUpVolume } from "../backups/backup_records.ts";
 import { MAX_BACKUP_SECONDS, MAX_KEPT_BACKUPS, MIN_BACKUP_SECONDS } from "../spec/backup_plan.ts";
 import { inRange } from "../spec/invalid.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
@@ -10,10 +10,9 @@ import type { Restore } from "../volumes/restores.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { DEFAULT_OFFSITE, MIN_KEY_LENGTH } from "./limits.ts";
 import { type OffsiteRecords, type Settings, SUSPENDED } from "./offsite_records.ts";
-import { claimTarget, mayWrite, newOwnership } from "./ownership.ts";
+import { claimTarget, mayWrite, newOwnership, TargetRepository } from "./target_repository.ts";
 import { backupsIn, type ClusterSnapshot, isPartOf, newestMark, type Snapshot, tagOf } from "./snapshots.ts";
 import { newRecoveryKey, parseTargetAddress, type Target, targetError } from "./target.ts";
-import { TargetRepository } from "./target_repository.ts";
 
 /** Dependencies of {@linkcode Offsite}. */
 export interface OffsiteParts {

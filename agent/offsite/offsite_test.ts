@@ -1,10 +1,8 @@
 import assert from "node:assert/strict";
 import { runCli } from "../../cli/testing/run_cli.ts";
-import { backUpCluster, type ClusterBackupOptions, type ClusterBackupParts } from "./cluster_backup.ts";
-import { isDue } from "./coordinator.ts";
+import { backUpCluster, type ClusterBackupOptions, type ClusterBackupParts, isDue } from "./coordinator.ts";
 import { MAX_CREDENTIAL_BYTES, MAX_FORMER_OWNERS, MAX_TARGET_RETRIES } from "./limits.ts";
-import { mayWrite, newOwnership } from "./ownership.ts";
-import { isHopeless, resticFailure } from "./restic_failure.ts";
+import { isHopeless, mayWrite, newOwnership, resticFailure } from "./target_repository.ts";
 import {
   backupsIn,
   clusterTags,

@@ -18,16 +18,15 @@ import type { Placer } from "../placement/placer.ts";
 import type { Records } from "../records/records.ts";
 import { pinnedFolders } from "../spec/folders.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
-import type { RecoveredVolume } from "../volumes/recovered_volumes.ts";
+import type { RecoveredVolume } from "../volumes/restores.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { withBackup } from "./coordinator.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
-import { claimTarget, newOwnership } from "./ownership.ts";
+import { claimTarget, newOwnership, TargetRepository } from "./target_repository.ts";
 import { downloadImage, loadImage, type SavedImagesParts } from "./saved_images.ts";
 import { type RecoveredRecordsParts, recoverRecords } from "./saved_records.ts";
 import { backupsIn, type ClusterSnapshot, newestMark, type Snapshot } from "./snapshots.ts";
 import type { Target } from "./target.ts";
-import { TargetRepository } from "./target_repository.ts";
 
 /** Interval at which the rollouts of the recovered applications are checked, milliseconds. */
 const POLL_MS = 200;

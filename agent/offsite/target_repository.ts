@@ -1,17 +1,25 @@
+import { randomBytes } from "node:crypto";
 import { fromJsonString, toJsonString } from "@bufbuild/protobuf";
 import { type SavedCluster, SavedClusterSchema } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { type CommandRequest, runCommand } from "../../runtime/lib/command.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { removeAll } from "../../runtime/lib/files.ts";
 import { digHoles } from "../../runtime/volumes/dig_holes.ts";
 import type { Command } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "../backups/limits.ts";
-import { confinedRestic, makeDataDirectory } from "../backups/restic.ts";
 import { isSnapshot } from "../backups/repository.ts";
-import { MAX_QUERY_BYTES, QUERY_TIMEOUT_MS } from "./limits.ts";
-import { isHopeless, resticFailure } from "./restic_failure.ts";
-import { type Mark, markTags, parseSnapshots, type Snapshot, SNAPSHOT_HOST } from "./snapshots.ts";
+import { confinedRestic, makeDataDirectory } from "../backups/restic.ts";
+import { MAX_FORMER_OWNERS, MAX_QUERY_BYTES, MAX_TARGET_RETRIES, QUERY_TIMEOUT_MS } from "./limits.ts";
+import type { Settings } from "./offsite_records.ts";
+import {
+  type Mark,
+  markTags,
+  newestMark,
+  parseSnapshots,
+  type Snapshot,
+  SNAPSHOT_HOST,
+} from "./snapshots.ts";
 import { checkTarget, parseTargetAddress, type Target, targetError } from "./target.ts";
 
 const CLUSTER_FILE = "cluster.json";
@@ -303,4 +311,99 @@ function* batches(snapshots: readonly string[]): Generator<string[]> {
   for (let at = 0; at < snapshots.length; at += IDS_AT_ONCE) {
     yield snapshots.slice(at, at + IDS_AT_ONCE).map(checked);
   }
+}
+
+/** The id of a cluster as a writer, and the ids whose marks it may replace. */
+export type Ownership = Pick<Settings, "owner" | "formerOwners">;
+
+/** Returns a new ownership that succeeds these ids, the latest first. */
+export function newOwnership(formerOwners: readonly string[]): Ownership {
+  return { owner: randomBytes(8).toString("hex"), formerOwners: formerOwners.slice(0, MAX_FORMER_OWNERS) };
+}
+
+/** Reports whether a cluster may write to a target with this mark, if need be after it has replaced the mark. */
+export function mayWrite({ owner, formerOwners }: Ownership, mark: Mark | undefined): boolean {
+  return mark === undefined || mark.owner === owner || formerOwners.includes(mark.owner);
+}
+
+/**
+ * Makes sure that the newest mark among the `snapshots` of a target is the cluster's own, and returns it. Throws `precondition` if
+ * another cluster has taken the target over.
+ */
+export async function claimTarget(
+  repository: TargetRepository,
+  { ownership, snapshots }: { ownership: Ownership; snapshots: readonly Snapshot[] },
+): Promise<Mark> {
+  const found = newestMark(snapshots);
+  if (!mayWrite(ownership, found)) {
+    const reason =
+      'it was taken over by "recover" or "node lost" elsewhere, so this cluster writes there no more; ' +
+      'set another target, or take it back with "offsite set --take-over"';
+    throw targetError("precondition", { url: repository.target.url, reason });
+  }
+  if (found?.owner === ownership.owner) return found;
+  const mark = { generation: (found?.generation ?? 0) + 1, owner: ownership.owner };
+  await repository.mark(mark);
+  return mark;
+}
+
+/** SFTP has no code for a full disk: OpenSSH answers a write with the general one. */
+const FULL =
+  /no space left|quota|insufficient storage|storage ?full|minimum free|\(507\)|Write.*SSH_FX_FAILURE/i;
+const MISSING = /does not exist|no such file|not found|\(404\)/i;
+const RETRY = /^(.+?) returned error, retrying after [^:]+: /;
+const MAX_REASON_LENGTH = 300;
+
+/**
+ * Returns the error for a failed restic process from its error output: `invalid` for a wrong key, `not-found` without a repository,
+ * `conflict` for a lock, `exhausted` or `unavailable`.
+ */
+export function resticFailure(stderr: string, target: Target): RuntimeError {
+  const { url } = target;
+  const lines = withoutCredentials(stderr, target).split(/[\r\n]+/).map((line) => line.trim()).filter(
+    Boolean,
+  );
+  const fail = (code: RuntimeError["code"], reason: string) =>
+    targetError(code, { url, reason: reason.slice(0, MAX_REASON_LENGTH) });
+  if (/wrong password or no key found/.test(stderr)) return fail("invalid", "the recovery key is wrong");
+  const locked = lines.find((line) => line.includes("repository is already locked"));
+  if (locked !== undefined) return fail("conflict", locked.slice(locked.indexOf("repository is")));
+  const full = lines.find((line) => FULL.test(line));
+  if (full !== undefined) {
+    return fail("exhausted", `it is full (${full.replace(RETRY, "").replace(/^Fatal: /, "")})`);
+  }
+  if (/REMOTE HOST IDENTIFICATION HAS CHANGED/.test(stderr)) {
+    return fail(
+      "unavailable",
+      'the key of its server has changed; "offsite set" with the target accepts the new one',
+    );
+  }
+  const line = lines.findLast((each) => each.startsWith("subprocess ssh: ")) ??
+    lines.find((each) => each.startsWith("Fatal: ")) ?? lines.findLast((each) => RETRY.test(each)) ??
+    lines.at(0);
+  const reason = line?.replace(/^(subprocess ssh|Fatal): /, "").replace(RETRY, "");
+  const code = /Is there a repository at/.test(stderr) && MISSING.test(line ?? "")
+    ? "not-found"
+    : "unavailable";
+  if (code === "not-found") return fail(code, `it has no repository (${reason})`);
+  return fail(code, reason ?? "restic has ended without a message");
+}
+
+/** Reports whether the error output of a running restic process shows that further retries are in vain. */
+export function isHopeless(stderr: string): boolean {
+  const retries = new Map<string, number>();
+  for (const line of stderr.split("\n")) {
+    const request = RETRY.exec(line)?.[1];
+    if (request === undefined) continue;
+    retries.set(request, (retries.get(request) ?? 0) + 1);
+    if (FULL.test(line) || retries.get(request)! > MAX_TARGET_RETRIES) return true;
+  }
+  return false;
+}
+
+/** Servers can repeat credentials in their errors, and restic repeats the address, which has those for REST. */
+function withoutCredentials(text: string, { credentials, recoveryKey }: Target): string {
+  const { AWS_DEFAULT_REGION: _, RESTIC_REST_USERNAME: __, ...secret } = credentials;
+  return [...Object.values(secret), recoveryKey].filter(Boolean)
+    .reduce((rest, value) => rest.replaceAll(value, "***"), text.replace(/:\/\/[^/@\s]*:[^/@\s]*@/g, "://"));
 }

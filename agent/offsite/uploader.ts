@@ -1,3 +1,4 @@
+import { createHash } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { JointOrder, JointReport } from "../../proto/gen/hypercore/v1/joint_pb.ts";
@@ -10,22 +11,24 @@ import {
 import { isDirectory } from "../../runtime/container/directories.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import { removeAll } from "../../runtime/lib/files.ts";
+import { removeAll, writeAtomically } from "../../runtime/lib/files.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { inTime } from "../backups/backup_run.ts";
-import { backUpConsistently } from "../backups/consistent_backup.ts";
+import { backUpConsistently, type VolumeSource } from "../backups/consistent_backup.ts";
 import { type Party, takePart } from "../backups/joint_run.ts";
+import { isSnapshot } from "../backups/repository.ts";
+import { RepositoryStore } from "../backups/repository_store.ts";
+import { Restic } from "../backups/restic.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
-import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { groupWith } from "../volumes/service_groups.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { NodeVolume, WorkloadManager } from "../workloads/manager.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import { isLabel } from "./snapshots.ts";
-import { Staging, type StagingOptions } from "./staging.ts";
 import { TargetRepository } from "./target_repository.ts";
 
 /** Dependencies of {@linkcode Uploader}. */
@@ -243,4 +246,104 @@ export class Uploader implements AsyncDisposable {
 /** Reports whether a recovery starts a workload by itself: replicas and jobs come from their records, and others may have done their work. */
 export function isRecoverable({ replica, job, restart }: VmSpawnRequest): boolean {
   return replica === undefined && job === undefined && restart !== "no";
+}
+
+/** File in the repository with the id of each volume's newest snapshot, by volume id. It also shows that the repository is complete. */
+const NEWEST_FILE = "newest.json";
+
+/** Options of {@linkcode Staging.open}. */
+export interface StagingOptions {
+  /** This node's directory for offsite backups. */
+  dir: string;
+  /** Fraction of the disk that must stay free. */
+  diskReserve: number;
+}
+
+/**
+ * The repository on this node's own disk in which its volumes are backed up before they are copied to the target, so that no workload
+ * is paused for a slow or silent target. It keeps only the newest snapshot of each volume, and can be deleted at any time.
+ */
+export class Staging {
+  readonly restic: Restic;
+  readonly path: string;
+  /** Options with which {@linkcode restic} uses the repository. */
+  readonly access: Pick<VolumeSource, "repository" | "files" | "password">;
+  readonly #dir: string;
+  readonly #store: RepositoryStore;
+  #newest = new Map<string, string>();
+
+  private constructor(
+    { target: { url, recoveryKey } }: TargetRepository,
+    { dir, diskReserve }: StagingOptions,
+  ) {
+    const repository = `offsite@${
+      createHash("sha256").update(`${url}\n${recoveryKey}`).digest("hex").slice(0, 16)
+    }`;
+    this.#dir = dir;
+    this.#store = new RepositoryStore(`${dir}/staging`, { reserve: diskReserve });
+    this.restic = new Restic(`${dir}/staging/cache`);
+    this.path = `${this.#store.dir}/${repository}`;
+    this.access = { repository, files: this.#store.files(repository), password: recoveryKey };
+  }
+
+  /** Opens the repository for a target. Creates it if necessary, in place of that for another target. */
+  static async open(target: TargetRepository, options: StagingOptions): Promise<Staging> {
+    const staging = new Staging(target, options);
+    const newest = await readNewest(`${staging.path}/${NEWEST_FILE}`);
+    if (newest === undefined) {
+      await Staging.remove(options.dir);
+      await target.createSource(staging.path);
+      await staging.keep(new Map());
+      return staging;
+    }
+    staging.#newest = newest;
+    await staging.#store.clean();
+    if ((await Array.fromAsync(staging.access.files.list("locks"))).length > 0) {
+      await staging.restic.run(["unlock"], { ...staging.access, signal: target.signal });
+    }
+    return staging;
+  }
+
+  /** Deletes the repository of a node, if there is one. */
+  static async remove(dir: string): Promise<void> {
+    await removeAll(`${dir}/staging`);
+  }
+
+  /** Returns the id of a volume's newest snapshot; undefined if it has none. */
+  newestOf(volumeId: string): string | undefined {
+    return this.#newest.get(volumeId);
+  }
+
+  /** Records the newest snapshots of these volumes, by volume id. */
+  async keep(snapshots: ReadonlyMap<string, string>): Promise<void> {
+    this.#newest = new Map([...this.#newest, ...snapshots]);
+    await writeAtomically(`${this.path}/${NEWEST_FILE}`, JSON.stringify([...this.#newest]));
+  }
+
+  /** Deletes all but the newest snapshots of these volumes, with their data. */
+  async prune(volumeIds: ReadonlySet<string>, signal: AbortSignal): Promise<void> {
+    const { files } = this.access;
+    this.#newest = new Map([...this.#newest].filter(([id]) => volumeIds.has(id)));
+    await this.keep(new Map());
+    const kept = new Set(this.#newest.values());
+    const old = (await Array.fromAsync(files.list("snapshots"))).filter(({ name }) => !kept.has(name));
+    for (const file of old) await files.remove(file);
+    if (old.length > 0) await this.restic.run(["prune"], { ...this.access, signal });
+  }
+
+  /** Deletes the repository after an error that may come from damage to it. The next backup reads all files again. */
+  async discard(): Promise<void> {
+    await removeAll(`${this.path}/${NEWEST_FILE}`);
+    await Staging.remove(this.#dir);
+  }
+}
+
+/** Returns undefined if the file is missing or damaged. */
+async function readNewest(path: string): Promise<Map<string, string> | undefined> {
+  try {
+    const newest = new Map<string, string>(JSON.parse(await Deno.readTextFile(path)));
+    return newest.values().every(isSnapshot) ? newest : undefined;
+  } catch {
+    return undefined;
+  }
 }

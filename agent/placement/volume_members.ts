@@ -10,7 +10,7 @@ import type { RecordSync } from "../records/record_sync.ts";
 import { MAX_VOTERS } from "../volumes/core/voter_choice.ts";
 import type { Voter } from "../volumes/core/register.ts";
 import type { Registers } from "../volumes/registers.ts";
-import type { VolumeCluster } from "../volumes/volume_cluster.ts";
+import type { VolumeCluster } from "../volumes/volume_copies.ts";
 
 /** Maximum number of members to query for an existing volume before a new one with the same name is created. */
 const MAX_ASKED = 9;

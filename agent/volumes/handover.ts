@@ -3,8 +3,7 @@ import { isAnonymous } from "../../runtime/volumes/names.ts";
 import type { TakenVolumes } from "../../runtime/volumes/taken_volumes.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import { type Epoch, handOver, rewind, takeOver } from "./core/epochs.ts";
-import type { Update } from "./core/proposer.ts";
-import type { Register } from "./core/register.ts";
+import type { Register, Update } from "./core/register.ts";
 import { wentBack } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 

@@ -10,12 +10,10 @@ import type { StoredVolume } from "../../runtime/volumes/volume_store.ts";
 import { remove } from "./core/epochs.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesParts } from "./leases.ts";
-import { type RecoveredVolume, recoverVolumes } from "./recovered_volumes.ts";
+import { type RecoveredVolume, recoverVolumes, Restores, type VolumeContent, wentBack } from "./restores.ts";
 import { noMajority } from "./registers.ts";
 import { Replacements } from "./replacements.ts";
-import { Restores, type VolumeContent, wentBack } from "./restores.ts";
-import type { VolumeCluster } from "./volume_cluster.ts";
-import { VolumeCopies, type VolumeCopiesParts } from "./volume_copies.ts";
+import { type VolumeCluster, VolumeCopies, type VolumeCopiesParts } from "./volume_copies.ts";
 import type { VolumeHolder } from "./volume_records.ts";
 
 /** Dependencies of {@linkcode NodeVolumes}. */

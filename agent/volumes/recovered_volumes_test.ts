@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
-import type { RecoveredVolume } from "./recovered_volumes.ts";
+import type { RecoveredVolume } from "./restores.ts";
 import { volumeScene } from "./testing.ts";
 import { randomId } from "./vote_store.ts";
 

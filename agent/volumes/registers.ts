@@ -9,16 +9,14 @@ import { changeAlone, changeJointly, type Changes, decidedValue } from "./core/j
 import { confirmedStamps } from "./core/lease.ts";
 import {
   changeRegister,
+  compareValues,
+  nextGeneration,
   type Operation,
   type Outcome,
   type Poll,
   readRegister,
-  type Update,
-} from "./core/proposer.ts";
-import {
-  compareValues,
-  nextGeneration,
   type Register,
+  type Update,
   type Vote,
   type Voter,
   type VoteRequest,

@@ -4,7 +4,7 @@ import type { Log } from "../../runtime/lib/log.ts";
 import { syncDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import { nextCopy, replaceCopy, rewind } from "./core/epochs.ts";
-import type { Update } from "./core/proposer.ts";
+import type { Update } from "./core/register.ts";
 import { type Restore, wentBack } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";

@@ -9,7 +9,7 @@ import type { PeerNetwork } from "../peer/mod.ts";
 import { MemoryMeasures, memoryStore } from "../records/testing.ts";
 import { NodeVolumes, type NodeVolumesParts } from "./node_volumes.ts";
 import { Registers } from "./registers.ts";
-import type { VolumeCluster } from "./volume_cluster.ts";
+import type { VolumeCluster } from "./volume_copies.ts";
 import { VolumeRecords } from "./volume_records.ts";
 import { VoteStore } from "./vote_store.ts";
 

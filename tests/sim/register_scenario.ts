@@ -27,11 +27,13 @@ import {
 } from "../../agent/volumes/core/lease.ts";
 import {
   changeRegister,
+  majorityOf,
   type Outcome,
   readRegister,
+  type Register,
   type Update,
-} from "../../agent/volumes/core/proposer.ts";
-import { majorityOf, type Register, type Voter } from "../../agent/volumes/core/register.ts";
+  type Voter,
+} from "../../agent/volumes/core/register.ts";
 import { type Electorate, nextVoters, wantedVoters } from "../../agent/volumes/core/voter_choice.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import {

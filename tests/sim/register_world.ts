@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
-import type { Operation, Outcome, Poll } from "../../agent/volumes/core/proposer.ts";
 import {
   nextVote,
+  type Operation,
+  type Outcome,
+  type Poll,
   type Register,
   type Vote,
   type Voter,

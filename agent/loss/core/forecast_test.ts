@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
-import { nodeFinding, ownerFindings } from "./findings.ts";
+import { nodeFinding, ownerFindings, problemsOf } from "./findings.ts";
 import { Forecast } from "./forecast.ts";
-import { problemsOf } from "./problems.ts";
 import { NOW_MS, Scene } from "./testing.ts";
 
 const OTHERS = ["n2", "n3"];

@@ -1,6 +1,6 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isAnonymous, isNameWithTime } from "../../../runtime/volumes/names.ts";
-import { commonTimes } from "../../backups/moments.ts";
+import { commonTimes } from "../../backups/catalog.ts";
 import { isMajority } from "../../cluster/core/rank.ts";
 import { howToLeave, namedNode, pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";

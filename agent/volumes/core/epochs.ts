@@ -5,8 +5,7 @@
  * @module
  */
 import type { VolumeCopy } from "../../../runtime/volumes/volume_store.ts";
-import type { Update } from "./proposer.ts";
-import type { Register, Span, Voter } from "./register.ts";
+import type { Register, Span, Update, Voter } from "./register.ts";
 
 /** The fields of a register that name a node and its copy. */
 export type Holding = Pick<Register, "holder" | "holderName" | "copyId">;

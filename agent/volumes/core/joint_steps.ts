@@ -6,8 +6,7 @@
  *
  * @module
  */
-import type { Update } from "./proposer.ts";
-import type { JointStep, Register } from "./register.ts";
+import type { JointStep, Register, Update } from "./register.ts";
 
 /** A compare-and-set on the register of the volume `id`. */
 export interface Change {

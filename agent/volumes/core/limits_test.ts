@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { firstValue } from "./epochs.ts";
-import { changeRegister, MAX_ROUNDS } from "./proposer.ts";
+import { changeRegister, MAX_ROUNDS } from "./register.ts";
 import { MAX_VOTERS, wantedVoters } from "./voter_choice.ts";
 
 const live = Array.from({ length: MAX_VOTERS + 4 }, (_, i) => ({ id: `v${i}`, nodeId: `n${i}` }));
