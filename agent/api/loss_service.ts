@@ -2,14 +2,14 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { LossPeerService, LossPlanSchema, LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import {
-  type AbandonedVolumesParts,
+  type AbandonedVolumesOptions,
   endMove,
   listMoves,
   type NodeLoss,
-  type ReceivedMovesParts,
+  type ReceivedMovesOptions,
   restoreAbandoned,
 } from "../loss/node_loss.ts";
-import { type ClusterCheck, probeNode, type ProbeParts } from "../loss/cluster_check.ts";
+import { type ClusterCheck, probeNode, type ProbeOptions } from "../loss/cluster_check.ts";
 import { isGone, type LossPlan } from "../loss/core/loss_plan.ts";
 import { callerOf } from "../peer/mod.ts";
 import type { RecordSync } from "../records/record_sync.ts";
@@ -44,7 +44,7 @@ export function lossService(
 
 /** Returns the service through which other nodes probe this one, and have it continue volumes of lost nodes. */
 export function lossPeerService(
-  parts: ProbeParts & AbandonedVolumesParts & ReceivedMovesParts & {
+  parts: ProbeOptions & AbandonedVolumesOptions & ReceivedMovesOptions & {
     recordSync: Pick<RecordSync, "catchUpAll">;
   },
 ): ServiceImpl<typeof LossPeerService> {

@@ -42,7 +42,7 @@ export type ClientImages = Pick<SharedImages, "pull" | "load" | "findBlobs" | "l
 export const MAX_IMAGE_TRANSFERS = 16;
 
 /** Constant properties of a node. */
-export interface NodeFacts {
+export interface NodeInfo {
   nodeName: string;
   nodeId: string;
   version: string;
@@ -113,7 +113,7 @@ export interface ServiceOptions {
   apiKey?: Pick<ApiKey, "pin">;
   /** Creates a one-time login code for a link to the dashboard. Absent only in tests. */
   createLogin?: ServiceImpl<typeof DashboardService>["createLogin"];
-  facts: NodeFacts;
+  facts: NodeInfo;
   /** Absent only in tests. */
   policy?: PolicyServiceOptions;
 }

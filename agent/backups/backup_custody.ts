@@ -14,8 +14,8 @@ const RETRY_MS = 60_000;
 /** Maximum number of nodes that are asked to take the backups of a volume. */
 const CONSIDERED = 4;
 
-/** Dependencies of {@linkcode BackupCustody}. */
-export interface BackupCustodyParts {
+/** Options of {@linkcode BackupCustody}. */
+export interface BackupCustodyOptions {
   nodeId: string;
   core: Pick<ClusterCore, "arbiters" | "nodes">;
   backupRecords: Pick<BackupRecords, "key" | "places" | "addPlace">;
@@ -29,13 +29,13 @@ export interface BackupCustodyParts {
  * volume moves to the node that stores them, or is restored there.
  */
 export class BackupCustody implements AsyncDisposable {
-  readonly #parts: BackupCustodyParts;
+  readonly #options: BackupCustodyOptions;
   readonly #lock = new KeyedLock();
   readonly #closing = new AbortController();
   #polling: Promise<void> = Promise.resolve();
 
-  constructor(parts: BackupCustodyParts) {
-    this.#parts = parts;
+  constructor(options: BackupCustodyOptions) {
+    this.#options = options;
   }
 
   /** Starts to check the volumes of this node periodically. */
@@ -57,7 +57,7 @@ export class BackupCustody implements AsyncDisposable {
   }
 
   async #poll(): Promise<void> {
-    const { nodeId, backupRecords, volumeRecords, log } = this.#parts;
+    const { nodeId, backupRecords, volumeRecords, log } = this.#options;
     const { signal } = this.#closing;
     while (!signal.aborted) {
       let isDone = true;
@@ -75,7 +75,7 @@ export class BackupCustody implements AsyncDisposable {
   }
 
   async #share(volume: string, signal: AbortSignal): Promise<boolean> {
-    const { nodeId, core, backupRecords, repositoryNodes, log } = this.#parts;
+    const { nodeId, core, backupRecords, repositoryNodes, log } = this.#options;
     const places = backupRecords.places(volume).map((place) => place.nodeId);
     if (!places.includes(nodeId)) return true;
     const others = new Map(

@@ -13,8 +13,8 @@ import { MAX_MOMENT_VOLUMES, MAX_PAUSED_WAIT_MS } from "./limits.ts";
 import type { Restic } from "./restic.ts";
 import type { OpenRepository, VolumeRepositories } from "./volume_repositories.ts";
 
-/** Dependencies of {@linkcode BackupRuns}. */
-export interface BackupRunsParts {
+/** Options of {@linkcode BackupRuns}. */
+export interface BackupRunsOptions {
   manager: Pick<WorkloadManager, "volumes" | "usersOf" | "whilePaused">;
   repositories: Pick<VolumeRepositories, "open" | "add" | "complete">;
   backupRecords: Pick<BackupRecords, "places">;
@@ -39,12 +39,12 @@ export interface CompletedBackup {
  * own ones, so together they are as after a power failure of all nodes.
  */
 export class BackupRuns {
-  readonly #parts: BackupRunsParts;
+  readonly #options: BackupRunsOptions;
   /** Snapshots of backups that some node does not have yet, by the id of the volume. A retry replaces them. */
   readonly #incomplete = new Map<string, { atMs: number; snapshots: readonly string[] }>();
 
-  constructor(parts: BackupRunsParts) {
-    this.#parts = parts;
+  constructor(options: BackupRunsOptions) {
+    this.#options = options;
   }
 
   /**
@@ -52,12 +52,12 @@ export class BackupRuns {
    * no node can store it.
    */
   async run(task: BackupTask, party: Party): Promise<CompletedBackup> {
-    const { repositories, backupRecords, restic } = this.#parts;
+    const { repositories, backupRecords, restic } = this.#options;
     const { signal } = party;
     await restic.require();
     const volumes = await this.#find(Object.keys(task.copies));
     const confirmAll = async () => {
-      for (const { name } of volumes) await this.#parts.volumes.confirm(name, signal);
+      for (const { name } of volumes) await this.#options.volumes.confirm(name, signal);
     };
     await confirmAll();
     const ids = (await party.meet({ volumes: volumes.map(({ id }) => id) })).flatMap((each) => each.volumes);
@@ -88,7 +88,7 @@ export class BackupRuns {
         `one node has ${names.length} of them, and can back up ${MAX_MOMENT_VOLUMES} at one moment`;
       throw new RuntimeError("exhausted", `Cannot back up the volumes: ${reason}`);
     }
-    const all = await this.#parts.manager.volumes();
+    const all = await this.#options.manager.volumes();
     return names.toSorted().map((name) => {
       const volume = all.find((each) => each.name === name);
       if (volume?.path !== undefined) return volume;
@@ -99,7 +99,7 @@ export class BackupRuns {
 
   /** Writes the snapshots, and agrees with the other parties on their time. */
   async #copy(open: readonly OpenRepository[], { task, party }: { task: BackupTask; party: Party }) {
-    const { manager, restic, volumeRecords, nowMs } = this.#parts;
+    const { manager, restic, volumeRecords, nowMs } = this.#options;
     const { signal } = party;
     const sources = open.map(({ volume, catalog, ...repository }) => ({
       ...repository,
@@ -156,7 +156,7 @@ export class BackupRuns {
       atMs: number;
     },
   ): Promise<void> {
-    const { repositories } = this.#parts;
+    const { repositories } = this.#options;
     const { signal } = party;
     const forget = () => open.forEach(({ volume }) => this.#incomplete.delete(volume.id));
     const replaced = open.map(({ volume }, i) => {
@@ -188,7 +188,7 @@ export class BackupRuns {
 
   /** Returns the ids of the workloads that have these volumes, each with the name of one. */
   async #users(open: readonly OpenRepository[]): Promise<Map<string, string>> {
-    const { manager } = this.#parts;
+    const { manager } = this.#options;
     const all = await manager.volumes();
     return new Map(open.flatMap(({ volume: { name } }) => {
       const owner = all.find((each) => each.name === name)?.usedBy;

@@ -4,7 +4,7 @@ import { until } from "../../tests/support/until.ts";
 import { DEFAULT_BACKUPS } from "../spec/backup_plan.ts";
 import type { PauseWork } from "../workloads/pause.ts";
 import type { WorkloadBackup } from "../workloads/workload.ts";
-import { Backups, type BackupsParts } from "./backups.ts";
+import { Backups, type BackupsOptions } from "./backups.ts";
 import { type Connect, takePart } from "./joint_run.ts";
 import { MAX_MOMENT_VOLUMES } from "./limits.ts";
 import type { ResticRun } from "./restic.ts";
@@ -30,7 +30,7 @@ async function scene() {
     isWhole: names.length > 1,
   });
   const problems: Record<string, string> = {};
-  const register = { name: "n1", holder: "n1", replacedAfterMs: 0, replacedUntilMs: 0 };
+  const register = { name: "n1", holder: "n1", replacedAfterMs: 0, replacedUntilMs: 0, keptSpans: [] };
   const [moved, revoked] = [new Set<string>(), new Set<string>()];
   const stored = { place: { volume: "n1", nodeId: "n3" }, catalog: { backups: [] as { atMs: number }[] } };
   for (const [name, skewMs] of [["n1", 0], ["n2", 60_000]] as const) {
@@ -42,7 +42,7 @@ async function scene() {
       await hooks.before?.(`${kind} ${name}`);
       steps.push(`${kind} ${name}`);
     };
-    const parts = {
+    const options = {
       nodeId: name,
       manager: {
         list: () => [workload],
@@ -89,7 +89,7 @@ async function scene() {
       nowMs: () => Date.now() + skewMs,
       log: silentLog,
     };
-    nodes.set(name, new Backups(parts as unknown as BackupsParts));
+    nodes.set(name, new Backups(options as unknown as BackupsOptions));
   }
   return {
     n1: nodes.get("n1")!,

@@ -13,7 +13,7 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { BackupPlace, BackupRecords } from "./backup_records.ts";
-import { BackupRuns, type BackupRunsParts, type CompletedBackup } from "./backup_run.ts";
+import { BackupRuns, type BackupRunsOptions, type CompletedBackup } from "./backup_run.ts";
 import { type Connect, type Party, type Report, runJointly } from "./joint_run.ts";
 import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, MAX_CONCURRENT_BACKUPS } from "./limits.ts";
 import { commonTimes } from "./catalog.ts";
@@ -22,9 +22,25 @@ import type { VolumeRepositories } from "./volume_repositories.ts";
 /** Interval for checking which backups are due, milliseconds. */
 const POLL_MS = 5_000;
 
-/** Dependencies of {@linkcode Backups}. */
-export interface BackupsParts extends BackupRunsParts, LostPlacesParts {
-  manager: BackupRunsParts["manager"] & Pick<WorkloadManager, "list" | "find" | "backedUp">;
+/** A volume that is to be backed up. */
+export interface PlannedVolume {
+  name: string;
+  /** Id of its holder. */
+  nodeId: string;
+  /** Absent if it has no periodic backups. */
+  plan?: BackupPlan;
+}
+
+/** Volumes that are backed up at one moment. */
+export interface BackupScope {
+  volumes: readonly PlannedVolume[];
+  /** Whether they are all volumes of their application or workload. */
+  isWhole: boolean;
+}
+
+/** Options of {@linkcode Backups}. */
+export interface BackupsOptions extends BackupRunsOptions, LostPlacesOptions {
+  manager: BackupRunsOptions["manager"] & Pick<WorkloadManager, "list" | "find" | "backedUp">;
   repositories: VolumeRepositories;
   backupRecords: Pick<BackupRecords, "key" | "places">;
   /** Returns the volumes of a workload's group, and those of its application that are due with them. */
@@ -38,7 +54,7 @@ type ScheduledWorkload = Scheduled & { workload: Workload };
 /** Leads backups, periodically for this node's workloads and on request, and does this node's part of those that any node leads. */
 export class Backups implements AsyncDisposable {
   readonly counters = { completed: 0, failed: 0 };
-  readonly #parts: BackupsParts;
+  readonly #options: BackupsOptions;
   readonly #runs: BackupRuns;
   readonly #lostPlaces: LostPlaces;
   readonly #schedule = new BackupSchedule();
@@ -49,10 +65,29 @@ export class Backups implements AsyncDisposable {
   readonly #closing = new AbortController();
   #polling: Promise<void> = Promise.resolve();
 
-  constructor(parts: BackupsParts) {
-    this.#parts = parts;
-    this.#runs = new BackupRuns(parts);
-    this.#lostPlaces = new LostPlaces(parts);
+  constructor(options: BackupsOptions) {
+    const {
+      nodeId,
+      core,
+      enrolled,
+      manager,
+      repositories,
+      backupRecords,
+      restic,
+      volumes,
+      volumeRecords,
+      nowMs,
+    } = this.#options = options;
+    this.#runs = new BackupRuns({
+      manager,
+      repositories,
+      backupRecords,
+      restic,
+      volumes,
+      volumeRecords,
+      nowMs,
+    });
+    this.#lostPlaces = new LostPlaces({ nodeId, core, enrolled, backupRecords, volumeRecords });
   }
 
   /** Starts the periodic backups. */
@@ -66,7 +101,7 @@ export class Backups implements AsyncDisposable {
    */
   get oldestAgeSeconds(): number {
     const ages = this.#scheduled().map(({ workload: { backup, record } }) => {
-      return this.#parts.nowMs() - (backup?.atMs ?? record.createdAtMs);
+      return this.#options.nowMs() - (backup?.atMs ?? record.createdAtMs);
     });
     return Math.max(0, ...ages) / 1000;
   }
@@ -76,7 +111,7 @@ export class Backups implements AsyncDisposable {
    * `not-found` if this node has no data of the volume.
    */
   async backUp(name: string, signal: AbortSignal): Promise<CompletedBackup> {
-    const { nodeId, manager, scopesOf } = this.#parts;
+    const { nodeId, manager, scopesOf } = this.#options;
     const workload = manager.usersOf(name).find(({ spec }) => spec.backup !== undefined);
     if (workload === undefined) {
       return await this.lead({ volumes: [{ name, nodeId }], isWhole: false }, { signal });
@@ -95,7 +130,7 @@ export class Backups implements AsyncDisposable {
     scope: BackupScope,
     { onLocked, ...options }: { onLocked?: () => void; signal: AbortSignal },
   ): Promise<CompletedBackup> {
-    const { connect } = this.#parts;
+    const { connect } = this.#options;
     using both = new AbortScope([options.signal, this.#closing.signal]);
     const { signal } = both;
     try {
@@ -112,7 +147,7 @@ export class Backups implements AsyncDisposable {
 
   /** Does this node's part of a backup. */
   async takePart(task: BackupTask, party: Party): Promise<Report> {
-    const { manager } = this.#parts;
+    const { manager } = this.#options;
     using both = new AbortScope([party.signal, this.#closing.signal]);
     const { signal } = both;
     const meet = (report?: Report) => untilAborted(party.meet(report), signal);
@@ -158,7 +193,7 @@ export class Backups implements AsyncDisposable {
   #expedite(names: readonly string[]): void {
     for (const name of names) {
       this.#urgent.add(name);
-      for (const { id } of this.#parts.manager.usersOf(name)) this.#schedule.forget(id);
+      for (const { id } of this.#options.manager.usersOf(name)) this.#schedule.forget(id);
     }
   }
 
@@ -166,7 +201,7 @@ export class Backups implements AsyncDisposable {
     const { signal } = this.#closing;
     await this.#cleanCache();
     while (!signal.aborted) {
-      const { nowMs, log } = this.#parts;
+      const { nowMs, log } = this.#options;
       try {
         this.#expedite(this.#lostPlaces.take());
         const all = this.#scheduled();
@@ -184,7 +219,7 @@ export class Backups implements AsyncDisposable {
 
   /** Removes restic's caches for volumes that are not on this node any more. */
   async #cleanCache(): Promise<void> {
-    const { manager, backupRecords, restic, log } = this.#parts;
+    const { manager, backupRecords, restic, log } = this.#options;
     try {
       const volumes = await manager.volumes();
       await restic.cleanCache(
@@ -200,7 +235,7 @@ export class Backups implements AsyncDisposable {
   }
 
   #scheduled(): ScheduledWorkload[] {
-    return this.#parts.manager.list().flatMap((workload) => {
+    return this.#options.manager.list().flatMap((workload) => {
       const { id, spec: { backup: plan, mounts }, record, phase } = workload;
       if (plan === undefined || record.outcome !== undefined || volumeNames(mounts).length === 0) return [];
       if (phase !== "running" && phase !== "sleeping") return [];
@@ -216,7 +251,7 @@ export class Backups implements AsyncDisposable {
    * has moved to one.
    */
   async #learn(scheduled: ScheduledWorkload): Promise<void> {
-    const { nodeId, repositories, volumeRecords, manager, scopesOf, nowMs, log } = this.#parts;
+    const { nodeId, repositories, volumeRecords, manager, scopesOf, nowMs, log } = this.#options;
     const { id, workload } = scheduled;
     let newestMs: number | undefined;
     let isUrgent = false;
@@ -247,7 +282,7 @@ export class Backups implements AsyncDisposable {
   }
 
   async #backUpDue(scheduled: ScheduledWorkload): Promise<void> {
-    const { manager, nowMs, log } = this.#parts;
+    const { manager, nowMs, log } = this.#options;
     const { id, workload } = scheduled;
     const beganMs = nowMs();
     let ok = true;
@@ -269,7 +304,7 @@ export class Backups implements AsyncDisposable {
   /** Backs up a workload with the rest of its application. If that fails, backs up its group alone, and throws all the same. */
   async #backUpWithOthers(workload: Workload): Promise<void> {
     const { signal } = this.#closing;
-    const { group, joint } = this.#parts.scopesOf(workload);
+    const { group, joint } = this.#options.scopesOf(workload);
     const before = workload.backup?.atMs;
     const onLocked = () => {
       if (workload.backup?.atMs !== before) throw new Superseded();
@@ -359,8 +394,8 @@ export class BackupSchedule {
   }
 }
 
-/** Dependencies of {@linkcode LostPlaces}. */
-export interface LostPlacesParts {
+/** Options of {@linkcode LostPlaces}. */
+export interface LostPlacesOptions {
   nodeId: string;
   core: Pick<ClusterCore, "nodes">;
   enrolled: Pick<EnrolledNodes, "isDenied">;
@@ -370,16 +405,16 @@ export interface LostPlacesParts {
 
 /** Notices when a node with backups of this node's volumes is revoked or declared lost. It may have had the only recent ones. */
 export class LostPlaces {
-  readonly #parts: LostPlacesParts;
+  readonly #options: LostPlacesOptions;
   #known = new Map<string, BackupPlace & { isRevoked: boolean }>();
 
-  constructor(parts: LostPlacesParts) {
-    this.#parts = parts;
+  constructor(options: LostPlacesOptions) {
+    this.#options = options;
   }
 
   /** Returns the names of the volumes that have lost such a node since the last call. */
   take(): string[] {
-    const { nodeId: selfId, core, enrolled, backupRecords, volumeRecords } = this.#parts;
+    const { nodeId: selfId, core, enrolled, backupRecords, volumeRecords } = this.#options;
     const isHeld = ({ volume }: BackupPlace) => volumeRecords.get(volume)?.holder === selfId;
     const before = this.#known;
     this.#known = new Map(
@@ -400,27 +435,11 @@ export class LostPlaces {
   }
 }
 
-/** A volume that is to be backed up. */
-export interface PlannedVolume {
-  name: string;
-  /** Id of its holder. */
-  nodeId: string;
-  /** Absent if it has no periodic backups. */
-  plan?: BackupPlan;
-}
-
-/** Volumes that are backed up at one moment. */
-export interface BackupScope {
-  volumes: readonly PlannedVolume[];
-  /** Whether they are all volumes of their application or workload. */
-  isWhole: boolean;
-}
-
 /**
  * Returns the first orders of a backup, by the id of the holder. The largest `keep` applies to all volumes, so that they retain the same
  * moments. If none has periodic backups, all earlier backups are kept, on as many nodes as before.
  */
-export function tasksOf({ volumes, isWhole }: BackupScope) {
+function tasksOf({ volumes, isWhole }: BackupScope) {
   const plans = volumes.flatMap(({ plan }) => plan ?? []);
   const [first = { ...DEFAULT_BACKUPS, keep: MAX_KEPT_BACKUPS }] = plans;
   const keep = Math.max(first.keep, ...plans.map(({ keep }) => keep));

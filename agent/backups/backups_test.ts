@@ -4,12 +4,12 @@ import { BackupCatalogSchema } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import type { BackupPlace } from "./backup_records.ts";
-import { Backups, type BackupsParts, LostPlaces, type LostPlacesParts } from "./backups.ts";
+import { Backups, type BackupsOptions, LostPlaces, type LostPlacesOptions } from "./backups.ts";
 import { type Connect, takePart } from "./joint_run.ts";
 import { REPLACE_PLACE_MS } from "./limits.ts";
 import type { CatalogChange } from "./repository_store.ts";
 import type { ResticRun } from "./restic.ts";
-import { VolumeRepositories, type VolumeRepositoriesParts } from "./volume_repositories.ts";
+import { VolumeRepositories, type VolumeRepositoriesOptions } from "./volume_repositories.ts";
 
 const REPOSITORY = "pg@0123456789abcdef";
 const { signal } = new AbortController();
@@ -51,9 +51,9 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
   };
   const volumes = { confirm: () => Promise.resolve() };
   const volumeRecords = { get() {} };
-  const parts = { backupRecords, restic, volumes, volumeRecords, nowMs: () => nowMs++, log: silentLog };
+  const options = { backupRecords, restic, volumes, volumeRecords, nowMs: () => nowMs++, log: silentLog };
   const repositories = new VolumeRepositories({
-    ...parts,
+    ...options,
     nodeId: "n1",
     enrolled: { isDenied: () => false },
     core: {
@@ -87,7 +87,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
       },
       remove: (nodeId: string) => Promise.resolve(void catalogs.delete(nodeId)),
     },
-  } as unknown as VolumeRepositoriesParts);
+  } as unknown as VolumeRepositoriesOptions);
   const volume = { id: "pg", name: "pg", path: "/pg/data", createdAtMs: 1, workload: "", target: "" };
   const manager = { volumes: () => Promise.resolve([volume]), usersOf: () => [] };
   const connect: Connect = (_nodeId, { orders, signal }) =>
@@ -97,7 +97,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
       signal,
     });
   const backups: Backups = new Backups(
-    { ...parts, nodeId: "n1", repositories, manager, connect } as unknown as BackupsParts,
+    { ...options, nodeId: "n1", repositories, manager, connect } as unknown as BackupsOptions,
   );
   const stored = () => {
     return Object.fromEntries([...catalogs].map(([id, catalog]) => {
@@ -187,7 +187,7 @@ Deno.test("a workload that is still moving to this node is not scheduled yet", a
     scopesOf: () => ({ group: { volumes: [] } }),
     nowMs: () => 0,
     log: silentLog,
-  } as unknown as BackupsParts);
+  } as unknown as BackupsOptions);
   backups.start();
   assert.equal(await scheduled.promise, "settled");
 });
@@ -203,7 +203,7 @@ Deno.test("each revoked or lost node with backups is reported once", () => {
         ["own", "other"].flatMap((volume) => Array.from(places, (nodeId) => ({ volume, nodeId }))),
     },
     volumeRecords: { get: (name: string) => ({ name, holder: name === "own" ? "n1" : "n2" }) },
-  } as unknown as LostPlacesParts);
+  } as unknown as LostPlacesOptions);
   assert.deepEqual(lostPlaces.take(), []);
   denied.add("revoked");
   assert.deepEqual([lostPlaces.take(), lostPlaces.take()], [["own"], []]);

@@ -1,3 +1,9 @@
+/**
+ * What the catalogs of repositories say, and what they retain. Volumes that are backed up together get the same time there: a moment.
+ * Times are milliseconds since the epoch.
+ *
+ * @module
+ */
 import type { Backup, BackupCatalog } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 
 /** Latest time that a Date can have, milliseconds since the epoch. */
@@ -50,11 +56,6 @@ export function wouldLoseBackups(
     hasMoreBackups(other, catalog, keep);
 }
 
-/**
- * Moments: volumes that are backed up together get the same time in their catalogs. Times are milliseconds since the epoch.
- *
- * @module
- */
 /** Returns the times that are in all lists, oldest first. */
 export function commonTimes([first = [], ...others]: readonly (readonly number[])[]): number[] {
   const sets = others.map((times) => new Set(times));

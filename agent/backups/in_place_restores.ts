@@ -19,8 +19,8 @@ const PATIENCE_MS = 60_000;
 /** Round after which the holders have all data, and stop the workloads. */
 const STAGED_ROUND = 2;
 
-/** Dependencies of {@linkcode InPlaceRestores}. */
-export interface InPlaceRestoresParts {
+/** Options of {@linkcode InPlaceRestores}. */
+export interface InPlaceRestoresOptions {
   nodeId: string;
   manager: Pick<WorkloadManager, "suspendUsers" | "resumeUsers" | "awaitUsers">;
   replacements: Replacements;
@@ -34,6 +34,16 @@ export interface InPlaceRestoresParts {
   log: Log;
 }
 
+/**
+ * How far a holder is with a restore:
+ *
+ * - `staging`: it may still give up
+ * - `prepared`: it has the data on its disk, has stopped the workloads, and has stored that it follows the decision
+ * - `committed`: it has stored that all were prepared
+ * - `unknown`: it has given up, or has finished and knows that no holder is still prepared
+ */
+export type RestoreState = "staging" | "prepared" | "committed" | "unknown";
+
 /** Result of a restore. */
 export interface RestoredInPlace {
   /** Names of the restored volumes, each with the name under which its replaced data is kept; empty if it had none. */
@@ -43,23 +53,26 @@ export interface RestoredInPlace {
 }
 
 /**
- * Puts volumes back to a moment on the nodes that hold them: all, or none (see `restore_decision.ts`). Their workloads run while the data
- * is copied, and are stopped from then until the holder knows the decision, also across restarts of its agent.
+ * Puts volumes back to a moment on the nodes that hold them: all, or none. Their workloads run while the data is copied, and are stopped
+ * from then until the holder knows the decision, also across restarts of its agent.
+ *
+ * This is a two-phase commit: the restore is committed if all holders are prepared. They find that out by asking each other, so it needs
+ * neither the client nor the node that began it.
  */
 export class InPlaceRestores implements AsyncDisposable {
-  readonly #parts: InPlaceRestoresParts;
+  readonly #options: InPlaceRestoresOptions;
   readonly #states = new Map<string, RestoreState>();
   readonly #loaded = Promise.withResolvers<void>();
   readonly #running = new Set<Promise<unknown>>();
   readonly #closing = new AbortController();
 
-  constructor(parts: InPlaceRestoresParts) {
-    this.#parts = parts;
+  constructor(options: InPlaceRestoresOptions) {
+    this.#options = options;
   }
 
   /** Reserves the volumes of the restores that an earlier agent has not ended, before any can be mounted. Returns how to continue them. */
   async load(): Promise<() => void> {
-    const { replacements } = this.#parts;
+    const { replacements } = this.#options;
     const found: { replacement: Replacement; isPending: boolean }[] = [];
     for (const { replacement, state } of await replacements.load()) {
       this.#states.set(replacement.id, state);
@@ -70,7 +83,7 @@ export class InPlaceRestores implements AsyncDisposable {
     this.#loaded.resolve();
     return () => {
       for (const { replacement, isPending } of found) {
-        this.#parts.backups.restored(replacement.volumes.map(({ name }) => name));
+        this.#options.backups.restored(replacement.volumes.map(({ name }) => name));
         this.#track<unknown>(isPending ? this.#finish(replacement, () => {}) : this.#forget(replacement));
       }
     };
@@ -88,7 +101,7 @@ export class InPlaceRestores implements AsyncDisposable {
     const tasks = new Map(Object.values(holders).map((nodeId) => [nodeId, { order }]));
     let mayCommit = false;
     const onRound = (round: number) => mayCommit = round >= STAGED_ROUND;
-    const reports = await runJointly(tasks, { connect: this.#parts.connect, onRound, signal }).catch(
+    const reports = await runJointly(tasks, { connect: this.#options.connect, onRound, signal }).catch(
       (cause) => {
         if (!mayCommit || (cause instanceof RuntimeError && cause.code === "precondition")) throw cause;
         const message = `Cannot follow the restore to its end (${reasonOf(cause)}): ` +
@@ -120,7 +133,7 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 
   async #takePart(task: RestoreTask, party: Party): Promise<Report> {
-    const { nodeId, manager, replacements, volumeRecords, restorer, backups } = this.#parts;
+    const { nodeId, manager, replacements, volumeRecords, restorer, backups } = this.#options;
     using scope = new AbortScope([party.signal, this.#closing.signal]);
     const { signal } = scope;
     await untilAborted(this.#loaded.promise, signal);
@@ -164,7 +177,7 @@ export class InPlaceRestores implements AsyncDisposable {
 
   /** Stops the workloads, and stores that. After a failure they start again. */
   async #prepare(replacement: Replacement): Promise<void> {
-    const { replacements } = this.#parts;
+    const { replacements } = this.#options;
     replacements.reserve(replacement);
     try {
       await this.#suspend(replacement);
@@ -185,7 +198,7 @@ export class InPlaceRestores implements AsyncDisposable {
     replacement: Replacement,
     onStall: (error: unknown) => void,
   ): Promise<Record<string, string>> {
-    const { replacements, backups } = this.#parts;
+    const { replacements, backups } = this.#options;
     const { id, volumes } = replacement;
     const decide = async () => {
       const decision = decideRestore(await this.#askOthers(replacement));
@@ -216,26 +229,26 @@ export class InPlaceRestores implements AsyncDisposable {
   async #forget(replacement: Replacement): Promise<void> {
     await this.#retry(async () => {
       if (!mayForgetRestore(await this.#askOthers(replacement))) throw new Error("another node is not ready");
-      await this.#parts.replacements.drop(replacement.id);
+      await this.#options.replacements.drop(replacement.id);
     });
     this.#states.delete(replacement.id);
   }
 
   #suspend({ volumes }: Replacement): Promise<void> {
-    return this.#parts.manager.suspendUsers(
+    return this.#options.manager.suspendUsers(
       volumes.map(({ name }) => name),
       "its volumes are being restored",
     );
   }
 
   async #resume(replacement: Replacement): Promise<void> {
-    this.#parts.replacements.release(replacement);
-    await this.#parts.manager.resumeUsers(replacement.volumes.map(({ name }) => name));
+    this.#options.replacements.release(replacement);
+    await this.#options.manager.resumeUsers(replacement.volumes.map(({ name }) => name));
   }
 
   /** Returns the states of the other holders. A silent one that has lost its volumes will never replace them, as if it had given up. */
   #askOthers({ id, holders }: Replacement): Promise<(RestoreState | undefined)[]> {
-    const { nodeId: selfId, askState, isRevoked, volumeRecords } = this.#parts;
+    const { nodeId: selfId, askState, isRevoked, volumeRecords } = this.#options;
     const isLost = (nodeId: string) =>
       isRevoked(nodeId) ||
       Object.keys(holders).some((each) =>
@@ -262,7 +275,7 @@ export class InPlaceRestores implements AsyncDisposable {
         signal.throwIfAborted();
         if (performance.now() > stallMs) {
           stallMs = Infinity;
-          this.#parts.log.warn("a restore waits", { reason: reasonOf(error) });
+          this.#options.log.warn("a restore waits", { reason: reasonOf(error) });
           onStall?.(new RuntimeError("unavailable", reasonOf(error), { cause: error }));
         }
       }
@@ -278,30 +291,13 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 }
 
-/**
- * The two-phase commit by which a restore replaces the volumes of several nodes, or none. It is committed if all holders are prepared.
- * They find that out by asking each other, so it needs neither the client nor the node that began it.
- *
- * @module
- */
-
-/**
- * How far a holder is with a restore:
- *
- * - `staging`: it may still give up
- * - `prepared`: it has the data on its disk, has stopped the workloads, and has stored that it follows the decision
- * - `committed`: it has stored that all were prepared
- * - `unknown`: it has given up, or has finished and knows that no holder is still prepared
- */
-export type RestoreState = "staging" | "prepared" | "committed" | "unknown";
-
 /** Returns the decision of a prepared holder; undefined if it must wait. `others` has undefined for those that do not answer. */
-export function decideRestore(others: readonly (RestoreState | undefined)[]): "commit" | "abort" | undefined {
+function decideRestore(others: readonly (RestoreState | undefined)[]): "commit" | "abort" | undefined {
   if (others.includes("committed") || others.every((state) => state === "prepared")) return "commit";
   return others.includes("unknown") ? "abort" : undefined;
 }
 
 /** Reports whether a holder may forget a committed restore. A prepared one would take that for an abort. */
-export function mayForgetRestore(others: readonly (RestoreState | undefined)[]): boolean {
+function mayForgetRestore(others: readonly (RestoreState | undefined)[]): boolean {
   return others.every((state) => state === "committed" || state === "unknown");
 }

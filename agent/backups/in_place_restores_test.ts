@@ -6,7 +6,7 @@ import { until } from "../../tests/support/until.ts";
 import { type VolumeNode, volumeScene } from "../volumes/testing.ts";
 import { InPlaceRestores } from "./in_place_restores.ts";
 import { type Connect, takePart } from "./joint_run.ts";
-import { Restorer, type RestorerParts } from "./restorer.ts";
+import { Restorer, type RestorerOptions } from "./restorer.ts";
 
 const AT_MS = 1_000;
 /** Names of the volumes, by their holder. */
@@ -236,7 +236,7 @@ Deno.test("a failover after a restore does not bring back the replaced data", as
   await using at = await scene();
   const times = [AT_MS, AT_MS + 1];
   const catalogs = () => Promise.resolve([{ catalog: { backups: times.map((atMs) => ({ atMs })) } }]);
-  const restorer = new Restorer({ repositories: { catalogs } } as unknown as RestorerParts);
+  const restorer = new Restorer({ repositories: { catalogs } } as unknown as RestorerOptions);
   const newestMoment = () => restorer.newestMoment(at.registers(), new AbortController().signal);
   assert.equal(await newestMoment(), AT_MS + 1);
   await at.restore();

@@ -11,8 +11,8 @@ import type { WorkloadManager } from "../workloads/manager.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import type { Restorer } from "./restorer.ts";
 
-/** Dependencies of {@linkcode LostVolumes}. */
-export interface LostVolumesParts {
+/** Options of {@linkcode LostVolumes}. */
+export interface LostVolumesOptions {
   nodeId: string;
   restorer: Pick<Restorer, "open" | "newestMoment">;
   restores: Pick<Restores, "failOver" | "giveBack">;
@@ -33,10 +33,10 @@ export interface RestoredVolumes extends AsyncDisposable {
 
 /** Restores the volumes of failed nodes from backups. A failed node that returns keeps its own copies under other names. */
 export class LostVolumes {
-  readonly #parts: LostVolumesParts;
+  readonly #options: LostVolumesOptions;
 
-  constructor(parts: LostVolumesParts) {
-    this.#parts = parts;
+  constructor(options: LostVolumesOptions) {
+    this.#options = options;
   }
 
   /**
@@ -51,7 +51,7 @@ export class LostVolumes {
       signal?: AbortSignal;
     },
   ): Promise<RestoredVolumes> {
-    const { restorer, restores, manager, nodeId } = this.#parts;
+    const { restorer, restores, manager, nodeId } = this.#options;
     const all = await Promise.all(
       [...new Set(this.#namesOf(request))].map((name) => this.#read(name, lostNodeId)),
     );
@@ -94,7 +94,7 @@ export class LostVolumes {
   #namesOf(request: Pick<VmSpawnRequest, "mounts" | "replica">): string[] {
     const named = requestedVolumes(request);
     if (named.length > 0 || request.replica === undefined) return named;
-    return this.#parts.registers.records.declaredBy(request.replica.slotId);
+    return this.#options.registers.records.declaredBy(request.replica.slotId);
   }
 
   /** Returns the current registers of the other volumes of a replica's group that are on the nodes of `lost`. */
@@ -102,7 +102,7 @@ export class LostVolumes {
     { replica }: Pick<VmSpawnRequest, "replica">,
     lost: readonly Register[],
   ): Promise<Register[]> {
-    const { apps, registers } = this.#parts;
+    const { apps, registers } = this.#options;
     if (replica === undefined) return [];
     const group = apps.groupOf(replica);
     const others = registers.records.holders().filter(({ id, name, nodeId }) =>
@@ -114,7 +114,7 @@ export class LostVolumes {
 
   /** Returns the current value of the register of a failed node's volume. */
   async #read(name: string, lostNodeId: string): Promise<Register> {
-    const { registers } = this.#parts;
+    const { registers } = this.#options;
     const named = registers.records.registers(name).filter(({ holder }) => holder !== "");
     const known = named.length === 1 ? named[0] : named.find(({ holder }) => holder === lostNodeId);
     const outcome = known && await registers.read(known);
@@ -128,7 +128,7 @@ export class LostVolumes {
   /** Throws `precondition` if the holder of a volume is live, because its data is newer than any backup. */
   #requireLost({ name, holder }: Register): void {
     if (!this.#isLive(holder)) return;
-    const reason = `node "${this.#parts.view.nodeName(holder)}" has it, and is reachable`;
+    const reason = `node "${this.#options.view.nodeName(holder)}" has it, and is reachable`;
     throw new RuntimeError("precondition", `Cannot restore volume "${name}": ${reason}`);
   }
 
@@ -137,7 +137,7 @@ export class LostVolumes {
    * waits for `restore-after`, and for a node that was stopped on purpose.
    */
   #requireUnused(registers: readonly Register[]): void {
-    const { core, view } = this.#parts;
+    const { core, view } = this.#options;
     for (const { name, holder } of registers) {
       const isUsed = core.list().some(({ nodeId, workload }) =>
         nodeId === holder && workload.status !== "stopping" && canFailOver(workload) &&
@@ -150,6 +150,6 @@ export class LostVolumes {
   }
 
   #isLive(nodeId: string): boolean {
-    return this.#parts.core.nodes().some(({ id, life }) => id === nodeId && life === "live");
+    return this.#options.core.nodes().some(({ id, life }) => id === nodeId && life === "live");
   }
 }

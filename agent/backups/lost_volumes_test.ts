@@ -6,7 +6,7 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { firstValue } from "../volumes/core/epochs.ts";
 import type { Restore } from "../volumes/restores.ts";
-import { LostVolumes, type LostVolumesParts } from "./lost_volumes.ts";
+import { LostVolumes, type LostVolumesOptions } from "./lost_volumes.ts";
 
 Deno.test("a late member of a group does not take its volumes from the node that has continued it", async () => {
   const volume = { id: "1", name: "pg", createdAtMs: 1, holder: "n2", holderName: "n2", copyId: "c" };
@@ -27,7 +27,7 @@ Deno.test("a late member of a group does not take its volumes from the node that
     },
     core: { nodes: () => [{ id: "n1", life: "failed" }, { id: "n2", life: "left" }], list: () => listed },
     view: { nodeName: (id: string) => id },
-  } as unknown as LostVolumesParts);
+  } as unknown as LostVolumesOptions);
   const restoreFrom = (lostNodeId: string) => lostVolumes.restore(state.sourceRequest!, { lostNodeId });
 
   await assert.rejects(restoreFrom("n1"), /"pg": its group has continued on node "n2"/);
@@ -53,7 +53,7 @@ Deno.test("a replica that has not started yet gets the volumes that its image ha
     },
     apps: { groupOf: () => ({ volumes: [], slotIds: [] }) },
     core: { nodes: () => [], list: () => [] },
-  } as unknown as LostVolumesParts);
+  } as unknown as LostVolumesOptions);
   await lostVolumes.restore(create(VmSpawnRequestSchema, { replica: {} }), { lostNodeId: "n1" });
   assert.deepEqual(restored, [{ register }]);
 });

@@ -8,6 +8,9 @@ import { isSnapshot, type RepositoryFiles } from "./repository.ts";
 import { remoteFiles } from "./repository_service.ts";
 import type { CatalogChange, RepositoryStore } from "./repository_store.ts";
 
+/** Maximum number of nodes that are asked for their backups at once. Must be lower than the number of connections that a node can have. */
+const MAX_ASKED = 32;
+
 /** Options of calls to a node. */
 interface CallOptions {
   signal?: AbortSignal;
@@ -15,16 +18,16 @@ interface CallOptions {
 
 /** Access to the backup repositories on this and other nodes. */
 export class RepositoryNodes {
-  readonly #parts: {
+  readonly #options: {
     nodeId: string;
     repositoryStore: RepositoryStore;
     network: Pick<PeerNetwork, "client">;
   };
 
   constructor(
-    parts: { nodeId: string; repositoryStore: RepositoryStore; network: Pick<PeerNetwork, "client"> },
+    options: { nodeId: string; repositoryStore: RepositoryStore; network: Pick<PeerNetwork, "client"> },
   ) {
-    this.#parts = parts;
+    this.#options = options;
   }
 
   /** Returns the catalogs of the repositories on a node. If `volume` is set, returns only the catalogs of that volume. */
@@ -32,13 +35,13 @@ export class RepositoryNodes {
     nodeId: string,
     { volume, signal }: CallOptions & { volume?: string },
   ): Promise<BackupCatalog[]> {
-    if (this.#isSelf(nodeId)) return await this.#parts.repositoryStore.catalogs(volume);
+    if (this.#isSelf(nodeId)) return await this.#options.repositoryStore.catalogs(volume);
     return (await this.#client(nodeId).listCatalogs({ volume }, { signal })).catalogs.map(checked);
   }
 
   files(nodeId: string, repository: string): RepositoryFiles {
-    if (this.#isSelf(nodeId)) return this.#parts.repositoryStore.files(repository);
-    return remoteFiles(this.#parts.network, nodeId, repository);
+    if (this.#isSelf(nodeId)) return this.#options.repositoryStore.files(repository);
+    return remoteFiles(this.#options.network, nodeId, repository);
   }
 
   /** Changes the catalog of a repository on another node. Returns the new catalog. */
@@ -62,33 +65,18 @@ export class RepositoryNodes {
 
   /** Deletes a repository on a node. */
   async remove(nodeId: string, repository: string): Promise<void> {
-    if (this.#isSelf(nodeId)) return await this.#parts.repositoryStore.remove(repository);
+    if (this.#isSelf(nodeId)) return await this.#options.repositoryStore.remove(repository);
     await this.#client(nodeId).removeRepository({ repository }, { timeoutMs: 0 });
   }
 
   #isSelf(nodeId: string): boolean {
-    return nodeId === this.#parts.nodeId;
+    return nodeId === this.#options.nodeId;
   }
 
   #client(nodeId: string) {
-    return this.#parts.network.client(RepositoryService, nodeId);
+    return this.#options.network.client(RepositoryService, nodeId);
   }
 }
-
-/**
- * Validates a catalog that another node has sent: omits backups with an invalid snapshot id or time. This prevents argument
- * injection, because snapshot ids are passed to restic as arguments.
- */
-function checked(catalog: BackupCatalog): BackupCatalog {
-  const isTime = (ms: bigint) => ms > 0n && ms <= MAX_DATE_MS;
-  return {
-    ...catalog,
-    backups: catalog.backups.filter(({ snapshot, atMs }) => isSnapshot(snapshot) && isTime(atMs)),
-  };
-}
-
-/** Maximum number of nodes that are asked for their backups at once. Must be lower than the number of connections that a node can have. */
-const MAX_ASKED = 32;
 
 /** A backup of a volume. */
 export interface ListedBackup {
@@ -98,8 +86,8 @@ export interface ListedBackup {
   nodes: string[];
 }
 
-/** Dependencies of {@linkcode listBackups}. */
-export interface BackupListParts {
+/** Options of {@linkcode listBackups}. */
+export interface BackupListOptions {
   core: Pick<ClusterCore, "nodes">;
   repositoryNodes: Pick<RepositoryNodes, "catalogs">;
   backupRecords: BackupRecords;
@@ -110,7 +98,7 @@ export interface BackupListParts {
  * nodes that do not respond.
  */
 export async function listBackups(
-  { core, repositoryNodes, backupRecords }: BackupListParts,
+  { core, repositoryNodes, backupRecords }: BackupListOptions,
   { volume, signal }: { volume?: string; signal: AbortSignal },
 ): Promise<Map<string, ListedBackup[]>> {
   const places = backupRecords.places(volume);
@@ -137,4 +125,16 @@ export async function listBackups(
     const backups = Array.from(times, ([atMs, nodes]) => ({ atMs, nodes: nodes.sort() }));
     return [name, backups.sort((a, b) => Number(a.atMs - b.atMs))];
   }));
+}
+
+/**
+ * Validates a catalog that another node has sent: omits backups with an invalid snapshot id or time. This prevents argument
+ * injection, because snapshot ids are passed to restic as arguments.
+ */
+function checked(catalog: BackupCatalog): BackupCatalog {
+  const isTime = (ms: bigint) => ms > 0n && ms <= MAX_DATE_MS;
+  return {
+    ...catalog,
+    backups: catalog.backups.filter(({ snapshot, atMs }) => isSnapshot(snapshot) && isTime(atMs)),
+  };
 }

@@ -1,6 +1,7 @@
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { type RunCommand, runCommand } from "../../runtime/lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { ignoreMissing, removeAll } from "../../runtime/lib/files.ts";
 import { digHoles } from "../../runtime/volumes/dig_holes.ts";
 import { type Access, type Command, sandboxed } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "./limits.ts";
@@ -8,6 +9,18 @@ import { FILE_TYPES, type FileName, parseFileName, type RepositoryFiles } from "
 
 /** Timeout of `restic version`, milliseconds. */
 const VERSION_TIMEOUT_MS = 10_000;
+/** Exit code of `restic backup` if some files could not be read. */
+const EXIT_INCOMPLETE = 3;
+const LIST_TYPE = "application/vnd.x.restic.rest.v2";
+/** Codes of transient errors, after which restic may retry. */
+const TRANSIENT: readonly RuntimeError["code"][] = ["unavailable", "timeout"];
+/** Maximum duration of a series of transient errors, in milliseconds. After that, the errors count as permanent. */
+const OUTAGE_MS = 30_000;
+const STATUS: Partial<Record<RuntimeError["code"], number>> = {
+  "not-found": 404,
+  invalid: 400,
+  exhausted: 507,
+};
 
 /** Options of {@linkcode Restic.run}. */
 export interface ResticRun extends ResticGatewayOptions {
@@ -30,9 +43,6 @@ export interface ResticResult {
   /** Standard output of restic. */
   output: string;
 }
-
-/** Exit code of `restic backup` if some files could not be read. */
-const EXIT_INCOMPLETE = 3;
 
 /** Runs the backup program restic (Debian's package), which encrypts, deduplicates and compresses backups. */
 export class Restic {
@@ -107,25 +117,16 @@ export class Restic {
   /** Removes the cached snapshots of a repository, so that restic reads them from the repository again. */
   async forgetSnapshots(repository: string): Promise<void> {
     const cache = `${this.#cacheDir}/${repository}`;
-    const ignoreMissing = (error: unknown) => {
-      if (!(error instanceof Deno.errors.NotFound)) throw error;
-      return [];
-    };
     // There are several directories if the repository was created again, after the loss of its node.
-    for (const { name, isDirectory } of await Array.fromAsync(Deno.readDir(cache)).catch(ignoreMissing)) {
-      if (!isDirectory) continue;
-      await Deno.remove(`${cache}/${name}/snapshots`, { recursive: true }).catch(ignoreMissing);
+    for (const { name, isDirectory } of await entriesOf(cache)) {
+      if (isDirectory) await removeAll(`${cache}/${name}/snapshots`);
     }
   }
 
   /** Removes the caches of all repositories except those in `needed`. */
   async cleanCache(needed: ReadonlySet<string>): Promise<void> {
-    try {
-      for await (const { name } of Deno.readDir(this.#cacheDir)) {
-        if (!needed.has(name)) await Deno.remove(`${this.#cacheDir}/${name}`, { recursive: true });
-      }
-    } catch (error) {
-      if (!(error instanceof Deno.errors.NotFound)) throw error;
+    for (const { name } of await entriesOf(this.#cacheDir)) {
+      if (!needed.has(name)) await removeAll(`${this.#cacheDir}/${name}`);
     }
   }
 }
@@ -152,27 +153,8 @@ export async function makeDataDirectory(dir: string): Promise<string> {
   return `${dir}/data`;
 }
 
-function failure([command]: readonly string[], reason: string): RuntimeError {
-  return new RuntimeError("failed", `Cannot run "restic ${command}": ${reason}`);
-}
-
-function lastLine(text: string): string {
-  return text.trim().split("\n").at(-1) || "it has ended without a message";
-}
-
-const LIST_TYPE = "application/vnd.x.restic.rest.v2";
-/** Codes of transient errors, after which restic may retry. */
-const TRANSIENT: readonly RuntimeError["code"][] = ["unavailable", "timeout"];
-/** Maximum duration of a series of transient errors, in milliseconds. After that, the errors count as permanent. */
-const OUTAGE_MS = 30_000;
-const STATUS: Partial<Record<RuntimeError["code"], number>> = {
-  "not-found": 404,
-  invalid: 400,
-  exhausted: 507,
-};
-
 /** Options of {@linkcode ResticGateway}. */
-export interface ResticGatewayOptions {
+interface ResticGatewayOptions {
   files: RepositoryFiles;
   /** Called when restic requests a snapshot. The response is delayed until the returned promise resolves. */
   onSnapshotRead?: (name: string) => Promise<void>;
@@ -182,7 +164,7 @@ export interface ResticGatewayOptions {
  * Serves one repository to one restic process over HTTP on loopback, with restic's REST protocol. The path in the URL is secret,
  * because other users of the host can connect to loopback too.
  */
-export class ResticGateway implements AsyncDisposable {
+class ResticGateway implements AsyncDisposable {
   /** Value of restic's option `--repo`. */
   readonly url: string;
   /** Ids of the snapshots that restic has written, in this order. */
@@ -297,4 +279,16 @@ async function* startingWith<T>(first: T, rest: AsyncIterator<T>): AsyncGenerato
   } finally {
     await rest.return?.();
   }
+}
+
+async function entriesOf(dir: string): Promise<Deno.DirEntry[]> {
+  return await Array.fromAsync(Deno.readDir(dir)).catch(ignoreMissing) ?? [];
+}
+
+function failure([command]: readonly string[], reason: string): RuntimeError {
+  return new RuntimeError("failed", `Cannot run "restic ${command}": ${reason}`);
+}
+
+function lastLine(text: string): string {
+  return text.trim().split("\n").at(-1) || "it has ended without a message";
 }

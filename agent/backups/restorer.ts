@@ -11,8 +11,8 @@ import type { RepositoryNodes } from "./repository_nodes.ts";
 import type { Restic } from "./restic.ts";
 import type { StoredCatalog, VolumeRepositories } from "./volume_repositories.ts";
 
-/** Dependencies of {@linkcode Restorer}. */
-export interface RestorerParts {
+/** Options of {@linkcode Restorer}. */
+export interface RestorerOptions {
   repositories: Pick<VolumeRepositories, "catalogs">;
   backupRecords: BackupRecords;
   registers: Pick<Registers, "records" | "read">;
@@ -44,10 +44,10 @@ export interface RestoredVolume {
 
 /** Creates volumes of this node from backups. It never changes an existing volume. */
 export class Restorer {
-  readonly #parts: RestorerParts;
+  readonly #options: RestorerOptions;
 
-  constructor(parts: RestorerParts) {
-    this.#parts = parts;
+  constructor(options: RestorerOptions) {
+    this.#options = options;
   }
 
   /**
@@ -55,7 +55,7 @@ export class Restorer {
    * name makes a new volume. Throws `not-found` if there is no matching backup, and `precondition` if the name is taken.
    */
   async restore(nameOrId: string, { newName, ...options }: RestoreOptions): Promise<RestoredVolume> {
-    const { registers, registers: { records }, backupRecords, volumes } = this.#parts;
+    const { registers, registers: { records }, backupRecords, volumes } = this.#options;
     const volume = findBackedUp(nameOrId, { volumeRecords: records, backupRecords, action: "restore" });
     const { content, atMs, newestMs } = await this.open(volume, options);
     const known = records.get(volume.id);
@@ -76,7 +76,7 @@ export class Restorer {
   async newestMoment(volumes: readonly Register[], signal: AbortSignal): Promise<number> {
     const times = await Promise.all(volumes.map(async (register) => {
       const { id, name } = register;
-      const catalogs = await this.#parts.repositories.catalogs(id, signal);
+      const catalogs = await this.#options.repositories.catalogs(id, signal);
       const all = timesIn(catalogs);
       const own = all.filter((atMs) => !isReplaced(register, atMs));
       if (own.length > 0) return own;
@@ -99,7 +99,7 @@ export class Restorer {
     volume: BackedUpVolume,
     { atMs, isExact, signal }: Omit<RestoreOptions, "newName">,
   ): Promise<Omit<Restore, "register">> {
-    const { restic, repositoryNodes } = this.#parts;
+    const { restic, repositoryNodes } = this.#options;
     await restic.require();
     const { place, backup: { snapshot, workload, target, ...backup }, key, newestMs } = await this.#find(
       volume,
@@ -118,7 +118,7 @@ export class Restorer {
   }
 
   async #find({ id, name }: BackedUpVolume, { atMs = Infinity, signal }: Omit<RestoreOptions, "newName">) {
-    const { repositories, backupRecords } = this.#parts;
+    const { repositories, backupRecords } = this.#options;
     const refuse = (reason: string) =>
       new RuntimeError("not-found", `Cannot restore volume "${name}": ${reason}`);
     const key = backupRecords.key(id);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { volumeScene } from "../volumes/testing.ts";
-import { Restorer, type RestorerParts } from "./restorer.ts";
+import { Restorer, type RestorerOptions } from "./restorer.ts";
 
 const { signal } = new AbortController();
 
@@ -12,7 +12,7 @@ function restorerOf(times: readonly number[]): Restorer {
     backupRecords: { key: () => ({}) },
     repositoryNodes: { files() {} },
     restic: { require() {}, sizeOf: () => 0 },
-  } as unknown as RestorerParts);
+  } as unknown as RestorerOptions);
 }
 
 Deno.test("a failover skips the data that earlier restores have replaced", async () => {

@@ -23,9 +23,11 @@ const CONSIDERED = 16;
 
 /** Time for which a node without free disk space gets no backups if others are available, milliseconds. */
 const FULL_MS = 3_600_000;
+/** Why a node that is alone cannot back up its volumes, and the way out. */
+const NO_OTHER_NODE = `no other node can be reached; a single machine needs "hypercore offsite set TARGET"`;
 
-/** Dependencies of {@linkcode VolumeRepositories}. */
-export interface VolumeRepositoriesParts {
+/** Options of {@linkcode VolumeRepositories}. */
+export interface VolumeRepositoriesOptions {
   nodeId: string;
   core: Pick<ClusterCore, "arbiters" | "nodes">;
   enrolled: Pick<EnrolledNodes, "isDenied">;
@@ -55,19 +57,19 @@ export interface OpenRepository extends RepositoryKey {
 
 /** Manages the repositories in which other nodes store the backups of this node's volumes. */
 export class VolumeRepositories {
-  readonly #parts: VolumeRepositoriesParts;
+  readonly #options: VolumeRepositoriesOptions;
   /** Times at which nodes with backups became unreachable, by node id, milliseconds since the epoch. */
   readonly #unreachable = new Map<string, number>();
   /** Times at which nodes refused a backup because their disk was nearly full, by node id, milliseconds since the epoch. */
   readonly #full = new Map<string, number>();
 
-  constructor(parts: VolumeRepositoriesParts) {
-    this.#parts = parts;
+  constructor(options: VolumeRepositoriesOptions) {
+    this.#options = options;
   }
 
   /** Returns the backup catalogs of the volume with this id from all reachable nodes that store its backups. */
   async catalogs(volume: string, signal: AbortSignal): Promise<StoredCatalog[]> {
-    const { repositoryNodes, backupRecords } = this.#parts;
+    const { repositoryNodes, backupRecords } = this.#options;
     const key = backupRecords.key(volume);
     if (key === undefined) return [];
     const live = this.#liveNodes();
@@ -88,7 +90,7 @@ export class VolumeRepositories {
     { copies, keep }: Pick<BackupPlan, "copies" | "keep">,
     signal: AbortSignal,
   ): Promise<OpenRepository> {
-    const { core, enrolled, repositoryNodes, backupRecords, nodeId, nowMs, restic } = this.#parts;
+    const { core, enrolled, repositoryNodes, backupRecords, nodeId, nowMs, restic } = this.#options;
     const { id: volumeId, name } = volume;
     if (backupRecords.key(volumeId) === undefined) {
       if (this.#liveNodes().size < 2) {
@@ -161,7 +163,7 @@ export class VolumeRepositories {
       signal: AbortSignal;
     },
   ): Promise<void> {
-    const { repositoryNodes, backupRecords } = this.#parts;
+    const { repositoryNodes, backupRecords } = this.#options;
     const { repository, volume, places: [first] } = open;
     const added = create(BackupSchema, {
       snapshot,
@@ -182,7 +184,7 @@ export class VolumeRepositories {
     open: OpenRepository,
     { keep, removed, signal }: { keep: number; removed: readonly string[]; signal: AbortSignal },
   ): Promise<void> {
-    const { repositoryNodes, backupRecords } = this.#parts;
+    const { repositoryNodes, backupRecords } = this.#options;
     const { repository, volume, places: [first, ...others] } = open;
     const catalog = await repositoryNodes.change(first.nodeId, { repository, removed }, { signal });
     await this.#prune(open, catalog, signal);
@@ -211,7 +213,7 @@ export class VolumeRepositories {
 
   /** Deletes the backups of a volume on one node. */
   async remove(place: Pick<BackupPlace, "volume" | "nodeId">, repository: string): Promise<void> {
-    const { repositoryNodes, backupRecords } = this.#parts;
+    const { repositoryNodes, backupRecords } = this.#options;
     await repositoryNodes.remove(place.nodeId, repository);
     await backupRecords.removePlace(place);
   }
@@ -220,7 +222,7 @@ export class VolumeRepositories {
    * Deletes all backups of a volume. If a node that stores some of them is unreachable, throws `unavailable` and deletes nothing.
    */
   async removeAll({ id: volume, name }: BackedUpVolume): Promise<void> {
-    const { core, backupRecords } = this.#parts;
+    const { core, backupRecords } = this.#options;
     const refuse = (code: "not-found" | "unavailable", reason: string) =>
       new RuntimeError(code, `Cannot delete the backups of volume "${name}": ${reason}`);
     const key = backupRecords.key(volume);
@@ -247,7 +249,7 @@ export class VolumeRepositories {
     { backups, prunedAtMs }: BackupCatalog,
     signal: AbortSignal,
   ): Promise<void> {
-    const { repositoryNodes, restic, nowMs, log } = this.#parts;
+    const { repositoryNodes, restic, nowMs, log } = this.#options;
     const { repository, files } = open;
     if (nowMs() - Number(prunedAtMs) < PRUNE_MS) return;
     try {
@@ -265,7 +267,7 @@ export class VolumeRepositories {
   }
 
   #mirror(nodeId: string, from: { repository: string; from: string }, signal: AbortSignal): Promise<void> {
-    return this.#noteFull(nodeId, this.#parts.repositoryNodes.mirror(nodeId, from, { signal }));
+    return this.#noteFull(nodeId, this.#options.repositoryNodes.mirror(nodeId, from, { signal }));
   }
 
   /** Waits for a write to a node. If it fails for lack of disk space, the next backup uses another node. */
@@ -273,7 +275,7 @@ export class VolumeRepositories {
     try {
       await written;
     } catch (error) {
-      if (isDiskFull(error)) this.#full.set(nodeId, this.#parts.nowMs());
+      if (isDiskFull(error)) this.#full.set(nodeId, this.#options.nowMs());
       throw error;
     }
   }
@@ -283,19 +285,15 @@ export class VolumeRepositories {
       this.#unreachable.delete(nodeId);
       return {};
     }
-    const unreachableSinceMs = this.#unreachable.get(nodeId) ?? this.#parts.nowMs();
+    const unreachableSinceMs = this.#unreachable.get(nodeId) ?? this.#options.nowMs();
     this.#unreachable.set(nodeId, unreachableSinceMs);
     return { unreachableSinceMs };
   }
 
   #liveNodes(): ReadonlySet<string> {
-    return new Set(this.#parts.core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
+    return new Set(this.#options.core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
   }
 }
-
-/** Why a node that is alone cannot back up its volumes, and the way out. */
-export const NO_OTHER_NODE =
-  `no other node can be reached; a single machine needs "hypercore offsite set TARGET"`;
 
 /** A node that stores backups of a volume, as seen by the volume's node. */
 export interface KnownPlace {

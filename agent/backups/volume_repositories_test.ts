@@ -9,7 +9,7 @@ import { type CatalogChange, RepositoryStore } from "./repository_store.ts";
 import {
   type OpenRepository,
   VolumeRepositories,
-  type VolumeRepositoriesParts,
+  type VolumeRepositoriesOptions,
 } from "./volume_repositories.ts";
 
 const REPOSITORY = "pg@0123456789abcdef";
@@ -35,7 +35,7 @@ Deno.test("a node loses its backups to another one only if its disk is full", as
       restic: { run: () => Promise.resolve({ isComplete: true, snapshots: [] }) },
       nowMs: () => 10,
       log: silentLog,
-    } as unknown as VolumeRepositoriesParts);
+    } as unknown as VolumeRepositoriesOptions);
     const open = () => repositories.open(volume, DEFAULT_BACKUPS, signal);
     const fail = async () => {
       const { files, places: [{ nodeId }] } = await open();
@@ -68,7 +68,7 @@ Deno.test("the next backup waits for an unreachable node, but not for a revoked 
     restic: { run: () => Promise.resolve({ isComplete: true, snapshots: [] }) },
     nowMs: () => 10,
     log: silentLog,
-  } as unknown as VolumeRepositoriesParts);
+  } as unknown as VolumeRepositoriesOptions);
   const volume = { id: "pg", name: "pg", createdAtMs: 1, workload: "", target: "" };
   const open = () => repositories.open(volume, DEFAULT_BACKUPS, new AbortController().signal);
   await assert.rejects(open(), /its backups are on "n2", which cannot be reached/);
@@ -96,7 +96,7 @@ Deno.test("backups on a node that was replaced while it was away are kept until 
     backupRecords: { addPlace: () => Promise.resolve(), removePlace: () => Promise.resolve() },
     nowMs: () => 10,
     log: silentLog,
-  } as unknown as VolumeRepositoriesParts);
+  } as unknown as VolumeRepositoriesOptions);
   for (const atMs of [4, 5]) {
     assert.deepEqual([...stored.keys()], ["n2", "n3"]);
     const open = {

@@ -31,7 +31,7 @@ import {
   problemsOf,
 } from "./core/findings.ts";
 import { type Fate, Forecast } from "./core/forecast.ts";
-import type { NodeFacts, Snapshot, WorkloadFacts } from "./core/snapshot.ts";
+import type { NodeInfo, Snapshot, WorkloadInfo } from "./core/snapshot.ts";
 import type { Snapshots } from "./snapshots.ts";
 
 /** Maximum number of nodes that are probed at once. In a cluster of this size, the check of one application probes all too. */
@@ -41,9 +41,13 @@ const PROBE_MS = 10_000;
 
 /** Maximum number of pairs of a workload and a node for which one check evaluates policies. */
 export const MAX_JUDGED = 5_000_000;
+/** Maximum number of members whose ports one node tries. */
+const MAX_TRIED_PEERS = 4;
+/** Timeout of a connection to a member's port, milliseconds. */
+const CONNECT_MS = 5_000;
 
-/** Dependencies of {@linkcode ClusterCheck}. */
-export interface ClusterCheckParts extends ProbeParts {
+/** Options of {@linkcode ClusterCheck}. */
+export interface ClusterCheckOptions extends ProbeOptions {
   nodeId: string;
   snapshots: Snapshots;
   apps: Pick<AppStore, "names">;
@@ -54,15 +58,15 @@ export interface ClusterCheckParts extends ProbeParts {
 
 /** Collects what `hypercore check` needs from the nodes. The code in `core/` draws the conclusions. */
 export class ClusterCheck {
-  readonly #parts: ClusterCheckParts;
+  readonly #options: ClusterCheckOptions;
 
-  constructor(parts: ClusterCheckParts) {
-    this.#parts = parts;
+  constructor(options: ClusterCheckOptions) {
+    this.#options = options;
   }
 
   /** Returns all findings, the most severe first. */
   async all(signal: AbortSignal): Promise<Finding[]> {
-    const { snapshots } = this.#parts;
+    const { snapshots } = this.#options;
     const snapshot = snapshots.take();
     const live = liveNodes(snapshot);
     await Promise.all([
@@ -81,7 +85,7 @@ export class ClusterCheck {
 
   /** Returns the finding of an application, or of the workload with this name. Asks few nodes. Throws `not-found`. */
   async of(name: string, signal: AbortSignal): Promise<Finding[]> {
-    const { snapshots, apps } = this.#parts;
+    const { snapshots, apps } = this.#options;
     const snapshot = snapshots.take();
     const workloads = snapshot.workloads.filter((each) =>
       ownerOf(each).subject === name || each.state.id === name
@@ -101,7 +105,7 @@ export class ClusterCheck {
     const dying = live.filter(({ id }) => needed.has(id));
     await Promise.all([
       snapshots.addBackups(snapshot, volumes, signal),
-      this.#probe(live.length <= MAX_PROBED ? live : keepersOf(workloads, snapshot), {
+      this.#probe(live.length <= MAX_PROBED ? live : spareNodesOf(workloads, snapshot), {
         // The other workloads of these nodes compete for room.
         workloads: snapshot.workloads.filter(({ nodeId }) => needed.has(nodeId)),
         triesPorts: false,
@@ -115,10 +119,10 @@ export class ClusterCheck {
   /** Returns the fates that the death of each of these nodes causes, and a finding if they ignore some policies. */
   async #forecast(
     snapshot: Snapshot,
-    nodes: readonly NodeFacts[],
+    nodes: readonly NodeInfo[],
     signal: AbortSignal,
   ): Promise<{ fates: Fate[][]; omissions: Finding[] }> {
-    const judgeOf = this.#parts.policies.judges();
+    const judgeOf = this.#options.policies.judges();
     const ids = new Set<string | undefined>(nodes.map(({ id }) => id));
     const most = Math.floor(MAX_JUDGED / snapshot.nodes.size);
     let judged = 0;
@@ -140,16 +144,16 @@ export class ClusterCheck {
     return { fates, omissions: judged > most ? [omission] : [] };
   }
 
-  /** Adds the answers of nodes to their facts. With `triesPorts`, each tries the ports of the few that follow it in the list. */
+  /** Adds the answers of nodes to their descriptions. With `triesPorts`, each tries the ports of the few that follow it in the list. */
   async #probe(
-    nodes: readonly NodeFacts[],
+    nodes: readonly NodeInfo[],
     { workloads, triesPorts, signal }: {
-      workloads: readonly WorkloadFacts[];
+      workloads: readonly WorkloadInfo[];
       triesPorts: boolean;
       signal: AbortSignal;
     },
   ): Promise<void> {
-    const { nodeId, network } = this.#parts;
+    const { nodeId, network } = this.#options;
     const loaded = workloads.filter(({ hasLoadedImage }) => hasLoadedImage);
     const imageDigests = [...new Set(loaded.map(({ request }) => request.imageDigest))];
     const tried = triesPorts ? Math.min(MAX_TRIED_PEERS, nodes.length - 1) : 0;
@@ -161,7 +165,7 @@ export class ClusterCheck {
         const askedMs = Date.now();
         try {
           const { nowMs, ...probe } = node.id === nodeId
-            ? await probeNode(this.#parts, request)
+            ? await probeNode(this.#options, request)
             : await network.client(LossPeerService, node.id).probe(request, { signal, timeoutMs: PROBE_MS });
           // The node has read its clock at some time during the call.
           const clockOffsetMs = Math.min(0, Number(nowMs) - askedMs) +
@@ -175,8 +179,8 @@ export class ClusterCheck {
     ));
   }
 
-  async #ping(nodes: readonly NodeFacts[], signal: AbortSignal): Promise<void> {
-    const { membership } = this.#parts;
+  async #ping(nodes: readonly NodeInfo[], signal: AbortSignal): Promise<void> {
+    const { membership } = this.#options;
     const silent = new Set((await membership.serf.reachability({ signal })).missing);
     for (const node of nodes) {
       if (silent.has(node.name)) node.silentUdpPort = membership.members().get(node.id)?.address.port;
@@ -184,32 +188,8 @@ export class ClusterCheck {
   }
 }
 
-function liveNodes({ nodes }: Snapshot): NodeFacts[] {
-  return [...nodes.values()].filter(({ life }) => life === "live");
-}
-
-/** Returns the nodes that should have spare copies of the loaded images of these workloads. */
-function keepersOf(workloads: readonly WorkloadFacts[], snapshot: Snapshot): NodeFacts[] {
-  const byArchitecture = Map.groupBy(liveNodes(snapshot), ({ tags }) => tags[TAG.arch]);
-  const images = new Map(
-    workloads.filter(({ hasLoadedImage }) => hasLoadedImage).map((
-      { request, nodeId },
-    ) => [request.imageDigest, nodeId]),
-  );
-  const ids = [...images].flatMap(([digest, nodeId = ""]) => {
-    const able = byArchitecture.get(snapshot.nodes.get(nodeId)?.tags[TAG.arch] ?? "") ?? [];
-    return new Rendezvous(able.map(({ id }) => id)).first(`image/${digest}`, IMAGE_KEEPERS);
-  });
-  return Array.from(new Set(ids), (id) => snapshot.nodes.get(id)!);
-}
-
-/** Maximum number of members whose ports one node tries. */
-export const MAX_TRIED_PEERS = 4;
-/** Timeout of a connection to a member's port, milliseconds. */
-const CONNECT_MS = 5_000;
-
-/** Dependencies of {@linkcode probeNode}. */
-export interface ProbeParts {
+/** Options of {@linkcode probeNode}. */
+export interface ProbeOptions {
   config: Pick<ClusterConfig, "quorum">;
   dataDir: string;
   /** Fraction of the disk that must stay free. */
@@ -223,19 +203,19 @@ export interface ProbeParts {
   log: Log;
 }
 
-/** Returns the facts about this node that gossip does not carry. */
+/** Returns what gossip does not tell about this node. */
 export async function probeNode(
-  parts: ProbeParts,
+  options: ProbeOptions,
   { imageDigests, peerIds }: Pick<ProbeRequest, "imageDigests" | "peerIds">,
 ): Promise<NodeProbe> {
-  const { config, diskReserve, images, manager, restic } = parts;
+  const { config, diskReserve, images, manager, restic } = options;
   const nowMs = BigInt(Date.now());
   const [disk, stored, refusal, hasRestic, closed] = await Promise.all([
-    fullestDisk(parts),
-    imageDigests.length === 0 ? [] : images.names().catch(fallBack(parts, "images", [])),
+    fullestDisk(options),
+    imageDigests.length === 0 ? [] : images.names().catch(fallBack(options, "images", [])),
     manager.checkNode().then(() => "", reasonOf),
-    restic.require().then(() => true, fallBack(parts, "restic", false)),
-    Promise.all(peerIds.slice(0, MAX_TRIED_PEERS).map((nodeId) => closedPorts(parts, nodeId))),
+    restic.require().then(() => true, fallBack(options, "restic", false)),
+    Promise.all(peerIds.slice(0, MAX_TRIED_PEERS).map((nodeId) => closedPorts(options, nodeId))),
   ]);
   const present = new Set(stored.map(({ digest }) => digest));
   return create(NodeProbeSchema, {
@@ -252,18 +232,18 @@ export async function probeNode(
 }
 
 async function fullestDisk(
-  parts: ProbeParts,
+  options: ProbeOptions,
 ): Promise<{ freeBytes: number; totalBytes: number }> {
-  const { dataDir, engine } = parts;
+  const { dataDir, engine } = options;
   const { bavail, blocks, bsize } = await statfs(dataDir);
   const data = { freeBytes: bavail * bsize, totalBytes: blocks * bsize };
-  const containers = await engine.diskSpace().catch(fallBack(parts, "disk of containers", data));
+  const containers = await engine.diskSpace().catch(fallBack(options, "disk of containers", data));
   return containers.freeBytes / containers.totalBytes < data.freeBytes / data.totalBytes ? containers : data;
 }
 
 /** Tries a member's port for calls, and the one for requests to its workloads. */
 async function closedPorts(
-  { membership, network, log }: ProbeParts,
+  { membership, network, log }: ProbeOptions,
   nodeId: string,
 ): Promise<{ nodeId: string; port: number }[]> {
   const member = membership.members().get(nodeId);
@@ -285,9 +265,28 @@ async function closedPorts(
 }
 
 /** Returns a handler that logs why a fact is unknown, and continues with `value`. */
-function fallBack<T>({ log }: ProbeParts, fact: string, value: T): (error: unknown) => T {
+function fallBack<T>({ log }: ProbeOptions, fact: string, value: T): (error: unknown) => T {
   return (error) => {
     log.warn("a check of this node is incomplete", { fact, reason: reasonOf(error) });
     return value;
   };
+}
+
+function liveNodes({ nodes }: Snapshot): NodeInfo[] {
+  return [...nodes.values()].filter(({ life }) => life === "live");
+}
+
+/** Returns the nodes that should have spare copies of the loaded images of these workloads. */
+function spareNodesOf(workloads: readonly WorkloadInfo[], snapshot: Snapshot): NodeInfo[] {
+  const byArchitecture = Map.groupBy(liveNodes(snapshot), ({ tags }) => tags[TAG.arch]);
+  const images = new Map(
+    workloads.filter(({ hasLoadedImage }) => hasLoadedImage).map((
+      { request, nodeId },
+    ) => [request.imageDigest, nodeId]),
+  );
+  const ids = [...images].flatMap(([digest, nodeId = ""]) => {
+    const able = byArchitecture.get(snapshot.nodes.get(nodeId)?.tags[TAG.arch] ?? "") ?? [];
+    return new Rendezvous(able.map(({ id }) => id)).first(`image/${digest}`, IMAGE_KEEPERS);
+  });
+  return Array.from(new Set(ids), (id) => snapshot.nodes.get(id)!);
 }

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { ClusterCheck, type ClusterCheckParts, MAX_JUDGED } from "./cluster_check.ts";
+import { ClusterCheck, type ClusterCheckOptions, MAX_JUDGED } from "./cluster_check.ts";
 import { Scene } from "./core/testing.ts";
 
 Deno.test("the check of a thousand nodes does bounded work, and says what it has omitted", async () => {
@@ -23,7 +23,7 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
     policies: { judges: () => () => Promise.resolve(judge) },
     membership: { serf: { reachability: () => Promise.resolve({ missing: [] }) } },
     network: { client: (_service: unknown, nodeId: string) => ({ probe: probe(nodeId) }) },
-  } as unknown as ClusterCheckParts);
+  } as unknown as ClusterCheckOptions);
   const { signal } = new AbortController();
   const findings = await check.all(signal);
   assert.deepEqual([findings.length, findings.every(({ status }) => status === "ok")], [8_000, true]);

@@ -40,7 +40,7 @@ import {
   refusal,
   type VolumePlan,
 } from "./core/loss_plan.ts";
-import { type ReceivedMove, resourcesOf, someOf, type WorkloadFacts } from "./core/snapshot.ts";
+import { type ReceivedMove, resourcesOf, someOf, type WorkloadInfo } from "./core/snapshot.ts";
 import type { Snapshots } from "./snapshots.ts";
 
 /** Timeout of a call that finds out whether a node is alive, milliseconds. */
@@ -56,10 +56,10 @@ const RETRY_MS = 1_000;
 /** Maximum number of registers that begin a new generation, and of nodes that are asked for their moves, at once. */
 const MAX_AT_ONCE = 64;
 
-/** Dependencies of {@linkcode NodeLoss}. */
-export interface NodeLossParts extends AbandonedVolumesParts, ReceivedMovesParts {
+/** Options of {@linkcode NodeLoss}. */
+export interface NodeLossOptions extends AbandonedVolumesOptions, ReceivedMovesOptions {
   nodeName: string;
-  volumes: AbandonedVolumesParts["volumes"] & ReceivedMovesParts["volumes"];
+  volumes: AbandonedVolumesOptions["volumes"] & ReceivedMovesOptions["volumes"];
   snapshots: Snapshots;
   core: Pick<ClusterCore, "arbiters" | "find" | "nodeName">;
   driver: Pick<CoreDriver, "tombstone">;
@@ -92,20 +92,22 @@ export interface DeclareOptions extends OnBehalf {
   signal: AbortSignal;
 }
 
+type StepOptions = Omit<DeclareOptions, "goneIds">;
+
 /**
  * Carries out an operator's decision that nodes will not return. Each step leaves in records and registers what the next one needs, so
  * a second run completes an interrupted one, also on another node.
  */
 export class NodeLoss {
-  readonly #parts: NodeLossParts;
+  readonly #options: NodeLossOptions;
 
-  constructor(parts: NodeLossParts) {
-    this.#parts = parts;
+  constructor(options: NodeLossOptions) {
+    this.#options = options;
   }
 
   /** Returns what {@linkcode declare} would do. Throws like {@linkcode planLoss}, also if any node still reaches one of them. */
   async plan(names: readonly string[], signal: AbortSignal): Promise<LossPlan> {
-    const { snapshots, recordSync, core, nodeId } = this.#parts;
+    const { snapshots, recordSync, core, nodeId } = this.#options;
     if (names.length === 0) throw new RuntimeError("invalid", "Cannot declare nodes lost: none is named");
     const witnesses = core.arbiters("lost", MAX_WITNESSES).filter((id) => id !== nodeId);
     // The lost nodes may have told their last changes to others only.
@@ -124,8 +126,8 @@ export class NodeLoss {
 
   /** Declares nodes lost. Throws before the first change like {@linkcode plan}, and `precondition` if more data would be gone. */
   async declare(names: readonly string[], options: DeclareOptions): Promise<void> {
-    const { locks, nodeName, events } = this.#parts;
-    const { goneIds, signal, by = "an operator" } = options;
+    const { locks, nodeName, events } = this.#options;
+    const { goneIds, report, signal, by = "an operator" } = options;
     const lock = await locks.take("lost-nodes", nodeName);
     if (lock.kind === "held") {
       throw refusal(
@@ -154,7 +156,7 @@ export class NodeLoss {
       // Groups without volumes first: they are quick.
       await Promise.all(
         plan.groups.toSorted((a, b) => a.volumes.length - b.volumes.length).map((group) =>
-          groups.run(() => this.#continue(group, { ...options, note }), signal)
+          groups.run(() => this.#continue(group, { report, signal, by: options.by, note }), signal)
         ),
       );
     } finally {
@@ -164,14 +166,14 @@ export class NodeLoss {
 
   /** Returns the undecided moves from unreachable nodes, by the id of their receiver. Throws if one that may have any does not answer. */
   async #moves(signal: AbortSignal): Promise<Map<string, ReceivedMove[]>> {
-    const { snapshots, network, states, nodeId: selfId } = this.#parts;
+    const { snapshots, network, states, nodeId: selfId } = this.#options;
     const { nodes, workloads } = snapshots.take();
     const nodeIds = [...nodes.values()].filter(({ life }) => life !== "live").map(({ id }) => id);
     const receivers = workloads.flatMap(({ nodeId, state }) =>
       nodeId !== undefined && state.status === "starting" && !nodeIds.includes(nodeId) ? nodeId : []
     );
     const ask = async (id: string): Promise<ReceivedMove[]> => {
-      if (id === selfId) return await listMoves(this.#parts, nodeIds, signal);
+      if (id === selfId) return await listMoves(this.#options, nodeIds, signal);
       const { moves } = await network.client(LossPeerService, id)
         .listMoves({ nodeIds }, { signal, timeoutMs: MOVES_MS });
       // A move that has failed meanwhile has removed its workload.
@@ -187,7 +189,7 @@ export class NodeLoss {
   }
 
   async #requireDead({ nodes }: LossPlan, witnesses: readonly string[], signal: AbortSignal): Promise<void> {
-    const { network, core } = this.#parts;
+    const { network, core } = this.#options;
     const nodeIds = nodes.map(({ id }) => id);
     const ask = (id: string) =>
       network.peer(id).checkNodes({ nodeIds }, { signal, timeoutMs: ANSWER_MS }).catch(() => undefined);
@@ -202,8 +204,8 @@ export class NodeLoss {
   }
 
   /** Begins a new generation for the volumes that have lost most of their voters. Their holders add the next ones. */
-  async #replaceVoters({ outvoted, nodes }: LossPlan, { report, signal }: DeclareOptions): Promise<void> {
-    const { registers } = this.#parts;
+  async #replaceVoters({ outvoted, nodes }: LossPlan, { report, signal }: StepOptions): Promise<void> {
+    const { registers } = this.#options;
     const changes = new Semaphore(MAX_AT_ONCE);
     await Promise.all(outvoted.map(({ id, name, holder }) =>
       changes.run(async () => {
@@ -215,8 +217,8 @@ export class NodeLoss {
   }
 
   /** Ends the membership of the lost nodes. */
-  async #exclude({ nodes, groups }: LossPlan, { report, signal, by }: DeclareOptions): Promise<void> {
-    const { enrolled, revocation, membership, requestRecords, backupRecords } = this.#parts;
+  async #exclude({ nodes, groups }: LossPlan, { report, signal, by }: StepOptions): Promise<void> {
+    const { enrolled, revocation, membership, requestRecords, backupRecords } = this.#options;
     const spawned = groups.flatMap(({ workloads }) => workloads)
       .filter(({ workload, obstacle }) => obstacle === undefined && workload.request.replica === undefined)
       .map(({ workload }) => workload);
@@ -244,7 +246,7 @@ export class NodeLoss {
         report({ text: `removed ${name}` });
       }
     }
-    const unmarked = await this.#parts.offsite.markTarget(signal);
+    const unmarked = await this.#options.offsite.markTarget(signal);
     if (unmarked !== undefined) {
       report({ text: `the offsite target is marked at the next contact: ${unmarked}` });
     }
@@ -257,9 +259,9 @@ export class NodeLoss {
   /** Restores the volumes of a group, and starts its workloads. */
   async #continue(
     group: GroupPlan,
-    options: DeclareOptions & { note: (text: string) => void },
+    options: StepOptions & { note: (text: string) => void },
   ): Promise<void> {
-    const { driver, core } = this.#parts;
+    const { driver, core } = this.#options;
     const { report, note, signal } = options;
     const fail = (error: unknown) => {
       signal.throwIfAborted();
@@ -283,7 +285,7 @@ export class NodeLoss {
       for (const each of group.workloads) await this.#endMove(each, options);
       await this.#restore(group, starting, options).catch(async (error) => {
         // The controller of an application restores volumes too, and may have been faster.
-        const { registers } = this.#parts;
+        const { registers } = this.#options;
         const reads = group.volumes.filter((volume) => !isGone(volume)).map(({ register }) =>
           registers.read(registers.records.get(register.id)!)
         );
@@ -309,7 +311,7 @@ export class NodeLoss {
   /** Waits for a lock. Returns a function that releases it. */
   async #lock(key: string, signal: AbortSignal): Promise<() => Promise<void>> {
     for (;;) {
-      const lock = await this.#parts.locks.take(key, "its node is being declared lost");
+      const lock = await this.#options.locks.take(key, "its node is being declared lost");
       if (lock.kind === "granted") return () => lock.release();
       await setTimeout(RETRY_MS, undefined, { signal });
     }
@@ -317,7 +319,7 @@ export class NodeLoss {
 
   /** Begins the epoch in which the copy of the lost node no longer counts. Returns false if another node holds the volume by now. */
   async #takeAway(volume: VolumePlan): Promise<boolean> {
-    const { registers, nodeId } = this.#parts;
+    const { registers, nodeId } = this.#options;
     const { register } = volume;
     const update = (current: Register) => {
       if (current.holder !== register.holder) return undefined;
@@ -334,12 +336,12 @@ export class NodeLoss {
   /** Has the receiver of a workload's undecided move complete or undo it. Its volumes are abandoned. */
   async #endMove(
     { workload: { move, nodeId }, isMoved = false }: GroupPlan["workloads"][number],
-    { report, signal, by }: DeclareOptions,
+    { report, signal, by }: StepOptions,
   ): Promise<void> {
-    const { nodeId: selfId, registers: { records }, core, network, recordSync, states } = this.#parts;
+    const { nodeId: selfId, registers: { records }, core, network, recordSync, states } = this.#options;
     if (move === undefined || nodeId === undefined) return;
     const request = { id: move.id, from: move.from, volumeIds: move.volumeIds, isKept: isMoved };
-    if (nodeId === selfId) await endMove(this.#parts, request);
+    if (nodeId === selfId) await endMove(this.#options, request);
     else {
       await network.client(LossPeerService, nodeId)
         .endMove(request, { signal, timeoutMs: 0, headers: onBehalfOf(by) });
@@ -352,10 +354,10 @@ export class NodeLoss {
 
   async #restore(
     group: GroupPlan,
-    starting: readonly WorkloadFacts[],
-    { report, signal, by }: DeclareOptions,
+    starting: readonly WorkloadInfo[],
+    { report, signal, by }: StepOptions,
   ): Promise<void> {
-    const { nodeId: selfId, registers: { records }, core, network, recordSync } = this.#parts;
+    const { nodeId: selfId, registers: { records }, core, network, recordSync } = this.#options;
     const saved = group.volumes.flatMap(({ register, atMs }) =>
       atMs === undefined ? [] : { current: records.get(register.id)!, atMs }
     );
@@ -365,7 +367,7 @@ export class NodeLoss {
     const nodeId = group.nodeId ?? taken ?? await this.#choose(starting, signal);
     const atMs = Object.fromEntries(abandoned.map(({ current, atMs }) => [current.id, BigInt(atMs)]));
     const offsiteIds = group.volumes.flatMap(({ register, isOffsite }) => isOffsite ? register.id : []);
-    if (nodeId === selfId) await restoreAbandoned(this.#parts, { atMs, offsiteIds }, signal);
+    if (nodeId === selfId) await restoreAbandoned(this.#options, { atMs, offsiteIds }, signal);
     else {
       const options = { signal, timeoutMs: 0, headers: onBehalfOf(by) };
       await network.client(LossPeerService, nodeId).restoreAbandoned({ atMs, offsiteIds }, options);
@@ -377,8 +379,8 @@ export class NodeLoss {
   }
 
   /** Returns the id of a node that takes the first of these workloads, and has room for all; this node if there are none. */
-  async #choose(workloads: readonly WorkloadFacts[], signal: AbortSignal): Promise<string> {
-    const { placer, nodeId } = this.#parts;
+  async #choose(workloads: readonly WorkloadInfo[], signal: AbortSignal): Promise<string> {
+    const { placer, nodeId } = this.#options;
     if (workloads.length === 0) return nodeId;
     const { milliCpus, memoryMib: memory } = resourcesOf(workloads);
     const request = create(VmSpawnRequestSchema, {
@@ -389,8 +391,8 @@ export class NodeLoss {
     return (await placer.choose(request, { isFollowing: true, signal })).nodeId;
   }
 
-  async #start(workload: WorkloadFacts, { report, signal, by }: DeclareOptions): Promise<void> {
-    const { core, placer, states, requestRecords, nodeId: selfId } = this.#parts;
+  async #start(workload: WorkloadInfo, { report, signal, by }: StepOptions): Promise<void> {
+    const { core, placer, states, requestRecords, nodeId: selfId } = this.#options;
     const { name, nodeId, move, request, state: { id, generation, createdAtMs, restarts } } = workload;
     const options = {
       id,
@@ -425,8 +427,8 @@ export class NodeLoss {
   }
 }
 
-/** Dependencies of {@linkcode restoreAbandoned}. */
-export interface AbandonedVolumesParts {
+/** Options of {@linkcode restoreAbandoned}. */
+export interface AbandonedVolumesOptions {
   nodeId: string;
   registers: Pick<Registers, "records" | "read">;
   restorer: Pick<Restorer, "open">;
@@ -439,7 +441,7 @@ export interface AbandonedVolumesParts {
  * Resolves once they can be mounted. Throws `precondition` for a volume of which a copy still counts.
  */
 export async function restoreAbandoned(
-  { nodeId, registers, restorer, offsite, volumes }: AbandonedVolumesParts,
+  { nodeId, registers, restorer, offsite, volumes }: AbandonedVolumesOptions,
   { atMs: times, offsiteIds }: Pick<RestoreAbandonedRequest, "atMs" | "offsiteIds">,
   signal: AbortSignal,
 ): Promise<void> {
@@ -470,13 +472,8 @@ export async function restoreAbandoned(
   if (planned.length > 0) await volumes.restores.failOver(planned, () => {});
 }
 
-/**
- * The receiver's side of moves whose sender is declared lost before it has decided.
- *
- * @module
- */
-/** Dependencies of {@linkcode listMoves} and {@linkcode endMove}. */
-export interface ReceivedMovesParts {
+/** Options of {@linkcode listMoves} and {@linkcode endMove}. */
+export interface ReceivedMovesOptions {
   nodeId: string;
   manager: Pick<WorkloadManager, "undecidedMoves" | "decideMove">;
   volumes: Pick<NodeVolumes, "handover">;
@@ -485,7 +482,7 @@ export interface ReceivedMovesParts {
 
 /** Returns the undecided moves from these nodes to this one that have brought named volumes. */
 export async function listMoves(
-  { manager, volumes: { handover } }: ReceivedMovesParts,
+  { manager, volumes: { handover } }: ReceivedMovesOptions,
   nodeIds: readonly string[],
   signal: AbortSignal,
 ): Promise<ReceivedMove[]> {
@@ -504,7 +501,7 @@ export async function listMoves(
  * cannot. Otherwise the workload is removed, and the copies are set aside.
  */
 export async function endMove(
-  { nodeId, manager, volumes: { handover }, registers: { records } }: ReceivedMovesParts,
+  { nodeId, manager, volumes: { handover }, registers: { records } }: ReceivedMovesOptions,
   { id, from, volumeIds, isKept }: Omit<EndMoveRequest, "$typeName">,
 ): Promise<void> {
   const known = () => volumeIds.flatMap((each) => records.get(each) ?? []);

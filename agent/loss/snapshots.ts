@@ -32,13 +32,13 @@ import type { Writers } from "../records/core/writers.ts";
 import { isOfGroup } from "../volumes/service_groups.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import { replicaName } from "../spec/replica_name.ts";
-import type { NodeFacts, ReceivedMove, Snapshot, VolumeFacts, WorkloadFacts } from "./core/snapshot.ts";
+import type { NodeInfo, ReceivedMove, Snapshot, VolumeInfo, WorkloadInfo } from "./core/snapshot.ts";
 
 /** Maximum number of nodes that are asked for their backups at once. */
 const MAX_ASKED = 32;
 
-/** Dependencies of {@linkcode Snapshots}. */
-export interface SnapshotsParts {
+/** Options of {@linkcode Snapshots}. */
+export interface SnapshotsOptions {
   core: Pick<ClusterCore, "nodes" | "list" | "find" | "headcount" | "isStopped">;
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
   apps: Pick<AppStore, "names" | "rollout" | "record" | "revision" | "groupOf">;
@@ -55,10 +55,10 @@ export interface SnapshotsParts {
 
 /** Describes the cluster from this node's records and its view of the members. */
 export class Snapshots {
-  readonly #parts: SnapshotsParts;
+  readonly #options: SnapshotsOptions;
 
-  constructor(parts: SnapshotsParts) {
-    this.#parts = parts;
+  constructor(options: SnapshotsOptions) {
+    this.#options = options;
   }
 
   /**
@@ -66,8 +66,8 @@ export class Snapshots {
    * the undecided moves that nodes have reported, by their id.
    */
   take(moves: ReadonlyMap<string, readonly ReceivedMove[]> = new Map()): Snapshot {
-    const { core, volumeRecords, backupRecords } = this.#parts;
-    const offsite = this.#parts.offsite.state();
+    const { core, volumeRecords, backupRecords } = this.#options;
+    const offsite = this.#options.offsite.state();
     const places = Map.groupBy(backupRecords.places(), ({ volume }) => volume);
     const registers = volumeRecords.registers().map((value) =>
       decidedValue(value, value.joint?.volumes.flatMap((id) => volumeRecords.get(id) ?? []) ?? []) ?? value
@@ -98,23 +98,23 @@ export class Snapshots {
       if (hasEnded(state) || status === "stopping") return [];
       const move = moves.get(nodeId)?.find((each) => each.id === id);
       const whole = template ?? completeRequest(state) ??
-        this.#parts.requestRecords.ofNode(move?.from ?? nodeId)?.copies.get(id)?.request;
-      const facts = describe(state, { whole, nodeId });
-      if (move === undefined) return facts;
+        this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.copies.get(id)?.request;
+      const info = describe(state, { whole, nodeId });
+      if (move === undefined) return info;
       const moved = volumes.filter(({ register }) => move.volumeIds.includes(register.id));
-      return { ...facts, move, volumes: [...new Set([...facts.volumes, ...moved])] };
+      return { ...info, move, volumes: [...new Set([...info.volumes, ...moved])] };
     });
     for (const [id, whole] of replicas) {
       if (core.isStopped(id)) continue;
       workloads.push(describe(create(WorkloadStateSchema, { id, sourceRequest: whole }), { whole }));
     }
-    const suspended = this.#parts.records.writers.suspendedKeys().size;
+    const suspended = this.#options.records.writers.suspendedKeys().size;
     return { nowMs: Date.now(), headcount: core.headcount, nodes, workloads, volumes, offsite, suspended };
   }
 
   /** Asks the live nodes that store backups of these volumes for their times. Rejects only if `signal` aborts. */
-  async addBackups({ nodes }: Snapshot, volumes: Iterable<VolumeFacts>, signal: AbortSignal): Promise<void> {
-    const { backupRecords, repositoryNodes, log } = this.#parts;
+  async addBackups({ nodes }: Snapshot, volumes: Iterable<VolumeInfo>, signal: AbortSignal): Promise<void> {
+    const { backupRecords, repositoryNodes, log } = this.#options;
     const all = [...volumes].flatMap(({ register, places }) =>
       places.map((place) => ({ id: register.id, place }))
     );
@@ -136,9 +136,9 @@ export class Snapshots {
   }
 
   /** Returns the nodes that gossip or the records of members know, and those of `mentioned` that neither does. */
-  #nodes(mentioned: readonly { id: string; name: string }[]): Map<string, NodeFacts> {
-    const { core, enrolled } = this.#parts;
-    const nodes = new Map<string, NodeFacts>();
+  #nodes(mentioned: readonly { id: string; name: string }[]): Map<string, NodeInfo> {
+    const { core, enrolled } = this.#options;
+    const nodes = new Map<string, NodeInfo>();
     for (const { id, name } of [...mentioned, ...enrolled.everyone]) {
       const life = enrolled.isDenied(id) ? "revoked" : "unreachable";
       const free = { milliCpus: 0, memoryMib: 0 };
@@ -167,7 +167,7 @@ export class Snapshots {
 
   /** Returns the requests of the replicas that should run, by id. Omits those about which a rollout decides. */
   #replicas(): Map<string, VmSpawnRequest> {
-    const { apps } = this.#parts;
+    const { apps } = this.#options;
     const requests = new Map<string, VmSpawnRequest>();
     for (const application of apps.names) {
       const rollout = apps.rollout(application)?.value;
@@ -195,9 +195,9 @@ export class Snapshots {
 
   /** Returns a function that describes a workload. `whole` is its complete request, if this node has it. */
   #describer(
-    volumes: readonly VolumeFacts[],
-  ): (state: WorkloadState, known: { whole?: VmSpawnRequest; nodeId?: string }) => WorkloadFacts {
-    const { apps, imageRecords, folders } = this.#parts;
+    volumes: readonly VolumeInfo[],
+  ): (state: WorkloadState, known: { whole?: VmSpawnRequest; nodeId?: string }) => WorkloadInfo {
+    const { apps, imageRecords, folders } = this.#options;
     const byName = Map.groupBy(volumes, ({ register }) => register.name);
     const ofSlots = [...byName.keys()].filter(isOfSlot);
     const uses = folders.uses();

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { Snapshots, type SnapshotsParts } from "./snapshots.ts";
+import { Snapshots, type SnapshotsOptions } from "./snapshots.ts";
 
 Deno.test("the volumes of a group share its fate also if no workload mounts them", () => {
   const holders = { html: "n1", logs: "n1", joining: "n2", other: "n1" };
@@ -18,7 +18,7 @@ Deno.test("the volumes of a group share its fate also if no workload mounts them
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
-  } as unknown as SnapshotsParts).take();
+  } as unknown as SnapshotsOptions).take();
   assert.deepEqual(workloads[0].volumes.map(({ register }) => register.name), ["html", "logs"]);
 });
 
@@ -39,6 +39,6 @@ Deno.test("a snapshot has the outcome of an interrupted move, and its copy on th
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
     records: { writers: { suspendedKeys: () => new Set() } },
-  } as unknown as SnapshotsParts).take();
+  } as unknown as SnapshotsOptions).take();
   assert.deepEqual([volumes[0].register.holder, workloads.map(({ nodeId }) => nodeId)], ["n2", ["n2"]]);
 });

@@ -24,7 +24,7 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { MAX_PROBLEM_LENGTH } from "./limits.ts";
 import type { OffsiteRecords, Settings } from "./offsite_records.ts";
 import { claimTarget, TargetRepository } from "./target_repository.ts";
-import { imageSnapshot, loadedVersions, type SavedImagesParts, uploadImage } from "./saved_images.ts";
+import { imageSnapshot, loadedVersions, type SavedImagesOptions, uploadImage } from "./saved_images.ts";
 import { savedRecords } from "./saved_records.ts";
 import {
   backupsIn,
@@ -41,12 +41,16 @@ import { isRecoverable, type Upload } from "./uploader.ts";
 
 /** Interval for checking whether a backup is due, milliseconds. */
 const POLL_MS = 5_000;
+/** Maximum number of nodes that upload at once. */
+const MAX_UPLOADS = 16;
+/** Maximum number of applications whose snapshots are taken at once. */
+const MAX_STAGED = 4;
 
-/** Dependencies of {@linkcode Coordinator}. */
-export interface CoordinatorParts extends ClusterBackupParts {
+/** Options of {@linkcode Coordinator}. */
+export interface CoordinatorOptions extends ClusterSources {
   /** This node's directory for offsite backups. */
   dir: string;
-  core: ClusterBackupParts["core"] & Pick<ClusterCore, "arbiters">;
+  core: ClusterSources["core"] & Pick<ClusterCore, "arbiters">;
   offsiteRecords: OffsiteRecords;
   recordSync: Pick<RecordSync, "isBehind">;
   events: Pick<ClusterEvents, "emit">;
@@ -57,18 +61,18 @@ export interface CoordinatorParts extends ClusterBackupParts {
 
 /** Makes the offsite backups of the cluster and removes expired ones, while this node ranks first by rendezvous hashing. */
 export class Coordinator implements AsyncDisposable {
-  readonly #parts: CoordinatorParts;
+  readonly #options: CoordinatorOptions;
   readonly #lock = new KeyedLock();
   readonly #closing = new AbortController();
   #polling: Promise<void> = Promise.resolve();
 
-  constructor(parts: CoordinatorParts) {
-    this.#parts = parts;
+  constructor(options: CoordinatorOptions) {
+    this.#options = options;
   }
 
   /** Id of the node that coordinates. */
   get nodeId(): string {
-    return this.#parts.core.arbiters("offsite", 1).at(0) ?? this.#parts.nodeId;
+    return this.#options.core.arbiters("offsite", 1).at(0) ?? this.#options.nodeId;
   }
 
   /** Starts the periodic backups. */
@@ -89,7 +93,7 @@ export class Coordinator implements AsyncDisposable {
   }
 
   async #poll(): Promise<void> {
-    const { offsiteRecords, recordSync, nodeId, scheduleClock, log } = this.#parts;
+    const { offsiteRecords, recordSync, nodeId, scheduleClock, log } = this.#options;
     const { signal } = this.#closing;
     while (!signal.aborted) {
       let pauseMs = POLL_MS;
@@ -110,7 +114,7 @@ export class Coordinator implements AsyncDisposable {
   }
 
   async #attempt(signal: AbortSignal): Promise<SavedCluster> {
-    const { dir, offsiteRecords, scheduleClock } = this.#parts;
+    const { dir, offsiteRecords, scheduleClock } = this.#options;
     offsiteRecords.requireConfirmed("back up the cluster");
     const settings = offsiteRecords.required("back up the cluster");
     const known = offsiteRecords.progress(settings.target);
@@ -118,7 +122,7 @@ export class Coordinator implements AsyncDisposable {
     let progress = known;
     try {
       await using repository = await TargetRepository.open(settings.target, { dir, signal });
-      const written = await backUpCluster(this.#parts, { repository, settings, knownLabel: known.label });
+      const written = await backUpCluster(this.#options, { repository, settings, knownLabel: known.label });
       progress = withBackup(known, written);
       await offsiteRecords.putProgress(progress);
       let problem = "";
@@ -154,7 +158,7 @@ export class Coordinator implements AsyncDisposable {
     repository: TargetRepository,
     { settings, progress }: { settings: Settings; progress: OffsiteProgress },
   ): Promise<OffsiteProgress> {
-    const nowMs = this.#parts.nowMs();
+    const nowMs = this.#options.nowMs();
     const snapshots = await repository.list();
     if (newestMark(snapshots)?.owner !== settings.owner) return progress;
     const expired = new Set(expiredSnapshots(snapshots, settings));
@@ -173,7 +177,7 @@ export class Coordinator implements AsyncDisposable {
   }
 
   async #record(before: OffsiteProgress, progress: OffsiteProgress): Promise<void> {
-    const { offsiteRecords, events, nodeName } = this.#parts;
+    const { offsiteRecords, events, nodeName } = this.#options;
     await offsiteRecords.putProgress(progress);
     if (progress.problem === before.problem) return;
     const value = progress.problem || "the offsite backups are complete again";
@@ -207,13 +211,8 @@ export function isDue(
   return Math.abs(nowMs - Number(sinceMs)) >= waitMs;
 }
 
-/** Maximum number of nodes that upload at once. */
-const MAX_UPLOADS = 16;
-/** Maximum number of applications whose snapshots are taken at once. */
-const MAX_STAGED = 4;
-
-/** Dependencies of {@linkcode backUpCluster}. */
-export interface ClusterBackupParts extends SavedImagesParts {
+/** What {@linkcode backUpCluster} reads, and how it reaches the nodes. */
+export interface ClusterSources extends SavedImagesOptions {
   core: Pick<ClusterCore, "list" | "nodes" | "hasMajority">;
   records: Pick<Records, "list" | "open">;
   volumeRecords: Pick<VolumeRecords, "registers" | "get">;
@@ -244,10 +243,10 @@ export interface WrittenBackup {
  * Only that makes it a backup. A volume that cannot be uploaded keeps the data of the previous one, and is named among the problems.
  */
 export async function backUpCluster(
-  parts: ClusterBackupParts,
+  sources: ClusterSources,
   { repository, settings, knownLabel }: ClusterBackupOptions,
 ): Promise<WrittenBackup> {
-  const { core, volumeRecords, nowMs } = parts;
+  const { core, volumeRecords, nowMs } = sources;
   const { target: { url }, everySeconds, keep, keepDaily } = settings;
   const { signal } = repository;
   const before = await repository.list();
@@ -263,7 +262,7 @@ export async function backUpCluster(
     });
   }
   const label = nextLabel(before, { ...mark, nowMs: nowMs() });
-  const [beganMs, records, versions] = [nowMs(), savedRecords(parts.records), loadedVersions(parts)];
+  const [beganMs, records, versions] = [nowMs(), savedRecords(sources.records), loadedVersions(sources)];
   const registers = volumeRecords.registers().filter(({ holder }) => holder !== "");
   const standalone = core.list().filter(({ workload, workload: { sourceRequest } }) =>
     !hasEnded(workload) && sourceRequest !== undefined && isRecoverable(sourceRequest)
@@ -272,12 +271,12 @@ export async function backUpCluster(
     ...registers.map(({ holder }) => holder),
     ...standalone.map(({ nodeId }) => nodeId),
   ]);
-  const problems = await stageApplications(parts, { label, signal });
-  const uploaded = await uploadAll(parts, { nodeIds, label, signal });
+  const problems = await stageApplications(sources, { label, signal });
+  const uploaded = await uploadAll(sources, { nodeIds, label, signal });
   problems.push(...uploaded.problems);
   for (const version of versions) {
     if (imageSnapshot(before, version.digest) !== undefined) continue;
-    const reason = await uploadImage(version, { ...parts, repository, label });
+    const reason = await uploadImage(version, { images: sources.images, repository, label });
     if (reason !== undefined && version.isNeeded) {
       problems.push(`image "${version.reference}" is missing: ${reason}`);
     }
@@ -323,7 +322,7 @@ export async function backUpCluster(
 
 /** Lets the nodes take the snapshots of each application at one moment. Returns the problems; those volumes get moments of their own. */
 async function stageApplications(
-  { core, apps, appVolumes, connect }: ClusterBackupParts,
+  { core, apps, appVolumes, connect }: ClusterSources,
   { label, signal }: { label: string; signal: AbortSignal },
 ): Promise<string[]> {
   const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
@@ -349,7 +348,7 @@ async function stageApplications(
 
 /** Lets nodes upload. Only a full target is an error; all others become problems. */
 async function uploadAll(
-  { core, upload }: ClusterBackupParts,
+  { core, upload }: ClusterSources,
   { nodeIds, label, signal }: { nodeIds: ReadonlySet<string>; label: string; signal: AbortSignal },
 ) {
   const all = { volumes: [] as SavedVolume[], workloads: [] as SavedWorkload[], problems: [] as string[] };

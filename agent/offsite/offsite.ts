@@ -14,8 +14,8 @@ import { claimTarget, mayWrite, newOwnership, TargetRepository } from "./target_
 import { backupsIn, type ClusterSnapshot, isPartOf, newestMark, type Snapshot, tagOf } from "./snapshots.ts";
 import { newRecoveryKey, parseTargetAddress, type Target, targetError } from "./target.ts";
 
-/** Dependencies of {@linkcode Offsite}. */
-export interface OffsiteParts {
+/** Options of {@linkcode Offsite}. */
+export interface OffsiteOptions {
   dataDir: string;
   /** This node's directory for offsite backups. */
   dir: string;
@@ -53,16 +53,16 @@ export interface BackupChoice {
 
 /** The offsite target of the cluster: its settings, its state, and the backups of single volumes in it. */
 export class Offsite {
-  readonly #parts: OffsiteParts;
+  readonly #options: OffsiteOptions;
   readonly #changes = new KeyedLock();
 
-  constructor(parts: OffsiteParts) {
-    this.#parts = parts;
+  constructor(options: OffsiteOptions) {
+    this.#options = options;
   }
 
   /** Returns the state by the records, without contacting the target; undefined if none is set. */
   state(): OffsiteState | undefined {
-    const { offsiteRecords, scheduleClock } = this.#parts;
+    const { offsiteRecords, scheduleClock } = this.#options;
     const settings = offsiteRecords.settings();
     if (settings === undefined) return undefined;
     const { url, volumesAtMs, ...progress } = offsiteRecords.progress(settings.target);
@@ -80,7 +80,7 @@ export class Offsite {
    */
   set(request: SetOffsiteRequest, signal: AbortSignal): Promise<string | undefined> {
     return this.#changes.run("", async () => {
-      const { offsiteRecords, scheduleClock } = this.#parts;
+      const { offsiteRecords, scheduleClock } = this.#options;
       offsiteRecords.requireConfirmed("change the offsite backups");
       const given = request.target?.url ? request.target : undefined;
       const before = given
@@ -110,7 +110,7 @@ export class Offsite {
    */
   markTarget(signal: AbortSignal): Promise<string | undefined> {
     return this.#changes.run("", async () => {
-      const { dir, offsiteRecords } = this.#parts;
+      const { dir, offsiteRecords } = this.#options;
       const before = offsiteRecords.settings();
       if (before === undefined) return undefined;
       const ownership = newOwnership([before.owner, ...before.formerOwners]);
@@ -141,7 +141,7 @@ export class Offsite {
     nameOrId: string,
     { newName, atMs: wantedMs, signal }: BackupChoice & { newName?: string },
   ): Promise<{ name: string; atMs: number }> {
-    const { volumes, volumeRecords } = this.#parts;
+    const { volumes, volumeRecords } = this.#options;
     await using repository = await this.#open(nameOrId, signal);
     const snapshots = await repository.list();
     const volume = findVolume(nameOrId, { snapshots, holders: volumeRecords.holders(nameOrId) });
@@ -153,7 +153,7 @@ export class Offsite {
   }
 
   #open(volume: string, signal: AbortSignal): Promise<TargetRepository> {
-    const { dir, offsiteRecords } = this.#parts;
+    const { dir, offsiteRecords } = this.#options;
     const { target } = offsiteRecords.required(`restore volume "${volume.slice(0, 128)}"`);
     return TargetRepository.open(target, { dir, signal });
   }
@@ -183,7 +183,7 @@ export class Offsite {
     const { snapshot, workload, target } = saved;
     const fill = async (dir: string) => {
       await using again = await TargetRepository.open(repository.target, {
-        ...this.#parts,
+        dir: this.#options.dir,
         signal: repository.signal,
       });
       await again.restore(snapshot, dir);
@@ -202,7 +202,7 @@ export class Offsite {
       signal: AbortSignal;
     },
   ): Promise<Pick<Settings, "target" | "owner" | "formerOwners">> {
-    const { dir, dataDir } = this.#parts;
+    const { dir, dataDir } = this.#options;
     const { url } = target;
     const refuse = (reason: string) => targetError("precondition", { url, reason });
     const inUse = () =>
@@ -228,7 +228,7 @@ export class Offsite {
       // Not interrupted by the client, because nobody would have the key of the new repository.
       await using creator = await TargetRepository.open(
         { ...target, hostKey: await repository.hostKey() },
-        this.#parts,
+        { dir, signal: this.#options.signal },
       );
       await creator.create();
     } else {

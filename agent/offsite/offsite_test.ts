@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { runCli } from "../../cli/testing/run_cli.ts";
-import { backUpCluster, type ClusterBackupOptions, type ClusterBackupParts, isDue } from "./coordinator.ts";
+import { backUpCluster, type ClusterBackupOptions, type ClusterSources, isDue } from "./coordinator.ts";
 import { MAX_CREDENTIAL_BYTES, MAX_FORMER_OWNERS, MAX_TARGET_RETRIES } from "./limits.ts";
 import { isHopeless, mayWrite, newOwnership, resticFailure } from "./target_repository.ts";
 import {
@@ -108,9 +108,9 @@ Deno.test("a node without a majority does not write after a backup that it does 
     settings: { target: S3, owner: "a", formerOwners: [] },
     knownLabel: "1.1",
   } as unknown as ClusterBackupOptions;
-  const parts = { core: { hasMajority: false } } as ClusterBackupParts;
+  const sources = { core: { hasMajority: false } } as ClusterSources;
   await assert.rejects(
-    backUpCluster(parts, options),
+    backUpCluster(sources, options),
     /members that this node cannot reach have written there/,
   );
 });

@@ -23,16 +23,16 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { withBackup } from "./coordinator.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import { claimTarget, newOwnership, TargetRepository } from "./target_repository.ts";
-import { downloadImage, loadImage, type SavedImagesParts } from "./saved_images.ts";
-import { type RecoveredRecordsParts, recoverRecords } from "./saved_records.ts";
+import { downloadImage, loadImage, type SavedImagesOptions } from "./saved_images.ts";
+import { type RecoveredRecordsOptions, recoverRecords } from "./saved_records.ts";
 import { backupsIn, type ClusterSnapshot, newestMark, type Snapshot } from "./snapshots.ts";
 import type { Target } from "./target.ts";
 
 /** Interval at which the rollouts of the recovered applications are checked, milliseconds. */
 const POLL_MS = 200;
 
-/** Dependencies of {@linkcode Recovery}. */
-export interface RecoveryParts extends SavedImagesParts, RecoveredRecordsParts {
+/** Options of {@linkcode Recovery}. */
+export interface RecoveryOptions extends SavedImagesOptions, RecoveredRecordsOptions {
   /** This node's directory for offsite backups. */
   dir: string;
   apps: AppStore;
@@ -40,7 +40,7 @@ export interface RecoveryParts extends SavedImagesParts, RecoveredRecordsParts {
   core: Pick<ClusterCore, "list" | "find">;
   records: Pick<Records, "list" | "put">;
   offsiteRecords: OffsiteRecords;
-  volumes: Pick<NodeVolumes, "recover">;
+  volumes: Pick<NodeVolumes, "restores">;
   volumeRecords: Pick<VolumeRecords, "holders">;
   placer: Pick<Placer, "place">;
   /** Clock by which backups become due, milliseconds since the epoch. */
@@ -71,11 +71,11 @@ interface Run extends RecoverOptions {
 
 /** Brings an offsite backup back to an empty cluster, with all volumes on this node. */
 export class Recovery {
-  readonly #parts: RecoveryParts;
+  readonly #options: RecoveryOptions;
   readonly #lock = new KeyedLock();
 
-  constructor(parts: RecoveryParts) {
-    this.#parts = parts;
+  constructor(options: RecoveryOptions) {
+    this.#options = options;
   }
 
   /**
@@ -85,13 +85,14 @@ export class Recovery {
    */
   async run(target: Target, options: RecoverOptions): Promise<RecoverOutcome> {
     if (this.#lock.isBusy("")) throw refusal("precondition", "another recovery is in progress");
+    const { onStep, signal } = options;
     const { outcome, applications } = await this.#lock.run("", () => this.#recover(target, options));
-    for (const name of applications) await this.#follow(name, { ...options, outcome });
+    for (const name of applications) await this.#follow(name, { outcome, onStep, signal });
     return outcome;
   }
 
   async #recover(target: Target, options: RecoverOptions) {
-    const { dir, offsiteRecords, signal: stopping } = this.#parts;
+    const { dir, offsiteRecords, signal: stopping } = this.#options;
     const begun = offsiteRecords.recovery;
     if (begun === undefined) this.#requireEmpty();
     const interrupted = new AbortController();
@@ -108,7 +109,8 @@ export class Recovery {
     const saved = await repository.readCluster(backup.id);
     const warnings = saved.problems.map((problem) => `the backup was incomplete: ${problem}`);
     const outcome = create(RecoverOutcomeSchema, { atMs: saved.atMs, warnings });
-    const run = { ...options, repository, snapshots, backup, saved, outcome };
+    const { isReadOnly, onStep, signal } = options;
+    const run = { isReadOnly, onStep, signal, repository, snapshots, backup, saved, outcome };
     options.onStep(
       `${resumed ? "continuing with" : "found"} the backup of ${new Date(backup.atMs).toISOString()}`,
     );
@@ -118,7 +120,7 @@ export class Recovery {
     }
     let hasChanged = resumed !== undefined;
     try {
-      await this.#parts.volumes.recover(await this.#volumes(run), async () => {
+      await this.#options.volumes.restores.recover(await this.#volumes(run), async () => {
         scope.signal.throwIfAborted();
         requireEmpty();
         options.signal.removeEventListener("abort", interrupt);
@@ -134,7 +136,7 @@ export class Recovery {
 
   /** Returns the volumes that are still to be recovered. */
   async #volumes({ saved, repository, outcome, onStep }: Run): Promise<RecoveredVolume[]> {
-    const present = new Set(this.#parts.volumeRecords.holders().map(({ id }) => id));
+    const present = new Set(this.#options.volumeRecords.holders().map(({ id }) => id));
     const volumes: RecoveredVolume[] = [];
     for (
       const { id, name, snapshot, generation, epoch, workload, target, ...volume } of withUniqueNames(
@@ -161,7 +163,7 @@ export class Recovery {
   /** Recovers all that is no volume. Returns the names of the applications. */
   async #complete(run: Run): Promise<string[]> {
     const { repository, snapshots, backup, saved, outcome, isReadOnly, onStep } = run;
-    const { offsiteRecords, scheduleClock } = this.#parts;
+    const { nodeId, nodeName, images, imageRecords, offsiteRecords, scheduleClock, signal } = this.#options;
     const former = newestMark(snapshots)?.owner;
     const ownership = newOwnership(former === undefined ? [] : [former]);
     if (!isReadOnly) {
@@ -175,10 +177,10 @@ export class Recovery {
     }
     for (const image of saved.images) {
       onStep(`loading image ${image.names.at(0) ?? image.digest}`);
-      const problem = await loadImage(image, { ...this.#parts, repository });
+      const problem = await loadImage(image, { nodeId, nodeName, images, imageRecords, repository, signal });
       if (problem !== undefined) outcome.problems.push(problem);
     }
-    const applications = await recoverRecords(saved.records, this.#parts);
+    const applications = await recoverRecords(saved.records, this.#options);
     for (const { id, request } of saved.workloads) await this.#start(id, request!, run);
     // Last, because a backup of a cluster that is half recovered would become the newest one.
     if (!isReadOnly) {
@@ -201,7 +203,7 @@ export class Recovery {
   }
 
   async #start(id: string, request: VmSpawnRequest, { outcome, onStep }: Run): Promise<void> {
-    const { core, placer, signal } = this.#parts;
+    const { core, placer, signal } = this.#options;
     const name = request.name || id;
     onStep(`starting workload ${name}`);
     outcome.warnings.push(...folderWarnings(name, request));
@@ -219,9 +221,9 @@ export class Recovery {
   /** Waits for the end of an application's rollout, and adds it to the outcome. */
   async #follow(
     name: string,
-    { outcome, onStep, signal }: RecoverOptions & Pick<Run, "outcome">,
+    { outcome, onStep, signal }: Pick<Run, "outcome" | "onStep" | "signal">,
   ): Promise<void> {
-    const { apps, urls } = this.#parts;
+    const { apps, urls } = this.#options;
     onStep(`starting application ${name}`);
     for (;; await setTimeout(POLL_MS, undefined, { signal })) {
       const [record, rollout] = [apps.record(name), apps.rollout(name)?.value];
@@ -243,7 +245,7 @@ export class Recovery {
 
   /** Throws `precondition` if the cluster has anything that a recovery could replace, or that could be in its way. */
   #requireEmpty(): void {
-    const { apps, core, volumeRecords, schedules, records, offsiteRecords } = this.#parts;
+    const { apps, core, volumeRecords, schedules, records, offsiteRecords } = this.#options;
     const found = Object.entries({
       applications: apps.names.size,
       workloads: core.list().length,

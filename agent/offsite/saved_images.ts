@@ -14,7 +14,7 @@ import type { TargetRepository } from "./target_repository.ts";
 const IMAGE_FILE = "image.tar";
 
 /** Dependencies of the functions of this file. */
-export interface SavedImagesParts {
+export interface SavedImagesOptions {
   nodeId: string;
   nodeName: string;
   core: Pick<ClusterCore, "list">;
@@ -33,7 +33,7 @@ export interface LoadedVersion extends Pick<SavedImage, "digest" | "names"> {
 }
 
 /** Returns the images that were loaded from archives, with the earlier versions to which anything refers. */
-export function loadedVersions({ core, apps, schedules, imageRecords }: SavedImagesParts): LoadedVersion[] {
+export function loadedVersions({ core, apps, schedules, imageRecords }: SavedImagesOptions): LoadedVersion[] {
   const versions = new Map<string, LoadedVersion>();
   const versionOf = (digest: string, reference: string) => {
     if (!versions.has(digest)) versions.set(digest, { digest, reference, names: [], isNeeded: false });
@@ -74,7 +74,7 @@ export function imageSnapshot(snapshots: readonly Snapshot[], digest: string): S
 /** Stores an image in a target. Returns the reason if this node cannot get it, and throws the errors of the target. */
 export async function uploadImage(
   { digest, reference }: LoadedVersion,
-  { images, repository, label }: Pick<SavedImagesParts, "images"> & {
+  { images, repository, label }: Pick<SavedImagesOptions, "images"> & {
     repository: TargetRepository;
     label: string;
   },
@@ -101,9 +101,10 @@ export async function downloadImage({ snapshot }: SavedImage, repository: Target
 /** Loads an image after {@linkcode downloadImage}. Returns the reason if it is for another platform. */
 export async function loadImage(
   { snapshot, digest, names }: SavedImage,
-  { repository, signal, ...parts }: SavedImagesParts & { repository: TargetRepository; signal: AbortSignal },
+  { nodeId, nodeName, images, imageRecords, repository, signal }:
+    & Omit<SavedImagesOptions, "core" | "apps" | "schedules">
+    & { repository: TargetRepository; signal: AbortSignal },
 ): Promise<string | undefined> {
-  const { images, imageRecords, nodeId, nodeName } = parts;
   const dir = `${repository.workDir}/${snapshot}`;
   try {
     for (const name of names) {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { ImageRecords } from "../images/image_records.ts";
 import { memoryStore } from "../records/testing.ts";
-import { loadedVersions, type SavedImagesParts } from "./saved_images.ts";
+import { loadedVersions, type SavedImagesOptions } from "./saved_images.ts";
 
 Deno.test("an earlier version of an image is saved with each repository that uses it", async () => {
   await using records = await memoryStore();
@@ -14,7 +14,7 @@ Deno.test("an earlier version of an image is saved with each repository that use
     apps: { names: new Set() },
     schedules: { list: () => requests },
     imageRecords,
-  } as unknown as SavedImagesParts);
+  } as unknown as SavedImagesOptions);
   assert.deepEqual(versions.map(({ digest, names }) => [digest, names.toSorted()]), [
     ["new", names],
     ["old", ["r.example/web@old", "r.example/worker@old"]],

@@ -22,7 +22,7 @@ const COPIED = [
 ];
 
 /** Dependencies of {@linkcode recoverRecords}. */
-export interface RecoveredRecordsParts {
+export interface RecoveredRecordsOptions {
   records: Pick<Records, "put">;
   apps: Pick<AppStore, "record" | "revisions" | "rollout" | "addRevision" | "putRollout" | "putRecord">;
   newId: () => string;
@@ -42,12 +42,14 @@ export function savedRecords(records: Pick<Records, "list" | "open">): SavedReco
  */
 export async function recoverRecords(
   saved: readonly SavedRecord[],
-  parts: RecoveredRecordsParts,
+  options: RecoveredRecordsOptions,
 ): Promise<string[]> {
   const copy = async (prefixes: readonly string[]) => {
     for (const prefix of prefixes) {
       const found = saved.filter(({ key }) => key.startsWith(prefix));
-      await Promise.all(found.map(({ key, value, isSecret }) => parts.records.put(key, value, { isSecret })));
+      await Promise.all(
+        found.map(({ key, value, isSecret }) => options.records.put(key, value, { isSecret })),
+      );
     }
   };
   await copy(COPIED);
@@ -57,10 +59,10 @@ export async function recoverRecords(
     const { isRemoving, revision } = fromBinary(AppRecordSchema, value);
     if (isRemoving) continue;
     names.push(name);
-    if (parts.apps.record(name) !== undefined) continue;
+    if (options.apps.record(name) !== undefined) continue;
     await copy(APP_PARTS.map((prefix) => `${prefix}${name}/`));
     const rollout = saved.find((each) => each.key === `${ROLLOUT}${name}`)?.value ?? new Uint8Array();
-    await rollOutAgain(name, { desired: revision, rollout }, parts);
+    await rollOutAgain(name, { desired: revision, rollout }, options);
   }
   return names;
 }
@@ -68,7 +70,7 @@ export async function recoverRecords(
 async function rollOutAgain(
   name: string,
   saved: { desired: string; rollout: Uint8Array },
-  { apps, newId, nowMs }: RecoveredRecordsParts,
+  { apps, newId, nowMs }: RecoveredRecordsOptions,
 ): Promise<void> {
   const { revision, phase, serving, completedIds, failures } = fromBinary(AppRolloutSchema, saved.rollout);
   const hasFailed = phase === "failed" && revision === saved.desired;

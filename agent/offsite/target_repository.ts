@@ -41,6 +41,12 @@ const NETWORK_FILES = [
   "pki/ca-trust",
 ]
   .map((name) => `/etc/${name}`);
+/** SFTP has no code for a full disk: OpenSSH answers a write with the general one. */
+const FULL =
+  /no space left|quota|insufficient storage|storage ?full|minimum free|\(507\)|Write.*SSH_FX_FAILURE/i;
+const MISSING = /does not exist|no such file|not found|\(404\)/i;
+const RETRY = /^(.+?) returned error, retrying after [^:]+: /;
+const MAX_REASON_LENGTH = 300;
 
 /** Options of {@linkcode TargetRepository.open}. */
 export interface TargetRepositoryOptions {
@@ -301,18 +307,6 @@ export class TargetRepository implements AsyncDisposable {
   }
 }
 
-/** Returns the id of a snapshot. Throws `invalid` for other text, which restic could take for an option. */
-function checked(snapshot: string): string {
-  if (isSnapshot(snapshot)) return snapshot;
-  throw new RuntimeError("invalid", `Cannot use snapshot "${snapshot.slice(0, 64)}": it is no id`);
-}
-
-function* batches(snapshots: readonly string[]): Generator<string[]> {
-  for (let at = 0; at < snapshots.length; at += IDS_AT_ONCE) {
-    yield snapshots.slice(at, at + IDS_AT_ONCE).map(checked);
-  }
-}
-
 /** The id of a cluster as a writer, and the ids whose marks it may replace. */
 export type Ownership = Pick<Settings, "owner" | "formerOwners">;
 
@@ -346,13 +340,6 @@ export async function claimTarget(
   await repository.mark(mark);
   return mark;
 }
-
-/** SFTP has no code for a full disk: OpenSSH answers a write with the general one. */
-const FULL =
-  /no space left|quota|insufficient storage|storage ?full|minimum free|\(507\)|Write.*SSH_FX_FAILURE/i;
-const MISSING = /does not exist|no such file|not found|\(404\)/i;
-const RETRY = /^(.+?) returned error, retrying after [^:]+: /;
-const MAX_REASON_LENGTH = 300;
 
 /**
  * Returns the error for a failed restic process from its error output: `invalid` for a wrong key, `not-found` without a repository,
@@ -406,4 +393,16 @@ function withoutCredentials(text: string, { credentials, recoveryKey }: Target):
   const { AWS_DEFAULT_REGION: _, RESTIC_REST_USERNAME: __, ...secret } = credentials;
   return [...Object.values(secret), recoveryKey].filter(Boolean)
     .reduce((rest, value) => rest.replaceAll(value, "***"), text.replace(/:\/\/[^/@\s]*:[^/@\s]*@/g, "://"));
+}
+
+/** Returns the id of a snapshot. Throws `invalid` for other text, which restic could take for an option. */
+function checked(snapshot: string): string {
+  if (isSnapshot(snapshot)) return snapshot;
+  throw new RuntimeError("invalid", `Cannot use snapshot "${snapshot.slice(0, 64)}": it is no id`);
+}
+
+function* batches(snapshots: readonly string[]): Generator<string[]> {
+  for (let at = 0; at < snapshots.length; at += IDS_AT_ONCE) {
+    yield snapshots.slice(at, at + IDS_AT_ONCE).map(checked);
+  }
 }

@@ -31,8 +31,11 @@ import type { OffsiteRecords } from "./offsite_records.ts";
 import { isLabel } from "./snapshots.ts";
 import { TargetRepository } from "./target_repository.ts";
 
-/** Dependencies of {@linkcode Uploader}. */
-export interface UploaderParts extends StagingOptions {
+/** File in the repository with the id of each volume's newest snapshot, by volume id. It also shows that the repository is complete. */
+const NEWEST_FILE = "newest.json";
+
+/** Options of {@linkcode Uploader}. */
+export interface UploaderOptions extends StagingOptions {
   manager: Pick<WorkloadManager, "list" | "volumes" | "usersOf" | "whilePaused">;
   volumes: Pick<NodeVolumes, "confirm">;
   volumeRecords: Pick<VolumeRecords, "get">;
@@ -54,19 +57,19 @@ interface Session {
 
 /** Does this node's part of an offsite backup: takes snapshots of its volumes on its own disk, and copies them to the target. */
 export class Uploader implements AsyncDisposable {
-  readonly #parts: UploaderParts;
+  readonly #options: UploaderOptions;
   readonly #lock = new KeyedLock();
   readonly #closing = new AbortController();
   /** The volumes that have a snapshot for the backup with this label, by name. */
   #staged = { label: "", volumes: new Map<string, SavedVolume>() };
 
-  constructor(parts: UploaderParts) {
-    this.#parts = parts;
+  constructor(options: UploaderOptions) {
+    this.#options = options;
   }
 
   /** Removes the temporary files of an earlier run of the agent. From now on, frees the disk whenever there is no target. */
   async start(): Promise<void> {
-    const { dir, offsiteRecords, log } = this.#parts;
+    const { dir, offsiteRecords, log } = this.#options;
     const warn = (error: unknown) =>
       log.warn("cannot remove files of offsite backups", { reason: reasonOf(error) });
     await TargetRepository.clean(dir).catch(warn);
@@ -99,7 +102,7 @@ export class Uploader implements AsyncDisposable {
 
   /** Takes snapshots of the volumes that have none for this backup yet, and copies all to the target. Throws its errors. */
   upload(label: string, signal: AbortSignal): Promise<Upload> {
-    const { manager, apps } = this.#parts;
+    const { manager, apps } = this.#options;
     const workloads = manager.list().filter(({ id, spec: { name }, record: { request, outcome } }) =>
       outcome === undefined && isRecoverable(request) && apps.adopted({ id, name }) === undefined
     ).map(({ id, record: { request } }) => create(SavedWorkloadSchema, { id, request }));
@@ -138,13 +141,13 @@ export class Uploader implements AsyncDisposable {
     if (!isLabel(label)) {
       throw new RuntimeError("invalid", "Cannot take part in the backup: its label is malformed");
     }
-    const { dir, offsiteRecords } = this.#parts;
+    const { dir, diskReserve, offsiteRecords } = this.#options;
     using scope = new AbortScope([signal, this.#closing.signal]);
     return await this.#lock.run("", async () => {
       offsiteRecords.requireConfirmed("take part in the backup");
       const { target } = offsiteRecords.required("take part in the backup");
       await using repository = await TargetRepository.open(target, { dir, signal: scope.signal });
-      const staging = await Staging.open(repository, this.#parts);
+      const staging = await Staging.open(repository, { dir, diskReserve });
       if (this.#staged.label !== label) this.#staged = { label, volumes: new Map() };
       return await work({ label, repository, staging });
     }, scope);
@@ -153,7 +156,7 @@ export class Uploader implements AsyncDisposable {
   /** Returns this node's named volumes that have data. */
   async #held(): Promise<NodeVolume[]> {
     const held: NodeVolume[] = [];
-    for (const volume of await this.#parts.manager.volumes()) {
+    for (const volume of await this.#options.manager.volumes()) {
       const { name, path } = volume;
       // The directory exists from the first mount on.
       if (!isAnonymous(name) && path !== undefined && await isDirectory(path)) held.push(volume);
@@ -163,7 +166,7 @@ export class Uploader implements AsyncDisposable {
 
   /** Returns the volumes with these names, and those that workloads use together with them. */
   #withShared(names: readonly string[], held: readonly NodeVolume[]): NodeVolume[] {
-    const active = this.#parts.manager.list().filter(({ record }) => record.outcome === undefined);
+    const active = this.#options.manager.list().filter(({ record }) => record.outcome === undefined);
     const { volumes } = groupWith(names, active, ({ spec }) => volumeNames(spec.mounts));
     return held.filter(({ name }) => volumes.includes(name));
   }
@@ -173,9 +176,9 @@ export class Uploader implements AsyncDisposable {
     volumes: readonly NodeVolume[],
     { label, staging, repository: { signal }, meet }: Session & Pick<Party, "meet">,
   ): Promise<void> {
-    const { manager, volumeRecords, nowMs } = this.#parts;
+    const { manager, volumeRecords, nowMs } = this.#options;
     const confirmedCopy = async ({ id, name }: NodeVolume) => {
-      await this.#parts.volumes.confirm(name, signal);
+      await this.#options.volumes.confirm(name, signal);
       return volumeRecords.get(id)?.copyId;
     };
     const copyIds = [];
@@ -237,7 +240,7 @@ export class Uploader implements AsyncDisposable {
     }
     await staging.prune(new Set(held.map(({ id }) => id)), signal).catch(async (error) => {
       signal.throwIfAborted();
-      this.#parts.log.warn("cannot prune the snapshots of offsite backups", { reason: reasonOf(error) });
+      this.#options.log.warn("cannot prune the snapshots of offsite backups", { reason: reasonOf(error) });
       await staging.discard();
     });
   }
@@ -248,11 +251,8 @@ export function isRecoverable({ replica, job, restart }: VmSpawnRequest): boolea
   return replica === undefined && job === undefined && restart !== "no";
 }
 
-/** File in the repository with the id of each volume's newest snapshot, by volume id. It also shows that the repository is complete. */
-const NEWEST_FILE = "newest.json";
-
 /** Options of {@linkcode Staging.open}. */
-export interface StagingOptions {
+interface StagingOptions {
   /** This node's directory for offsite backups. */
   dir: string;
   /** Fraction of the disk that must stay free. */
@@ -263,7 +263,7 @@ export interface StagingOptions {
  * The repository on this node's own disk in which its volumes are backed up before they are copied to the target, so that no workload
  * is paused for a slow or silent target. It keeps only the newest snapshot of each volume, and can be deleted at any time.
  */
-export class Staging {
+class Staging {
   readonly restic: Restic;
   readonly path: string;
   /** Options with which {@linkcode restic} uses the repository. */

@@ -3,7 +3,7 @@ import { silentLog } from "../../runtime/lib/log.ts";
 import type { PauseWork } from "../workloads/pause.ts";
 import { newRecoveryKey } from "./target.ts";
 import { TargetRepository } from "./target_repository.ts";
-import { Uploader, type UploaderParts } from "./uploader.ts";
+import { Uploader, type UploaderOptions } from "./uploader.ts";
 
 Deno.test("a volume whose data is replaced during its snapshot is not uploaded", async () => {
   await using stack = new AsyncDisposableStack();
@@ -32,7 +32,7 @@ Deno.test("a volume whose data is replaced during its snapshot is not uploaded",
       offsiteRecords: { required: () => ({ target }), requireConfirmed() {} },
       nowMs: Date.now,
       log: silentLog,
-    } as unknown as UploaderParts),
+    } as unknown as UploaderOptions),
   );
 
   const { volumes, problems } = await uploader.upload("1.1", signal);

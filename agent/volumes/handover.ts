@@ -7,8 +7,8 @@ import type { Register, Update } from "./core/register.ts";
 import { wentBack } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 
-/** Dependencies of {@linkcode Handover}. */
-export interface HandoverParts {
+/** Options of {@linkcode Handover}. */
+export interface HandoverOptions {
   store: VolumeStore;
   taken: TakenVolumes;
   copies: VolumeCopies;
@@ -20,10 +20,10 @@ export interface HandoverParts {
  * begins the next epoch. Anonymous volumes have no register, and follow their workload.
  */
 export class Handover {
-  readonly #parts: HandoverParts;
+  readonly #options: HandoverOptions;
 
-  constructor(parts: HandoverParts) {
-    this.#parts = parts;
+  constructor(options: HandoverOptions) {
+    this.#options = options;
   }
 
   /**
@@ -31,7 +31,7 @@ export class Handover {
    * voters cannot store a change, so that the move fails before it interrupts the workload.
    */
   async describe(name: string, signal: AbortSignal): Promise<(Epoch & { id: string }) | undefined> {
-    const { copies } = this.#parts;
+    const { copies } = this.#options;
     if (isAnonymous(name)) return undefined;
     const { register } = await copies.require(name, { signal });
     await copies.cluster.registers.change(register, (current) => current);
@@ -41,7 +41,7 @@ export class Handover {
 
   /** Stores that this node gives up its copies. It mounts them again only after it has begun the next epoch itself. */
   async release(names: readonly string[]): Promise<void> {
-    const { store, copies } = this.#parts;
+    const { store, copies } = this.#options;
     await Promise.all(
       names.filter((name) => !isAnonymous(name)).map((name) =>
         copies.lock.run(name, () => store.mark(name, "released", true))
@@ -51,7 +51,7 @@ export class Handover {
 
   /** Deletes a released copy after its new holder has confirmed that it has the volume. */
   async discard(name: string): Promise<void> {
-    const { store, copies } = this.#parts;
+    const { store, copies } = this.#options;
     await copies.lock.run(name, async () => {
       const volume = await store.get(name);
       if (isAnonymous(name) || volume?.isReleased) await copies.discard(name);
@@ -63,7 +63,7 @@ export class Handover {
    * `unavailable` while that is undecided. Idempotent.
    */
   accept(names: readonly string[], from: string): Promise<string[]> {
-    const { copies } = this.#parts;
+    const { copies } = this.#options;
     return this.#accept(names, { from, step: (copy) => handOver(copy, { from, to: copies.holding(copy) }) });
   }
 
@@ -76,7 +76,7 @@ export class Handover {
     names: readonly string[],
     { from, isKept }: { from: string; isKept: boolean },
   ): Promise<void> {
-    const { copies, nowMs } = this.#parts;
+    const { copies, nowMs } = this.#options;
     const step = (copy: VolumeCopy, atMs: number): Update => (current) =>
       isKept && current.holder === from && current.copyId === ""
         ? takeOver(current, { ...copies.holding(copy), ...rewind(current, { atMs, untilMs: nowMs() }) })(
@@ -92,13 +92,13 @@ export class Handover {
 
   /** Returns the volumes among these of which node `from` has sent a complete copy, with the time of its data in milliseconds since 1970. */
   async received(names: readonly string[], from: string): Promise<{ id: string; atMs: number }[]> {
-    const volumes = await Promise.all(names.map((name) => this.#parts.taken.received(name, from)));
+    const volumes = await Promise.all(names.map((name) => this.#options.taken.received(name, from)));
     return volumes.flatMap((each) => each?.copy ? { id: each.copy.volumeId, atMs: each.createdAtMs } : []);
   }
 
   /** Makes received copies unavailable to workloads; see {@linkcode TakenVolumes.withdraw}. */
   withdraw(names: readonly string[], options: { isRefused: boolean }): Promise<void> {
-    const { taken, copies } = this.#parts;
+    const { taken, copies } = this.#options;
     return copies.lockAll(names, async () => {
       for (const name of names) await taken.withdraw(name, options);
     });
@@ -106,7 +106,7 @@ export class Handover {
 
   /** Reports whether this node has accepted all of these volumes. */
   async areOwn(names: readonly string[]): Promise<boolean> {
-    const volumes = await Promise.all(names.map((name) => this.#parts.store.get(name)));
+    const volumes = await Promise.all(names.map((name) => this.#options.store.get(name)));
     return names.length > 0 && volumes.every((volume) => this.#isOwn(volume));
   }
 
@@ -115,7 +115,7 @@ export class Handover {
    * {@linkcode accept} then changes no register.
    */
   async areDecided(names: readonly string[], from: string): Promise<boolean> {
-    const { store, taken, copies } = this.#parts;
+    const { store, taken, copies } = this.#options;
     if (!copies.hasJoined) return false;
     const volumes = await Promise.all(
       names.map(async (name) => await taken.received(name, from) ?? await store.get(name)),
@@ -131,7 +131,7 @@ export class Handover {
     names: readonly string[],
     { from, step }: { from: string; step: (copy: VolumeCopy, atMs: number) => Update },
   ): Promise<string[]> {
-    const { store, taken, copies } = this.#parts;
+    const { store, taken, copies } = this.#options;
     return copies.lockAll(names, async () => {
       const received = (await Promise.all(names.map((name) => taken.received(name, from)))).filter((volume) =>
         volume !== undefined
@@ -152,13 +152,13 @@ export class Handover {
   }
 
   #registerOf(name: string, { volumeId }: VolumeCopy): Register {
-    const known = this.#parts.copies.cluster.registers.records.get(volumeId);
+    const known = this.#options.copies.cluster.registers.records.get(volumeId);
     if (known !== undefined) return known;
     throw new RuntimeError("unavailable", `Cannot take volume "${name}": this node lacks its record`);
   }
 
   #isOwn(volume: StoredVolume | undefined): boolean {
     if (volume === undefined || volume.takenFrom !== undefined) return false;
-    return isAnonymous(volume.name) || this.#parts.copies.stateOf(volume) === "current";
+    return isAnonymous(volume.name) || this.#options.copies.stateOf(volume) === "current";
   }
 }

@@ -30,8 +30,8 @@ export interface VolumeUser {
   isRunning: boolean;
 }
 
-/** Dependencies of {@linkcode Leases}. */
-export interface LeasesParts {
+/** Options of {@linkcode Leases}. */
+export interface LeasesOptions {
   nodeId: string;
   store: VolumeStore;
   fence: Fence;
@@ -60,7 +60,7 @@ interface Tenancy {
  * to a voter renews all leases of this node.
  */
 export class Leases implements AsyncDisposable {
-  readonly #parts: LeasesParts;
+  readonly #options: LeasesOptions;
   readonly #copies: VolumeCopies;
   readonly #tenancies = new Map<string, Tenancy>();
   readonly #lock = new KeyedLock();
@@ -74,14 +74,14 @@ export class Leases implements AsyncDisposable {
   #deadlines: ReadonlyMap<string, number> = new Map();
   #running: Promise<unknown> | undefined;
 
-  constructor(parts: LeasesParts, copies: VolumeCopies) {
-    this.#parts = parts;
+  constructor(options: LeasesOptions, copies: VolumeCopies) {
+    this.#options = options;
     this.#copies = copies;
   }
 
   /** Takes over the leases of running workloads. Until then, their deadlines stay as the previous agent has set them. */
   async join(): Promise<void> {
-    const { store, fence } = this.#parts;
+    const { store, fence } = this.#options;
     this.#inherited = this.#deadlines = await fence.read();
     for (const volume of await store.list()) if (volume.takenFrom === undefined) this.#track(volume);
     for (const tenancy of this.#tenancies.values()) tenancy.isAdopted = true;
@@ -91,7 +91,7 @@ export class Leases implements AsyncDisposable {
 
   /** Resolves once a workload may start with a current copy: it needs no lease, or the fence has its end. Throws `unavailable`. */
   async require(volume: StoredVolume): Promise<void> {
-    const { fence, leaseMs } = this.#parts;
+    const { fence, leaseMs } = this.#options;
     await this.#joined.promise;
     const tenancy = this.#track(volume);
     // The workload may have had a deadline for another copy.
@@ -114,7 +114,7 @@ export class Leases implements AsyncDisposable {
 
   /** Extends the leases of running workloads for a restart of the agent. */
   async [Symbol.asyncDispose](): Promise<void> {
-    const { users, fence, log } = this.#parts;
+    const { users, fence, log } = this.#options;
     if (this.#closing.signal.aborted) return;
     this.#closing.abort();
     if (this.#running === undefined) return;
@@ -148,7 +148,7 @@ export class Leases implements AsyncDisposable {
   }
 
   async #keepRenewing(): Promise<void> {
-    const { users, leaseMs, log } = this.#parts;
+    const { users, leaseMs, log } = this.#options;
     const { signal } = this.#closing;
     while (!signal.aborted) {
       let isRenewed = false;
@@ -173,7 +173,7 @@ export class Leases implements AsyncDisposable {
 
   /** Stops workloads shortly before the fence would kill them. */
   async #keepWatching(): Promise<void> {
-    const { users, interrupt, fence, leaseMs, log } = this.#parts;
+    const { users, interrupt, fence, leaseMs, log } = this.#options;
     const { signal } = this.#closing;
     const earlyMs = STOP_SHARE * leaseMs;
     while (
@@ -198,7 +198,7 @@ export class Leases implements AsyncDisposable {
 
   /** Renews leases with as few calls as possible: first it asks a bare majority of the voters. Reports whether all are renewed. */
   async #renewAll(tenancies: readonly Tenancy[]): Promise<boolean> {
-    const { fence, leaseMs } = this.#parts;
+    const { fence, leaseMs } = this.#options;
     const { registers } = this.#copies.cluster;
     let open = tenancies.map((tenancy) => ({ tenancy, value: this.#valueOf(tenancy)! }))
       .filter(({ tenancy, value }) => this.#holds(tenancy, value));
@@ -233,7 +233,7 @@ export class Leases implements AsyncDisposable {
   }
 
   async #renewOne(tenancy: Tenancy): Promise<void> {
-    const { fence, leaseMs } = this.#parts;
+    const { fence, leaseMs } = this.#options;
     const askedMs = fence.nowMs();
     const { value, isCurrent } = await this.#copies.cluster.registers.read(this.#valueOf(tenancy)!);
     if (isCurrent) this.#renewed(tenancy, value, { askedMs, leaseMs });
@@ -248,12 +248,12 @@ export class Leases implements AsyncDisposable {
     const value = this.#valueOf(tenancy);
     if (value === undefined || !this.#holds(tenancy, value)) return undefined;
     if (!mayFailOver || !canFailOver(value)) return tenancy.isLeased ? 0 : undefined;
-    return value.leaseMs === this.#parts.leaseMs ? undefined : this.#parts.leaseMs;
+    return value.leaseMs === this.#options.leaseMs ? undefined : this.#options.leaseMs;
   }
 
   /** Begins, shortens or ends the lease of a volume in its register, as its workloads need. Never throws: it is repeated. */
   #adjust(tenancy: Tenancy): Promise<void> {
-    const { store, log } = this.#parts;
+    const { store, log } = this.#options;
     const { name } = tenancy;
     return this.#lock.run(name, async () => {
       const wantedMs = this.#wantedMs(tenancy, this.#mayFailOver(name));
@@ -287,7 +287,7 @@ export class Leases implements AsyncDisposable {
 
   /** Gives the fence the end of the first lease of each workload. */
   #setFence(): Promise<void> {
-    const { users, fence } = this.#parts;
+    const { users, fence } = this.#options;
     // No volume has this name.
     return this.#lock.run("", async () => {
       const deadlines = new Map<string, number>();
@@ -307,7 +307,7 @@ export class Leases implements AsyncDisposable {
   }
 
   #mayFailOver(name: string): boolean {
-    return this.#parts.users().some(({ volumes, isOfGroup, mayFailOver }) =>
+    return this.#options.users().some(({ volumes, isOfGroup, mayFailOver }) =>
       mayFailOver && (volumes.includes(name) || isOfGroup?.(name))
     );
   }
@@ -317,7 +317,7 @@ export class Leases implements AsyncDisposable {
   }
 
   #holds({ copy }: Tenancy, value: Register | undefined): boolean {
-    return value?.holder === this.#parts.nodeId && value.copyId === copy.id && value.priorLeaseMs === 0;
+    return value?.holder === this.#options.nodeId && value.copyId === copy.id && value.priorLeaseMs === 0;
   }
 }
 

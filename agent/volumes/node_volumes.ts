@@ -9,15 +9,15 @@ import { volumeSize } from "../../runtime/volumes/volume_size.ts";
 import type { StoredVolume } from "../../runtime/volumes/volume_store.ts";
 import { remove } from "./core/epochs.ts";
 import { Handover } from "./handover.ts";
-import { Leases, type LeasesParts } from "./leases.ts";
-import { type RecoveredVolume, recoverVolumes, Restores, type VolumeContent, wentBack } from "./restores.ts";
+import { Leases, type LeasesOptions } from "./leases.ts";
+import { Restores, type VolumeContent, wentBack } from "./restores.ts";
 import { noMajority } from "./registers.ts";
 import { Replacements } from "./replacements.ts";
-import { type VolumeCluster, VolumeCopies, type VolumeCopiesParts } from "./volume_copies.ts";
+import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./volume_copies.ts";
 import type { VolumeHolder } from "./volume_records.ts";
 
-/** Dependencies of {@linkcode NodeVolumes}. */
-export interface NodeVolumesParts extends VolumeCopiesParts, LeasesParts {
+/** Options of {@linkcode NodeVolumes}. */
+export interface NodeVolumesOptions extends VolumeCopiesOptions, LeasesOptions {
   /** Directories of this node that workloads can bind-mount, including their subdirectories. */
   allowedDirs: readonly string[];
   /** Fraction of the disk that must stay free when volumes are copied to this node. */
@@ -52,31 +52,24 @@ export class NodeVolumes implements AsyncDisposable {
   readonly replacements: Replacements;
   readonly #copies: VolumeCopies;
   readonly #leases: Leases;
-  readonly #parts: NodeVolumesParts;
+  readonly #options: NodeVolumesOptions;
 
-  constructor(parts: NodeVolumesParts) {
-    const { store, nowMs } = this.#parts = parts;
-    const copies = this.#copies = new VolumeCopies(parts);
-    this.#leases = new Leases(parts, copies);
+  constructor(options: NodeVolumesOptions) {
+    const { store, nodeId, nodeName, evict, fence, leaseMs, users, interrupt, nowMs, log } = this.#options =
+      options;
+    const requireFree = this.#requireFree.bind(this);
+    const requireUnused = this.#requireUnused.bind(this);
+    const copies = this.#copies = new VolumeCopies({ store, nodeId, nodeName, evict, nowMs, log });
+    this.#leases = new Leases({ nodeId, store, fence, leaseMs, users, interrupt, log }, copies);
     this.taken = new TakenVolumes(store);
     this.handover = new Handover({ store, taken: this.taken, copies, nowMs });
-    this.replacements = new Replacements({
-      ...parts,
-      copies,
-      requireFree: (name, bytes) => this.#requireFree(bytes, `restore volume "${name}"`),
-    });
-    this.restores = new Restores({
-      store,
-      copies,
-      nowMs,
-      requireFree: (name, bytes) => this.#requireFree(bytes, `create volume "${name}"`),
-      requireUnused: (name) => this.#requireUnused(name),
-    });
+    this.replacements = new Replacements({ store, copies, requireFree, nowMs, log });
+    this.restores = new Restores({ store, copies, requireFree, requireUnused, nowMs });
   }
 
   /** Begins to follow the registers of the cluster's volumes. No volume is mounted before. */
   async join(cluster: VolumeCluster): Promise<void> {
-    const { store, nowMs, log } = this.#parts;
+    const { store, nowMs, log } = this.#options;
     await this.taken.clean(nowMs());
     // In the background, because it may take long, or fail for files that cannot be deleted.
     const completeRemovals = await store.clean();
@@ -96,7 +89,7 @@ export class NodeVolumes implements AsyncDisposable {
   async check(mounts: readonly ContainerMount[]): Promise<void> {
     for (const name of namesIn(mounts)) await this.#find(name);
     for (const mount of mounts) {
-      if (mount.type === "bind") await checkSource(mount.source, this.#parts.allowedDirs);
+      if (mount.type === "bind") await checkSource(mount.source, this.#options.allowedDirs);
     }
   }
 
@@ -115,7 +108,7 @@ export class NodeVolumes implements AsyncDisposable {
       signal?: AbortSignal;
     } = {},
   ): Promise<AcquiredMounts> {
-    const { store, nowMs, log } = this.#parts;
+    const { store, nowMs, log } = this.#options;
     const copies = this.#copies;
     const created: string[] = [];
     const starts: (() => void)[] = [];
@@ -181,7 +174,7 @@ export class NodeVolumes implements AsyncDisposable {
     return Promise.all(
       mounts.map(async (mount) =>
         mount.type === "bind"
-          ? { ...mount, source: await checkSource(mount.source, this.#parts.allowedDirs) }
+          ? { ...mount, source: await checkSource(mount.source, this.#options.allowedDirs) }
           : mount
       ),
     );
@@ -192,7 +185,7 @@ export class NodeVolumes implements AsyncDisposable {
    * workloads. Throws `precondition` if a member already has a volume with this name.
    */
   async create(name: string, { sizeBytes = 0, fill, ...description }: VolumeContent): Promise<void> {
-    const { store, nowMs } = this.#parts;
+    const { store, nowMs } = this.#options;
     await this.#requireUnused(name);
     await this.#requireFree(sizeBytes, `create volume "${name}"`);
     const volume = { ...description, name, createdAtMs: nowMs() };
@@ -208,15 +201,9 @@ export class NodeVolumes implements AsyncDisposable {
     );
   }
 
-  /** Continues the volumes of a lost cluster on this node; see {@linkcode recoverVolumes}. */
-  recover(volumes: readonly RecoveredVolume[], whenCopied: () => Promise<void>): Promise<void> {
-    const requireFree = (name: string, bytes: number) => this.#requireFree(bytes, `recover volume "${name}"`);
-    return recoverVolumes(volumes, { ...this.#parts, copies: this.#copies, requireFree, whenCopied });
-  }
-
   /** Returns the volumes of this node, including those whose data is missing. Omits copies that are about to be set aside. */
   async list(): Promise<ListedVolume[]> {
-    const { store, nodeId } = this.#parts;
+    const { store, nodeId } = this.#options;
     const copies = this.#copies;
     const holders = copies.hasJoined ? copies.cluster.registers.records.holders() : [];
     const stored = await store.list();
@@ -240,7 +227,7 @@ export class NodeVolumes implements AsyncDisposable {
    * voters answers.
    */
   async remove(name: string): Promise<void> {
-    const { store, nodeId } = this.#parts;
+    const { store, nodeId } = this.#options;
     if (isAnonymous(name)) return await store.remove(name);
     const copies = this.#copies;
     const { registers } = copies.cluster;
@@ -263,7 +250,7 @@ export class NodeVolumes implements AsyncDisposable {
    */
   async giveUp({ id, name }: Pick<VolumeHolder, "id" | "name">): Promise<void> {
     const { cluster, cluster: { registers } } = this.#copies;
-    const { nodeId } = this.#parts;
+    const { nodeId } = this.#options;
     const after = await registers.change(
       registers.records.get(id)!,
       (current) => current.holder === nodeId ? remove(current, nodeId)(current) : undefined,
@@ -277,14 +264,14 @@ export class NodeVolumes implements AsyncDisposable {
 
   /** Returns the names of a workload's volumes, including those that its image declares. */
   async of({ id, mounts }: { id: string; mounts: readonly ContainerMount[] }): Promise<string[]> {
-    const stored = await this.#parts.store.list();
+    const stored = await this.#options.store.list();
     const anonymous = stored.filter(({ name }) => isAnonymous(name) && name.startsWith(id));
     return [...new Set([...namesIn(mounts), ...anonymous.map(({ name }) => name)])];
   }
 
   /** Deletes old copies from failed moves. Keeps those of undecided moves, which this node may still have to accept. */
   async removeAbandonedCopies(): Promise<void> {
-    const deleteData = await this.taken.clean(this.#parts.nowMs());
+    const deleteData = await this.taken.clean(this.#options.nowMs());
     await deleteData();
   }
 
@@ -293,7 +280,7 @@ export class NodeVolumes implements AsyncDisposable {
    * the names, and `exhausted` if there is not enough free space.
    */
   async requireRoom(volumes: readonly { name: string; sizeBytes: number }[]): Promise<void> {
-    const { store } = this.#parts;
+    const { store } = this.#options;
     let neededBytes = 0;
     for (const { name, sizeBytes } of volumes) {
       const present = await store.get(name);
@@ -307,7 +294,7 @@ export class NodeVolumes implements AsyncDisposable {
   }
 
   async #requireFree(neededBytes: number, action: string): Promise<void> {
-    const { store, diskReserve } = this.#parts;
+    const { store, diskReserve } = this.#options;
     await makeDirectory(store.dir, { mode: 0o700 });
     const { bavail, blocks, bsize } = await statfs(store.dir);
     const freeBytes = bavail * bsize - diskReserve * blocks * bsize;
@@ -321,7 +308,7 @@ export class NodeVolumes implements AsyncDisposable {
 
   /** Returns the other volumes that this node holds of the group with these mounts. They need leases too, and may be left released. */
   async #restOfGroup(mounts: readonly ContainerMount[]): Promise<string[]> {
-    const { store, users, nodeId } = this.#parts;
+    const { store, users, nodeId } = this.#options;
     const own = namesIn(mounts);
     const member = own.size > 0
       ? users().find(({ volumes, isOfGroup }) => isOfGroup && volumes.some((name) => own.has(name)))
@@ -369,7 +356,7 @@ export class NodeVolumes implements AsyncDisposable {
    * node.
    */
   async #find(name: string, takenFrom?: string): Promise<StoredVolume | undefined> {
-    const { store, nodeId } = this.#parts;
+    const { store, nodeId } = this.#options;
     const volume = await store.get(name);
     if (volume?.takenFrom !== undefined && volume.takenFrom !== takenFrom) {
       throw refusal(name, "it is being moved to this node");

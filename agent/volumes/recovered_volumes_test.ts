@@ -19,12 +19,15 @@ Deno.test("a recovery creates no volume unless it has the data of all", async ()
   await using scene = await volumeScene();
   const { volumes, store, registers } = await scene.start("n1");
   const [fail, pass] = [() => Promise.reject(new Error("broken")), () => Promise.resolve()];
-  await assert.rejects(volumes.recover([volume("a"), volume("b", fail), volume("c")], pass), /broken/);
-  await assert.rejects(volumes.recover([volume("a")], fail), /broken/);
+  await assert.rejects(
+    volumes.restores.recover([volume("a"), volume("b", fail), volume("c")], pass),
+    /broken/,
+  );
+  await assert.rejects(volumes.restores.recover([volume("a")], fail), /broken/);
   const huge = volume("b");
   huge.content!.sizeBytes = Number.MAX_SAFE_INTEGER;
   await assert.rejects(
-    volumes.recover([volume("a"), huge], pass),
+    volumes.restores.recover([volume("a"), huge], pass),
     /Cannot recover volume "b": .* MiB are needed/,
   );
   assert.deepEqual([[...Deno.readDirSync(store.dir)], registers.records.registers()], [[], []]);
@@ -33,7 +36,7 @@ Deno.test("a recovery creates no volume unless it has the data of all", async ()
 Deno.test("a recovered volume without data is not replaced by an empty one", async () => {
   await using scene = await volumeScene();
   const { volumes } = await scene.start("n1");
-  await volumes.recover([{ ...volume("pg"), content: undefined }], () => Promise.resolve());
+  await volumes.restores.recover([{ ...volume("pg"), content: undefined }], () => Promise.resolve());
   const mounts = [{ type: "volume", name: "pg", target: "/data", isReadOnly: false }] as const;
   await assert.rejects(volumes.acquire(mounts), /its data is missing on this node/);
 });
@@ -45,7 +48,7 @@ Deno.test("a recovered volume outranks the copy of a machine that returns", asyn
   const [{ id }] = await old.volumes.list();
   await scene.stop("old");
   const fresh = await scene.start("fresh");
-  await fresh.volumes.recover([{ ...volume("pg"), id }], () => Promise.resolve());
+  await fresh.volumes.restores.recover([{ ...volume("pg"), id }], () => Promise.resolve());
   assert.match(fresh.notes.join(), /"pg" is restored as of 1970-01-01T00:00:01/);
   const { volumes } = await scene.start("old");
   await until("it is set aside", async () => /^pg-[0-9]{8}-/.test((await volumes.list()).at(0)?.name ?? ""));

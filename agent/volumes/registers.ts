@@ -32,8 +32,8 @@ const CONFLICT_MS = 50;
 export const MAX_JOINT_ATTEMPTS = 8;
 const DIGEST_BYTES = 16;
 
-/** Dependencies of {@linkcode Registers}. */
-export interface RegistersParts {
+/** Options of {@linkcode Registers}. */
+export interface RegistersOptions {
   nodeId: string;
   votes: VoteStore;
   records: VolumeRecords;
@@ -49,15 +49,15 @@ export class Registers {
   readonly votes: VoteStore;
   /** This node as a voter. */
   readonly voter: Voter;
-  readonly #parts: RegistersParts;
+  readonly #options: RegistersOptions;
   /** Latest answers to renewals, by the id of the voter's node. */
   readonly #stamps = new Map<string, { digest: Uint8Array; stamps: ReadonlySet<string> }>();
 
-  constructor(parts: RegistersParts) {
-    this.#parts = parts;
-    this.records = parts.records;
-    this.votes = parts.votes;
-    this.voter = { id: parts.votes.id, nodeId: parts.nodeId };
+  constructor(options: RegistersOptions) {
+    this.#options = options;
+    this.records = options.records;
+    this.votes = options.votes;
+    this.voter = { id: options.votes.id, nodeId: options.nodeId };
   }
 
   /** Returns the service through which other nodes ask for this node's votes. */
@@ -88,7 +88,7 @@ export class Registers {
 
   /** Returns the stamps of this node's leased volumes that a voter confirms now; undefined if it does not answer. */
   async confirmed({ id: voterId, nodeId }: Voter): Promise<ReadonlySet<string> | undefined> {
-    const { network, log } = this.#parts;
+    const { network, log } = this.#options;
     if (voterId === this.voter.id) return new Set(confirmedStamps(this.votes.list(), this.voter.nodeId));
     const known = this.#stamps.get(nodeId);
     try {
@@ -162,7 +162,7 @@ export class Registers {
     const next = value.joint === undefined ? update(value) : await this.#withoutVoters(value);
     if (next === undefined) return value;
     const first = nextGeneration(next, { voter: this.voter, founder: randomId() });
-    this.#parts.log.warn("most voters of a volume are lost; beginning a new generation", {
+    this.#options.log.warn("most voters of a volume are lost; beginning a new generation", {
       volume: value.name,
     });
     await this.votes.vote({ base: first });
@@ -172,7 +172,7 @@ export class Registers {
 
   /** Brings the record of a volume up to date, or removes it once nothing of the volume is left. Never throws. */
   async publish(id: string): Promise<void> {
-    const { records, hasBackups, log } = this.#parts;
+    const { records, hasBackups, log } = this.#options;
     const value = records.get(id);
     if (value === undefined) return;
     const isNeeded = value.holder !== "" || value.hasOldCopies || hasBackups(id);
@@ -254,7 +254,7 @@ export class Registers {
 
   /** Returns a voter's answer; undefined if it gives none, or a malformed one. */
   async #ask({ id, nodeId }: Voter, request: VoteRequest): Promise<Vote | undefined> {
-    const { network, log } = this.#parts;
+    const { network, log } = this.#options;
     try {
       if (id === this.voter.id) return await this.votes.vote(request);
       const { chosen, promised, accepted } = plain(

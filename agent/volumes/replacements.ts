@@ -23,28 +23,28 @@ export interface Replacement {
   volumes: readonly { id: string; name: string; oldCopyId: string; copyId: string; newestMs: number }[];
 }
 
-/** Dependencies of {@linkcode Replacements}. */
-export interface ReplacementsParts {
+/** Options of {@linkcode Replacements}. */
+export interface ReplacementsOptions {
   store: VolumeStore;
   copies: VolumeCopies;
-  /** Throws `exhausted` if the disk has no space for a volume. */
-  requireFree: (name: string, bytes: number) => Promise<void>;
+  /** Throws `exhausted` if the disk has no space for `bytes`. `action` follows "Cannot" in the message. */
+  requireFree: (bytes: number, action: string) => Promise<void>;
   nowMs: () => number;
   log: Log;
 }
 
 /** Replaces the data of this node's volumes with that of backups, in steps that can be repeated after a crash. */
 export class Replacements {
-  readonly #parts: ReplacementsParts;
+  readonly #options: ReplacementsOptions;
 
-  constructor(parts: ReplacementsParts) {
-    this.#parts = parts;
+  constructor(options: ReplacementsOptions) {
+    this.#options = options;
   }
 
   /** Returns the restores that an earlier agent has prepared or committed. Deletes the data of all others. */
   async load(): Promise<{ replacement: Replacement; state: "prepared" | "committed" }[]> {
     const found = [];
-    for (const name of await directories(this.#parts.store.dir)) {
+    for (const name of await directories(this.#options.store.dir)) {
       if (!name.startsWith(PREFIX)) continue;
       const id = name.slice(PREFIX.length);
       const stored = await this.#read(id, "committed") ?? await this.#read(id, "prepared");
@@ -59,7 +59,7 @@ export class Replacements {
    * `precondition` if this node does not hold it.
    */
   async stage(id: string, restores: readonly Restore[]): Promise<Replacement["volumes"]> {
-    const { copies, requireFree, nowMs } = this.#parts;
+    const { copies, requireFree, nowMs } = this.#options;
     const volumes = [];
     for (
       const { register: known, newestMs = 0, content: { sizeBytes = 0, fill, ...description } } of restores
@@ -68,7 +68,7 @@ export class Replacements {
       const { name, holder, copyId: oldCopyId } = register;
       const copy = nextCopy(register, randomId());
       if (holder !== copies.holding(copy).holder) throw refusal(name, "this node no longer holds it");
-      await requireFree(name, sizeBytes);
+      await requireFree(sizeBytes, `restore volume "${name}"`);
       await this.#staged(id).create({ ...description, name, copy, createdAtMs: nowMs() }, fill);
       volumes.push({ id: register.id, name, oldCopyId, copyId: copy.id, newestMs });
     }
@@ -77,7 +77,7 @@ export class Replacements {
 
   /** Keeps workloads from starting with the volumes, and moves and backups from taking them, until {@linkcode release}. */
   reserve({ volumes, atMs }: Replacement): void {
-    const { reserved } = this.#parts.copies;
+    const { reserved } = this.#options.copies;
     const busy = volumes.find(({ name }) => reserved.has(name));
     if (busy !== undefined) throw refusal(busy.name, "an earlier restore of it has not ended");
     for (const { name } of volumes) {
@@ -86,7 +86,7 @@ export class Replacements {
   }
 
   release({ volumes }: Replacement): void {
-    const { copies } = this.#parts;
+    const { copies } = this.#options;
     for (const { name } of volumes) {
       copies.reserved.delete(name);
       copies.settleSoon(name);
@@ -98,7 +98,7 @@ export class Replacements {
    * without a majority of its voters.
    */
   async prepare(replacement: Replacement): Promise<void> {
-    const { store, copies: { cluster: { registers } } } = this.#parts;
+    const { store, copies: { cluster: { registers } } } = this.#options;
     for (const { id, name, oldCopyId } of replacement.volumes) {
       const { copyId } = await registers.change(registers.records.get(id)!, (current) => current);
       if (copyId !== oldCopyId || (await store.get(name))?.isReleased) {
@@ -128,7 +128,7 @@ export class Replacements {
    * majority of the voters.
    */
   async swap(replacement: Replacement, keptAs: Record<string, string>): Promise<void> {
-    const { store, copies, copies: { cluster }, nowMs } = this.#parts;
+    const { store, copies, copies: { cluster }, nowMs } = this.#options;
     const staged = this.#staged(replacement.id);
     for (const { id, name, oldCopyId, copyId, newestMs } of replacement.volumes) {
       if (await staged.get(name) === undefined) continue;
@@ -154,7 +154,7 @@ export class Replacements {
 
   /** Forgets a restore. Its unused data is deleted in the background. */
   async drop(id: string): Promise<void> {
-    const { store, log } = this.#parts;
+    const { store, log } = this.#options;
     const deleteData = await store.hideDirectory(this.#staged(id).dir);
     deleteData().catch((error) =>
       log.error("cannot delete the data of a restore", { reason: reasonOf(error) })
@@ -162,7 +162,7 @@ export class Replacements {
   }
 
   #staged(id: string): VolumeStore {
-    if (/^[0-9a-f]{16}$/.test(id)) return new VolumeStore(`${this.#parts.store.dir}/${PREFIX}${id}`);
+    if (/^[0-9a-f]{16}$/.test(id)) return new VolumeStore(`${this.#options.store.dir}/${PREFIX}${id}`);
     throw new RuntimeError("invalid", `Cannot use restore "${id.slice(0, 64)}": it is no id`);
   }
 

@@ -24,12 +24,22 @@ export interface Restore {
   newestMs?: number;
 }
 
-/** Dependencies of {@linkcode Restores}. */
-export interface RestoresParts {
+/** A volume of a cluster that no longer exists, with the epoch that it had there. */
+export interface RecoveredVolume extends Epoch {
+  id: string;
+  name: string;
+  /** Time of the data, milliseconds since the epoch. */
+  atMs: number;
+  /** Absent if the data is lost. Nothing can use the name then, until an operator gives the volume up. */
+  content?: VolumeContent;
+}
+
+/** Options of {@linkcode Restores}. */
+export interface RestoresOptions {
   store: VolumeStore;
   copies: VolumeCopies;
-  /** Throws `exhausted` if the disk has no space for a volume. */
-  requireFree: (name: string, bytes: number) => Promise<void>;
+  /** Throws `exhausted` if the disk has no space for `bytes`. `action` follows "Cannot" in the message. */
+  requireFree: (bytes: number, action: string) => Promise<void>;
   /** Throws `precondition` if a member has a volume with this name. */
   requireUnused: (name: string) => Promise<void>;
   nowMs: () => number;
@@ -37,12 +47,12 @@ export interface RestoresParts {
 
 /** Continues volumes on this node with the data of a backup, in their next epoch. Waits for the leases of former holders. */
 export class Restores {
-  readonly #parts: RestoresParts;
+  readonly #options: RestoresOptions;
   /** Numbers of the starts with the copies that restores have made, by the name of the volume. */
   readonly #starts = new Map<string, { count: number; isReturning?: boolean }>();
 
-  constructor(parts: RestoresParts) {
-    this.#parts = parts;
+  constructor(options: RestoresOptions) {
+    this.#options = options;
   }
 
   /**
@@ -50,7 +60,7 @@ export class Restores {
    * `unavailable` without a majority of the voters, and `precondition` if another node was faster.
    */
   async failOver(restores: readonly Restore[], requireLost: () => void): Promise<void> {
-    const { registers } = this.#parts.copies.cluster;
+    const { registers } = this.#options.copies.cluster;
     await this.#restore(restores, {
       check: requireLost,
       step: failOver,
@@ -60,7 +70,7 @@ export class Restores {
 
   /** Brings a removed volume back under its name. Throws `precondition` if the name is taken. */
   async revive(restore: Restore): Promise<void> {
-    const { copies: { cluster: { registers } }, requireUnused } = this.#parts;
+    const { copies: { cluster: { registers } }, requireUnused } = this.#options;
     const check = () => requireUnused(restore.register.name);
     await check();
     // Nobody replaces the voters of a removed volume, so they may be gone.
@@ -68,6 +78,38 @@ export class Restores {
       check,
       step: takeOver,
       change: ([{ known, update }]) => registers.force(known, update),
+    });
+  }
+
+  /**
+   * Continues the volumes of a lost cluster with their ids, in a new generation: it outranks every copy on a machine that returns. Their
+   * names must differ. `whenCopied` is called when all data is on the disk, before any volume exists. If it throws, nothing has changed.
+   */
+  async recover(
+    [first, ...others]: readonly RecoveredVolume[],
+    whenCopied: () => Promise<void>,
+  ): Promise<void> {
+    const { store, copies, requireFree, nowMs } = this.#options;
+    if (first === undefined) return await whenCopied();
+    const { id, name, atMs: restoredAtMs, content } = first;
+    const { registers, registers: { voter } } = copies.cluster;
+    const next = { generation: first.generation + 1, epoch: first.epoch + 1 };
+    const copy = { id: randomId(), volumeId: id, ...next };
+    const createdAtMs = nowMs();
+    await copies.lock.run(name, async () => {
+      if (content === undefined) await this.recover(others, whenCopied);
+      else {
+        const { sizeBytes = 0, fill, ...description } = content;
+        await requireFree(sizeBytes, `recover volume "${name}"`);
+        // Nested, so that each directory stays a draft until all are complete.
+        await store.create({ ...description, name, copy, createdAtMs }, async (dir) => {
+          await fill(dir);
+          await this.recover(others, whenCopied);
+        });
+      }
+      const value = firstValue({ id, name, createdAtMs, ...copies.holding(copy) }, [voter]);
+      await registers.create({ ...value, ...next, founder: randomId(), restoredAtMs, hasOldCopies: true });
+      if (content !== undefined) copies.cluster.note(wentBack({ name, restoredAtMs }));
     });
   }
 
@@ -90,7 +132,7 @@ export class Restores {
    * process has started with one of the copies, because that may have confirmed writes.
    */
   async giveBack(befores: readonly Register[], isUsed: () => boolean): Promise<void> {
-    const { store, copies } = this.#parts;
+    const { store, copies } = this.#options;
     const { registers } = copies.cluster;
     const names = befores.map(({ name }) => name);
     const starts = names.map((name) => this.#starts.get(name));
@@ -128,7 +170,7 @@ export class Restores {
   /** Records that an operator knows that a volume went back in time. */
   async acknowledge(register: Register): Promise<void> {
     // Not a later restore, which the operator has not seen.
-    await this.#parts.copies.cluster.registers.change(
+    await this.#options.copies.cluster.registers.change(
       register,
       (current) =>
         current.restoredAtMs === 0 || current.restoredAtMs !== register.restoredAtMs
@@ -145,14 +187,14 @@ export class Restores {
       change: (changes: { known: Register; update: Update }[]) => Promise<unknown>;
     },
   ): Promise<void> {
-    const { store, copies, requireFree, nowMs } = this.#parts;
+    const { store, copies, requireFree, nowMs } = this.#options;
     const names = restores.map(({ register }) => register.name);
     for (const name of names) await copies.settle(name);
     const work = async () => {
       const volumes: StoredVolume[] = [];
       for (const { register, content: { sizeBytes = 0, fill, ...description } } of restores) {
         const { name } = register;
-        await requireFree(name, sizeBytes);
+        await requireFree(sizeBytes, `create volume "${name}"`);
         const volume = { ...description, name, copy: nextCopy(register, randomId()), createdAtMs: nowMs() };
         await store.create({ ...volume, isProvisional: true }, fill);
         this.#starts.set(name, { count: 0 });
@@ -194,57 +236,4 @@ export function wentBack({ name, restoredAtMs }: Pick<Register, "name" | "restor
   return `volume "${name}" is restored as of ${
     new Date(restoredAtMs).toISOString()
   }; later changes are missing`;
-}
-
-/** A volume of a cluster that no longer exists, with the epoch that it had there. */
-export interface RecoveredVolume extends Epoch {
-  id: string;
-  name: string;
-  /** Time of the data, milliseconds since the epoch. */
-  atMs: number;
-  /** Absent if the data is lost. Nothing can use the name then, until an operator gives the volume up. */
-  content?: VolumeContent;
-}
-
-/** Dependencies of {@linkcode recoverVolumes}. */
-export interface RecoveredVolumesParts {
-  store: VolumeStore;
-  copies: VolumeCopies;
-  /** Throws `exhausted` if the disk has no space for a volume. */
-  requireFree: (name: string, bytes: number) => Promise<void>;
-  /** Called when all data is on the disk, before any volume exists. If it throws, nothing has changed. */
-  whenCopied: () => Promise<void>;
-  nowMs: () => number;
-}
-
-/**
- * Continues volumes on this node with their ids, in a new generation: it outranks every copy on a machine that returns. Their names
- * must differ.
- */
-export async function recoverVolumes(
-  [first, ...others]: readonly RecoveredVolume[],
-  parts: RecoveredVolumesParts,
-): Promise<void> {
-  const { store, copies, requireFree, whenCopied, nowMs } = parts;
-  if (first === undefined) return await whenCopied();
-  const { id, name, atMs: restoredAtMs, content } = first;
-  const { registers, registers: { voter } } = copies.cluster;
-  const next = { generation: first.generation + 1, epoch: first.epoch + 1 };
-  const copy = { id: randomId(), volumeId: id, ...next };
-  const createdAtMs = nowMs();
-  await copies.lock.run(name, async () => {
-    if (content === undefined) await recoverVolumes(others, parts);
-    else {
-      const { sizeBytes = 0, fill, ...description } = content;
-      await requireFree(name, sizeBytes);
-      // Nested, so that each directory stays a draft until all are complete.
-      await store.create({ ...description, name, copy, createdAtMs }, async (dir) => {
-        await fill(dir);
-        await recoverVolumes(others, parts);
-      });
-    }
-    const value = firstValue({ id, name, createdAtMs, ...copies.holding(copy) }, [voter]);
-    await registers.create({ ...value, ...next, founder: randomId(), restoredAtMs, hasOldCopies: true });
-    if (content !== undefined) copies.cluster.note(wentBack({ name, restoredAtMs }));
-  });
 }

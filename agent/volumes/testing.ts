@@ -7,7 +7,7 @@ import { silentLog } from "../../runtime/lib/log.ts";
 import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { MemoryMeasures, memoryStore } from "../records/testing.ts";
-import { NodeVolumes, type NodeVolumesParts } from "./node_volumes.ts";
+import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";
 import { Registers } from "./registers.ts";
 import type { VolumeCluster } from "./volume_copies.ts";
 import { VolumeRecords } from "./volume_records.ts";
@@ -89,7 +89,7 @@ export async function volumeScene() {
   /** Creates a node that has not joined yet. `disk` is the node whose files it has. */
   const open = async (
     nodeId: string,
-    { disk = nodeId, ...parts }: Partial<NodeVolumesParts> & { disk?: string } = {},
+    { disk = nodeId, ...options }: Partial<NodeVolumesOptions> & { disk?: string } = {},
   ) => {
     await stop(nodeId);
     if (!disks.has(disk)) disks.set(disk, new MemoryMeasures());
@@ -131,7 +131,7 @@ export async function volumeScene() {
       users: () => [],
       interrupt: () => Promise.resolve(),
       evict: (name) => Promise.resolve(void evicted.push(name)),
-      ...parts,
+      ...options,
     });
     const node = { volumes, store, registers, cluster, evicted, notes };
     nodes.set(nodeId, node);

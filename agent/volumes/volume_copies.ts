@@ -24,9 +24,40 @@ import { randomId } from "./vote_store.ts";
 const UPKEEP_MS = 2_000;
 /** Maximum number of registers that are read at once after the agent's start. */
 const MAX_FIRST_READS = 32;
+/** Time for which a voter's node can be unreachable before another one takes its place, milliseconds. */
+const REPLACE_VOTER_MS = 600_000;
+/** Time that the record of a new value gets to arrive, and a joint step to end, before any node that knows it helps, milliseconds. */
+const REPAIR_MS = 10_000;
+/**
+ * Time after which a voter forgets a removed volume, milliseconds. Until then it corrects a member that returns with the volume's
+ * record. After a longer absence, members do not bring records back.
+ */
+const FORGET_MS = 30 * 86_400_000;
 
-/** Dependencies of {@linkcode VolumeCopies}. */
-export interface VolumeCopiesParts {
+/** What the volumes of a node need from its cluster. */
+export interface VolumeCluster {
+  registers: Registers;
+  /** Whether this node has yet to receive the cluster's records. */
+  readonly isBehind: boolean;
+  /** Whether this node reaches a majority of the members. */
+  readonly hasMajority: boolean;
+  /** Tries to fetch the cluster's records if this node is behind. */
+  catchUp(): Promise<void>;
+  /** Returns the reason why this node may not know all volumes of the cluster; undefined if it knows them all. */
+  uncertainty(): string | undefined;
+  /** Asks other members whether a volume with this name can be created. Returns the reason if it cannot. */
+  objection(name: string): Promise<string | undefined>;
+  /** Reports whether a member is reachable. */
+  isLive(nodeId: string): boolean;
+  isRevoked(nodeId: string): boolean;
+  /** Returns the voters of all other live members. The first ones are preferred. */
+  voters(): Voter[];
+  /** Tells the operator something, as an event. */
+  note(text: string): void;
+}
+
+/** Options of {@linkcode VolumeCopies}. */
+export interface VolumeCopiesOptions {
   store: VolumeStore;
   nodeId: string;
   nodeName: string;
@@ -45,7 +76,7 @@ export class VolumeCopies implements AsyncDisposable {
   readonly lock = new KeyedLock();
   /** Names of the copies that are being replaced, with the reason. They are neither mounted nor settled. */
   readonly reserved = new Map<string, string>();
-  readonly #parts: VolumeCopiesParts;
+  readonly #options: VolumeCopiesOptions;
   readonly #joined = Promise.withResolvers<void>();
   readonly #closing = new AbortController();
   readonly #reads = new Semaphore(MAX_FIRST_READS);
@@ -61,8 +92,8 @@ export class VolumeCopies implements AsyncDisposable {
   #member: { cluster: VolumeCluster; upkeep: RegisterUpkeep } | undefined;
   #running: Promise<void> = Promise.resolve();
 
-  constructor(parts: VolumeCopiesParts) {
-    this.#parts = parts;
+  constructor(options: VolumeCopiesOptions) {
+    this.#options = options;
   }
 
   get hasJoined(): boolean {
@@ -77,7 +108,7 @@ export class VolumeCopies implements AsyncDisposable {
 
   /** Begins to follow the registers. */
   async join(cluster: VolumeCluster): Promise<void> {
-    const { store, nodeId, nowMs, log } = this.#parts;
+    const { store, nodeId, nowMs, log } = this.#options;
     const { records, votes } = cluster.registers;
     const upkeep = new RegisterUpkeep({ nodeId, cluster, nowMs, log });
     const volumes = await store.list();
@@ -102,14 +133,14 @@ export class VolumeCopies implements AsyncDisposable {
   /** Returns the state of a copy by the latest known value of its register; undefined if it has none. */
   stateOf({ copy }: Pick<StoredVolume, "copy">): CopyState | undefined {
     const register = copy && this.#member?.cluster.registers.records.get(copy.volumeId);
-    return register && copyState(copy!, { register, nodeId: this.#parts.nodeId });
+    return register && copyState(copy!, { register, nodeId: this.#options.nodeId });
   }
 
   /** Returns the time to which a volume of this node went back; zero if it did not, or an operator has acknowledged that. */
   restoredAtMs(name: string): number {
     if (this.#member === undefined) return 0;
     this.#restored ??= new Map(
-      this.cluster.registers.records.holders().filter(({ nodeId }) => nodeId === this.#parts.nodeId)
+      this.cluster.registers.records.holders().filter(({ nodeId }) => nodeId === this.#options.nodeId)
         .map((holder) => [holder.name, holder.restoredAtMs]),
     );
     return this.#restored.get(name) ?? 0;
@@ -117,7 +148,7 @@ export class VolumeCopies implements AsyncDisposable {
 
   /** Returns the fields of a register that make this node the holder, with one of its copies. */
   holding({ id }: Pick<VolumeCopy, "id">): Holding {
-    return { holder: this.#parts.nodeId, holderName: this.#parts.nodeName, copyId: id };
+    return { holder: this.#options.nodeId, holderName: this.#options.nodeName, copyId: id };
   }
 
   /**
@@ -129,7 +160,7 @@ export class VolumeCopies implements AsyncDisposable {
     name: string,
     { signal = this.#closing.signal, takesBack = false }: { signal?: AbortSignal; takesBack?: boolean } = {},
   ): Promise<{ volume: StoredVolume; register: Register }> {
-    const { store } = this.#parts;
+    const { store } = this.#options;
     await untilAborted(this.#joined.promise, signal);
     const { registers } = this.cluster;
     for (;;) {
@@ -180,7 +211,7 @@ export class VolumeCopies implements AsyncDisposable {
       this.#unsettled.add(name);
       const level = error instanceof RuntimeError && error.code === "unavailable" ? "debug" : "warn";
       if (!signal.aborted) {
-        this.#parts.log[level]("cannot settle a volume yet", { name, reason: reasonOf(error) });
+        this.#options.log[level]("cannot settle a volume yet", { name, reason: reasonOf(error) });
       }
     }).finally(() => this.#settling.delete(work));
     this.#settling.add(work);
@@ -191,7 +222,7 @@ export class VolumeCopies implements AsyncDisposable {
    * awaited by an operation of such a workload.
    */
   async settle(name: string): Promise<void> {
-    const { store, evict } = this.#parts;
+    const { store, evict } = this.#options;
     const seen = await store.get(name);
     // A move decides about the copy that it has brought.
     if (seen === undefined || seen.takenFrom !== undefined) return;
@@ -212,7 +243,7 @@ export class VolumeCopies implements AsyncDisposable {
 
   /** Keeps a copy as a new volume, and returns the name of that. The caller has the lock of the old name. */
   async setAside(volume: StoredVolume, reason: string): Promise<string> {
-    const { store, nowMs, log } = this.#parts;
+    const { store, nowMs, log } = this.#options;
     const { name } = volume;
     let atMs = nowMs();
     while (await store.get(nameWithTime(name, atMs)) !== undefined) atMs += 1_000;
@@ -231,7 +262,7 @@ export class VolumeCopies implements AsyncDisposable {
 
   /** Deletes a copy. Its data is deleted in the background. The caller has the lock of the name. */
   async discard(name: string): Promise<void> {
-    const { store, log } = this.#parts;
+    const { store, log } = this.#options;
     const deleteData = await store.hide(name);
     deleteData().catch((error) =>
       log.error("cannot delete a copy of a volume", { name, reason: reasonOf(error) })
@@ -270,7 +301,7 @@ export class VolumeCopies implements AsyncDisposable {
     const key = `${id}/${generation}/${epoch}`;
     const endMs = this.#waits.get(key) ?? performance.now() + waitMsOf(register);
     if (!this.#waits.has(key)) {
-      this.#parts.log.info("waiting for the lease of a volume's former holder", { name });
+      this.#options.log.info("waiting for the lease of a volume's former holder", { name });
     }
     this.#waits.set(key, endMs);
     await setTimeout(Math.max(0, endMs - performance.now()), undefined, { signal });
@@ -280,7 +311,7 @@ export class VolumeCopies implements AsyncDisposable {
 
   /** Makes a copy current and not released, or throws why it cannot be mounted. The caller has the lock of the name. */
   async #reclaim(name: string, takesBack: boolean): Promise<void> {
-    const { store } = this.#parts;
+    const { store } = this.#options;
     const { registers } = this.cluster;
     const refuse = (reason: string) =>
       new RuntimeError("unavailable", `Cannot use volume "${name}": ${reason}`);
@@ -306,7 +337,7 @@ export class VolumeCopies implements AsyncDisposable {
    */
   async #judge(name: string): Promise<{ volume: StoredVolume; reason: string } | undefined> {
     const { cluster, cluster: { registers } } = this;
-    const volume = await this.#parts.store.get(name);
+    const volume = await this.#options.store.get(name);
     if (volume === undefined || volume.takenFrom !== undefined) return undefined;
     const { copy } = volume;
     let register = copy && registers.records.get(copy.volumeId);
@@ -329,7 +360,7 @@ export class VolumeCopies implements AsyncDisposable {
    * operator has put it there. Returns a reason like {@linkcode #judge} if another volume has its name.
    */
   async #identify(volume: StoredVolume): Promise<{ volume: StoredVolume; reason: string } | undefined> {
-    const { store, nodeId } = this.#parts;
+    const { store, nodeId } = this.#options;
     const { name } = volume;
     const { registers: { records }, isBehind } = this.cluster;
     const holders = records.holders(name);
@@ -357,7 +388,7 @@ export class VolumeCopies implements AsyncDisposable {
 
   /** Makes a new volume of an existing directory. */
   #renew(volume: StoredVolume): Promise<void> {
-    const { store } = this.#parts;
+    const { store } = this.#options;
     return this.register(volume, async (copy) => {
       await store.put({ ...volume, copy });
       await store.mark(volume.name, "released", false);
@@ -366,18 +397,8 @@ export class VolumeCopies implements AsyncDisposable {
   }
 }
 
-/** Time for which a voter's node can be unreachable before another one takes its place, milliseconds. */
-const REPLACE_VOTER_MS = 600_000;
-/** Time that the record of a new value gets to arrive, and a joint step to end, before any node that knows it helps, milliseconds. */
-const REPAIR_MS = 10_000;
-/**
- * Time after which a voter forgets a removed volume, milliseconds. Until then it corrects a member that returns with the volume's
- * record. After a longer absence, members do not bring records back.
- */
-const FORGET_MS = 30 * 86_400_000;
-
-/** Dependencies of {@linkcode RegisterUpkeep}. */
-export interface RegisterUpkeepParts {
+/** Options of {@linkcode RegisterUpkeep}. */
+interface RegisterUpkeepOptions {
   nodeId: string;
   cluster: VolumeCluster;
   nowMs: () => number;
@@ -385,18 +406,18 @@ export interface RegisterUpkeepParts {
 }
 
 /** Keeps the voters of this node's volumes alive, and the records of all registers that it knows current. Sends nothing while they are. */
-export class RegisterUpkeep {
-  readonly #parts: RegisterUpkeepParts;
+class RegisterUpkeep {
+  readonly #options: RegisterUpkeepOptions;
   /** Times since which voters are unreachable, by their id, on a monotonic clock in milliseconds. */
   readonly #awayMs = new Map<string, number>();
 
-  constructor(parts: RegisterUpkeepParts) {
-    this.#parts = parts;
+  constructor(options: RegisterUpkeepOptions) {
+    this.#options = options;
   }
 
   /** Returns the possible voters of this node's volumes. */
   electorate(): Electorate {
-    const { cluster } = this.#parts;
+    const { cluster } = this.#options;
     const live = [cluster.registers.voter, ...cluster.voters()];
     const ids = new Map(live.map(({ id, nodeId }) => [nodeId, id]));
     for (const { id } of live) this.#awayMs.delete(id);
@@ -413,7 +434,7 @@ export class RegisterUpkeep {
 
   /** Checks all registers once. Never throws. */
   async run(signal: AbortSignal): Promise<void> {
-    const { nodeId, cluster, nowMs, log } = this.#parts;
+    const { nodeId, cluster, nowMs, log } = this.#options;
     const { registers, registers: { records, votes } } = cluster;
     if (cluster.isBehind) return;
     let electorate: Electorate | undefined;
@@ -439,7 +460,7 @@ export class RegisterUpkeep {
   }
 
   async #replaceVoters(known: Register, electorate: Electorate): Promise<void> {
-    const { nodeId, cluster } = this.#parts;
+    const { nodeId, cluster } = this.#options;
     const update = (current: Register) => {
       const voters = current.holder === nodeId ? nextVoters(current.voters, electorate) : undefined;
       return voters && { ...current, voters };
@@ -459,26 +480,4 @@ export class RegisterUpkeep {
       } else return;
     }
   }
-}
-
-/** What the volumes of a node need from its cluster. */
-export interface VolumeCluster {
-  registers: Registers;
-  /** Whether this node has yet to receive the cluster's records. */
-  readonly isBehind: boolean;
-  /** Whether this node reaches a majority of the members. */
-  readonly hasMajority: boolean;
-  /** Tries to fetch the cluster's records if this node is behind. */
-  catchUp(): Promise<void>;
-  /** Returns the reason why this node may not know all volumes of the cluster; undefined if it knows them all. */
-  uncertainty(): string | undefined;
-  /** Asks other members whether a volume with this name can be created. Returns the reason if it cannot. */
-  objection(name: string): Promise<string | undefined>;
-  /** Reports whether a member is reachable. */
-  isLive(nodeId: string): boolean;
-  isRevoked(nodeId: string): boolean;
-  /** Returns the voters of all other live members. The first ones are preferred. */
-  voters(): Voter[];
-  /** Tells the operator something, as an event. */
-  note(text: string): void;
 }

@@ -14,8 +14,8 @@ export interface VolumeHolder extends Pick<Register, "id" | "name" | "createdAtM
   nodeName: string;
 }
 
-/** Dependencies of {@linkcode VolumeRecords}. */
-export interface VolumeRecordsParts {
+/** Options of {@linkcode VolumeRecords}. */
+export interface VolumeRecordsOptions {
   nodeId: string;
   records: Pick<Records, "get" | "list" | "put" | "remove" | "listen">;
   votes: Pick<VoteStore, "get" | "list">;
@@ -26,16 +26,16 @@ export interface VolumeRecordsParts {
  * the volume and its voters. It can be behind, and decides nothing.
  */
 export class VolumeRecords {
-  readonly #parts: VolumeRecordsParts;
+  readonly #options: VolumeRecordsOptions;
   readonly #decoded = new WeakMap<StoredRecord, Register | undefined>();
 
-  constructor(parts: VolumeRecordsParts) {
-    this.#parts = parts;
+  constructor(options: VolumeRecordsOptions) {
+    this.#options = options;
   }
 
   /** Returns the latest known value of a volume's register; undefined for an unknown id. */
   get(id: string): Register | undefined {
-    const [published, own] = [this.published(id), this.#parts.votes.get(id)?.chosen];
+    const [published, own] = [this.published(id), this.#options.votes.get(id)?.chosen];
     return published === undefined || (own !== undefined && compareValues(own, published) > 0)
       ? own
       : published;
@@ -43,12 +43,12 @@ export class VolumeRecords {
 
   /** Returns the value in a volume's record; undefined if there is no valid one. */
   published(id: string): Register | undefined {
-    return this.#decode(this.#parts.records.get(`${PREFIX}${id}`));
+    return this.#decode(this.#options.records.get(`${PREFIX}${id}`));
   }
 
   /** Returns the registers with this name, or all. Includes removed volumes that have backups, or may have copies. */
   registers(name?: string): Register[] {
-    const { nodeId, records, votes } = this.#parts;
+    const { nodeId, records, votes } = this.#options;
     const own = votes.list().map(({ chosen }) => chosen).filter(({ holder }) => holder === nodeId);
     const known = [...records.list(PREFIX).flatMap((record) => this.#decode(record) ?? []), ...own];
     const ids = new Set(known.filter((each) => name === undefined || each.name === name).map(({ id }) => id));
@@ -78,17 +78,17 @@ export class VolumeRecords {
     const published = this.published(value.id);
     if (published !== undefined && compareValues(published, value) >= 0) return;
     const bytes = toBinary(RegisterValueSchema, create(RegisterValueSchema, value));
-    await this.#parts.records.put(`${PREFIX}${value.id}`, bytes);
+    await this.#options.records.put(`${PREFIX}${value.id}`, bytes);
   }
 
   /** Removes the record of a removed volume. */
   async withdraw(id: string): Promise<void> {
-    await this.#parts.records.remove(`${PREFIX}${id}`);
+    await this.#options.records.remove(`${PREFIX}${id}`);
   }
 
   /** Calls `changed` with each value that a member publishes. Returns a function that removes the listener. */
   listen(changed: (value: Register) => void): () => void {
-    return this.#parts.records.listen(PREFIX, (record) => {
+    return this.#options.records.listen(PREFIX, (record) => {
       const value = this.#decode(record);
       if (value !== undefined) changed(value);
     });

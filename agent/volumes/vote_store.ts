@@ -12,8 +12,8 @@ export interface StoredVote extends Vote {
   atMs: number;
 }
 
-/** Dependencies of {@linkcode VoteStore}. */
-export interface VoteStoreParts {
+/** Options of {@linkcode VoteStore}. */
+export interface VoteStoreOptions {
   disk: RecordDisk;
   nowMs: () => number;
   log: Log;
@@ -28,7 +28,7 @@ export class VoteStore implements AsyncDisposable {
   readonly id: string;
   /** Called when a later value of a register becomes known. */
   onChosen: (value: Register) => void = () => {};
-  readonly #parts: VoteStoreParts;
+  readonly #options: VoteStoreOptions;
   readonly #votes: Map<string, StoredVote>;
   /** Ids of the registers whose vote is not on disk yet. */
   readonly #unsaved = new Set<string>();
@@ -37,8 +37,11 @@ export class VoteStore implements AsyncDisposable {
   #writing: Promise<void> = Promise.resolve();
   #next: Promise<void> | undefined;
 
-  private constructor(parts: VoteStoreParts, file: { id: string; votes: StoredVote[]; appended: number }) {
-    this.#parts = parts;
+  private constructor(
+    options: VoteStoreOptions,
+    file: { id: string; votes: StoredVote[]; appended: number },
+  ) {
+    this.#options = options;
     this.id = file.id;
     this.#votes = new Map(file.votes.map((vote) => [vote.chosen.id, vote]));
     this.#appended = file.appended;
@@ -48,20 +51,20 @@ export class VoteStore implements AsyncDisposable {
    * Opens the store. If its file is missing or damaged, it gets a new id, because a voter that has forgotten a promise must not vote
    * again. Throws if the file cannot be read.
    */
-  static async open(parts: VoteStoreParts): Promise<VoteStore> {
-    const { disk, log } = parts;
+  static async open(options: VoteStoreOptions): Promise<VoteStore> {
+    const { disk, log } = options;
     const bytes = await disk.read();
     const { entries, damaged, tornBytes } = readJournal(bytes ?? new Uint8Array());
     const read = entries.map((entry): string | StoredVote => JSON.parse(new TextDecoder().decode(entry)));
     const id = damaged === 0 ? read.find((entry) => typeof entry === "string") : undefined;
     const votes = read.filter((entry) => typeof entry !== "string");
     if (id !== undefined) {
-      return new VoteStore(parts, { id, votes, appended: tornBytes > 0 ? Infinity : votes.length });
+      return new VoteStore(options, { id, votes, appended: tornBytes > 0 ? Infinity : votes.length });
     }
     if (bytes !== undefined) {
       log.error("the file with the votes on volumes is damaged; voting under a new id");
     }
-    const store = new VoteStore(parts, { id: randomId(), votes, appended: Infinity });
+    const store = new VoteStore(options, { id: randomId(), votes, appended: Infinity });
     await store.#save().catch((error) => log.error("cannot store votes", { reason: reasonOf(error) }));
     return store;
   }
@@ -80,7 +83,7 @@ export class VoteStore implements AsyncDisposable {
     const before = this.#votes.get(id);
     const vote = nextVote(before, request);
     if (vote !== before) {
-      this.#votes.set(id, { ...vote, atMs: this.#parts.nowMs() });
+      this.#votes.set(id, { ...vote, atMs: this.#options.nowMs() });
       this.#unsaved.add(id);
       if (vote.chosen !== before?.chosen) this.onChosen(vote.chosen);
     }
@@ -91,7 +94,7 @@ export class VoteStore implements AsyncDisposable {
   /** Notes a chosen value at once, and resolves when it is on disk. Never throws: the voters can tell it again. */
   async learn(value: Register): Promise<void> {
     await this.vote({ base: value }).catch((error) =>
-      this.#parts.log.error("cannot store votes", { reason: reasonOf(error) })
+      this.#options.log.error("cannot store votes", { reason: reasonOf(error) })
     );
   }
 
@@ -114,7 +117,7 @@ export class VoteStore implements AsyncDisposable {
   }
 
   async #write(): Promise<void> {
-    const { disk } = this.#parts;
+    const { disk } = this.#options;
     const encode = (entries: readonly unknown[]) =>
       journalBytes(entries.map((entry) => new TextEncoder().encode(JSON.stringify(entry))));
     const votes = Array.from(this.#unsaved, (id) => this.#votes.get(id)!);

@@ -8,15 +8,23 @@ import {
   backupTimes,
   durationText,
   isLiveVoter,
-  type NodeFacts,
+  type NodeInfo,
   nodeName,
   type Snapshot,
   someOf,
-  type WorkloadFacts,
+  type WorkloadInfo,
 } from "./snapshot.ts";
 
 /** Statuses of findings, the least severe first. */
 export const STATUSES = ["ok", "warning", "critical"] as const;
+const STATUS_OF = { serves: "ok", returns: "ok", waits: "warning", lost: "critical" } as const;
+const LABELS = { serves: "keep serving", returns: "return", waits: "stay down", lost: "lose their data" };
+/** Difference from the other nodes' clocks that is reported, milliseconds. Schedules, tokens and the times of backups use the clock. */
+const MAX_CLOCK_OFFSET_MS = 2_000;
+/** Fraction of a disk below which its free space is reported, unless twice its reserve is more. */
+const LOW_DISK = 0.1;
+/** Number of intervals after which a backup is late. */
+const LATE_INTERVALS = 2;
 
 /** A line of `hypercore check`; see the message `Finding`. */
 export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "text" | "remedy"> {
@@ -24,9 +32,6 @@ export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "tex
   outcome?: Fate["outcome"] | "down";
   maxLossMs?: number;
 }
-
-const STATUS_OF = { serves: "ok", returns: "ok", waits: "warning", lost: "critical" } as const;
-const LABELS = { serves: "keep serving", returns: "return", waits: "stay down", lost: "lose their data" };
 
 /** Returns what happens if a node dies, from the fates that this causes. */
 export function nodeFinding(name: string, fates: readonly Fate[]): Finding {
@@ -79,7 +84,7 @@ export function compareFindings(a: Finding, b: Finding): number {
 }
 
 /** Returns the application of a workload, or the workload itself if it has none. */
-export function ownerOf({ name, request: { replica } }: WorkloadFacts): Pick<Finding, "topic" | "subject"> {
+export function ownerOf({ name, request: { replica } }: WorkloadInfo): Pick<Finding, "topic" | "subject"> {
   return replica
     ? { topic: "application", subject: replica.application }
     : { topic: "workload", subject: name };
@@ -88,9 +93,9 @@ export function ownerOf({ name, request: { replica } }: WorkloadFacts): Pick<Fin
 /** Reports the services of which no live node can run a replica. */
 function downOf(
   snapshot: Snapshot,
-  workloads: readonly WorkloadFacts[],
+  workloads: readonly WorkloadInfo[],
 ): Omit<Finding, "topic" | "subject"> | undefined {
-  const isUp = (workload: WorkloadFacts) =>
+  const isUp = (workload: WorkloadInfo) =>
     snapshot.nodes.get(workload.nodeId ?? "")?.life === "live" &&
     missingVoters(snapshot, workload).length === 0;
   const up = new Set(workloads.filter(isUp).map(shortName));
@@ -112,7 +117,7 @@ function downOf(
 }
 
 /** Returns the ids of the nodes for lack of whose votes the lease of a workload's volume ends. */
-function missingVoters(snapshot: Snapshot, { volumes }: WorkloadFacts): string[] {
+function missingVoters(snapshot: Snapshot, { volumes }: WorkloadInfo): string[] {
   return volumes.flatMap(({ register }) => {
     const away = register.voters.filter((voter) => !isLiveVoter(snapshot, voter));
     const hasLease = register.leaseMs === 0 || register.voters.length - away.length >= majorityOf(register);
@@ -151,16 +156,9 @@ function worstOf(fates: readonly Fate[]): Fate[] {
   return fates.filter(({ outcome }) => outcome === worst);
 }
 
-function shortName({ name, request: { replica } }: WorkloadFacts): string {
+function shortName({ name, request: { replica } }: WorkloadInfo): string {
   return replica?.service ?? name;
 }
-
-/** Difference from the other nodes' clocks that is reported, milliseconds. Schedules, tokens and the times of backups use the clock. */
-const MAX_CLOCK_OFFSET_MS = 2_000;
-/** Fraction of a disk below which its free space is reported, unless twice its reserve is more. */
-const LOW_DISK = 0.1;
-/** Number of intervals after which a backup is late. */
-const LATE_INTERVALS = 2;
 
 /** Returns what needs an operator now, apart from the consequences of a node's death. */
 export function problemsOf(snapshot: Snapshot): Finding[] {
@@ -213,7 +211,7 @@ function unreachableNodes({ nodes, volumes, workloads }: Snapshot): Finding[] {
   });
 }
 
-function ownProblems({ name: subject, probe, probeFailure }: NodeFacts): Finding[] {
+function ownProblems({ name: subject, probe, probeFailure }: NodeInfo): Finding[] {
   const found: Finding[] = [];
   if (probeFailure !== undefined) {
     const remedy = "see its log, and open its cluster port for TCP";
@@ -244,7 +242,7 @@ function ownProblems({ name: subject, probe, probeFailure }: NodeFacts): Finding
 }
 
 /** Compares with the median, because the clock of the asking node can be the wrong one. */
-function clocks(live: readonly NodeFacts[]): Finding[] {
+function clocks(live: readonly NodeInfo[]): Finding[] {
   const offsets = live.flatMap(({ name, probe }) => probe ? { name, ms: probe.clockOffsetMs } : [])
     .sort((a, b) => a.ms - b.ms);
   const medianMs = offsets[offsets.length >> 1]?.ms;
@@ -259,7 +257,7 @@ function clocks(live: readonly NodeFacts[]): Finding[] {
   }));
 }
 
-function versions(live: readonly NodeFacts[]): Finding[] {
+function versions(live: readonly NodeInfo[]): Finding[] {
   const byVersion = Map.groupBy(live.filter(({ version }) => version !== ""), ({ version }) => version);
   if (byVersion.size < 2) return [];
   const parts = Array.from(

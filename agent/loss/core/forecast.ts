@@ -11,12 +11,12 @@ import {
   backupTimes,
   groupsAmong,
   isLiveVoter,
-  type NodeFacts,
+  type NodeInfo,
   type Resources,
   resourcesOf,
   type Snapshot,
-  type VolumeFacts,
-  type WorkloadFacts,
+  type VolumeInfo,
+  type WorkloadInfo,
 } from "./snapshot.ts";
 
 /**
@@ -37,7 +37,7 @@ export interface Obstacle {
 
 /** The consequence of a node's death for a workload. */
 export interface Fate extends Partial<Obstacle> {
-  workload: WorkloadFacts;
+  workload: WorkloadInfo;
   /** Id of the node that dies. */
   nodeId: string;
   outcome: typeof OUTCOMES[number];
@@ -53,8 +53,8 @@ const ADD_NODE = "add a node, or bring an unreachable one back";
 export class Forecast {
   readonly #snapshot: Snapshot;
   /** Live nodes, the one with the most free memory first. */
-  readonly #live: readonly NodeFacts[];
-  readonly #byNode: ReadonlyMap<string | undefined, WorkloadFacts[]>;
+  readonly #live: readonly NodeInfo[];
+  readonly #byNode: ReadonlyMap<string | undefined, WorkloadInfo[]>;
   /** Ids of the live nodes on which a service has a replica that receives requests. */
   readonly #serving = new Map<string, Set<string>>();
   /** Fates of workloads whose lease needs the vote of another node, by the id of that node. */
@@ -78,7 +78,7 @@ export class Forecast {
 
   /** Returns the fates of all workloads that the death of a live node affects. */
   ofNode(nodeId: string): Fate[] {
-    const taken = new Map<NodeFacts, Resources>();
+    const taken = new Map<NodeInfo, Resources>();
     // The largest first. The real order is arbitrary, so a cluster without slack can fit less.
     const groups = groupsAmong(this.#byNode.get(nodeId) ?? [])
       .sort((a, b) => resourcesOf(b).memoryMib - resourcesOf(a).memoryMib);
@@ -94,7 +94,7 @@ export class Forecast {
     return [...fates, ...this.#dependents.get(nodeId) ?? []];
   }
 
-  #fate(workload: WorkloadFacts, obstacle: Obstacle | undefined): Fate {
+  #fate(workload: WorkloadInfo, obstacle: Obstacle | undefined): Fate {
     const { state, request, volumes } = workload;
     const nodeId = workload.nodeId!;
     const [folder] = writtenFolders(request);
@@ -126,12 +126,12 @@ export class Forecast {
   }
 
   /** Reports whether a workload has no volumes, and a replica on another node receives the requests of its service. */
-  #isCovered(workload: WorkloadFacts): boolean {
+  #isCovered(workload: WorkloadInfo): boolean {
     const nodeIds = this.#serving.get(serviceOf(workload) ?? "") ?? new Set();
     return workload.volumes.length === 0 && nodeIds.values().some((id) => id !== workload.nodeId);
   }
 
-  #noBackup({ state, request }: WorkloadFacts, { register: { name } }: VolumeFacts): Obstacle {
+  #noBackup({ state, request }: WorkloadInfo, { register: { name } }: VolumeInfo): Obstacle {
     const remedy = this.#live.length === 1
       ? `add a node, which can store backups, or run "hypercore offsite set TARGET"`
       : state.sourceRequest!.backup !== undefined
@@ -143,11 +143,11 @@ export class Forecast {
   }
 
   /** Returns why the other nodes would not try to start a workload. */
-  #clusterObstacle(workload: WorkloadFacts, nodeId: string): Obstacle | undefined {
+  #clusterObstacle(workload: WorkloadInfo, nodeId: string): Obstacle | undefined {
     const { alive, known } = this.#snapshot.headcount;
     const lost = `if the node does not return, run "hypercore node lost"`;
     if (this.#live.length === 1) return { reason: "there is no other node", remedy: ADD_NODE };
-    const isRescheduler = ({ id, tags }: NodeFacts) =>
+    const isRescheduler = ({ id, tags }: NodeInfo) =>
       id !== nodeId && (workload.request.replica !== undefined || tags[TAG.respawn] === "1");
     if (!this.#live.some(isRescheduler)) {
       const remedy = "run the agents with --respawn-on-node-failure";
@@ -174,8 +174,8 @@ export class Forecast {
 
   /** Allocates room on another node for workloads that start together, and adds it to `taken`. Returns why there is none. */
   #place(
-    group: readonly WorkloadFacts[],
-    { nodeId, taken }: { nodeId: string; taken: Map<NodeFacts, Resources> },
+    group: readonly WorkloadInfo[],
+    { nodeId, taken }: { nodeId: string; taken: Map<NodeInfo, Resources> },
   ): Obstacle | undefined {
     const image = group.find((each) =>
       !this.#live.some((node) => node.id !== nodeId && hasImage(node, each))
@@ -189,7 +189,7 @@ export class Forecast {
     const checks = group.map((each) =>
       nodeCheck(this.#isCovered(each) ? { ...each, judge: undefined } : each)
     );
-    let best: { node: NodeFacts; left: Resources } | undefined;
+    let best: { node: NodeInfo; left: Resources } | undefined;
     let refusal: Obstacle | undefined;
     for (const node of this.#live) {
       if (node.id === nodeId) continue;
@@ -206,7 +206,7 @@ export class Forecast {
   }
 
   /** Returns a fate for each other node without which the voters of a workload's leased volume are no majority. */
-  #leaseFates(workload: WorkloadFacts): Fate[] {
+  #leaseFates(workload: WorkloadInfo): Fate[] {
     const fates = new Map<string, Fate>();
     for (const { register } of workload.volumes) {
       const live = register.voters.filter((voter) => isLiveVoter(this.#snapshot, voter));
@@ -221,7 +221,7 @@ export class Forecast {
   }
 }
 
-function folderObstacle({ request }: WorkloadFacts): Obstacle | undefined {
+function folderObstacle({ request }: WorkloadInfo): Obstacle | undefined {
   const [folder] = pinnedFolders(request);
   if (folder === undefined) return undefined;
   return {
@@ -231,7 +231,7 @@ function folderObstacle({ request }: WorkloadFacts): Obstacle | undefined {
 }
 
 /** Returns why a workload is of a kind that is never rescheduled. */
-function ownObstacle({ state, request }: WorkloadFacts): Obstacle | undefined {
+function ownObstacle({ state, request }: WorkloadInfo): Obstacle | undefined {
   const node = namedNode(request);
   if (node !== undefined) return { reason: `it may run only on ${node}`, remedy: "do not name its node" };
   if (request.restart === "no") return { reason: `its restart policy is "no"`, remedy: "choose another one" };
@@ -245,7 +245,7 @@ function ownObstacle({ state, request }: WorkloadFacts): Obstacle | undefined {
 }
 
 /** Returns a function that tells why a node does not take a workload, regardless of its capacity. */
-function nodeCheck({ request, volumes, judge }: WorkloadFacts): (node: NodeFacts) => Obstacle | undefined {
+function nodeCheck({ request, volumes, judge }: WorkloadInfo): (node: NodeInfo) => Obstacle | undefined {
   const constraints = parseConstraints(request.constraints);
   const policy = judge?.();
   return (node) => {
@@ -269,7 +269,7 @@ function nodeCheck({ request, volumes, judge }: WorkloadFacts): (node: NodeFacts
   };
 }
 
-function hasImage({ probe }: NodeFacts, { hasLoadedImage, request }: WorkloadFacts): boolean {
+function hasImage({ probe }: NodeInfo, { hasLoadedImage, request }: WorkloadInfo): boolean {
   return !hasLoadedImage || probe?.imageDigests.includes(request.imageDigest) === true;
 }
 
@@ -280,6 +280,6 @@ function noRoom({ milliCpus, memoryMib }: Resources): Obstacle {
   };
 }
 
-function serviceOf({ request: { replica } }: WorkloadFacts): string | undefined {
+function serviceOf({ request: { replica } }: WorkloadInfo): string | undefined {
   return replica && `${replica.application}/${replica.service}`;
 }

@@ -21,7 +21,7 @@ function database(scene: Scene, backups: Record<string, number[] | undefined> = 
 }
 
 Deno.test("check predicts for each kind of workload what the death of its node does", () => {
-  const web = (scene: Scene, fields = {}, facts = {}) => scene.run("shop/web.1", fields, facts);
+  const web = (scene: Scene, fields = {}, info = {}) => scene.run("shop/web.1", fields, info);
   const rows: [RegExp, (scene: Scene) => unknown, number?][] = [
     [/^serves/, (s) => [web(s), s.run("shop/web.2", {}, { nodeId: "n2" })]],
     [/^returns/, (s) => [web(s), s.run("shop/web.2")]],

@@ -10,12 +10,12 @@ import {
   backupTimes,
   groupsAmong,
   isLiveVoter,
-  type NodeFacts,
+  type NodeInfo,
   nodeName,
   type Snapshot,
   someOf,
-  type VolumeFacts,
-  type WorkloadFacts,
+  type VolumeInfo,
+  type WorkloadInfo,
 } from "./snapshot.ts";
 
 /** What becomes of a volume of a lost node. Without `atMs` and `movedTo`, its data is gone. */
@@ -33,14 +33,14 @@ export interface VolumePlan {
 export interface GroupPlan {
   volumes: VolumePlan[];
   /** `obstacle` says why a workload is not started again. With `isMoved`, its undecided move is completed; otherwise that is undone. */
-  workloads: { workload: WorkloadFacts; obstacle?: string; isMoved?: boolean }[];
+  workloads: { workload: WorkloadInfo; obstacle?: string; isMoved?: boolean }[];
   /** Id of the live node that has some of the volumes already, after a move or an interruption. */
   nodeId?: string;
 }
 
 /** The consequences of declaring nodes lost. */
 export interface LossPlan {
-  nodes: NodeFacts[];
+  nodes: NodeInfo[];
   /** Whether the live members are no majority as long as the lost ones count. */
   overridesMajority: boolean;
   groups: GroupPlan[];
@@ -111,7 +111,7 @@ export function refusal(code: RuntimeError["code"], name: string, reason: string
 }
 
 /** Returns the nodes that a name means. After a machine was installed again, these are its former identities. */
-function findLost({ nodes, volumes, workloads }: Snapshot, name: string): NodeFacts[] {
+function findLost({ nodes, volumes, workloads }: Snapshot, name: string): NodeInfo[] {
   const named = [...nodes.values()].filter((node) => node.id === name || node.name === name);
   if (named.length === 0) throw refusal("not-found", name, "no node has this name or id");
   const unfinished = named.filter(({ id, life }) =>
@@ -128,16 +128,16 @@ function findLost({ nodes, volumes, workloads }: Snapshot, name: string): NodeFa
 
 function groupPlans(loss: Loss): GroupPlan[] {
   const { snapshot, ids } = loss;
-  const isLost = ({ register }: VolumeFacts) => ids.has(register.holder);
+  const isLost = ({ register }: VolumeInfo) => ids.has(register.holder);
   const isLive = (id = "") => snapshot.nodes.get(id)?.life === "live";
   const affected = snapshot.workloads.filter(({ nodeId, folderNodeId = "", volumes, move }) =>
     nodeId !== undefined ? ids.has(move?.from ?? nodeId) : ids.has(folderNodeId) ||
       volumes.some((each) => isLost(each) || (isLive(each.register.holder) && each.register.restoredAtMs > 0))
   );
-  const plan = (volumes: readonly VolumeFacts[], workloads: readonly WorkloadFacts[]): GroupPlan => {
+  const plan = (volumes: readonly VolumeInfo[], workloads: readonly WorkloadInfo[]): GroupPlan => {
     const lost = volumes.filter(isLost);
     const moved = workloads.filter((workload) => completesMove(workload, loss));
-    const receiverOf = ({ register }: VolumeFacts) =>
+    const receiverOf = ({ register }: VolumeInfo) =>
       moved.find(({ move }) => move!.volumeIds.includes(register.id))?.nodeId;
     const backups = chooseBackups(lost.filter((volume) => receiverOf(volume) === undefined), loss);
     return {
@@ -166,10 +166,10 @@ function groupPlans(loss: Loss): GroupPlan[] {
  * Reports whether the volumes of a workload continue with the copies of its undecided move. They do not if another node has got them, or
  * if the sender has gone on without the receiver, and has made newer backups.
  */
-function completesMove({ move, nodeId, volumes }: WorkloadFacts, { ids }: Loss): boolean {
+function completesMove({ move, nodeId, volumes }: WorkloadInfo, { ids }: Loss): boolean {
   if (move === undefined) return false;
   const moved = volumes.filter(({ register }) => move.volumeIds.includes(register.id));
-  const hasNewerBackup = (volume: VolumeFacts) => {
+  const hasNewerBackup = (volume: VolumeInfo) => {
     const sinceMs = isReplaced(volume.register, move.atMs) ? 0 : move.atMs;
     return [...backupTimes(volume, ids), volume.offsiteAtMs ?? 0].some((atMs) => atMs > sinceMs);
   };
@@ -185,9 +185,9 @@ function completesMove({ move, nodeId, volumes }: WorkloadFacts, { ids }: Loss):
  * there is no other.
  */
 function chooseBackups(
-  volumes: readonly VolumeFacts[],
+  volumes: readonly VolumeInfo[],
   { snapshot, ids, needs }: Loss,
-): Map<VolumeFacts, Pick<VolumePlan, "atMs" | "isOffsite">> {
+): Map<VolumeInfo, Pick<VolumePlan, "atMs" | "isOffsite">> {
   const all = volumes.map((volume) => ({ volume, times: backupTimes(volume, ids) }));
   const unsaved = all.filter(({ times }) => times.length === 0);
   for (const { volume: { register, places } } of unsaved) {
@@ -214,7 +214,7 @@ function chooseBackups(
 
 /** Chooses the offsite backup of a volume, or else the newest of its replaced data. */
 function withoutNodeBackup(
-  { offsiteAtMs, places }: VolumeFacts,
+  { offsiteAtMs, places }: VolumeInfo,
   lostIds: ReadonlySet<string>,
 ): Pick<VolumePlan, "atMs" | "isOffsite"> {
   if (offsiteAtMs !== undefined) return { atMs: offsiteAtMs, isOffsite: true };
@@ -249,7 +249,7 @@ function votersLeft({ voters }: Register, { snapshot, ids }: Loss): Register["vo
  * Warns of a backup with replaced data, and names the copies among the volumes `live` that were set aside since the backup. The sender of
  * a move has one if the lost node had just taken the volume.
  */
-function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly VolumeFacts[]): string[] {
+function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly VolumeInfo[]): string[] {
   if (movedTo !== undefined) return [];
   const { name } = register;
   const copies = live.map((each) => each.register).filter((copy) =>
@@ -265,7 +265,7 @@ function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly 
   ];
 }
 
-function obstacleOf({ request, isComplete }: WorkloadFacts): string | undefined {
+function obstacleOf({ request, isComplete }: WorkloadInfo): string | undefined {
   const again = request.replica === undefined ? "spawn it again" : "deploy it again";
   const [folder] = pinnedFolders(request);
   const node = namedNode(request);

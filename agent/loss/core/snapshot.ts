@@ -22,11 +22,11 @@ export interface Snapshot {
   nowMs: number;
   headcount: Headcount;
   /** Members, and former members that something still refers to, by id. */
-  nodes: ReadonlyMap<string, NodeFacts>;
+  nodes: ReadonlyMap<string, NodeInfo>;
   /** Workloads that have not ended, and replicas that no node reports. */
-  workloads: readonly WorkloadFacts[];
+  workloads: readonly WorkloadInfo[];
   /** Named volumes that exist. */
-  volumes: readonly VolumeFacts[];
+  volumes: readonly VolumeInfo[];
   /** The backups outside the cluster; absent if no target is set. */
   offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
   /** Number of records that are suspended, because a revoked node wrote them; none if absent. */
@@ -34,7 +34,7 @@ export interface Snapshot {
 }
 
 /** A node of a {@linkcode Snapshot}. */
-export interface NodeFacts {
+export interface NodeInfo {
   id: string;
   name: string;
   /** `left` if its agent was stopped gracefully. */
@@ -62,7 +62,7 @@ export interface Resources {
 }
 
 /** A workload of a {@linkcode Snapshot}. */
-export interface WorkloadFacts {
+export interface WorkloadInfo {
   /** Its name in lists, or else its id. */
   name: string;
   /** Absent for a replica that no node reports. */
@@ -74,7 +74,7 @@ export interface WorkloadFacts {
   /** Whether its image was loaded from an archive, so that no registry has it. */
   hasLoadedImage: boolean;
   /** Its own, and the others of its group on the same node. */
-  volumes: readonly VolumeFacts[];
+  volumes: readonly VolumeInfo[];
   /** Id of the node with its pinned folders; absent if it has none. */
   folderNodeId?: string;
   /** The undecided move that has brought it to its node; absent if there is none, or that node was not asked. */
@@ -95,7 +95,7 @@ export interface ReceivedMove {
 }
 
 /** A volume of a {@linkcode Snapshot}. */
-export interface VolumeFacts {
+export interface VolumeInfo {
   /** As it will be after a joint step in progress, so not always a chosen value. */
   register: Register;
   /** The nodes that store its backups, with their times in milliseconds since the epoch; absent for a node that has not answered. */
@@ -105,7 +105,7 @@ export interface VolumeFacts {
 }
 
 /** Returns the times of the backups of a volume that can be reached without these nodes. Omits those of data that a restore has replaced. */
-export function backupTimes({ register, places }: VolumeFacts, without: ReadonlySet<string>): number[] {
+export function backupTimes({ register, places }: VolumeInfo, without: ReadonlySet<string>): number[] {
   return places.flatMap(({ nodeId, timesMs = [] }) => without.has(nodeId) ? [] : timesMs)
     .filter((atMs) => !isReplaced(register, atMs));
 }
@@ -117,7 +117,7 @@ export function isLiveVoter({ nodes }: Pick<Snapshot, "nodes">, { id, nodeId }: 
 }
 
 /** Returns what a node allocates to these workloads. */
-export function resourcesOf(workloads: readonly Pick<WorkloadFacts, "request">[]): Resources {
+export function resourcesOf(workloads: readonly Pick<WorkloadInfo, "request">[]): Resources {
   const sum = { milliCpus: 0, memoryMib: 0 };
   for (const { request } of workloads) {
     sum.milliCpus += request.milliCpus || (request.cores || DEFAULT_CORES) * 1000;
@@ -127,7 +127,7 @@ export function resourcesOf(workloads: readonly Pick<WorkloadFacts, "request">[]
 }
 
 /** Partitions workloads into the groups that must run on one node, because they share volumes. */
-export function groupsAmong(workloads: readonly WorkloadFacts[]): WorkloadFacts[][] {
+export function groupsAmong(workloads: readonly WorkloadInfo[]): WorkloadInfo[][] {
   return [
     ...workloads.filter(({ volumes }) => volumes.length === 0).map((workload) => [workload]),
     ...groupsOf(workloads, ({ volumes }) => volumes.map(({ register }) => register.id)).map(({ members }) =>
@@ -149,7 +149,7 @@ export function someOf(names: Iterable<string>): string {
 }
 
 /** Returns the command that backs up a workload's volume. `restore` of an application needs a backup of all its volumes. */
-export function backupCommand({ replica }: WorkloadFacts["request"], volume: string): string {
+export function backupCommand({ replica }: WorkloadInfo["request"], volume: string): string {
   return replica ? `hypercore backup ${replica.application}` : `hypercore volume backup ${volume}`;
 }
 

@@ -7,7 +7,7 @@ import { NodeProbeSchema } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 import { firstValue } from "../../volumes/core/epochs.ts";
 import type { Register } from "../../volumes/core/register.ts";
-import type { NodeFacts, Snapshot, VolumeFacts, WorkloadFacts } from "./snapshot.ts";
+import type { NodeInfo, Snapshot, VolumeInfo, WorkloadInfo } from "./snapshot.ts";
 
 /** Time of a {@linkcode Scene}, milliseconds since the epoch. */
 export const NOW_MS = 1_800_000_000_000;
@@ -15,9 +15,9 @@ export const NOW_MS = 1_800_000_000_000;
 /** A snapshot for tests, of the healthy nodes n1, n2, …, whose ids are their names. */
 export class Scene implements Snapshot {
   readonly nowMs = NOW_MS;
-  readonly nodes = new Map<string, NodeFacts>();
-  readonly workloads: WorkloadFacts[] = [];
-  readonly volumes: VolumeFacts[] = [];
+  readonly nodes = new Map<string, NodeInfo>();
+  readonly workloads: WorkloadInfo[] = [];
+  readonly volumes: VolumeInfo[] = [];
   offsite: Snapshot["offsite"];
 
   constructor(size: number) {
@@ -48,13 +48,13 @@ export class Scene implements Snapshot {
     return { alive: count("live"), known: count("live", "unreachable") };
   }
 
-  /** Changes facts of some nodes. */
+  /** Changes the descriptions of some nodes. */
   set(
     ids: readonly string[],
-    { probe, ...facts }: Partial<Omit<NodeFacts, "probe">> & { probe?: Partial<NodeFacts["probe"]> },
+    { probe, ...info }: Partial<Omit<NodeInfo, "probe">> & { probe?: Partial<NodeInfo["probe"]> },
   ): void {
     for (const id of ids) {
-      const node = Object.assign(this.nodes.get(id)!, facts);
+      const node = Object.assign(this.nodes.get(id)!, info);
       Object.assign(node.probe!, probe);
     }
   }
@@ -64,7 +64,7 @@ export class Scene implements Snapshot {
     name: string,
     backups: Record<string, number[] | undefined> = {},
     fields: Partial<Register> = {},
-  ): VolumeFacts {
+  ): VolumeInfo {
     const voters = [...this.nodes.keys()].slice(0, 3).map((nodeId) => ({ id: `v-${nodeId}`, nodeId }));
     const first = firstValue(
       { id: name, name, createdAtMs: 1, holder: "n1", holderName: "n1", copyId: "c" },
@@ -83,8 +83,8 @@ export class Scene implements Snapshot {
   run(
     name: string,
     fields: MessageInitShape<typeof VmSpawnRequestSchema> = {},
-    { volumes = [], ...facts }: Partial<WorkloadFacts> = {},
-  ): WorkloadFacts {
+    { volumes = [], ...info }: Partial<WorkloadInfo> = {},
+  ): WorkloadInfo {
     const [application, service, slot] = name.split(/[/.]/);
     const request = create(VmSpawnRequestSchema, {
       imageRef: "web:1",
@@ -108,7 +108,7 @@ export class Scene implements Snapshot {
       isComplete: true,
       hasLoadedImage: false,
       volumes,
-      ...facts,
+      ...info,
     };
     this.workloads.push(workload);
     return workload;

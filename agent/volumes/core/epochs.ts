@@ -55,7 +55,7 @@ export function firstValue(
  * Where the fields cannot tell whether the data of a time has led to that of `atMs`, it counts as replaced.
  */
 export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilMs: number }): Rewind {
-  const { replacedAfterMs, replacedUntilMs, keptSpans = [] } = before;
+  const { replacedAfterMs, replacedUntilMs, keptSpans } = before;
   const next = { restoredAtMs: atMs, replacedUntilMs: Math.max(atMs, untilMs, replacedUntilMs) };
   if (replacedUntilMs === 0 || atMs <= replacedAfterMs) {
     return { ...next, replacedAfterMs: atMs, keptSpans: [] };
@@ -72,7 +72,7 @@ export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilM
 
 /** Reports whether a restore has replaced the data that a volume had at `atMs`. Only an operator may bring that back. */
 export function isReplaced(
-  { replacedAfterMs, replacedUntilMs, keptSpans = [] }: Rewind,
+  { replacedAfterMs, replacedUntilMs, keptSpans }: Rewind,
   atMs: number,
 ): boolean {
   const isIn = ({ afterMs, untilMs }: Span) => atMs > afterMs && atMs <= untilMs;

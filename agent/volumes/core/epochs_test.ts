@@ -13,7 +13,7 @@ Deno.test("after any restores, only backups that led to the current data count",
       else {
         const choices = random.float() < 0.2 ? [...lineages.keys()] : lineage.slice(-3);
         const atMs = choices[random.int(choices.length)];
-        isExact &&= lineage.includes(atMs) && fields.keptSpans!.length < MAX_KEPT_SPANS;
+        isExact &&= lineage.includes(atMs) && fields.keptSpans.length < MAX_KEPT_SPANS;
         [fields, lineage] = [rewind(fields, { atMs, untilMs: nowMs }), lineages.get(atMs)!];
       }
       const counted = [...lineages.keys()].filter((atMs) => !isReplaced(fields, atMs));
@@ -26,7 +26,7 @@ Deno.test("after any restores, only backups that led to the current data count",
 Deno.test("rule 8: beyond the limit, the oldest spans between restores count as replaced", () => {
   const times = Array.from({ length: MAX_KEPT_SPANS + 3 }, (_, i) => 10 * (i + 1));
   const fields = times.reduce((before, atMs) => rewind(before, { atMs, untilMs: atMs + 5 }), NO_REWIND);
-  assert.equal(fields.keptSpans!.length, MAX_KEPT_SPANS);
+  assert.equal(fields.keptSpans.length, MAX_KEPT_SPANS);
   assert.deepEqual(times.filter((atMs) => isReplaced(fields, atMs)), [20, 30]);
   assert.ok(times.every((atMs) => isReplaced(fields, atMs + 5)));
 });

@@ -1,5 +1,5 @@
 /**
- * The register of a volume, and the rules of its voters.
+ * The register of a volume, and the rules of its voters and proposers.
  *
  * A register is a chain of values. The voters that a value names choose its successor by single-decree Paxos (Lamport, "Paxos Made
  * Simple", 2001). As in CASPaxos (Rystsov, 2018) there is no leader and no log: each value is the whole state. The first value needs
@@ -7,6 +7,9 @@
  *
  * @module
  */
+
+/** Maximum number of rounds of an operation. Rounds fail while other nodes change the same register. */
+export const MAX_ROUNDS = 16;
 
 /** A store of votes. */
 export interface Voter {
@@ -48,7 +51,7 @@ export interface Register {
   replacedAfterMs: number;
   replacedUntilMs: number;
   /** Times between those two whose data the volume has continued, oldest first. */
-  keptSpans?: Span[];
+  keptSpans: Span[];
   /** Whether the volume was ever taken from a node without its consent. Such a node can return at any time. */
   hasOldCopies: boolean;
   /** Duration of the holder's leases, milliseconds. Zero if it needs none; the volume then never fails over. */
@@ -116,7 +119,7 @@ export function compareValues(a: Register, b: Register): number {
 }
 
 /** Orders ballots, the lowest first. */
-export function compareBallots(a: Ballot, b: Ballot): number {
+function compareBallots(a: Ballot, b: Ballot): number {
   return a.round - b.round || compareTexts(a.proposer, b.proposer);
 }
 
@@ -142,13 +145,6 @@ export function nextGeneration(
     ...(joint && { joint: { ...joint, next: { ...joint.next!, ...begun } } }),
   };
 }
-
-function compareTexts(a: string, b: string): number {
-  return a < b ? -1 : a > b ? 1 : 0;
-}
-
-/** Maximum number of rounds of an operation. Rounds fail while other nodes change the same register. */
-export const MAX_ROUNDS = 16;
 
 /** Asks the driver to send a request to all voters of `request.base`, and to continue with their answers, one per voter. */
 export interface Poll {
@@ -248,4 +244,8 @@ function* poll(
     return newer !== undefined || agreed.length >= majorityOf(base);
   };
   return count(yield { request, conflicts, isEnough });
+}
+
+function compareTexts(a: string, b: string): number {
+  return a < b ? -1 : a > b ? 1 : 0;
 }

@@ -299,7 +299,7 @@ export const JointService: GenService<{
     output: typeof JointReportSchema;
   },
   /**
-   * Returns how far the callee is with a restore; see agent/backups/restore_decision.ts.
+   * Returns how far the callee is with a restore; see agent/backups/in_place_restores.ts.
    *
    * @generated from rpc hypercore.v1.JointService.ReadRestore
    */
