@@ -7,7 +7,7 @@ import { WatchdogFence } from "../runtime/container/fence.ts";
 import { shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import type { Log } from "../runtime/lib/log.ts";
-import { openFilesLimit } from "../runtime/oci/open_files.ts";
+import { openFilesLimit } from "../runtime/oci/spec.ts";
 import { lockAgent } from "./node/agent_lock.ts";
 import { NameServer } from "./discovery/name_server.ts";
 import type { Images } from "./images/images.ts";

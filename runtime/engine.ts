@@ -4,15 +4,8 @@ import type { FileAccess } from "./files/file_access.ts";
 import type { ImageHealthcheck, PullProgress, SignatureRule } from "./image/mod.ts";
 import type { LogLimits } from "./io/log_window.ts";
 import type { NetworkRules } from "./network/rules.ts";
-import type {
-  ContainerMount,
-  DeviceRequest,
-  ExtraHost,
-  ProcessOptions,
-  RamFile,
-  SecurityOptions,
-  Ulimit,
-} from "./container_options.ts";
+import type { ContainerMount, DeviceRequest, ExtraHost, RamFile } from "./container_options.ts";
+import type { OciOptions } from "./oci/spec.ts";
 
 export * from "./container_options.ts";
 
@@ -159,42 +152,20 @@ export const LOG_NAME_LABEL = "hypercore.log-name";
 /** Retention time of the writable layers that {@linkcode KEEP_DISK_LABEL} keeps, milliseconds. */
 export const KEPT_DISK_MS = 24 * 3_600_000;
 
-export interface ContainerSpec {
-  id: string;
+/** What a container runs, and with which limits. {@linkcode OciOptions} has the options that take effect in its OCI runtime spec. */
+export interface ContainerSpec extends OciOptions {
   image: string;
   /** Digest of the image index or manifest to run. It takes precedence over the tag in `image`. By default, the tag is resolved. */
   imageDigest?: string;
   /** Signature rules that the image must satisfy. They are checked only at creation, because restarts use the same digest. */
   signatures?: readonly SignatureRule[];
-  /** CPU allocation, in thousandths of a CPU. */
-  milliCpus: number;
-  /** Whether the container may use more CPU time than `milliCpus` while CPUs are idle. */
-  usesIdleCpus?: boolean;
-  memoryBytes: number;
-  /**
-   * Memory reservation: below this size, the kernel reclaims the container's memory only as a last resort. None by
-   * default.
-   */
-  memoryReservationBytes?: number;
-  pidsLimit: number;
   /** Maximum number of open connections; absent for the default. */
   connectionsLimit?: number;
-  /** Maximum number of open files per process; absent for the default. */
-  openFilesLimit?: number;
   /**
    * Size of a file system of the container's own, in bytes, for its writable layer and its files in /etc; none by default. Its space is
    * allocated at the creation, which throws `exhausted` if the node lacks it. Volumes and the log are outside of it.
    */
   diskBytes?: number;
-  /** Disk throughput limit for reads and for writes, bytes per second; unlimited by default. */
-  diskBytesPerSecond?: number;
-  /** Environment variables as `KEY=value`. They override variables of the image with the same name. */
-  env: readonly string[];
-  /** Arguments that replace the image's Cmd. If empty, the image's Cmd is used. */
-  args: readonly string[];
-  process?: ProcessOptions;
-  security?: SecurityOptions;
-  tty: boolean;
   /** Whether stdin stays open for `attach`. */
   stdin: boolean;
   /**
@@ -203,18 +174,12 @@ export interface ContainerSpec {
    * containers that are never restarted.
    */
   isPiped?: boolean;
-  hostname: string;
   /** Name of the workload, which is recorded as the last user of the container's volumes. Default: `hostname`. */
   name?: string;
   extraHosts?: readonly ExtraHost[];
   devices?: readonly DeviceRequest[];
   /** Size limits of the log; the engine's by default. */
   logLimits?: LogLimits;
-  ulimits?: readonly Ulimit[];
-  /** Kernel parameters (sysctls) of the container's namespaces, in addition to the default ones. */
-  sysctls?: Readonly<Record<string, string>>;
-  /** Size of /dev/shm, bytes; 64 MiB by default. */
-  shmBytes?: number;
   /**
    * IP addresses of the container's name servers. With {@linkcode HOST_GATEWAY}, the container uses the agent's name server. If
    * absent or empty, it uses the node's name servers.

@@ -1,31 +1,31 @@
 /**
- * Container runtime of a node, consisting of containerd, images, networks and streams.
- *
- * @module
+ * The container runtime of a node. `openRuntime` connects containerd, images, networks, volumes and streams to one engine.
+ * The agent uses that engine through the interface in `engine.ts`; `container/` implements it.
+ * Nothing below this folder knows workloads or other nodes.
  */
-import { allDone } from "./lib/async.ts";
+
 import { RuntimeCatalog, searchPath } from "./catalog/mod.ts";
-import type { EngineContext } from "./container/context.ts";
+import type { EngineContext, Images } from "./container/context.ts";
 import { ContainerdEngine } from "./container/mod.ts";
-import type { Images } from "./container/contract.ts";
 import { OwnDisks } from "./container/own_disks.ts";
-import { ProbeContainer } from "./container/probe_container.ts";
-import { RuntimeCheck } from "./container/runtime_check.ts";
+import { ProbeContainer, RuntimeCheck } from "./container/runtime_check.ts";
 import { ContainerdClient, type ContainerdInfo, ContainerdSupervisor } from "./containerd/mod.ts";
 import { shimCgroup } from "./containerd/shim_cgroup.ts";
+import { TimeSlices } from "./deno/time_slices.ts";
 import type { ContainerEngine } from "./engine.ts";
-import { ContainerIo, type LogLimits, resolveContainerUser } from "./io/mod.ts";
-import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
 import { RamFiles } from "./files/ram_files.ts";
+import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
+import { ContainerIo, type LogLimits, resolveContainerUser } from "./io/mod.ts";
+import { allDone } from "./lib/async.ts";
 import type { Log } from "./lib/log.ts";
 import { ContainerNetworks, type ContainerNetworksOptions } from "./network/mod.ts";
-import { HostSpecBuilder, LayerFiles } from "./oci/mod.ts";
+import { LayerFiles } from "./oci/layer_files.ts";
+import { HostSpecBuilder } from "./oci/mod.ts";
+import { MountCalls } from "./userns/mount_calls.ts";
+import { UserNamespaces } from "./userns/user_namespaces.ts";
 import { ContainerMounts } from "./volumes/container_mounts.ts";
 import { FolderMounts } from "./volumes/folder_mounts.ts";
 import { VOLUMES_DIR, VolumeStore } from "./volumes/volume_store.ts";
-import { TimeSlices } from "./deno/time_slices.ts";
-import { MountCalls } from "./userns/mount_calls.ts";
-import { UserNamespaces } from "./userns/user_namespaces.ts";
 
 /** Options of {@linkcode openRuntime}. */
 export interface RuntimeOptions<I extends Images & AsyncDisposable> {
@@ -62,7 +62,7 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
    * Creates the image store for the containerd that the runtime uses; see {@linkcode imageStore}. The store is disposed with the
    * runtime.
    */
-  openImages: (parts: OpenImagesOptions) => I | Promise<I>;
+  openImages: (options: OpenImagesOptions) => I | Promise<I>;
   /** Search path for programs, in the format of PATH; this process's PATH by default. */
   path?: string;
   /** Replacements for the functions that change the host's network; for tests. */
@@ -154,8 +154,21 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
     }),
   );
   await io.start();
-  const parts = runtimesAndSpecs(options, { searchPath: folders, layerFiles });
-  const { runtimes, runtimeStateRoot } = parts;
+  const runtimeStateRoot = `${stateDir}/runtimes`;
+  // The catalog's files are in the data directory, because the state directory is ephemeral and may be mounted with `noexec`.
+  const runtimes = new RuntimeCatalog({
+    dir: `${dataDir}/runtimes`,
+    stateRoot: runtimeStateRoot,
+    searchPath: folders,
+  });
+  const { dns, cdiDirs } = options;
+  const specs = new HostSpecBuilder({
+    dir: `${dataDir}/containers`,
+    containerdNamespace,
+    layerFiles,
+    dns,
+    cdiDirs,
+  });
   const probe = new ProbeContainer({
     dir: `${stateDir}/probe`,
     client,
@@ -180,7 +193,9 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       snapshotter,
       images,
       network: networks,
-      ...parts,
+      runtimes,
+      runtimeStateRoot,
+      specs,
       io,
       mounts: new ContainerMounts(volumes, layerFiles),
       folders: folderMounts,
@@ -208,33 +223,13 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
   };
 }
 
-/** Creates the engine's parts that resolve runtimes and build OCI specs. */
-function runtimesAndSpecs(
-  { dataDir, stateDir, containerdNamespace, dns, cdiDirs }: Omit<RuntimeOptions<never>, "openImages">,
-  { searchPath, layerFiles }: { searchPath: readonly string[]; layerFiles: LayerFiles },
-) {
-  const runtimeStateRoot = `${stateDir}/runtimes`;
-  // The catalog's files are in the data directory, because the state directory is ephemeral and may be mounted with `noexec`.
-  return {
-    runtimeStateRoot,
-    runtimes: new RuntimeCatalog({ dir: `${dataDir}/runtimes`, stateRoot: runtimeStateRoot, searchPath }),
-    specs: new HostSpecBuilder({
-      dir: `${dataDir}/containers`,
-      containerdNamespace,
-      layerFiles,
-      dns,
-      cdiDirs,
-    }),
-  };
-}
-
 /**
  * Returns a factory for {@linkcode RuntimeOptions.openImages}. It creates an {@linkcode ImageStore}, which supports registries and
  * archives.
  */
 export function imageStore(
   options: Omit<ImageStoreOptions, "client" | "snapshotter">,
-): (parts: OpenImagesOptions) => Promise<ImageStore> {
+): (options: OpenImagesOptions) => Promise<ImageStore> {
   return async ({ client, snapshotter, signal }) => {
     const store = new ImageStore({ ...options, client, snapshotter });
     try {

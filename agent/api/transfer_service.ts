@@ -1,17 +1,17 @@
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { TransferService } from "../../proto/gen/hypercore/v1/transfer_pb.ts";
-import { isDirectory } from "../../runtime/container/directories.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { isDirectory } from "../../runtime/lib/files.ts";
+import { Slots } from "../../runtime/lib/locks.ts";
 import { requireRsync, sendFiles } from "../../runtime/volumes/rsync.ts";
 import { volumeSize } from "../../runtime/volumes/volume_size.ts";
 import type { Command } from "../beacon/signed_command.ts";
-import { Slots } from "../../runtime/lib/locks.ts";
 import { callerOf, type PeerNetwork } from "../peer/mod.ts";
+import { listedName } from "../spec/replica_name.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import { isOfGroup, type ServiceGroups } from "../volumes/service_groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { listedName } from "../spec/replica_name.ts";
-import type { Successor } from "../workloads/transfer/successor.ts";
+import type { Successor } from "../workloads/workload.ts";
 import { requireSigned, type SignedCallParts } from "./signed_calls.ts";
 
 /** Maximum number of volumes that this node sends to other nodes concurrently. */

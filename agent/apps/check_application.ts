@@ -5,8 +5,7 @@ import { parseReference } from "../../runtime/image/reference.ts";
 import { ownerOfImage } from "../images/built_images.ts";
 import { MAX_VALUE_BYTES } from "../records/core/limits.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
-import { checkClientDigest, isWorkloadName, parseSpawn } from "../spec/mod.ts";
-import type { WorkloadSpec } from "../spec/spec.ts";
+import { checkClientDigest, isWorkloadName, parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_SERVICES } from "./core/limits.ts";
 import { inOrder, replicaCount } from "./core/releases.ts";
 

@@ -1,5 +1,5 @@
 import { type Destination, HTTPS_PORT, PLAIN_HTTP_PORT } from "../proxy/mod.ts";
-import type { RouteSet } from "../workloads/route_sync.ts";
+import type { RouteSet } from "../workloads/routes.ts";
 
 /** Maximum number of domains that get certificates. If there are more, the first ones in alphabetical order take precedence. */
 export const MAX_SECURED_DOMAINS = 4_096;

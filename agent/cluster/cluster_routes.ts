@@ -1,5 +1,5 @@
 import type { Outage, PeerUpstream, RelayTable, RelayTarget, Route, Upstream } from "../proxy/mod.ts";
-import type { RouteSet } from "../workloads/route_sync.ts";
+import type { RouteSet } from "../workloads/routes.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import type { PlannedOutage, RouteTarget } from "./core/route_plan.ts";
 import { isForeign, TAG } from "./core/tags.ts";

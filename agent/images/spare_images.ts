@@ -7,7 +7,7 @@ import type { NodeSummary } from "../cluster/core/reads.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
-import { isPortable } from "../workloads/portable.ts";
+import { isPortable } from "../spec/folders.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
 

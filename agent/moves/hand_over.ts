@@ -6,7 +6,7 @@ import { TAG } from "../cluster/core/tags.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
-import { isPortable } from "../workloads/portable.ts";
+import { isPortable } from "../spec/folders.ts";
 import { couldTake } from "../placement/candidates.ts";
 import type { Adopters, LocalNode } from "../placement/local_node.ts";
 import type { Mover } from "./mover.ts";

@@ -3,7 +3,7 @@ import type { NodeIdentity } from "../beacon/identity.ts";
 import { signCommand } from "../beacon/signed_command.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
-import type { TransferPeers } from "../workloads/transfer/peers.ts";
+import type { TransferPeers } from "../workloads/context.ts";
 
 /**
  * Timeout of a `Give` call, milliseconds. The call transfers the ownership of a moved workload to this node. Two attempts must fit

@@ -9,7 +9,7 @@ import { TAG } from "../cluster/core/tags.ts";
 import type { AcmeConfig } from "../config.ts";
 import type { Locks } from "../placement/locks.ts";
 import type { RecordSync } from "../records/record_sync.ts";
-import type { RouteSet } from "../workloads/route_sync.ts";
+import type { RouteSet } from "../workloads/routes.ts";
 import type { SharedParts } from "./cluster_parts.ts";
 
 /**

@@ -13,7 +13,7 @@ import { decodeLabels } from "../workloads/labels.ts";
 import { reservedMemoryMib } from "../spec/memory_limit.ts";
 import { WorkloadManager } from "../workloads/manager.ts";
 import { SLEEPING_BYTES } from "../workloads/sleep/sleep_plan.ts";
-import { NodeDevices } from "../workloads/node_devices.ts";
+import { NodeDevices } from "../workloads/admission.ts";
 import { LEASE_MS } from "../volumes/leases.ts";
 import { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Cluster } from "./cluster.ts";

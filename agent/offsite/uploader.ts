@@ -8,10 +8,9 @@ import {
   SavedWorkloadSchema,
   type UploadVolumesResponse,
 } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { isDirectory } from "../../runtime/container/directories.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import { removeAll, writeAtomically } from "../../runtime/lib/files.ts";
+import { isDirectory, removeAll, writeAtomically } from "../../runtime/lib/files.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";

@@ -9,13 +9,9 @@ import {
   VmSpawnResponseSchema,
   type WorkloadState,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import { isInRepository, parseReference, repositoryOf } from "../../runtime/image/mod.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
-import type { Images } from "../images/images.ts";
-import { workloadState } from "../workloads/convert.ts";
-import { namedNode } from "../spec/folders.ts";
-import { spawnWarnings } from "../workloads/warnings.ts";
+import { isInRepository, parseReference, repositoryOf } from "../../runtime/image/mod.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { LostVolumes } from "../backups/lost_volumes.ts";
 import type { NodeBeacon } from "../beacon/node_beacon.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
@@ -24,9 +20,12 @@ import type { LocalState } from "../cluster/core/contract.ts";
 import { cordonNote } from "../cluster/core/state_tracker.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { DurableState } from "../cluster/durable.ts";
-import type { WorkloadStart } from "../workloads/spawner.ts";
+import type { Images } from "../images/images.ts";
+import { namedNode } from "../spec/folders.ts";
+import { workloadState } from "../workloads/convert.ts";
 import type { WorkloadRecord } from "../workloads/labels.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
+import { spawnWarnings, type WorkloadStart } from "../workloads/spawner.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { SiblingLimit } from "./spreading.ts";
 

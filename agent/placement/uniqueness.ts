@@ -6,9 +6,9 @@ import type { ListedCopy } from "../cluster/core/reads.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { ScheduleRecords } from "../schedules/schedule_records.ts";
 import { coversDomain, domainsOverlap, withoutWww } from "../spec/domain.ts";
+import type { WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { claimedPort, isWebPort } from "../spec/ports.ts";
-import type { WorkloadSpec } from "../spec/spec.ts";
 import type { Lock, Locks } from "./locks.ts";
 
 /** Maximum wait for another spawn with the same request id, milliseconds. It is long, because that spawn may pull a large image. */

@@ -6,7 +6,7 @@ import type { Candidate, PlacementRequest, Violation } from "./facts.ts";
 import { type PolicyObservation, ruleFamily } from "./observation.ts";
 import { checkRequest, type Judgement, judgements, refusalText } from "./verdicts.ts";
 import { MAX_SPAWN_POLICY_BYTES } from "../spec/limits.ts";
-import type { Admission } from "../workloads/admission_policies.ts";
+import type { Admission } from "../workloads/admission.ts";
 import type { Policy } from "./policy.ts";
 import { requiredSignatures } from "./signatures.ts";
 import type { PolicyStore } from "./store.ts";

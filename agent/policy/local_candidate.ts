@@ -1,5 +1,5 @@
 import type { Candidate, PlacedWorkload } from "./facts.ts";
-import type { WorkloadSpec } from "../spec/spec.ts";
+import type { WorkloadSpec } from "../spec/mod.ts";
 
 /** Properties of this node that its beacon provides. */
 export type LocalNodeInfo = Pick<

@@ -1,5 +1,5 @@
 import { canonicalJson, type CanonicalValue } from "../../runtime/lib/json.ts";
-import type { WorkloadSpec } from "../spec/spec.ts";
+import type { WorkloadSpec } from "../spec/mod.ts";
 import { hashOf } from "./entry.ts";
 
 /** Maximum length of a list's canonical JSON in {@linkcode specObject}; longer lists are replaced by their hash. */

@@ -53,3 +53,8 @@ export function howToLeave({ replica }: Pick<VmSpawnRequest, "replica">): string
     : 'deploy it with the placement constraint "node.hostname == NODE"';
   return `to use the folder of another node, copy the data there and ${choice}`;
 }
+
+/** Reports whether neither the node that a request names nor its folders keep it on one node. Ignores volumes. */
+export function isPortable(request: VmSpawnRequest): boolean {
+  return namedNode(request) === undefined && pinnedFolders(request).length === 0;
+}

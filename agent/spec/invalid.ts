@@ -20,6 +20,11 @@ export function inRange(value: number, range: Range): number {
   );
 }
 
+/** Like {@linkcode inRange}, for a field in which 0 means that it is not set. Returns undefined then. */
+export function ifSet(value: number | bigint, range: Range): number | undefined {
+  return Number(value) === 0 ? undefined : inRange(Number(value), range);
+}
+
 /** Creates the error for an invalid field of a request. Its message contains the field, the value and the reason. */
 export function invalid(field: string, value: string, reason: string): RuntimeError {
   return new RuntimeError("invalid", `Cannot accept ${field} "${printable(value)}": ${reason}`);

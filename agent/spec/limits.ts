@@ -1,4 +1,4 @@
-/** Limits and defaults of workloads. Each limit has a test that reaches it. */
+/** Limits and defaults of workloads, except those in `container_options.ts`. Each limit has a test that reaches it. */
 
 /** Default number of vCPUs of a workload. */
 export const DEFAULT_CORES = 1;
@@ -10,43 +10,10 @@ export const DEFAULT_MEMORY_MIB = 512;
 export const MIN_MEMORY_MIB = 4;
 /** Maximum memory limit of a workload, MiB (16 TiB). */
 export const MAX_MEMORY_MIB = 16_777_216;
-/** Default process limit of a workload. */
-export const DEFAULT_PIDS = 512;
-/** Maximum process limit of a workload (the kernel's PID_MAX_LIMIT). */
-export const MAX_PIDS = 4_194_304;
-/**
- * Maximum value of a workload's connection limit: half of the 65,536 entries in the connection tracking table (conntrack) of the
- * smallest machines.
- */
-export const MAX_CONNECTIONS = 32_768;
-/** Maximum open-file limit per process. */
-export const MAX_OPEN_FILES = 1_048_576;
-/** Minimum disk limit of a workload, bytes. The journal of its file system takes 4 MiB. */
-export const MIN_DISK_BYTES = 16_777_216;
-/** Maximum disk limit of a workload, bytes (1 PiB). */
-export const MAX_DISK_BYTES = 1_125_899_906_842_624;
-/** Minimum disk bandwidth limit of a workload, bytes per second. With less, containers take too long to start. */
-export const MIN_DISK_RATE = 65_536;
-/** Maximum disk bandwidth limit of a workload, bytes per second (1 TiB). */
-export const MAX_DISK_RATE = 1_099_511_627_776;
 /** Maximum number of HTTP proxy ports of a workload. The same limit applies to its published ports, TCP and UDP together. */
 export const MAX_PORTS = 64;
-/** Maximum number of environment variables of a workload or an exec. */
-export const MAX_ENV_ENTRIES = 1_024;
-/** Maximum size of an environment variable as `KEY=value`, bytes. */
-export const MAX_ENV_ENTRY_BYTES = 131_072;
-/** Maximum total size of the environment variables of a workload or an exec, bytes. */
-export const MAX_ENV_BYTES = 262_144;
-/** Maximum number of arguments of a workload or an exec. */
-export const MAX_ARGS = 1_024;
-/** Maximum total size of the arguments of a workload or an exec, bytes. */
-export const MAX_ARGS_BYTES = 131_072;
 /** Maximum length of an image reference. */
 export const MAX_IMAGE_REF_LENGTH = 512;
-/** Maximum number of runtime options of a workload. */
-export const MAX_RUNTIME_OPTIONS = 32;
-/** Maximum length of a runtime option's key or value. */
-export const MAX_RUNTIME_OPTION_LENGTH = 1_024;
 /** Maximum number of labels of a workload. */
 export const MAX_LABELS = 64;
 /** Maximum length of a label's key. */
@@ -66,30 +33,14 @@ export const MIN_SLEEP_AFTER_MS = 1_000;
 export const MAX_SLEEP_AFTER_MS = 604_800_000;
 /** Maximum size of the policy in a spawn request, bytes. */
 export const MAX_SPAWN_POLICY_BYTES = 65_536;
-/** Maximum number of capabilities in each of the fields `cap_add` and `cap_drop`. */
-export const MAX_CAPABILITIES = 64;
-/** Maximum number of devices in a request. */
-export const MAX_DEVICES = 64;
-/** Minimum value of `log_max_bytes`, bytes. The field corresponds to the maximum file size in conventional log rotation. */
-export const MIN_LOG_PART_BYTES = 65_536;
-/** Maximum total size of a workload's log, bytes (1 GiB). */
-export const MAX_LOG_LIMIT_BYTES = 1_073_741_824;
 /** Maximum number of replicas of a service. */
 export const MAX_REPLICAS = 1_000;
 /** Maximum number of aliases of a workload in its private networks. */
 export const MAX_ALIASES = 32;
 /** Maximum number of private networks of a workload. */
 export const MAX_NETWORKS = 16;
-/** Maximum number of sysctls (kernel parameters) of a workload. */
-export const MAX_SYSCTLS = 64;
-/** Maximum number of /etc/hosts entries that a request can add. */
-export const MAX_EXTRA_HOSTS = 64;
 /** Maximum number of files that a request can add to a workload from secrets and other records. */
 export const MAX_FILES = 64;
-/** Default size of /dev/shm, bytes, as in Docker. */
-export const DEFAULT_SHM_BYTES = 67_108_864;
-/** Maximum number of name servers of a workload. Resolvers ignore further ones (resolv.conf(5), MAXNS). */
-export const MAX_DNS_SERVERS = 3;
 /** Maximum of N in the restart policy `on-failure:N`. */
 export const MAX_RESTART_LIMIT = 1_000_000;
 /** Maximum grace period of a stop, milliseconds. */

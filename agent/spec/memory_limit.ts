@@ -1,6 +1,5 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DEFAULT_MEMORY_MIB, MIN_MEMORY_MIB } from "./limits.ts";
-import type { WorkloadSpec } from "./spec.ts";
 
 const MEBIBYTE = 1_048_576;
 
@@ -24,7 +23,7 @@ export function reservedMemoryMib(
  * workloads that may use free memory.
  */
 export function memoryLimit(
-  { memoryBytes, usesFreeMemory }: Pick<WorkloadSpec, "memoryBytes" | "usesFreeMemory">,
+  { memoryBytes, usesFreeMemory }: { memoryBytes: number; usesFreeMemory: boolean },
   capacity: { memoryBytes: number },
 ): number {
   return usesFreeMemory ? Math.max(memoryBytes, Math.floor(capacity.memoryBytes / 2)) : memoryBytes;

@@ -1,25 +1,28 @@
-import { isIPv4 } from "node:net";
-import type { Job, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { DEFAULT_CONNECTIONS } from "../../runtime/network/connection_limits.ts";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+/**
+ * The workload spec: what a spawn request may ask for, with its limits and defaults. `parseSpawn` validates a request; the CLI uses it too.
+ * Options that the engine carries out are in `container_options.ts`, those for the agent here and in the files of their subjects.
+ * Nothing in this folder performs I/O or knows the state of a node.
+ */
+
+import type { Message } from "@bufbuild/protobuf";
+import type { ContentFile, Job, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ContainerMount } from "../../runtime/engine.ts";
 import { BUILT_REGISTRY } from "../../runtime/image/reference.ts";
-import { parseBackup } from "./backup_plan.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { targetProblem } from "../../runtime/volumes/targets.ts";
+import { isSecretName, SECRET_NAME_RULE, secretNameOf } from "../secrets/secret_records.ts";
+import type { FileSource, SecretSources } from "../secrets/workload_secrets.ts";
+import { type BackupPlan, parseBackup } from "./backup_plan.ts";
+import { type ContainerOptions, parseContainerOptions, parseEnv } from "./container_options.ts";
 import { parseDomain } from "./domain.ts";
-import { parseDevices } from "./parse_devices.ts";
-import { parseHealth } from "./parse_health.ts";
-import { inRange, invalid } from "./invalid.ts";
+import { writtenFolders } from "./folders.ts";
+import { type HealthSpec, parseHealth } from "./health_check.ts";
+import { ifSet, inRange, invalid } from "./invalid.ts";
 import * as limits from "./limits.ts";
 import { reservedMemoryMib } from "./memory_limit.ts";
-import { writtenFolders } from "./folders.ts";
 import { parseMounts } from "./mounts.ts";
-import { parseArgs, parseEnv, parseProcess } from "./container_options.ts";
-import { parseKernel } from "./parse_kernel.ts";
-import { parseReplica } from "./parse_replica.ts";
-import { parseRuntime } from "./parse_runtime.ts";
-import { parseSecrets } from "./parse_secrets.ts";
-import { parseSecurity } from "./parse_security.ts";
-import { parseSleep } from "./parse_sleep.ts";
-import type { JobSpec, PortMapping, PublishedMapping, RestartPolicy, WorkloadSpec } from "./spec.ts";
+import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
+import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
 
 const MEBIBYTE = 1_048_576;
 const ID = /^[0-9a-f]{12}$/;
@@ -41,6 +44,91 @@ const MAX_REASON_LENGTH = 400;
 
 const utf8 = new TextEncoder();
 
+const SERVICE = /^[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}$/;
+const SLOT_ID = /^[0-9a-f]{12,24}$/;
+const ALIAS = /^[a-z0-9_]([a-z0-9_.-]{0,251}[a-z0-9_])?$/;
+
+/** Key of a record with the content of an application's file. */
+const CONTENT = /^content\/[a-z0-9][a-z0-9-]{0,62}\/[0-9a-f]{32}$/;
+/** Maximum user or group id. The next value is reserved, because chown(2) interprets it as -1 ("no change"). */
+const MAX_ID = 0xfffffffe;
+const [FILE_MODE, DIRECTORY_MODE] = [0o444, 0o555];
+
+/** A validated spawn request. No field can be misused as a path, a command-line flag or shell code. */
+export interface WorkloadSpec extends ContainerOptions {
+  image: string;
+  /** Digest of the image at the time of the spawn; absent before the first run. */
+  imageDigest?: string;
+  /** CPU allocation, thousandths of a vCPU. */
+  milliCpus: number;
+  memoryBytes: number;
+  /** Whether the workload may use more memory than `memoryBytes`: see {@linkcode memoryLimit}. */
+  usesFreeMemory: boolean;
+  /** Ports that are exposed through the HTTP proxy, sorted by host port. */
+  ports: readonly PortMapping[];
+  /** TCP and UDP ports that are published on every node, for any application protocol. */
+  published: readonly PublishedMapping[];
+  /** Time between the stop signal and SIGKILL, milliseconds. */
+  stopGraceMs: number;
+  /** Name of the workload, a DNS label; absent for none. */
+  name?: string;
+  /** Labels that the selectors and quotas of policies refer to. */
+  labels: Readonly<Record<string, string>>;
+  restart: RestartPolicy;
+  /** Set for a job, a workload whose command runs once. */
+  job?: JobSpec;
+  health: HealthSpec;
+  /** Names of the private networks that the workload belongs to. */
+  networks: readonly string[];
+  /** Custom domains in lower case, in addition to the host name below the cluster's base URL. */
+  domains: readonly string[];
+  /** Timeout for the workload's response headers, in milliseconds; absent for the proxy's default. */
+  responseTimeoutMs?: number;
+  /** Idle timeout of a request or response, milliseconds; absent for the proxy's default. */
+  idleTimeoutMs?: number;
+  /** Idle time after which the workload sleeps, milliseconds; absent if it never sleeps. */
+  sleepAfterMs?: number;
+  /** Mounts besides the volumes that the image declares. */
+  mounts: readonly ContainerMount[];
+  /** Paths of the pinned folders to which it can write; absent if there are none. */
+  writtenFolders?: readonly string[];
+  /** Secrets and file contents that are read at each start. */
+  secrets: SecretSources;
+  /** Periodic backups of the workload's volumes; absent for none. */
+  backup?: BackupPlan;
+  /** Set if the workload belongs to a service of an application. */
+  replica?: ReplicaSpec;
+  /**
+   * Host ports in `ports` that are exclusive to this workload or its service. Connections to these ports are forwarded regardless
+   * of host name and protocol.
+   */
+  ownPorts: readonly number[];
+  /** Additional names of the workload in its private networks. */
+  aliases: readonly string[];
+}
+
+/** Position of a workload in its application: the service and the slot. */
+export interface ReplicaSpec {
+  application: string;
+  service: string;
+  /** Index of the replica within its service, starting at 1. */
+  slot: number;
+  /** Id of the slot, in hexadecimal digits. A replica's successors keep this id. */
+  slotId: string;
+  /** Whether all requests of a client go to the same replica (sticky sessions). */
+  isSticky: boolean;
+  /** Other services that may use its volumes and folders at the same time. */
+  sharers: readonly string[];
+}
+
+/** Properties of a job, a workload whose command runs once. */
+export interface JobSpec {
+  /** Whether the first client that attaches receives the output directly instead of through the log. */
+  isAttached: boolean;
+  /** Whether the agent removes the job automatically a minute after its end. */
+  isTemporary: boolean;
+}
+
 /** Properties of the node that requests are validated against. */
 export interface ParseContext {
   /** Ports of the agent itself, which workloads cannot use. */
@@ -49,11 +137,6 @@ export interface ParseContext {
   nodeName: string;
   /** Whether the request can be that of a service, although it names no replica. */
   isService?: boolean;
-}
-
-/** Like {@linkcode parseSpawn}, for a workload that exists: it is accepted even if the node was renamed or now reserves its port. */
-export function parseStored(request: VmSpawnRequest): WorkloadSpec {
-  return parseSpawn(request, { reservedPorts: new Set(), nodeName: request.node, isService: true });
 }
 
 /**
@@ -78,44 +161,25 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
       max: limits.MAX_MEMORY_MIB,
       unit: "MiB",
     }),
-    usesIdleCpus: request.exceedsDefaults && request.cores === 0 && request.milliCpus === 0,
     usesFreeMemory: request.exceedsDefaults && request.memory === 0,
-    pidsLimit: inRange(request.pidsLimit || limits.DEFAULT_PIDS, {
-      field: "pids_limit",
-      min: 1,
-      max: limits.MAX_PIDS,
-    }),
-    ...parseBounds(request),
+    ...parseContainerOptions(request),
     ports,
     published: parsePublished(request, context.reservedPorts),
-    env: parseEnv(request.env),
-    args: parseArgs(request.args),
-    process: parseProcess(request),
-    security: parseSecurity(request),
-    ...parseKernel(request),
-    devices: parseDevices(request),
-    ...parseLogLimits(request),
     stopGraceMs: inRange(request.stopGraceMs ?? limits.DEFAULT_GRACE_MS, {
       field: "stop_grace_ms",
       min: 0,
       max: limits.MAX_GRACE_MS,
     }),
-    tty: request.tty,
-    stdin: request.stdin,
     name: parseName(request.name),
-    runtime: parseRuntime(request.runtime),
     labels: parseLabels(request.labels),
     restart: parseRestart(request.restart),
     ...(request.job !== undefined && { job: parseJob(request.job, request.restart) }),
     health: parseHealth(request.health, ports[0]?.containerPort),
-    shmBytes: parseShm(request.shmSizeBytes),
-    hasHostUsers: parseUserns(request.userns),
-    dns: parseDns(request.dns),
     networks: parseNetworks(request.networks),
     domains: parseDomains(request.domains),
     responseTimeoutMs: parseTimeout("response_timeout_ms", request.responseTimeoutMs),
     idleTimeoutMs: parseTimeout("idle_timeout_ms", request.idleTimeoutMs),
-    ...parseSleep(request),
+    sleepAfterMs: parseSleep(request),
     mounts,
     ...(folders.length > 0 && { writtenFolders: folders }),
     secrets: parseSecrets(request),
@@ -124,18 +188,9 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
   };
 }
 
-/** Parses a restart policy in Docker's notation; empty means `on-failure`. Throws `invalid`. */
-export function parseRestart(text: string): RestartPolicy {
-  const [, mode, count] =
-    /^(no|on-failure|always|unless-stopped)(?::([0-9]{1,7}))?$/.exec(text || "on-failure") ?? [];
-  if (mode === undefined || (count !== undefined && mode !== "on-failure")) {
-    throw invalid("restart", text, "it must be no, on-failure, on-failure:N, always or unless-stopped");
-  }
-  if (mode === "no") return { mode };
-  if (mode !== "on-failure") return { mode: "always" };
-  if (count === undefined) return { mode };
-  const maxRestarts = inRange(Number(count), { field: "restart", min: 1, max: limits.MAX_RESTART_LIMIT });
-  return { mode, maxRestarts };
+/** Like {@linkcode parseSpawn}, for a workload that exists: it is accepted even if the node was renamed or now reserves its port. */
+export function parseStored(request: VmSpawnRequest): WorkloadSpec {
+  return parseSpawn(request, { reservedPorts: new Set(), nodeName: request.node, isService: true });
 }
 
 function parseJob({ attached, temporary }: Job, restart: string): JobSpec {
@@ -234,134 +289,6 @@ function parseCpus(cores: number, milliCpus: number): number {
   return inRange(milliCpus, { field: "milli_cpus", min: 1, max });
 }
 
-/** Validates a workload's limits for connections, open files and disk usage, and its memory reservation. */
-function parseBounds(
-  request: VmSpawnRequest,
-): Pick<
-  WorkloadSpec,
-  "connectionsLimit" | "openFilesLimit" | "diskBytes" | "diskBytesPerSecond" | "memoryReservationBytes"
-> {
-  const { connectionsLimit, openFilesLimit, diskBytes, diskBytesPerSecond, memoryReservationBytes } = request;
-  return {
-    ...(memoryReservationBytes !== 0n && {
-      memoryReservationBytes: inRange(Number(memoryReservationBytes), {
-        field: "memory_reservation_bytes",
-        min: 1,
-        max: reservedMemoryMib(request) * MEBIBYTE,
-      }),
-    }),
-    connectionsLimit: inRange(connectionsLimit || DEFAULT_CONNECTIONS, {
-      field: "connections_limit",
-      min: 1,
-      max: limits.MAX_CONNECTIONS,
-    }),
-    ...(openFilesLimit !== 0 && {
-      openFilesLimit: inRange(openFilesLimit, {
-        field: "open_files_limit",
-        min: 1,
-        max: limits.MAX_OPEN_FILES,
-      }),
-    }),
-    ...(diskBytes !== 0n && {
-      diskBytes: inRange(Number(diskBytes), {
-        field: "disk_bytes",
-        min: limits.MIN_DISK_BYTES,
-        max: limits.MAX_DISK_BYTES,
-      }),
-    }),
-    ...(diskBytesPerSecond !== 0n && {
-      diskBytesPerSecond: inRange(Number(diskBytesPerSecond), {
-        field: "disk_bytes_per_second",
-        min: limits.MIN_DISK_RATE,
-        max: limits.MAX_DISK_RATE,
-      }),
-    }),
-  };
-}
-
-function parsePorts(
-  { ports, http2Ports }: Pick<VmSpawnRequest, "ports" | "http2Ports">,
-  reserved: ReadonlySet<number>,
-): PortMapping[] {
-  const other = http2Ports.find((port) => !(port in ports));
-  if (other !== undefined) throw invalid("http2_ports", String(other), "it is none of the host ports");
-  const mappings = Object.entries(ports).map(([host, containerPort]): PortMapping => {
-    const hostPort = Number(host);
-    return { hostPort, containerPort, ...(http2Ports.includes(hostPort) && { isHttp2: true }) };
-  });
-  return checkPorts("ports", mappings, reserved).sort((a, b) => a.hostPort - b.hostPort);
-}
-
-function parsePublished(
-  { publish, ports }: VmSpawnRequest,
-  reserved: ReadonlySet<number>,
-): PublishedMapping[] {
-  const seen = new Set(Object.keys(ports).map((port) => `${port}/tcp`));
-  const mappings = publish.map(({ hostPort, port, protocol: text }): PublishedMapping => {
-    const protocol = text === "" ? "tcp" : text;
-    if (protocol !== "tcp" && protocol !== "udp") {
-      throw invalid("publish", protocol, "the protocol must be tcp or udp");
-    }
-    const key = `${hostPort}/${protocol}`;
-    if (seen.has(key)) throw invalid("publish", key, "the host port is listed twice");
-    seen.add(key);
-    return { hostPort, containerPort: port, protocol };
-  });
-  return checkPorts("publish", mappings, reserved);
-}
-
-function checkPorts<T extends PortMapping>(field: string, mappings: T[], reserved: ReadonlySet<number>): T[] {
-  if (mappings.length > limits.MAX_PORTS) {
-    throw invalid(field, String(mappings.length), `at most ${limits.MAX_PORTS} ports`);
-  }
-  for (const { hostPort, containerPort } of mappings) {
-    inRange(hostPort, { field, min: 1, max: 65_535, what: "host port" });
-    inRange(containerPort, { field, min: 1, max: 65_535, what: "container port" });
-    if (reserved.has(hostPort)) {
-      throw invalid(field, String(hostPort), "the agent itself listens on this host port");
-    }
-  }
-  return mappings;
-}
-
-/**
- * Validates the size limits of a workload's log. They correspond to conventional log rotation: `logMaxBytes` is the maximum size of
- * a file, and `logMaxFiles` is the number of rotated files.
- */
-function parseLogLimits(
-  { logMaxBytes: maxBytes, logMaxFiles: maxFiles }: VmSpawnRequest,
-): Pick<WorkloadSpec, "logLimits"> {
-  if (maxBytes === 0 && maxFiles === 0) return {};
-  const max = Math.floor(limits.MAX_LOG_LIMIT_BYTES / (maxFiles + 1));
-  inRange(maxBytes, { field: "log_max_bytes", min: limits.MIN_LOG_PART_BYTES, max });
-  return { logLimits: { maxBytes, maxFiles } };
-}
-
-function parseShm(bytes: bigint): number {
-  const size = Number(bytes) || limits.DEFAULT_SHM_BYTES;
-  return inRange(size, {
-    field: "shm_size_bytes",
-    min: 1,
-    max: limits.MAX_MEMORY_MIB * MEBIBYTE,
-    unit: "bytes",
-  });
-}
-
-function parseUserns(mode: string): boolean {
-  if (mode !== "" && mode !== "host") throw invalid("userns", mode, "it must be host, or empty");
-  return mode === "host";
-}
-
-function parseDns(servers: readonly string[]): string[] {
-  if (servers.length > limits.MAX_DNS_SERVERS) {
-    throw invalid("dns", String(servers.length), `at most ${limits.MAX_DNS_SERVERS} name servers`);
-  }
-  for (const server of servers) {
-    if (!isIPv4(server)) throw invalid("dns", server, "a name server is given by its IPv4 address");
-  }
-  return [...servers];
-}
-
 function parseNetworks(names: readonly string[]): string[] {
   if (names.length > limits.MAX_NETWORKS) {
     throw invalid("networks", String(names.length), `at most ${limits.MAX_NETWORKS} networks`);
@@ -393,13 +320,7 @@ function parseDomains(texts: readonly string[]): string[] {
 }
 
 function parseTimeout(field: string, ms: number): number | undefined {
-  if (ms === 0) return undefined;
-  return inRange(ms, {
-    field,
-    min: limits.MIN_PROXY_TIMEOUT_MS,
-    max: limits.MAX_PROXY_TIMEOUT_MS,
-    unit: "ms",
-  });
+  return ifSet(ms, { field, min: limits.MIN_PROXY_TIMEOUT_MS, max: limits.MAX_PROXY_TIMEOUT_MS, unit: "ms" });
 }
 
 function parseName(text: string): string | undefined {
@@ -419,4 +340,90 @@ function mountsOf({ mounts }: VmSpawnRequest): WorkloadSpec["mounts"] {
     const reason = reasonOf(error).slice(0, MAX_REASON_LENGTH).replace(/\p{Cc}/gu, "?");
     throw new RuntimeError("invalid", `Cannot accept mounts: ${reason}`);
   }
+}
+
+/** Validates the fields of a spawn request that describe a replica of an application. Throws `invalid`. */
+function parseReplica(
+  { replica, ownPorts, ports, aliases }: VmSpawnRequest,
+): Pick<WorkloadSpec, "replica" | "ownPorts" | "aliases"> {
+  const other = ownPorts.find((port) => !(port in ports));
+  if (other !== undefined) throw invalid("own_ports", String(other), "it is none of the host ports");
+  if (aliases.length > limits.MAX_ALIASES) {
+    throw invalid("aliases", String(aliases.length), `at most ${limits.MAX_ALIASES} names`);
+  }
+  for (const alias of aliases) {
+    if (!ALIAS.test(alias)) throw invalid("aliases", alias, "it must be a host name in lower case");
+  }
+  return { ...(replica !== undefined && { replica: parseSlot(replica) }), ownPorts, aliases };
+}
+
+function parseSlot(
+  { application, service, slot, slotId, sticky: isSticky, sharers }: NonNullable<VmSpawnRequest["replica"]>,
+): ReplicaSpec {
+  if (!NAME.test(application)) {
+    throw invalid("replica", application, "the name of an application is 1 to 63 of a-z, 0-9 and -");
+  }
+  if (!SERVICE.test(service)) {
+    throw invalid("replica", service, "the name of a service is 1 to 63 of letters, digits, ., _ and -");
+  }
+  if (!SLOT_ID.test(slotId)) throw invalid("replica", slotId, "a slot id is 12 to 24 hex digits");
+  inRange(slot, { field: "replica", min: 1, max: limits.MAX_REPLICAS, what: "slot" });
+  return { application, service, slot, slotId, isSticky, sharers };
+}
+
+/**
+ * Validates the idle time after which a workload sleeps. Throws `invalid` for jobs, and for workloads that no request could wake.
+ * Also rejects published UDP ports, because the datagram that wakes the workload would be lost.
+ */
+function parseSleep({ sleepAfterMs, ports, publish, networks, job }: VmSpawnRequest): number | undefined {
+  if (sleepAfterMs === 0) return undefined;
+  const refuse = (reason: string) => invalid("sleep_after_ms", String(sleepAfterMs), reason);
+  if (job !== undefined) throw refuse("a job ends by itself");
+  if (publish.some(({ protocol }) => protocol === "udp")) throw refuse("a published UDP port cannot wake it");
+  if (Object.keys(ports).length + publish.length + networks.length === 0) {
+    throw refuse("nothing could wake it, because it has no ports and no private network");
+  }
+  const bounds = { min: limits.MIN_SLEEP_AFTER_MS, max: limits.MAX_SLEEP_AFTER_MS, unit: "ms" };
+  return inRange(sleepAfterMs, { field: "sleep_after_ms", ...bounds });
+}
+
+/** Fields of a request with secrets and file contents. */
+interface SecretFields extends Pick<VmSpawnRequest, "secretEnv" | "env" | "mounts"> {
+  files: readonly Omit<ContentFile, keyof Message>[];
+}
+
+/** Validates the secrets and file contents that a request uses. Throws `invalid`. */
+export function parseSecrets({ files, secretEnv, env, mounts }: SecretFields): SecretSources {
+  if (files.length > limits.MAX_FILES) {
+    throw invalid("files", String(files.length), `at most ${limits.MAX_FILES} files`);
+  }
+  const targets = new Set(mounts.map(({ target }) => target));
+  const variables = Object.keys(secretEnv);
+  parseEnv([...env, ...variables.map((variable) => `${variable}=`)]);
+  for (const name of Object.values(secretEnv)) {
+    if (!isSecretName(name)) throw invalid("secret_env", name, SECRET_NAME_RULE);
+  }
+  return {
+    secretEnv: { ...secretEnv },
+    files: files.map(({ record, target, uid, gid, mode, isDirectory }): FileSource => {
+      if (!isSecretName(secretNameOf(record) ?? "") && !CONTENT.test(record)) {
+        throw invalid("files", record, `it is no secret or content; ${SECRET_NAME_RULE}`);
+      }
+      const problem = targetProblem(target) ?? (targets.has(target) ? "it is listed twice" : undefined);
+      if (problem !== undefined) throw invalid("files", target, problem);
+      targets.add(target);
+      if (Math.max(uid, gid) > MAX_ID) {
+        throw invalid("files", String(Math.max(uid, gid)), "it is no user or group");
+      }
+      if (mode > 0o777) throw invalid("files", mode.toString(8), "the permissions are 0 to 777");
+      return {
+        record,
+        target,
+        uid,
+        gid,
+        isDirectory,
+        mode: mode || (isDirectory ? DIRECTORY_MODE : FILE_MODE),
+      };
+    }),
+  };
 }

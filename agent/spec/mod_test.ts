@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MAX_SECCOMP_BYTES } from "../../runtime/oci/seccomp_profile.ts";
 import { MAX_MOUNTS } from "../../runtime/volumes/targets.ts";
+import { request } from "../workloads/testing.ts";
 import {
   MAX_BACKUP_COPIES,
   MAX_BACKUP_SECONDS,
@@ -9,10 +10,26 @@ import {
   MAX_KEPT_BACKUPS,
   MIN_BACKUP_SECONDS,
 } from "./backup_plan.ts";
+import {
+  MAX_CAPABILITIES,
+  MAX_CONNECTIONS,
+  MAX_DEVICES,
+  MAX_DISK_BYTES,
+  MAX_DISK_RATE,
+  MAX_DNS_SERVERS,
+  MAX_ENV_ENTRIES,
+  MAX_ENV_ENTRY_BYTES,
+  MAX_EXTRA_HOSTS,
+  MAX_LOG_LIMIT_BYTES,
+  MAX_OPEN_FILES,
+  MAX_PIDS,
+  MAX_SYSCTLS,
+  parseEnv,
+} from "./container_options.ts";
 import * as limits from "./limits.ts";
+import { memoryLimit } from "./memory_limit.ts";
+import { parseIdOrName, parseSpawn } from "./mod.ts";
 import { type MountFields, volumeNames } from "./mounts.ts";
-import { parseSpawn } from "./mod.ts";
-import { request } from "../workloads/testing.ts";
 
 const context = { nodeName: "n1", reservedPorts: new Set([8000]) };
 const parse = (fields: Parameters<typeof request>[0]) => parseSpawn(request(fields), context);
@@ -177,19 +194,19 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ],
   ["a job that sleeps", { sleepAfterMs: 1000, job: {} }, /sleep_after_ms "1000": a job ends by itself/],
   ["an idle time-out too long", { idleTimeoutMs: 86_400_001 }, /idle_timeout_ms "86400001"/],
-  ["too many processes", { pidsLimit: limits.MAX_PIDS + 1 }, /pids_limit/],
+  ["too many processes", { pidsLimit: MAX_PIDS + 1 }, /pids_limit/],
   [
     "too many connections",
-    { connectionsLimit: limits.MAX_CONNECTIONS + 1 },
+    { connectionsLimit: MAX_CONNECTIONS + 1 },
     /connections_limit "32769": it must be 1 to 32768/,
   ],
-  ["too many open files", { openFilesLimit: limits.MAX_OPEN_FILES + 1 }, /open_files_limit "1048577"/],
+  ["too many open files", { openFilesLimit: MAX_OPEN_FILES + 1 }, /open_files_limit "1048577"/],
   ["too little disk", { diskBytes: 1n }, /disk_bytes "1": it must be 16777216 to/],
-  ["too much disk", { diskBytes: BigInt(limits.MAX_DISK_BYTES) + 1n }, /disk_bytes "1125899906842625"/],
+  ["too much disk", { diskBytes: BigInt(MAX_DISK_BYTES) + 1n }, /disk_bytes "1125899906842625"/],
   ["a disk rate too low", { diskBytesPerSecond: 1n }, /disk_bytes_per_second "1": it must be 65536 to/],
   [
     "a disk rate too high",
-    { diskBytesPerSecond: BigInt(limits.MAX_DISK_RATE) + 1n },
+    { diskBytesPerSecond: BigInt(MAX_DISK_RATE) + 1n },
     /disk_bytes_per_second "1099511627777"/,
   ],
   ["an unknown restart policy", { restart: "sometimes" }, /restart "sometimes": it must be no, on-failure/],
@@ -242,7 +259,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ["an unknown capability", { capAdd: ["NET"] }, /cap_add "NET": there is no such capability/],
   [
     "too many capabilities",
-    { capDrop: Array(limits.MAX_CAPABILITIES + 1).fill("KILL") },
+    { capDrop: Array(MAX_CAPABILITIES + 1).fill("KILL") },
     /cap_drop "65": at most/,
   ],
   ["a capability over its node", { capAdd: ["SYS_MODULE"] }, /cap_add "SYS_MODULE": it controls the whole/],
@@ -301,7 +318,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
     "too many sysctls",
     {
       sysctls: Object.fromEntries(
-        Array.from({ length: limits.MAX_SYSCTLS + 1 }, (_, i) => [`net.a${i}`, "1"]),
+        Array.from({ length: MAX_SYSCTLS + 1 }, (_, i) => [`net.a${i}`, "1"]),
       ),
     },
     /sysctls "65": at most 64/,
@@ -310,7 +327,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ["a host without an address", { extraHosts: ["db"] }, /extra_hosts "db": it must be name=address/],
   [
     "too many hosts",
-    { extraHosts: Array(limits.MAX_EXTRA_HOSTS + 1).fill("a=::1") },
+    { extraHosts: Array(MAX_EXTRA_HOSTS + 1).fill("a=::1") },
     /extra_hosts "65": at most 64/,
   ],
   [
@@ -332,13 +349,13 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ],
   [
     "too many devices",
-    { devices: Array(limits.MAX_DEVICES + 1).fill("/dev/kvm") },
+    { devices: Array(MAX_DEVICES + 1).fill("/dev/kvm") },
     /devices "65": at most 64/,
   ],
   ["too small a log", { logMaxBytes: 1 }, /log_max_bytes "1": it must be 65536 to 1073741824/],
   [
     "too large a log",
-    { logMaxBytes: limits.MAX_LOG_LIMIT_BYTES / 2 + 1, logMaxFiles: 1 },
+    { logMaxBytes: MAX_LOG_LIMIT_BYTES / 2 + 1, logMaxFiles: 1 },
     /it must be 65536 to 536870912/,
   ],
   ["a network with a space", { networks: ["a b"] }, /networks "a b": a name is/],
@@ -355,7 +372,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ],
   [
     "too many name servers",
-    { dns: Array.from({ length: limits.MAX_DNS_SERVERS + 1 }, (_, i) => `10.0.0.${i}`) },
+    { dns: Array.from({ length: MAX_DNS_SERVERS + 1 }, (_, i) => `10.0.0.${i}`) },
     /dns "4": at most 3/,
   ],
 ];
@@ -373,4 +390,95 @@ for (const [what, fields, message] of bad) {
 Deno.test("a workload can mount a volume at several paths", () => {
   const { mounts } = parse({ mounts: [mount(), mount({ target: "/b", readOnly: true })] });
   assert.deepEqual([mounts.length, volumeNames(mounts)], [2, ["a"]]);
+});
+
+Deno.test("an empty spawn request gets the defaults", () => {
+  const spec = parse({ ports: { 443: 8080, 80: 8080 } });
+  assert.equal(spec.milliCpus, 1000);
+  assert.equal(spec.memoryBytes, 512 * 2 ** 20);
+  assert.equal(spec.pidsLimit, 512);
+  assert.deepEqual(spec.ports.map((port) => port.hostPort), [80, 443]);
+  assert.equal(spec.runtime.name, "runc");
+});
+
+Deno.test("without default limits, a workload may use idle CPUs and half of the memory", () => {
+  const node = { memoryBytes: 8 * 2 ** 30 };
+  const free = parse({ exceedsDefaults: true });
+  assert.deepEqual([free.memoryBytes, free.usesIdleCpus, memoryLimit(free, node)], [
+    2 ** 29,
+    true,
+    4 * 2 ** 30,
+  ]);
+  assert.equal(memoryLimit(free, { memoryBytes: 2 ** 29 }), 2 ** 29);
+  for (const mib of [64, 1024]) {
+    const reserved = parse({ exceedsDefaults: true, memoryReservationBytes: BigInt(mib * 2 ** 20) });
+    assert.deepEqual([reserved.memoryBytes, memoryLimit(reserved, node)], [mib * 2 ** 20, 4 * 2 ** 30]);
+  }
+  const limited = parse({ exceedsDefaults: true, memory: 64, milliCpus: 500, cores: 1 });
+  assert.deepEqual([limited.usesIdleCpus, memoryLimit(limited, node)], [false, 64 * 2 ** 20]);
+});
+
+Deno.test("capabilities are added and removed as in Docker", () => {
+  const of = (fields: Parameters<typeof request>[0]) => parse(fields).security.capabilities;
+  assert.equal(of({}), undefined);
+  assert.deepEqual(of({ capDrop: ["all"], capAdd: ["net_admin", "CAP_CHOWN"] }), [
+    "CAP_CHOWN",
+    "CAP_NET_ADMIN",
+  ]);
+  assert.equal(of({ capDrop: ["KILL"] })!.includes("CAP_KILL"), false);
+  assert.ok(of({ capAdd: ["ALL"], capDrop: ["KILL"], runtime: { name: "runsc" } })!.includes("CAP_SYS_TIME"));
+  assert.ok(of({ capAdd: ["IPC_LOCK"], userns: "host" })!.includes("CAP_IPC_LOCK"));
+});
+
+Deno.test("restart policies are parsed, and on-failure is the default", () => {
+  const restart = (text: string) => parse({ restart: text }).restart;
+  assert.deepEqual(restart(""), { mode: "on-failure" });
+  assert.deepEqual(restart("on-failure:3"), { mode: "on-failure", maxRestarts: 3 });
+  assert.deepEqual(restart("no"), { mode: "no" });
+  for (const text of ["always", "unless-stopped"]) assert.deepEqual(restart(text), { mode: "always" });
+});
+
+Deno.test("errors about the environment never show a value", () => {
+  const secret = "s3cret";
+  const cases = [
+    [secret],
+    [`A B=${secret}`],
+    [`A=${secret}\0`],
+    [`A=${secret}`, `A=${secret}`],
+    [`=${secret}`],
+    [`A=${secret}${"x".repeat(MAX_ENV_ENTRY_BYTES)}`],
+    Array.from({ length: 3 }, (_, i) => `A${i}=${secret}${"x".repeat(100_000)}`),
+    Array.from({ length: MAX_ENV_ENTRIES + 1 }, (_, i) => `A${i}=${secret}`),
+  ];
+  for (const env of cases) {
+    assert.throws(() => parseEnv(env), (error: Error) => !error.message.includes(secret));
+  }
+});
+
+Deno.test("domains are normalized and deduplicated", () => {
+  const { domains } = parse({ domains: ["Shop.Example.ORG.", "shop.example.org", "intranet"] });
+  assert.deepEqual(domains, ["shop.example.org", "intranet"]);
+});
+
+Deno.test("valid image references are accepted", () => {
+  for (
+    const imageRef of [
+      "nginx",
+      "nginx:1.25",
+      "127.0.0.1:5000/test/web:1",
+      "[::1]:5000/web",
+      "ghcr.io/a/b__c/d-e.f@sha256:" + "a".repeat(64),
+      "localhost/x:tag@sha256:" + "0".repeat(64),
+    ]
+  ) assert.equal(parse({ imageRef }).image, imageRef);
+});
+
+Deno.test("ids and names are validated", () => {
+  for (
+    const id of ["../../etc/shadow", "", "a/b", "-x", "A".repeat(12), "x".repeat(64), "a\n", "..", "a.b"]
+  ) {
+    assert.throws(() => parseIdOrName(id), { code: "invalid" });
+  }
+  assert.equal(parseIdOrName("0123456789ab"), "0123456789ab");
+  assert.equal(parseIdOrName("web-1"), "web-1");
 });

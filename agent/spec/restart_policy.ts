@@ -1,4 +1,33 @@
-import type { RestartPolicy } from "./spec.ts";
+import { inRange, invalid } from "./invalid.ts";
+import { MAX_RESTART_LIMIT } from "./limits.ts";
+
+/** Base delay of the exponential backoff between restarts, in milliseconds. */
+export const BACKOFF_FIRST_MS = 1_000;
+/** Maximum delay before a restart, milliseconds. */
+export const BACKOFF_MAX_MS = 300_000;
+/** Duration of a run after which the backoff is reset, milliseconds. */
+export const BACKOFF_RESET_MS = 600_000;
+
+/** Restart policy of a workload. After exit code 0, the workload restarts only in the mode `always`. */
+export interface RestartPolicy {
+  mode: "no" | "on-failure" | "always";
+  /** Maximum number of consecutive restarts with `on-failure`; absent for no limit. */
+  maxRestarts?: number;
+}
+
+/** Parses a restart policy in Docker's notation; empty means `on-failure`. Throws `invalid`. */
+export function parseRestart(text: string): RestartPolicy {
+  const [, mode, count] =
+    /^(no|on-failure|always|unless-stopped)(?::([0-9]{1,7}))?$/.exec(text || "on-failure") ?? [];
+  if (mode === undefined || (count !== undefined && mode !== "on-failure")) {
+    throw invalid("restart", text, "it must be no, on-failure, on-failure:N, always or unless-stopped");
+  }
+  if (mode === "no") return { mode };
+  if (mode !== "on-failure") return { mode: "always" };
+  if (count === undefined) return { mode };
+  const maxRestarts = inRange(Number(count), { field: "restart", min: 1, max: MAX_RESTART_LIMIT });
+  return { mode, maxRestarts };
+}
 
 /**
  * Outcome of a workload that has ended permanently: `completed` after exit code 0, `failed` after a failure that its restart policy
@@ -23,4 +52,31 @@ export function outcomeOf(policy: RestartPolicy, { exitCode, failures }: RunEnd)
   if (exitCode === 0) return "completed";
   if (policy.mode === "no") return "failed";
   return failures > (policy.maxRestarts ?? Infinity) ? "failed" : undefined;
+}
+
+/** A run that ended, or a start that failed (`startedAtMs` absent). */
+export interface EndedRun {
+  /** Number of consecutive failures before this one: failed starts, and runs of less than 10 min. */
+  failures: number;
+  startedAtMs?: number;
+  endedAtMs: number;
+}
+
+/** Time of the next start, and the new number of failures. */
+export interface RestartPlan {
+  failures: number;
+  delayMs: number;
+  restartAtMs: number;
+}
+
+/**
+ * Plans the next start with exponential backoff. The first restart is immediate, the next ones wait 1 s, 2 s and so on up to 5 min;
+ * a run of 10 min resets the backoff. A failed start has no immediate retry, because it would probably fail again.
+ */
+export function planRestart({ startedAtMs, endedAtMs, failures }: EndedRun): RestartPlan {
+  const hasRun = startedAtMs !== undefined;
+  const before = hasRun && endedAtMs - startedAtMs >= BACKOFF_RESET_MS ? 0 : failures;
+  const doublings = Math.min(hasRun ? before - 1 : before, 30);
+  const delayMs = doublings < 0 ? 0 : Math.min(BACKOFF_FIRST_MS * 2 ** doublings, BACKOFF_MAX_MS);
+  return { failures: before + 1, delayMs, restartAtMs: endedAtMs + delayMs };
 }

@@ -1,7 +1,6 @@
-import { directories } from "../../runtime/container/directories.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { directories, syncDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { syncDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
 import { nextCopy, replaceCopy, rewind } from "./core/epochs.ts";
 import type { Update } from "./core/register.ts";

@@ -1,8 +1,15 @@
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { SignatureRule } from "../../runtime/image/mod.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { NetworkRules } from "../../runtime/network/mod.ts";
+import { cdiChanges, isCdiName } from "../../runtime/oci/cdi.ts";
+import { deviceMounts } from "../../runtime/oci/devices.ts";
 import { commonFolder } from "../spec/folders.ts";
 import { MAX_HOST_PORTS, MAX_WORKLOADS } from "../spec/limits.ts";
+import type { ReplicaSpec, WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
-import type { ReplicaSpec, WorkloadSpec } from "../spec/spec.ts";
+
+const NONE: ReadonlySet<string> = new Set();
 
 /** CPU and memory of a node that are available to workloads. */
 export interface Capacity {
@@ -161,7 +168,80 @@ export class AdmissionLedger {
   }
 }
 
-const NONE: ReadonlySet<string> = new Set();
+/**
+ * Reports whether two workloads can use a volume or pinned folder at the same time: replicas of one service, or of services that share
+ * it in a revision of their application. A replica and its successor cannot, even if the service was renamed and two controllers start
+ * them at once.
+ */
+export function canShareData(a: Sharer | undefined, b: Sharer | undefined): boolean {
+  if (a === undefined || b === undefined || !isSameApplication(a, b) || a.slotId === b.slotId) return false;
+  return a.service === b.service || a.sharers.includes(b.service) || b.sharers.includes(a.service);
+}
+
+/** Restrictions that the policies impose on an admitted workload. */
+export interface Admission {
+  /** Restrictions of the workload's network; absent for none. */
+  networkRules?: NetworkRules;
+  /** Signature rules that the image must satisfy, checked before the start. */
+  signatures?: readonly SignatureRule[];
+}
+
+/** Admission control: checks each workload against the policies before the workload starts. `Policy` is opaque to this module. */
+export interface AdmissionPolicies<Policy = unknown> {
+  /**
+   * Returns the policy of a spawn request as `own`, and its JSON text for storage with the workload. The request either contains
+   * the policy or refers to it by name. `own` is absent if the request has no policy.
+   */
+  choose(request: VmSpawnRequest): Promise<{ own?: Policy; policyJson: string }>;
+  /**
+   * Evaluates the node's policies and `own`, the workload's own policy. Throws `denied` or `precondition` if the workload may not
+   * run on this node.
+   */
+  admit(
+    own: Policy | undefined,
+    workload: WorkloadSpec & { id?: string },
+    options?: { isDryRun?: boolean },
+  ): Admission;
+  /** Returns the network restrictions for a workload with the policy `own`; undefined for none. */
+  networkRules(own: Policy | undefined): NetworkRules | undefined;
+}
+
+/** Allowlist of the devices that workloads can use on this node. */
+export class NodeDevices {
+  readonly #allowed: readonly string[];
+  readonly #cdiDirs: readonly string[] | undefined;
+
+  /**
+   * `allowed` lists paths of devices, directories of devices, and device names or kinds of the Container Device Interface (CDI).
+   * `cdiDirs` are the directories with CDI specifications.
+   */
+  constructor({ allowed, cdiDirs }: { allowed: readonly string[]; cdiDirs?: readonly string[] }) {
+    this.#allowed = allowed;
+    this.#cdiDirs = cdiDirs;
+  }
+
+  /** Checks that this node has the requested devices and allows their use. Otherwise throws `precondition` with the reason. */
+  async check({ devices, hasHostUsers }: Pick<WorkloadSpec, "devices" | "hasHostUsers">): Promise<void> {
+    for (const { source } of devices) {
+      if (
+        this.#allowed.some((each) =>
+          source === each || source.startsWith(`${each}${isCdiName(source) ? "=" : "/"}`)
+        )
+      ) {
+        continue;
+      }
+      const allowed = this.#allowed.length === 0 ? "none" : `only ${this.#allowed.join(", ")}`;
+      throw new RuntimeError(
+        "precondition",
+        `Cannot use device "${source}": this node allows ${allowed} (agent --allow-device)`,
+      );
+    }
+    await cdiChanges(devices.map(({ source }) => source).filter(isCdiName), this.#cdiDirs);
+    await deviceMounts(devices.filter(({ source }) => !isCdiName(source)), {
+      hasUserNamespace: !hasHostUsers,
+    });
+  }
+}
 
 /**
  * Reports whether two workloads are replicas of the same application. If so, both can have the same domains and host ports, for
@@ -172,16 +252,6 @@ function isSameApplication(
   b: Pick<ReplicaSpec, "application"> | undefined,
 ): boolean {
   return a !== undefined && a.application === b?.application;
-}
-
-/**
- * Reports whether two workloads can use a volume or pinned folder at the same time: replicas of one service, or of services that share
- * it in a revision of their application. A replica and its successor cannot, even if the service was renamed and two controllers start
- * them at once.
- */
-export function canShareData(a: Sharer | undefined, b: Sharer | undefined): boolean {
-  if (a === undefined || b === undefined || !isSameApplication(a, b) || a.slotId === b.slotId) return false;
-  return a.service === b.service || a.sharers.includes(b.service) || b.sharers.includes(a.service);
 }
 
 type Sharer = Pick<ReplicaSpec, "application" | "service" | "slotId" | "sharers">;

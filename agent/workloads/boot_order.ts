@@ -4,7 +4,7 @@
  *
  * @module
  */
-import type { ReplicaSpec } from "../spec/spec.ts";
+import type { ReplicaSpec } from "../spec/mod.ts";
 import type { Workload } from "./workload.ts";
 
 /** A service that another one of its application depends on. */

@@ -8,19 +8,14 @@ import type { Log } from "../../runtime/lib/log.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { OpenedSecrets, WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "../spec/limits.ts";
-import type { ParseContext } from "../spec/mod.ts";
-import type { ReplicaSpec } from "../spec/spec.ts";
+import type { ParseContext, ReplicaSpec } from "../spec/mod.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { ServiceGroup } from "../volumes/service_groups.ts";
-import { AdmissionLedger, type Capacity } from "./admission.ts";
-import type { AdmissionPolicies } from "./admission_policies.ts";
+import { AdmissionLedger, type AdmissionPolicies, type Capacity, type NodeDevices } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
 import { HealthChecks } from "./health/mod.ts";
 import { encodeState } from "./labels.ts";
-import type { NodeDevices } from "./node_devices.ts";
-import { type RouteSet, RouteSync } from "./route_sync.ts";
-import { planRelayed, planRoutes, type UrlOptions } from "./routes.ts";
-import type { TransferPeers } from "./transfer/peers.ts";
+import { planRelayed, planRoutes, type RouteSet, RouteSync, type UrlOptions } from "./routes.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
 
 /** Options of {@linkcode WorkloadManager}. */
@@ -46,10 +41,10 @@ export interface WorkloadManagerOptions {
    * networks: connections within such a network bypass the proxy, which therefore cannot drain them.
    */
   drainMs: number;
-  /** Admission policies; absent for none. */
-  policies?: AdmissionPolicies;
-  /** Manages the volumes of this node; absent if workloads cannot use volumes. */
-  volumes?: Pick<
+  /** Admission policies. */
+  policies: AdmissionPolicies;
+  /** Manages the volumes of this node. */
+  volumes: Pick<
     NodeVolumes,
     | "check"
     | "acquire"
@@ -60,33 +55,29 @@ export interface WorkloadManagerOptions {
     | "requireCurrent"
     | "restoreNotices"
     | "handover"
-    | "taken"
   >;
-  /** Decrypts the secrets of workloads; absent if workloads cannot use secrets. */
-  secrets?: Pick<WorkloadSecrets, "open">;
+  /** Decrypts the secrets of workloads. */
+  secrets: Pick<WorkloadSecrets, "open">;
   /** Returns the client for moving workloads with their volumes between nodes; undefined until this node has joined its cluster. */
-  transfers?: () => TransferPeers | undefined;
-  /** Checks that restic, the program for backups of volumes, is installed; absent if the node has no backups. */
-  backupProgram?: { require(): Promise<void> };
+  transfers: () => TransferPeers | undefined;
+  /** Checks that restic, the program for backups of volumes, is installed. */
+  backupProgram: { require(): Promise<void> };
   /** `failure` is the reason why this node cannot start containers; it then admits no workloads. */
   runtimeCheck?: { readonly failure: string | undefined };
   /** Disk space for removals while the disk is full; absent for none. */
   ballast?: Pick<Ballast, "isFull" | "makeRoom" | "requireRoom">;
-  /** Devices of this node; absent if workloads cannot use devices. */
-  devices?: Pick<NodeDevices, "check">;
-  /** Dependencies between the services of applications; absent for none. */
-  dependenciesOf?: DependencyLookup;
+  /** Devices of this node. */
+  devices: Pick<NodeDevices, "check">;
+  /** Dependencies between the services of applications. */
+  dependenciesOf: DependencyLookup;
   /** Returns the group of a replica; undefined until this node has joined its cluster. */
-  groupOf?: (replica: ReplicaSpec) => ServiceGroup | undefined;
+  groupOf: (replica: ReplicaSpec) => ServiceGroup | undefined;
   /** Receives events for the metrics. */
-  observe?: (observation: Observation) => void;
+  observe: (observation: Observation) => void;
   /** Called after changes of this node's workloads. */
-  onChange?: () => void;
-  /**
-   * Returns the routes to the workloads of all nodes. `own` contains the routes to this node's workloads. If this function is
-   * absent, the proxy uses only `own`.
-   */
-  routes?: (own: RouteSet) => RouteSet;
+  onChange: () => void;
+  /** Returns the routes to the workloads of all nodes. `own` contains the routes to this node's workloads. */
+  routes: (own: RouteSet) => RouteSet;
 }
 
 /** Events that the metrics count. */
@@ -103,7 +94,21 @@ export interface WorkloadSleeper {
   adopt(workload: Workload): Promise<void>;
 }
 
-/** State and helper functions that {@linkcode WorkloadManager} shares with its parts. */
+/** Client for calls between the two nodes of a move with volumes. */
+export interface TransferPeers {
+  /**
+   * Asks a workload's former node to hand the workload over to this node. Returns whether the former node has handed it over.
+   * Idempotent. Throws if the former node does not respond.
+   */
+  isGiven(nodeId: string, workload: { id: string; generation: number }): Promise<boolean>;
+  /**
+   * Transfers the ownership of volumes to a node. Returns the names of the volumes that the node now owns; empty if the node has
+   * left the cluster. Throws if the node does not respond.
+   */
+  accept(nodeId: string, volumes: readonly string[]): Promise<string[]>;
+}
+
+/** State and helper functions that {@linkcode WorkloadManager} shares with the other files of this folder. */
 export class WorkloadContext {
   readonly workloads = new Map<string, Workload>();
   readonly queue = new KeyedLock({ maxPerKey: MAX_QUEUED_PER_WORKLOAD });
@@ -132,11 +137,15 @@ export class WorkloadContext {
           routes: planRoutes(workloads),
           relays: { services: [], published: [], workloads: planRelayed(workloads) },
         };
-        return options.routes?.(own) ?? own;
+        return options.routes(own);
       },
     });
     this.health = new HealthChecks({
-      ...options,
+      engine: options.engine,
+      nowMs: options.nowMs,
+      steadyMs: options.steadyMs,
+      setTimer: options.setTimer,
+      random: options.random,
       onResult: (workload, { status, reason }) => this.#checked(workload, { status, reason }),
       onProven: (workload) => {
         workload.endProbation();
@@ -149,7 +158,7 @@ export class WorkloadContext {
   readonly changed = (workload: Workload): void => {
     this.health.follow(workload);
     this.sleeper.follow(workload);
-    this.options.onChange?.();
+    this.options.onChange();
   };
 
   /**
@@ -180,7 +189,7 @@ export class WorkloadContext {
 
   emit(type: WorkloadEvent["type"], id: string, detail: string): void {
     this.events.publish({ atMs: this.options.nowMs(), id, type, detail });
-    this.options.observe?.({ kind: "change" });
+    this.options.observe({ kind: "change" });
   }
 
   /** Updates the proxy's routes. Logs errors instead of throwing them. */
@@ -194,7 +203,7 @@ export class WorkloadContext {
 
   /** Decrypts a workload's secrets for a start. Throws `invalid` if a secret does not exist. */
   async openSecrets({ spec }: Pick<Workload, "spec">, signal: AbortSignal): Promise<OpenedSecrets> {
-    return await this.options.secrets?.open(spec.secrets, signal) ?? { files: [], env: [] };
+    return await this.options.secrets.open(spec.secrets, signal);
   }
 
   /**
@@ -202,7 +211,7 @@ export class WorkloadContext {
    * has joined its cluster.
    */
   transfers(): TransferPeers {
-    const transfers = this.options.transfers?.();
+    const transfers = this.options.transfers();
     if (transfers !== undefined) return transfers;
     throw new RuntimeError("unavailable", "Cannot reach other nodes: this node is joining the cluster");
   }
@@ -247,7 +256,7 @@ export class WorkloadContext {
     if (this.workloads.get(workload.id) !== workload) return;
     this.workloads.delete(workload.id);
     this.ledger.release(workload.id);
-    this.options.onChange?.();
+    this.options.onChange();
   }
 
   /** Runs `work` in the background. Logs a failure with the message `what`. */

@@ -9,7 +9,8 @@ import {
 import type { ImageSchema, PullProgressSchema } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import type { Image, PullProgress } from "../../runtime/image/mod.ts";
 import { DEFAULT_CONNECTIONS } from "../../runtime/network/connection_limits.ts";
-import { DEFAULT_CORES, DEFAULT_PIDS } from "../spec/limits.ts";
+import { DEFAULT_PIDS } from "../spec/container_options.ts";
+import { DEFAULT_CORES } from "../spec/limits.ts";
 import { reservedMemoryMib } from "../spec/memory_limit.ts";
 import type { Workload } from "./workload.ts";
 

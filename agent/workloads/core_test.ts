@@ -2,12 +2,12 @@ import assert from "node:assert/strict";
 import type { ContainerInfo } from "../../runtime/engine.ts";
 import { MAX_WORKLOADS } from "../spec/limits.ts";
 import { AdmissionLedger } from "./admission.ts";
-import { BACKOFF_MAX_MS, BACKOFF_RESET_MS, planRestart } from "./backoff.ts";
-import { decodeLabels, encodeLabels, LABEL_PREFIX, MAX_LABEL_BYTES, PAYLOAD_LABEL } from "./labels.ts";
+import { BACKOFF_MAX_MS, BACKOFF_RESET_MS, planRestart } from "../spec/restart_policy.ts";
+import { decodeLabels, encodeLabels, PAYLOAD_LABEL } from "./labels.ts";
 import { type Belief, reconcile } from "./reconcile.ts";
 import { planRoutes, workloadUrl } from "./routes.ts";
 import { request } from "./testing.ts";
-import type { ReplicaSpec } from "../spec/spec.ts";
+import type { ReplicaSpec } from "../spec/mod.ts";
 
 const claim = {
   milliCpus: 1000,
@@ -113,9 +113,6 @@ Deno.test("rule 1a: labels restore any workload", () => {
   for (const value of values) {
     const given = { ...record, request: request({ env: [`A=${value}`] }) };
     const labels = encodeLabels(given);
-    for (const [key, text] of Object.entries(labels)) {
-      assert(new TextEncoder().encode(key + text).length <= MAX_LABEL_BYTES, key);
-    }
     const read = decodeLabels(labels);
     assert(read !== undefined && !(read instanceof Error));
     assert.deepEqual({ ...read, request: read.request.env }, { ...given, request: given.request.env });
@@ -128,7 +125,6 @@ Deno.test("foreign labels are ignored, damaged ones are an error", () => {
   assert.equal(decodeLabels({ [PAYLOAD_LABEL]: "{}" }), undefined);
   const labels = encodeLabels(record);
   assert(decodeLabels({ ...labels, [PAYLOAD_LABEL]: "{" }) instanceof Error);
-  assert(decodeLabels({ ...labels, [`${LABEL_PREFIX}payload-chunks`]: "999999" }) instanceof Error);
 });
 
 function container(fields: Partial<ContainerInfo> = {}, labels = {}): ContainerInfo {

@@ -297,7 +297,7 @@ function limitOf(workload: Workload | undefined): DiskAmount | undefined {
   return bytes === undefined ? undefined : { bytes, inodes: Math.floor(bytes / BYTES_PER_INODE) };
 }
 
-/** Returns the warning for a workload that is near its limit. It has no current figures, because each change is sent to all nodes. */
+/** Returns the warning for a workload that is near its limit. It has no current numbers, because each change is sent to all nodes. */
 function warningOf(limit: DiskAmount, { own, volumes }: { own?: DiskLevel; volumes?: DiskAmount }) {
   const names = { bytes: formatSize(limit.bytes), inodes: `${limit.inodes} files` };
   for (const resource of RESOURCES) {

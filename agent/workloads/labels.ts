@@ -1,4 +1,4 @@
-import { create, fromJson, fromJsonString, toJson, toJsonString } from "@bufbuild/protobuf";
+import { create, fromJsonString, toJsonString } from "@bufbuild/protobuf";
 import {
   type BackupPolicy,
   BackupPolicySchema,
@@ -12,14 +12,7 @@ import type { Outcome } from "../spec/restart_policy.ts";
 /** Key of the container label that contains the spawn request as JSON. The original agent (written in Go) uses the same key. */
 export const PAYLOAD_LABEL = "hypercore-request-payload";
 /** Key prefix of the container labels that are specific to this agent. The original agent (written in Go) does not have them. */
-export const LABEL_PREFIX = "hypercore.agent/";
-/** Maximum combined size of a label's key and value in containerd, in bytes. */
-export const MAX_LABEL_BYTES = 4_096;
-
-const CHUNK_LENGTH = 3_900;
-/** Maximum number of labels for one spawn request. Sufficient for the largest request that {@linkcode parseSpawn} accepts. */
-const MAX_CHUNKS = 2_048;
-
+const LABEL_PREFIX = "hypercore.agent/";
 /** Persistent state of a workload, stored in its container's labels: everything that an agent needs after a restart. */
 export interface WorkloadRecord {
   request: VmSpawnRequest;
@@ -66,30 +59,10 @@ export function pinImage(
   return create(VmSpawnRequestSchema, { ...request, imageDigest });
 }
 
-/** Returns the labels of a new container. A request that is too large for one label is split across several. */
+/** Returns the labels of a new container: its spawn request and its state. */
 export function encodeLabels(record: WorkloadRecord): Record<string, string> {
-  const text = requestText(record.request);
-  const labels = encodeState(record);
-  if (PAYLOAD_LABEL.length + text.length <= MAX_LABEL_BYTES) return { ...labels, [PAYLOAD_LABEL]: text };
-  const count = Math.ceil(text.length / CHUNK_LENGTH);
-  for (let i = 0; i < count; i++) {
-    labels[`${LABEL_PREFIX}payload.${i}`] = text.slice(i * CHUNK_LENGTH, (i + 1) * CHUNK_LENGTH);
-  }
-  labels[`${LABEL_PREFIX}payload-chunks`] = String(count);
-  const short = requestText({
-    ...record.request,
-    env: [],
-    args: [],
-    entrypoint: [],
-    seccomp: "",
-    ports: {},
-    http2Ports: [],
-    runtime: undefined,
-    labels: {},
-    policyJson: "",
-    health: undefined,
-  });
-  return { ...labels, [PAYLOAD_LABEL]: short };
+  const payload = toJsonString(VmSpawnRequestSchema, record.request, { useProtoFieldName: true });
+  return { ...encodeState(record), [PAYLOAD_LABEL]: payload };
 }
 
 /** Returns the labels that contain a workload's state, without its spawn request. */
@@ -164,7 +137,7 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
     return undefined;
   }
   try {
-    const request = fromJson(VmSpawnRequestSchema, JSON.parse(payloadText(labels)), {
+    const request = fromJsonString(VmSpawnRequestSchema, labels[PAYLOAD_LABEL], {
       ignoreUnknownFields: true,
     });
     if (labels[`${LABEL_PREFIX}unnamed`] === "1") request.name = "";
@@ -207,19 +180,6 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
       cause: error,
     });
   }
-}
-
-function payloadText(labels: Readonly<Record<string, string>>): string {
-  const chunks = Number(labels[`${LABEL_PREFIX}payload-chunks`] ?? 0);
-  if (!(chunks > 0)) return labels[PAYLOAD_LABEL];
-  if (chunks > MAX_CHUNKS) throw new Error(`more than ${MAX_CHUNKS} pieces`);
-  return Array.from({ length: chunks }, (_, i) => labels[`${LABEL_PREFIX}payload.${i}`] ?? "").join("");
-}
-
-/** Returns the request as ASCII JSON, so that it can be split at any byte. */
-function requestText(request: VmSpawnRequest): string {
-  const text = JSON.stringify(toJson(VmSpawnRequestSchema, request, { useProtoFieldName: true }));
-  return text.replace(/[\u007f-\uffff]/g, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`);
 }
 
 function count(labels: Readonly<Record<string, string>>, key: string): number {

@@ -1,36 +1,38 @@
+import type { BackupPolicy, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
-import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
-import type { BackupPolicy, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { parseBackup } from "../spec/backup_plan.ts";
+import { MAX_GRACE_MS } from "../spec/limits.ts";
+import { parseIdOrName, type WorkloadSpec } from "../spec/mod.ts";
+import { volumeNames } from "../spec/mounts.ts";
 import type { VolumeUser } from "../volumes/leases.ts";
 import type { ListedVolume } from "../volumes/node_volumes.ts";
-import type { Capacity, Usage } from "./admission.ts";
-import { changeBackups } from "./backup_settings.ts";
-import { Supervisor } from "./supervisor.ts";
-import { DiskWatch, type DiskWatchOptions } from "./disk_watch.ts";
-import { WorkloadContext, type WorkloadManagerOptions } from "./context.ts";
 import { isOfGroup } from "../volumes/service_groups.ts";
-import { UNNAMED_LABELS } from "./labels.ts";
-import { MAX_GRACE_MS } from "../spec/limits.ts";
-import { volumeNames } from "../spec/mounts.ts";
-import { applyNetworkPolicies } from "./network_policy.ts";
+import type { Capacity, Usage } from "./admission.ts";
+import { WorkloadContext, type WorkloadManagerOptions } from "./context.ts";
+import { DiskWatch, type DiskWatchOptions } from "./disk_watch.ts";
+import {
+  awaitUsers,
+  interruptWorkload,
+  restartWorkload,
+  resumeUsers,
+  suspendUsers,
+} from "./interruptions.ts";
+import { backupLabels, UNNAMED_LABELS } from "./labels.ts";
 import { type PauseWork, whilePaused } from "./pause.ts";
-import { parseIdOrName } from "../spec/mod.ts";
 import { domainUrl, workloadUrl } from "./routes.ts";
-import { checkNode, dryRun, spawnWorkload, type WorkloadStart } from "./spawner.ts";
-import { interruptWorkload, restartWorkload } from "./interruptions.ts";
 import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/mod.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
-import type { WorkloadSpec } from "../spec/spec.ts";
+import { checkNode, dryRun, spawnWorkload, type WorkloadStart } from "./spawner.ts";
 import { Standbys, type StandbyStart } from "./standbys.ts";
 import { type StopOptions, stopWorkload } from "./stopper.ts";
-import { awaitUsers, resumeUsers, suspendUsers } from "./suspension.ts";
+import { Supervisor } from "./supervisor.ts";
 import { giveWorkload, type HoldOptions, holdWorkload, releaseHold, renewHold } from "./transfer/hold.ts";
-import type { Successor } from "./transfer/successor.ts";
+import type { Successor, Workload, WorkloadBackup, WorkloadEvent } from "./workload.ts";
 import { decideNow, type IncomingMove, undecidedMoves } from "./transfer/takeover.ts";
 import { usersOfAny, volumesOf } from "./workload_volumes.ts";
-import type { Workload, WorkloadBackup, WorkloadEvent } from "./workload.ts";
 
 /** A volume of this node. */
 export interface NodeVolume extends ListedVolume {
@@ -112,7 +114,24 @@ export class WorkloadManager implements AsyncDisposable {
 
   /** Applies the network rules of the current policies to all workloads, in the background. */
   applyNetworkPolicies(): void {
-    applyNetworkPolicies(this.#context);
+    const context = this.#context;
+    for (const workload of context.workloads.values()) {
+      context.background("cannot change the network rules of a workload", workload.id, () => {
+        return context.queue.run(workload.id, () => this.#applyNetworkPolicy(workload));
+      });
+    }
+  }
+
+  async #applyNetworkPolicy(workload: Workload): Promise<void> {
+    const { engine, log, policies } = this.#context.options;
+    const { id, record } = workload;
+    if (workload.phase === "stopping" || this.find(id) !== workload) return;
+    const { own } = await policies.choose(record.request);
+    const rules = policies.networkRules(own);
+    const { networkRules } = await engine.get(id);
+    if (JSON.stringify(networkRules) === JSON.stringify(rules)) return;
+    await engine.setNetworkRules(id, rules);
+    log.info("network rules of a workload changed", { id });
   }
 
   /** Stops and removes a workload. Throws `not-found`. */
@@ -132,9 +151,17 @@ export class WorkloadManager implements AsyncDisposable {
     return whilePaused(this.#context, [ids].flat(), { work, onIdle });
   }
 
-  /** Changes the backup settings of a workload, which keeps running. `policy` is undefined for none. */
-  changeBackups(workload: Workload, policy: BackupPolicy | undefined): Promise<void> {
-    return changeBackups(this.#context, workload, policy);
+  /** Changes the backup settings of a workload, which keeps running. `policy` is undefined for none. Throws `invalid`. */
+  async changeBackups(workload: Workload, policy: BackupPolicy | undefined): Promise<void> {
+    const { queue, closing, options: { engine, volumes } } = this.#context;
+    await queue.run(workload.id, async () => {
+      if (!workload.record.isComplete || workload.phase === "stopping") return;
+      const plan = parseBackup(policy);
+      await engine.setLabels(workload.id, backupLabels(policy));
+      workload.changeBackups(policy, plan);
+      // Begins the lease that `restore-after` needs.
+      if (workload.phase === "running") await volumes.requireCurrent(workload.spec.mounts, closing.signal);
+    });
   }
 
   /** Stops the processes that have one of these volumes; see {@linkcode suspendUsers}. `reason` is for the operator. */
@@ -186,7 +213,7 @@ export class WorkloadManager implements AsyncDisposable {
 
   /** Returns this node's volumes, each with the workload that uses it. */
   async volumes(): Promise<NodeVolume[]> {
-    const volumes = await this.#context.options.volumes?.list() ?? [];
+    const volumes = await this.#context.options.volumes.list();
     return volumes.map((volume) => ({ ...volume, usedBy: this.#volumeOwner(volume.name) }));
   }
 
@@ -202,7 +229,7 @@ export class WorkloadManager implements AsyncDisposable {
       if (volumes.length === 0 || record.outcome !== undefined) return [];
       const mayFailOver = (spec.backup?.restoreAfterSeconds ?? 0) > 0 && record.request.restart !== "no";
       const user = { id, volumes, mayFailOver, isRunning: phase === "running" };
-      const group = spec.replica && this.#context.options.groupOf?.(spec.replica);
+      const group = spec.replica && this.#context.options.groupOf(spec.replica);
       const isAlone = group === undefined || (group.services.length <= 1 && group.slotIds.length <= 1);
       return isAlone ? user : { ...user, isOfGroup: (name: string) => isOfGroup(name, group) };
     });
@@ -210,7 +237,7 @@ export class WorkloadManager implements AsyncDisposable {
 
   /** Returns the message for a workload whose volumes went back to a backup; empty if they did not, or that was acknowledged. */
   restoreNotice({ spec }: Workload): string {
-    return this.#context.options.volumes?.restoreNotices(spec.mounts).join("; ") ?? "";
+    return this.#context.options.volumes.restoreNotices(spec.mounts).join("; ");
   }
 
   /** Stops the process of a workload for a while; see {@linkcode interruptWorkload}. */
@@ -225,7 +252,7 @@ export class WorkloadManager implements AsyncDisposable {
       throw new RuntimeError("precondition", `Cannot remove volume "${name}": workload ${owner} has it`);
     }
     await this.#context.options.ballast?.makeRoom("removal");
-    await this.#context.options.volumes?.remove(name);
+    await this.#context.options.volumes.remove(name);
   }
 
   /** Stops and removes the workloads that use a volume, because this node's copy of it is outdated. `reason` is for the operator. */
@@ -379,13 +406,13 @@ export class WorkloadManager implements AsyncDisposable {
  */
 export async function logOwner(
   idOrName: string,
-  parts: { manager: Pick<WorkloadManager, "get">; engine: Pick<ContainerEngine, "findLog"> },
+  { manager, engine }: { manager: Pick<WorkloadManager, "get">; engine: Pick<ContainerEngine, "findLog"> },
 ): Promise<string> {
   try {
-    return parts.manager.get(idOrName).id;
+    return manager.get(idOrName).id;
   } catch (error) {
     const isUnknown = error instanceof RuntimeError && error.code === "not-found";
-    const found = isUnknown ? await parts.engine.findLog(idOrName) : undefined;
+    const found = isUnknown ? await engine.findLog(idOrName) : undefined;
     if (found === undefined) throw error;
     return found.id;
   }

@@ -3,7 +3,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { workloadState } from "./convert.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS } from "../spec/limits.ts";
-import { PORT_RETRY_MAX_MS } from "./route_sync.ts";
+import { PORT_RETRY_MAX_MS } from "./routes.ts";
 import { drain, DRAIN_MS, FakeClock, FakeProxy, request, settle, startManager } from "./testing.ts";
 import type { Workload } from "./workload.ts";
 

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { workloadState } from "./convert.ts";
 import { KEEP_DISK_LABEL } from "../../runtime/engine.ts";
 import { drain, request, settle, startManager } from "./testing.ts";
-import { MAX_NAMED_VOLUMES, spawnWarnings } from "./warnings.ts";
+import { MAX_NAMED_VOLUMES, spawnWarnings } from "./spawner.ts";
 
 Deno.test("an out-of-memory kill is reported regardless of the order of events", async () => {
   for (const isExitFirst of [true, false]) {

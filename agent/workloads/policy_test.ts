@@ -14,7 +14,7 @@ import { request, settle, startManager } from "./testing.ts";
 const parser = new PolicyParser();
 
 /** Starts a manager with a policy that can be replaced. */
-async function setUp(file: Partial<PolicyFile> | undefined, parts: { engine?: MemoryEngine } = {}) {
+async function setUp(file: Partial<PolicyFile> | undefined, given: { engine?: MemoryEngine } = {}) {
   const store = {
     current: undefined as LoadedPolicy | undefined,
     parse: (text: string) => Promise.resolve(parser.parse(text, "of the request")),
@@ -35,7 +35,7 @@ async function setUp(file: Partial<PolicyFile> | undefined, parts: { engine?: Me
     log: silentLog,
     elapsedMs: () => 0,
   });
-  const started = await startManager({ ...parts, policies: gate });
+  const started = await startManager({ ...given, policies: gate });
   managers.push(started.manager);
   return { ...started, store };
 }

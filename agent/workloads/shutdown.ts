@@ -16,7 +16,7 @@ const SHUTTING_DOWN = "its node is shutting down";
  * throwing them.
  */
 export async function shutDown(context: WorkloadContext): Promise<void> {
-  const { workloads, options: { log, dependenciesOf = () => [] } } = context;
+  const { workloads, options: { log, dependenciesOf } } = context;
   context.isShuttingDown = true;
   const all = [...workloads.values()];
   for (const { id, abort } of all) {

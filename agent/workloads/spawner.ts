@@ -1,3 +1,8 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   type ContainerInfo,
   type ContainerSpec,
@@ -6,76 +11,25 @@ import {
 } from "../../runtime/engine.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import { create } from "@bufbuild/protobuf";
-import {
-  type VmSpawnRequest,
-  VmSpawnRequestSchema,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { OpenedSecrets } from "../secrets/workload_secrets.ts";
-import type { WorkloadContext } from "./context.ts";
-import { encodeLabels, encodeState, pinImage, type WorkloadRecord } from "./labels.ts";
+import { memoryLimit } from "../spec/memory_limit.ts";
+import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
-import { parseSpawn } from "../spec/mod.ts";
-import { canShareData, type Capacity } from "./admission.ts";
-import type { Admission } from "./admission_policies.ts";
-import { memoryLimit } from "../spec/memory_limit.ts";
-import type { WorkloadSpec } from "../spec/spec.ts";
-import { SlotVolumes } from "./slot_volumes.ts";
-import { stopWorkload } from "./stopper.ts";
-import { requireStaying, withdrawVolumes } from "./workload_volumes.ts";
-import { takeOver, UndecidedMove } from "./transfer/takeover.ts";
+import { type Admission, canShareData, type Capacity } from "./admission.ts";
+import type { WorkloadContext } from "./context.ts";
+import { encodeLabels, encodeState, pinImage, type WorkloadRecord } from "./labels.ts";
 import { isExposed } from "./routes.ts";
+import { requireStaying, SlotVolumes, withdrawVolumes } from "./workload_volumes.ts";
+import { stopWorkload } from "./stopper.ts";
+import { takeOver, UndecidedMove } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
+import { parseContainerOptions } from "../spec/container_options.ts";
 
-/**
- * Validates a spawn request and checks whether this node would admit it. Creates nothing. Throws like {@linkcode spawnWorkload}.
- */
-export async function dryRun(context: WorkloadContext, request: VmSpawnRequest): Promise<void> {
-  const { node, policies, volumes, devices } = context.options;
-  const spec = parseSpawn(request, node);
-  await checkNode(context);
-  const chosen = await policies?.choose(request);
-  await Promise.all([volumes?.check(spec.mounts), devices?.check(spec)]);
-  if (spec.backup !== undefined) await context.options.backupProgram?.require();
-  const { workloadId } = request;
-  policies?.admit(chosen?.own, { ...spec, ...(workloadId !== "" && { id: workloadId }) }, { isDryRun: true });
-  // Ignores the resources of workloads that end before this one starts: an older copy of it, and conflicting workloads that are
-  // already stopping.
-  const ending = new Set([workloadId, ...endingNamesakes(context, spec).map(({ id }) => id)]);
-  const refusal = context.ledger.refusal(spec, ending);
-  if (refusal !== undefined) throw refusal;
-  await using _ports = await reservePorts(context, spec);
-}
+/** Maximum number of volumes that a warning lists by path. */
+export const MAX_NAMED_VOLUMES = 8;
 
-/** Throws if this node admits no workload at all: it cannot start containers, it is stopping, or its disk is full. */
-export async function checkNode(context: WorkloadContext): Promise<void> {
-  const { runtimeCheck, ballast } = context.options;
-  if (runtimeCheck?.failure !== undefined) {
-    throw new RuntimeError("precondition", `Cannot admit the workload: ${runtimeCheck.failure}`);
-  }
-  checkRunning(context);
-  await ballast?.requireRoom("spawn the workload");
-}
-
-/**
- * Returns the stopping workloads that conflict with a new workload, because they still occupy its name or slot, or one of its
- * domains or volumes.
- */
-function endingNamesakes(
-  context: WorkloadContext,
-  { name, domains, mounts, replica }: WorkloadSpec,
-): Workload[] {
-  const volumes = volumeNames(mounts);
-  return [...context.workloads.values()].filter(({ phase, spec }) =>
-    phase === "stopping" &&
-    ((name !== undefined && spec.name === name) ||
-      spec.domains.some((domain) => domains.includes(domain)) ||
-      (replica !== undefined && spec.replica?.slotId === replica.slotId) ||
-      (!canShareData(replica, spec.replica) &&
-        volumeNames(spec.mounts).some((volume) => volumes.includes(volume))))
-  );
-}
+const MAX_PATH_LENGTH = 128;
 
 /** Options for starting a workload, for example to reschedule it after its node has failed. */
 export interface WorkloadStart {
@@ -95,6 +49,8 @@ export interface WorkloadStart {
   minUptimeMs?: number;
 }
 
+type AdmittedStart = CreateOptions & WorkloadStart & { admission: Admission };
+
 /**
  * Admits, creates, starts and routes a workload. Rolls back if a step fails or `signal` aborts. Throws `already-exists` if the id
  * exists on this node.
@@ -109,12 +65,42 @@ export async function spawnWorkload(
   let outcome: "ok" | "failed" = "failed";
   try {
     const { workload, admission } = await admit(context, request, options);
-    await start(context, workload, { ...options, ...admission });
+    await start(context, workload, { ...options, admission });
     outcome = "ok";
     return workload;
   } finally {
-    observe?.({ kind: "spawn", durationMs: steadyMs() - beganMs, outcome });
+    observe({ kind: "spawn", durationMs: steadyMs() - beganMs, outcome });
   }
+}
+
+/**
+ * Validates a spawn request and checks whether this node would admit it. Creates nothing. Throws like {@linkcode spawnWorkload}.
+ */
+export async function dryRun(context: WorkloadContext, request: VmSpawnRequest): Promise<void> {
+  const { node, policies, volumes, devices } = context.options;
+  const spec = parseSpawn(request, node);
+  await checkNode(context);
+  const chosen = await policies.choose(request);
+  await Promise.all([volumes.check(spec.mounts), devices.check(spec)]);
+  if (spec.backup !== undefined) await context.options.backupProgram.require();
+  const { workloadId } = request;
+  policies.admit(chosen.own, { ...spec, ...(workloadId !== "" && { id: workloadId }) }, { isDryRun: true });
+  // Ignores the resources of workloads that end before this one starts: an older copy of it, and conflicting workloads that are
+  // already stopping.
+  const ending = new Set([workloadId, ...endingNamesakes(context, spec).map(({ id }) => id)]);
+  const refusal = context.ledger.refusal(spec, ending);
+  if (refusal !== undefined) throw refusal;
+  await using _ports = await reservePorts(context, spec);
+}
+
+/** Throws if this node admits no workload at all: it cannot start containers, it is stopping, or its disk is full. */
+export async function checkNode(context: WorkloadContext): Promise<void> {
+  const { runtimeCheck, ballast } = context.options;
+  if (runtimeCheck?.failure !== undefined) {
+    throw new RuntimeError("precondition", `Cannot admit the workload: ${runtimeCheck.failure}`);
+  }
+  checkRunning(context);
+  await ballast?.requireRoom("spawn the workload");
 }
 
 /** Allocates resources to a new workload and adds it to the agent's state. Throws if the node cannot run the workload. */
@@ -122,13 +108,13 @@ async function admit(
   context: WorkloadContext,
   request: VmSpawnRequest,
   options: WorkloadStart,
-): Promise<{ workload: Workload; admission: Admission | undefined }> {
+): Promise<{ workload: Workload; admission: Admission }> {
   const { node, nowMs, policies, devices } = context.options;
   const spec = parseSpawn(request, node);
   await checkNode(context);
-  await devices?.check(spec);
-  const chosen = await policies?.choose(request);
-  if (spec.backup !== undefined) await context.options.backupProgram?.require();
+  await devices.check(spec);
+  const chosen = await policies.choose(request);
+  if (spec.backup !== undefined) await context.options.backupProgram.require();
   await Promise.all(endingNamesakes(context, spec).map((each) => stopWorkload(context, each)));
   checkRunning(context);
   const id = options.id ?? freshId(context);
@@ -137,14 +123,14 @@ async function admit(
   }
   // No await until the workload is recorded, so that concurrent spawns cannot both get the last resources.
   requireStaying(context, volumeNames(spec.mounts));
-  const admission = policies?.admit(chosen?.own, { ...spec, id });
+  const admission = policies.admit(chosen.own, { ...spec, id });
   // Replaces the allocation of the workload's standby, if there is one.
   context.ledger.change(id, spec);
-  const kept = chosen === undefined ? request : withPolicy(request, chosen.policyJson);
+  const kept = withPolicy(request, chosen.policyJson);
   const workload = new Workload(id, spec, newRecord(kept, options, nowMs()), context.changed);
   if (options.takenFrom === undefined) workload.probationMs = options.minUptimeMs ?? 0;
   context.workloads.set(id, workload);
-  context.options.onChange?.();
+  context.options.onChange();
   return { workload, admission };
 }
 
@@ -158,7 +144,7 @@ function checkRunning({ closing, isShuttingDown }: WorkloadContext): void {
 async function start(
   context: WorkloadContext,
   workload: Workload,
-  options: CreateOptions & Admission & WorkloadStart,
+  options: AdmittedStart,
 ): Promise<void> {
   const { id, spec } = workload;
   try {
@@ -180,7 +166,7 @@ async function start(
 async function createAndRoute(
   context: WorkloadContext,
   workload: Workload,
-  options: CreateOptions & Admission & WorkloadStart,
+  options: AdmittedStart,
 ): Promise<void> {
   const { id, spec, record } = workload;
   using scope = new AbortScope([workload.abort.signal, context.closing.signal, options.signal]);
@@ -198,15 +184,13 @@ async function createAndRoute(
       await takeOver(context, workload, { container, hasCompanions: options.hasCompanions, signal });
     }
   } catch (error) {
-    if (!(error instanceof UndecidedMove)) await undo(context, workload, record);
-    throw error;
-  }
-  function undo(context: WorkloadContext, workload: Workload, record: WorkloadRecord): void {
+    if (error instanceof UndecidedMove) throw error;
     workload.record = record;
     // The stop is queued behind this operation, so it must not be awaited here.
     context.background("cannot remove a workload whose spawn failed", id, () => {
       return stopWorkload(context, workload, { graceMs: 0 });
     });
+    throw error;
   }
 }
 
@@ -214,25 +198,30 @@ async function createAndRoute(
 async function createContainer(
   context: WorkloadContext,
   workload: Workload,
-  { secrets, ...options }: CreateOptions & Admission & { secrets: OpenedSecrets },
+  { secrets, admission, ...options }: AdmittedStart & { secrets: OpenedSecrets },
 ): Promise<ContainerInfo> {
   const { ledger, options: { engine, volumes } } = context;
   const { id, spec, record } = workload;
-  const acquired = await volumes?.acquire(spec.mounts, {
+  const acquired = await volumes.acquire(spec.mounts, {
     takenFrom: record.takenFrom,
     isShared: (name) => ledger.volumeOwner(name, id) !== undefined,
     signal: options.signal,
   });
   const slot = spec.replica && new SlotVolumes(context, workload);
-  const mounts = acquired?.mounts ?? spec.mounts;
-  const given = containerSpec(workload, { ...options, secrets, mounts, capacity: ledger.capacity });
+  const { mounts } = acquired;
+  const given = containerSpec({ id, spec, request: record.request }, {
+    admission,
+    secrets,
+    mounts,
+    capacity: ledger.capacity,
+  });
   try {
     return await engine.create({ ...given, labels: encodeLabels(record) }, {
       ...options,
       ...(slot !== undefined && { mountDeclared: (targets) => slot.mount(targets) }),
     });
   } catch (error) {
-    await acquired?.undo();
+    await acquired.undo();
     await slot?.undo();
     if (record.takenFrom !== undefined) await withdrawVolumes(context, workload);
     throw error;
@@ -282,57 +271,73 @@ async function reservePorts(context: WorkloadContext, spec: WorkloadSpec): Promi
   return stack;
 }
 
-/** Replaces the name of a policy in a request with the policy's content. */
-function withPolicy(request: VmSpawnRequest, policyJson: string): VmSpawnRequest {
-  return create(VmSpawnRequestSchema, { ...request, policy: "", policyJson });
-}
-
-/** Returns the spec of a workload's container, without labels. */
+/** Returns the spec of a workload's container, without labels: the options of its request, and what this node adds to them. */
 export function containerSpec(
-  { id, spec }: Pick<Workload, "id" | "spec">,
-  { networkRules, signatures, capacity, secrets, mounts }:
-    & Admission
-    & { capacity: Capacity; secrets: OpenedSecrets; mounts: ContainerSpec["mounts"] },
+  { id, spec, request }: Pick<Workload, "id" | "spec"> & { request: VmSpawnRequest },
+  { admission, capacity, secrets, mounts }: {
+    admission: Admission;
+    capacity: Capacity;
+    secrets: OpenedSecrets;
+    mounts: ContainerSpec["mounts"];
+  },
 ): ContainerSpec {
   return {
+    // Not `spec` itself, whose other fields the engine would store, and compare with those of a standby.
+    ...parseContainerOptions(request),
     id,
+    name: listedName(spec) ?? id,
+    hostname: spec.hostname ?? spec.name ?? id,
     image: spec.image,
-    ...(spec.imageDigest !== undefined && { imageDigest: spec.imageDigest }),
+    imageDigest: spec.imageDigest,
+    signatures: admission.signatures,
+    networkRules: admission.networkRules,
     milliCpus: spec.milliCpus,
-    usesIdleCpus: spec.usesIdleCpus,
     memoryBytes: memoryLimit(spec, capacity),
-    memoryReservationBytes: spec.memoryReservationBytes,
-    pidsLimit: spec.pidsLimit,
-    connectionsLimit: spec.connectionsLimit,
-    openFilesLimit: spec.openFilesLimit,
-    diskBytes: spec.diskBytes,
-    diskBytesPerSecond: spec.diskBytesPerSecond,
     env: [...spec.env, ...secrets.env],
     files: secrets.files,
     mounts,
-    args: spec.args,
-    process: spec.process,
-    security: spec.security,
-    ulimits: spec.ulimits,
-    sysctls: spec.sysctls,
-    extraHosts: spec.extraHosts,
-    devices: spec.devices,
-    logLimits: spec.logLimits,
-    tty: spec.tty,
-    stdin: spec.stdin,
     isPiped: spec.job?.isAttached ?? false,
-    hostname: spec.hostname ?? spec.name ?? id,
-    name: listedName(spec) ?? id,
-    shmBytes: spec.shmBytes,
-    hasHostUsers: spec.hasHostUsers,
     hasShortSlices: isExposed(spec),
     // The node's DNS server resolves names in private networks, and forwards other queries to the workload's own DNS servers.
     dns: spec.networks.length > 0 ? [HOST_GATEWAY] : spec.dns,
-    runtime: spec.runtime,
-    ...(networkRules !== undefined && { networkRules }),
-    ...(signatures !== undefined && { signatures }),
     labels: {},
   };
+}
+
+/** Returns warnings about a new workload, one sentence each. */
+export function spawnWarnings({ container }: Pick<Workload, "container">): string[] {
+  const volumes = container?.volumes ?? [];
+  if (volumes.length === 0) return [];
+  const named = volumes.slice(0, MAX_NAMED_VOLUMES).map((path) => path.slice(0, MAX_PATH_LENGTH));
+  const more = volumes.length > named.length ? ` and ${volumes.length - named.length} more` : "";
+  return [
+    `the image declares volumes (${named.join(", ")}${more}): ` +
+    "their data stays on this node if the workload moves; with --volume NAME:PATH the workload stays with it",
+  ];
+}
+
+/**
+ * Returns the stopping workloads that conflict with a new workload, because they still occupy its name or slot, or one of its
+ * domains or volumes.
+ */
+function endingNamesakes(
+  context: WorkloadContext,
+  { name, domains, mounts, replica }: WorkloadSpec,
+): Workload[] {
+  const volumes = volumeNames(mounts);
+  return [...context.workloads.values()].filter(({ phase, spec }) =>
+    phase === "stopping" &&
+    ((name !== undefined && spec.name === name) ||
+      spec.domains.some((domain) => domains.includes(domain)) ||
+      (replica !== undefined && spec.replica?.slotId === replica.slotId) ||
+      (!canShareData(replica, spec.replica) &&
+        volumeNames(spec.mounts).some((volume) => volumes.includes(volume))))
+  );
+}
+
+/** Replaces the name of a policy in a request with the policy's content. */
+function withPolicy(request: VmSpawnRequest, policyJson: string): VmSpawnRequest {
+  return create(VmSpawnRequestSchema, { ...request, policy: "", policyJson });
 }
 
 function newRecord(request: VmSpawnRequest, placement: WorkloadStart, nowMs: number): WorkloadRecord {

@@ -4,11 +4,10 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Allocation } from "./admission.ts";
 import type { WorkloadContext } from "./context.ts";
 import { MAX_STANDBYS, STANDBY_MS } from "../spec/limits.ts";
-import { parseSpawn } from "../spec/mod.ts";
+import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
-import { slotMounts } from "./slot_volumes.ts";
+import { slotMounts } from "./workload_volumes.ts";
 import { containerSpec } from "./spawner.ts";
-import type { WorkloadSpec } from "../spec/spec.ts";
 
 /** Options of {@linkcode Standbys.create}. */
 export interface StandbyStart {
@@ -80,17 +79,17 @@ export class Standbys {
     const { signal } = scope;
     const spec = parseSpawn(request, node);
     ledger.reserve(id, allocationOf(spec));
-    onChange?.();
-    await devices?.check(spec);
-    if (!isIncoming) await volumes?.check(spec.mounts);
-    const chosen = await policies?.choose(request);
-    const admission = policies?.admit(chosen?.own, { ...spec, id }, { isDryRun: true });
+    onChange();
+    await devices.check(spec);
+    if (!isIncoming) await volumes.check(spec.mounts);
+    const chosen = await policies.choose(request);
+    const admission = policies.admit(chosen.own, { ...spec, id }, { isDryRun: true });
     const secrets = await this.#context.openSecrets({ spec }, signal);
-    const mounts = await volumes?.resolve(spec.mounts) ?? spec.mounts;
+    const mounts = await volumes.resolve(spec.mounts);
     using _place = await starts.acquire(signal);
     const { replica } = spec;
     await engine.createStandby(
-      containerSpec({ id, spec }, { ...admission, secrets, mounts, capacity: ledger.capacity }),
+      containerSpec({ id, spec, request }, { admission, secrets, mounts, capacity: ledger.capacity }),
       {
         signal,
         isIncoming,
@@ -112,7 +111,7 @@ export class Standbys {
     // The spawn has replaced the allocation.
     if (workloads.has(id)) return;
     ledger.release(id);
-    onChange?.();
+    onChange();
   }
 }
 

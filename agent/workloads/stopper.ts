@@ -1,6 +1,6 @@
 import { KEEP_DISK_LABEL, KEPT_DISK_MS, LOG_NAME_LABEL } from "../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import { planRestart } from "./backoff.ts";
+import { planRestart } from "../spec/restart_policy.ts";
 import type { WorkloadContext } from "./context.ts";
 import { stoppingLabels } from "./labels.ts";
 import { isExposed } from "./routes.ts";

@@ -1,7 +1,7 @@
 import type { ContainerEvent, ContainerInfo } from "../../runtime/engine.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import { planRestart } from "./backoff.ts";
+import { type Outcome, outcomeOf, planRestart } from "../spec/restart_policy.ts";
 import { pendingDependency } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
@@ -9,7 +9,6 @@ import { TEMPORARY_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { parseStored } from "../spec/mod.ts";
 import { type Action, reconcile } from "./reconcile.ts";
-import { type Outcome, outcomeOf } from "../spec/restart_policy.ts";
 import { stopWorkload } from "./stopper.ts";
 import { decideLater } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
@@ -146,7 +145,7 @@ export class Supervisor {
   #startInOrder(workload: Workload): void {
     const { workloads, options: { setTimer, dependenciesOf } } = this.#context;
     const { replica } = workload.spec;
-    const dependencies = replica && dependenciesOf ? dependenciesOf(replica) : [];
+    const dependencies = replica ? dependenciesOf(replica) : [];
     if (dependencies !== undefined) {
       const pending = pendingDependency(workload, { dependencies, workloads: [...workloads.values()] });
       if (pending === undefined) return this.#queueRestart(workload);
@@ -282,7 +281,7 @@ export class Supervisor {
     } catch (error) {
       return this.#restartFailed(workload, error);
     }
-    if (!isBooting) observe?.({ kind: "restart" });
+    if (!isBooting) observe({ kind: "restart" });
     const notice = next.notice === record.notice ? "" : `; ${next.notice}`;
     const occasion = isBooting ? "after an interruption" : `restart ${next.restarts}`;
     this.#context.emit("started", workload.id, `${occasion}${notice}`);
@@ -293,7 +292,7 @@ export class Supervisor {
   async #hasVolumes(workload: Workload): Promise<boolean> {
     const { closing, options: { volumes, setTimer, log } } = this.#context;
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
-    const reason = await volumes?.requireCurrent(workload.spec.mounts, scope.signal).then(
+    const reason = await volumes.requireCurrent(workload.spec.mounts, scope.signal).then(
       () => undefined,
       reasonOf,
     );

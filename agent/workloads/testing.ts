@@ -172,9 +172,32 @@ export function request(fields: MessageInitShape<typeof VmSpawnRequestSchema> = 
   return create(VmSpawnRequestSchema, { imageRef: "web:1", ports: { 8080: 80 }, ...fields });
 }
 
+const done = () => Promise.resolve();
+
+const NO_POLICIES: WorkloadManagerOptions["policies"] = {
+  choose: ({ policyJson }) => Promise.resolve({ policyJson }),
+  admit: () => ({}),
+  networkRules: () => undefined,
+};
+
+/** Volumes that always exist and are current. They cannot move. */
+const UNCHECKED_VOLUMES: WorkloadManagerOptions["volumes"] = {
+  check: done,
+  acquire: (mounts) => Promise.resolve({ mounts: [...mounts], undo: done }),
+  resolve: (mounts) => Promise.resolve([...mounts]),
+  list: () => Promise.resolve([]),
+  remove: done,
+  of: () => Promise.resolve([]),
+  requireCurrent: done,
+  restoreNotices: () => [],
+  get handover(): never {
+    throw new Error("these volumes cannot move");
+  },
+};
+
 /** Starts a manager with fakes. Pass an earlier engine, proxy or clock to simulate a restart of the agent. */
 export async function startManager(
-  parts: {
+  given: {
     engine?: MemoryEngine;
     proxy?: FakeProxy;
     clock?: FakeClock;
@@ -188,28 +211,35 @@ export async function startManager(
     dependenciesOf?: WorkloadManagerOptions["dependenciesOf"];
   } = {},
 ) {
-  const clock = parts.clock ?? new FakeClock();
-  const engine = parts.engine ?? new MemoryEngine({ nowMs: () => clock.nowMs + clock.changedByMs });
-  const proxy = parts.proxy ?? new FakeProxy();
+  const clock = given.clock ?? new FakeClock();
+  const engine = given.engine ?? new MemoryEngine({ nowMs: () => clock.nowMs + clock.changedByMs });
+  const proxy = given.proxy ?? new FakeProxy();
   let next = 1;
   const manager = new WorkloadManager({
     engine,
     proxy,
     log: silentLog,
     node: { nodeName: "n1", baseUrl: "example.com", tls: false, reservedPorts: new Set([8000, 8001]) },
-    capacity: { milliCpus: (parts.vcpus ?? 8) * 1000, memoryBytes: 8 * 2 ** 30 },
+    capacity: { milliCpus: (given.vcpus ?? 8) * 1000, memoryBytes: 8 * 2 ** 30 },
     nowMs: () => clock.nowMs + clock.changedByMs,
     steadyMs: () => clock.nowMs,
     random: () => 1,
     setTimer: clock.setTimer,
-    newId: () => parts.ids?.shift() ?? (next++).toString(16).padStart(12, "0"),
+    newId: () => given.ids?.shift() ?? (next++).toString(16).padStart(12, "0"),
     drainMs: DRAIN_MS,
-    policies: parts.policies,
-    volumes: parts.volumes,
-    observe: parts.observe,
-    dependenciesOf: parts.dependenciesOf,
+    policies: given.policies ?? NO_POLICIES,
+    volumes: given.volumes ?? UNCHECKED_VOLUMES,
+    secrets: { open: () => Promise.resolve({ files: [], env: [] }) },
+    transfers: () => undefined,
+    backupProgram: { require: done },
+    devices: { check: done },
+    dependenciesOf: given.dependenciesOf ?? (() => []),
+    groupOf: () => undefined,
+    observe: given.observe ?? (() => {}),
+    onChange() {},
+    routes: (own) => own,
   });
-  parts.beforeStart?.(manager);
+  given.beforeStart?.(manager);
   await manager.start(new AbortController().signal);
   return { manager, engine, proxy, clock };
 }

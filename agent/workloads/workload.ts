@@ -2,11 +2,10 @@ import type { BackupPolicy, WorkloadProof } from "../../proto/gen/cluster/servic
 import type { ContainerInfo } from "../../runtime/engine.ts";
 import type { BackupPlan } from "../spec/backup_plan.ts";
 import type { HealthStatus } from "../spec/health_check.ts";
+import type { WorkloadSpec } from "../spec/mod.ts";
 import type { WorkloadRecord } from "./labels.ts";
 import type { Belief, Phase } from "./reconcile.ts";
 import type { Routable } from "./routes.ts";
-import type { WorkloadSpec } from "../spec/spec.ts";
-import type { Hold } from "./transfer/successor.ts";
 
 /** A workload event. `hypercore.v1.WorkloadEvent` lists the types. */
 export interface WorkloadEvent {
@@ -48,8 +47,26 @@ export interface WorkloadBackup {
   problem: string;
 }
 
+/** The copy of a workload on the destination node of a move. */
+export interface Successor {
+  nodeId: string;
+  generation: number;
+}
+
+/** Lease that keeps a workload's process stopped while its successor copies the latest changes of the volumes. */
+export interface Hold extends Successor {
+  /** Id of the workload whose move this is. The other workloads of its group are held with it. */
+  leaderId: string;
+  /** Whether the workload is being given away. The end of the lease then releases nothing. */
+  isEnding?: boolean;
+  /** Names of all volumes that move. */
+  volumes: readonly string[];
+  /** Cancels the timer of the lease. */
+  cancel(): void;
+}
+
 /**
- * In-memory state of a workload on this node. Only {@linkcode WorkloadManager} and its parts modify it; other code sets only
+ * In-memory state of a workload on this node. Only the code of this folder modifies it; other code sets only
  * `proof`.
  */
 export class Workload {

@@ -1,6 +1,10 @@
+import { create } from "@bufbuild/protobuf";
+import { MountSchema, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ContainerMount } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import type { WorkloadContext } from "./context.ts";
+import { slotVolumeName } from "../../runtime/volumes/names.ts";
 import { volumeNames } from "../spec/mounts.ts";
+import type { WorkloadContext } from "./context.ts";
 import type { Workload } from "./workload.ts";
 
 /** Returns the names of a workload's volumes, including those that its image declares, and those of its group that move with it. */
@@ -8,7 +12,7 @@ export async function volumesOf(
   { options }: WorkloadContext,
   { id, spec, record }: Workload,
 ): Promise<string[]> {
-  const own = await options.volumes?.of({ id, mounts: spec.mounts }) ?? [];
+  const own = await options.volumes.of({ id, mounts: spec.mounts });
   return [...new Set([...own, ...record.groupVolumes ?? []])];
 }
 
@@ -40,7 +44,7 @@ export async function discardVolumes(context: WorkloadContext, workload: Workloa
   const accepted = await context.transfers().accept(givenTo!, names);
   for (const name of names) {
     if (accepted.includes(name)) {
-      await volumes?.handover.discard(name);
+      await volumes.handover.discard(name);
       continue;
     }
     log.warn("a volume stays, because the node that took it over does not have it", { id, volume: name });
@@ -50,5 +54,61 @@ export async function discardVolumes(context: WorkloadContext, workload: Workloa
 /** Makes a workload's received volumes unavailable on this node, because the sender has not handed them over. */
 export async function withdrawVolumes(context: WorkloadContext, workload: Workload): Promise<void> {
   const names = await volumesOf(context, workload);
-  await context.options.volumes?.handover.withdraw(names, { isRefused: !workload.isUndecided });
+  await context.options.volumes.handover.withdraw(names, { isRefused: !workload.isUndecided });
+}
+
+/** Returns the mounts of a slot's volumes for the paths that an image declares as volumes. */
+export function slotMounts(
+  slotId: string,
+  targets: readonly string[],
+): (ContainerMount & { type: "volume" })[] {
+  return targets.map((target) => ({
+    type: "volume",
+    name: slotVolumeName(slotId, target),
+    target,
+    isReadOnly: false,
+  }));
+}
+
+/**
+ * Creates the volumes that a replica's image declares. The volumes are named after the replica's slot, so that the next replica of
+ * the slot reuses the data. They are added to the mounts of the request, so that the workload stays on the node with the data.
+ */
+export class SlotVolumes {
+  readonly #context: WorkloadContext;
+  readonly #workload: Workload;
+  #undo: () => Promise<void> = () => Promise.resolve();
+
+  constructor(context: WorkloadContext, workload: Workload) {
+    this.#context = context;
+    this.#workload = workload;
+  }
+
+  /**
+   * Adds a volume mount to the workload for each path in `targets`. Returns the mounts. Throws if a volume is in use or on another
+   * node.
+   */
+  async mount(targets: readonly string[]): Promise<ContainerMount[]> {
+    const { options: { volumes }, ledger } = this.#context;
+    const { id, spec, record } = this.#workload;
+    const mounts = slotMounts(spec.replica!.slotId, targets);
+    const whole = { ...spec, mounts: [...spec.mounts, ...mounts] };
+    requireStaying(this.#context, mounts.map(({ name }) => name));
+    ledger.change(id, whole);
+    this.#workload.spec = whole;
+    const acquired = await volumes.acquire(mounts, { takenFrom: record.takenFrom });
+    this.#undo = acquired.undo;
+    const added = mounts.map(({ type, name, target }) => create(MountSchema, { type, source: name, target }));
+    const request = create(VmSpawnRequestSchema, {
+      ...record.request,
+      mounts: [...record.request.mounts, ...added],
+    });
+    this.#workload.record = { ...record, request };
+    return acquired.mounts;
+  }
+
+  /** Removes the volumes that {@linkcode mount} has created. */
+  undo(): Promise<void> {
+    return this.#undo();
+  }
 }

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { parseBackupPolicy } from "./backup.ts";
 import { parseMoment } from "./duration.ts";
-import { parseSecurityOpt, parseUlimit } from "./container_options.ts";
+import { parseSecurityOpt, parseUlimit } from "../commands/workloads/spawn_options.ts";
 import { formatHostPort, isHostName, isLoopback, parseHostPort } from "./host_port.ts";
 import {
   MAX_PORTS,

@@ -1,5 +1,5 @@
 import { isSecretName, SECRET_NAME_RULE, secretKey } from "../../agent/secrets/secret_records.ts";
-import { parseSecrets } from "../../agent/spec/parse_secrets.ts";
+import { parseSecrets } from "../../agent/spec/mod.ts";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/printable.ts";
 import { parseInteger } from "./values.ts";

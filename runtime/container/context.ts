@@ -1,15 +1,63 @@
 import { setTimeout as delay } from "node:timers/promises";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
+import type { RuntimeCatalog } from "../catalog/mod.ts";
 import { type ContainerdClient, DEFAULT_CALL_TIMEOUT_MS } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
+import type { TimeSlices } from "../deno/time_slices.ts";
+import type { RamFiles } from "../files/ram_files.ts";
+import type { EnsureOptions, ImageHealthcheck } from "../image/mod.ts";
+import type { ContainerIo } from "../io/mod.ts";
 import type { Log } from "../lib/log.ts";
+import type { Network } from "../network/mod.ts";
+import type { HostSpecBuilder } from "../oci/mod.ts";
+import type { UserNamespaces } from "../userns/user_namespaces.ts";
+import type { ContainerMounts } from "../volumes/container_mounts.ts";
+import type { FolderMounts } from "../volumes/folder_mounts.ts";
 import type { CgroupMoves } from "./cgroup_moves.ts";
-import type { EngineOptions } from "./contract.ts";
-import { findInitProcess } from "./init_process.ts";
+import type { OwnDisks } from "./own_disks.ts";
+import { findInitProcess } from "./processes.ts";
 
-/** Shared dependencies of an engine's operations. */
-export interface EngineContext extends EngineOptions {
+/**
+ * Time after which a shim that does not report the state of its task counts as hanging, in milliseconds. The shim of containerd 1.6 can
+ * block for about 15 s.
+ */
+const HANG_MS = 20_000;
+/** Delay between two queries for the state of such a task, milliseconds. containerd waits up to two seconds for a shim, or not at all. */
+const QUERY_MS = 100;
+
+/** What the operations of an engine use. `runtime/mod.ts` provides the implementations. */
+export interface EngineContext {
+  images: Images;
+  network: Pick<
+    Network,
+    "ensureHost" | "attach" | "pause" | "get" | "setRules" | "detach" | "collectGarbage"
+  >;
+  specs: Pick<HostSpecBuilder, "build" | "renew" | "refresh" | "files" | "release" | "collectGarbage">;
+  runtimes: Pick<RuntimeCatalog, "resolve" | "working">;
+  io: Pick<
+    ContainerIo,
+    | "attached"
+    | "exitCodes"
+    | "logPath"
+    | "prepare"
+    | "connect"
+    | "logs"
+    | "findLog"
+    | "exec"
+    | "attach"
+    | "release"
+    | "collectGarbage"
+  >;
+  mounts: Pick<ContainerMounts, "prepare" | "find" | "writableVolumes">;
+  folders: Pick<FolderMounts, "of" | "check" | "mount">;
+  ownDisks: OwnDisks;
+  userNamespaces: Pick<
+    UserNamespaces,
+    "obstacle" | "mountDir" | "namespaceFile" | "mapIds" | "mount" | "release" | "owners"
+  >;
+  ramFiles: Pick<RamFiles, "mount" | "release" | "owners">;
+  timeSlices: Pick<TimeSlices, "shorten">;
   client: ContainerdClient;
   snapshotter: string;
   /** State directory of the OCI runtimes, with a subdirectory per containerd namespace. */
@@ -30,6 +78,36 @@ export interface EngineContext extends EngineOptions {
 
 /** A container operation that consists of several steps. */
 export type Operation = "create" | "restart" | "remove";
+
+/** An image store. */
+export interface Images {
+  /** Returns an unpacked image, pulling it if necessary. */
+  ensure(reference: string, options: EnsureOptions): Promise<UnpackedImage>;
+}
+
+/** An image whose layers are unpacked into snapshots. */
+export interface UnpackedImage {
+  /** Canonical name, such as `docker.io/library/nginx:1`. */
+  name: string;
+  digest: string;
+  /** Chain id of the image's layers. It is also the name of the committed snapshot on which containers are based. */
+  chainId: string;
+  /** The `config` object of the image configuration. */
+  config: ImageConfig;
+}
+
+/** The fields of an OCI image configuration's `config` object that are needed to run a container. */
+export interface ImageConfig {
+  readonly User?: string;
+  readonly Env?: readonly string[] | null;
+  readonly Entrypoint?: readonly string[] | null;
+  readonly Cmd?: readonly string[] | null;
+  readonly WorkingDir?: string;
+  readonly StopSignal?: string;
+  /** Volumes that the image declares, keyed by mount path. */
+  readonly Volumes?: Readonly<Record<string, unknown>> | null;
+  readonly Healthcheck?: ImageHealthcheck;
+}
 
 /** Returns containerd's record of a container; undefined if there is none. */
 export async function findContainer(
@@ -55,14 +133,6 @@ export async function listContainers(
   for await (const { container } of messages) if (container !== undefined) containers.push(container);
   return containers;
 }
-
-/**
- * Time after which a shim that does not report the state of its task counts as hanging, in milliseconds. The shim of containerd 1.6 can
- * block for about 15 s.
- */
-const HANG_MS = 20_000;
-/** Delay between two queries for the state of such a task, milliseconds. containerd waits up to two seconds for a shim, or not at all. */
-const QUERY_MS = 100;
 
 /**
  * Returns the containerd task that runs a container; undefined if there is none. The task has the status `UNKNOWN` only if its shim

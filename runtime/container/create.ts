@@ -2,23 +2,31 @@ import { isDeepStrictEqual } from "node:util";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
+import { ignoreNotFound } from "../containerd/errors.ts";
+import { untilDone } from "../containerd/until_done.ts";
 import type { ContainerInfo, ContainerSpec, CreateOptions, StandbyOptions } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
 import type { MountedFiles } from "../files/ram_files.ts";
+import { execStartError } from "../io/mod.ts";
 import { allDone } from "../lib/async.ts";
-import { type EngineContext, findContainer, snapshotKey } from "./context.ts";
-import { createTask, TASK_TIMEOUT_MS } from "./task.ts";
-import { EarlyMounts } from "./early_mounts.ts";
-import { endTask } from "./end_task.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
-import type { UnpackedImage } from "./contract.ts";
-import { updateLabels } from "./labels.ts";
+import { userNamespaceNeed } from "../oci/capabilities.ts";
+import type { MountRequest, PreparedMounts } from "../volumes/container_mounts.ts";
+import { type EngineContext, findContainer, snapshotKey, type UnpackedImage } from "./context.ts";
+import { EarlyMounts } from "./early_mounts.ts";
 import { endLostProcesses } from "./lost_processes.ts";
-import { containerInfo, decodeRecord, encodeRecord, type EngineRecord, recordLabels } from "./record.ts";
+import {
+  containerInfo,
+  decodeRecord,
+  encodeRecord,
+  type EngineRecord,
+  recordLabels,
+  setPhase,
+  storedOptions,
+  updateLabels,
+} from "./record.ts";
 import { removeContainer } from "./remove.ts";
-import { setPhase } from "./phase.ts";
 import { stopSignalNumber } from "./signals.ts";
-import { checkUserNamespace, TaskNamespace } from "./task_namespace.ts";
 import {
   createLease,
   deleteLease,
@@ -28,11 +36,8 @@ import {
   syncSnapshot,
 } from "./snapshot.ts";
 import { rollBack, runOrRollBack, type Step } from "./steps.ts";
-import { userNamespaceNeed } from "../oci/mod.ts";
-import { ignoreNotFound } from "../containerd/errors.ts";
-import { untilDone } from "../containerd/until_done.ts";
-import { execStartError } from "../io/mod.ts";
-import type { MountRequest, PreparedMounts } from "../volumes/container_mounts.ts";
+import { createTask, endTask, TASK_TIMEOUT_MS } from "./task.ts";
+import { checkUserNamespace, TaskNamespace } from "./task_namespace.ts";
 
 /** Progress messages by name of the creation step. Other steps are not reported. */
 const ANNOUNCED: Record<string, string> = { snapshot: "unpacking", network: "network", task: "starting" };
@@ -64,7 +69,7 @@ export class Creation {
   #ownMounts: PreparedMounts | undefined;
   #files: MountedFiles | undefined;
   #attaching!: Promise<unknown>;
-  #guest!: Reachable;
+  #network!: Reachable;
   #namespace: TaskNamespace | undefined;
   #taskSpec!: Record<string, unknown>;
   #record!: EngineRecord;
@@ -302,12 +307,12 @@ export class Creation {
     this.#attaching = complete;
     complete.catch(() => {});
     // A VM needs the complete network at its start.
-    this.#guest = await (isVm ? complete : Promise.race([complete, reachable.promise]));
+    this.#network = await (isVm ? complete : Promise.race([complete, reachable.promise]));
   }
 
   async #buildSpec(): Promise<void> {
-    const { netnsPath, address, gateway, firstHostId } = this.#guest;
-    this.#namespace = new TaskNamespace(this.#context, this.#spec.id, this.#guest);
+    const { netnsPath, address, gateway, firstHostId } = this.#network;
+    this.#namespace = new TaskNamespace(this.#context, this.#spec.id, this.#network);
     const mounts = await this.#preparing!;
     const request = { ...this.#mountRequest, snapshot: mounts };
     const own = this.#early ?? (this.#ownMounts = await this.#context.mounts.prepare(request));
@@ -342,29 +347,21 @@ export class Creation {
    */
   async #createRecord(): Promise<void> {
     const { client, snapshotter } = this.#context;
-    const { id, labels, tty, stdin, runtime, networkRules, dns, extraHosts, connectionsLimit } = this.#spec;
+    const { id, labels, networkRules } = this.#spec;
     const { stopSignal } = this.#spec.process ?? {};
     const { name, digest, chainId, config } = this.#image;
     this.#record = {
       phase: "creating",
+      options: storedOptions(this.#spec),
       imageDigest: digest,
       chainId,
       stopSignal: stopSignalNumber(stopSignal ?? config.StopSignal),
-      tty,
-      stdin,
-      runtime,
       isVm: this.#runtime.isVm,
-      address: this.#guest.address,
+      address: this.#network.address,
       networkRules: networkRules ?? null,
-      dns: dns ?? [],
-      extraHosts: extraHosts ?? [],
-      logLimits: this.#spec.logLimits ?? null,
       healthcheck: config.Healthcheck ?? null,
-      ...(connectionsLimit !== undefined && { connectionsLimit }),
-      ...(this.#spec.diskBytes !== undefined && { diskBytes: this.#spec.diskBytes }),
       hasUserNamespace: this.#hasUserNamespace,
       userNamespaceNeed: userNamespaceNeed(this.#spec.security) ?? null,
-      hasShortSlices: this.#spec.hasShortSlices ?? false,
     };
     const container = encodeRecord({
       id,
@@ -383,8 +380,7 @@ export class Creation {
     const stdio = await this.#openingStreams!;
     const rootfs = await this.#namespace!.rootfs();
     const options = this.#namespace!.options(this.#runtime.options);
-    const { id } = this.#spec;
-    const { hasShortSlices } = this.#record;
+    const { id, hasShortSlices } = this.#spec;
     const task = { containerId: id, rootfs, options, ...stdio };
     const pid = this.#pid = await createTask(this.#context, task, { hasShortSlices, signal });
     this.#namespace!.giveOutput(pid, stdio);

@@ -1,10 +1,10 @@
 import { statfs } from "node:fs/promises";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
-import { allDone } from "../lib/async.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { type DiskAmount, diskLevelOf, type DiskLevels, type DiskUsage, sumOf } from "../disk_level.ts";
+import { allDone } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
-import { snapshotLayers } from "../oci/mod.ts";
+import { snapshotLayers } from "../oci/rootfs.ts";
 import { mountsOf } from "../volumes/container_mounts.ts";
 import { treeUsage } from "../volumes/volume_size.ts";
 import { VOLUMES_DIR } from "../volumes/volume_store.ts";
@@ -27,11 +27,11 @@ type UsageContext = Pick<EngineContext, "client" | "snapshotter" | "mounts" | "s
 /** Returns what a container takes of the node's file systems, including deleted files that its processes still have open. */
 export async function diskUsage(
   context: UsageContext,
-  { container: { id, spec }, record }: { container: Container; record: Pick<EngineRecord, "diskBytes"> },
+  { container: { id, spec }, record }: { container: Container; record: Pick<EngineRecord, "options"> },
   signal?: AbortSignal,
 ): Promise<DiskUsage> {
   const { mounts, specs, io } = context;
-  const hasOwnDisk = record.diskBytes !== undefined;
+  const hasOwnDisk = record.options.diskBytes !== undefined;
   const paths = mounts.writableVolumes(mountsOf(originalSpec(decodeJson(spec!) as Record<string, unknown>)));
   const [layer, volumes, files, deleted] = await allDone([
     hasOwnDisk ? sumOf() : layerUsage(context, id, signal),

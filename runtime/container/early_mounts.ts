@@ -1,8 +1,8 @@
 import { posix } from "node:path";
 import type { ContainerSpec } from "../engine.ts";
-import type { SpecMount } from "../oci/mod.ts";
+import type { SpecMount } from "../oci/spec.ts";
 import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";
-import type { UnpackedImage } from "./contract.ts";
+import type { UnpackedImage } from "./context.ts";
 
 /** One of the files that each container mounts in /etc. */
 const HOSTS = "/etc/hosts";

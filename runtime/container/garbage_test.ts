@@ -3,7 +3,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import type { GarbageReport } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
-import { Leftovers } from "./leftovers.ts";
+import { Leftovers } from "./garbage.ts";
 
 const NOTHING: GarbageReport = { netns: 0, addresses: 0, veths: 0, rules: 0, snapshots: 0, logs: 0 };
 const away = new RuntimeError("unavailable", "containerd is away");

@@ -1,8 +1,7 @@
 import { createHash } from "node:crypto";
 import { setTimeout as delay } from "node:timers/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { removeAll } from "../lib/files.ts";
-import { directories, isDirectory } from "./directories.ts";
+import { directories, exists, isDirectory, removeAll } from "../lib/files.ts";
 
 /** Directory of the shims' sockets in containerd 1.6 to 2.x, independent of its configuration. */
 const SHIM_SOCKET_DIR = "/run/containerd/s";
@@ -75,18 +74,11 @@ export async function endLostProcesses(
 }
 
 async function isAnyThere(paths: readonly string[]): Promise<boolean> {
-  const found = await Promise.all(paths.map((path) => Deno.lstat(path).then(() => true, isMissing)));
-  return found.includes(true);
-}
-
-/** Error handler for files that may be missing: returns false if the file does not exist, and rethrows other errors. */
-function isMissing(error: unknown): false {
-  if (error instanceof Deno.errors.NotFound) return false;
-  throw error;
+  return (await Promise.all(paths.map(exists))).includes(true);
 }
 
 /** Removes the socket of a dead shim, which neither the shim nor containerd removes. Idempotent. */
-export async function removeShimSocket(owner: ProcessOwner["client"], id: string): Promise<void> {
+async function removeShimSocket(owner: ProcessOwner["client"], id: string): Promise<void> {
   await removeAll(shimSocket(owner, id));
 }
 

@@ -1,5 +1,10 @@
+/**
+ * The container engine on containerd: creates, restarts and removes containers in steps that are rolled back after a failure.
+ * All state is in containerd's records and in files, and garbage collection removes what a killed agent has left.
+ * The agent knows only the interface in `runtime/engine.ts`.
+ */
+
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
-import { AbortScope } from "../lib/async.ts";
 import { taskEvents } from "../containerd/events.ts";
 import type { DiskLevel, DiskLevels, DiskUsage } from "../disk_level.ts";
 import type {
@@ -22,10 +27,12 @@ import type {
   RestartOptions,
   StandbyOptions,
 } from "../engine.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ContainerFiles } from "../files/container_files.ts";
+import { AbortScope } from "../lib/async.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { KeyedLock } from "../lib/locks.ts";
 import type { NetworkRules } from "../network/mod.ts";
-import { inUserNamespace } from "../oci/mod.ts";
+import { inUserNamespace } from "../oci/user_namespace.ts";
 import { CgroupMoves } from "./cgroup_moves.ts";
 import {
   type EngineContext,
@@ -35,22 +42,16 @@ import {
   listContainers,
   listTasks,
 } from "./context.ts";
-import { TASK_TIMEOUT_MS } from "./task.ts";
 import { diskUsage, NodeDisks } from "./disk_usage.ts";
-import { endTask } from "./end_task.ts";
-import { collectGarbage } from "./garbage.ts";
+import { collectGarbage, Leftovers } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
-import { KeyedLock } from "../lib/locks.ts";
-import { Leftovers } from "./leftovers.ts";
-import { updateLabels } from "./labels.ts";
 import { processAgeMs } from "./processes.ts";
-import { containerInfo, decodeJson, decodeRecord, recordLabels } from "./record.ts";
-import { removeContainer } from "./remove.ts";
+import { containerInfo, decodeJson, decodeRecord, recordLabels, updateLabels } from "./record.ts";
+import { removeContainer, retireContainer } from "./remove.ts";
 import { restartContainer } from "./restart.ts";
-import { retireContainer } from "./retire.ts";
 import { Standbys } from "./standbys.ts";
-import { KeptFiles } from "./kept_files.ts";
-import { measureContainers } from "./usage.ts";
+import { endTask, TASK_TIMEOUT_MS } from "./task.ts";
+import { KeptFiles, measureContainers } from "./usage.ts";
 
 /** Maximum length of a container id in containerd. */
 export const MAX_ID_LENGTH = 76;
@@ -89,7 +90,7 @@ export class ContainerdEngine implements ContainerEngine {
     const onLeft = (id: string, error: unknown) => {
       if (error instanceof RuntimeError && error.code === "unavailable") this.#left.add(id);
     };
-    this.#metrics = new TaskMetrics(options);
+    this.#metrics = new TaskMetrics({ client, log });
     this.#disk = new NodeDisks(options, options.dataDir);
     this.files = new ContainerFiles(options);
     const cgroupMoves = new CgroupMoves({ log });

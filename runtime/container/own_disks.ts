@@ -2,14 +2,13 @@ import { existsSync } from "node:fs";
 import { statfs } from "node:fs/promises";
 import { create } from "@bufbuild/protobuf";
 import { type Mount, MountSchema } from "../../proto/gen/containerd/types/types_pb.ts";
-import { allocateFile, syncDirectory } from "../lib/files.ts";
-import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { BYTES_PER_INODE, type DiskLevel, diskLevelOf, formatSize } from "../disk_level.ts";
-import type { Log } from "../lib/log.ts";
 import { runCommand } from "../lib/command.ts";
-import { snapshotLayers } from "../oci/mod.ts";
+import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
+import { allocateFile, directories, syncDirectory } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
-import { directories } from "./directories.ts";
+import type { Log } from "../lib/log.ts";
+import { snapshotLayers } from "../oci/rootfs.ts";
 
 /** Name of the file with a container's file system, in the top directory of its snapshot. */
 export const DISK_IMAGE = ".hypercore-disk.ext4";

@@ -1,7 +1,37 @@
+import { cgroupHierarchies, readIfThere } from "./lost_processes.ts";
+
 /** Clock ticks per second in /proc; fixed by the kernel's interface. */
 const TICKS_PER_SECOND = 100;
 /** Index of the start time among the fields of /proc/PID/stat after the command name. The unit is ticks since boot; see proc(5). */
 const START_FIELD = 19;
+
+/**
+ * Returns the pid of the process that is PID 1 in a container; undefined if it has ended or runs in a virtual machine. Reads only the
+ * kernel's files, so it works while the container's shim hangs.
+ */
+export async function findInitProcess(namespace: string, id: string): Promise<number | undefined> {
+  for (const hierarchy of await cgroupHierarchies()) {
+    const pids = (await readIfThere(`${hierarchy}/${namespace}/${id}/cgroup.procs`)).split("\n");
+    for (const pid of pids.filter((each) => each !== "")) {
+      // The process's ids in the host's pid namespace, then in each nested one.
+      const [, inside] = /^NSpid:\t\d+\t(\d+)$/m.exec(await readIfThere(`/proc/${pid}/status`)) ?? [];
+      if (inside === "1") return Number(pid);
+    }
+  }
+}
+
+/**
+ * Reports whether a process of the host belongs to a container, according to its cgroup. Throws an Error if the process does not
+ * exist.
+ *
+ * Check each pid from containerd with this function before using it. Runtimes that run containers in virtual machines may report
+ * the pid of an unrelated process of the host.
+ */
+export async function isProcessOf(containerId: string, pid: number): Promise<boolean> {
+  if (pid <= 1) return false;
+  const groups = await Deno.readTextFile(`/proc/${pid}/cgroup`);
+  return groups.split("\n").some((line) => line.split("/").includes(containerId));
+}
 
 /**
  * Returns the age of a process in milliseconds, or undefined if it does not exist. Uses the monotonic clock CLOCK_BOOTTIME, which

@@ -5,13 +5,14 @@ import type {
   ContainerSchema,
 } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
-import type { RuntimeSelection } from "../catalog/mod.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
-import type { ContainerInfo, ContainerStatus, ExtraHost } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import type { ContainerInfo, ContainerSpec, ContainerStatus } from "../engine.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
-import type { LogLimits } from "../io/mod.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import type { NetworkRules } from "../network/mod.ts";
+import { type EngineContext, findContainer } from "./context.ts";
+import { DEFAULT_RUNTIME } from "../catalog/mod.ts";
+import { DEFAULT_STOP_SIGNAL } from "./signals.ts";
 
 /** Prefix of the engine's own labels. */
 export const ENGINE_PREFIX = "hypercore.engine/";
@@ -34,42 +35,38 @@ const LONG_LABELS = `${ENGINE_PREFIX}long-labels`;
  */
 export type Phase = "creating" | "ready" | "removing";
 
-/** The engine's own data about a container, for which containerd's record has no fields. */
+/** The engine's own data about a container, for which containerd's record has no fields. Each field is a label with JSON. */
 export interface EngineRecord {
   phase: Phase;
+  options: StoredOptions;
   imageDigest: string;
   /** Chain id of the image's layers. It is also the name of the writable layer's parent snapshot. */
   chainId: string;
   /** Number of the stop signal. */
   stopSignal: number;
-  tty: boolean;
-  stdin: boolean;
-  runtime: RuntimeSelection;
   isVm: boolean;
+  /** Empty without a network. */
   address: string;
-  /** Restrictions of the container's connections; absent or null for none. */
-  networkRules?: NetworkRules | null;
-  /** Name servers of the container; absent or empty means the node's. */
-  dns?: readonly string[];
-  /** Size limits of the log; absent or null for the engine's default limits. */
-  logLimits?: LogLimits | null;
-  /** Additional entries of /etc/hosts; absent or empty for none. */
-  extraHosts?: readonly ExtraHost[];
-  /** Health check of the image; absent or null for none. */
-  healthcheck?: ImageHealthcheck | null;
-  /** Maximum number of open connections; absent for the default. */
-  connectionsLimit?: number;
-  /** Size of the container's own file system, bytes; absent if it has none. */
-  diskBytes?: number;
+  /** Restrictions of the container's connections; null for none. */
+  networkRules: NetworkRules | null;
+  /** Health check of the image; null for none. */
+  healthcheck: ImageHealthcheck | null;
   /** Whether to run the container in a user namespace, on nodes that support it. */
   hasUserNamespace: boolean;
-  /**
-   * Security option that requires a user namespace, such as `capability SYS_ADMIN`, for error messages. Absent or null if there is
-   * none.
-   */
-  userNamespaceNeed?: string | null;
-  /** Whether the container's threads have short time slices. */
-  hasShortSlices: boolean;
+  /** Security option that requires a user namespace, such as `capability SYS_ADMIN`, for error messages. Null if there is none. */
+  userNamespaceNeed: string | null;
+}
+
+/** The options of a container that restarts use. */
+type StoredOptions =
+  & Partial<ReturnType<typeof storedOptions>>
+  & Pick<ContainerSpec, "runtime" | "tty" | "stdin">;
+
+/** Returns the options of a container without those that can be secret or large, which its OCI spec has, and those that can change. */
+export function storedOptions(spec: ContainerSpec) {
+  const { env: _, args: _args, process: _process, security: _security, ulimits: _ulimits, ...plain } = spec;
+  const { files: _files, signatures: _signatures, networkRules: _rules, labels: _labels, ...stored } = plain;
+  return stored;
 }
 
 /** Encodes a new container as a containerd record, with the engine's data in labels. */
@@ -147,26 +144,16 @@ export function decodeRecord(container: Container): EngineRecord | undefined {
   if (phase === undefined) return undefined;
   return {
     phase,
+    options: read("options", { runtime: { name: DEFAULT_RUNTIME, options: {} }, tty: false, stdin: false }),
     imageDigest: read("imageDigest", ""),
     chainId: read("chainId", ""),
-    stopSignal: read("stopSignal", SIGTERM),
-    tty: read("tty", false),
-    stdin: read("stdin", false),
-    runtime: read("runtime", { name: "runc", options: {} }),
+    stopSignal: read("stopSignal", DEFAULT_STOP_SIGNAL),
     isVm: read("isVm", false),
     address: read("address", ""),
-    networkRules: read<NetworkRules | null>("networkRules", null),
-    dns: read("dns", []),
-    extraHosts: read("extraHosts", []),
-    logLimits: read<LogLimits | null>("logLimits", null),
-    healthcheck: read<ImageHealthcheck | null>("healthcheck", null),
-    connectionsLimit: read("connectionsLimit", undefined),
-    diskBytes: read("diskBytes", undefined),
-    // Containers created by earlier versions have no user namespace.
-    hasUserNamespace: read("hasUserNamespace", false),
-    userNamespaceNeed: read<string | null>("userNamespaceNeed", null),
-    // Earlier versions gave short time slices to all containers.
-    hasShortSlices: read("hasShortSlices", true),
+    networkRules: read("networkRules", null),
+    healthcheck: read("healthcheck", null),
+    hasUserNamespace: read("hasUserNamespace", true),
+    userNamespaceNeed: read("userNamespaceNeed", null),
   };
 }
 
@@ -183,7 +170,7 @@ export function containerInfo(options: {
     id: container.id,
     image: container.image,
     imageDigest: record.imageDigest,
-    runtime: record.runtime.name,
+    runtime: record.options.runtime.name,
     labels: Object.fromEntries(
       Object.entries(decodeLabels(container)).filter(([key]) => !key.startsWith(ENGINE_PREFIX)),
     ),
@@ -197,9 +184,9 @@ export function containerInfo(options: {
     ...(record.networkRules && { networkRules: record.networkRules }),
     ...(record.healthcheck && { healthcheck: record.healthcheck }),
     createdAtMs: container.createdAt ? timestampMs(container.createdAt) : 0,
-    tty: record.tty,
+    tty: record.options.tty,
     logPath,
-    ...(record.logLimits && { logLimits: record.logLimits }),
+    ...(record.options.logLimits && { logLimits: record.options.logLimits }),
   };
 }
 
@@ -208,7 +195,56 @@ export function decodeJson(any: Any): unknown {
   return JSON.parse(new TextDecoder().decode(any.value));
 }
 
-const SIGTERM = 15;
+/**
+ * Merges `labels` into a container's labels. With `spec`, also replaces the container's OCI spec. `container` is the container's
+ * current record; if it is absent, the function reads it from containerd. The caller must prevent concurrent changes. Returns the
+ * new record.
+ */
+export async function updateLabels(
+  context: Pick<EngineContext, "client">,
+  id: string,
+  options: {
+    labels: Readonly<Record<string, string>>;
+    spec?: Record<string, unknown>;
+    container?: Container;
+    signal?: AbortSignal;
+  },
+): Promise<Container> {
+  const { labels, spec, signal } = options;
+  const container = options.container ?? await findContainer(context, id, signal);
+  if (container === undefined) {
+    throw new RuntimeError("not-found", `Cannot label container "${id}": not found`);
+  }
+  const encoded = encodeLabels(id, { ...decodeLabels(container), ...labels });
+  const updated = await context.client.containers.update(
+    {
+      container: {
+        id,
+        labels: encoded.labels,
+        extensions: { ...container.extensions, ...encoded.extensions },
+        ...(spec && { spec: anyJson(RUNTIME_SPEC_TYPE_URL, spec) }),
+      },
+      updateMask: { paths: ["labels", "extensions", ...spec ? ["spec"] : []] },
+    },
+    { signal },
+  );
+  return updated.container!;
+}
+
+/** Stores the container's phase in its record, and optionally replaces its spec. */
+export async function setPhase(
+  context: Pick<EngineContext, "client">,
+  id: string,
+  options: { phase: Phase; spec?: Record<string, unknown>; signal?: AbortSignal },
+): Promise<void> {
+  const { phase, signal } = options;
+  const spec = options.spec && anyJson(RUNTIME_SPEC_TYPE_URL, options.spec);
+  const paths = [`labels.${ENGINE_PREFIX}phase`, ...spec ? ["spec"] : []];
+  await context.client.containers.update(
+    { container: { id, labels: recordLabels({ phase }), spec }, updateMask: { paths } },
+    { signal },
+  );
+}
 
 /**
  * Maps containerd's task status to the container status. containerd reports `UNKNOWN` if the shim does not respond. This is treated

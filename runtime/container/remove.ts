@@ -1,18 +1,24 @@
-import { ignoreNotFound } from "../containerd/errors.ts";
-import { RuntimeError } from "../lib/errors.ts";
-import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
-import { allDone } from "../lib/async.ts";
-import { type EngineContext, findContainer } from "./context.ts";
-import { endTask } from "./end_task.ts";
-import { endLostProcesses } from "./lost_processes.ts";
-import { setPhase } from "./phase.ts";
+import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
+import { ignoreNotFound } from "../containerd/errors.ts";
+import { untilDone } from "../containerd/until_done.ts";
 import { KEEP_DISK_LABEL, LOG_NAME_LABEL } from "../engine.ts";
+import { allDone } from "../lib/async.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
 import { keepDisk } from "./kept_disks.ts";
-import { decodeLabels, decodeRecord, recordLabels } from "./record.ts";
+import { endLostProcesses } from "./lost_processes.ts";
+import {
+  decodeLabels,
+  decodeRecord,
+  type EngineRecord,
+  recordLabels,
+  setPhase,
+  updateLabels,
+} from "./record.ts";
 import { DEFAULT_STOP_SIGNAL } from "./signals.ts";
 import { findSnapshot, removeSnapshot } from "./snapshot.ts";
-import { untilDone } from "../containerd/until_done.ts";
+import { endTask } from "./task.ts";
 
 /** Default time between stop signal and SIGKILL, milliseconds. */
 export const DEFAULT_GRACE_MS = 5_000;
@@ -70,7 +76,7 @@ export async function removeContainer(
       if (keptName !== undefined) await context.ownDisks.shrink(id);
       await context.ownDisks.release(id);
       if (keptName !== undefined) await keepDisk(context, id, { name: keptName, nowMs: Date.now() });
-      else if (container !== undefined && decodeRecord(container)?.diskBytes !== undefined) {
+      else if (container !== undefined && decodeRecord(container)?.options.diskBytes !== undefined) {
         // The removal of the snapshot deals with the same errors, and deletes the image too.
         await context.ownDisks.deleteImage(await findSnapshot(context, id, signal).catch(() => []) ?? []);
       }
@@ -90,6 +96,31 @@ export async function removeContainer(
     () =>
       untilDone(() => ignoreNotFound(client.containers.delete({ id }, { signal })), { signal, absenceMs }),
   );
+}
+
+/**
+ * Releases the task, network and loop device of a container whose process has ended. Deleting the task also ends its shim
+ * and completes its log. Record, snapshot and log are kept. Idempotent.
+ */
+export async function retireContainer(
+  context: EngineContext,
+  id: string,
+  options: { record: EngineRecord; signal: AbortSignal },
+): Promise<void> {
+  const { record, signal } = options;
+  const task = await findTask(context, id, signal);
+  if (task !== undefined && isAlive(task)) {
+    throw new RuntimeError("precondition", `Cannot retire container "${id}": it is running`);
+  }
+  await endTask(context, id, {
+    stopSignal: record.stopSignal,
+    graceMs: 0,
+    beforeDelete: ({ pid }) => context.metrics.keepLast(id, pid),
+    signal,
+  });
+  await context.network.detach(id);
+  await context.ownDisks.release(id);
+  await updateLabels(context, id, { labels: recordLabels({ address: "" }), signal });
 }
 
 /**

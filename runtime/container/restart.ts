@@ -1,24 +1,27 @@
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
-import type { RestartOptions } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
-import type { MountedFiles } from "../files/ram_files.ts";
-import { mergeEnv } from "../io/process_spec.ts";
-import type { ContainerNetwork } from "../network/mod.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
+import type { RestartOptions } from "../engine.ts";
+import type { MountedFiles } from "../files/ram_files.ts";
 import { allDone } from "../lib/async.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { ContainerNetwork } from "../network/mod.ts";
+import { mergeEnv, type SpecMount } from "../oci/spec.ts";
+import { mountsOf } from "../volumes/container_mounts.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
-import { createTask, TASK_TIMEOUT_MS } from "./task.ts";
-import { endTask } from "./end_task.ts";
 import { endLostProcesses } from "./lost_processes.ts";
-import { updateLabels } from "./labels.ts";
-import { decodeJson, decodeRecord, type EngineRecord, recordLabels } from "./record.ts";
-import { setPhase } from "./phase.ts";
+import {
+  decodeJson,
+  decodeRecord,
+  type EngineRecord,
+  recordLabels,
+  setPhase,
+  updateLabels,
+} from "./record.ts";
 import { findSnapshot, prepareSnapshot, syncSnapshot } from "./snapshot.ts";
 import { runOrRollBack, type Step } from "./steps.ts";
-import type { SpecMount } from "../oci/mod.ts";
-import { mountsOf } from "../volumes/container_mounts.ts";
+import { createTask, endTask, TASK_TIMEOUT_MS } from "./task.ts";
 import { checkUserNamespace, originalSpec, TaskNamespace } from "./task_namespace.ts";
 
 /** Result of {@linkcode restartContainer}. */
@@ -71,7 +74,7 @@ class Restart {
   #isDiskNew = false;
   /** Pending removal of the previous task. Runs concurrently with the preparation of the new task. */
   #clearing: Promise<void> | undefined;
-  #guest!: ContainerNetwork;
+  #network!: ContainerNetwork;
   #namespace: TaskNamespace | undefined;
   #files: MountedFiles | undefined;
   #stdio!: Awaited<ReturnType<EngineContext["io"]["prepare"]>>;
@@ -154,7 +157,7 @@ class Restart {
   async #check(signal: AbortSignal): Promise<void> {
     const { folders, runtimes, io } = this.#context;
     const { id } = this.#container;
-    const { hasUserNamespace, userNamespaceNeed, runtime } = this.#record;
+    const { hasUserNamespace, userNamespaceNeed, options: { runtime } } = this.#record;
     const task = this.#previous;
     if (task !== undefined && isAlive(task) && task.status !== Status.CREATED) {
       throw new RuntimeError("precondition", `Cannot restart container "${id}": it is running`);
@@ -192,7 +195,7 @@ class Restart {
   }
 
   async #openOwnDisk(): Promise<void> {
-    const { diskBytes: bytes } = this.#record;
+    const { diskBytes: bytes } = this.#record.options;
     if (bytes === undefined) return;
     const { id } = this.#container;
     const { mounts, isNew } = await this.#context.ownDisks.open(id, { snapshot: this.#mounts, bytes });
@@ -205,30 +208,29 @@ class Restart {
   async #attachNetwork(signal: AbortSignal): Promise<void> {
     const { network, userNamespaces } = this.#context;
     const { id } = this.#container;
-    const { isVm, networkRules, connectionsLimit, hasUserNamespace } = this.#record;
-    this.#guest = await network.attach(id, {
+    const { isVm, networkRules, hasUserNamespace, options: { connectionsLimit } } = this.#record;
+    this.#network = await network.attach(id, {
       tap: isVm,
       rules: networkRules ?? undefined,
       connectionsLimit,
       hasUserNamespace: hasUserNamespace && userNamespaces.obstacle === undefined,
       signal,
     });
-    this.#record.address = this.#guest.address;
-    this.#namespace = new TaskNamespace(this.#context, id, this.#guest);
+    this.#record.address = this.#network.address;
+    this.#namespace = new TaskNamespace(this.#context, id, this.#network);
   }
 
   async #openStreams(): Promise<void> {
-    const { tty, stdin } = this.#record;
+    const { tty, stdin } = this.#record.options;
     this.#stdio = await this.#context.io.prepare(this.#container.id, { tty, stdin });
   }
 
   async #refreshFiles(): Promise<void> {
     const { id } = this.#container;
-    const { hostname } = this.#spec;
-    const { gateway, firstHostId } = this.#guest;
-    const { address, dns, extraHosts, diskBytes } = this.#record;
+    const { gateway, firstHostId } = this.#network;
+    const { address, options: { hostname = id, dns, extraHosts, diskBytes } } = this.#record;
     await this.#context.specs.refresh(id, {
-      hostname: typeof hostname === "string" ? hostname : id,
+      hostname,
       address,
       gateway,
       firstHostId,
@@ -259,10 +261,10 @@ class Restart {
     const task = { containerId: this.#container.id, rootfs, options, ...this.#stdio };
     await this.#clearing;
     this.#context.io.attached.limitOutput(this.#container.id);
-    const { hasShortSlices } = this.#record;
+    const { hasShortSlices, diskBytes } = this.#record.options;
     const pid = await createTask(this.#context, task, { hasShortSlices, signal });
     this.#namespace!.giveOutput(pid, this.#stdio);
-    if (this.#record.diskBytes !== undefined) await this.#context.ownDisks.holdSpare(this.#container.id);
+    if (diskBytes !== undefined) await this.#context.ownDisks.holdSpare(this.#container.id);
   }
 
   async #start(signal: AbortSignal): Promise<void> {

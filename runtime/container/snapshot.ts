@@ -1,13 +1,13 @@
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { DEFAULT_CALL_TIMEOUT_MS, inLease } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
-import { RuntimeError } from "../lib/errors.ts";
-import { type EngineContext, snapshotKey } from "./context.ts";
-import { isDirectory } from "./directories.ts";
-import { SNAPSHOT_OWNER_LABEL } from "./record.ts";
 import { prepareWithRetry } from "../containerd/retry_snapshot.ts";
 import { untilDone } from "../containerd/until_done.ts";
 import { layerDirectory, syncLayerName } from "../image/layer_directory.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { isDirectory } from "../lib/files.ts";
+import { type EngineContext, snapshotKey } from "./context.ts";
+import { SNAPSHOT_OWNER_LABEL } from "./record.ts";
 
 /** Time until a lease expires, milliseconds. The expiry ensures that a killed agent leaks no leases. */
 export const LEASE_EXPIRY_MS = 10 * 60_000;

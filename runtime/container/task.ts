@@ -1,17 +1,43 @@
+import { setTimeout as delay } from "node:timers/promises";
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { CreateTaskRequestSchema } from "../../proto/gen/containerd/services/tasks/v1/tasks_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
+import { NO_TIMEOUT } from "../containerd/client.ts";
+import { isNotFound } from "../containerd/errors.ts";
+import { untilDone } from "../containerd/until_done.ts";
 import { runCommand } from "../lib/command.ts";
-import type { EngineContext } from "./context.ts";
-import { setCpuWeight } from "./cpu_weight.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { isProcessOf } from "./processes.ts";
+import { type EngineContext, findTask, isAlive } from "./context.ts";
 import { endLostProcesses } from "./lost_processes.ts";
-import type { EngineRecord } from "./record.ts";
 
 /** Timeout of calls that start a runtime, milliseconds; long, because VMs start slowly. */
 export const TASK_TIMEOUT_MS = 120_000;
 
 const UMOUNT_TIMEOUT_MS = 10_000;
+
+const CGROUP_ROOT = "/sys/fs/cgroup";
+/**
+ * `cpu.shares` (cgroup v1) of the containers' parent cgroup, per CPU of the machine. The kernel's default is 1024 in total, for any
+ * number of CPUs.
+ */
+const SHARES_PER_CPU = 1_024;
+/**
+ * `cpu.weight` (cgroup v2) of the containers' parent cgroup, per CPU of the machine. The kernel's default is 100 in total, for any
+ * number of CPUs.
+ */
+const WEIGHT_PER_CPU = 100;
+/** Maximum value of `cpu.weight`. */
+const MAX_WEIGHT = 10_000;
+
+/** Maximum time to wait for a process to exit after SIGKILL, in milliseconds. */
+export const KILL_TIMEOUT_MS = 10_000;
+
+/** Maximum number of attempts to stop and delete a task. */
+const MAX_ROUNDS = 5;
+
+const SIGKILL = 9;
 
 /**
  * Creates the container's task and returns the pid of its init process. If the bundle directory of an earlier task still exists,
@@ -23,7 +49,7 @@ export async function createTask(
     "client" | "runtimeStateRoot" | "timeSlices" | "cgroupMoves" | "log" | "onRuntimeFailure"
   >,
   request: MessageInitShape<typeof CreateTaskRequestSchema> & { containerId: string; rootfs: Mount[] },
-  { hasShortSlices, signal }: Pick<EngineRecord, "hasShortSlices"> & { signal: AbortSignal },
+  { hasShortSlices, signal }: { hasShortSlices?: boolean; signal: AbortSignal },
 ): Promise<number> {
   const { client, log } = context;
   const { containerId: id } = request;
@@ -47,6 +73,61 @@ export async function createTask(
     await removeBundle(bundle);
     return await create();
   }
+}
+
+/** Options of {@linkcode endTask}. */
+export interface EndTaskOptions {
+  /** Number of the stop signal. */
+  stopSignal: number;
+  /** Time between the stop signal and SIGKILL, milliseconds; zero sends SIGKILL immediately. */
+  graceMs: number;
+  /** State of the task, if the caller has just read it. */
+  process?: Process;
+  /**
+   * Called after the process has exited and before its task is deleted. Not called if the process was never started. Must not
+   * throw.
+   */
+  beforeDelete?: (process: Process) => Promise<void>;
+  signal?: AbortSignal;
+}
+
+type TaskContext = Pick<EngineContext, "client" | "io" | "runtimeStateRoot" | "log" | "absenceMs">;
+
+/**
+ * Stops and deletes the container's task: sends the stop signal, and SIGKILL after the grace period. Idempotent.
+ * After an error, checks the task's state again and retries. This tolerates a restart of containerd, a dead shim, and runtimes
+ * (gVisor) that report an error although the task has ended.
+ */
+export async function endTask(context: TaskContext, id: string, options: EndTaskOptions): Promise<void> {
+  const killAtMs = performance.now() + options.graceMs;
+  await untilDone(async () => {
+    let failure: unknown;
+    let wasStarted = true;
+    for (let round = 0; round < MAX_ROUNDS; round++) {
+      const known = round === 0 ? options.process : undefined;
+      const process = known ?? await findTask(context, id, options.signal);
+      if (process?.status === Status.UNKNOWN) {
+        context.log.warn("the shim of a container hangs, killing it with the container", { id });
+        await endLostProcesses(context, id, { isOurs: true });
+      } else if (process !== undefined) {
+        wasStarted &&= process.status !== Status.CREATED;
+        if (isAlive(process)) await stopProcess(context, id, { ...options, process, killAtMs });
+        else context.io.exitCodes.set(id, process.exitStatus);
+        if (wasStarted) await options.beforeDelete?.(process);
+      }
+      try {
+        // Necessary even if no task was found: after a crash, containerd can still have the task's shim. Until that is deleted, it
+        // rejects a new task of this container with `already-exists`.
+        await context.client.tasks.delete({ containerId: id }, { signal: options.signal });
+        return;
+      } catch (error) {
+        if (isNotFound(error)) return;
+        if (isFatal(error)) throw error;
+        failure = error;
+      }
+    }
+    throw failure;
+  }, { signal: options.signal, absenceMs: context.absenceMs });
 }
 
 /** Reports whether the OCI runtime has failed for another reason than a missing command of the image. */
@@ -91,4 +172,123 @@ async function removeBundle(path: string): Promise<void> {
 async function mountsBelow(path: string): Promise<string[]> {
   const lines = (await Deno.readTextFile("/proc/self/mountinfo")).split("\n");
   return lines.map((line) => line.split(" ")[4] ?? "").filter((point) => point.startsWith(`${path}/`));
+}
+
+/**
+ * Sets the CPU weight of the containers' parent cgroup in proportion to the machine's number of CPUs. With the default weight, all
+ * containers together would get no more CPU time than a single busy system service. Does nothing if the kernel does not support CPU
+ * weights.
+ */
+function setCpuWeight(
+  namespace: string,
+  { root = CGROUP_ROOT, cpus = navigator.hardwareConcurrency } = {},
+): void {
+  const files = [
+    [`${root}/cpu/${namespace}/cpu.shares`, cpus * SHARES_PER_CPU],
+    [`${root}/${namespace}/cpu.weight`, Math.min(cpus * WEIGHT_PER_CPU, MAX_WEIGHT)],
+  ] as const;
+  for (const [file, weight] of files) {
+    try {
+      Deno.writeTextFileSync(file, `${weight}`, { create: false });
+    } catch {
+      // The kernel uses the other cgroup version, or the CPU controller is disabled.
+    }
+  }
+}
+
+async function stopProcess(
+  context: TaskContext,
+  id: string,
+  options: EndTaskOptions & { process: Process; killAtMs: number },
+): Promise<void> {
+  const { process, signal } = options;
+  const waiting = new AbortController();
+  const exited = waitForExit(context, id, AbortSignal.any([waiting.signal, ...(signal ? [signal] : [])]));
+  exited.catch(() => {}); // can fail before it is awaited, if the shim dies
+  const endsWithin = (ms: number) => settlesWithin(exited, ms, signal);
+  try {
+    if (process.status === Status.PAUSED || process.status === Status.PAUSING) {
+      // A frozen process receives no signals, not even SIGKILL.
+      await tolerate(context.client.tasks.resume({ containerId: id }, { signal }));
+    }
+    const graceMs = options.killAtMs - performance.now();
+    if (graceMs > 0 && process.status !== Status.CREATED) {
+      await kill(context, id, { number: options.stopSignal, signal });
+      if (await endsWithin(graceMs)) return;
+    }
+    await kill(context, id, { number: SIGKILL, signal });
+    if (await endsWithin(KILL_TIMEOUT_MS)) return;
+    context.log.warn("a runtime does not end its container, killing the process itself", {
+      id,
+      pid: process.pid,
+    });
+    if (await killDirectly(context, id, process.pid) && await endsWithin(KILL_TIMEOUT_MS)) return;
+  } finally {
+    waiting.abort();
+    await exited.catch(() => {});
+  }
+  throw new RuntimeError("failed", `Cannot stop container "${id}": process ${process.pid} survives SIGKILL`);
+}
+
+async function waitForExit(context: TaskContext, id: string, signal: AbortSignal): Promise<void> {
+  try {
+    await context.client.tasks.wait({ containerId: id }, { timeoutMs: NO_TIMEOUT, signal });
+  } catch (error) {
+    if (!isNotFound(error)) throw error;
+  }
+}
+
+async function kill(
+  context: TaskContext,
+  id: string,
+  options: { number: number; signal?: AbortSignal },
+): Promise<void> {
+  await tolerate(
+    context.client.tasks.kill({ containerId: id, signal: options.number }, { signal: options.signal }),
+  );
+}
+
+/** Awaits a call and ignores errors that can mean that the process has already exited. The caller checks the task's state again. */
+async function tolerate(call: Promise<unknown>): Promise<void> {
+  try {
+    await call;
+  } catch (error) {
+    if (isFatal(error)) throw error;
+  }
+}
+
+/**
+ * Reports whether an error is independent of the task's state, for example because containerd is unreachable. Other errors can mean
+ * that the task has already ended.
+ */
+function isFatal(error: unknown): boolean {
+  return !(error instanceof RuntimeError) || ["unavailable", "canceled", "timeout"].includes(error.code);
+}
+
+/**
+ * Sends SIGKILL directly to a process, bypassing the OCI runtime. If the process is not in the container's cgroup, does not kill it
+ * and returns false.
+ */
+async function killDirectly(context: TaskContext, id: string, pid: number): Promise<boolean> {
+  try {
+    if (!await isProcessOf(id, pid)) return false;
+    Deno.kill(pid, "SIGKILL");
+    return true;
+  } catch (error) {
+    context.log.debug("the process is gone", { id, pid, error: String(error) });
+    return true;
+  }
+}
+
+async function settlesWithin(promise: Promise<void>, ms: number, signal?: AbortSignal): Promise<boolean> {
+  const timer = new AbortController();
+  const scope = AbortSignal.any([timer.signal, ...(signal ? [signal] : [])]);
+  try {
+    return await Promise.race([
+      promise.then(() => true),
+      delay(ms, false, { signal: scope }).catch(() => false),
+    ]);
+  } finally {
+    timer.abort();
+  }
 }

@@ -1,12 +1,13 @@
 import { create, fromBinary } from "@bufbuild/protobuf";
 import type { Any } from "@bufbuild/protobuf/wkt";
-import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { OptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts";
+import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { anyMessage } from "../containerd/any.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
-import { inUserNamespace, type SpecMount } from "../oci/mod.ts";
+import type { SpecMount } from "../oci/spec.ts";
+import { inUserNamespace } from "../oci/user_namespace.ts";
 import { planDirectoryMounts, planLayerMounts } from "../userns/second_mounts.ts";
 import type { EngineContext } from "./context.ts";
 import { ENGINE_PREFIX } from "./record.ts";

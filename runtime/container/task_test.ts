@@ -4,7 +4,7 @@ import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import type { EngineContext } from "./context.ts";
-import { endTask } from "./end_task.ts";
+import { endTask } from "./task.ts";
 
 Deno.test("a shim that dies during a stop fails the stop, not the agent", async () => {
   const tasks = {

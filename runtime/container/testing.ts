@@ -6,25 +6,26 @@ import { loopDevices } from "../../tests/support/disk.ts";
 import { TestHost } from "../../tests/support/host.ts";
 import { anyMessage } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
+import { TimeSlices } from "../deno/time_slices.ts";
 import type { ContainerSpec } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { RamFiles } from "../files/ram_files.ts";
 import { ContainerIo } from "../io/mod.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { type Log, silentLog } from "../lib/log.ts";
 import { ContainerNetworks } from "../network/mod.ts";
-import { CONTAINER_CAPABILITIES, LayerFiles, type SpecMount } from "../oci/mod.ts";
-import { FolderMounts } from "../volumes/folder_mounts.ts";
+import { CONTAINER_CAPABILITIES } from "../oci/capabilities.ts";
+import { LayerFiles } from "../oci/layer_files.ts";
 import { defaultSeccomp } from "../oci/seccomp.ts";
-import { ContainerMounts } from "../volumes/container_mounts.ts";
-import { VolumeStore } from "../volumes/volume_store.ts";
-import { RamFiles } from "../files/ram_files.ts";
+import type { SpecMount } from "../oci/spec.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
-import { TimeSlices } from "../deno/time_slices.ts";
 import { UserNamespaces } from "../userns/user_namespaces.ts";
-import { type EngineContext, listContainers } from "./context.ts";
-import { ContainerdEngine } from "./mod.ts";
+import { ContainerMounts } from "../volumes/container_mounts.ts";
+import { FolderMounts } from "../volumes/folder_mounts.ts";
+import { VolumeStore } from "../volumes/volume_store.ts";
+import { type EngineContext, type Images, listContainers } from "./context.ts";
 import { shimSocket } from "./lost_processes.ts";
+import { ContainerdEngine } from "./mod.ts";
 import { OwnDisks } from "./own_disks.ts";
-import type { Images, Runtimes, SpecBuilder } from "./contract.ts";
 
 /** Reference of the only image that test engines have. */
 export const TEST_IMAGE = "test/busybox:1";
@@ -253,7 +254,7 @@ export class EngineBench implements AsyncDisposable {
     }));
   }
 
-  readonly #runtimes: Runtimes = {
+  readonly #runtimes: EngineContext["runtimes"] = {
     working: () => Promise.resolve(["runc"]),
     resolve: () =>
       Promise.resolve({
@@ -264,7 +265,7 @@ export class EngineBench implements AsyncDisposable {
       }),
   };
 
-  readonly #specs: SpecBuilder = {
+  readonly #specs: EngineContext["specs"] = {
     renew: (_id, spec) => Promise.resolve(spec),
     refresh: () => Promise.resolve(),
     files: () => [],

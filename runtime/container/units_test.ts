@@ -5,7 +5,14 @@ import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import { leftoverBundle } from "./task.ts";
 import { cgroupHierarchies, parseShim } from "./lost_processes.ts";
-import { decodeLabels, decodeRecord, encodeLabels, MAX_LABELS_BYTES, recordLabels } from "./record.ts";
+import {
+  decodeLabels,
+  decodeRecord,
+  encodeLabels,
+  MAX_LABELS_BYTES,
+  recordLabels,
+  storedOptions,
+} from "./record.ts";
 import { DEFAULT_STOP_SIGNAL, stopSignalNumber } from "./signals.ts";
 import { runOrRollBack } from "./steps.ts";
 
@@ -54,9 +61,25 @@ Deno.test("labels beyond the size limit are rejected", () => {
 
 Deno.test("containers are recognized by the engine's labels, even if one is damaged", () => {
   assert.equal(decodeRecord(create(ContainerSchema, { id: "c", labels: { a: "1" } })), undefined);
-  const labels = { ...recordLabels({ phase: "ready", tty: true }), "hypercore.engine/stopSignal": "{" };
+  const labels = { ...recordLabels({ phase: "ready", isVm: true }), "hypercore.engine/stopSignal": "{" };
   const record = decodeRecord(create(ContainerSchema, { id: "c", labels }));
-  assert.deepEqual([record?.phase, record?.tty, record?.stopSignal], ["ready", true, 15]);
+  assert.deepEqual([record?.phase, record?.isVm, record?.stopSignal], ["ready", true, 15]);
+});
+
+Deno.test("a container's record has its options, except those that can be secret", () => {
+  const runtime = { name: "runc", options: {} };
+  const limits = { milliCpus: 1, memoryBytes: 1, pidsLimit: 1, diskBytes: 1 };
+  const plain = { id: "c", image: "i", hostname: "h", tty: true, stdin: true, runtime, ...limits };
+  const file = { target: "/s", data: new Uint8Array(1), uid: 0, gid: 0, mode: 0, isDirectory: false };
+  const secret = {
+    env: ["A=s"],
+    args: ["s"],
+    process: { entrypoint: ["s"] },
+    files: [file],
+    labels: { a: "s" },
+  };
+  const labels = recordLabels({ phase: "ready", options: storedOptions({ ...plain, ...secret }) });
+  assert.deepEqual(decodeRecord(create(ContainerSchema, { id: "c", labels }))?.options, plain);
 });
 
 Deno.test("shims are recognized by socket and namespace", () => {

@@ -1,11 +1,16 @@
 import { setImmediate } from "node:timers/promises";
 import type { ContainerInfo, ContainerUsage } from "../engine.ts";
-import type { KeptFiles } from "./kept_files.ts";
 
 const CGROUP_ROOT = "/sys/fs/cgroup";
 
 /** Number of containers that are measured before yielding to the event loop. */
 const BATCH = 16;
+
+/** Idle timeout after which an open file is closed, in milliseconds. */
+const IDLE_MS = 10_000;
+/** Maximum number of files that are kept open. Further files are opened and closed for each read. */
+const MAX_OPEN = 4_096;
+const BUFFER_BYTES = 64 << 10;
 
 /** Counters of a cgroup. */
 type CgroupUsage = Omit<ContainerUsage, "clockUs" | "networkInBytes" | "networkOutBytes">;
@@ -87,5 +92,71 @@ function textOrNone(files: KeptFiles, path: string): string {
     return files.read(path);
   } catch {
     return "";
+  }
+}
+
+/**
+ * Reads small kernel files that are polled, such as cgroup counters. Keeps them open between reads, because opening a
+ * file takes longer than reading it. Disposal closes them.
+ */
+export class KeptFiles implements Disposable {
+  /** Open files by path, with the time of their last read. */
+  readonly #open = new Map<string, { file: Deno.FsFile; readMs: number }>();
+  readonly #buffer = new Uint8Array(BUFFER_BYTES);
+  readonly #decoder = new TextDecoder();
+  #timer: ReturnType<typeof setInterval> | undefined;
+
+  /** Returns a file's current content, up to 64 KiB. Throws Deno's errors. */
+  read(path: string): string {
+    const kept = this.#open.get(path);
+    if (kept !== undefined) {
+      try {
+        kept.file.seekSync(0, Deno.SeekMode.Start);
+        const text = this.#content(kept.file);
+        kept.readMs = performance.now();
+        return text;
+      } catch {
+        // The file was removed, and there may be a new one.
+        this.#open.delete(path);
+        kept.file.close();
+      }
+    }
+    const file = Deno.openSync(path);
+    try {
+      const text = this.#content(file);
+      if (this.#open.size < MAX_OPEN) this.#keep(path, file);
+      else file.close();
+      return text;
+    } catch (error) {
+      file.close();
+      throw error;
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#closeReadBefore(Infinity);
+  }
+
+  #keep(path: string, file: Deno.FsFile): void {
+    this.#open.set(path, { file, readMs: performance.now() });
+    if (this.#timer !== undefined) return;
+    this.#timer = setInterval(() => this.#closeReadBefore(performance.now() - IDLE_MS), IDLE_MS);
+    Deno.unrefTimer(this.#timer);
+  }
+
+  #closeReadBefore(endMs: number): void {
+    for (const [path, { file, readMs }] of this.#open) {
+      if (readMs >= endMs) continue;
+      this.#open.delete(path);
+      file.close();
+    }
+    if (this.#open.size > 0) return;
+    clearInterval(this.#timer);
+    this.#timer = undefined;
+  }
+
+  #content(file: Deno.FsFile): string {
+    const count = file.readSync(this.#buffer) ?? 0;
+    return this.#decoder.decode(this.#buffer.subarray(0, count));
   }
 }

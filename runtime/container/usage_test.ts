@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
-import { KeptFiles } from "./kept_files.ts";
-import { measureContainers } from "./usage.ts";
+import { KeptFiles, measureContainers } from "./usage.ts";
 
 Deno.test("the unified cgroup hierarchy is measured, without containers that have ended", async () => {
   const root = await Deno.makeTempDir({ prefix: "hc-usage-" });

@@ -2,7 +2,7 @@ import { type EngineContext, findContainer, findTask, isAlive } from "../contain
 import { decodeJson, decodeRecord } from "../container/record.ts";
 import { originalSpec } from "../container/task_namespace.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { isProcessOf } from "../process_of.ts";
+import { isProcessOf } from "../container/processes.ts";
 import { ConfinedTar, requireTar, type TarPlace } from "./confined_tar.ts";
 import type { FileAccess } from "./file_access.ts";
 import { type FileReference, FileReferences, PathError } from "./file_references.ts";
@@ -112,8 +112,9 @@ export class ContainerFiles implements FileAccess, Disposable {
     if (record?.phase !== "ready") {
       throw new RuntimeError("not-found", `Cannot copy files of container "${id}": not found`);
     }
-    if (record.runtime.name !== "runc") {
-      const reason = `its runtime "${record.runtime.name}" gives no access to them; use exec with tar`;
+    if (record.options.runtime.name !== "runc") {
+      const reason =
+        `its runtime "${record.options.runtime.name}" gives no access to them; use exec with tar`;
       throw new RuntimeError("precondition", `Cannot copy files of container "${id}": ${reason}`);
     }
     const task = await findTask(this.#context, id);

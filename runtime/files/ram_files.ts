@@ -1,7 +1,7 @@
-import { directories } from "../container/directories.ts";
 import type { RamFile } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import type { SpecMount } from "../oci/mod.ts";
+import { directories } from "../lib/files.ts";
+import type { SpecMount } from "../oci/spec.ts";
 import { IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
 import { unpackFolder } from "./unpack_folder.ts";

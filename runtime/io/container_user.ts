@@ -1,7 +1,9 @@
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { type LayerAccess, needsUserFiles, readUserFiles, resolveUser } from "../oci/mod.ts";
+import type { LayerAccess } from "../oci/layered_fs.ts";
+import { needsUserFiles, readUserFiles } from "../oci/rootfs.ts";
+import { resolveUser } from "../oci/user.ts";
 import type { ContainerUser } from "./process_spec.ts";
 
 /**

@@ -1,6 +1,6 @@
+import { isProcessOf } from "../container/processes.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
-import { isProcessOf } from "../process_of.ts";
 import { PipedProcess, type PipedProcessOptions } from "./piped_process.ts";
 
 /** Maximum time to wait for a killed process to exit, in milliseconds. */

@@ -1,12 +1,13 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../lib/errors.ts";
+import { silentLog } from "../lib/log.ts";
+import { mergeEnv } from "../oci/spec.ts";
 import { ExecStartError, execStartError } from "./exec_error.ts";
 import { FifoReader, FifoWriter, MAX_PENDING_WRITE_BYTES } from "./fifo.ts";
 import { Libc } from "./libc.ts";
-import { silentLog } from "../lib/log.ts";
 import { LogFile } from "./log_file.ts";
 import { OUTPUT_HIGH_WATER_BYTES, OutputQueue } from "./output_queue.ts";
-import { execProcessSpec, MAX_EXEC_BYTES, mergeEnv } from "./process_spec.ts";
+import { execProcessSpec, MAX_EXEC_BYTES } from "./process_spec.ts";
 import { LogRotator } from "./rotator.ts";
 import { taskStdio } from "./stdio.ts";
 

@@ -1,6 +1,7 @@
 import { Buffer } from "node:buffer";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ExecOptions } from "../engine.ts";
+import { mergeEnv } from "../oci/spec.ts";
 
 /** Numeric ids of a container's user. */
 export interface ContainerUser {
@@ -44,16 +45,6 @@ export function execProcessSpec(base: ProcessSpec, options: ExecOptions, user?: 
   if (options.workingDirectory) spec.cwd = options.workingDirectory;
   if (user) spec.user = { uid: user.uid, gid: user.gid, additionalGids: [...user.groups] };
   return spec;
-}
-
-/**
- * Merges two lists of environment variables, `KEY=value`. A variable in `over` replaces the one with the same key in `under`, at
- * the same position.
- */
-export function mergeEnv(under: readonly string[], over: readonly string[]): string[] {
-  const byKey = new Map<string, string>();
-  for (const entry of [...under, ...over]) byKey.set(entry.split("=", 1)[0], entry);
-  return [...byKey.values()];
 }
 
 function check(options: ExecOptions): void {

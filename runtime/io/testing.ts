@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
-import { anyPack } from "@bufbuild/protobuf/wkt";
 import { create } from "@bufbuild/protobuf";
+import { anyPack } from "@bufbuild/protobuf/wkt";
 import { OptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts";
 import { startContainerd, type TestContainerd } from "../../tests/support/containerd.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { LogPart, ProcessSession } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
-import { LayerFiles } from "../oci/mod.ts";
+import { LayerFiles } from "../oci/layer_files.ts";
 import { ContainerIo } from "./container_io.ts";
 import { resolveContainerUser } from "./container_user.ts";
 import type { LogLimits } from "./log_window.ts";

@@ -163,6 +163,22 @@ export async function exists(path: string): Promise<boolean> {
   return await Deno.stat(path).catch(ignoreMissing) !== undefined;
 }
 
+/** Reports whether a path leads to a directory. */
+export async function isDirectory(path: string): Promise<boolean> {
+  return (await Deno.stat(path).catch(ignoreMissing))?.isDirectory ?? false;
+}
+
+/** Returns the names of a directory's subdirectories; none if it does not exist. */
+export async function directories(path: string): Promise<string[]> {
+  const names: string[] = [];
+  try {
+    for await (const entry of Deno.readDir(path)) if (entry.isDirectory) names.push(entry.name);
+  } catch (error) {
+    ignoreMissing(error);
+  }
+  return names;
+}
+
 /** Returns the text of a file; undefined if it does not exist. */
 export function readIfExists(path: string): Promise<string | undefined> {
   return Deno.readTextFile(path).catch(ignoreMissing);

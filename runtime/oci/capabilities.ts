@@ -1,3 +1,5 @@
+import type { SecurityOptions } from "../container_options.ts";
+
 /**
  * Capabilities of root in a container: Docker's default set without four that ordinary services do not need.
  * These are NET_RAW (raw and packet sockets, which allow spoofing), MKNOD (device nodes), AUDIT_WRITE (forged
@@ -104,4 +106,17 @@ function capabilitiesOf(text: string): readonly string[] {
 function fullName(text: string): string {
   const upper = text.toUpperCase();
   return upper.startsWith("CAP_") ? upper : `CAP_${upper}`;
+}
+
+/**
+ * Returns the first security option that requires a user namespace, for example `capability SYS_ADMIN`; undefined if there is none.
+ * Without the namespace, such an option could give the container control of the machine.
+ */
+export function userNamespaceNeed(
+  { capabilities, seccomp, appArmor }: SecurityOptions = {},
+): string | undefined {
+  const refused = refusedCapability(capabilities, { hasHostUsers: true });
+  if (refused !== undefined) return `capability ${refused.name.slice("CAP_".length)}`;
+  if (seccomp !== undefined) return "a seccomp profile of its own";
+  return appArmor === undefined ? undefined : "an AppArmor profile of its own";
 }

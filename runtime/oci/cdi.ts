@@ -1,6 +1,6 @@
 import type { DeviceRequest } from "../engine.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
-import type { SpecHook, SpecMount } from "./spec_types.ts";
+import type { SpecHook, SpecMount } from "./spec.ts";
 
 /** Standard directories of Container Device Interface (CDI) specifications. Later directories take precedence. */
 export const CDI_DIRS: readonly string[] = ["/etc/cdi", "/var/run/cdi"];

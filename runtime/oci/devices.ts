@@ -1,7 +1,8 @@
 import { posix } from "node:path";
 import type { DeviceRequest } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import type { SpecMount, SpecResources } from "./spec_types.ts";
+import { cdiChanges, isCdiName } from "./cdi.ts";
+import { DEFAULT_DEVICES, mergeEnv, type RuntimeSpec, type SpecMount, type SpecResources } from "./spec.ts";
 
 /** Maximum number of device files of a container. */
 export const MAX_DEVICE_FILES = 256;
@@ -9,6 +10,38 @@ export const MAX_DEVICE_FILES = 256;
 /** Mount options of device files. All other bind mounts have the option `nodev`. */
 const OPTIONS = ["bind", "rprivate", "nosuid", "noexec"];
 const PERMISSIONS = { r: 0o4, w: 0o2 } as const;
+
+/** Returns a container's spec with the given devices added. Throws `precondition` for a device that this machine cannot provide. */
+export async function withDevices(
+  spec: RuntimeSpec,
+  devices: readonly DeviceRequest[] = [],
+  options: { hasUserNamespace: boolean; cdiDirs?: readonly string[] },
+): Promise<RuntimeSpec> {
+  if (devices.length === 0) return spec;
+  const { process } = spec;
+  const cdi = await cdiChanges(devices.map(({ source }) => source).filter(isCdiName), options.cdiDirs);
+  const plain = devices.filter(({ source }) => !isCdiName(source));
+  const mounts = [...spec.mounts, ...await deviceMounts([...plain, ...cdi.devices], options), ...cdi.mounts];
+  const additionalGids = [...new Set([...process.user.additionalGids, ...cdi.additionalGids])];
+  return await withDeviceRules({
+    ...spec,
+    process: { ...process, env: mergeEnv(process.env, cdi.env), user: { ...process.user, additionalGids } },
+    mounts,
+    ...(Object.keys(cdi.hooks).length > 0 && { hooks: cdi.hooks }),
+  });
+}
+
+/**
+ * Returns a container's spec with cgroup rules for its devices. Call it before each start, because device numbers can
+ * change at a reboot. Throws `precondition` if the machine no longer has a device.
+ */
+export async function withDeviceRules<S extends Pick<RuntimeSpec, "mounts" | "linux">>(spec: S): Promise<S> {
+  const rules = await deviceRules(spec.mounts ?? []);
+  if (rules.length === 0) return spec;
+  const { linux } = spec;
+  const devices = [...DEFAULT_DEVICES, ...rules];
+  return { ...spec, linux: { ...linux, resources: { ...linux.resources, devices } } };
+}
 
 /**
  * Returns the bind mounts of a container's device files. Throws `precondition` for a device that does not exist.

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { HostSpecBuilder } from "./builder.ts";
+import { HostSpecBuilder } from "./mod.ts";
 import { readUserFiles } from "./rootfs.ts";
 import { LayerFiles } from "./layer_files.ts";
 

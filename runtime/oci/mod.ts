@@ -1,15 +1,234 @@
-/** Converts an image configuration and a workload's request to an OCI runtime spec. */
-export { HostSpecBuilder, type HostSpecBuilderOptions, type SpecInput } from "./builder.ts";
-export { CONTAINER_CAPABILITIES } from "./capabilities.ts";
-export { type CgroupInfo, type CgroupMode, readCgroupInfo } from "./cgroup.ts";
-export { userNamespaceNeed } from "./confinement.ts";
-export { type ImageProcess, parseImageConfig } from "./image_config.ts";
-export type { HostFiles } from "./mounts.ts";
-export { needsUserFiles, readUserFiles, snapshotLayers, type SnapshotMount } from "./rootfs.ts";
-export type { Architecture } from "./seccomp.ts";
-export { buildSpec, type SpecContext, type SpecRequest } from "./spec.ts";
-export type { RuntimeSpec, SpecMount } from "./spec_types.ts";
-export { inUserNamespace } from "./user_namespace.ts";
-export { resolveUser, type UserFiles } from "./user.ts";
-export { LayerFiles } from "./layer_files.ts";
-export { findLayeredDirectory, type LayerAccess } from "./layered_fs.ts";
+/**
+ * Builds the OCI runtime spec of a container. `spec.ts` derives it from the image and the options, without I/O.
+ * The builder here adds what needs this machine: its cgroups, devices and AppArmor, the users of the image,
+ * and the files that are mounted in /etc.
+ */
+
+import { isDeepStrictEqual } from "node:util";
+import type { ContainerSpec } from "../engine.ts";
+import { directories, removeAll } from "../lib/files.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { AppArmor } from "./apparmor.ts";
+import { type BlockDevice, blockDeviceOf, type CgroupInfo, readCgroupInfo } from "./cgroup.ts";
+import { withDeviceRules, withDevices } from "./devices.ts";
+import { type HostFileOptions, hostFilePaths, writeHostFiles } from "./host_files.ts";
+import { parseImageConfig, withProcessOptions } from "./image_config.ts";
+import type { LayerAccess } from "./layered_fs.ts";
+import { needsUserFiles, readUserFiles, snapshotLayers, type SnapshotMount } from "./rootfs.ts";
+import type { Architecture } from "./seccomp.ts";
+import { buildSpec, openFilesLimit, renewedResources, type RuntimeSpec, type SpecMount } from "./spec.ts";
+import { resolveUser } from "./user.ts";
+
+/** Paths of statically linked init programs: Debian's packages catatonit and tini, Docker, Podman. */
+const INIT_PROGRAMS = [
+  "/usr/bin/catatonit",
+  "/usr/bin/tini-static",
+  "/usr/bin/docker-init",
+  "/usr/libexec/docker/docker-init",
+  "/usr/libexec/podman/catatonit",
+];
+
+/** Input of {@linkcode HostSpecBuilder.build}. */
+export interface SpecInput {
+  container: ContainerSpec;
+  /** The `config` object of the image configuration. */
+  image: { name: string; config: unknown };
+  netnsPath: string;
+  /** The container's IPv4 address, for /etc/hosts. */
+  address?: string;
+  /** Address at which the container reaches the host. */
+  gateway?: string;
+  /** Host uid and gid of the container's root; absent without a user namespace. */
+  firstHostId?: number;
+  /** Mounts of the container's snapshot. The image's /etc/passwd and /etc/group are read from the snapshot's layers. */
+  mounts: readonly SnapshotMount[];
+  /** Mounts in addition to the default ones, such as volumes. */
+  ownMounts?: readonly SpecMount[];
+  /** Directory for the files that are mounted into the container, if the caller provides and removes it. */
+  filesDir?: string;
+}
+
+/** Result of {@linkcode HostSpecBuilder.build}. */
+export interface BuiltSpec {
+  spec: Record<string, unknown>;
+}
+
+export interface HostSpecBuilderOptions {
+  /** Absolute path of the directory for files that are mounted into containers, such as resolv.conf. */
+  dir: string;
+  containerdNamespace: string;
+  /** CPU architecture in Deno's notation; this machine's by default. */
+  architecture?: string;
+  layerFiles: LayerAccess;
+  /** Default name servers of containers; empty or absent means the host's. */
+  dns?: readonly string[];
+  /** Directories of Container Device Interface (CDI) specifications; the standard ones by default. */
+  cdiDirs?: readonly string[];
+}
+
+/**
+ * Builds OCI specs for this machine. Determines the machine's properties, reads the image's users, and writes the files that are
+ * mounted into the container. These files remain in `<dir>/<id>` until {@linkcode release}.
+ */
+export class HostSpecBuilder {
+  readonly #dir: string;
+  readonly #containerdNamespace: string;
+  readonly #architecture: string;
+  readonly #layerFiles: LayerAccess;
+  readonly #dns: readonly string[] | undefined;
+  readonly #cdiDirs: readonly string[] | undefined;
+  readonly #appArmor = new AppArmor();
+  /** Known after the first container; the kernel cannot change them later. */
+  #cgroupInfo: CgroupInfo | undefined;
+
+  constructor(options: HostSpecBuilderOptions) {
+    this.#dir = options.dir;
+    this.#layerFiles = options.layerFiles;
+    this.#dns = options.dns;
+    this.#cdiDirs = options.cdiDirs;
+    this.#containerdNamespace = options.containerdNamespace;
+    this.#architecture = options.architecture ?? Deno.build.arch;
+  }
+
+  /**
+   * Builds the spec and writes the container's files. Throws `invalid` for an invalid image or request, and `precondition` if the
+   * machine does not meet a requirement.
+   */
+  async build(input: SpecInput): Promise<BuiltSpec> {
+    const { container, netnsPath } = input;
+    const image = withProcessOptions(
+      parseImageConfig(input.image.name, input.image.config),
+      container.process,
+    );
+    const user = resolveUser(
+      image.user,
+      await readUserFiles(input.mounts, {
+        isNeeded: needsUserFiles(image.user),
+        layerFiles: this.#layerFiles,
+      }),
+    );
+    const dir = input.filesDir ?? `${this.#dir}/${container.id}`;
+    const spec = buildSpec(image, container, {
+      hostFiles: hostFilePaths(dir),
+      architecture: this.#checkArchitecture(),
+      cgroup: await this.#cgroup(container.id),
+      containerdNamespace: this.#containerdNamespace,
+      user,
+      netnsPath,
+      maxOpenFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
+      disks: container.diskBytesPerSecond === undefined ? undefined : await disksOf(input.mounts),
+      appArmorProfile: await this.#appArmor.profile(container.security?.appArmor),
+      kernel: Deno.osRelease(),
+      initProgram: container.process?.hasInit ? await findInitProgram() : undefined,
+    });
+    const { hostname, dns, extraHosts } = container;
+    const { address, gateway, firstHostId } = input;
+    await this.#writeHostFiles({ dir, hostname, address, extraHosts, gateway, dns, firstHostId });
+    const whole = { ...spec, mounts: withMounts(spec.mounts, input.ownMounts) };
+    const hasUserNamespace = firstHostId !== undefined;
+    return {
+      spec: { ...await withDevices(whole, container.devices, { hasUserNamespace, cdiDirs: this.#cdiDirs }) },
+    };
+  }
+
+  /**
+   * Returns a container's spec for a restart, with the current device numbers and cgroup settings, which can change at a reboot.
+   * `mounts` are those of the container's snapshot. Throws `precondition` if the machine no longer has a device.
+   */
+  async renew(
+    id: string,
+    stored: Record<string, unknown>,
+    mounts: readonly SnapshotMount[],
+  ): Promise<Record<string, unknown>> {
+    const spec = await withDeviceRules(stored as unknown as RuntimeSpec);
+    const { linux } = spec;
+    const disks = linux.resources.blockIO === undefined ? undefined : await disksOf(mounts);
+    const resources = renewedResources(linux.resources, { cgroup: await this.#cgroup(id), disks });
+    return { ...spec, linux: { ...linux, resources } };
+  }
+
+  /**
+   * Prepares the restart of a container. Rewrites its files, in case its address or the host's name servers have changed. Reloads
+   * the AppArmor profile if a reboot has removed it. `dir` is {@linkcode SpecInput.filesDir}.
+   */
+  async refresh(id: string, options: Omit<HostFileOptions, "dir"> & { dir?: string }): Promise<void> {
+    await this.#appArmor.profile();
+    await this.#writeHostFiles({ dir: `${this.#dir}/${id}`, ...options });
+  }
+
+  /** Returns the paths of a container's files. They do not exist if it has a {@linkcode SpecInput.filesDir}. */
+  files(id: string): string[] {
+    return Object.values(hostFilePaths(`${this.#dir}/${id}`));
+  }
+
+  #writeHostFiles(options: HostFileOptions): Promise<void> {
+    return writeHostFiles({ ...options, dns: options.dns?.length ? options.dns : this.#dns });
+  }
+
+  /** Removes the files of a removed container. Idempotent. */
+  async release(id: string): Promise<void> {
+    await removeAll(`${this.#dir}/${id}`);
+  }
+
+  /**
+   * Removes the files of all containers except those in `live`, which must include containers that are being created. Returns the
+   * number of containers whose files were removed.
+   */
+  async collectGarbage(live: ReadonlySet<string>): Promise<number> {
+    const stale = (await directories(this.#dir)).filter((id) => !live.has(id));
+    for (const id of stale) await this.release(id);
+    return stale.length;
+  }
+
+  #checkArchitecture(): Architecture {
+    if (this.#architecture === "x86_64" || this.#architecture === "aarch64") return this.#architecture;
+    throw new RuntimeError(
+      "precondition",
+      `Cannot build a spec for "${this.#architecture}": there is no system call filter for it`,
+    );
+  }
+
+  async #cgroup(id: string): Promise<CgroupInfo> {
+    const cgroup = this.#cgroupInfo ??= await readCgroupInfo();
+    if (cgroup) return cgroup;
+    throw new RuntimeError("precondition", `Cannot build the spec of "${id}": no cgroups are mounted`);
+  }
+}
+
+/**
+ * Returns the disks with the layers of a root file system: two if the container has a file system of its own. Throws `precondition` if
+ * they cannot be determined.
+ */
+async function disksOf(mounts: readonly SnapshotMount[]): Promise<BlockDevice[]> {
+  const layers = snapshotLayers(mounts);
+  if (layers === undefined) {
+    throw new RuntimeError("precondition", "Cannot limit I/O: containerd's snapshotter has no directories");
+  }
+  const [top, bottom] = await Promise.all([layers[0], layers.at(-1)!].map(blockDeviceOf));
+  return isDeepStrictEqual(top, bottom) ? [top] : [top, bottom];
+}
+
+/**
+ * Inserts the container's own mounts before the bind mounts of single files such as /etc/hosts. Otherwise, a volume at /etc would
+ * hide these files. A default mount is omitted if the container has its own mount at the same path.
+ */
+function withMounts(mounts: readonly SpecMount[], own: readonly SpecMount[] = []): SpecMount[] {
+  // The mount of a parent directory must come first.
+  const ordered = own.toSorted((a, b) => a.destination < b.destination ? -1 : 1);
+  const targets = new Set(own.map(({ destination }) => destination));
+  const isKept = ({ destination }: SpecMount) => !targets.has(destination);
+  const files = mounts.findIndex(({ type }) => type === "bind");
+  return [...mounts.slice(0, files).filter(isKept), ...ordered, ...mounts.slice(files).filter(isKept)];
+}
+
+/** Returns the path of this machine's init program for containers. Throws `precondition` if there is none. */
+async function findInitProgram(): Promise<string> {
+  for (const path of INIT_PROGRAMS) {
+    const info = await Deno.stat(path).catch(() => undefined); // not installed
+    if (info?.isFile) return path;
+  }
+  throw new RuntimeError(
+    "precondition",
+    "Cannot add an init process: this node has neither catatonit nor tini (apt-get install catatonit)",
+  );
+}

@@ -1,25 +1,24 @@
 import assert from "node:assert/strict";
 import { CONTAINER_CAPABILITIES } from "./capabilities.ts";
 import { cgroupMode, unifiedSwapAccounting } from "./cgroup.ts";
-import { hostsFile } from "./host_files.ts";
+import { containerResolvConf, hostsFile } from "./host_files.ts";
 import { inUserNamespace } from "./user_namespace.ts";
-import type { RuntimeSpec } from "./spec_types.ts";
-import { parseImageConfig } from "./image_config.ts";
-import { type LayerFile, LayerFiles } from "./layer_files.ts";
-import { MAX_FILE_BYTES, readLayeredFile } from "./layered_fs.ts";
-import { openFilesLimit } from "./open_files.ts";
-import { HOST_GATEWAY } from "../engine.ts";
-import { containerResolvConf } from "./resolv_conf.ts";
-import { renewedResources } from "./resources.ts";
-import { snapshotLayers } from "./rootfs.ts";
-import { type Architecture, defaultSeccomp } from "./seccomp.ts";
 import {
   buildSpec,
   MAX_ARGUMENT_BYTES,
   MIN_MEMORY_BYTES,
+  type OciOptions,
+  openFilesLimit,
+  renewedResources,
+  type RuntimeSpec,
   type SpecContext,
-  type SpecRequest,
 } from "./spec.ts";
+import { parseImageConfig } from "./image_config.ts";
+import { type LayerFile, LayerFiles } from "./layer_files.ts";
+import { MAX_FILE_BYTES, readLayeredFile } from "./layered_fs.ts";
+import { HOST_GATEWAY } from "../engine.ts";
+import { snapshotLayers } from "./rootfs.ts";
+import { type Architecture, defaultSeccomp } from "./seccomp.ts";
 import { parseSeccompProfile, seccompFilter } from "./seccomp_profile.ts";
 import { resolveUser } from "./user.ts";
 
@@ -30,7 +29,7 @@ const IMAGE = parseImageConfig("test", {
   WorkingDir: "/srv",
 });
 
-const REQUEST: SpecRequest = {
+const REQUEST: OciOptions = {
   id: "c1",
   milliCpus: 1500,
   memoryBytes: 512 << 20,
@@ -105,7 +104,7 @@ Deno.test("limits apply to the right disk after a reboot, and with another cgrou
 });
 
 Deno.test("invalid requests are rejected with the reason", () => {
-  const cases: [Partial<SpecRequest>, RegExp][] = [
+  const cases: [Partial<OciOptions>, RegExp][] = [
     [{ id: "../x" }, /not a plain name/],
     [{ milliCpus: 0 }, /CPU thousandths/],
     [{ milliCpus: NaN }, /CPU thousandths/],

@@ -1,4 +1,17 @@
-import type { SpecSeccomp, SpecSyscall } from "./spec_types.ts";
+export interface SpecSeccomp {
+  defaultAction: string;
+  defaultErrnoRet?: number;
+  architectures: string[];
+  syscalls: SpecSyscall[];
+}
+
+/** A rule of a seccomp filter. */
+export interface SpecSyscall {
+  names: string[];
+  action: string;
+  errnoRet?: number;
+  args?: { index: number; value: number; valueTwo?: number; op: string }[];
+}
 
 /** CPU architectures that have a seccomp profile, as in `uname -m`. */
 export type Architecture = "x86_64" | "aarch64";

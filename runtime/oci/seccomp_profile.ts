@@ -1,5 +1,4 @@
-import type { SpecSeccomp, SpecSyscall } from "./spec_types.ts";
-import type { Architecture } from "./seccomp.ts";
+import type { Architecture, SpecSeccomp, SpecSyscall } from "./seccomp.ts";
 
 /** Maximum size of a seccomp profile, bytes; Docker's own has 16 KiB. */
 export const MAX_SECCOMP_BYTES = 65_536;

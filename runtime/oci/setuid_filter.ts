@@ -1,4 +1,4 @@
-import type { SpecSeccomp, SpecSyscall } from "./spec_types.ts";
+import type { SpecSeccomp, SpecSyscall } from "./seccomp.ts";
 
 const ALLOW = "SCMP_ACT_ALLOW";
 const [ENOSYS, EOPNOTSUPP] = [38, 95];

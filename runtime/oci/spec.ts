@@ -1,19 +1,13 @@
-import type { SecurityOptions, Ulimit } from "../engine.ts";
+import type { SecurityOptions, Ulimit } from "../container_options.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { mergeEnv } from "../io/process_spec.ts";
+import type { BlockDevice, CgroupInfo } from "./cgroup.ts";
 import { addedCapabilities, CONTAINER_CAPABILITIES } from "./capabilities.ts";
-import type { BlockDevice } from "./block_device.ts";
-import type { CgroupInfo } from "./cgroup.ts";
 import type { ImageProcess } from "./image_config.ts";
-import { INIT_PATH } from "./init_program.ts";
-import { containerMounts, type HostFiles, MASKED_PATHS, READONLY_PATHS } from "./mounts.ts";
-import { OPEN_FILES_SOFT } from "./open_files.ts";
-import { type ResourceLimits, resources } from "./resources.ts";
 import { type Architecture, defaultSeccomp } from "./seccomp.ts";
 import { parseSeccompProfile, seccompFilter } from "./seccomp_profile.ts";
-import { DEFAULT_SYSCTLS } from "./sysctls.ts";
-import { rlimit } from "./ulimits.ts";
-import type { RuntimeSpec, SpecProcess, SpecSeccomp, SpecUser } from "./spec_types.ts";
+import type { ProcessOptions } from "../container_options.ts";
+import type { SpecSeccomp } from "./seccomp.ts";
+import type { SpecUser } from "./user.ts";
 
 /** Minimum memory limit of a container, in bytes. runc's init process cannot start with less. */
 export const MIN_MEMORY_BYTES = 6 << 20;
@@ -28,28 +22,92 @@ const OOM_SCORE_ADJ = 100;
 export const MAX_ARGUMENT_BYTES = 1 << 20;
 
 /** PATH of a container whose image does not set it. */
-export const DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/** Settings of a workload that affect its spec. */
-export interface SpecRequest extends ResourceLimits {
+/** Default size of /dev/shm, bytes, as in Docker. */
+export const DEFAULT_SHM_BYTES = 67_108_864;
+
+/** Period of the CPU quota, microseconds; the kernel's default. */
+const CPU_PERIOD_US = 100_000;
+
+/** Minimum CPU quota that the kernel accepts, microseconds. */
+const MIN_CPU_QUOTA_US = 1_000;
+
+/** CPU quota that means no limit. */
+const UNLIMITED = -1;
+
+/** Minimum CPU weight (`cpu.shares`) that the kernel accepts. */
+const MIN_CPU_SHARES = 2;
+/** Maximum CPU weight (`cpu.shares`) that the kernel accepts. */
+const MAX_CPU_SHARES = 262_144;
+/** Maximum CPU weight of cgroup v2 (`cpu.weight`) that the kernel accepts. */
+const MAX_CPU_WEIGHT = 10_000;
+
+/** Names of Linux's resource limits, in lower case without `RLIMIT_`. */
+const ULIMIT_NAMES =
+  "as core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime sigpending stack"
+    .split(" ");
+
+/**
+ * Value for an unlimited resource (`RLIM_INFINITY`). The kernel's value is 2^64 - 1, which JavaScript rounds up to 2^64. Runtimes
+ * reject the rounded value, so `anyJson` writes the exact one.
+ */
+const RLIM_INFINITY = 2 ** 64;
+
+/** Soft limit of open files per process of a container. */
+const OPEN_FILES_SOFT = 1024;
+/** Maximum hard limit of open files per process of a container. */
+const OPEN_FILES_HARD = 1_048_576;
+
+/** Value of `net.ipv4.ping_group_range` that includes all groups. */
+export const ALL_GROUPS = "0 2147483647";
+
+/**
+ * Default kernel parameters of a container's network namespace. They allow unprivileged users to bind ports below 1024
+ * and to ping without CAP_NET_RAW.
+ */
+const DEFAULT_SYSCTLS: Readonly<Record<string, string>> = {
+  "net.ipv4.ip_unprivileged_port_start": "0",
+  "net.ipv4.ping_group_range": ALL_GROUPS,
+};
+
+/**
+ * Path at which the init program is mounted in containers. /dev is a tmpfs, so the mount point adds no file to the container's
+ * layer.
+ */
+const INIT_PATH = "/dev/init";
+
+/** The options of a container that take effect in its OCI runtime spec. `ContainerSpec` adds the others. */
+export interface OciOptions {
   id: string;
+  hostname: string;
+  /** Environment variables as `KEY=value`. They override variables of the image with the same name. */
+  env: readonly string[];
+  /** Arguments that replace the image's Cmd. If empty, the image's Cmd is used. */
+  args: readonly string[];
+  process?: ProcessOptions;
+  security?: SecurityOptions;
+  tty: boolean;
+  /** CPU allocation, in thousandths of a CPU. */
+  milliCpus: number;
+  /** Whether the container may use more CPU time than `milliCpus` while CPUs are idle. */
+  usesIdleCpus?: boolean;
+  memoryBytes: number;
+  /** Size below which the kernel reclaims the container's memory only as a last resort. None by default. */
+  memoryReservationBytes?: number;
+  /** Size of /dev/shm, bytes; {@linkcode DEFAULT_SHM_BYTES} by default. */
+  shmBytes?: number;
+  pidsLimit: number;
   /**
    * Soft and hard limit of open files per process. By default, the soft limit is 1,024, and programs can raise it to
-   * `SpecContext.maxOpenFiles`.
+   * {@linkcode SpecContext.maxOpenFiles}.
    */
   openFilesLimit?: number;
-  /** `KEY=value` entries that override the image's. */
-  env: readonly string[];
-  /** Arguments that replace the image's `Cmd`; if empty, `Cmd` is used. */
-  args: readonly string[];
-  tty: boolean;
-  hostname: string;
-  /** Size of /dev/shm, bytes; 64 MiB by default. */
-  shmBytes?: number;
-  security?: SecurityOptions;
+  /** Disk throughput limit for reads and for writes, bytes per second; unlimited by default. */
+  diskBytesPerSecond?: number;
   /** Resource limits of each process. `nofile` overrides `openFilesLimit`. */
   ulimits?: readonly Ulimit[];
-  /** Kernel parameters in addition to the default ones. */
+  /** Kernel parameters (sysctls) of the container's namespaces, in addition to the default ones. */
   sysctls?: Readonly<Record<string, string>>;
 }
 
@@ -74,11 +132,18 @@ export interface SpecContext {
   initProgram?: string;
 }
 
+/** Host paths of the files that are mounted over the image's /etc/resolv.conf, /etc/hosts and /etc/hostname. */
+export interface HostFiles {
+  resolvConf: string;
+  hosts: string;
+  hostname: string;
+}
+
 /**
  * Builds the OCI runtime spec of a container from the image configuration, the workload's settings and the
  * machine's properties. Throws `invalid` if there is no command or a limit is invalid.
  */
-export function buildSpec(image: ImageProcess, request: SpecRequest, context: SpecContext): RuntimeSpec {
+export function buildSpec(image: ImageProcess, request: OciOptions, context: SpecContext): RuntimeSpec {
   check(request, context);
   const args = [...image.entrypoint, ...request.args.length > 0 ? request.args : image.cmd];
   if (args.length === 0 || args[0] === "") {
@@ -135,17 +200,130 @@ export function buildSpec(image: ImageProcess, request: SpecRequest, context: Sp
   };
 }
 
+/** Returns the default mounts of a container; `shmBytes` is the size of /dev/shm. */
+function containerMounts(
+  { hostFiles, initProgram }: { hostFiles: HostFiles; initProgram?: string },
+  shmBytes = DEFAULT_SHM_BYTES,
+): SpecMount[] {
+  const noExec = ["nosuid", "noexec", "nodev"];
+  const mount = (destination: string, type: string, options: string[], source = type): SpecMount => ({
+    destination,
+    type,
+    source,
+    options,
+  });
+  // The files can be on a file system such as /run, whose options a user namespace may not clear.
+  const bind = (destination: string, source: string) =>
+    mount(destination, "bind", ["bind", "rprivate", ...noExec], source);
+  return [
+    mount("/proc", "proc", noExec),
+    mount("/dev", "tmpfs", ["nosuid", "strictatime", "mode=755", "size=65536k"]),
+    mount("/dev/pts", "devpts", ["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"]),
+    mount("/dev/shm", "tmpfs", [...noExec, "mode=1777", `size=${Math.ceil(shmBytes / 1024)}k`], "shm"),
+    mount("/dev/mqueue", "mqueue", noExec),
+    mount("/sys", "sysfs", [...noExec, "ro"]),
+    mount("/sys/fs/cgroup", "cgroup", [...noExec, "relatime", "ro"]),
+    bind("/etc/resolv.conf", hostFiles.resolvConf),
+    bind("/etc/hosts", hostFiles.hosts),
+    bind("/etc/hostname", hostFiles.hostname),
+    ...initProgram === undefined
+      ? []
+      : [mount(INIT_PATH, "bind", ["bind", "rprivate", "ro", "nosuid", "nodev"], initProgram)],
+  ];
+}
+
+/**
+ * Returns the cgroup settings for a container's limits. The CPU quota is the limit of its CPU time. The CPU shares are its weight
+ * while containers compete for CPUs. `disks` have the container's files, and are required for a throughput limit.
+ */
+function resources(
+  limits: OciOptions,
+  { cgroup, disks }: { cgroup: CgroupInfo; disks?: readonly BlockDevice[] },
+): SpecResources {
+  const shares = Math.min(
+    Math.max(Math.round(limits.milliCpus * 1024 / 1000), MIN_CPU_SHARES),
+    MAX_CPU_SHARES,
+  );
+  const quota = Math.round(limits.milliCpus * CPU_PERIOD_US / 1000);
+  const memory: SpecResources["memory"] = { limit: limits.memoryBytes };
+  if (limits.memoryReservationBytes !== undefined) memory.reservation = limits.memoryReservationBytes;
+  // This limit covers memory and swap together. With the same value as the memory limit, it disables swap.
+  if (cgroup.hasSwapAccounting) memory.swap = limits.memoryBytes;
+  return {
+    devices: DEFAULT_DEVICES.map((device) => ({ ...device })),
+    memory,
+    cpu: {
+      shares,
+      quota: limits.usesIdleCpus ? UNLIMITED : Math.max(quota, MIN_CPU_QUOTA_US),
+      period: CPU_PERIOD_US,
+    },
+    pids: { limit: limits.pidsLimit },
+    ...(limits.diskBytesPerSecond !== undefined && disks &&
+      { blockIO: throttle(disks, limits.diskBytesPerSecond) }),
+    ...(cgroup.mode === "v2" && { unified: unifiedSettings(shares) }),
+  };
+}
+
+/**
+ * Returns a container's cgroup settings for its next start. After a reboot, the device number of the disk and the version of the
+ * cgroups can differ.
+ */
+export function renewedResources(
+  { unified: _, ...before }: SpecResources,
+  { cgroup, disks }: { cgroup: CgroupInfo; disks?: readonly BlockDevice[] },
+): SpecResources {
+  const [limit] = before.blockIO?.throttleReadBpsDevice ?? [];
+  return {
+    ...before,
+    ...(limit !== undefined && disks && { blockIO: throttle(disks, limit.rate) }),
+    ...(cgroup.mode === "v2" && { unified: unifiedSettings(before.cpu.shares) }),
+  };
+}
+
+/**
+ * Returns settings that only cgroup v2 has. The CPU weight is proportional to the shares. runc 1.3.2 and later would derive one from the
+ * shares that is not, so that a container with twice the CPUs of another would get only 1.7 times its CPU time.
+ */
+function unifiedSettings(shares: number): SpecResources["unified"] {
+  return { "cpu.weight": `${Math.max(1, Math.round(shares * MAX_CPU_WEIGHT / MAX_CPU_SHARES))}` };
+}
+
+function throttle(disks: readonly BlockDevice[], rate: number): SpecResources["blockIO"] {
+  const limits = () => disks.map(({ major, minor }) => ({ major, minor, rate }));
+  return { throttleReadBpsDevice: limits(), throttleWriteBpsDevice: limits() };
+}
+
 /**
  * Returns the resource limits of each process. They always include a limit of open files. If the request does not set it, programs
  * can raise their soft limit to `maxOpenFiles`.
  */
 function ulimitsOf(
-  { openFilesLimit, ulimits = [] }: SpecRequest,
+  { openFilesLimit, ulimits = [] }: OciOptions,
   { maxOpenFiles }: SpecContext,
 ): readonly Ulimit[] {
   if (ulimits.some(({ name }) => name === "nofile")) return ulimits;
   const soft = openFilesLimit ?? Math.min(OPEN_FILES_SOFT, maxOpenFiles);
   return [{ name: "nofile", soft, hard: openFilesLimit ?? maxOpenFiles }, ...ulimits];
+}
+
+/** Converts a resource limit to an entry of `process.rlimits` in an OCI runtime spec. */
+function rlimit({ name, soft, hard }: Ulimit): { type: string; soft: number; hard: number } {
+  const value = (limit: number) => limit === Infinity ? RLIM_INFINITY : limit;
+  return { type: `RLIMIT_${name.toUpperCase()}`, soft: value(soft), hard: value(hard) };
+}
+
+/** Reports whether Linux has a resource limit with this name. */
+export function isUlimit(name: string): boolean {
+  return ULIMIT_NAMES.includes(name);
+}
+
+/**
+ * Returns the hard limit of open files for containers: the agent's own hard limit, but at most {@linkcode OPEN_FILES_HARD}. The
+ * agent would need CAP_SYS_RESOURCE to exceed its own limit. `limits` is the content of `/proc/self/limits`.
+ */
+export function openFilesLimit(limits: string): number {
+  const hard = /^Max open files\s+\S+\s+(\d+)/m.exec(limits)?.[1];
+  return hard === undefined ? OPEN_FILES_HARD : Math.min(Number(hard), OPEN_FILES_HARD);
 }
 
 /**
@@ -175,7 +353,7 @@ function seccompOf(
   return defaultSeccomp({ architecture, capabilities, hasAppArmor });
 }
 
-function check(request: SpecRequest, { maxOpenFiles }: SpecContext): void {
+function check(request: OciOptions, { maxOpenFiles }: SpecContext): void {
   const refuse = (reason: string) => {
     throw invalid(request.id, reason);
   };
@@ -211,4 +389,122 @@ function argumentBytes(texts: readonly string[]): number {
 
 function invalid(id: string, reason: string): RuntimeError {
   return new RuntimeError("invalid", `Cannot build the spec of "${id.slice(0, 64)}": ${reason}`);
+}
+
+/**
+ * Merges two lists of environment variables, `KEY=value`. A variable in `over` replaces the one with the same key in `under`, at
+ * the same position.
+ */
+export function mergeEnv(under: readonly string[], over: readonly string[]): string[] {
+  const byKey = new Map<string, string>();
+  for (const entry of [...under, ...over]) byKey.set(entry.split("=", 1)[0], entry);
+  return [...byKey.values()];
+}
+
+/** Paths in /proc and /sys that are hidden from containers, because they expose or affect the machine. */
+const MASKED_PATHS: readonly string[] = [
+  "/proc/acpi",
+  "/proc/asound",
+  "/proc/interrupts",
+  "/proc/kcore",
+  "/proc/keys",
+  "/proc/latency_stats",
+  "/proc/sched_debug",
+  "/proc/scsi",
+  "/proc/timer_list",
+  "/proc/timer_stats",
+  "/sys/devices/virtual/powercap",
+  "/sys/firmware",
+];
+
+/** Paths in /proc that are read-only in containers. */
+const READONLY_PATHS: readonly string[] = [
+  "/proc/bus",
+  "/proc/fs",
+  "/proc/irq",
+  "/proc/sys",
+  "/proc/sysrq-trigger",
+];
+
+/**
+ * Permitted devices: null, zero, full, random, urandom, tty, console, ptmx, pts/*. These are the devices that
+ * the runtime creates in /dev.
+ */
+export const DEFAULT_DEVICES: SpecResources["devices"] = [
+  { allow: false, access: "rwm" },
+  ...[[1, 3], [1, 5], [1, 7], [1, 8], [1, 9], [5, 0], [5, 1], [5, 2]].map(([major, minor]) => ({
+    allow: true,
+    type: "c",
+    major,
+    minor,
+    access: "rwm",
+  })),
+  { allow: true, type: "c", major: 136, access: "rwm" },
+];
+
+/** The fields of an OCI runtime spec (1.0.2) that containers use, with their JSON names. */
+export interface RuntimeSpec {
+  ociVersion: string;
+  process: SpecProcess;
+  root: { path: string; readonly: boolean };
+  hostname: string;
+  mounts: SpecMount[];
+  linux: SpecLinux;
+  /** Hooks by the stage of the container's lifecycle, such as `createContainer`. */
+  hooks?: Record<string, SpecHook[]>;
+}
+
+/** A program that the runtime runs at a stage of the container's lifecycle. */
+export interface SpecHook {
+  path: string;
+  args?: string[];
+  env?: string[];
+  timeout?: number;
+}
+
+/** The container's main process, which runs as PID 1. */
+export interface SpecProcess {
+  terminal: boolean;
+  user: SpecUser;
+  args: string[];
+  env: string[];
+  cwd: string;
+  capabilities:
+    & Record<"bounding" | "effective" | "permitted", string[]>
+    & Partial<Record<"inheritable" | "ambient", string[]>>;
+  rlimits: { type: string; hard: number; soft: number }[];
+  noNewPrivileges: boolean;
+  oomScoreAdj: number;
+  apparmorProfile?: string;
+}
+
+export interface SpecMount {
+  destination: string;
+  type: string;
+  source: string;
+  options: string[];
+}
+
+export interface SpecLinux {
+  resources: SpecResources;
+  cgroupsPath: string;
+  namespaces: { type: string; path?: string }[];
+  seccomp?: SpecSeccomp;
+  sysctl: Record<string, string>;
+  maskedPaths: string[];
+  readonlyPaths: string[];
+}
+
+/** Cgroup limits. */
+export interface SpecResources {
+  devices: { allow: boolean; type?: string; major?: number; minor?: number; access: string }[];
+  memory: { limit: number; swap?: number; reservation?: number };
+  cpu: { shares: number; quota: number; period: number };
+  pids: { limit: number };
+  blockIO?: Record<
+    "throttleReadBpsDevice" | "throttleWriteBpsDevice",
+    { major: number; minor: number; rate: number }[]
+  >;
+  /** Files of cgroup v2 and their contents. They take precedence over the other limits. */
+  unified?: Record<string, string>;
 }

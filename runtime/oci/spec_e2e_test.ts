@@ -7,9 +7,9 @@ import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerSpec } from "../engine.ts";
 import { silentLog } from "../lib/log.ts";
 import { ContainerNetworks } from "../network/mod.ts";
-import { HostSpecBuilder } from "./builder.ts";
-import { LayerFiles } from "./layer_files.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
+import { LayerFiles } from "./layer_files.ts";
+import { HostSpecBuilder } from "./mod.ts";
 
 const MIB = 1 << 20;
 

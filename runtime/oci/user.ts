@@ -1,8 +1,14 @@
 import { RuntimeError } from "../lib/errors.ts";
-import type { SpecUser } from "./spec_types.ts";
 
 /** Maximum number of supplementary groups of a user; the kernel permits 65536. */
 export const MAX_GROUPS = 1024;
+
+/** The user of a process in an OCI runtime spec. */
+export interface SpecUser {
+  uid: number;
+  gid: number;
+  additionalGids: number[];
+}
 
 /** Contents of the image's /etc/passwd and /etc/group; empty if missing. */
 export interface UserFiles {

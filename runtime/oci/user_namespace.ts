@@ -1,7 +1,7 @@
 import { RuntimeError } from "../lib/errors.ts";
 import { IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
-import { ALL_GROUPS } from "./sysctls.ts";
-import type { SpecUser } from "./spec_types.ts";
+import { ALL_GROUPS } from "./spec.ts";
+import type { SpecUser } from "./user.ts";
 
 /** The fields of a spec that depend on the user namespace. */
 interface Spec {

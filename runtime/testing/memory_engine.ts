@@ -15,14 +15,14 @@ import {
   type ProcessSession,
   type RestartOptions,
 } from "../engine.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
-import { mergeEnv } from "../io/process_spec.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { NetworkRules } from "../network/mod.ts";
+import { mergeEnv } from "../oci/spec.ts";
 import { MemoryEvents } from "./memory_events.ts";
-import { MemoryMeasures } from "./memory_measures.ts";
 import { MemoryLog } from "./memory_log.ts";
+import { MemoryMeasures } from "./memory_measures.ts";
 import { memoryMetrics } from "./memory_metrics.ts";
 import { type ExecHandler, memoryProcess, memorySession } from "./memory_session.ts";
 

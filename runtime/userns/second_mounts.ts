@@ -1,5 +1,5 @@
 import { dirname } from "node:path";
-import type { SnapshotMount } from "../oci/mod.ts";
+import type { SnapshotMount } from "../oci/rootfs.ts";
 
 /** Matches the options of an overlay mount whose values are directories, separated by colons. */
 const DIRECTORIES = /^(lowerdir|upperdir|workdir)=(.+)$/;

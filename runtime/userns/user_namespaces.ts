@@ -1,10 +1,10 @@
 import { dirname } from "node:path";
-import { directories } from "../container/directories.ts";
-import type { Log } from "../lib/log.ts";
 import { reasonOf } from "../lib/errors.ts";
+import { directories } from "../lib/files.ts";
+import type { Log } from "../lib/log.ts";
 import { IDS_PER_CONTAINER } from "./id_ranges.ts";
-import type { SecondMount } from "./second_mounts.ts";
 import type { MountCalls, OpenNamespace } from "./mount_calls.ts";
+import type { SecondMount } from "./second_mounts.ts";
 
 /** Name of the directory in which {@linkcode UserNamespaces.enable} tries a mount; not a valid container id. */
 const PROBE = ".probe";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { LayerAccess } from "../oci/mod.ts";
+import type { LayerAccess } from "../oci/layered_fs.ts";
 import { ContainerMounts } from "./container_mounts.ts";
 import { VolumeStore } from "./volume_store.ts";
 

@@ -1,8 +1,8 @@
 import { dirname } from "node:path";
-import { RuntimeError } from "../lib/errors.ts";
 import { runCommand } from "../lib/command.ts";
-import { findLayeredDirectory, type LayerAccess } from "../oci/mod.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { syncDirectory, syncTree } from "../lib/files.ts";
+import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
 
 const COPY_TIMEOUT_MS = 10 * 60_000;
 /**

@@ -1,8 +1,7 @@
 import { posix } from "node:path";
 import { FileReferences, PathError } from "../files/file_references.ts";
-import type { SpecMount } from "../oci/mod.ts";
 import { withoutSetuid } from "../oci/setuid_filter.ts";
-import type { RuntimeSpec } from "../oci/spec_types.ts";
+import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
 import { allowedSource, checkSource, mountRefusal } from "./allowed_folders.ts";
 import { isDirectoryMount, mountsOf } from "./container_mounts.ts";

@@ -1,7 +1,14 @@
 import { allDone } from "../lib/async.ts";
-import { directories, isDirectory } from "../container/directories.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { makeDirectory, readIfExists, syncDirectory, syncTree, writeAtomically } from "../lib/files.ts";
+import {
+  directories,
+  isDirectory,
+  makeDirectory,
+  readIfExists,
+  syncDirectory,
+  syncTree,
+  writeAtomically,
+} from "../lib/files.ts";
 import { isVolumeName, VOLUME_NAME_RULE } from "./names.ts";
 
 /** Directory of the volumes in the agent's data directory. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import type { ContainerMount } from "../engine.ts";
 import { EngineBench } from "../container/testing.ts";
-import { LayerFiles } from "../oci/mod.ts";
+import type { ContainerMount } from "../engine.ts";
+import { LayerFiles } from "../oci/layer_files.ts";
 import { fillVolume } from "./fill_volume.ts";
 
 async function shell(bench: EngineBench, id: string, script: string): Promise<string> {

@@ -7,7 +7,7 @@ import {
   type WorkloadState,
   WorkloadStateSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { planRestart } from "../../agent/workloads/backoff.ts";
+import { planRestart } from "../../agent/spec/restart_policy.ts";
 import type { Random } from "../../gossip/random.ts";
 
 /** Properties of a workload that a real runtime stores in container labels. */

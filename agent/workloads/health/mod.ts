@@ -1,21 +1,40 @@
-import type { ContainerInfo } from "../../../runtime/engine.ts";
+/**
+ * Health checks of the workloads of this node, by the rules of Docker. `schedule.ts` decides when a check runs
+ * and what its result means, without I/O; `probes.ts` runs a command or a GET request.
+ * A copy that a move has started and that has no health check is on probation instead.
+ */
+
+import type { ContainerEngine, ContainerInfo } from "../../../runtime/engine.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { Semaphore, Slots } from "../../../runtime/lib/locks.ts";
+import { healthCheck } from "../../spec/health_check.ts";
 import { MAX_CHECK_SHELLS, MAX_CONCURRENT_CHECKS } from "../../spec/limits.ts";
 import type { Workload } from "../workload.ts";
-import { healthCheck } from "../../spec/health_check.ts";
-import { HealthWatch, type HealthWatchOptions } from "./health_watch.ts";
+import { HealthSchedule } from "./schedule.ts";
+import { openProbe, type Probe } from "./probes.ts";
 
 /** Options of {@linkcode HealthChecks}. */
-export interface HealthChecksOptions extends Omit<HealthWatchOptions, "places" | "shells"> {
+export interface HealthChecksOptions {
+  engine: Pick<ContainerEngine, "exec">;
   /** Returns the current time, milliseconds since the epoch. */
   nowMs: () => number;
+  /** Returns the time of a monotonic clock, milliseconds. */
+  steadyMs: () => number;
+  /** Starts a timer. Returns a function that cancels it. */
+  setTimer: (callback: () => void, delayMs: number) => () => void;
+  random: () => number;
+  /** Called when the health status of a workload changes, and after each further check while the workload is unhealthy. */
+  onResult: (workload: Workload, schedule: HealthSchedule) => void;
   /** Called when a workload has run for the time of its probation. */
   onProven: (workload: Workload) => void;
 }
 
 /** Runs the health checks of all workloads of this node. */
 export class HealthChecks implements AsyncDisposable {
-  readonly #parts: HealthChecksOptions & HealthWatchOptions;
+  readonly #options: HealthChecksOptions;
+  /** Limits the concurrent checks of all workloads. */
+  readonly #places = new Semaphore(MAX_CONCURRENT_CHECKS);
+  readonly #shells = new Slots("shells for health checks", MAX_CHECK_SHELLS);
   readonly #watches = new Map<string, HealthWatch>();
   /** Runs of workloads that are on probation, by workload id. */
   readonly #probations = new Map<string, { workload: Workload; container: ContainerInfo; cancel(): void }>();
@@ -23,11 +42,7 @@ export class HealthChecks implements AsyncDisposable {
   readonly #ending = new Set<Promise<void>>();
 
   constructor(options: HealthChecksOptions) {
-    this.#parts = {
-      ...options,
-      places: new Semaphore(MAX_CONCURRENT_CHECKS),
-      shells: new Slots("shells for health checks", MAX_CHECK_SHELLS),
-    };
+    this.#options = options;
   }
 
   /**
@@ -47,13 +62,17 @@ export class HealthChecks implements AsyncDisposable {
     if (check === undefined) return this.#beginProbation(workload, container);
     const status = record.health ?? "starting";
     workload.health = { status, reason: "" };
-    const ageMs = this.#parts.nowMs() - record.startedAtMs;
-    this.#watches.set(id, new HealthWatch(workload, container, { ...this.#parts, check, status, ageMs }));
+    const { engine, nowMs, steadyMs, setTimer, random, onResult } = this.#options;
+    const ageMs = nowMs() - record.startedAtMs;
+    const schedule = new HealthSchedule(check.timing, { status, ageMs, nowMs: steadyMs(), random });
+    const probe = openProbe(check.test, { container, engine, shells: this.#shells });
+    const options = { schedule, probe, places: this.#places, steadyMs, setTimer, onResult };
+    this.#watches.set(id, new HealthWatch(workload, container, options));
   }
 
   #beginProbation(workload: Workload, container: ContainerInfo): void {
     if (workload.probationMs === 0) return;
-    const { setTimer, onProven } = this.#parts;
+    const { setTimer, onProven } = this.#options;
     workload.health = { status: "starting", reason: "" };
     const cancel = setTimer(() => onProven(workload), workload.probationMs);
     this.#probations.set(workload.id, { workload, container, cancel });
@@ -81,5 +100,94 @@ export class HealthChecks implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     for (const { workload } of [...this.#watches.values(), ...this.#probations.values()]) this.end(workload);
     await Promise.all(this.#ending);
+  }
+}
+
+interface HealthWatchOptions extends Pick<HealthChecksOptions, "steadyMs" | "setTimer" | "onResult"> {
+  schedule: HealthSchedule;
+  probe: Probe;
+  places: Semaphore;
+}
+
+/** Runs the health checks of a container until disposal. A {@linkcode HealthSchedule} determines when they run. */
+class HealthWatch implements AsyncDisposable {
+  readonly #options: HealthWatchOptions;
+  readonly #schedule: HealthSchedule;
+  readonly #probe: Probe;
+  readonly #closing = new AbortController();
+  #cancelTimer?: () => void;
+  /** Controller that aborts the check in progress. An aborted check completes only after its processes have ended. */
+  #check?: AbortController;
+  #checking: Promise<void> = Promise.resolve();
+
+  constructor(
+    readonly workload: Workload,
+    readonly container: ContainerInfo,
+    options: HealthWatchOptions,
+  ) {
+    this.#options = options;
+    this.#schedule = options.schedule;
+    this.#probe = options.probe;
+    this.#plan();
+  }
+
+  /** Ends the checks and their processes. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort(new Error("the workload is no longer checked"));
+    this.#cancelTimer?.();
+    await this.#checking;
+    await this.#probe[Symbol.asyncDispose]?.();
+  }
+
+  /** Suspends the checks. Resolves once a check in progress has ended. Disposing of the result resumes the checks. */
+  async hold(): Promise<Disposable> {
+    const released = Promise.withResolvers<void>();
+    const before = this.#checking;
+    this.#checking = before.then(() => released.promise);
+    await before;
+    return { [Symbol.dispose]: released.resolve };
+  }
+
+  #plan(): void {
+    this.#cancelTimer?.();
+    if (this.#closing.signal.aborted) return;
+    const delayMs = Math.max(0, Math.ceil(this.#schedule.nextMs - this.#options.steadyMs()));
+    this.#cancelTimer = this.#options.setTimer(() => this.#act(), delayMs);
+  }
+
+  #act(): void {
+    if (this.#schedule.isChecking) {
+      return this.#update((nowMs) => {
+        if (this.#schedule.poll(nowMs)?.kind === "cancel") this.#check?.abort(new Error("timed out"));
+      });
+    }
+    this.#checking = this.#checking.then(() => this.#begin());
+  }
+
+  /** Waits for the semaphore, then runs a check. The wait does not count towards the check's timeout. */
+  async #begin(): Promise<void> {
+    const closing = this.#closing.signal;
+    try {
+      using _place = await this.#options.places.acquire(closing);
+      const action = this.#schedule.poll(this.#options.steadyMs());
+      this.#plan();
+      if (action === undefined) return;
+      this.#check = new AbortController();
+      using scope = new AbortScope([this.#check.signal, closing]);
+      const result = await this.#probe.run(scope.signal);
+      this.#update((nowMs) => this.#schedule.finish(action.check, result, nowMs));
+    } catch (error) {
+      if (!closing.aborted) throw error;
+    }
+  }
+
+  /** Applies `change` to the schedule. Then calls `onResult` if the status has changed or is "unhealthy". */
+  #update(change: (nowMs: number) => void): void {
+    if (this.#closing.signal.aborted) return;
+    const before = this.#schedule.status;
+    change(this.#options.steadyMs());
+    this.#plan();
+    const { status } = this.#schedule;
+    if (status !== before || status === "unhealthy") this.#options.onResult(this.workload, this.#schedule);
   }
 }

@@ -1,3 +1,9 @@
+/**
+ * Scale to zero: stops idle workloads, holds their requests in the proxy, and starts them again at the first one.
+ * A sleeping workload keeps a created task, so that waking it is one call to containerd.
+ * `sleep_plan.ts` decides when a workload sleeps, and what stays allocated to it.
+ */
+
 import { isDeepStrictEqual } from "node:util";
 import type { ContainerInfo } from "../../../runtime/engine.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
@@ -272,7 +278,7 @@ export class Sleeper implements WorkloadSleeper {
   async #start(workload: Workload, next: WorkloadRecord, signal: AbortSignal): Promise<void> {
     const { starts, options: { engine, volumes } } = this.#context;
     const { id, container } = workload;
-    await volumes?.requireCurrent(workload.spec.mounts, signal);
+    await volumes.requireCurrent(workload.spec.mounts, signal);
     const secrets = await this.#context.openSecrets(workload, signal);
     const isPrepared = container !== undefined && isDeepStrictEqual(this.#prepared.get(id), secrets);
     const waitedMs = isPrepared ? await this.#startPrepared(id, signal) : undefined;

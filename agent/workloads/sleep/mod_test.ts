@@ -10,16 +10,16 @@ const ADDRESS = "192.168.127.2";
 
 /** Starts a manager with a workload that sleeps after a minute. */
 async function withWorkload(fields: { milliCpus?: number } = {}) {
-  const parts = await startManager();
-  const workload = await parts.manager.spawn(request({ sleepAfterMs: SLEEP_AFTER_MS, ...fields }));
+  const given = await startManager();
+  const workload = await given.manager.spawn(request({ sleepAfterMs: SLEEP_AFTER_MS, ...fields }));
   const events: string[] = [];
   const closing = new AbortController();
   const watching = (async () => {
-    for await (const { type } of parts.manager.watch(closing.signal)) events.push(type);
+    for await (const { type } of given.manager.watch(closing.signal)) events.push(type);
   })();
-  const { manager, clock } = parts;
+  const { manager, clock } = given;
   return {
-    ...parts,
+    ...given,
     workload,
     events,
     async pass(ms: number) {

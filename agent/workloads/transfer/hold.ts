@@ -4,9 +4,8 @@ import type { WorkloadContext } from "../context.ts";
 import { givenLabels } from "../labels.ts";
 import { endRun } from "../interruptions.ts";
 import { stopWorkload } from "../stopper.ts";
-import type { Workload } from "../workload.ts";
+import type { Hold, Successor, Workload } from "../workload.ts";
 import { usersOfAny, volumesOf } from "../workload_volumes.ts";
-import type { Hold, Successor } from "./successor.ts";
 
 /** Retry delay for the write that stores a workload's handover, in milliseconds. */
 const STORE_AGAIN_MS = 1_000;
@@ -114,7 +113,7 @@ export function giveWorkload(
     try {
       const groupVolumes = [...new Set([...await volumesOf(context, workload), ...volumes])];
       await context.options.ballast?.makeRoom("removal");
-      await context.options.volumes?.handover.release(groupVolumes);
+      await context.options.volumes.handover.release(groupVolumes);
       const labels = givenLabels(successor.nodeId, groupVolumes);
       await storeSurely(context, () => context.options.engine.setLabels(id, labels));
       workload.record = { ...workload.record, givenTo: successor.nodeId, groupVolumes, isStopping: true };

@@ -150,7 +150,7 @@ async function complete(context: WorkloadContext, workload: Workload): Promise<v
   const { engine, volumes } = context.options;
   const { id, record } = workload;
   if (record.takenFrom === undefined) return;
-  await volumes?.requireCurrent(workload.spec.mounts, context.closing.signal);
+  await volumes.requireCurrent(workload.spec.mounts, context.closing.signal);
   const own = { ...record, takenFrom: undefined, groupVolumes: undefined, isComplete: true };
   await engine.setLabels(id, encodeState(own));
   workload.record = own;
@@ -173,20 +173,20 @@ async function askPatiently(context: WorkloadContext, workload: Workload): Promi
  * voters do not answer.
  */
 async function isGiven(context: WorkloadContext, workload: Workload): Promise<boolean> {
-  const handover = context.options.volumes?.handover;
+  const { handover } = context.options.volumes;
   const { id, record: { takenFrom, generation } } = workload;
   if (takenFrom === undefined) return true;
   const names = await volumesOf(context, workload);
-  if (await handover?.areOwn(names)) return true;
+  if (await handover.areOwn(names)) return true;
   workload.isUndecided = true;
   const isReleased = await context.transfers().isGiven(takenFrom, { id, generation }).catch(async (error) => {
-    if (await handover?.areDecided(names, takenFrom)) return true;
+    if (await handover.areDecided(names, takenFrom)) return true;
     throw error;
   });
   // The former node also returns false once it has removed the workload. In that case, this node already holds the volumes.
   const isHeld = isReleased
-    ? (await handover?.accept(names, takenFrom) ?? names).length === names.length
-    : await handover?.areOwn(names) ?? false;
+    ? (await handover.accept(names, takenFrom)).length === names.length
+    : await handover.areOwn(names);
   workload.isUndecided = false;
   return isHeld;
 }

@@ -7,16 +7,16 @@ import {
   PolicyService,
   type PolicyViolation,
 } from "../../../proto/gen/hypercore/v1/policy_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/printable.ts";
-import type { PortTarget } from "../../parse/values.ts";
-import { readPolicy } from "./policy_file.ts";
 import { formatTable } from "../../output/table.ts";
-import { spawnRequest } from "../workloads/spawn.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { PortTarget } from "../../parse/values.ts";
+import { spawnRequest } from "../workloads/spawn_options.ts";
+import { readPolicy } from "./policy_file.ts";
 
 /** Runs `hypercore policy check FILE…`. Prints all problems with their lines, and exits with 1 if there are any. */
 export async function policyCheck(

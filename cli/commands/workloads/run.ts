@@ -1,17 +1,16 @@
 import { create } from "@bufbuild/protobuf";
 import { ClusterService, JobSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
-import { securityRequest } from "./container_request.ts";
-import { readEnvironment } from "./environment.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { readPolicy } from "../policy/policy_file.ts";
-import { runSession, type SessionEnd } from "./session.ts";
-import type { RunOptions } from "./spawn_options.ts";
 import { attachCall } from "./attach.ts";
+import { readEnvironment } from "./environment.ts";
 import { detachKeysOf, failureCode } from "./exec.ts";
-import { imageArgument, spawnRequest, startWorkload } from "./spawn.ts";
+import { runSession, type SessionEnd } from "./session.ts";
+import { imageArgument, startWorkload } from "./spawn.ts";
+import { type RunOptions, securityRequest, spawnRequest } from "./spawn_options.ts";
 
 /** Runs `hypercore run IMAGE [ARG…]`. Exits with the exit code of the container's process. */
 export async function run(

@@ -1,10 +1,14 @@
+import type { MessageInitShape } from "@bufbuild/protobuf";
 import { type Command, Option } from "@commander-js/extra-typings";
 import { MAX_HEALTH_RETRIES } from "../../../agent/spec/limits.ts";
+import type { HealthCheckSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { UsageError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
 import { accumulated, collected, jsonOption, type OptionsOf, parsed } from "../../options/mod.ts";
+import { printable } from "../../output/printable.ts";
 import { parseBackupPolicy } from "../../parse/backup.ts";
 import { parseMount, parseVolume } from "../../parse/mounts.ts";
-import { parseSecret } from "../../parse/secrets.ts";
-import { parseSecurityOpt, parseUlimit } from "../../parse/container_options.ts";
+import { parseSecret, secretFields } from "../../parse/secrets.ts";
 import {
   parseBytes,
   parseDomainName,
@@ -26,6 +30,14 @@ import {
   parseStopTimeout,
   type PortTarget,
 } from "../../parse/values.ts";
+import type { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { HacFile } from "./hac.ts";
+
+/** Name of the containerd runtime that the original Go implementation uses for VMs. */
+const VM_SHIM = "hypercore.example";
+
+/** Hypervisors that {@linkcode VM_SHIM} supports. */
+const VM_PROVIDERS = ["firecracker", "cloudhypervisor"];
 
 /** Options of `hypercore spawn`. */
 export type SpawnOptions = Partial<
@@ -53,51 +65,109 @@ export type RunOptions =
   >
   & { rm?: true; detachKeys: string };
 
+/** Request to start a workload. */
+export type SpawnMessage = MessageInitShape<typeof VmSpawnRequestSchema> & { imageRef: string };
+
+/**
+ * Creates a spawn request from flags and a `hac.toml` file; flags take precedence. The caller adds the environment variables.
+ * Throws {@linkcode UsageError}.
+ */
+export function spawnRequest(
+  args: readonly string[],
+  options: SpawnOptions,
+  hac: HacFile,
+): SpawnMessage {
+  if (options.image !== undefined && options.imageRef !== undefined && options.image !== options.imageRef) {
+    throw new UsageError("--image and --image-ref name two images");
+  }
+  const imageRef = options.imageRef ?? options.image ?? hac.ref;
+  if (imageRef === undefined) {
+    throw new UsageError("which image? hypercore spawn IMAGE, or a hac.toml with hardware.ref");
+  }
+  const milliCpus = options.cpu ?? (hac.cores === undefined ? undefined : hac.cores * 1000);
+  const ports = options.ports ?? new Map();
+  return {
+    imageRef,
+    cores: milliCpus === undefined ? 0 : Math.ceil(milliCpus / 1000),
+    milliCpus: milliCpus === undefined || milliCpus % 1000 === 0 ? 0 : milliCpus,
+    memory: options.mem ?? hac.memory ?? 0,
+    ports: Object.fromEntries([...ports].map(([hostPort, { containerPort }]) => [hostPort, containerPort])),
+    http2Ports: [...ports].filter(([, { isHttp2 }]) => isHttp2).map(([hostPort]) => hostPort),
+    publish: options.publish,
+    name: options.name,
+    networks: options.network,
+    domains: options.domain,
+    responseTimeoutMs: options.responseTimeout,
+    idleTimeoutMs: options.idleTimeout,
+    sleepAfterMs: options.sleepAfter,
+    labels: labelsOf(options.label ?? []),
+    runtime: runtimeOf(options, hac),
+    node: options.node,
+    constraints: options.constraint,
+    spread: options.spread,
+    requestId: options.requestId,
+    args: [...args],
+    tty: options.tty,
+    stdin: options.stdin,
+    dryRun: options.dryRun,
+    pidsLimit: options.pidsLimit,
+    connectionsLimit: options.connectionsLimit,
+    openFilesLimit: options.openFilesLimit,
+    diskBytes: BigInt(options.disk ?? 0),
+    diskBytesPerSecond: BigInt(options.diskRate ?? 0),
+    restart: options.restart,
+    health: healthRequest(options),
+    shmSizeBytes: BigInt(options.shmSize ?? 0),
+    dns: options.dns,
+    mounts: [...(options.volume ?? []), ...(options.mount ?? [])],
+    userns: options.userns,
+    backup: options.backup,
+    ...secretFields(options.secret),
+    entrypoint: options.entrypoint === undefined ? [] : [options.entrypoint],
+    user: options.user,
+    workingDir: options.workdir,
+    init: options.init,
+    stopSignal: options.stopSignal,
+    stopGraceMs: options.stopTimeout,
+    capAdd: options.capAdd,
+    capDrop: options.capDrop,
+    readOnly: options.readOnly,
+    ulimits: options.ulimit,
+    sysctls: Object.fromEntries(options.sysctl ?? []),
+    hostname: options.hostname,
+    extraHosts: options.addHost,
+    devices: options.device,
+    ...logLimits(options.logOpt),
+    memoryReservationBytes: BigInt(options.memoryReservation ?? 0),
+  };
+}
+
 /** Adds the options of `hypercore run`. Returns a function that reads their values after parsing. */
 export function addRunOptions(command: Command): () => RunOptions {
-  const program = addProgramOptions(command);
-  const process = addProcessOptions(command);
-  const security = addSecurityOptions(command);
-  const kernel = addKernelOptions(command);
-  const placement = addPlacementOptions(command);
-  const resource = addResourceOptions(command);
-  const session = command.option("--rm", "remove the container after its end")
+  addProgramOptions(command);
+  addProcessOptions(command);
+  addSecurityOptions(command);
+  addKernelOptions(command);
+  addPlacementOptions(command);
+  addResourceOptions(command);
+  const whole = command.option("--rm", "remove the container after its end")
     .option("--detach-keys <keys>", "key sequence that detaches", "ctrl-p,ctrl-q");
-  return () => ({
-    ...program.opts(),
-    ...process.opts(),
-    ...security.opts(),
-    ...kernel.opts(),
-    ...placement.opts(),
-    ...resource.opts(),
-    ...session.opts(),
-  });
+  return () => whole.opts();
 }
 
 /** Adds the options of `hypercore spawn`. Returns a function that reads their values after parsing. */
 export function addSpawnOptions(command: Command): () => SpawnOptions {
-  const image = addImageOptions(command);
-  const program = addProgramOptions(command);
-  const process = addProcessOptions(command);
-  const security = addSecurityOptions(command);
-  const kernel = addKernelOptions(command);
-  const placement = addPlacementOptions(command);
-  const call = addCallOptions(command);
-  const resource = addResourceOptions(command);
-  const request = addRequestOptions(command);
-  const health = addHealthOptions(command);
-  return () => ({
-    ...image.opts(),
-    ...program.opts(),
-    ...process.opts(),
-    ...security.opts(),
-    ...kernel.opts(),
-    ...placement.opts(),
-    ...call.opts(),
-    ...resource.opts(),
-    ...request.opts(),
-    ...health.opts(),
-  });
+  addImageOptions(command);
+  addProgramOptions(command);
+  addProcessOptions(command);
+  addSecurityOptions(command);
+  addKernelOptions(command);
+  addPlacementOptions(command);
+  addCallOptions(command);
+  addResourceOptions(command);
+  addRequestOptions(command);
+  addHealthOptions(command);
+  return () => command.opts();
 }
 
 /** Adds the options for the workload's image. */
@@ -406,4 +476,154 @@ function addHealthOptions(command: Command) {
         .choices(["none", "restart"] as const),
     )
     .option("--no-healthcheck", "disable the image's health check");
+}
+
+/** Converts Docker's log options. `max-file` includes the current file, whereas `logMaxFiles` counts only rotated files. */
+export function logLimits(
+  given: readonly (readonly [string, string])[] = [],
+): { logMaxBytes: number; logMaxFiles: number } {
+  const { "max-size": size, "max-file": files = "1", ...others } = Object.fromEntries(given);
+  const [unknown] = Object.keys(others);
+  if (unknown !== undefined) {
+    throw new UsageError(`--log-opt: "${printable(unknown)}" is neither max-size nor max-file`);
+  }
+  if (size === undefined) {
+    if (given.length > 0) throw new UsageError("--log-opt: max-file needs max-size");
+    return { logMaxBytes: 0, logMaxFiles: 0 };
+  }
+  try {
+    return { logMaxBytes: parseBytes(size), logMaxFiles: parseInteger(files, 1, 1_000) - 1 };
+  } catch (error) {
+    throw new UsageError(`--log-opt: ${(error as Error).message}`, { cause: error });
+  }
+}
+
+/**
+ * Converts the values of `--security-opt` to fields of a spawn request. Reads the file of a seccomp profile. Throws
+ * {@linkcode UsageError}.
+ */
+export function securityRequest(given: readonly SecurityOpt[] = [], io: Pick<Io, "readTextFile">) {
+  const request = { newPrivileges: false, seccomp: "", apparmor: "" };
+  for (const option of given) {
+    if (option.kind === "no-new-privileges") request.newPrivileges = !option.value;
+    else if (option.kind === "apparmor") request.apparmor = option.value;
+    else request.seccomp = option.value === "unconfined" ? option.value : readProfile(option.value, io);
+  }
+  return request;
+}
+
+function readProfile(path: string, io: Pick<Io, "readTextFile">): string {
+  try {
+    return io.readTextFile(path);
+  } catch (error) {
+    throw new UsageError(`--security-opt: Cannot read "${path}": ${(error as Error).message}`, {
+      cause: error,
+    });
+  }
+}
+
+/**
+ * Converts the flags for health checks to the health check of a spawn request. Returns undefined if none is given. Throws
+ * {@linkcode UsageError}.
+ */
+function healthRequest(
+  { healthcheck, ...options }: SpawnOptions,
+): MessageInitShape<typeof HealthCheckSchema> | undefined {
+  const { healthCmd, healthHttp } = options;
+  const isGiven = Object.entries(options).some(([name, value]) =>
+    name.startsWith("health") && value !== undefined
+  );
+  if (healthcheck === false) {
+    if (isGiven) throw new UsageError("--no-healthcheck and the --health flags exclude each other");
+    return { test: ["NONE"] };
+  }
+  if (!isGiven) return undefined;
+  if (healthCmd !== undefined && healthHttp !== undefined) {
+    throw new UsageError("--health-cmd and --health-http exclude each other");
+  }
+  return {
+    test: healthCmd === undefined ? [] : ["CMD-SHELL", healthCmd],
+    httpPath: healthHttp,
+    intervalMs: options.healthInterval,
+    timeoutMs: options.healthTimeout,
+    retries: options.healthRetries,
+    startPeriodMs: options.healthStartPeriod,
+    startIntervalMs: options.healthStartInterval,
+    onFailure: options.healthOnFailure,
+  };
+}
+
+/** Parsed value of `--security-opt`. */
+export type SecurityOpt =
+  | { kind: "no-new-privileges"; value: boolean }
+  /** `unconfined`, or the path of a profile. */
+  | { kind: "seccomp"; value: string }
+  /** `unconfined`, or the name of a profile. */
+  | { kind: "apparmor"; value: string };
+
+/** Parses a value of `--security-opt` as Docker does: `KEY=VALUE` or `KEY:VALUE`. */
+export function parseSecurityOpt(text: string): SecurityOpt {
+  const [, kind = "", value = ""] = /^([a-z-]+)(?:[=:](.+))?$/.exec(text) ?? [];
+  if (kind === "no-new-privileges" && ["", "true", "false"].includes(value)) {
+    return { kind, value: value !== "false" };
+  }
+  if ((kind === "seccomp" || kind === "apparmor") && value !== "") return { kind, value };
+  throw new Error(
+    `"${
+      printable(text)
+    }" is none of no-new-privileges=true|false, seccomp=unconfined|FILE, apparmor=unconfined|PROFILE`,
+  );
+}
+
+/** Parses a value of `--ulimit` as Docker does: `NAME=SOFT[:HARD]`, where -1 or `unlimited` means no limit. */
+export function parseUlimit(text: string): { name: string; soft: bigint; hard: bigint } {
+  const [, name, soft, hard = soft] =
+    /^([a-z]+)=(-1|unlimited|\d{1,18})(?::(-1|unlimited|\d{1,18}))?$/.exec(text) ??
+      [];
+  if (name === undefined) throw new Error(`"${printable(text)}" is not NAME=SOFT or NAME=SOFT:HARD`);
+  const limit = (value: string) => BigInt(value === "unlimited" ? -1 : value);
+  return { name, soft: limit(soft), hard: limit(hard) };
+}
+
+function labelsOf(pairs: readonly (readonly [string, string])[]): Record<string, string> {
+  const labels: Record<string, string> = {};
+  for (const [key, value] of pairs) {
+    if (Object.hasOwn(labels, key)) throw new UsageError(`--label: "${printable(key)}" is given twice`);
+    labels[key] = value;
+  }
+  return labels;
+}
+
+/**
+ * Returns the containerd runtime for the workload. The default is {@linkcode VM_SHIM} if the `hac.toml` file names a guest kernel
+ * or drive. `--runtime` and `--provider` override the default.
+ */
+function runtimeOf(options: SpawnOptions, hac: HacFile) {
+  const chosen = Object.fromEntries(options.runtimeOption ?? []);
+  if (options.provider !== undefined && options.runtime !== undefined) {
+    throw new UsageError("--provider and --runtime exclude each other");
+  }
+  const needsVm = hac.kernel !== undefined || hac.drive !== undefined;
+  const provider = options.provider ??
+    (options.runtime === undefined && needsVm ? VM_PROVIDERS[0] : undefined);
+  if (options.runtime === VM_SHIM || (provider !== undefined && VM_PROVIDERS.includes(provider))) {
+    return { name: VM_SHIM, options: chosen, microVm: microVm(provider ?? VM_PROVIDERS[0], options, hac) };
+  }
+  if (provider !== undefined && provider !== "runc") {
+    throw new UsageError(`--provider: "${provider}" is not one of runc, ${VM_PROVIDERS.join(", ")}`);
+  }
+  const name = options.runtime ?? provider;
+  if (name === undefined && Object.keys(chosen).length === 0) return undefined;
+  return { name: name ?? "runc", options: chosen };
+}
+
+function microVm(provider: string, options: SpawnOptions, hac: HacFile) {
+  return {
+    provider,
+    vcpu: options.cpu === undefined ? hac.cores ?? 1 : Math.ceil(options.cpu / 1000),
+    memoryInMb: options.mem ?? hac.memory ?? 512,
+    hostNetDev: hac.interface ?? "",
+    kernel: hac.kernel ?? "",
+    rootfsPath: hac.drive ?? "",
+  };
 }

@@ -1,9 +1,8 @@
-import { MAX_PIDS, MIN_MEMORY_MIB } from "../../../agent/spec/limits.ts";
-import { logLimits } from "../../commands/workloads/container_request.ts";
+import { MAX_PIDS } from "../../../agent/spec/container_options.ts";
+import { MIN_MEMORY_MIB } from "../../../agent/spec/limits.ts";
+import { logLimits } from "../../commands/workloads/spawn_options.ts";
 import { printable } from "../../output/printable.ts";
 import { parseBytes, parseInteger, parseMilliCpus } from "../../parse/values.ts";
-import { gpusOf } from "./security_keys.ts";
-import { type KeyReaders, type ServiceDraft, setLimit } from "./service_draft.ts";
 import {
   entriesOf,
   entryOf,
@@ -15,6 +14,8 @@ import {
   textOf,
   type Value,
 } from "../value.ts";
+import { gpusOf } from "./security_keys.ts";
+import { type KeyReaders, type ServiceDraft, setLimit } from "./service_draft.ts";
 
 const MEBIBYTE = 1_048_576;
 /** Maximum number of replicas of a service. */

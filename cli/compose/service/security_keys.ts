@@ -1,13 +1,12 @@
 import { resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
-import { parseSecurity } from "../../../agent/spec/parse_security.ts";
+import { parseSecurity } from "../../../agent/spec/container_options.ts";
 import {
   RuntimeSelectionSchema,
   UlimitSchema,
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { securityRequest } from "../../commands/workloads/container_request.ts";
-import { parseSecurityOpt, parseUlimit } from "../../parse/container_options.ts";
+import { parseSecurityOpt, parseUlimit, securityRequest } from "../../commands/workloads/spawn_options.ts";
 import { printable } from "../../output/printable.ts";
 import { MAX_FILE_BYTES } from "../limits.ts";
 import { readText } from "../local_files.ts";

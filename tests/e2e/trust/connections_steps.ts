@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { DEFAULT_LIMITS, workerLimits } from "../../../agent/proxy/limits.ts";
 import { assertCutOff, assertReaches, serve } from "../../../runtime/network/testing.ts";
-import { openFilesLimit } from "../../../runtime/oci/open_files.ts";
+import { openFilesLimit } from "../../../runtime/oci/spec.ts";
 import { TestHost } from "../../support/host.ts";
 import { TestLan } from "../../support/lan.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { HostSpecBuilder } from "./builder.ts";
+import { HostSpecBuilder } from "./mod.ts";
 import { LayerFiles } from "./layer_files.ts";
-import type { SpecMount } from "./spec_types.ts";
+import type { SpecMount } from "./spec.ts";
 
 Deno.test("a container's own file replaces the default one, such as /etc/hosts", async () => {
   const dir = await Deno.makeTempDir({ prefix: "hypercore-oci-" });
