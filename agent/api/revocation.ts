@@ -1,7 +1,7 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
-import type { StoredRequests } from "../cluster/core/stored_requests.ts";
+import type { StoredRequests } from "../cluster/core/contract.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { ClusterKeyring } from "../members/cluster_keyring.ts";
 import { newSecret } from "../members/cluster_secrets.ts";

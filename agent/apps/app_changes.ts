@@ -1,40 +1,28 @@
+import { createHmac, randomBytes } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import type { BackupPolicy } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import {
-  type Application,
-  type AppRevision,
-  AppRevisionSchema,
-  type AppRollout,
-  type Content,
-  type Plan,
-  PlanSchema,
-  type Service,
-  type ServiceRelease,
-} from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { type Application, type AppRevision, AppRevisionSchema, type AppRollout, type Content, type Plan, PlanSchema, type Service, type ServiceRelease, type ServiceChange } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { numberOf, revisionKey } from "../cluster/core/revision_key.ts";
 import type { ImageRecords } from "../images/image_records.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
-import type { Lock } from "../placement/locks.ts";
+import type { FolderUse } from "../placement/folder_choice.ts";
 import type { FolderRecords } from "../placement/folder_records.ts";
+import type { Lock } from "../placement/locks.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
-import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { parseBackup } from "../spec/backup_plan.ts";
-import { applicationAddresses } from "./app_addresses.ts";
+import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../spec/folders.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
+import { applicationAddresses, checkApplication, checkImages, checkSecrets } from "./check_application.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
-import { checkApplication, checkImages, checkSecrets } from "./check_application.ts";
-import { contentKeyAfter, withKeyedNames } from "./content_names.ts";
-import { isSameBackups, withBackups } from "./core/backup_policies.ts";
-import { earlierRevision, type Restoring } from "./core/earlier_revision.ts";
+import { isSameBackups, withBackups, joinProblem, tiedGroups } from "./core/service_groups.ts";
+import { earlierRevision, type Restoring, changesBetween, isNoChange } from "./core/plan.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
-import { changesBetween, isNoChange } from "./core/plan.ts";
-import { releasesOf, survivorsOf } from "./core/releases.ts";
-import { joinProblem } from "./core/service_groups.ts";
-import { dataNotes } from "./data_notes.ts";
-import { numberOf, revisionKey } from "../cluster/core/revision_key.ts";
+import { releasesOf, survivorsOf, replicaCount } from "./core/releases.ts";
 
 /** Dependencies of {@linkcode AppChanges}. */
 export interface AppChangesOptions {
@@ -446,4 +434,129 @@ function notFound(name: string): RuntimeError {
 
 function refusal(action: string, code: RuntimeErrorCode, reason: string): RuntimeError {
   return new RuntimeError(code, `Cannot ${action}: ${reason}`);
+}
+
+const KEY_BYTES = 32;
+
+/** Services with the contents of their files. */
+interface Files {
+  services: readonly Service[];
+  contents: readonly Content[];
+}
+
+/** Returns the key for the names of an application's contents: that of the previous revision, or a new one. */
+export function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined): Uint8Array {
+  return previous?.contentKey.length ? previous.contentKey : new Uint8Array(randomBytes(KEY_BYTES));
+}
+
+/**
+ * Replaces the digests by which a request names its contents with their HMAC-SHA-256. The names are published in the states of
+ * workloads, where a digest would let anyone test guesses of a password. See docs/decisions/content-names.md.
+ */
+export function withKeyedNames(
+  { services, contents }: Files,
+  { application, key }: { application: string; key: Uint8Array },
+): Files {
+  const keyed = (digest: string) => createHmac("sha256", key).update(digest).digest("hex").slice(0, 32);
+  const prefix = `content/${application}/`;
+  const records = new Map(contents.map(({ digest }) => [prefix + digest, prefix + keyed(digest)]));
+  return {
+    contents: contents.map((content) => ({ ...content, digest: keyed(content.digest) })),
+    services: services.map((service) => {
+      const template = service.template!;
+      const files = template.files.map((file) => ({
+        ...file,
+        record: records.get(file.record) ?? file.record,
+      }));
+      return { ...service, template: { ...template, files } };
+    }),
+  };
+}
+
+/** Options of {@linkcode dataNotes}. */
+export interface DataNotesOptions {
+  changes: readonly ServiceChange[];
+  /** Nodes on which the application has used pinned folders. */
+  uses: readonly FolderUse[];
+  isReachable: (nodeId: string) => boolean;
+}
+
+/** Returns what a change means for the data of the services that it starts replicas of, as sentences for its plan. */
+export function dataNotes(
+  services: readonly Service[],
+  options: DataNotesOptions,
+): Pick<Plan, "notes" | "warnings"> {
+  const actions = new Map(options.changes.map(({ service, action }) => [service, action]));
+  const changed = services.filter((service) =>
+    replicaCount(service) > 0 && !["keep", "configure"].includes(actions.get(service.name)!)
+  );
+  return {
+    notes: [
+      ...changed.flatMap((service) =>
+        folderNote(service, { ...options, action: actions.get(service.name)! })
+      ),
+      ...changed.length > 0 ? tiedGroups(services) : [],
+    ],
+    warnings: changed.flatMap((service) => [
+      ...sharingWarning(service),
+      ...partingWarnings(service, { services, uses: options.uses }),
+    ]),
+  };
+}
+
+function folderNote(
+  { name, template }: Service,
+  { uses, isReachable, action }: DataNotesOptions & { action: string },
+): string[] {
+  const paths = pinnedFolders(template!);
+  if (paths.length === 0) return [];
+  const own = uses.filter(({ service }) => service === name);
+  const known = own.length > 0 ? own : uses.filter((use) => commonFolder(paths, use.paths) !== undefined);
+  const nodes = new Set(
+    known.map(({ nodeId, nodeName }) => isReachable(nodeId) ? nodeName : `${nodeName} (unreachable)`),
+  );
+  const folders = paths.join(", ");
+  const named = namedNode(template!);
+  const left = known.find(({ nodeId, nodeName }) => nodeId !== named && nodeName !== named);
+  const place = named !== undefined
+    ? `uses ${folders} of ${named}${
+      left === undefined ? "" : `; what it wrote on ${left.nodeName} is not copied`
+    }`
+    : nodes.size === 0
+    ? `will stay on the node on which it first uses ${folders}`
+    : `stays on ${[...nodes].join(" and ")}, where its data in ${folders} is`;
+  const stopsFirst = ["update", "restart"].includes(action) && writtenFolders(template!).length > 0;
+  return [`${name} ${place}${stopsFirst ? "; it stops before its new version starts" : ""}`];
+}
+
+function sharingWarning(service: Service): string[] {
+  const template = service.template!;
+  const volume = template.mounts.find(({ type, readOnly }) => type === "volume" && !readOnly);
+  const [folder] = template.onePerNode ? [] : writtenFolders(template);
+  const data = folder !== undefined ? `folder ${folder}` : volume && `volume ${volume.source}`;
+  const count = replicaCount(service);
+  if (count < 2 || data === undefined) return [];
+  return [
+    `the ${count} replicas of ${service.name} run on one node and write to the same ${data}, ` +
+    "which corrupts the data of a database; give such a service 1 replica",
+  ];
+}
+
+/** Warns of services that stay on their node, while one with the same folder names another. */
+function partingWarnings(
+  { name, template }: Service,
+  { services, uses }: { services: readonly Service[]; uses: readonly FolderUse[] },
+): string[] {
+  const named = namedNode(template!);
+  if (named === undefined) return [];
+  return services.flatMap((other) => {
+    const folder = commonFolder(pinnedFolders(other.template!), pinnedFolders(template!));
+    const homes = uses.filter(({ service }) => service === other.name);
+    const isApart = homes.length > 0 &&
+      !homes.some(({ nodeId, nodeName }) => [nodeId, nodeName].includes(named));
+    if (folder === undefined || !isApart || namedNode(other.template!) !== undefined) return [];
+    return `${other.name} stays on ${
+      homes[0].nodeName
+    }, so its ${folder} is not that of ${name}; give both the same node`;
+  });
 }

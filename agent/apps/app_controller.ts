@@ -1,18 +1,25 @@
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { Rendezvous } from "../cluster/core/rendezvous.ts";
+import { numberOf } from "../cluster/core/revision_key.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
-import type { OnBehalf } from "../peer/on_behalf.ts";
+import type { ClusterConfig } from "../config.ts";
+import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { ClusterMoves } from "../moves/cluster_moves.ts";
+import type { OnBehalf } from "../peer/on_behalf.ts";
+import type { Locks } from "../placement/locks.ts";
 import type { StandbyPlacer } from "../placement/standby_placer.ts";
+import type { RecordSync } from "../records/record_sync.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppChanges } from "./app_changes.ts";
-import type { AppGarbage } from "./app_garbage.ts";
-import type { AppStore } from "./app_store.ts";
+import type { AppStore, StoredRevision } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";
 import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
-import type { AppStep } from "./core/situation.ts";
-import { numberOf } from "../cluster/core/revision_key.ts";
+import { MAX_REVISIONS } from "./core/limits.ts";
+import type { AppStep, AbsentHolder } from "./core/situation.ts";
 
 /**
  * Maximum interval between two calls of {@linkcode AppsCore.tick}, in milliseconds. Limits the delay until a change of the system
@@ -208,4 +215,124 @@ export class AppController implements Disposable {
     const { store } = this.#options;
     return store.revision(application, store.record(application)?.revision ?? "")?.createdBy || undefined;
   }
+}
+
+/** Lifetime of the cached ranking of the live nodes, in milliseconds. */
+const RANKING_MS = 1_000;
+/** Number of best-ranked live nodes that can take over an application. */
+const MAX_RANK = 3;
+
+/** Dependencies of {@linkcode LiveAppsView}. */
+export interface LiveAppsViewOptions {
+  nodeId: string;
+  config: Pick<ClusterConfig, "quorum">;
+  store: AppStore;
+  core: Pick<
+    ClusterCore,
+    "nodes" | "replicas" | "isStopped" | "unreachable" | "hasMajority" | "hasJoined" | "headcount"
+  >;
+  enrolled: Pick<EnrolledNodes, "isDenied">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy">;
+  recordSync: Pick<RecordSync, "isBehind">;
+}
+
+/** Implementation of {@linkcode AppsView} that reads this node's records and its view of the cluster. */
+export class LiveAppsView implements AppsView {
+  readonly #options: LiveAppsViewOptions;
+  #ranking: { nodes: Rendezvous; atMs: number } | undefined;
+
+  constructor(options: LiveAppsViewOptions) {
+    this.#options = options;
+  }
+
+  names = () => [...this.#options.store.names];
+  record = (application: string) => this.#options.store.record(application);
+  origin = (application: string) => this.#options.store.origin(application);
+  rollout = (application: string) => this.#options.store.rollout(application);
+  revision = (application: string, key: string) => this.#options.store.revision(application, key);
+  replicas = (application: string) => this.#options.core.replicas(application);
+  isStopped = (id: string) => this.#options.core.isStopped(id);
+  declaredBy = (slotId: string) => this.#options.volumeRecords.declaredBy(slotId);
+  isLive = (nodeId: string) => this.#options.core.unreachable([nodeId]).length === 0;
+
+  isCordoned(nodeId: string): boolean {
+    return this.#options.core.nodes().find(({ id }) => id === nodeId)?.header?.cordoned === true;
+  }
+
+  absentHolder(volumes: readonly string[]): AbsentHolder | undefined {
+    const { core, enrolled, volumeRecords } = this.#options;
+    const [nodeId] = core.unreachable(
+      volumes.flatMap((name) => volumeRecords.holders(name)).map(({ nodeId }) => nodeId),
+    );
+    if (nodeId === undefined) return undefined;
+    const life = core.nodes().find(({ id }) => id === nodeId)?.life;
+    return { nodeId, hasFailed: life === "failed" || life === "stale" || enrolled.isDenied(nodeId) };
+  }
+
+  rank(application: string): number {
+    const nowMs = performance.now();
+    if (this.#ranking === undefined || nowMs - this.#ranking.atMs > RANKING_MS) {
+      const live = this.#options.core.nodes().filter(({ life, kind }) =>
+        life === "live" && kind === "hypercore"
+      );
+      this.#ranking = { nodes: new Rendezvous(live.map(({ id }) => id)), atMs: nowMs };
+    }
+    const rank = this.#ranking.nodes.position(`app/${application}`, this.#options.nodeId, { most: MAX_RANK });
+    return rank < 0 || rank >= MAX_RANK ? Infinity : rank;
+  }
+
+  get isCurrent(): boolean {
+    const { core, recordSync } = this.#options;
+    return !recordSync.isBehind && (core.hasJoined || core.headcount.alive <= 1);
+  }
+
+  get hasQuorum(): boolean {
+    return this.#options.config.quorum === "any" || this.#options.core.hasMajority;
+  }
+}
+
+/**
+ * Minimum age of orphaned records before they are deleted, in milliseconds. Records are orphaned if their application no longer
+ * exists.
+ */
+const ORPHAN_MS = 24 * 3_600_000;
+
+/**
+ * Garbage collector for the records of applications: removes old revisions, and file contents that no remaining revision refers to.
+ */
+export class AppGarbage {
+  readonly #options: { store: AppStore; locks: Pick<Locks, "take"> };
+
+  constructor(options: { store: AppStore; locks: Pick<Locks, "take"> }) {
+    this.#options = options;
+  }
+
+  /**
+   * Removes the unused records of an application, and old records of applications that no longer exist. Does nothing while the
+   * application is being changed, because the next rollout triggers another collection.
+   */
+  async collect(application: string): Promise<void> {
+    const { store, locks } = this.#options;
+    const lock = await locks.take(`app/${application}`, "the removal of old revisions");
+    if (lock.kind === "held") return;
+    try {
+      // Another node has just changed the application. The new revision may arrive here after the file contents that it refers to.
+      if (lock.changedOn !== undefined) return;
+      const revisions = store.revisions(application);
+      const needed = [store.record(application)?.revision, store.rollout(application)?.value.serving];
+      const kept = revisions.filter(({ key }, at) => at < MAX_REVISIONS || needed.includes(key));
+      for (const { key } of revisions) {
+        if (!kept.some((each) => each.key === key)) await store.removeRevision(application, key);
+      }
+      const used = new Set(kept.flatMap(contentsOf));
+      await store.removeContents(application, (record) => used.has(record));
+      await store.removeOrphans(Date.now() - ORPHAN_MS);
+    } finally {
+      await lock.release();
+    }
+  }
+}
+
+function contentsOf({ value }: StoredRevision): string[] {
+  return value.services.flatMap(({ service }) => service!.template!.files.map(({ record }) => record));
 }

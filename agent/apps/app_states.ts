@@ -1,25 +1,18 @@
 import { create } from "@bufbuild/protobuf";
-import {
-  type AppRevision,
-  type AppRollout,
-  type AppState,
-  AppStateSchema,
-  type RevisionState,
-  RevisionStateSchema,
-  type ServiceRelease,
-  type ServiceState,
-  ServiceStateSchema,
-} from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { isServing } from "../cluster/core/copies.ts";
+import { type AppRevision, type AppRollout, type AppState, AppStateSchema, type RevisionState, RevisionStateSchema, type ServiceRelease, type ServiceState, ServiceStateSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { isServing } from "../cluster/core/copies.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
+import { numberOf } from "../cluster/core/revision_key.ts";
+import { serviceLabel } from "../cluster/core/service_plan.ts";
 import { pinnedFolders } from "../spec/folders.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
-import type { AppUrls } from "./app_urls.ts";
+import { specOf } from "./check_application.ts";
 import { changesBetween } from "./core/plan.ts";
-import { numberOf } from "../cluster/core/revision_key.ts";
+import { replicaCount } from "./core/releases.ts";
 
 /** Dependencies of {@linkcode AppStates}. */
 export interface AppStatesOptions {
@@ -156,4 +149,30 @@ function revisionState(
     ? []
     : changesBetween(before?.services ?? [], services).filter(({ action }) => action !== "keep");
   return create(RevisionStateSchema, { number, createdAtMs, createdBy, cause, status, problem, changes });
+}
+
+export class AppUrls {
+  readonly #options: { store: AppStore; manager: Pick<WorkloadManager, "url" | "domainUrl"> };
+
+  constructor(options: { store: AppStore; manager: Pick<WorkloadManager, "url" | "domainUrl"> }) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the URLs of an application: one per domain, and one per service with HTTP ports. If only one service has HTTP ports,
+   * its host name is the application's name.
+   */
+  of(application: string): string[] {
+    const { store, manager } = this.#options;
+    const revision = store.revision(application, store.record(application)?.revision ?? "");
+    const services = (revision?.services ?? []).map(({ service }) => service!).filter((service) =>
+      replicaCount(service) > 0 && Object.keys(service.template!.ports).length > 0
+    );
+    return services.flatMap((service) => {
+      const { domains, ports, ownPorts } = specOf(service);
+      const host = services.length === 1 ? application : serviceLabel(application, service.name);
+      const url = manager.url({ id: host, spec: { ports, ownPorts } });
+      return [...domains.map((domain) => manager.domainUrl(domain, { ports, ownPorts })), url];
+    });
+  }
 }

@@ -1,30 +1,16 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import {
-  type AppRecord,
-  AppRecordSchema,
-  type AppRevision,
-  AppRevisionSchema,
-  type AppRollout,
-  AppRolloutSchema,
-  type Content,
-  type Dependency,
-  type ServiceRelease,
-} from "../../proto/gen/hypercore/v1/app_pb.ts";
-import {
-  type Replica,
-  ReplicaSchema,
-  type VmSpawnRequest,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type Replica, ReplicaSchema, type VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type AppRecord, AppRecordSchema, type AppRevision, AppRevisionSchema, type AppRollout, AppRolloutSchema, type Content, type Dependency, type ServiceRelease } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { numberOf } from "../cluster/core/revision_key.ts";
 import { type Address, type AddressOwners, applicationId, conflicts } from "../placement/uniqueness.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records } from "../records/records.ts";
 import type { ServiceGroup, ServiceGroups } from "../volumes/service_groups.ts";
-import { applicationAddresses } from "./app_addresses.ts";
+import { applicationAddresses } from "./check_application.ts";
 import type { Origin } from "./core/apps_core.ts";
-import { numberOf } from "../cluster/core/revision_key.ts";
 import { allDependencies } from "./core/releases.ts";
 import { serviceGroups } from "./core/service_groups.ts";
-import { slotId } from "./core/slot_id.ts";
+import { slotId } from "./core/situation.ts";
 
 const APP = "app/";
 const REVISION = "app-revision/";
@@ -327,4 +313,21 @@ export class AppStore implements AddressOwners, ServiceGroups {
 
 function originOf(record: StoredRecord | undefined): Origin | undefined {
   return record && { ...record.version, atMs: record.atMs };
+}
+
+/**
+ * Returns the event text for a lost update of an application: node `writer` stored a change during a network partition, and a
+ * concurrent change has overwritten it. Returns an empty text for rollouts, which need no event, and undefined for records of other
+ * types.
+ */
+export function lostRevision(
+  { key, value }: Pick<StoredRecord, "key" | "value">,
+  writer: string,
+): string | undefined {
+  const [kind, name] = key.split("/");
+  if (kind === "app-rollout") return "";
+  if (kind !== "app" || value === undefined) return undefined;
+  const { revision, isRemoving } = fromBinary(AppRecordSchema, value);
+  const what = isRemoving ? "the removal" : `revision ${numberOf(revision)}`;
+  return `${what} of application "${name}" by node "${writer}" was lost: it was changed elsewhere at the same time`;
 }

@@ -6,7 +6,7 @@ import { type BackupPlan, parseBackup } from "../spec/backup_plan.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import type { VolumeHolder, VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
-import { slotId } from "./core/slot_id.ts";
+import { slotId } from "./core/situation.ts";
 
 /** Dependencies of {@linkcode AppVolumes}. */
 export interface AppVolumesOptions {

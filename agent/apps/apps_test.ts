@@ -13,7 +13,7 @@ import { type Address, applicationId } from "../placement/uniqueness.ts";
 import { memoryStore } from "../records/testing.ts";
 import { toWire } from "../records/wire.ts";
 import { AppChanges, type AppChangesOptions } from "./app_changes.ts";
-import { AppGarbage } from "./app_garbage.ts";
+import { AppGarbage } from "./app_controller.ts";
 import { AppStates } from "./app_states.ts";
 import { AppStore } from "./app_store.ts";
 import { checkApplication } from "./check_application.ts";

@@ -12,7 +12,7 @@ import type { AppVolume, Removal } from "./app_volumes.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
 import { inOrder } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
-import type { AppUrls } from "./app_urls.ts";
+import type { AppUrls } from "./app_states.ts";
 
 /** Message of the stream that reports the progress of a change to the client. */
 export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;

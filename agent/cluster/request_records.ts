@@ -1,9 +1,5 @@
 import { create, equals, fromBinary, toBinary } from "@bufbuild/protobuf";
-import {
-  type VmSpawnRequest,
-  type WorkloadState,
-  WorkloadStateSchema,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type VmSpawnRequest, type WorkloadState, WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type RequestRecord, RequestRecordSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
@@ -13,9 +9,8 @@ import { MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/cor
 import type { RecordStore } from "../records/records.ts";
 import { redactRequest } from "../workloads/convert.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
-import type { RequestPlan } from "./core/contract.ts";
+import type { RequestPlan, StoredCopy, StoredNode, StoredRequests } from "./core/contract.ts";
 import { publishedWorkload } from "./core/published_workload.ts";
-import type { StoredCopy, StoredNode, StoredRequests } from "./core/stored_requests.ts";
 
 /** Last part of the key of the record by which a node says that its agent was stopped gracefully. */
 const LEFT = "left";

@@ -17,7 +17,7 @@ import {
 } from "../../gossip/mod.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { clusterEventSubject } from "./core/event_subject.ts";
+import { clusterEventSubject } from "./core/announcer.ts";
 import type { ClusterMember } from "./core/contract.ts";
 import { GOSSIP, PROTOCOL_VERSION, TAG } from "./core/tags.ts";
 import type { HostPort } from "../config.ts";

@@ -1,25 +1,18 @@
 import { create } from "@bufbuild/protobuf";
-import {
-  ReplicaSchema,
-  type VmSpawnRequest,
-  VmSpawnRequestSchema,
-  type WorkloadState,
-  WorkloadStateSchema,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ReplicaSchema, type VmSpawnRequest, VmSpawnRequestSchema, type WorkloadState, WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
 import { isOfSlot, slotPrefix } from "../../runtime/volumes/names.ts";
 import type { AppStore } from "../apps/app_store.ts";
-import { desiredReplicas } from "../apps/core/situation.ts";
-import { slotId } from "../apps/core/slot_id.ts";
+import { desiredReplicas, slotId } from "../apps/core/situation.ts";
 import { shareData } from "../apps/core/start_plan.ts";
 import type { BackupRecords } from "../backups/backup_records.ts";
 import type { RepositoryNodes } from "../backups/repository_nodes.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { hasEnded } from "../cluster/core/copies.ts";
 import { completeRequest } from "../cluster/core/published_workload.ts";
-import type { StoredRequests } from "../cluster/core/stored_requests.ts";
+import type { StoredRequests } from "../cluster/core/contract.ts";
 import type { ImageRecords } from "../images/image_records.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { Offsite } from "../offsite/offsite.ts";

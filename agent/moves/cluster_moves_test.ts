@@ -1,8 +1,7 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { ClusterMoves, type ClusterMovesOptions } from "./cluster_moves.ts";
-import type { Member } from "./move_operations.ts";
+import { ClusterMoves, type ClusterMovesOptions, type Member } from "./cluster_moves.ts";
 
 type State = MessageInitShape<typeof WorkloadStateSchema> | "gone" | "unreachable";
 

@@ -1,14 +1,14 @@
 import { setTimeout } from "node:timers/promises";
-import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
-import type { WorkloadManager } from "../workloads/manager.ts";
-import { requestedVolumes } from "../spec/mounts.ts";
-import { isPortable } from "../spec/folders.ts";
-import { couldTake } from "../placement/candidates.ts";
 import type { Adopters, LocalNode } from "../placement/local_node.ts";
+import { couldTake } from "../placement/offer_ranking.ts";
+import { isPortable } from "../spec/folders.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Mover } from "./mover.ts";
 
 /** Maximum time by which a hand-over delays the shutdown of a machine, milliseconds. */

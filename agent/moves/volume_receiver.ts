@@ -2,8 +2,9 @@ import { setTimeout } from "node:timers/promises";
 import type { Client } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type TransferredVolume, TransferService } from "../../proto/gen/hypercore/v1/transfer_pb.ts";
-import { AbortScope } from "../../runtime/lib/async.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
+import type { PullProgress } from "../../runtime/image/mod.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { FileReceiver, requireRsync } from "../../runtime/volumes/rsync.ts";
@@ -11,15 +12,16 @@ import type { BackupCustody } from "../backups/backup_custody.ts";
 import type { Restic } from "../backups/restic.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { signCommand } from "../beacon/signed_command.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
-import { nextCopy } from "../volumes/core/epochs.ts";
-import { randomId } from "../volumes/vote_store.ts";
-import { MAX_GRACE_MS } from "../spec/limits.ts";
-import type { NodeVolumes } from "../volumes/node_volumes.ts";
-import type { WorkloadManager } from "../workloads/manager.ts";
-import { CopyProgress } from "./copy_progress.ts";
 import type { Companion, IncomingVolumes, ReceiveOptions, SourceLease } from "../placement/local_node.ts";
 import { withoutVolumes } from "../placement/volume_nodes.ts";
+import { MAX_GRACE_MS } from "../spec/limits.ts";
+import { nextCopy } from "../volumes/core/epochs.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import { randomId } from "../volumes/vote_store.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import type { TransferPeers } from "../workloads/transfer/peers.ts";
 
 /** Maximum number of copy passes before the workload is stopped for the final pass. */
 const MAX_LIVE_PASSES = 3;
@@ -252,4 +254,69 @@ function idsOf(companions: readonly Companion[] = []): string[] {
 
 function refusal(id: string, reason: string): RuntimeError {
   return new RuntimeError("precondition", `Cannot move workload "${id}" to this node: ${reason}`);
+}
+
+/** Minimum interval between progress reports, milliseconds. */
+const REPORT_MS = 1_000;
+
+/** Reports the progress of a volume transfer, at most once per second. */
+export class CopyProgress {
+  readonly #options: { name: string; totalBytes: number; report?: (progress: PullProgress) => void };
+  #bytes = 0;
+  #reported = { bytes: 0, atMs: performance.now() };
+
+  constructor(options: { name: string; totalBytes: number; report?: (progress: PullProgress) => void }) {
+    this.#options = options;
+  }
+
+  add(bytes: number): void {
+    this.#bytes += bytes;
+    const { name: digest, totalBytes, report } = this.#options;
+    const nowMs = performance.now();
+    const elapsedMs = nowMs - this.#reported.atMs;
+    if (elapsedMs < REPORT_MS) return;
+    const bytesPerSecond = (this.#bytes - this.#reported.bytes) / elapsedMs * 1_000;
+    this.#reported = { bytes: this.#bytes, atMs: nowMs };
+    report?.({ digest, status: "copying", bytes: this.#bytes, totalBytes, bytesPerSecond });
+  }
+}
+
+/**
+ * Timeout of a `Give` call, milliseconds. The call transfers the ownership of a moved workload to this node. Two attempts must fit
+ * into the lease that keeps the workload stopped on the source node.
+ */
+const ANSWER_MS = 5_000;
+
+/** Dependencies of {@linkcode TransferCalls}. */
+export interface TransferCallsOptions {
+  core: Pick<ClusterCore, "nodes">;
+  network: Pick<PeerNetwork, "client">;
+  identity: Pick<NodeIdentity, "nodeId" | "sign">;
+}
+
+/** Implements {@linkcode TransferPeers} with calls to nodes. */
+export class TransferCalls implements TransferPeers {
+  readonly #options: TransferCallsOptions;
+
+  constructor(options: TransferCallsOptions) {
+    this.#options = options;
+  }
+
+  async isGiven(nodeId: string, { id, generation }: { id: string; generation: number }): Promise<boolean> {
+    const { network, identity } = this.#options;
+    const headers = signCommand(
+      identity,
+      { call: "TransferService/Give", id, generation, to: nodeId },
+      Date.now(),
+    );
+    const request = { id, generation: BigInt(generation) };
+    return (await network.client(TransferService, nodeId).give(request, { headers, timeoutMs: ANSWER_MS }))
+      .given;
+  }
+
+  async accept(nodeId: string, volumes: readonly string[]): Promise<string[]> {
+    const { core, network } = this.#options;
+    if (!core.nodes().some(({ id }) => id === nodeId)) return [];
+    return (await network.client(TransferService, nodeId).accept({ names: [...volumes] })).names;
+  }
 }

@@ -1,6 +1,6 @@
 import { OffsiteNodeService } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import type { OffsiteServiceParts } from "../api/offsite_service.ts";
-import { AppUrls } from "../apps/app_urls.ts";
+import { AppUrls } from "../apps/app_states.ts";
 import { AppVolumes } from "../apps/app_volumes.ts";
 import { Coordinator } from "../offsite/coordinator.ts";
 import { Offsite } from "../offsite/offsite.ts";

@@ -2,7 +2,7 @@ import { performance } from "node:perf_hooks";
 import { RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { lostRevision } from "../apps/lost_revision.ts";
+import { lostRevision } from "../apps/app_store.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { recordAuthor, verifyRecord } from "../beacon/record_signature.ts";
 import { RecordFile } from "../records/record_file.ts";

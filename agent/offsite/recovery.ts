@@ -12,7 +12,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import { nameWithTime } from "../../runtime/volumes/names.ts";
 import type { AppStore } from "../apps/app_store.ts";
-import type { AppUrls } from "../apps/app_urls.ts";
+import type { AppUrls } from "../apps/app_states.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { Records } from "../records/records.ts";

@@ -1,7 +1,7 @@
 import { create, fromBinary } from "@bufbuild/protobuf";
 import { AppRecordSchema, AppRevisionSchema, AppRolloutSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { type SavedRecord, SavedRecordSchema } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { applicationAddresses } from "../apps/app_addresses.ts";
+import { applicationAddresses } from "../apps/check_application.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { numberOf, revisionKey } from "../cluster/core/revision_key.ts";
 import type { Records } from "../records/records.ts";

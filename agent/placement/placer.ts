@@ -1,11 +1,6 @@
 import { createHash } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
-import {
-  type VmSpawnRequest,
-  VmSpawnRequestSchema,
-  type VmSpawnResponse,
-  VmSpawnResponseSchema,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type VmSpawnRequest, VmSpawnRequestSchema, type VmSpawnResponse, VmSpawnResponseSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type PlaceRequest, PlaceRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { Random } from "../../gossip/mod.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
@@ -29,16 +24,14 @@ import { pinnedFolders } from "../spec/folders.ts";
 import type { ServiceGroups } from "../volumes/service_groups.ts";
 import { invalid } from "../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../spec/mod.ts";
-import { placementCandidates } from "./candidates.ts";
+import { placementCandidates, type PlacementCandidate } from "./offer_ranking.ts";
 import type { Lock } from "./locks.ts";
 import type { ClusterPolicies } from "./cluster_policies.ts";
 import { chooseByFolders } from "./folder_choice.ts";
 import type { FolderRecords } from "./folder_records.ts";
-import { GroupRoom, plannedCompanions } from "./group_room.ts";
+import { GroupRoom, plannedCompanions, NO_IMAGE, Round, type RoundOptions } from "./round.ts";
 import type { LocalNode, LocalStart } from "./local_node.ts";
-import type { PlacementCandidate } from "./offer_ranking.ts";
 import { OriginalNodes } from "./original_nodes.ts";
-import { NO_IMAGE, Round, type RoundOptions } from "./round.ts";
 import type { Spreading } from "./spreading.ts";
 import type { Uniqueness } from "./uniqueness.ts";
 import type { VolumeNodes } from "./volume_nodes.ts";

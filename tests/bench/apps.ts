@@ -1,5 +1,5 @@
 import { create } from "@bufbuild/protobuf";
-import { LiveAppsView } from "../../agent/apps/app_view.ts";
+import { LiveAppsView } from "../../agent/apps/app_controller.ts";
 import { AppStore } from "../../agent/apps/app_store.ts";
 import { AppsCore } from "../../agent/apps/core/apps_core.ts";
 import { SWEEP_MS } from "../../agent/apps/core/limits.ts";

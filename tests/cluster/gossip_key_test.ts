@@ -12,7 +12,7 @@ import { MemberRecordSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import { PeerService, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { IdentitySigner } from "../../agent/beacon/state_signature.ts";
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
-import { encodeFragments } from "../../agent/cluster/core/original_fragments.ts";
+import { encodeFragments } from "../../agent/cluster/core/original_states.ts";
 import { OwnState } from "../../agent/cluster/core/own_state.ts";
 import { GOSSIP, PROTOCOL_VERSION, TAG } from "../../agent/cluster/core/tags.ts";
 import { local, workload } from "../../agent/cluster/core/testing.ts";

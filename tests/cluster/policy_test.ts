@@ -10,7 +10,7 @@ import {
   VmSpawnResponseSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../agent/rpc/cluster_messages.ts";
-import { encodeFragments } from "../../agent/cluster/core/original_fragments.ts";
+import { encodeFragments } from "../../agent/cluster/core/original_states.ts";
 import { GOSSIP } from "../../agent/cluster/core/tags.ts";
 import { callContext, joinAs, startNodes, type TestNode } from "./nodes.ts";
 import { newSigner } from "../support/signatures.ts";

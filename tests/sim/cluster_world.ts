@@ -5,7 +5,7 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type StateUpdate, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { commonStates } from "./common_states.ts";
-import { clusterEventSubject } from "../../agent/cluster/core/event_subject.ts";
+import { clusterEventSubject } from "../../agent/cluster/core/announcer.ts";
 import type { Derive } from "../../agent/cluster/core/contract.ts";
 import { MACHINE_PROBE_MS, MACHINE_RETRY_MS, MAX_EVENT_BYTES } from "../../agent/cluster/core/limits.ts";
 import { SharedRequests } from "../../agent/cluster/core/testing.ts";

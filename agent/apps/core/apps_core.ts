@@ -2,8 +2,7 @@ import type { AppRecord, AppRevision, AppRollout } from "../../../proto/gen/hype
 import type { ListedCopy } from "../../cluster/core/reads.ts";
 import { AppMemory } from "./app_memory.ts";
 import { ARRIVAL_MS, RETRY_MS, SWEEP_MS, TAKEOVER_MS, UNRECORDED_MS } from "./limits.ts";
-import { begin, nextSteps } from "./next_steps.ts";
-import { removalSteps } from "./removal.ts";
+import { begin, nextSteps, removalSteps } from "./next_steps.ts";
 import type { AppStep, Situation } from "./situation.ts";
 
 /**

@@ -1,15 +1,8 @@
 import { create, toJson } from "@bufbuild/protobuf";
 import type { BackupPolicy } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import {
-  type FieldChange,
-  FieldChangeSchema,
-  type Service,
-  type ServiceChange,
-  ServiceChangeSchema,
-  type ServiceRelease,
-  ServiceSchema,
-} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type FieldChange, FieldChangeSchema, type Service, type ServiceChange, ServiceChangeSchema, type ServiceRelease, ServiceSchema, type AppRevision, type AppRollout } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { intervalText } from "../../../runtime/lib/text.ts";
+import { numberOf } from "../../cluster/core/revision_key.ts";
 
 /** Maximum length of a setting in a plan, in characters. Longer settings are truncated. */
 const MAX_TEXT = 200;
@@ -115,4 +108,40 @@ function shown(field: string, text = ""): string {
 /** Reports whether all services are unchanged. */
 export function isNoChange(changes: readonly ServiceChange[]): boolean {
   return changes.every(({ action }) => action === "keep");
+}
+
+/** Options of a rollback. */
+export interface Restoring {
+  /** Throws if the client may not replace the present services by those of the earlier revision. */
+  check?: (restored: readonly Service[], present: readonly Service[]) => void;
+}
+
+/**
+ * Returns the revision to which a rollback without a number leads; undefined if there is none. `revisions` are ordered newest first.
+ *
+ * - the serving revision, unless it is already the desired one
+ * - otherwise the latest earlier revision that has different settings and no failed rollout
+ */
+export function earlierRevision(
+  revisions: readonly { key: string; value: AppRevision }[],
+  { desired, rollout }: { desired: string; rollout: AppRollout | undefined },
+): AppRevision | undefined {
+  const serving = revisions.find(({ key }) => key === rollout?.serving);
+  if (serving === undefined || serving.key !== desired) return serving?.value;
+  const isFailed = (key: string) => rollout?.failures.some(({ revision }) => revision === key);
+  return revisions.find(({ key, value }) =>
+    numberOf(key) < numberOf(serving.key) && !isFailed(key) &&
+    changesBetween(declared(serving.value), declared(value)).some(({ action }) =>
+      !["keep", "restart"].includes(action)
+    )
+  )?.value;
+}
+
+/** Returns the services without the application's backup settings, which a rollback does not change. */
+function declared({ services }: AppRevision): ServiceRelease[] {
+  return services.map((release) => {
+    const service = release.service!;
+    const template = { ...service.template!, backup: service.declaredBackup };
+    return { ...release, service: { ...service, template } };
+  });
 }

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppRecordSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { Serving } from "../../cluster/core/serving.ts";
+import { Serving } from "../../cluster/core/service_plan.ts";
 import { AppMemory } from "./app_memory.ts";
 import {
   ARRIVAL_MS,

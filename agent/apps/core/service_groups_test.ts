@@ -1,9 +1,8 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ServiceSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { withBackups } from "./backup_policies.ts";
-import { joinProblem, tiedGroups } from "./service_groups.ts";
-import { slotId } from "./slot_id.ts";
+import { withBackups, joinProblem, tiedGroups } from "./service_groups.ts";
+import { slotId } from "./situation.ts";
 
 function service(name: string, source: string, restoreAfterSeconds?: number) {
   const mounts = [{ type: "volume", source }];

@@ -1,7 +1,6 @@
-import type { ClusterEffect } from "./contract.ts";
+import type { ClusterEffect, StoredNode, StoredRequests } from "./contract.ts";
 import type { CopyIndex } from "./copies.ts";
 import type { NodeView, StateTable } from "./state_table.ts";
-import type { StoredNode, StoredRequests } from "./stored_requests.ts";
 import type { Tombstones } from "./tombstones.ts";
 
 /** The part of `CoreContext` that {@linkcode AbsentNodes} uses. */

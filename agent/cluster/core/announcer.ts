@@ -1,23 +1,9 @@
-import { toBinary } from "@bufbuild/protobuf";
+import { toBinary, fromBinary } from "@bufbuild/protobuf";
 import type { Random } from "../../../gossip/random.ts";
-import {
-  HeartbeatSchema,
-  type StateUpdate,
-  StateUpdateSchema,
-} from "../../../proto/gen/hypercore/v1/peer_pb.ts";
-import {
-  DELTA_REFILL_MS,
-  EVENT_OVERHEAD_BYTES,
-  FOLLOW_UP_MS,
-  HEARTBEAT_FULL_RATE_NODES,
-  HEARTBEAT_MS,
-  HEARTBEATS_PER_DIGEST,
-  MAX_DELTAS,
-  MAX_EVENT_BYTES,
-  MAX_FILTERED_EVENT_BYTES,
-} from "./limits.ts";
+import { HeartbeatSchema, type StateUpdate, StateUpdateSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { type ClusterEffect, type StateVersion, deriveAgain } from "./contract.ts";
+import { DELTA_REFILL_MS, EVENT_OVERHEAD_BYTES, FOLLOW_UP_MS, HEARTBEAT_FULL_RATE_NODES, HEARTBEAT_MS, HEARTBEATS_PER_DIGEST, MAX_DELTAS, MAX_EVENT_BYTES, MAX_FILTERED_EVENT_BYTES } from "./limits.ts";
 import type { OwnState } from "./own_state.ts";
-import type { ClusterEffect, StateVersion } from "./contract.ts";
 import { GOSSIP } from "./tags.ts";
 
 type Event = ClusterEffect & { kind: "event" };
@@ -177,4 +163,20 @@ export class Announcer {
 
 function isSame(a: StateVersion, b: StateVersion): boolean {
   return a.incarnation === b.incarnation && a.version === b.version;
+}
+
+/**
+ * Returns the subject of a Serf user event. In the gossip queue, a newer event replaces a pending one with the same subject. The
+ * subject of a heartbeat is the id of its node. Other events have no subject (undefined).
+ */
+export function clusterEventSubject(
+  { name, payload }: { name: string; payload: Uint8Array },
+  derive = deriveAgain,
+): string | undefined {
+  if (name !== GOSSIP.heartbeat) return undefined;
+  try {
+    return derive(payload, undefined, () => fromBinary(HeartbeatSchema, payload)).nodeId;
+  } catch {
+    return undefined;
+  }
 }

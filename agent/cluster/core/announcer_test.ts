@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
-import { fromBinary } from "@bufbuild/protobuf";
-import { HeartbeatSchema, StateUpdateSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { fromBinary, create, toBinary } from "@bufbuild/protobuf";
 import { seededRandom } from "../../../gossip/random.ts";
-import { Announcer, heartbeatMs } from "./announcer.ts";
+import { HeartbeatSchema, StateUpdateSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { Announcer, heartbeatMs, clusterEventSubject } from "./announcer.ts";
 import { FOLLOW_UP_MS, HEARTBEAT_MS, HEARTBEATS_PER_DIGEST, MAX_DELTAS, MAX_EVENT_BYTES } from "./limits.ts";
 import { OwnState } from "./own_state.ts";
-import { local, spawnRequest, workload } from "./testing.ts";
 import { GOSSIP } from "./tags.ts";
+import { local, spawnRequest, workload } from "./testing.ts";
 
 function announced() {
   const own = new OwnState({ node: { id: "a", name: "a", ip: "" }, agentVersion: "1", incarnation: 7n });
@@ -123,4 +123,12 @@ Deno.test("heartbeats contain the records' digest after a change, and now and th
   const none = (count: number) => Array(count).fill(0n);
   const rest = HEARTBEATS_PER_DIGEST - 1;
   assert.deepEqual(digests, [5n, ...none(rest), 5n, 0n, 6n, ...none(rest)]);
+});
+
+Deno.test("only valid heartbeats have a subject", () => {
+  const payload = toBinary(HeartbeatSchema, create(HeartbeatSchema, { nodeId: "a", version: 3n }));
+  assert.equal(clusterEventSubject({ name: GOSSIP.heartbeat, payload }), "a");
+  assert.equal(clusterEventSubject({ name: GOSSIP.stateDelta, payload }), undefined);
+  assert.equal(clusterEventSubject({ name: "deploy", payload }), undefined);
+  assert.equal(clusterEventSubject({ name: GOSSIP.heartbeat, payload: new Uint8Array([255]) }), undefined);
 });

@@ -1,37 +1,24 @@
 import { create, fromBinary } from "@bufbuild/protobuf";
-import {
-  HeartbeatSchema,
-  type StateUpdate,
-  StateUpdateSchema,
-} from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { HeartbeatSchema, type StateUpdate, StateUpdateSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { Announcer } from "./announcer.ts";
-import type { ClusterCoreOptions } from "./core_options.ts";
-import { TombstoneWatch } from "./tombstone_watch.ts";
-import { CoreContext } from "./context.ts";
-import { DuplicateWatch } from "./copies.ts";
-import { OriginalStates } from "./original_states.ts";
+import { CoreContext, type ClusterCoreOptions } from "./context.ts";
+import { type ClusterEffect, type ClusterMember, type Derive, deriveAgain, type LocalState, type StateVersion } from "./contract.ts";
+import { DuplicateWatch, type CopyIndex } from "./copies.ts";
+import { Failover } from "./failover.ts";
 import { applyMembers, type KnownMembers, touch } from "./member_changes.ts";
 import { NameWatch } from "./names.ts";
-import type { NetworkMember } from "./network_plan.ts";
-import {
-  type ClusterEffect,
-  type ClusterMember,
-  type Derive,
-  deriveAgain,
-  type LocalState,
-  type StateVersion,
-} from "./contract.ts";
+import { type NetworkMember, NetworkPlan } from "./network_plan.ts";
+import { OriginalStates } from "./original_states.ts";
+import type { Headcount } from "./rank.ts";
 import { type Found, type ListedCopy, type NodeSummary, Reads } from "./reads.ts";
 import { Rendezvous } from "./rendezvous.ts";
-import { Failover } from "./failover.ts";
-import type { PlannedRoute, RoutePlan } from "./route_plan.ts";
-import type { Headcount } from "./rank.ts";
-import type { ServingRevision } from "./serving.ts";
-import { StateTracker } from "./state_tracker.ts";
+import { type PlannedRoute, RoutePlan } from "./route_plan.ts";
+import { type ServingRevision, Serving } from "./service_plan.ts";
 import type { NodeView } from "./state_table.ts";
-import { Traffic } from "./traffic.ts";
-import type { WitnessQuestion } from "./witnesses.ts";
+import { StateTracker } from "./state_tracker.ts";
 import { GOSSIP } from "./tags.ts";
+import { TombstoneWatch } from "./tombstone_watch.ts";
+import type { WitnessQuestion } from "./witnesses.ts";
 
 /**
  * Cluster logic of a node, as a state machine without I/O. Takes inputs and the time (`nowMs`, milliseconds since the epoch) and
@@ -428,5 +415,38 @@ export class ClusterCore {
   #rankingChanged(): void {
     this.#context.forgetRanking();
     this.#failover.replan();
+  }
+}
+
+/** Determines where the traffic to workloads goes: the routes of the proxy, and the members of private networks. */
+export class Traffic {
+  readonly routes: RoutePlan;
+  readonly networks: NetworkPlan;
+  readonly #serving = new Serving();
+
+  constructor(options: { selfId: string; copies: CopyIndex }) {
+    this.routes = new RoutePlan({ ...options, serving: this.#serving });
+    this.networks = new NetworkPlan({ ...options, serving: this.#serving });
+  }
+
+  /** Marks a workload for re-evaluation after a change of its copies or their nodes. */
+  touch(id: string): void {
+    this.routes.touch(id);
+    this.networks.touch(id);
+  }
+
+  /** Sets the replicas of an application that receive requests; see {@linkcode Serving.set}. */
+  serve(application: string, revision: ServingRevision | undefined): void {
+    if (!this.#serving.set(application, revision)) return;
+    this.routes.servingChanged();
+    this.networks.servingChanged();
+  }
+
+  /** Re-evaluates all marked workloads. Returns an effect for each plan that has changed. */
+  update(): ClusterEffect[] {
+    const effects: ClusterEffect[] = [];
+    if (this.routes.update()) effects.push({ kind: "routes" });
+    if (this.networks.update()) effects.push({ kind: "networks" });
+    return effects;
   }
 }

@@ -1,20 +1,17 @@
+import type { Random } from "../../../gossip/random.ts";
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StateUpdate } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
-import type { Random } from "../../../gossip/random.ts";
 import { AbsentNodes } from "./absent_nodes.ts";
-import { CopyIndex } from "./copies.ts";
+import { type ClusterEffect, type LocalState, type Derive, type StateSigner, type StateVerifier, NO_REQUESTS, type StoredRequests } from "./contract.ts";
+import { CopyIndex, ReplicaIndex } from "./copies.ts";
+import { MAX_CLOCK_STEP_MS } from "./limits.ts";
 import { OwnState } from "./own_state.ts";
-import type { ClusterEffect, LocalState } from "./contract.ts";
-import { Rendezvous } from "./rendezvous.ts";
-import { ReplicaIndex } from "./replica_index.ts";
-import { type NodeView, StateTable } from "./state_table.ts";
 import { type Headcount, OwnRank, rankOf } from "./rank.ts";
-import { SteadyClock } from "./steady_clock.ts";
-import { NO_REQUESTS, type StoredRequests } from "./stored_requests.ts";
-import { Tombstones } from "./tombstones.ts";
+import { Rendezvous } from "./rendezvous.ts";
+import { type NodeView, StateTable } from "./state_table.ts";
 import { TAG } from "./tags.ts";
+import { Tombstones } from "./tombstones.ts";
 import { changeOf } from "./workload_change.ts";
-import type { ClusterCoreOptions } from "./core_options.ts";
 
 /** State that the state machines of a {@linkcode ClusterCore} share: time, states of all nodes, and pending effects. */
 export class CoreContext {
@@ -200,5 +197,65 @@ export class CoreContext {
   /** Invalidates the cached ranking after a change of the members. */
   forgetRanking(): void {
     this.#rankings = {};
+  }
+}
+
+/** Options of `ClusterCore`. */
+export interface ClusterCoreOptions {
+  node: { id: string; name: string; ip: string };
+  agentVersion: string;
+  /** Start time of the agent, milliseconds since the epoch; higher than the incarnations of all earlier runs. */
+  incarnation: bigint;
+  random: Random;
+  /** Current time, milliseconds since the epoch. */
+  nowMs: number;
+  /** Whether this node also reschedules standalone workloads of failed nodes, and not only replicas of applications. */
+  respawn: boolean;
+  /** With `majority`, this node reschedules workloads only while more than half of the known members are reachable. */
+  respawnQuorum?: "none" | "majority";
+  /** Whether other members may have rescheduled this node's workloads while its agent was down. */
+  isJoining?: boolean;
+  /** Value of `ClusterCore.leftBehind` when the previous agent was stopped gracefully; empty if it was not. */
+  awaited?: readonly string[];
+  /** Reports whether all other members were revoked, so that this node need not wait for any. */
+  isOnlyMember?: () => boolean;
+  takeoverMs?: number;
+  /** Tombstones from an earlier run, serialized by `ClusterCore.tombstones`. */
+  tombstones?: string;
+  signer?: StateSigner;
+  verifier?: StateVerifier;
+  /** Returns the digest of this node's records, for gossip events; 0 if the node has no records. */
+  recordsDigest?: () => bigint;
+  /** Records with the requests of workloads; none by default. */
+  requests?: StoredRequests;
+  /** Caches decoded messages and states, so that the nodes of a simulation can share them. */
+  derive?: Derive;
+}
+
+/**
+ * A monotonic clock in whole milliseconds that follows the wall clock in limited steps. The limit prevents false failure detection
+ * after the wall clock was set forward or this machine was suspended.
+ */
+export class SteadyClock {
+  /** Milliseconds since an arbitrary start. */
+  nowMs = 0;
+  #wallMs: number | undefined;
+
+  /**
+   * Advances the clock by the wall-clock time since the last call, at most by {@linkcode MAX_CLOCK_STEP_MS}. `outerMs` is the
+   * current wall-clock time. Returns the new time.
+   */
+  advance(outerMs: number): number {
+    const wallMs = Math.floor(outerMs);
+    if (this.#wallMs !== undefined) {
+      this.nowMs += Math.min(Math.max(0, wallMs - this.#wallMs), MAX_CLOCK_STEP_MS);
+    }
+    this.#wallMs = wallMs;
+    return this.nowMs;
+  }
+
+  /** Converts a time of this clock to wall-clock time, rounded up to whole milliseconds. */
+  toWallMs(steadyMs: number): number {
+    return (this.#wallMs ?? 0) + Math.ceil(steadyMs - this.nowMs);
   }
 }

@@ -1,6 +1,6 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type CopyIndex, isRunning, isServing } from "./copies.ts";
-import type { ServiceReplica, Serving } from "./serving.ts";
+import type { ServiceReplica, Serving } from "./service_plan.ts";
 
 /** A workload that belongs to at least one private network. */
 export interface NetworkMember {

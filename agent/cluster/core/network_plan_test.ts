@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { Rank, ReplicaSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { CopyIndex } from "./copies.ts";
 import { NetworkPlan } from "./network_plan.ts";
-import { Serving } from "./serving.ts";
+import { Serving } from "./service_plan.ts";
 import { servingRevision, spawnRequest, workload } from "./testing.ts";
 
 function planned() {

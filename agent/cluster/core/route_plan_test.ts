@@ -7,7 +7,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { CopyIndex } from "./copies.ts";
 import { RoutePlan } from "./route_plan.ts";
-import { Serving } from "./serving.ts";
+import { Serving } from "./service_plan.ts";
 import { servingRevision, spawnRequest, workload } from "./testing.ts";
 
 function planned() {

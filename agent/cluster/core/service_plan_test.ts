@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
-import { type PlannedReplica, planServices } from "./service_plan.ts";
-import { Serving } from "./serving.ts";
+import { type PlannedReplica, planServices, Serving } from "./service_plan.ts";
 import { servingRevision } from "./testing.ts";
 
 /** Returns a healthy replica `shop/web` on host port 80. */

@@ -1,25 +1,9 @@
 import { create } from "@bufbuild/protobuf";
-import {
-  type NodeStateResponse,
-  NodeStateResponseSchema,
-  type Tombstone,
-} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import {
-  type Heartbeat,
-  type StateUpdate,
-  StateUpdateSchema,
-} from "../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { MAX_STATES } from "./limits.ts";
-import { type KnownState, type NextState, nextState } from "./next_state.ts";
-import {
-  type ClusterMember,
-  type Derive,
-  deriveAgain,
-  type StateVerifier,
-  type StateVersion,
-} from "./contract.ts";
-import { rootHash, signedBytes } from "./state_digest.ts";
-import { Interner } from "./interner.ts";
+import { type NodeStateResponse, NodeStateResponseSchema, type Tombstone, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type Heartbeat, type StateUpdate, StateUpdateSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { type ClusterMember, type Derive, deriveAgain, type StateVerifier, type StateVersion } from "./contract.ts";
+import { MAX_STATES, MAX_STATE_BYTES, MAX_STATE_WORKLOADS, MAX_STATED_TOMBSTONES, MAX_SHARED } from "./limits.ts";
+import { rootHash, signedBytes, headerDigest, headerOf, stateRoot, workloadDigest } from "./state_digest.ts";
 import { isForeign } from "./tags.ts";
 
 /** Reachability of a node as seen by this one. A `stale` node is alive according to membership, but sends no heartbeats. */
@@ -269,4 +253,135 @@ function isSame(given: StateVersion, old: StateVersion | undefined): boolean {
 
 function refuse(reason: string): Outcome & { kind: "refused" } {
   return { kind: "refused", reason };
+}
+
+/** A workload in another node's state, with the SHA-256 digest and the size in bytes of its encoded form. */
+export interface KnownWorkload {
+  state: WorkloadState;
+  digest: string;
+  bytes: number;
+}
+
+/** The latest known state of another node, complete and immutable. */
+export interface KnownState extends StateVersion {
+  /** The state without workloads, tombstones and signature. */
+  header: NodeStateResponse;
+  hash: bigint;
+  workloads: ReadonlyMap<string, KnownWorkload>;
+  bytes: number;
+  /** Tombstones in the last update. Stored because `signature` covers them. */
+  tombstones: readonly Tombstone[];
+  signature: string;
+  /** Whether the signature was verified. */
+  isVerified: boolean;
+}
+
+/** Result of {@linkcode nextState}. */
+export interface NextState {
+  state: KnownState;
+  /** Ids of the workloads that the update adds, changes or removes. */
+  ids: ReadonlySet<string>;
+  /** Root hash of the state. */
+  root: Uint8Array;
+}
+
+/**
+ * Applies an update to a node's state. `old` is the previous state, or undefined if there is none. Returns the new state, or the
+ * reason if the update is rejected.
+ */
+export function nextState(
+  update: StateUpdate,
+  old: KnownState | undefined,
+  sharing: Interner,
+): NextState | string {
+  const given = update.state!;
+  if (given.workloads.length > MAX_STATE_WORKLOADS) {
+    return `it has more than ${MAX_STATE_WORKLOADS} workloads`;
+  }
+  if (given.tombstones.length > MAX_STATED_TOMBSTONES) {
+    return `it has more than ${MAX_STATED_TOMBSTONES} tombstones`;
+  }
+  const workloads = new Map(old?.workloads);
+  let bytes = old?.bytes ?? 0;
+  const ids = new Set<string>();
+  const take = (id: string, known: KnownWorkload | undefined) => {
+    ids.add(id);
+    bytes += (known?.bytes ?? 0) - (workloads.get(id)?.bytes ?? 0);
+    if (known) workloads.set(id, known);
+    else workloads.delete(id);
+  };
+  for (const id of update.removed) take(id, undefined);
+  for (const state of given.workloads) {
+    take(state.id, { ...workloadDigest(state), state: sharing.share(state) });
+  }
+  if (workloads.size > MAX_STATE_WORKLOADS) return `it has more than ${MAX_STATE_WORKLOADS} workloads`;
+  if (bytes > MAX_STATE_BYTES) return `it has more than ${MAX_STATE_BYTES} bytes`;
+  const header = old && update.sameHeader ? mergedHeader(old.header, given) : headerOf(given);
+  const root = stateRoot(headerDigest(header), workloads);
+  const state: KnownState = {
+    incarnation: given.incarnation,
+    version: given.version,
+    header,
+    hash: update.hash,
+    workloads,
+    bytes,
+    tombstones: given.tombstones,
+    signature: given.stateSignature,
+    isVerified: false,
+  };
+  return { state, ids, root };
+}
+
+/** Returns the previous header, updated with the version, time, capacity and cordon state of `given`. */
+function mergedHeader(old: NodeStateResponse, given: NodeStateResponse): NodeStateResponse {
+  const { incarnation, version, statedAtMs, capacity, cordoned } = given;
+  return create(NodeStateResponseSchema, { ...old, incarnation, version, statedAtMs, capacity, cordoned });
+}
+
+/**
+ * Interns (deduplicates) values that many workloads have in common, such as image references, port maps and arguments, to save
+ * memory. A decoded port map takes kilobytes, because the JavaScript engine stores it as an array with an element for every number
+ * up to the highest port.
+ */
+export class Interner {
+  readonly #strings = new Map<string, string>();
+  readonly #lists = new Map<string, string[]>();
+  readonly #ports = new Map<string, { [hostPort: number]: number }>();
+
+  /** Number of interned objects. */
+  get size(): number {
+    return this.#strings.size + this.#lists.size + this.#ports.size;
+  }
+
+  /** Replaces parts of a workload's state by equal interned objects, in place. The state must not be modified afterwards. */
+  share(state: WorkloadState): WorkloadState {
+    state.status = this.#string(state.status);
+    const request = state.sourceRequest;
+    if (request === undefined) return state;
+    request.imageRef = this.#string(request.imageRef);
+    request.imageDigest = this.#string(request.imageDigest);
+    request.env = this.#list(request.env);
+    request.args = this.#list(request.args);
+    request.constraints = this.#list(request.constraints);
+    const text = Object.entries(request.ports).join();
+    request.ports = keep(this.#ports, text, () => request.ports);
+    return state;
+  }
+
+  #string(text: string): string {
+    return keep(this.#strings, text, () => text);
+  }
+
+  #list(list: string[]): string[] {
+    return keep(this.#lists, JSON.stringify(list), () => list.map((text) => this.#string(text)));
+  }
+}
+
+function keep<T>(known: Map<string, T>, key: string, make: () => T): T {
+  let value = known.get(key);
+  if (value !== undefined) return value;
+  // Clears a full table. Objects in use remain valid, but later values are not deduplicated with them.
+  if (known.size >= MAX_SHARED) known.clear();
+  known.set(key, value = make());
+  return value;
 }

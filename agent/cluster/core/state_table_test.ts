@@ -1,20 +1,13 @@
 import assert from "node:assert/strict";
-import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { generateKeyPairSync, sign, verify } from "node:crypto";
-import {
-  NodeStateResponseSchema,
-  TombstoneSchema,
-} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import {
-  HeartbeatSchema,
-  type StateUpdate,
-  StateUpdateSchema,
-} from "../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { MAX_STATE_WORKLOADS, MAX_STATED_TOMBSTONES, MAX_STATES } from "./limits.ts";
-import { OwnState } from "./own_state.ts";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { NodeStateResponseSchema, TombstoneSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { HeartbeatSchema, type StateUpdate, StateUpdateSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { StateSigner, StateVerifier } from "./contract.ts";
-import { type Outcome, StateTable } from "./state_table.ts";
-import { local, member, workload } from "./testing.ts";
+import { Interner, type Outcome, StateTable } from "./state_table.ts";
+import { MAX_STATE_WORKLOADS, MAX_STATED_TOMBSTONES, MAX_STATES, MAX_SHARED } from "./limits.ts";
+import { OwnState } from "./own_state.ts";
+import { local, member, workload, spawnRequest } from "./testing.ts";
 
 const at = (ms: number) => ({ steadyMs: ms, wallMs: 1_000_000 + ms });
 const wire = (update: StateUpdate) => fromBinary(StateUpdateSchema, toBinary(StateUpdateSchema, update));
@@ -187,3 +180,25 @@ Deno.test("the state of a Go node is replaced completely", () => {
 function reason(outcome: Outcome): string {
   return outcome.kind === "refused" ? outcome.reason : outcome.kind;
 }
+
+Deno.test("equal parts of workloads are deduplicated", () => {
+  const sharing = new Interner();
+  const request = () =>
+    spawnRequest({ ports: { 443: 8443, 80: 8080 }, env: ["A=***"], args: ["x", "y"], constraints: ["a=b"] });
+  const [one, two] = ["1", "2"].map((id) => sharing.share(workload(id, { sourceRequest: request() })));
+  assert.equal(one.sourceRequest!.ports, two.sourceRequest!.ports);
+  assert.equal(one.sourceRequest!.args, two.sourceRequest!.args);
+  assert.deepEqual(one.sourceRequest, request());
+  const other = sharing.share(workload("3", { sourceRequest: spawnRequest({ ports: { 80: 1 } }) }));
+  assert.deepEqual(other.sourceRequest!.ports, { 80: 1 });
+  assert.deepEqual(sharing.share(workload("4", { sourceRequest: undefined })).sourceRequest, undefined);
+});
+
+Deno.test("rule 8: the number of shared objects is limited", () => {
+  const sharing = new Interner();
+  for (let i = 0; i < 2 * MAX_SHARED + 10; i++) {
+    const sourceRequest = spawnRequest({ imageRef: `image-${i}`, args: [`${i}`], ports: { [i + 1]: 80 } });
+    sharing.share(workload("w", { sourceRequest }));
+    assert.ok(sharing.size <= 3 * MAX_SHARED);
+  }
+});

@@ -1,17 +1,10 @@
 import { create, toBinary } from "@bufbuild/protobuf";
-import {
-  CapacitySchema,
-  type VmSpawnRequest,
-  VmSpawnRequestSchema,
-  type WorkloadState,
-  WorkloadStateSchema,
-} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { CapacitySchema, type VmSpawnRequest, VmSpawnRequestSchema, type WorkloadState, WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { seededRandom } from "../../../gossip/random.ts";
 import { ClusterCore } from "./cluster_core.ts";
-import type { ClusterCoreOptions } from "./core_options.ts";
-import type { ClusterEffect, ClusterMember, LocalState, RequestPlan } from "./contract.ts";
-import type { ServingRevision } from "./serving.ts";
-import type { StoredCopy, StoredNode, StoredRequests } from "./stored_requests.ts";
+import type { ClusterCoreOptions } from "./context.ts";
+import type { ClusterEffect, ClusterMember, LocalState, RequestPlan, StoredCopy, StoredNode, StoredRequests } from "./contract.ts";
+import type { ServingRevision } from "./service_plan.ts";
 import { TAG } from "./tags.ts";
 
 /** Returns a running workload of generation 1 on host port 80. */

@@ -1,10 +1,9 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ReplicaSchema, type WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { ClusterView } from "./cluster_view.ts";
+import { ClusterView, findReplica, suggestedNames } from "./cluster_view.ts";
 import type { ListedCopy } from "./core/reads.ts";
 import { spawnRequest, workload } from "./core/testing.ts";
-import { findReplica, suggestedNames } from "./replica_search.ts";
 
 function replica(name: string, state: Omit<Partial<WorkloadState>, "$typeName"> = {}): ListedCopy {
   const [, application, service, slot] = /^(.*)\/(.*)\.(.*)$/.exec(name)!;

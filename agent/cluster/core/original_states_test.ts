@@ -18,7 +18,7 @@ import {
   MAX_FRAGMENTS,
   MAX_PROVEN_WORKLOADS,
   REASSEMBLY_MS,
-} from "./original_fragments.ts";
+} from "./original_states.ts";
 import { memoryIdentity } from "../../beacon/testing.ts";
 import { signBody } from "../../proof/entry.ts";
 import { proofMessage, verifyMessage } from "../../proof/message.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../gossip/random.ts";
-import { FetchPlan } from "./fetch_plan.ts";
+import { FetchPlan } from "./state_tracker.ts";
 import {
   FETCH_DELAY_MS,
   FETCH_RETRY_MAX_MS,
