@@ -1,18 +1,21 @@
 import { create } from "@bufbuild/protobuf";
-import { type VmSpawnRequest, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppRevisionSchema, AppRolloutSchema, ServiceSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { revisionKey } from "../cluster/core/revision_key.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import type { RequestFinder } from "../placement/request_finder.ts";
 import { parseImage } from "../spec/mod.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import { applicationAddresses, checkApplication } from "./check_application.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
-import { revisionKey } from "../cluster/core/revision_key.ts";
+import { applicationAddresses, checkApplication } from "./check_application.ts";
 
 /** Dependencies of {@linkcode Adoption}. */
 export interface AdoptionOptions {

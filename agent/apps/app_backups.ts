@@ -1,4 +1,3 @@
-import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import type { BackupRecords } from "../backups/backup_records.ts";
 import type { Backups } from "../backups/backups.ts";
 import type { InPlaceRestores } from "../backups/in_place_restores.ts";
@@ -7,12 +6,13 @@ import type { VolumeRepositories } from "../backups/volume_repositories.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import type { RecordSync } from "../records/record_sync.ts";
+import { writtenFolders } from "../spec/folders.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
-import { writtenFolders } from "../spec/folders.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, UsedVolume } from "./app_volumes.ts";
+import { notFound, refusal } from "./check_application.ts";
 
 const WAY_OUT = `bring it back, or run "hypercore node lost" if it does not return`;
 
@@ -158,7 +158,7 @@ export class AppBackups {
   #volumes(name: string): UsedVolume[] {
     const { store, appVolumes } = this.#options;
     if (store.record(name) !== undefined) return appVolumes.used(name);
-    throw new RuntimeError("not-found", `Cannot find application "${name.slice(0, 64)}": none has this name`);
+    throw notFound(name);
   }
 
   /** Returns the volumes of an application. Throws if it has none, or if it is not certain that each is on one reachable node. */
@@ -196,8 +196,4 @@ function noMoment(name: string, oldest: Moment | undefined): string {
     : `its oldest backup is of ${
       new Date(oldest.atMs).toISOString()
     }; "hypercore backups ${name}" lists them`;
-}
-
-function refusal(action: string, code: RuntimeErrorCode, reason: string): RuntimeError {
-  return new RuntimeError(code, `Cannot ${action}: ${reason}`);
 }

@@ -1,8 +1,19 @@
 import { createHmac, randomBytes } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import type { BackupPolicy } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type Application, type AppRevision, AppRevisionSchema, type AppRollout, type Content, type Plan, PlanSchema, type Service, type ServiceRelease, type ServiceChange } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
+import {
+  type Application,
+  type AppRevision,
+  AppRevisionSchema,
+  type AppRollout,
+  type Content,
+  type Plan,
+  PlanSchema,
+  type Service,
+  type ServiceChange,
+  type ServiceRelease,
+} from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { numberOf, revisionKey } from "../cluster/core/revision_key.ts";
 import type { ImageRecords } from "../images/image_records.ts";
@@ -15,14 +26,24 @@ import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { parseBackup } from "../spec/backup_plan.ts";
 import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../spec/folders.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import { applicationAddresses, checkApplication, checkImages, checkSecrets } from "./check_application.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
-import { isSameBackups, withBackups, joinProblem, tiedGroups } from "./core/service_groups.ts";
-import { earlierRevision, type Restoring, changesBetween, isNoChange } from "./core/plan.ts";
+import {
+  applicationAddresses,
+  checkApplication,
+  checkImages,
+  checkSecrets,
+  notFound,
+  refusal,
+} from "./check_application.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
-import { releasesOf, survivorsOf, replicaCount } from "./core/releases.ts";
+import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
+import { releasesOf, replicaCount, survivorsOf } from "./core/releases.ts";
+import { isSameBackups, joinProblem, tiedGroups, withBackups } from "./core/service_groups.ts";
+
+/** Length of the key for the names of contents, bytes. */
+const KEY_BYTES = 32;
 
 /** Dependencies of {@linkcode AppChanges}. */
 export interface AppChangesOptions {
@@ -428,16 +449,6 @@ function required(current: Current | undefined, name: string): Current {
   return current;
 }
 
-function notFound(name: string): RuntimeError {
-  return new RuntimeError("not-found", `Cannot find application "${name.slice(0, 64)}": none has this name`);
-}
-
-function refusal(action: string, code: RuntimeErrorCode, reason: string): RuntimeError {
-  return new RuntimeError(code, `Cannot ${action}: ${reason}`);
-}
-
-const KEY_BYTES = 32;
-
 /** Services with the contents of their files. */
 interface Files {
   services: readonly Service[];
@@ -445,7 +456,7 @@ interface Files {
 }
 
 /** Returns the key for the names of an application's contents: that of the previous revision, or a new one. */
-export function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined): Uint8Array {
+function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined): Uint8Array {
   return previous?.contentKey.length ? previous.contentKey : new Uint8Array(randomBytes(KEY_BYTES));
 }
 
@@ -453,7 +464,7 @@ export function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined
  * Replaces the digests by which a request names its contents with their HMAC-SHA-256. The names are published in the states of
  * workloads, where a digest would let anyone test guesses of a password. See docs/decisions/content-names.md.
  */
-export function withKeyedNames(
+function withKeyedNames(
   { services, contents }: Files,
   { application, key }: { application: string; key: Uint8Array },
 ): Files {
@@ -474,7 +485,7 @@ export function withKeyedNames(
 }
 
 /** Options of {@linkcode dataNotes}. */
-export interface DataNotesOptions {
+interface DataNotesOptions {
   changes: readonly ServiceChange[];
   /** Nodes on which the application has used pinned folders. */
   uses: readonly FolderUse[];
@@ -482,7 +493,7 @@ export interface DataNotesOptions {
 }
 
 /** Returns what a change means for the data of the services that it starts replicas of, as sentences for its plan. */
-export function dataNotes(
+function dataNotes(
   services: readonly Service[],
   options: DataNotesOptions,
 ): Pick<Plan, "notes" | "warnings"> {

@@ -19,7 +19,7 @@ import type { AppStore, StoredRevision } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";
 import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
 import { MAX_REVISIONS } from "./core/limits.ts";
-import type { AppStep, AbsentHolder } from "./core/situation.ts";
+import type { AbsentHolder, AppStep } from "./core/situation.ts";
 
 /**
  * Maximum interval between two calls of {@linkcode AppsCore.tick}, in milliseconds. Limits the delay until a change of the system

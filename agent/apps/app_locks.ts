@@ -1,13 +1,11 @@
-import { setTimeout } from "node:timers/promises";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
-import type { Lock, Locks } from "../placement/locks.ts";
+import { type Lock, type Locks, takeWithin } from "../placement/locks.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { AppStore } from "./app_store.ts";
+import { refusal } from "./check_application.ts";
 
 /** Maximum wait for a concurrent change of the same application, milliseconds. */
 const WAIT_MS = 10_000;
-const POLL_MS = 50;
 
 /** Dependencies of {@linkcode AppLocks}. */
 export interface AppLocksOptions {
@@ -33,27 +31,16 @@ export class AppLocks {
     name: string,
     { action, by, signal }: OnBehalf & { action: string; signal?: AbortSignal },
   ): Promise<Lock> {
-    const endMs = performance.now() + WAIT_MS;
-    for (;;) {
-      const lock = await this.#options.locks.take(`app/${name}`, by ?? "another client");
-      if (lock.kind === "granted") {
-        if (lock.changedOn !== undefined) await this.#catchUp(name, lock.changedOn);
-        return lock;
-      }
-      if (performance.now() > endMs) {
-        throw new RuntimeError(
-          "unavailable",
-          `Cannot ${action}: ${lock.holder} is changing it at the same time`,
-        );
-      }
-      await setTimeout(POLL_MS, undefined, { signal });
+    const { store, locks, recordSync } = this.#options;
+    const take = () => locks.take(`app/${name}`, by ?? "another client");
+    const lock = await takeWithin(take, { timeoutMs: WAIT_MS, signal });
+    if (lock.kind === "held") {
+      throw refusal(action, "unavailable", `${lock.holder} is changing it at the same time`);
     }
-  }
-
-  /** Fetches an application's latest records from the node that has just changed them. */
-  async #catchUp(name: string, nodeId: string): Promise<void> {
-    const { store, recordSync } = this.#options;
-    await recordSync.catchUp(nodeId, store.keysOf(name));
-    await recordSync.catchUp(nodeId, store.missingOf(name));
+    if (lock.changedOn !== undefined) {
+      await recordSync.catchUp(lock.changedOn, store.keysOf(name));
+      await recordSync.catchUp(lock.changedOn, store.missingOf(name));
+    }
+    return lock;
   }
 }

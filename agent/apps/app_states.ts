@@ -1,5 +1,15 @@
 import { create } from "@bufbuild/protobuf";
-import { type AppRevision, type AppRollout, type AppState, AppStateSchema, type RevisionState, RevisionStateSchema, type ServiceRelease, type ServiceState, ServiceStateSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type AppRevision,
+  type AppRollout,
+  type AppState,
+  AppStateSchema,
+  type RevisionState,
+  RevisionStateSchema,
+  type ServiceRelease,
+  type ServiceState,
+  ServiceStateSchema,
+} from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { isServing } from "../cluster/core/copies.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
@@ -151,6 +161,7 @@ function revisionState(
   return create(RevisionStateSchema, { number, createdAtMs, createdBy, cause, status, problem, changes });
 }
 
+/** Provides the URLs of applications. */
 export class AppUrls {
   readonly #options: { store: AppStore; manager: Pick<WorkloadManager, "url" | "domainUrl"> };
 

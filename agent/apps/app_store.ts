@@ -1,6 +1,20 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { type Replica, ReplicaSchema, type VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type AppRecord, AppRecordSchema, type AppRevision, AppRevisionSchema, type AppRollout, AppRolloutSchema, type Content, type Dependency, type ServiceRelease } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type Replica,
+  ReplicaSchema,
+  type VmSpawnRequest,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type AppRecord,
+  AppRecordSchema,
+  type AppRevision,
+  AppRevisionSchema,
+  type AppRollout,
+  AppRolloutSchema,
+  type Content,
+  type Dependency,
+  type ServiceRelease,
+} from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
 import { type Address, type AddressOwners, applicationId, conflicts } from "../placement/uniqueness.ts";
 import type { StoredRecord } from "../records/core/record.ts";
@@ -129,10 +143,7 @@ export class AppStore implements AddressOwners, ServiceGroups {
   /** Returns the group of a replica. During a rollout it has the services of both revisions, those of the desired one first. */
   groupOf({ application, service, slotId }: Parameters<ServiceGroups["groupOf"]>[0]): ServiceGroup {
     if (!this.#groups.has(application)) {
-      const [desired, rollout] = [this.record(application)?.revision, this.rollout(application)?.value];
-      const hasFailed = rollout?.phase === "failed" && rollout.revision === desired && rollout.serving !== "";
-      const current = [...new Set([hasFailed ? "" : desired, rollout?.serving])]
-        .flatMap((key) => this.revision(application, key ?? "") ?? []);
+      const current = this.#current(application);
       // A sealed revision may become readable without a change of its record.
       if (current.length === 0) return { services: [], volumes: [], slotIds: [slotId] };
       const all = this.revisions(application).map(({ value }) => value);
@@ -144,12 +155,17 @@ export class AppStore implements AddressOwners, ServiceGroups {
     return group ?? { services: [], volumes: [], slotIds: [slotId] };
   }
 
-  /** Returns the services that count now: those of the desired revision, unless another serves after its failure, then the serving ones. */
+  /** Returns the services of the revisions that count now. */
   releases(name: string): ServiceRelease[] {
+    return this.#current(name).flatMap(({ services }) => services);
+  }
+
+  /** Returns the desired revision, unless another serves after its failure, then the serving one. */
+  #current(name: string): AppRevision[] {
     const [desired, rollout] = [this.record(name)?.revision, this.rollout(name)?.value];
     const hasFailed = rollout?.phase === "failed" && rollout.revision === desired && rollout.serving !== "";
     return [...new Set([hasFailed ? "" : desired, rollout?.serving])]
-      .flatMap((key) => this.revision(name, key ?? "")?.services ?? []);
+      .flatMap((key) => this.revision(name, key ?? "") ?? []);
   }
 
   /** Returns the template of a replica in the desired or the serving revision; undefined if it is in neither. */

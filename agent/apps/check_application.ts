@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import type { Application, Content, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseReference } from "../../runtime/image/reference.ts";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import { serviceLabel } from "../cluster/core/service_plan.ts";
 import { ownerOfImage } from "../images/built_images.ts";
 import { type Address, addressesOf } from "../placement/uniqueness.ts";
@@ -23,7 +23,7 @@ export function checkApplication(
   action: string,
 ): Service[] {
   const { name, services, contents } = application;
-  const refuse = (reason: string) => new RuntimeError("invalid", `Cannot ${action}: ${reason}`);
+  const refuse = (reason: string) => refusal(action, "invalid", reason);
   if (!isWorkloadName(name)) {
     throw refuse(
       "a name is 1 to 63 of a-z, 0-9 and -, with no - at either end and no --, and not 12 hexadecimal digits",
@@ -94,7 +94,7 @@ export async function checkSecrets(
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "invalid") throw error;
       const reason = reasonOf(error).replace(/^Cannot [^:]*: /, "");
-      throw new RuntimeError("invalid", `Cannot ${action}: service "${service.name}": ${reason}`);
+      throw refusal(action, "invalid", `service "${service.name}": ${reason}`);
     }
   }
 }
@@ -102,35 +102,6 @@ export async function checkSecrets(
 /** Parses the template of a service. Throws `invalid` if it is malformed. */
 export function specOf({ template }: Service): WorkloadSpec {
   return parseSpawn(template!, { nodeName: template!.node, reservedPorts: new Set(), isService: true });
-}
-
-function checkService(service: Service, names: ReadonlySet<string>): void {
-  const { template, dependsOn } = service;
-  if (template === undefined) throw new Error("it has no template");
-  if (
-    template.name !== "" || template.requestId !== "" || template.replica !== undefined || template.dryRun
-  ) {
-    throw new Error("its template has a name, a request id or a replica");
-  }
-  specOf(service);
-  for (const { service: name, condition, optional } of dependsOn) {
-    if (!CONDITIONS.includes(condition)) {
-      throw new Error(`the condition "${condition.slice(0, 64)}" is none of ${CONDITIONS.join(", ")}`);
-    }
-    if (!names.has(name) && !optional) {
-      throw new Error(`it depends on "${name.slice(0, 64)}", which does not exist`);
-    }
-  }
-}
-
-function checkContents(contents: readonly Content[], refuse: (reason: string) => Error): void {
-  for (const { digest, data } of contents) {
-    const actual = createHash("sha256").update(data).digest("hex").slice(0, 32);
-    if (digest !== actual) throw refuse(`content "${digest.slice(0, 64)}" has the digest ${actual}`);
-    if (data.length > MAX_VALUE_BYTES) {
-      throw refuse(`a config or file has ${data.length} bytes, at most ${MAX_VALUE_BYTES}`);
-    }
-  }
 }
 
 /**
@@ -163,4 +134,43 @@ export function applicationAddresses(name: string, services: readonly Service[])
     throw new Error(`port ${clash.value} belongs to one service, but another has it too`);
   }
   return [{ kind: "name", value: name }, ...shared];
+}
+
+function checkService(service: Service, names: ReadonlySet<string>): void {
+  const { template, dependsOn } = service;
+  if (template === undefined) throw new Error("it has no template");
+  if (
+    template.name !== "" || template.requestId !== "" || template.replica !== undefined || template.dryRun
+  ) {
+    throw new Error("its template has a name, a request id or a replica");
+  }
+  specOf(service);
+  for (const { service: name, condition, optional } of dependsOn) {
+    if (!CONDITIONS.includes(condition)) {
+      throw new Error(`the condition "${condition.slice(0, 64)}" is none of ${CONDITIONS.join(", ")}`);
+    }
+    if (!names.has(name) && !optional) {
+      throw new Error(`it depends on "${name.slice(0, 64)}", which does not exist`);
+    }
+  }
+}
+
+function checkContents(contents: readonly Content[], refuse: (reason: string) => Error): void {
+  for (const { digest, data } of contents) {
+    const actual = createHash("sha256").update(data).digest("hex").slice(0, 32);
+    if (digest !== actual) throw refuse(`content "${digest.slice(0, 64)}" has the digest ${actual}`);
+    if (data.length > MAX_VALUE_BYTES) {
+      throw refuse(`a config or file has ${data.length} bytes, at most ${MAX_VALUE_BYTES}`);
+    }
+  }
+}
+
+/** Returns the error for an unknown application. */
+export function notFound(name: string): RuntimeError {
+  return new RuntimeError("not-found", `Cannot find application "${name.slice(0, 64)}": none has this name`);
+}
+
+/** Returns the error "Cannot <action>: <reason>". */
+export function refusal(action: string, code: RuntimeErrorCode, reason: string): RuntimeError {
+  return new RuntimeError(code, `Cannot ${action}: ${reason}`);
 }

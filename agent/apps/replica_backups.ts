@@ -1,12 +1,12 @@
 import { setTimeout } from "node:timers/promises";
-import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { BackupScope, PlannedVolume } from "../backups/backups.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { isSamePolicy } from "../spec/backup_plan.ts";
+import { volumeNames } from "../spec/mounts.ts";
 import { groupWith, isOfGroup } from "../volumes/service_groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { volumeNames } from "../spec/mounts.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";

@@ -5,14 +5,14 @@ import {
   RolloutStepSchema,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { numberOf } from "../cluster/core/revision_key.ts";
 import type { Change } from "./app_changes.ts";
-import type { AppWatcher } from "./app_watcher.ts";
+import type { AppUrls } from "./app_states.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolume, Removal } from "./app_volumes.ts";
-import { numberOf } from "../cluster/core/revision_key.ts";
+import type { AppWatcher } from "./app_watcher.ts";
 import { inOrder } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
-import type { AppUrls } from "./app_states.ts";
 
 /** Message of the stream that reports the progress of a change to the client. */
 export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;

@@ -1,5 +1,16 @@
 import { create } from "@bufbuild/protobuf";
-import { type Node, NodeSchema, type NodesStateResponse, NodesStateResponseSchema, NodeStateResponseSchema, type VmSpawnResponse, VmSpawnResponseSchema, type WorkloadProof, type WorkloadState, WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type Node,
+  NodeSchema,
+  type NodesStateResponse,
+  NodesStateResponseSchema,
+  NodeStateResponseSchema,
+  type VmSpawnResponse,
+  VmSpawnResponseSchema,
+  type WorkloadProof,
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { domainsOverlap, publishedDomains } from "../spec/domain.ts";
 import { isPinned } from "../spec/folders.ts";
@@ -27,10 +38,7 @@ export class ClusterView {
   readonly #ownProof: (id: string) => WorkloadProof | undefined;
 
   /** `ownProof` returns the latest proof of a local workload's resource use. The proof in the published state can be older. */
-  constructor(
-    core: ClusterCore,
-    ownProof: (id: string) => WorkloadProof | undefined = () => undefined,
-  ) {
+  constructor(core: ClusterCore, ownProof: (id: string) => WorkloadProof | undefined) {
     this.#core = core;
     this.#ownProof = ownProof;
   }
@@ -230,7 +238,7 @@ type IsServing = (application: string, id: string) => boolean;
 export function findReplica(
   listed: readonly ListedCopy[],
   text: string,
-  isServing: IsServing = () => true,
+  isServing: IsServing,
 ): ListedCopy | undefined {
   const name: Partial<ServiceName> = parseServiceName(text) ?? { application: text };
   const found = listed.filter(({ workload }) => {

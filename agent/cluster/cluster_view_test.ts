@@ -28,14 +28,14 @@ Deno.test("the name of a service means its first healthy replica", () => {
     replica("shop/web.1", { health: "starting" }),
     replica("blog/db.1"),
   ];
-  const find = (text: string) => findReplica(listed, text)?.workload.id;
+  const find = (text: string) => findReplica(listed, text, () => true)?.workload.id;
   assert.equal(find("shop/web"), "shop/web.2 healthy");
   assert.equal(find("shop/web.1"), "shop/web.1 starting");
   assert.equal(find("shop"), "shop/web.2 healthy");
   assert.equal(find("blog"), "blog/db.1 ");
   for (const text of ["shop/db", "shop/web.4", "other", ""]) assert.equal(find(text), undefined);
   assert.throws(
-    () => findReplica([...listed, replica("shop/db.1")], "shop"),
+    () => findReplica([...listed, replica("shop/db.1")], "shop", () => true),
     /name one of its services, shop\/db, shop\/web$/,
   );
   const names = (service: string) => suggestedNames(listed.slice(1), { application: "shop", service });
@@ -65,7 +65,7 @@ Deno.test("the name of an application goes before the beginning of another workl
     workload: workload("db0123456789", { sourceRequest: spawnRequest({ name: "shop" }) }),
   };
   const find = (text: string, found: object) =>
-    new ClusterView({ find: () => found, list: () => [other, own] } as never).find(text);
+    new ClusterView({ find: () => found, list: () => [other, own] } as never, () => undefined).find(text);
   const found = { kind: "found", id: other.workload.id, copies: [other] };
   assert.equal(find("db", found), own);
   assert.equal(find("db", { kind: "ambiguous", ids: [] }), own);

@@ -1,12 +1,13 @@
-import { isDiskFull } from "../../runtime/lib/errors.ts";
-import type { Log } from "../../runtime/lib/log.ts";
+import { isDiskFull, reasonOf } from "../../runtime/lib/errors.ts";
 import {
   ignoreMissing,
   makeDirectory,
   overwriteFile,
+  readIfExists,
   syncDirectory,
   writeAtomically,
 } from "../../runtime/lib/files.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 
 const INCARNATION_FILE = "incarnation";
 const CORDON_FILE = "cordoned";
@@ -39,7 +40,7 @@ export class DurableState {
     try {
       await makeDirectory(dir, { mode: 0o700 });
     } catch (cause) {
-      throw new Error(`Cannot make "${dir}": ${cause instanceof Error ? cause.message : cause}`, { cause });
+      throw new Error(`Cannot make "${dir}": ${reasonOf(cause)}`, { cause });
     }
     const isCordoned = await readIfThere(`${dir}/${CORDON_FILE}`) !== undefined;
     const hadPeers = await readIfThere(`${dir}/${PEERS_FILE}`) !== undefined;
@@ -154,23 +155,14 @@ export class DurableState {
   }
 }
 
-async function readIfThere(path: string): Promise<string | undefined> {
-  try {
-    return await Deno.readTextFile(path);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return undefined;
-    throw new Error(`Cannot read "${path}": ${error instanceof Error ? error.message : error}`, {
-      cause: error,
-    });
-  }
+function readIfThere(path: string): Promise<string | undefined> {
+  return readIfExists(path).catch((cause) => {
+    throw new Error(`Cannot read "${path}": ${reasonOf(cause)}`, { cause });
+  });
 }
 
-async function writeWhole(path: string, text: string): Promise<void> {
-  try {
-    await writeAtomically(path, text);
-  } catch (error) {
-    throw new Error(`Cannot write "${path}": ${error instanceof Error ? error.message : error}`, {
-      cause: error,
-    });
-  }
+function writeWhole(path: string, text: string): Promise<void> {
+  return writeAtomically(path, text).catch((cause) => {
+    throw new Error(`Cannot write "${path}": ${reasonOf(cause)}`, { cause });
+  });
 }

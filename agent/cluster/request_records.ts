@@ -1,14 +1,18 @@
 import { create, equals, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { type VmSpawnRequest, type WorkloadState, WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type VmSpawnRequest,
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type RequestRecord, RequestRecordSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import { MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
-import { redactRequest } from "../workloads/convert.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
+import { redactRequest } from "../workloads/convert.ts";
 import type { RequestPlan, StoredCopy, StoredNode, StoredRequests } from "./core/contract.ts";
 import { publishedWorkload } from "./core/published_workload.ts";
 

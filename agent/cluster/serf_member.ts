@@ -17,11 +17,11 @@ import {
 } from "../../gossip/mod.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import type { HostPort } from "../config.ts";
+import type { PeerLocation } from "../peer/mod.ts";
 import { clusterEventSubject } from "./core/announcer.ts";
 import type { ClusterMember } from "./core/contract.ts";
 import { GOSSIP, PROTOCOL_VERSION, TAG } from "./core/tags.ts";
-import type { HostPort } from "../config.ts";
-import type { PeerLocation } from "../peer/mod.ts";
 
 /** Maximum total size of a user event's name and payload, bytes, as in the Go original. */
 export const USER_EVENT_LIMIT = 2_048;
@@ -46,13 +46,13 @@ export interface SerfMemberOptions {
   snapshotFile: string;
   /** Last known addresses of the other members, through which a restarted node rejoins the cluster. */
   knownAddresses?: readonly HostPort[];
-  /** Reports whether a participant in gossip is an admitted member of the cluster; by default all participants are. */
-  isMember?: (participant: ClusterMember) => boolean;
+  /** Reports whether a participant in gossip is an admitted member of the cluster. */
+  isMember: (participant: ClusterMember) => boolean;
   /**
-   * Reports whether another member may have this node's name; true by default. If not, a lost vote on the name is ignored after
+   * Reports whether another member may have this node's name. If not, a lost vote on the name is ignored after
    * {@linkcode NAME_DISPUTE_MS}, because everyone with the gossip key can forge it.
    */
-  mayShareName?: () => boolean;
+  mayShareName: () => boolean;
   /** Transport for gossip packets and streams; by default UDP and TCP sockets on `bind`. */
   transport?: Transport;
   metrics?: MetricsRegistry;
@@ -146,7 +146,7 @@ export class SerfMember implements AsyncDisposable {
 
   /** Returns all members by node id, including this node. The map is replaced after each change. */
   members(): ReadonlyMap<string, ClusterMember> {
-    const { isMember = () => true, nodeId } = this.#options;
+    const { isMember, nodeId } = this.#options;
     return this.#members ??= new Map(
       [...this.participants()].filter(([id, each]) => id === nodeId || isMember(each)),
     );
@@ -197,9 +197,7 @@ export class SerfMember implements AsyncDisposable {
     try {
       return await this.#serf.join(addresses, { signal });
     } catch (error) {
-      throw new RuntimeError("unavailable", reasonOf(error), {
-        cause: error,
-      });
+      throw new RuntimeError("unavailable", reasonOf(error), { cause: error });
     }
   }
 
@@ -241,9 +239,7 @@ export class SerfMember implements AsyncDisposable {
     try {
       return await this.#serf.query(name, options);
     } catch (error) {
-      throw new RuntimeError("invalid", reasonOf(error), {
-        cause: error,
-      });
+      throw new RuntimeError("invalid", reasonOf(error), { cause: error });
     }
   }
 
@@ -345,22 +341,15 @@ export class SerfMember implements AsyncDisposable {
 
   #loseName({ votes, answers }: { votes: number; answers: number }): void {
     if (!this.#hasName) return;
-    const { name, log, mayShareName = () => true } = this.#options;
+    const { name, log, mayShareName } = this.#options;
+    const vote = { name, votes, answers };
     if (performance.now() - this.startedMs >= NAME_DISPUTE_MS && !mayShareName()) {
-      return log.warn("ignored a vote against this node's name: no other member has it", {
-        name,
-        votes,
-        answers,
-      });
+      return log.warn("ignored a vote against this node's name: no other member has it", vote);
     }
     this.#hasName = false;
     log.error(
       "the cluster gave this node's name to another node: stopping; start it with another --node-name",
-      {
-        name,
-        votes,
-        answers,
-      },
+      vote,
     );
     for (const listener of this.#listeners) listener.nameLost?.();
   }
@@ -369,9 +358,7 @@ export class SerfMember implements AsyncDisposable {
     try {
       work();
     } catch (error) {
-      throw new RuntimeError("invalid", reasonOf(error), {
-        cause: error,
-      });
+      throw new RuntimeError("invalid", reasonOf(error), { cause: error });
     }
   }
 }

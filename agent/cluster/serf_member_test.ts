@@ -17,6 +17,8 @@ Deno.test("a node that lost its name stops without a leave message", async () =>
       profile: "lan",
       tags: {},
       keys: [],
+      isMember: () => true,
+      mayShareName: () => true,
       snapshotFile: `${dir}/snapshot`,
       log: { ...silentLog, error: (message) => errors.push(message) },
     });

@@ -1,5 +1,11 @@
 import { create } from "@bufbuild/protobuf";
-import { ReplicaSchema, type VmSpawnRequest, VmSpawnRequestSchema, type WorkloadState, WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  ReplicaSchema,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";

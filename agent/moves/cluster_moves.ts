@@ -1,7 +1,7 @@
 import { setTimeout } from "node:timers/promises";
 import type { VmSpawnRequest, WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { signCommand } from "../beacon/signed_command.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
@@ -12,14 +12,13 @@ import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import type { Companion, LocalNode } from "../placement/local_node.ts";
-import type { Locks, Lock, LockConflict } from "../placement/locks.ts";
+import type { Lock, LockConflict, Locks } from "../placement/locks.ts";
 import type { Placer } from "../placement/placer.ts";
 import { howToLeave, pinnedFolders } from "../spec/folders.ts";
 import { MAX_GRACE_MS } from "../spec/limits.ts";
 import { replicaName } from "../spec/replica_name.ts";
 import { groupKey, type ServiceGroups } from "../volumes/service_groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { refusal } from "./mover.ts";
 
 /** Maximum wait for the first successful health check of a moved workload, milliseconds. */
 const MAX_HEALTH_WAIT_MS = 600_000;
@@ -50,22 +49,96 @@ export interface ClusterMovesOptions {
   identity: NodeIdentity;
 }
 
-/** Implements {@linkcode MoveOperations} for a running cluster: finds and places workloads, and calls the nodes involved. */
-export class ClusterMoves implements MoveOperations {
+/** A workload that is being moved, with the properties that its new copy needs. */
+export interface Movable {
+  id: string;
+  nodeId: string;
+  nodeName: string;
+  generation: number;
+  createdAtMs: number;
+  restarts: number;
+  /** Same for all workloads of a group; see `groupKey`. */
+  groupKey: string;
+}
+
+/** A workload of a group that is being moved. */
+export interface Member extends Movable {
+  /** Name for messages. */
+  name: string;
+  /** Ids of the members that must be healthy before it starts. */
+  awaitedIds: readonly string[];
+}
+
+/** A member of a group, with its complete request. */
+export interface Moved extends Member {
+  request: VmSpawnRequest;
+}
+
+/** A node to which a workload may move. `refusal` is the reason why it accepts no workloads, if any. */
+export interface TargetNode {
+  id: string;
+  name: string;
+  refusal?: string;
+}
+
+/** The node on which a move has started a new copy. */
+export interface Target {
+  id: string;
+  name: string;
+  /** Whether the node has taken over the workload's volumes. The old copy has then stopped for good. */
+  tookVolumes: boolean;
+}
+
+/** Options of a move. */
+export interface MoveOptions extends OnBehalf {
+  signal: AbortSignal;
+  /** Time that a workload without a health check must run on the new node, milliseconds; `MIN_UPTIME_MS` by default. */
+  minUptimeMs?: number;
+  /** Called if the move is canceled while its new copy is not healthy yet. Reports whether that copy stays; by default it does not. */
+  keepsNewCopy?: () => boolean;
+}
+
+/** Options for watching the new copy on the node `nodeId`. */
+export interface WatchOptions {
+  nodeId: string;
+  minUptimeMs: number;
+  signal: AbortSignal;
+}
+
+/** Options of {@linkcode ClusterMoves.place}. */
+export interface PlaceMoved extends MoveOptions {
+  workload: Movable;
+  /** The other workloads of its group. The node must have room for them, and takes their volumes too. */
+  companions?: readonly Moved[];
+  /** Id of the target node; undefined if any node is allowed. */
+  to: string | undefined;
+  onTry: (nodeName: string) => void;
+  onPull?: CreateOptions["onPull"];
+}
+
+type PutBack = MoveOptions & { workload: Movable; companions?: readonly Moved[] };
+
+/** The operations on the cluster of which moves consist: finds and places workloads, and calls the nodes involved. */
+export class ClusterMoves {
   readonly #options: ClusterMovesOptions;
 
   constructor(options: ClusterMovesOptions) {
     this.#options = options;
   }
 
-  lock(groupKey: string, holder: string): ReturnType<MoveOperations["lock"]> {
+  /**
+   * Locks a workload with its group, to prevent concurrent moves. `holder` describes this move; other callers receive it with their refusal.
+   */
+  lock(groupKey: string, holder: string): Promise<Lock | LockConflict> {
     return this.#options.locks.take(`workload/${groupKey}`, holder);
   }
 
+  /** Reports whether a workload was stopped permanently. */
   isStopped(id: string): boolean {
     return this.#options.core.isStopped(id);
   }
 
+  /** Returns a workload by id or name. Throws if it does not exist or cannot be moved. */
   find(idOrName: string): Movable {
     const copy = this.#options.view.find(idOrName);
     const reason = obstacleOf(copy);
@@ -73,6 +146,10 @@ export class ClusterMoves implements MoveOperations {
     return this.#movable(copy);
   }
 
+  /**
+   * Returns the workloads of a workload's group on its node, dependencies first; none if it has no group. Throws if one of
+   * them cannot be moved.
+   */
   members({ id, nodeId }: Movable, { replica }: VmSpawnRequest): Member[] {
     if (replica === undefined) return [];
     const { apps, core } = this.#options;
@@ -111,22 +188,26 @@ export class ClusterMoves implements MoveOperations {
     };
   }
 
-  node(node: string): ReturnType<MoveOperations["node"]> {
+  /** Returns a node by name or id. Throws `not-found` if the node is unknown. */
+  node(node: string): TargetNode {
     const { id, name, life, kind } = this.#options.view.node(node);
     if (life !== "live") return { id, name, refusal: "is unreachable" };
     return kind === "hypercore" ? { id, name } : { id, name, refusal: "takes no workloads with an id" };
   }
 
+  /** Returns the generation of a workload's copy on its node; undefined if that copy has ended or is being stopped. */
   generation({ id, nodeId }: Pick<Movable, "id" | "nodeId">): number | undefined {
     const workload = this.#copy(id, nodeId)?.workload;
     return workload === undefined || workload.status === "stopping" ? undefined : Number(workload.generation);
   }
 
+  /** Returns the workloads of a node. */
   on(nodeId: string): Movable[] {
     const copies = this.#options.core.list().filter((copy) => copy.nodeId === nodeId && copy.isLive);
     return copies.filter(({ workload }) => !hasEnded(workload)).map((copy) => this.#movable(copy));
   }
 
+  /** Returns the complete spawn request of a workload, including secrets. */
   async request({ id, nodeId }: Movable, { signal, by }: MoveOptions): Promise<VmSpawnRequest> {
     const { nodeId: selfId, manager, network } = this.#options;
     if (nodeId === selfId) return manager.get(id).record.request;
@@ -140,10 +221,14 @@ export class ClusterMoves implements MoveOperations {
     return request;
   }
 
+  /**
+   * Transfers the volumes of a workload to another node, and starts a new copy there. `onTry` receives the name of each node that
+   * is tried.
+   */
   async place(
     request: VmSpawnRequest,
     { workload, companions, to, onTry, onPull, minUptimeMs, signal, by }: PlaceMoved,
-  ): ReturnType<MoveOperations["place"]> {
+  ): Promise<Target> {
     const { placer, view } = this.#options;
     const { id, generation, createdAtMs, restarts, nodeId } = workload;
     // The request may be bound to the old node.
@@ -167,9 +252,10 @@ export class ClusterMoves implements MoveOperations {
     return { id: placedOn, name: response.node, tookVolumes: response.tookVolumes };
   }
 
+  /** Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. */
   async putBack(
     request: VmSpawnRequest,
-    { workload: { id, nodeId: to }, companions, signal, by }: Parameters<MoveOperations["putBack"]>[1],
+    { workload: { id, nodeId: to }, companions, signal, by }: PutBack,
   ): Promise<void> {
     for (let attempt = 1;; attempt++) {
       const { nodeId: dataFrom, generation, createdAtMs, restarts } = this.find(id);
@@ -185,6 +271,7 @@ export class ClusterMoves implements MoveOperations {
     }
   }
 
+  /** Starts a workload on the node to which its volumes have moved with its group, unless it runs there already. */
   async follow(
     { id, request, generation, createdAtMs, restarts }: Moved,
     { nodeId: to, signal, by }: MoveOptions & { nodeId: string },
@@ -208,6 +295,10 @@ export class ClusterMoves implements MoveOperations {
     await this.#catchUp(to);
   }
 
+  /**
+   * Waits until the new copies of a group's workloads are healthy or, without a health check, have run for `minUptimeMs`. Returns the
+   * reason if one does not. A few restarts are tolerated, because a workload may start before another one that it needs.
+   */
   async groupHealthFailure(
     members: readonly Member[],
     { nodeId, minUptimeMs, signal }: WatchOptions,
@@ -242,6 +333,7 @@ export class ClusterMoves implements MoveOperations {
     }
   }
 
+  /** Waits until a new copy receives requests. Returns the reason if it is unhealthy or ends before, otherwise undefined. */
   async healthFailure(
     id: string,
     { nodeId, minUptimeMs, signal }: WatchOptions,
@@ -264,6 +356,10 @@ export class ClusterMoves implements MoveOperations {
     return "no health check has passed in time";
   }
 
+  /**
+   * Watches a new copy for `minUptimeMs`, unless it has a health check. Returns the reason if its process ends in this time,
+   * otherwise undefined.
+   */
   async crash(
     { id, restarts }: Movable,
     { nodeId, minUptimeMs, signal }: WatchOptions,
@@ -292,6 +388,10 @@ export class ClusterMoves implements MoveOperations {
     if (nodeId !== this.#options.nodeId) await this.#options.states.catchUp(nodeId);
   }
 
+  /**
+   * Stops a node's copy of a workload if the copy's generation is lower than `generation`. Returns whether the workload itself was
+   * stopped permanently in the meantime.
+   */
   async evict(
     { id, nodeId }: Pick<Movable, "id" | "nodeId">,
     { generation, signal, by }: MoveOptions & { generation: number },
@@ -343,123 +443,12 @@ function endOf({ reason, exitReason, exitCode, status }: WorkloadState): string 
     (exitCode === undefined ? `it is ${status}` : `it ended with exit code ${exitCode}`);
 }
 
-/** A workload that is being moved, with the properties that its new copy needs. */
-export interface Movable {
-  id: string;
-  nodeId: string;
-  nodeName: string;
-  generation: number;
-  createdAtMs: number;
-  restarts: number;
-  /** Same for all workloads of a group; see `groupKey`. */
-  groupKey: string;
-}
-
-/** A workload of a group that is being moved. */
-export interface Member extends Movable {
-  /** Name for messages. */
-  name: string;
-  /** Ids of the members that must be healthy before it starts. */
-  awaitedIds: readonly string[];
-}
-
-/** The operations on the cluster of which moves consist. */
-export interface MoveOperations {
-  /**
-   * Locks a workload with its group, to prevent concurrent moves. `holder` describes this move; other callers receive it with their refusal.
-   */
-  lock(groupKey: string, holder: string): Promise<Lock | LockConflict>;
-  /** Returns a workload by id or name. Throws if it does not exist or cannot be moved. */
-  find(idOrName: string): Movable;
-  /**
-   * Returns the workloads of a workload's group on its node, dependencies first; none if it has no group. Throws if one of
-   * them cannot be moved.
-   */
-  members(workload: Movable, request: VmSpawnRequest): Member[];
-  /**
-   * Returns a node by name or id. `refusal` is the reason why the node accepts no workloads, if any. Throws `not-found` if the node
-   * is unknown.
-   */
-  node(node: string): { id: string; name: string; refusal?: string };
-  /** Reports whether a workload was stopped permanently. */
-  isStopped(id: string): boolean;
-  /** Returns the generation of a workload's copy on its node; undefined if that copy has ended or is being stopped. */
-  generation(workload: Pick<Movable, "id" | "nodeId">): number | undefined;
-  /** Returns the workloads of a node. */
-  on(nodeId: string): Movable[];
-  /** Returns the complete spawn request of a workload, including secrets. */
-  request(workload: Movable, options: MoveOptions): Promise<VmSpawnRequest>;
-  /**
-   * Transfers the volumes of a workload to another node, and starts a new copy there. `onTry` receives the name of each node that
-   * is tried.
-   */
-  place(request: VmSpawnRequest, options: PlaceMoved): Promise<Target>;
-  /** Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. */
-  putBack(
-    request: VmSpawnRequest,
-    options: MoveOptions & { workload: Movable; companions?: readonly Moved[] },
-  ): Promise<void>;
-  /** Starts a workload on the node to which its volumes have moved with its group, unless it runs there already. */
-  follow(companion: Moved, options: MoveOptions & { nodeId: string }): Promise<void>;
-  /**
-   * Waits until the new copies of a group's workloads are healthy or, without a health check, have run for `minUptimeMs`. Returns the
-   * reason if one does not. A few restarts are tolerated, because a workload may start before another one that it needs.
-   */
-  groupHealthFailure(members: readonly Member[], options: WatchOptions): Promise<string | undefined>;
-  /** Waits until a new copy receives requests. Returns the reason if it is unhealthy or ends before, otherwise undefined. */
-  healthFailure(id: string, options: WatchOptions): Promise<string | undefined>;
-  /**
-   * Watches a new copy for `minUptimeMs`, unless it has a health check. Returns the reason if its process ends in this time,
-   * otherwise undefined.
-   */
-  crash(workload: Movable, options: WatchOptions): Promise<string | undefined>;
-  /**
-   * Stops a node's copy of a workload if the copy's generation is lower than `generation`. Returns whether the workload itself was
-   * stopped permanently in the meantime.
-   */
-  evict(
-    workload: Pick<Movable, "id" | "nodeId">,
-    options: MoveOptions & { generation: number },
-  ): Promise<boolean>;
-  cordon(node: string, cordoned: boolean, options: OnBehalf): Promise<void>;
-}
-
-/** A member of a group, with its complete request. */
-export interface Moved extends Member {
-  request: VmSpawnRequest;
-}
-
-/** The node on which a move has started a new copy. */
-export interface Target {
-  id: string;
-  name: string;
-  /** Whether the node has taken over the workload's volumes. The old copy has then stopped for good. */
-  tookVolumes: boolean;
-}
-
-/** Options of a move. */
-export interface MoveOptions extends OnBehalf {
-  signal: AbortSignal;
-  /** Time that a workload without a health check must run on the new node, milliseconds; `MIN_UPTIME_MS` by default. */
-  minUptimeMs?: number;
-  /** Called if the move is canceled while its new copy is not healthy yet. Reports whether that copy stays; by default it does not. */
-  keepsNewCopy?: () => boolean;
-}
-
-/** Options for watching the new copy on the node `nodeId`. */
-export interface WatchOptions {
-  nodeId: string;
-  minUptimeMs: number;
-  signal: AbortSignal;
-}
-
-/** Options of {@linkcode MoveOperations.place}. */
-export interface PlaceMoved extends MoveOptions {
-  workload: Movable;
-  /** The other workloads of its group. The node must have room for them, and takes their volumes too. */
-  companions?: readonly Moved[];
-  /** Id of the target node; undefined if any node is allowed. */
-  to: string | undefined;
-  onTry: (nodeName: string) => void;
-  onPull?: CreateOptions["onPull"];
+/** Returns the error of a move that has failed. */
+export function refusal(
+  id: string,
+  code: RuntimeErrorCode,
+  reason: string,
+  options?: ErrorOptions,
+): RuntimeError {
+  return new RuntimeError(code, `Cannot move workload "${id}": ${reason}`, options);
 }

@@ -1,16 +1,32 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { MoveEventSchema } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { OnBehalf } from "../peer/on_behalf.ts";
 import { type Lock, patiently } from "../placement/locks.ts";
 import { streamProgress } from "../rpc/progress.ts";
 import { MIN_UPTIME_MS } from "../spec/limits.ts";
-import type { Movable, MoveOperations, MoveOptions, Target, Member, Moved, PlaceMoved } from "./cluster_moves.ts";
+import {
+  type ClusterMoves,
+  type Member,
+  type Movable,
+  type Moved,
+  type MoveOptions,
+  type PlaceMoved,
+  refusal,
+  type Target,
+  type TargetNode,
+} from "./cluster_moves.ts";
 
 /** Maximum number of moves of a drain that copy data or start a container at the same time. */
 export const MOVES_AT_ONCE = 4;
 /** Maximum value of {@linkcode MoveOptions.minUptimeMs}. */
 export const LONGEST_UPTIME_MS = 3_600_000;
+
+/** The public methods of {@linkcode ClusterMoves}. */
+export type MoveOperations = Pick<ClusterMoves, keyof ClusterMoves>;
+
+/** Event that reports a step of a move. */
+export type MoveStep = MessageInitShape<typeof MoveEventSchema>;
 
 /**
  * Moves workloads between live nodes: starts a new copy, waits until it is healthy, switches the routes, and stops the old copy.
@@ -42,7 +58,7 @@ export class Mover {
   async *#locked(
     lock: Lock,
     id: string,
-    options: MoveOptions & { to?: ReturnType<MoveOperations["node"]>; from?: string },
+    options: MoveOptions & { to?: TargetNode; from?: string },
   ): AsyncGenerator<MoveStep> {
     const { to, from, signal, by, minUptimeMs = MIN_UPTIME_MS } = options;
     let changed: string | undefined;
@@ -232,7 +248,7 @@ function movingTo(nodeName: string | undefined): string {
 }
 
 /** Options of {@linkcode GroupMove}. `workload` is the member that was asked for. */
-export interface GroupMoveOptions extends PlaceMoved {
+interface GroupMoveOptions extends PlaceMoved {
   /** All workloads of the group, dependencies first. */
   members: readonly Member[];
   minUptimeMs: number;
@@ -242,7 +258,7 @@ export interface GroupMoveOptions extends PlaceMoved {
  * The move of workloads that share volumes. The first one moves like a single workload, but all stop with it and it takes all volumes
  * along, in one step. The others then start where their data is. If this node fails in between, their application starts them there.
  */
-export class GroupMove {
+class GroupMove {
   /** Id of the node to which the volumes have gone last; undefined if they have not moved. */
   nodeId: string | undefined;
   readonly #cluster: MoveOperations;
@@ -334,11 +350,8 @@ export class GroupMove {
   }
 }
 
-/** Event that reports a step of a move. */
-export type MoveStep = MessageInitShape<typeof MoveEventSchema>;
-
 /** Runs the placement of a workload, and yields the progress of the copies of its volumes. Returns its result. */
-export async function* withCopySteps<T>(
+async function* withCopySteps<T>(
   id: string,
   place: Parameters<typeof streamProgress<T>>[0],
 ): AsyncGenerator<MoveStep, T> {
@@ -357,14 +370,4 @@ export async function* withCopySteps<T>(
     };
   }
   return result;
-}
-
-/** Returns the error of a move that has failed. */
-export function refusal(
-  id: string,
-  code: RuntimeErrorCode,
-  reason: string,
-  options?: ErrorOptions,
-): RuntimeError {
-  return new RuntimeError(code, `Cannot move workload "${id}": ${reason}`, options);
 }

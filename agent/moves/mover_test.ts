@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import type { Movable, MoveOperations, MoveOptions } from "./cluster_moves.ts";
-import { LONGEST_UPTIME_MS, Mover, MOVES_AT_ONCE } from "./mover.ts";
+import type { Movable, MoveOptions } from "./cluster_moves.ts";
+import { LONGEST_UPTIME_MS, type MoveOperations, Mover, MOVES_AT_ONCE } from "./mover.ts";
 
 const { signal } = new AbortController();
 

@@ -20,8 +20,8 @@ import { MAX_GRACE_MS } from "../spec/limits.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import { randomId } from "../volumes/vote_store.ts";
+import type { TransferPeers } from "../workloads/context.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import type { TransferPeers } from "../workloads/transfer/peers.ts";
 
 /** Maximum number of copy passes before the workload is stopped for the final pass. */
 const MAX_LIVE_PASSES = 3;
@@ -260,7 +260,7 @@ function refusal(id: string, reason: string): RuntimeError {
 const REPORT_MS = 1_000;
 
 /** Reports the progress of a volume transfer, at most once per second. */
-export class CopyProgress {
+class CopyProgress {
   readonly #options: { name: string; totalBytes: number; report?: (progress: PullProgress) => void };
   #bytes = 0;
   #reported = { bytes: 0, atMs: performance.now() };

@@ -8,7 +8,7 @@ import { Adoption } from "../apps/adoption.ts";
 import { AppBackups } from "../apps/app_backups.ts";
 import { AppChanges } from "../apps/app_changes.ts";
 import { AppLocks } from "../apps/app_locks.ts";
-import { AppController, type WorkloadCalls, AppGarbage, LiveAppsView } from "../apps/app_controller.ts";
+import { AppController, AppGarbage, LiveAppsView, type WorkloadCalls } from "../apps/app_controller.ts";
 import { AppWatcher } from "../apps/app_watcher.ts";
 import { AppStates, AppUrls } from "../apps/app_states.ts";
 import { AppVolumes } from "../apps/app_volumes.ts";

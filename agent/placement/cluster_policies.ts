@@ -1,12 +1,20 @@
 import { create } from "@bufbuild/protobuf";
-import { type ClusterMessage, PolicyQuerySchema, type VmSpawnRequest, VmSpawnRequestSchema, type NodeStateResponse, NodeStateResponseSchema, type WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type ClusterMessage,
+  type NodeStateResponse,
+  NodeStateResponseSchema,
+  PolicyQuerySchema,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type WorkloadState,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { NodeBeacon } from "../beacon/node_beacon.ts";
 import { hasEnded } from "../cluster/core/copies.ts";
 import type { ListedCopy, NodeSummary } from "../cluster/core/reads.ts";
 import { evaluate } from "../policy/evaluate.ts";
-import type { Candidate, PlacementRequest, PlacedWorkload } from "../policy/facts.ts";
+import type { Candidate, PlacedWorkload, PlacementRequest } from "../policy/facts.ts";
 import type { PolicyGate } from "../policy/gate.ts";
 import { answerPolicyQuery } from "../policy/query.ts";
 import { placedState, remoteCandidate } from "../policy/remote_candidate.ts";

@@ -1,9 +1,14 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import { ClusterEvent, PolicyQuerySchema, type VmSpawnRequest, NodeStateResponseSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  ClusterEvent,
+  NodeStateResponseSchema,
+  PolicyQuerySchema,
+  type VmSpawnRequest,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import type { ListedCopy, NodeSummary } from "../cluster/core/reads.ts";
-import { spawnRequest, member, workload } from "../cluster/core/testing.ts";
+import { member, spawnRequest, workload } from "../cluster/core/testing.ts";
 import type { Candidate } from "../policy/facts.ts";
 import { PolicyGate } from "../policy/gate.ts";
 import { PolicyParser } from "../policy/parse.ts";

@@ -1,5 +1,4 @@
 import { createHash } from "node:crypto";
-import { setTimeout } from "node:timers/promises";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { FolderRecordSchema } from "../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -7,8 +6,8 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { Records } from "../records/records.ts";
 import { namedNode, pinnedFolders } from "../spec/folders.ts";
-import type { Locks } from "./locks.ts";
 import { type FolderUse, folderUser, isSameUser } from "./folder_choice.ts";
+import { type Locks, takeWithin } from "./locks.ts";
 
 const PREFIX = "folder/";
 
@@ -16,7 +15,6 @@ const PREFIX = "folder/";
 export const MAX_FORMER_USES = 1_024;
 /** Maximum wait for another placement that chooses a node for folders of the same owner, milliseconds. */
 const LOCK_WAIT_MS = 60_000;
-const POLL_MS = 50;
 
 /** Dependencies of {@linkcode FolderRecords}. */
 export interface FolderRecordsOptions {
@@ -65,20 +63,15 @@ export class FolderRecords {
     const user = folderUser(request);
     const stack = new AsyncDisposableStack();
     if (user.owner === "" || this.uses().some((use) => isSameUser(use, user))) return stack;
-    const endMs = performance.now() + LOCK_WAIT_MS;
-    while (performance.now() < endMs) {
-      const lock = await locks.take(`folders/${user.owner}`, "a placement");
-      if (lock.kind === "granted") {
-        stack.defer(() => lock.release(nodeId));
-        if (lock.changedOn !== undefined) await recordSync.catchUpAll(lock.changedOn);
-        return stack;
-      }
-      await setTimeout(POLL_MS, undefined, { signal });
+    const take = () => locks.take(`folders/${user.owner}`, "a placement");
+    const lock = await takeWithin(take, { timeoutMs: LOCK_WAIT_MS, signal });
+    if (lock.kind === "held") {
+      const message = `Cannot choose a node for "${user.owner}": another placement has not ended`;
+      throw new RuntimeError("unavailable", message);
     }
-    throw new RuntimeError(
-      "unavailable",
-      `Cannot choose a node for "${user.owner}": another placement has not ended`,
-    );
+    stack.defer(() => lock.release(nodeId));
+    if (lock.changedOn !== undefined) await recordSync.catchUpAll(lock.changedOn);
+    return stack;
   }
 
   /** Records that a workload uses its pinned folders on a node. It precedes the start, so that no data exists without a record. */

@@ -16,6 +16,8 @@ const ARBITER_MS = 2_000;
 const MAX_ARBITERS = 2;
 /** Interval at which {@linkcode patiently} asks again, milliseconds. */
 const POLL_MS = 250;
+/** The same for {@linkcode takeWithin}. */
+const SHORT_POLL_MS = 50;
 
 /** Dependencies of {@linkcode Locks}. */
 export interface LocksOptions {
@@ -107,6 +109,19 @@ export class Locks {
       }
     }
     return { granted: true, holder: "", nodeId: "" };
+  }
+}
+
+/** Repeats `take` for up to `timeoutMs`, for locks that are held briefly. Returns the lock, or else the last refusal. */
+export async function takeWithin(
+  take: () => Promise<Lock | LockConflict>,
+  { timeoutMs, signal }: { timeoutMs: number; signal?: AbortSignal },
+): Promise<Lock | LockConflict> {
+  const endMs = performance.now() + timeoutMs;
+  for (;;) {
+    const lock = await take();
+    if (lock.kind === "granted" || performance.now() > endMs) return lock;
+    await setTimeout(SHORT_POLL_MS, undefined, { signal });
   }
 }
 

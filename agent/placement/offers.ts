@@ -9,12 +9,12 @@ import {
   VmSpawnResponseSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { LATECOMER_MS } from "./offer_ranking.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import { GOSSIP, isForeign } from "../cluster/core/tags.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../rpc/cluster_messages.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
+import { LATECOMER_MS } from "./offer_ranking.ts";
 
 /** Timeout of a call that requests an offer from one node, milliseconds, including the connection setup. */
 export const CALL_WAIT_MS = 5_000;
@@ -48,11 +48,8 @@ export interface AskForOffers {
   /** Timeout of the responses, milliseconds. */
   timeoutMs: number;
   signal?: AbortSignal;
-  /**
-   * Calls one Hypercore agent to request an offer. Used if the request does not fit into a gossip query; absent if calls are not
-   * possible.
-   */
-  call?(member: ClusterMember, request: VmSpawnRequest, signal: AbortSignal): Promise<VmSpawnResponse>;
+  /** Calls one Hypercore agent to request an offer. Used if the request does not fit into a gossip query. */
+  call(member: ClusterMember, request: VmSpawnRequest, signal: AbortSignal): Promise<VmSpawnResponse>;
   /** Called for each response. Returns whether to wait for further ones. */
   onAnswer(answer: OfferAnswer): Wait;
 }
@@ -81,8 +78,7 @@ export async function askForOffers(
     if (wait === "enough") latecomers = setTimeout(() => enough.abort(), LATECOMER_MS);
   };
   const { question, isCut } = questionFor(request);
-  const isCalled = (member: ClusterMember) => isCut && !isForeign(member);
-  const asking = options.call === undefined ? [] : members.filter(isCalled);
+  const asking = members.filter((member) => isCut && !isForeign(member));
   const calls = asking.map((member) => callFor(member, { ...options, request, signal, answered }));
   const others = members.filter((each) => !asking.includes(each));
   try {
@@ -154,7 +150,7 @@ async function callFor(
   const { request, answered } = options;
   using scope = new AbortScope([options.signal], { timeoutMs: CALL_WAIT_MS });
   try {
-    const { offer } = await options.call!(member, whole(request), scope.signal);
+    const { offer } = await options.call(member, whole(request), scope.signal);
     answered({ kind: "offer", member, offer });
   } catch (error) {
     if (scope.signal.aborted) return;

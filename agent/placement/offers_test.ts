@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import { type AskOptions, createSerf } from "../../gossip/mod.ts";
 import {
   ClusterEvent,
   HealthCheckSchema,
@@ -9,9 +10,8 @@ import {
   VmSpawnResponseSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
-import { member, spawnRequest } from "../cluster/core/testing.ts";
 import { MAX_ASKED } from "../cluster/core/limits.ts";
-import { type AskOptions, createSerf } from "../../gossip/mod.ts";
+import { member, spawnRequest } from "../cluster/core/testing.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import {
   decodeClusterMessage,
@@ -76,7 +76,12 @@ Deno.test("nodes with long names are asked for offers in queries that Serf accep
     },
   };
   const request = spawnRequest({ labels: { team: "x".repeat(300) } });
-  await askForOffers(membership, request, { members, timeoutMs: 1, onAnswer: () => "open" });
+  await askForOffers(membership, request, {
+    members,
+    timeoutMs: 1,
+    call: () => assert.fail(),
+    onAnswer: () => "open",
+  });
   assert.deepEqual(asked, members.map(({ name }) => name));
 });
 

@@ -1,15 +1,20 @@
 import { createHash } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
-import { type VmSpawnRequest, VmSpawnRequestSchema, type VmSpawnResponse, VmSpawnResponseSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type PlaceRequest, PlaceRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { Random } from "../../gossip/mod.ts";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type VmSpawnResponse,
+  VmSpawnResponseSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type PlaceRequest, PlaceRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { PullProgress } from "../../runtime/image/mod.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
-import { signCommand } from "../beacon/signed_command.ts";
 import type { NodeBeacon } from "../beacon/node_beacon.ts";
+import { signCommand } from "../beacon/signed_command.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { isForeign } from "../cluster/core/tags.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
@@ -21,19 +26,19 @@ import type { Records } from "../records/records.ts";
 import { requiredRecords } from "../secrets/requested_secrets.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { pinnedFolders } from "../spec/folders.ts";
-import type { ServiceGroups } from "../volumes/service_groups.ts";
 import { invalid } from "../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../spec/mod.ts";
-import { placementCandidates, type PlacementCandidate } from "./offer_ranking.ts";
-import type { Lock } from "./locks.ts";
+import type { ServiceGroups } from "../volumes/service_groups.ts";
 import type { ClusterPolicies } from "./cluster_policies.ts";
 import { chooseByFolders } from "./folder_choice.ts";
 import type { FolderRecords } from "./folder_records.ts";
-import { GroupRoom, plannedCompanions, NO_IMAGE, Round, type RoundOptions } from "./round.ts";
 import type { LocalNode, LocalStart } from "./local_node.ts";
+import type { Lock } from "./locks.ts";
+import { type PlacementCandidate, placementCandidates } from "./offer_ranking.ts";
 import { OriginalNodes } from "./original_nodes.ts";
+import { GroupRoom, NO_IMAGE, plannedCompanions, Round, type RoundOptions } from "./round.ts";
 import type { Spreading } from "./spreading.ts";
-import type { Uniqueness } from "./uniqueness.ts";
+import { addressesOf, type Uniqueness } from "./uniqueness.ts";
 import type { VolumeNodes } from "./volume_nodes.ts";
 
 /** Codes of non-retryable errors: they would occur on any node. */
@@ -127,7 +132,7 @@ export class Placer {
         if (!("kind" in lock)) return lock;
         locks.push(lock);
       }
-      for await (const lock of uniqueness.locks(spec, id, options.signal)) locks.push(lock);
+      for await (const lock of uniqueness.lockAll(addressesOf(spec), id, options.signal)) locks.push(lock);
       const { nodeId, response } = await this.place(request, { ...options, id });
       if (nodeId !== this.#options.nodeId) await this.#options.states.catchUp(nodeId);
       // Not awaited, because a late release is harmless: until then, the lock still prevents conflicting spawns.

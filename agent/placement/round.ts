@@ -99,9 +99,7 @@ export class Round {
       const ranking = { candidates, policy, standbyOn, siblings: options.spread?.counts, random };
       this.#ranking = new OfferRanking({ ...ranking, request: this.#question });
     } catch (error) {
-      throw new RuntimeError("invalid", reasonOf(error), {
-        cause: error,
-      });
+      throw new RuntimeError("invalid", reasonOf(error), { cause: error });
     }
   }
 

@@ -77,14 +77,6 @@ export class Uniqueness {
   }
 
   /**
-   * Locks the name, the domains, the volumes and the published ports of a workload, and yields each lock as it is granted. Throws
-   * like {@linkcode Uniqueness.lock}.
-   */
-  async *locks(spec: Addressed, id: string, signal?: AbortSignal): AsyncGenerator<Lock> {
-    yield* this.lockAll(addressesOf(spec), id, signal);
-  }
-
-  /**
    * Locks names, domains, ports and volumes for a workload or an application (see {@linkcode applicationId}), and yields each
    * lock as it is granted. HTTP ports are only checked, because workloads can share them. Throws like
    * {@linkcode Uniqueness.lock}.

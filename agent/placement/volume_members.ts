@@ -7,8 +7,8 @@ import type { ClusterConfig } from "../config.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { RecordSync } from "../records/record_sync.ts";
-import { MAX_VOTERS } from "../volumes/core/voter_choice.ts";
 import type { Voter } from "../volumes/core/register.ts";
+import { MAX_VOTERS } from "../volumes/core/voter_choice.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { VolumeCluster } from "../volumes/volume_copies.ts";
 

@@ -1,13 +1,23 @@
 import assert from "node:assert/strict";
 import { create, equals, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { NodeStateResponseSchema, TombstoneSchema, WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  NodeStateResponseSchema,
+  TombstoneSchema,
+  WorkloadStateSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type StateUpdate, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { RotatableIdentity } from "../../agent/beacon/identity_live.ts";
 import { IdentitySigner } from "../../agent/beacon/state_signature.ts";
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
 import { encodeFragments } from "../../agent/cluster/core/original_states.ts";
 import { OwnState } from "../../agent/cluster/core/own_state.ts";
-import { rootHash, signedBytes, stateRoot, headerDigest, workloadDigest } from "../../agent/cluster/core/state_digest.ts";
+import {
+  headerDigest,
+  rootHash,
+  signedBytes,
+  stateRoot,
+  workloadDigest,
+} from "../../agent/cluster/core/state_digest.ts";
 import { GOSSIP, PROTOCOL_VERSION, TAG } from "../../agent/cluster/core/tags.ts";
 import { local, workload } from "../../agent/cluster/core/testing.ts";
 import { joinAs, startNodes, type TestNode } from "./nodes.ts";

@@ -1,4 +1,18 @@
 import { create } from "@bufbuild/protobuf";
+import { type AppEffect, AppsCore, type AppsView } from "../../agent/apps/core/apps_core.ts";
+import { releasesOf } from "../../agent/apps/core/releases.ts";
+import type { AppStep } from "../../agent/apps/core/situation.ts";
+import { Rendezvous } from "../../agent/cluster/core/rendezvous.ts";
+import { numberOf, revisionKey } from "../../agent/cluster/core/revision_key.ts";
+import {
+  chooseByFolders,
+  type FolderUse,
+  folderUser,
+  isSameUser,
+} from "../../agent/placement/folder_choice.ts";
+import { commonFolder, pinnedFolders, writtenFolders } from "../../agent/spec/folders.ts";
+import { requestedVolumes } from "../../agent/spec/mounts.ts";
+import { canShareData } from "../../agent/workloads/admission.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   type AppRecord,
@@ -8,20 +22,6 @@ import {
   type AppRollout,
   type Service,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { type AppEffect, AppsCore, type AppsView } from "../../agent/apps/core/apps_core.ts";
-import { releasesOf } from "../../agent/apps/core/releases.ts";
-import { numberOf, revisionKey } from "../../agent/cluster/core/revision_key.ts";
-import type { AppStep } from "../../agent/apps/core/situation.ts";
-import { Rendezvous } from "../../agent/cluster/core/rendezvous.ts";
-import {
-  chooseByFolders,
-  type FolderUse,
-  folderUser,
-  isSameUser,
-} from "../../agent/placement/folder_choice.ts";
-import { canShareData } from "../../agent/workloads/admission.ts";
-import { commonFolder, pinnedFolders, writtenFolders } from "../../agent/spec/folders.ts";
-import { requestedVolumes } from "../../agent/spec/mounts.ts";
 import type { AppCluster } from "./app_cluster.ts";
 import type { SimRecords } from "./app_records.ts";
 import { EPOCH_MS, type SimAgent } from "./cluster_agent.ts";

@@ -1,4 +1,11 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { ClusterCore } from "../../agent/cluster/core/cluster_core.ts";
+import type { ClusterMember, LocalState } from "../../agent/cluster/core/contract.ts";
+import { OwnState } from "../../agent/cluster/core/own_state.ts";
+import { GOSSIP } from "../../agent/cluster/core/tags.ts";
+import { SharedRequests } from "../../agent/cluster/core/testing.ts";
+import type { Profile } from "../../gossip/memberlist/config.ts";
+import { seededRandom } from "../../gossip/random.ts";
 import {
   CapacitySchema,
   VmSpawnRequestSchema,
@@ -6,12 +13,6 @@ import {
   WorkloadStateSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type StateUpdate, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import { ClusterCore } from "../../agent/cluster/core/cluster_core.ts";
-import { OwnState } from "../../agent/cluster/core/own_state.ts";
-import type { ClusterMember, LocalState } from "../../agent/cluster/core/contract.ts";
-import { GOSSIP } from "../../agent/cluster/core/tags.ts";
-import type { Profile } from "../../gossip/memberlist/config.ts";
-import { seededRandom } from "../../gossip/random.ts";
 import { median } from "../bench/support/stats.ts";
 import { clusterTags, EPOCH_MS, idOf } from "./cluster_agent.ts";
 import { ClusterWorld } from "./cluster_world.ts";
@@ -58,6 +59,8 @@ export function measureAgent({ nodes, workloads }: ScaleOptions): AgentScale {
     random: seededRandom(1),
     nowMs: EPOCH_MS,
     respawn: true,
+    respawnQuorum: "none",
+    requests: new SharedRequests(),
   });
   core.members(
     EPOCH_MS,

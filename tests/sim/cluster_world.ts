@@ -1,10 +1,4 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import {
-  type VmSpawnRequest,
-  VmSpawnRequestSchema,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type StateUpdate, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import { commonStates } from "./common_states.ts";
 import { clusterEventSubject } from "../../agent/cluster/core/announcer.ts";
 import type { Derive } from "../../agent/cluster/core/contract.ts";
 import { MACHINE_PROBE_MS, MACHINE_RETRY_MS, MAX_EVENT_BYTES } from "../../agent/cluster/core/limits.ts";
@@ -13,9 +7,15 @@ import type { Profile } from "../../gossip/memberlist/config.ts";
 import type { Random } from "../../gossip/random.ts";
 import { MemberStatus } from "../../gossip/serf/member.ts";
 import type { Timer } from "../../gossip/timers.ts";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type StateUpdate, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { clusterTags, EPOCH_MS, idOf, SimAgent } from "./cluster_agent.ts";
 import { SimMembers } from "./cluster_members.ts";
 import type { Record } from "./cluster_runtime.ts";
+import { commonStates } from "./common_states.ts";
 import { type SimNode, World } from "./world.ts";
 
 /** Deliberate bugs; the checks must detect each. */

@@ -1,9 +1,21 @@
 import { create } from "@bufbuild/protobuf";
-import { type AppRollout, AppRolloutSchema, FailedRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type AppRollout,
+  AppRolloutSchema,
+  FailedRevisionSchema,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isServing } from "../../cluster/core/copies.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
-import { ARRIVAL_MS, DRAIN_MS, MAX_REVISIONS, MAX_STARTS, MISSING_MS, READY_MS, UNKNOWN_MS } from "./limits.ts";
+import {
+  ARRIVAL_MS,
+  DRAIN_MS,
+  MAX_REVISIONS,
+  MAX_STARTS,
+  MISSING_MS,
+  READY_MS,
+  UNKNOWN_MS,
+} from "./limits.ts";
 import { failureOf, hasCompleted, isReady, lossOf, waitOf } from "./readiness.ts";
 import { survivorsOf } from "./releases.ts";
 import { type AppStep, type DesiredReplica, desiredReplicas, type Situation } from "./situation.ts";
@@ -227,7 +239,7 @@ function withFailure(failures: AppRollout["failures"], revision: string, problem
 const EMPTY_MS = 2_000;
 
 /** Input of {@linkcode removalSteps}. `target` and `rollout` are absent if their records are missing or unreadable. */
-export type RemovalSituation =
+type RemovalSituation =
   & Pick<Situation, "nowMs" | "copies" | "memory" | "isStopped">
   & Partial<Pick<Situation, "target" | "rollout">>
   & { removesVolumes: boolean };

@@ -1,8 +1,19 @@
 import { create, toJson } from "@bufbuild/protobuf";
 import type { BackupPolicy } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type FieldChange, FieldChangeSchema, type Service, type ServiceChange, ServiceChangeSchema, type ServiceRelease, ServiceSchema, type AppRevision, type AppRollout } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type AppRevision,
+  type AppRollout,
+  type FieldChange,
+  FieldChangeSchema,
+  type Service,
+  type ServiceChange,
+  ServiceChangeSchema,
+  type ServiceRelease,
+  ServiceSchema,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { intervalText } from "../../../runtime/lib/text.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
+import { replicaCount } from "./releases.ts";
 
 /** Maximum length of a setting in a plan, in characters. Longer settings are truncated. */
 const MAX_TEXT = 200;
@@ -66,7 +77,7 @@ function settingsOf(service: Service): Record<string, string> {
     files?: { target: string }[];
   };
   const settings: Record<string, string> = {
-    replicas: String(service.isDisabled ? 0 : service.replicas || 1),
+    replicas: String(replicaCount(service)),
   };
   for (const [name, value] of Object.entries({ ...rest, ...fields })) {
     if (!["name", "replicas", "is_disabled", "declared_backup"].includes(name)) {

@@ -5,7 +5,7 @@ import { isSamePolicy, parseBackup } from "../../spec/backup_plan.ts";
 import { pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupsOf, type ServiceGroup } from "../../volumes/service_groups.ts";
-import { inOrder } from "./releases.ts";
+import { inOrder, replicaCount } from "./releases.ts";
 import { slotId } from "./situation.ts";
 
 type Revision = Pick<AppRevision, "services">;
@@ -57,9 +57,9 @@ export function joinProblem(
     declaredBy: (slotId: string) => readonly string[];
   },
 ): string | undefined {
-  const replicasOf = (all: readonly Service[]) =>
+  const usersOf = (all: readonly Service[]) =>
     all.flatMap((service) => {
-      const length = service.isDisabled ? 0 : service.replicas || 1;
+      const length = replicaCount(service);
       const name = `${application}/${service.name}`;
       const declared = Array.from({ length }, (_, at) => ({
         name: length > 1 ? `${name}.${at + 1}` : name,
@@ -70,9 +70,9 @@ export function joinProblem(
       }));
       return length > 0 ? declared : { name, volumes: volumesOf(service) };
     });
-  const running = replicasOf(before);
+  const running = usersOf(before);
   const known = groupsOf(running, ({ volumes }) => volumes);
-  for (const { volumes } of groupsOf(replicasOf(services), ({ volumes }) => volumes)) {
+  for (const { volumes } of groupsOf(usersOf(services), ({ volumes }) => volumes)) {
     const [first, ...others] = volumes.filter((name) => nodesOf(name).length > 0);
     const apart = others.find((name) =>
       !nodesOf(name).some((node) => nodesOf(first).includes(node)) &&
@@ -89,7 +89,7 @@ export function joinProblem(
 }
 
 /** Reports whether a pinned folder keeps a service, and thus its group, on its node. */
-export function isTied({ template }: Service): boolean {
+function isTied({ template }: Service): boolean {
   return pinnedFolders(template!).length > 0;
 }
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ServiceSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { withBackups, joinProblem, tiedGroups } from "./service_groups.ts";
+import { joinProblem, tiedGroups, withBackups } from "./service_groups.ts";
 import { slotId } from "./situation.ts";
 
 function service(name: string, source: string, restoreAfterSeconds?: number) {

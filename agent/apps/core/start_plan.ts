@@ -1,13 +1,28 @@
 import { create } from "@bufbuild/protobuf";
-import { ReplicaSchema, type VmSpawnRequest, VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type HaltedReplica, HaltedReplicaSchema, type Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  ReplicaSchema,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type HaltedReplica,
+  HaltedReplicaSchema,
+  type Service,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { hasEnded } from "../../cluster/core/copies.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
-import { commonFolder, hasData, howToLeave, namedNode, pinnedFolders, writtenFolders } from "../../spec/folders.ts";
-import { groupWith } from "../../volumes/service_groups.ts";
+import {
+  commonFolder,
+  hasData,
+  howToLeave,
+  namedNode,
+  pinnedFolders,
+  writtenFolders,
+} from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
+import { groupWith } from "../../volumes/service_groups.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
-import { slotId, type AppStep, type DesiredReplica, desiredReplicas, type Situation } from "./situation.ts";
+import { type AppStep, type DesiredReplica, desiredReplicas, type Situation, slotId } from "./situation.ts";
 
 /**
  * Collects the steps that start and stop replicas. A replica starts on the node that has its data, once the old replicas that use its

@@ -13,10 +13,10 @@ import {
   ServiceSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
+import { revisionKey } from "../../cluster/core/revision_key.ts";
 import { type AppEffect, AppsCore, type AppsView, type Origin } from "./apps_core.ts";
 import { READY_MS } from "./limits.ts";
 import { releasesOf, survivorsOf } from "./releases.ts";
-import { revisionKey } from "../../cluster/core/revision_key.ts";
 
 const APP = "shop";
 const STEP_MS = 100;

@@ -1,7 +1,7 @@
 import { X509Certificate } from "node:crypto";
 import type { Record } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { LockTable, type Locks } from "../../placement/locks.ts";
+import { type Locks, LockTable } from "../../placement/locks.ts";
 import type { NodeSummary } from "../../cluster/core/reads.ts";
 import type { AcmeConfig } from "../../config.ts";
 import type { RecordStore } from "../../records/records.ts";

@@ -1,8 +1,22 @@
-import { toBinary, fromBinary } from "@bufbuild/protobuf";
+import { fromBinary, toBinary } from "@bufbuild/protobuf";
 import type { Random } from "../../../gossip/random.ts";
-import { HeartbeatSchema, type StateUpdate, StateUpdateSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { type ClusterEffect, type StateVersion, deriveAgain } from "./contract.ts";
-import { DELTA_REFILL_MS, EVENT_OVERHEAD_BYTES, FOLLOW_UP_MS, HEARTBEAT_FULL_RATE_NODES, HEARTBEAT_MS, HEARTBEATS_PER_DIGEST, MAX_DELTAS, MAX_EVENT_BYTES, MAX_FILTERED_EVENT_BYTES } from "./limits.ts";
+import {
+  HeartbeatSchema,
+  type StateUpdate,
+  StateUpdateSchema,
+} from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { type ClusterEffect, deriveAgain, type StateVersion } from "./contract.ts";
+import {
+  DELTA_REFILL_MS,
+  EVENT_OVERHEAD_BYTES,
+  FOLLOW_UP_MS,
+  HEARTBEAT_FULL_RATE_NODES,
+  HEARTBEAT_MS,
+  HEARTBEATS_PER_DIGEST,
+  MAX_DELTAS,
+  MAX_EVENT_BYTES,
+  MAX_FILTERED_EVENT_BYTES,
+} from "./limits.ts";
 import type { OwnState } from "./own_state.ts";
 import { GOSSIP } from "./tags.ts";
 
@@ -49,11 +63,11 @@ export class Announcer {
    * node's records.
    */
   constructor(
-    options: { own: OwnState; random: Random; isMixed?: () => boolean; records?: () => bigint },
+    options: { own: OwnState; random: Random; isMixed: () => boolean; records: () => bigint },
   ) {
     this.#own = options.own;
-    this.#records = options.records ?? (() => 0n);
-    this.#isMixed = options.isMixed ?? (() => false);
+    this.#records = options.records;
+    this.#isMixed = options.isMixed;
     this.#random = options.random;
     this.#announced = options.own.at;
   }

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { fromBinary, create, toBinary } from "@bufbuild/protobuf";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { seededRandom } from "../../../gossip/random.ts";
 import { HeartbeatSchema, StateUpdateSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { Announcer, heartbeatMs, clusterEventSubject } from "./announcer.ts";
+import { Announcer, clusterEventSubject, heartbeatMs } from "./announcer.ts";
 import { FOLLOW_UP_MS, HEARTBEAT_MS, HEARTBEATS_PER_DIGEST, MAX_DELTAS, MAX_EVENT_BYTES } from "./limits.ts";
 import { OwnState } from "./own_state.ts";
 import { GOSSIP } from "./tags.ts";
@@ -10,7 +10,7 @@ import { local, spawnRequest, workload } from "./testing.ts";
 
 function announced() {
   const own = new OwnState({ node: { id: "a", name: "a", ip: "" }, agentVersion: "1", incarnation: 7n });
-  const announcer = new Announcer({ own, random: seededRandom(1) });
+  const announcer = new Announcer({ own, isMixed: () => false, random: seededRandom(1), records: () => 0n });
   const change = (restarts: number, nowMs: number) => {
     const updates = own.update(local([workload("w", { restarts })]), { steadyMs: nowMs, wallMs: nowMs });
     return announcer.changed(updates, { nowMs, nodes: 3 });
@@ -37,7 +37,7 @@ Deno.test("rule 2b: a change is announced immediately, heartbeats follow in betw
 
 Deno.test("in a large cluster follow-up heartbeats repeat a change with growing intervals", () => {
   const own = new OwnState({ node: { id: "a", name: "a", ip: "" }, agentVersion: "1", incarnation: 7n });
-  const announcer = new Announcer({ own, random: seededRandom(1) });
+  const announcer = new Announcer({ own, isMixed: () => false, random: seededRandom(1), records: () => 0n });
   const nodes = 1_000;
   let nowMs = 0;
   const large = "x".repeat(MAX_EVENT_BYTES);
@@ -89,7 +89,12 @@ Deno.test("a change too large for events is announced by a heartbeat", () => {
 Deno.test("a small record is sent at once; large ones and bursts are announced by the records' digest", () => {
   let digest = 0n;
   const own = new OwnState({ node: { id: "a", name: "a", ip: "" }, agentVersion: "1", incarnation: 7n });
-  const announcer = new Announcer({ own, random: seededRandom(1), records: () => digest });
+  const announcer = new Announcer({
+    own,
+    isMixed: () => false,
+    random: seededRandom(1),
+    records: () => digest,
+  });
   const options = { nowMs: 0, nodes: 3 };
   announcer.changed(own.update(local([]), { steadyMs: 0, wallMs: 0 }), options);
   const write = (bytes: number, nowMs: number) => {
@@ -111,7 +116,12 @@ Deno.test("a small record is sent at once; large ones and bursts are announced b
 Deno.test("heartbeats contain the records' digest after a change, and now and then", () => {
   const own = new OwnState({ node: { id: "a", name: "a", ip: "" }, agentVersion: "1", incarnation: 7n });
   let digest = 5n;
-  const announcer = new Announcer({ own, random: seededRandom(1), records: () => digest });
+  const announcer = new Announcer({
+    own,
+    isMixed: () => false,
+    random: seededRandom(1),
+    records: () => digest,
+  });
   own.update(local([]), { steadyMs: 0, wallMs: 0 });
   const digests = Array.from({ length: 2 * HEARTBEATS_PER_DIGEST + 2 }, (_, i) => {
     if (i === HEARTBEATS_PER_DIGEST + 2) digest = 6n;

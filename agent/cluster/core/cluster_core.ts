@@ -1,11 +1,22 @@
 import { create, fromBinary } from "@bufbuild/protobuf";
-import { HeartbeatSchema, type StateUpdate, StateUpdateSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import {
+  HeartbeatSchema,
+  type StateUpdate,
+  StateUpdateSchema,
+} from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { Announcer } from "./announcer.ts";
-import { CoreContext, type ClusterCoreOptions } from "./context.ts";
-import { type ClusterEffect, type ClusterMember, type Derive, deriveAgain, type LocalState, type StateVersion } from "./contract.ts";
-import { DuplicateWatch, type CopyIndex } from "./copies.ts";
+import { type ClusterCoreOptions, CoreContext } from "./context.ts";
+import {
+  type ClusterEffect,
+  type ClusterMember,
+  type Derive,
+  deriveAgain,
+  type LocalState,
+  type StateVersion,
+} from "./contract.ts";
+import { DuplicateWatch } from "./copies.ts";
 import { Failover } from "./failover.ts";
-import { applyMembers, type KnownMembers, touch } from "./member_changes.ts";
+import { applyMembers, type KnownMembers } from "./member_changes.ts";
 import { NameWatch } from "./names.ts";
 import { type NetworkMember, NetworkPlan } from "./network_plan.ts";
 import { OriginalStates } from "./original_states.ts";
@@ -13,7 +24,7 @@ import type { Headcount } from "./rank.ts";
 import { type Found, type ListedCopy, type NodeSummary, Reads } from "./reads.ts";
 import { Rendezvous } from "./rendezvous.ts";
 import { type PlannedRoute, RoutePlan } from "./route_plan.ts";
-import { type ServingRevision, Serving } from "./service_plan.ts";
+import { Serving, type ServingRevision } from "./service_plan.ts";
 import type { NodeView } from "./state_table.ts";
 import { StateTracker } from "./state_tracker.ts";
 import { GOSSIP } from "./tags.ts";
@@ -32,7 +43,9 @@ export class ClusterCore {
   readonly #duplicates: DuplicateWatch;
   readonly #names: NameWatch;
   readonly #failover: Failover;
-  readonly #traffic: Traffic;
+  readonly #serving = new Serving();
+  readonly #routes: RoutePlan;
+  readonly #networks: NetworkPlan;
   readonly #originals: OriginalStates;
   readonly #reads: Reads;
   readonly #derive: Derive;
@@ -45,7 +58,7 @@ export class ClusterCore {
   constructor(options: ClusterCoreOptions) {
     const { node, random } = options;
     const context = this.#context = new CoreContext(options);
-    const { own } = context;
+    const { selfId, own, copies } = context;
     const records = this.#recordsDigest = options.recordsDigest ?? (() => 0n);
     this.#derive = options.derive ?? deriveAgain;
     this.#announcer = new Announcer({ own, random, isMixed: () => context.isMixed, records });
@@ -56,13 +69,11 @@ export class ClusterCore {
       tombstones: (tombstones, from) => this.#stopped.learn(tombstones, from),
       life: (view) => this.#lifeChanged(view),
     });
-    this.#duplicates = new DuplicateWatch({ selfId: node.id, copies: context.copies });
-    this.#names = new NameWatch({ selfId: node.id, copies: context.copies });
-    this.#failover = new Failover(context, {
-      quorum: options.respawnQuorum ?? "none",
-      takeoverMs: options.takeoverMs,
-    });
-    this.#traffic = new Traffic({ selfId: node.id, copies: context.copies });
+    this.#duplicates = new DuplicateWatch({ selfId, copies });
+    this.#names = new NameWatch({ selfId, copies });
+    this.#failover = new Failover(context, options.respawnQuorum);
+    this.#routes = new RoutePlan({ selfId, copies, serving: this.#serving });
+    this.#networks = new NetworkPlan({ selfId, copies, serving: this.#serving });
     this.#originals = new OriginalStates(context, node.name);
     this.#reads = new Reads(context, node);
     if (options.tombstones !== undefined) {
@@ -81,7 +92,10 @@ export class ClusterCore {
     });
   }
 
-  /** Handles a change of the membership. `members` is the complete list, including this node. */
+  /**
+   * Handles a change of the membership. `members` is the complete list, including this node. The workloads of a node that has failed
+   * lose their routes, and are passed to {@linkcode Failover.check}.
+   */
   members(nowMs: number, members: readonly ClusterMember[]): ClusterEffect[] {
     return this.#input(nowMs, () => {
       this.#selfMember = members.find(({ id }) => id === this.#context.selfId);
@@ -172,7 +186,11 @@ export class ClusterCore {
 
   /** Selects which replicas of an application receive requests: those of `revision`, or all replicas if `revision` is undefined. */
   serve(nowMs: number, application: string, revision: ServingRevision | undefined): ClusterEffect[] {
-    return this.#input(nowMs, () => this.#traffic.serve(application, revision));
+    return this.#input(nowMs, () => {
+      if (!this.#serving.set(application, revision)) return;
+      this.#routes.servingChanged();
+      this.#networks.servingChanged();
+    });
   }
 
   /** Records that a request to stop a workload was sent to a node that runs the Go original. */
@@ -252,12 +270,12 @@ export class ClusterCore {
 
   /** Returns all routes. The result is the same array until a `routes` effect announces a change. */
   routes(): readonly PlannedRoute[] {
-    return this.#traffic.routes.list();
+    return this.#routes.list();
   }
 
   /** Returns the workloads in private networks. A `networks` effect announces changes of the result. */
   networkMembers(): readonly NetworkMember[] {
-    return this.#traffic.networks.list();
+    return this.#networks.list();
   }
 
   /** Whether this node has joined other nodes and received the states of all live nodes. */
@@ -267,7 +285,7 @@ export class ClusterCore {
 
   /** Services, published ports, and workloads that cannot receive requests (`outages`). A `routes` effect announces changes. */
   get routePlan(): Pick<RoutePlan, "isServing" | "outages" | "published" | "services"> {
-    return this.#traffic.routes;
+    return this.#routes;
   }
 
   /** Returns the response to `FetchState`: the changes of this node's state since a version, or the whole state. */
@@ -345,6 +363,7 @@ export class ClusterCore {
     return this.#context.takeEffects();
   }
 
+  /** Ends each input: re-evaluates the workloads that it has touched, and lets each state machine emit the effects that are due. */
   #settle(): void {
     const { nowMs, touched, size, rank } = this.#context;
     this.#checkTouched();
@@ -361,7 +380,8 @@ export class ClusterCore {
     for (const lost of this.#names.due(nowMs)) this.#context.emit({ kind: "lose-name", ...lost });
     this.#context.emit(...this.#announcer.tick({ nowMs, nodes: size }));
     if (touched.size > 0) this.#checkTouched();
-    this.#context.emit(...this.#traffic.update());
+    if (this.#routes.update()) this.#context.emit({ kind: "routes" });
+    if (this.#networks.update()) this.#context.emit({ kind: "networks" });
     for (const name of this.#context.replicas.takeChanged()) {
       this.#context.emit({ kind: "application", name });
     }
@@ -374,7 +394,8 @@ export class ClusterCore {
       this.#names.check(id, nowMs);
       this.#stopped.check(id);
       this.#failover.check(id);
-      this.#traffic.touch(id);
+      this.#routes.touch(id);
+      this.#networks.touch(id);
       this.#context.replicas.touch(id);
     }
     touched.clear();
@@ -395,7 +416,7 @@ export class ClusterCore {
   #lifeChanged(view: NodeView): void {
     const change = view.life === "live" ? "sends heartbeats again" : "sends no heartbeats";
     this.#context.note(view.id, `Node "${view.member.name}" ${change}`);
-    touch(this.#context, view);
+    this.#context.touch(view);
     this.#context.absent.changed([view]);
     this.#rankingChanged();
     this.#count();
@@ -415,38 +436,5 @@ export class ClusterCore {
   #rankingChanged(): void {
     this.#context.forgetRanking();
     this.#failover.replan();
-  }
-}
-
-/** Determines where the traffic to workloads goes: the routes of the proxy, and the members of private networks. */
-export class Traffic {
-  readonly routes: RoutePlan;
-  readonly networks: NetworkPlan;
-  readonly #serving = new Serving();
-
-  constructor(options: { selfId: string; copies: CopyIndex }) {
-    this.routes = new RoutePlan({ ...options, serving: this.#serving });
-    this.networks = new NetworkPlan({ ...options, serving: this.#serving });
-  }
-
-  /** Marks a workload for re-evaluation after a change of its copies or their nodes. */
-  touch(id: string): void {
-    this.routes.touch(id);
-    this.networks.touch(id);
-  }
-
-  /** Sets the replicas of an application that receive requests; see {@linkcode Serving.set}. */
-  serve(application: string, revision: ServingRevision | undefined): void {
-    if (!this.#serving.set(application, revision)) return;
-    this.routes.servingChanged();
-    this.networks.servingChanged();
-  }
-
-  /** Re-evaluates all marked workloads. Returns an effect for each plan that has changed. */
-  update(): ClusterEffect[] {
-    const effects: ClusterEffect[] = [];
-    if (this.routes.update()) effects.push({ kind: "routes" });
-    if (this.networks.update()) effects.push({ kind: "networks" });
-    return effects;
   }
 }

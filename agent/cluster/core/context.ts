@@ -2,7 +2,14 @@ import type { Random } from "../../../gossip/random.ts";
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StateUpdate } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { AbsentNodes } from "./absent_nodes.ts";
-import { type ClusterEffect, type LocalState, type Derive, type StateSigner, type StateVerifier, NO_REQUESTS, type StoredRequests } from "./contract.ts";
+import type {
+  ClusterEffect,
+  Derive,
+  LocalState,
+  StateSigner,
+  StateVerifier,
+  StoredRequests,
+} from "./contract.ts";
 import { CopyIndex, ReplicaIndex } from "./copies.ts";
 import { MAX_CLOCK_STEP_MS } from "./limits.ts";
 import { OwnState } from "./own_state.ts";
@@ -12,6 +19,37 @@ import { type NodeView, StateTable } from "./state_table.ts";
 import { TAG } from "./tags.ts";
 import { Tombstones } from "./tombstones.ts";
 import { changeOf } from "./workload_change.ts";
+
+/** Options of `ClusterCore`. */
+export interface ClusterCoreOptions {
+  node: { id: string; name: string; ip: string };
+  agentVersion: string;
+  /** Start time of the agent, milliseconds since the epoch; higher than the incarnations of all earlier runs. */
+  incarnation: bigint;
+  random: Random;
+  /** Current time, milliseconds since the epoch. */
+  nowMs: number;
+  /** Whether this node also reschedules standalone workloads of failed nodes, and not only replicas of applications. */
+  respawn: boolean;
+  /** With `majority`, this node reschedules workloads only while more than half of the known members are reachable. */
+  respawnQuorum: "none" | "majority";
+  /** Whether other members may have rescheduled this node's workloads while its agent was down. */
+  isJoining?: boolean;
+  /** Value of `ClusterCore.leftBehind` when the previous agent was stopped gracefully; empty if it was not. */
+  awaited?: readonly string[];
+  /** Reports whether all other members were revoked, so that this node need not wait for any. */
+  isOnlyMember?: () => boolean;
+  /** Tombstones from an earlier run, serialized by `ClusterCore.tombstones`. */
+  tombstones?: string;
+  signer?: StateSigner;
+  verifier?: StateVerifier;
+  /** Returns the digest of this node's records, for gossip events; 0 if the node has no records. */
+  recordsDigest?: () => bigint;
+  /** Records with the requests of workloads. */
+  requests: StoredRequests;
+  /** Caches decoded messages and states, so that the nodes of a simulation can share them. */
+  derive?: Derive;
+}
 
 /** State that the state machines of a {@linkcode ClusterCore} share: time, states of all nodes, and pending effects. */
 export class CoreContext {
@@ -32,7 +70,7 @@ export class CoreContext {
   readonly rank: OwnRank;
   /** Wall-clock time, milliseconds since the epoch. */
   wallMs: number;
-  /** Ids of workloads to re-evaluate after a change of their copies, nodes or tombstones. */
+  /** Ids of workloads whose copies, nodes or tombstones have changed. `ClusterCore` re-evaluates them at the end of each input. */
   readonly touched = new Set<string>();
   /** Fetches the latest state of another node. Set by `StateTracker`. */
   refresh: (nodeId: string) => void = () => {};
@@ -46,7 +84,7 @@ export class CoreContext {
     const own = this.own = new OwnState(options);
     const table = this.table = new StateTable({ selfId, verifier, derive });
     this.random = options.random;
-    this.requests = options.requests ?? NO_REQUESTS;
+    this.requests = options.requests;
     this.respawn = options.respawn;
     this.awaited = new Set(options.awaited);
     this.wallMs = options.nowMs;
@@ -89,6 +127,11 @@ export class CoreContext {
   emit(...effects: readonly ClusterEffect[]): void {
     for (const { kind } of effects) this.#counts.set(kind, (this.#counts.get(kind) ?? 0) + 1);
     this.#effects.push(...effects);
+  }
+
+  /** Marks a node's workloads for re-evaluation after a change of the node's reachability or rank. */
+  touch({ state }: NodeView): void {
+    for (const id of state?.workloads.keys() ?? []) this.touched.add(id);
   }
 
   note(nodeId: string, text: string): void {
@@ -167,6 +210,12 @@ export class CoreContext {
     return count;
   }
 
+  /** Whether the state of every live Hypercore node is known. */
+  get knowsLiveNodes(): boolean {
+    return this.table.nodes.values()
+      .every(({ kind, life, state }) => kind !== "hypercore" || life !== "live" || state !== undefined);
+  }
+
   /** Whether events must be hidden from some live members: nodes that run the Go original, and stock Serf agents. */
   get isMixed(): boolean {
     for (const { kind, life } of this.table.nodes.values()) {
@@ -198,38 +247,6 @@ export class CoreContext {
   forgetRanking(): void {
     this.#rankings = {};
   }
-}
-
-/** Options of `ClusterCore`. */
-export interface ClusterCoreOptions {
-  node: { id: string; name: string; ip: string };
-  agentVersion: string;
-  /** Start time of the agent, milliseconds since the epoch; higher than the incarnations of all earlier runs. */
-  incarnation: bigint;
-  random: Random;
-  /** Current time, milliseconds since the epoch. */
-  nowMs: number;
-  /** Whether this node also reschedules standalone workloads of failed nodes, and not only replicas of applications. */
-  respawn: boolean;
-  /** With `majority`, this node reschedules workloads only while more than half of the known members are reachable. */
-  respawnQuorum?: "none" | "majority";
-  /** Whether other members may have rescheduled this node's workloads while its agent was down. */
-  isJoining?: boolean;
-  /** Value of `ClusterCore.leftBehind` when the previous agent was stopped gracefully; empty if it was not. */
-  awaited?: readonly string[];
-  /** Reports whether all other members were revoked, so that this node need not wait for any. */
-  isOnlyMember?: () => boolean;
-  takeoverMs?: number;
-  /** Tombstones from an earlier run, serialized by `ClusterCore.tombstones`. */
-  tombstones?: string;
-  signer?: StateSigner;
-  verifier?: StateVerifier;
-  /** Returns the digest of this node's records, for gossip events; 0 if the node has no records. */
-  recordsDigest?: () => bigint;
-  /** Records with the requests of workloads; none by default. */
-  requests?: StoredRequests;
-  /** Caches decoded messages and states, so that the nodes of a simulation can share them. */
-  derive?: Derive;
 }
 
 /**

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { MAX_CLOCK_STEP_MS } from "./limits.ts";
 import { SteadyClock } from "./context.ts";
+import { MAX_CLOCK_STEP_MS } from "./limits.ts";
 
 Deno.test("the steady clock never goes back and limits its steps", () => {
   const clock = new SteadyClock();

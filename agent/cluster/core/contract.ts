@@ -1,4 +1,8 @@
-import type { NodeStateResponse, VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type {
+  NodeStateResponse,
+  VmSpawnRequest,
+  WorkloadState,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { WorkloadChange } from "./workload_change.ts";
 
 export interface ClusterMember {
@@ -161,7 +165,7 @@ export interface StoredNode {
   copies: ReadonlyMap<string, StoredCopy>;
 }
 
-/** The records on which failover depends. They are on the disks of all members. Implemented in `../request_records.ts`. */
+/** The records on which failover depends. They are on the disks of all members. Implemented by `RequestRecords`. */
 export interface StoredRequests {
   /** Returns the ids of all nodes that have stored requests, and possibly of some that no longer have any. */
   nodeIds(): Iterable<string>;
@@ -174,12 +178,3 @@ export interface StoredRequests {
   /** Returns the ids of all members that were not revoked, whether or not they take part in gossip. */
   memberIds(): Iterable<string>;
 }
-
-/** {@linkcode StoredRequests} of a node without records. */
-export const NO_REQUESTS: StoredRequests = {
-  nodeIds: () => [],
-  ofNode: () => undefined,
-  templateOf: () => undefined,
-  hasBackups: () => false,
-  memberIds: () => [],
-};

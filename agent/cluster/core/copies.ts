@@ -11,7 +11,7 @@ export interface Copy {
 /**
  * Compares copies of a workload for sorting: highest generation first, then running copies, then the lowest node id.
  */
-export function compareGenerations(a: Copy, b: Copy): number {
+function compareGenerations(a: Copy, b: Copy): number {
   if (a.state.generation !== b.state.generation) return a.state.generation > b.state.generation ? -1 : 1;
   const [aRuns, bRuns] = [isRunning(a.state), isRunning(b.state)];
   if (aRuns !== bRuns) return aRuns ? -1 : 1;
@@ -49,7 +49,7 @@ function placeOf(copy: Rank, node: Rank): number {
   return copy === Rank.UNSPECIFIED && node === Rank.MINORITY ? 2 : 1;
 }
 
-/** Lookups that {@linkcode CopyIndex} uses to hide and rank copies. Implemented in `context.ts`. */
+/** Lookups that {@linkcode CopyIndex} uses to hide and rank copies. Implemented by `CoreContext`. */
 export interface CopyLookups {
   /** Reports whether a node is reachable. */
   isLive(nodeId: string): boolean;

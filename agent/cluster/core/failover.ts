@@ -7,11 +7,11 @@ import {
 import { isPinned } from "../../spec/folders.ts";
 import type { CoreContext } from "./context.ts";
 import { type Copy, hasEnded } from "./copies.ts";
-import type { Rendezvous } from "./rendezvous.ts";
-import { type Headcount, isMajority } from "./rank.ts";
-import { type LostWorkload, Rescheduler, type RescheduleView } from "./reschedule.ts";
 import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
 import { completeRequest } from "./published_workload.ts";
+import { type Headcount, isMajority } from "./rank.ts";
+import type { Rendezvous } from "./rendezvous.ts";
+import { type LostWorkload, Rescheduler, type RescheduleView } from "./reschedule.ts";
 import { Witnesses } from "./witnesses.ts";
 
 /** Minimum interval between updates of the failover plan (see {@linkcode Failover.replan}), in milliseconds. */
@@ -19,20 +19,14 @@ const REPLAN_MS = 500;
 /** Interval of the check for a cluster of two members, in milliseconds. */
 const PAIR_SWEEP_MS = 60_000;
 
-/** Options of {@linkcode Failover}. */
-export interface FailoverOptions {
-  /** With `majority`, this node reschedules workloads only while more than half of the known members are reachable. */
-  quorum: "none" | "majority";
-  takeoverMs?: number;
-}
-
 /**
- * Reschedules this node's share of the workloads of failed nodes. Also decides which spawn requests are stored for that, and
- * when they are removed.
+ * Reschedules this node's share of the workloads of failed nodes, including all replicas of applications. Also decides which spawn
+ * requests are stored for that, and when they are removed.
  */
 export class Failover implements RescheduleView {
   readonly #context: CoreContext;
-  readonly #options: FailoverOptions;
+  /** With `majority`, this node reschedules workloads only while more than half of the known members are reachable. */
+  readonly #quorum: "none" | "majority";
   readonly #rescheduler: Rescheduler;
   readonly witnesses: Witnesses;
   #isRankingStale = false;
@@ -44,17 +38,12 @@ export class Failover implements RescheduleView {
   /** Whether this node has reported that it lacks the majority for the workloads of absent nodes. */
   #hasReportedUnseen = false;
 
-  constructor(context: CoreContext, options: FailoverOptions) {
+  constructor(context: CoreContext, quorum: "none" | "majority") {
     this.#context = context;
-    this.#options = options;
+    this.#quorum = quorum;
     const { selfId, random } = context;
     this.witnesses = new Witnesses(random);
-    this.#rescheduler = new Rescheduler({
-      selfId,
-      random,
-      view: this,
-      takeoverMs: options.takeoverMs,
-    });
+    this.#rescheduler = new Rescheduler({ selfId, random, view: this });
   }
 
   get sizes() {
@@ -64,7 +53,7 @@ export class Failover implements RescheduleView {
     };
   }
 
-  /** Checks whether a workload must be rescheduled. */
+  /** Checks whether a workload must be rescheduled. If so, a later {@linkcode tick} emits the effect `reschedule`. */
   check(id: string): void {
     this.#rescheduler.check(id, this.#context.nowMs);
   }
@@ -105,7 +94,7 @@ export class Failover implements RescheduleView {
 
   get #needsMajority(): boolean {
     const { respawn, replicas } = this.#context;
-    return (respawn || replicas.size > 0) && this.#options.quorum === "majority";
+    return (respawn || replicas.size > 0) && this.#quorum === "majority";
   }
 
   /** Shortens the backoff of failed reschedulings, because resources may have become available. */
@@ -184,16 +173,11 @@ export class Failover implements RescheduleView {
     const { nowMs, rank, absent } = this.#context;
     const isAbsent = absent.get(from) !== undefined;
     // A live node whose state is still unknown may have the workload.
-    if (isAbsent && !this.#knowsLiveNodes) return false;
-    if (this.#options.quorum === "none") return this.witnesses.agree(from, { deadMs, nowMs, known: 1 });
+    if (isAbsent && !this.#context.knowsLiveNodes) return false;
+    if (this.#quorum === "none") return this.witnesses.agree(from, { deadMs, nowMs, known: 1 });
     const count = this.#context.headcount(deadMs);
     return rank.isSteady(nowMs) && isMajority(count) && (!isAbsent || this.#isMajorityOfAll(count)) &&
       this.witnesses.agree(from, { deadMs, nowMs, known: count.known });
-  }
-
-  get #knowsLiveNodes(): boolean {
-    return this.#context.table.nodes.values()
-      .every(({ kind, life, state }) => kind !== "hypercore" || life !== "live" || state !== undefined);
   }
 
   /**

@@ -97,7 +97,7 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
     ) {
       change.isRankingChanged = true;
     }
-    if (isMoved) touch(context, view);
+    if (isMoved) context.touch(view);
   }
   return change;
 }
@@ -123,11 +123,6 @@ function byId(context: CoreContext, members: readonly ClusterMember[]): Map<stri
     }
   }
   return found;
-}
-
-/** Marks a node's workloads for re-evaluation after a change of the node's reachability or rank. */
-export function touch(context: CoreContext, view: NodeView): void {
-  for (const id of view.state?.workloads.keys() ?? []) context.touched.add(id);
 }
 
 function lifeOf(view: NodeView, member: ClusterMember, isNew: boolean): Life {

@@ -1,8 +1,16 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { NodeStateResponseSchema, type BeaconMetadata, NodeSchema, type NodeStateResponse, VmSpawnRequestSchema, type WorkloadState, WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type BeaconMetadata,
+  NodeSchema,
+  type NodeStateResponse,
+  NodeStateResponseSchema,
+  VmSpawnRequestSchema,
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CoreContext } from "./context.ts";
 import { isRunning } from "./copies.ts";
-import { FRAGMENTS_MS, EVENT_OVERHEAD_BYTES, MAX_EVENT_BYTES, MAX_STATE_WORKLOADS } from "./limits.ts";
+import { EVENT_OVERHEAD_BYTES, FRAGMENTS_MS, MAX_EVENT_BYTES, MAX_STATE_WORKLOADS } from "./limits.ts";
 import type { NodeView } from "./state_table.ts";
 import { GOSSIP } from "./tags.ts";
 
@@ -10,7 +18,7 @@ import { GOSSIP } from "./tags.ts";
  * Timeout of a stop request to a node that runs the Go original, in milliseconds. After the timeout, the workload counts as stopped
  * even without a new state, because such a node publishes nothing once its last workload has stopped.
  */
-export const ORIGINAL_STOP_MS = 15_000;
+const ORIGINAL_STOP_MS = 15_000;
 
 /** Interval at which expired broadcasts are removed, in milliseconds. */
 const SWEEP_MS = 30_000;
@@ -98,7 +106,7 @@ export class OriginalStates {
     if (this.#stopping.size > 0) this.#endStopped();
     if (nowMs < this.#dueMs) return;
     this.#dueMs = nowMs + FRAGMENTS_MS;
-    if (!this.#hasListener()) return;
+    if (!this.#context.isMixed) return;
     const workloads = Array.from(own.workloads.values(), ({ state }) => state)
       .filter(isRunning);
     const broadcast = {
@@ -114,13 +122,6 @@ export class OriginalStates {
 
   nextMs(): number {
     return Math.min(this.#sweepMs, this.#dueMs);
-  }
-
-  #hasListener(): boolean {
-    for (const { kind, life } of this.#context.table.nodes.values()) {
-      if (kind === "foreign" && life === "live") return true;
-    }
-    return false;
   }
 
   #isOurs(name: string): boolean {

@@ -1,11 +1,16 @@
 import assert from "node:assert/strict";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { seededRandom } from "../../../gossip/random.ts";
 import {
   BeaconMetadataSchema,
   NodeStateResponseSchema,
   type WorkloadState,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { seededRandom } from "../../../gossip/random.ts";
+import { memoryIdentity } from "../../beacon/testing.ts";
+import { signBody } from "../../proof/entry.ts";
+import { proofMessage, verifyMessage } from "../../proof/message.ts";
+import { firstBody } from "../../proof/testing.ts";
+import { EVENT_OVERHEAD_BYTES, MAX_EVENT_BYTES, MAX_STATE_WORKLOADS } from "./limits.ts";
 import {
   decodeFragment,
   encodeFragments,
@@ -19,11 +24,6 @@ import {
   MAX_PROVEN_WORKLOADS,
   REASSEMBLY_MS,
 } from "./original_states.ts";
-import { memoryIdentity } from "../../beacon/testing.ts";
-import { signBody } from "../../proof/entry.ts";
-import { proofMessage, verifyMessage } from "../../proof/message.ts";
-import { firstBody } from "../../proof/testing.ts";
-import { EVENT_OVERHEAD_BYTES, MAX_EVENT_BYTES, MAX_STATE_WORKLOADS } from "./limits.ts";
 import { GOSSIP } from "./tags.ts";
 import { spawnRequest, workload } from "./testing.ts";
 

@@ -1,5 +1,4 @@
 import type { Random } from "../../../gossip/random.ts";
-import { NextDeadline } from "./next_deadline.ts";
 import {
   DEATH_SETTLE_MS,
   MAX_RESCHEDULERS,
@@ -11,6 +10,7 @@ import {
   RESCHEDULE_TIMEOUT_MS,
   TAKEOVER_MS,
 } from "./limits.ts";
+import { NextDeadline } from "./next_deadline.ts";
 import type { Rendezvous } from "./rendezvous.ts";
 
 /** A workload that has no live copy because its node failed. */
@@ -26,7 +26,7 @@ export interface LostWorkload {
   waitMs?: number;
 }
 
-/** Queries about the cluster that {@linkcode Rescheduler} depends on; implemented in `failover.ts`. */
+/** Queries about the cluster that {@linkcode Rescheduler} depends on; implemented by `Failover`. */
 export interface RescheduleView {
   /** Returns the workload if it has no live copy and must be rescheduled; undefined otherwise. */
   lost(id: string): LostWorkload | undefined;
@@ -76,7 +76,6 @@ export interface ReschedulerOptions {
   selfId: string;
   random: Random;
   view: RescheduleView;
-  takeoverMs?: number;
 }
 
 /**
@@ -86,14 +85,12 @@ export interface ReschedulerOptions {
  */
 export class Rescheduler {
   readonly #options: ReschedulerOptions;
-  readonly #takeoverMs: number;
   readonly #cases = new Map<string, Case>();
   readonly #deadline = new NextDeadline(() => this.#nextMs());
   #underWay = 0;
 
   constructor(options: ReschedulerOptions) {
     this.#options = options;
-    this.#takeoverMs = options.takeoverMs ?? TAKEOVER_MS;
   }
 
   /** Number of tracked workloads: lost ones, and live ones whose backoff has not been reset yet. */
@@ -225,7 +222,7 @@ export class Rescheduler {
    * check. Once it is allowed, this node starts the workload after one takeover delay for each higher-ranked node.
    */
   #dueMs({ settledMs, allowedMs, position, notBeforeMs }: Case): number {
-    const waitMs = allowedMs === undefined ? 0 : position * this.#takeoverMs;
+    const waitMs = allowedMs === undefined ? 0 : position * TAKEOVER_MS;
     return Math.max(Math.max(settledMs, allowedMs ?? 0) + waitMs, notBeforeMs);
   }
 

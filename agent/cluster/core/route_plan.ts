@@ -1,7 +1,13 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { publishedDomains } from "../../spec/domain.ts";
 import { type Copy, type CopyIndex, isServing } from "./copies.ts";
-import { type PlannedReplica, type PlannedService, planServices, type ServicePlan, type Serving } from "./service_plan.ts";
+import {
+  type PlannedReplica,
+  type PlannedService,
+  planServices,
+  type ServicePlan,
+  type Serving,
+} from "./service_plan.ts";
 
 /** Target of requests: the container on this node, or another node that runs the workload. */
 export type RouteTarget = { kind: "local" } | { kind: "node"; nodeId: string };

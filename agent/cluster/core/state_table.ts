@@ -1,9 +1,30 @@
 import { create } from "@bufbuild/protobuf";
-import { type NodeStateResponse, NodeStateResponseSchema, type Tombstone, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type Heartbeat, type StateUpdate, StateUpdateSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { type ClusterMember, type Derive, deriveAgain, type StateVerifier, type StateVersion } from "./contract.ts";
-import { MAX_STATES, MAX_STATE_BYTES, MAX_STATE_WORKLOADS, MAX_STATED_TOMBSTONES, MAX_SHARED } from "./limits.ts";
-import { rootHash, signedBytes, headerDigest, headerOf, stateRoot, workloadDigest } from "./state_digest.ts";
+import {
+  type NodeStateResponse,
+  NodeStateResponseSchema,
+  type Tombstone,
+  type WorkloadState,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type Heartbeat,
+  type StateUpdate,
+  StateUpdateSchema,
+} from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import {
+  type ClusterMember,
+  type Derive,
+  deriveAgain,
+  type StateVerifier,
+  type StateVersion,
+} from "./contract.ts";
+import {
+  MAX_SHARED,
+  MAX_STATE_BYTES,
+  MAX_STATE_WORKLOADS,
+  MAX_STATED_TOMBSTONES,
+  MAX_STATES,
+} from "./limits.ts";
+import { headerDigest, headerOf, rootHash, signedBytes, stateRoot, workloadDigest } from "./state_digest.ts";
 import { isForeign } from "./tags.ts";
 
 /** Reachability of a node as seen by this one. A `stale` node is alive according to membership, but sends no heartbeats. */
@@ -277,7 +298,7 @@ export interface KnownState extends StateVersion {
 }
 
 /** Result of {@linkcode nextState}. */
-export interface NextState {
+interface NextState {
   state: KnownState;
   /** Ids of the workloads that the update adds, changes or removes. */
   ids: ReadonlySet<string>;
@@ -289,7 +310,7 @@ export interface NextState {
  * Applies an update to a node's state. `old` is the previous state, or undefined if there is none. Returns the new state, or the
  * reason if the update is rejected.
  */
-export function nextState(
+function nextState(
   update: StateUpdate,
   old: KnownState | undefined,
   sharing: Interner,

@@ -1,13 +1,20 @@
 import assert from "node:assert/strict";
 import { generateKeyPairSync, sign, verify } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { NodeStateResponseSchema, TombstoneSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { HeartbeatSchema, type StateUpdate, StateUpdateSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import {
+  NodeStateResponseSchema,
+  TombstoneSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  HeartbeatSchema,
+  type StateUpdate,
+  StateUpdateSchema,
+} from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { StateSigner, StateVerifier } from "./contract.ts";
-import { Interner, type Outcome, StateTable } from "./state_table.ts";
-import { MAX_STATE_WORKLOADS, MAX_STATED_TOMBSTONES, MAX_STATES, MAX_SHARED } from "./limits.ts";
+import { MAX_SHARED, MAX_STATE_WORKLOADS, MAX_STATED_TOMBSTONES, MAX_STATES } from "./limits.ts";
 import { OwnState } from "./own_state.ts";
-import { local, member, workload, spawnRequest } from "./testing.ts";
+import { Interner, type Outcome, StateTable } from "./state_table.ts";
+import { local, member, spawnRequest, workload } from "./testing.ts";
 
 const at = (ms: number) => ({ steadyMs: ms, wallMs: 1_000_000 + ms });
 const wire = (update: StateUpdate) => fromBinary(StateUpdateSchema, toBinary(StateUpdateSchema, update));

@@ -5,8 +5,24 @@ import type { Heartbeat, StateUpdate } from "../../../proto/gen/hypercore/v1/pee
 import { heartbeatMs } from "./announcer.ts";
 import type { CoreContext } from "./context.ts";
 import type { StateVersion } from "./contract.ts";
-import { FETCH_ALL_MS, FETCH_ALL_RETRY_MS, FETCH_FAILURES_BEFORE_RELAY, FETCH_TIMEOUT_MS, HEARTBEAT_FULL_RATE_NODES, HEARTBEAT_LATE_MS, HEARTBEAT_MS, MAX_ROLL_CALL_NODES, MISSED_HEARTBEATS, SILENT_FETCH_MS, FETCH_DELAY_MS, FETCH_RETRY_MAX_MS, FETCH_RETRY_MS, FETCH_SPREAD_MAX_MS, FETCH_SPREAD_MS, MAX_FETCHES } from "./limits.ts";
-import { touch } from "./member_changes.ts";
+import {
+  FETCH_ALL_MS,
+  FETCH_ALL_RETRY_MS,
+  FETCH_DELAY_MS,
+  FETCH_FAILURES_BEFORE_RELAY,
+  FETCH_RETRY_MAX_MS,
+  FETCH_RETRY_MS,
+  FETCH_SPREAD_MAX_MS,
+  FETCH_SPREAD_MS,
+  FETCH_TIMEOUT_MS,
+  HEARTBEAT_FULL_RATE_NODES,
+  HEARTBEAT_LATE_MS,
+  HEARTBEAT_MS,
+  MAX_FETCHES,
+  MAX_ROLL_CALL_NODES,
+  MISSED_HEARTBEATS,
+  SILENT_FETCH_MS,
+} from "./limits.ts";
 import { rankOf } from "./rank.ts";
 import { isOlder, type NodeView, type Outcome, versionOf, type Via } from "./state_table.ts";
 
@@ -70,9 +86,7 @@ export class StateTracker {
 
   /** Whether this node has joined other members and knows the state of every live Hypercore node. */
   get hasJoined(): boolean {
-    const nodes = [...this.#context.table.nodes.values()];
-    return this.#hasJoined &&
-      nodes.every(({ kind, life, state }) => kind !== "hypercore" || life !== "live" || state !== undefined);
+    return this.#hasJoined && this.#context.knowsLiveNodes;
   }
 
   get sizes(): { fetches: number; fetchesInFlight: number } {
@@ -116,10 +130,7 @@ export class StateTracker {
     if (view === undefined || view.kind !== "hypercore") return void this.refused++;
     this.#compareRecords(beat.nodeId, beat.records);
     const missing = table.compare(beat);
-    const { state } = view;
-    const isOld = state !== undefined && (beat.incarnation < state.incarnation ||
-      (beat.incarnation === state.incarnation && beat.version < state.version));
-    if (!isOld) {
+    if (!isOlder(beat, view.state)) {
       this.#heard(view);
       view.isCurrent = missing === undefined;
     }
@@ -237,7 +248,7 @@ export class StateTracker {
       case "applied":
         this.#context.copied(view!, outcome.ids, before === undefined);
         if (before !== undefined && rankOf(before.header) !== rankOf(view!.state!.header)) {
-          touch(this.#context, view!);
+          this.#context.touch(view!);
         }
         if (before !== undefined && before.header.cordoned !== view!.state!.header.cordoned) {
           this.#context.note(nodeId, cordonNote(view!.member.name, !before.header.cordoned));

@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../gossip/random.ts";
-import { FetchPlan } from "./state_tracker.ts";
 import {
   FETCH_DELAY_MS,
   FETCH_RETRY_MAX_MS,
@@ -8,6 +7,7 @@ import {
   FETCH_TIMEOUT_MS,
   MAX_FETCHES,
 } from "./limits.ts";
+import { FetchPlan } from "./state_tracker.ts";
 
 const plan = () => new FetchPlan(seededRandom(1));
 

@@ -1,9 +1,23 @@
 import { create, toBinary } from "@bufbuild/protobuf";
-import { CapacitySchema, type VmSpawnRequest, VmSpawnRequestSchema, type WorkloadState, WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { seededRandom } from "../../../gossip/random.ts";
+import {
+  CapacitySchema,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ClusterCore } from "./cluster_core.ts";
 import type { ClusterCoreOptions } from "./context.ts";
-import type { ClusterEffect, ClusterMember, LocalState, RequestPlan, StoredCopy, StoredNode, StoredRequests } from "./contract.ts";
+import type {
+  ClusterEffect,
+  ClusterMember,
+  LocalState,
+  RequestPlan,
+  StoredCopy,
+  StoredNode,
+  StoredRequests,
+} from "./contract.ts";
 import type { ServingRevision } from "./service_plan.ts";
 import { TAG } from "./tags.ts";
 
@@ -57,6 +71,8 @@ export function core(id: string, options: Partial<ClusterCoreOptions> = {}): Clu
     random: seededRandom(1),
     nowMs: START_MS,
     respawn: true,
+    respawnQuorum: "none",
+    requests: new SharedRequests(),
     ...options,
   });
 }

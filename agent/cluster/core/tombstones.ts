@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { type Tombstone, TombstoneSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { MAX_TOMBSTONES, MISSED_TOMBSTONE_MS, TOMBSTONE_MS } from "./limits.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { MAX_TOMBSTONES, MISSED_TOMBSTONE_MS, TOMBSTONE_MS } from "./limits.ts";
 
 /** A tombstone, and whether this node publishes it. */
 export interface Buried {
@@ -131,7 +131,7 @@ export class Tombstones {
   /** Loads the result of {@linkcode serialise}. Throws `Error` if it is invalid. */
   load(text: string, wallMs: number): void {
     try {
-      const { version, tombstones, away = [] } = JSON.parse(text);
+      const { version, tombstones, away } = JSON.parse(text);
       if (version !== 1 || !Array.isArray(tombstones)) throw new Error("it is of another version");
       for (const id of away) this.expectReturn(String(id));
       for (const [id, generation, stoppedAtMs, isOwn, isMissed, from] of tombstones) {

@@ -16,6 +16,8 @@ async function member(dir: string, name: string, keys: Uint8Array[] = [OLD]): Pr
     profile: "lan",
     tags: {},
     keys,
+    isMember: () => true,
+    mayShareName: () => true,
     snapshotFile: `${dir}/${name}.snapshot`,
     log: silentLog,
   });
