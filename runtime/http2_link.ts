@@ -1,7 +1,7 @@
 import type { Duplex } from "node:stream";
 import http2 from "./deno/http2.ts";
 import { failWhenCut } from "./deno/cut_stream.ts";
-import { readWhole } from "./deno/whole_stream.ts";
+import { readWhole } from "./deno/http2_streams.ts";
 
 /** Options for {@linkcode Http2Link}. Times are in milliseconds. */
 export interface Http2LinkOptions {

@@ -4,7 +4,7 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import type { ExplainResponseSchema, PolicyService } from "../../proto/gen/hypercore/v1/policy_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { evaluate, type RankedNode } from "../policy/evaluate.ts";
-import type { Candidate, PlacementRequest, Violation } from "../policy/facts.ts";
+import type { Candidate, PlacementRequest, Violation } from "../policy/candidates.ts";
 import type { PolicyGate } from "../policy/gate.ts";
 import { NO_RULES, type Policy, UNRESTRICTED } from "../policy/policy.ts";
 import type { PolicyStore } from "../policy/store.ts";

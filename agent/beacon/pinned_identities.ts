@@ -3,7 +3,7 @@ import { HandshakeIdentity } from "./handshake_identity.ts";
 import type { NodeIdentity } from "./identity.ts";
 import type { PinnedPeers } from "./identity_pins.ts";
 import { loadPins, savePins } from "./identity_pins_file.ts";
-import { PinningVerifier } from "./state_signature.ts";
+import { PinningVerifier } from "./signatures.ts";
 
 /** Public keys of other nodes, pinned on first contact (trust on first use) and persisted in the data directory. */
 export class PinnedIdentities implements AsyncDisposable {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { verifyClaim } from "./identity_rotation.ts";
 import { stateClaim } from "./state_claim.ts";
-import { IdentitySigner } from "./state_signature.ts";
+import { IdentitySigner } from "./signatures.ts";
 import { memoryIdentity } from "./testing.ts";
 
 Deno.test("a state's identity includes its rotations", async () => {

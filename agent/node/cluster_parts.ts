@@ -28,7 +28,7 @@ import type { ClusterKeyring } from "../members/cluster_keyring.ts";
 import type { EnrolServer } from "../members/enrol_server.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
-import type { Candidate } from "../policy/facts.ts";
+import type { Candidate } from "../policy/candidates.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { RecordStore } from "../records/records.ts";
 import type { PolicyGate } from "../policy/gate.ts";

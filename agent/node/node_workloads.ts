@@ -6,7 +6,7 @@ import { NodeBeacon } from "../beacon/node_beacon.ts";
 import type { BeaconObservation } from "../beacon/observation.ts";
 import type { AgentConfig } from "../config.ts";
 import type { PrivateNetworks } from "../discovery/private_networks.ts";
-import type { Candidate } from "../policy/facts.ts";
+import type { Candidate } from "../policy/candidates.ts";
 import { localCandidate } from "../policy/local_candidate.ts";
 import { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { decodeLabels } from "../workloads/labels.ts";

@@ -5,7 +5,7 @@ import { AppStore } from "../apps/app_store.ts";
 import { BackupRecords } from "../backups/backup_records.ts";
 import { CertificateRecords } from "../certificates/certificate_records.ts";
 import { PinnedIdentities } from "../beacon/pinned_identities.ts";
-import { IdentitySigner } from "../beacon/state_signature.ts";
+import { IdentitySigner } from "../beacon/signatures.ts";
 import { Cluster } from "./cluster.ts";
 import type { ClusterParts } from "./cluster_parts.ts";
 import { DurableState } from "../cluster/durable.ts";

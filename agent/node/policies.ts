@@ -1,6 +1,6 @@
 import type { Log } from "../../runtime/lib/log.ts";
 import type { AgentConfig } from "../config.ts";
-import type { Candidate } from "../policy/facts.ts";
+import type { Candidate } from "../policy/candidates.ts";
 import { PolicyGate } from "../policy/gate.ts";
 import type { PolicyObservation } from "../policy/observation.ts";
 import { PolicyStore } from "../policy/store.ts";

@@ -7,7 +7,7 @@ import type { NodeIdentity } from "../beacon/identity.ts";
 import type { AgentConfig } from "../config.ts";
 import { ProofMetrics } from "./metrics/proof_metrics.ts";
 import { type ProofObservation, ProofRecorder } from "../proof/recorder.ts";
-import { ProofLogs, PROOFS_DIR } from "../proof/log_store.ts";
+import { ProofLogs, PROOFS_DIR } from "../proof/log.ts";
 import { proofService } from "../api/proof_service.ts";
 import { ProofQueries, type ProofQueriesOptions } from "../proof/query.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";

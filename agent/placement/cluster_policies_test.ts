@@ -1,15 +1,10 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import {
-  ClusterEvent,
-  NodeStateResponseSchema,
-  PolicyQuerySchema,
-  type VmSpawnRequest,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ClusterEvent, NodeStateResponseSchema, PolicyQuerySchema, type VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import type { ListedCopy, NodeSummary } from "../cluster/core/reads.ts";
 import { member, spawnRequest, workload } from "../cluster/core/testing.ts";
-import type { Candidate } from "../policy/facts.ts";
+import type { Candidate } from "../policy/candidates.ts";
 import { PolicyGate } from "../policy/gate.ts";
 import { PolicyParser } from "../policy/parse.ts";
 import { candidate, placed } from "../policy/testing.ts";

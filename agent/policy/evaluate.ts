@@ -1,5 +1,5 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import type { Candidate, PlacementRequest, Violation } from "./facts.ts";
+import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
 import { MAX_CANDIDATES } from "./limits.ts";
 import { type NodeCheck, nodeChecks, spreadChecks } from "./node_rules.ts";
 import { type Finding, requestFindings } from "./permission.ts";

@@ -3,7 +3,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { type Log, silentLog } from "../../runtime/lib/log.ts";
 import { newSigner } from "../../tests/support/signatures.ts";
 import { MAX_SPAWN_POLICY_BYTES } from "../spec/limits.ts";
-import type { Candidate } from "./facts.ts";
+import type { Candidate } from "./candidates.ts";
 import { PolicyGate } from "./gate.ts";
 import { MAX_REASONS } from "./limits.ts";
 import type { PolicyObservation } from "./observation.ts";

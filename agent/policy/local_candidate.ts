@@ -1,5 +1,5 @@
-import type { Candidate, PlacedWorkload } from "./facts.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
+import type { Candidate, PlacedWorkload } from "./candidates.ts";
 
 /** Properties of this node that its beacon provides. */
 export type LocalNodeInfo = Pick<

@@ -1,4 +1,4 @@
-import type { Candidate, PlacementRequest } from "./facts.ts";
+import type { Candidate, PlacementRequest } from "./candidates.ts";
 import { anyOf, glob } from "./pattern.ts";
 import type { Finding } from "./permission.ts";
 import type { NodeRules, Policy, Selector, TagRule } from "./policy.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { evaluate } from "./evaluate.ts";
-import type { Candidate, PlacementRequest } from "./facts.ts";
+import type { Candidate, PlacementRequest } from "./candidates.ts";
 import { candidate, fileParser, placed, placement } from "./testing.ts";
 import type { RulesFile } from "./wire.ts";
 

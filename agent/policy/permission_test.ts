@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { PlacedWorkload, PlacementRequest } from "./facts.ts";
+import type { PlacedWorkload, PlacementRequest } from "./candidates.ts";
 import { requestFindings } from "./permission.ts";
 import { fileParser, placed, placement } from "./testing.ts";
 import type { PermissionsFile } from "./wire.ts";

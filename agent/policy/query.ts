@@ -13,7 +13,7 @@ import {
 import { cutText, MAX_ANSWER_BYTES, MAX_REFUSAL_BYTES } from "../rpc/cluster_messages.ts";
 import type { NetworkRules } from "../../runtime/network/rules.ts";
 import type { Evaluation } from "./evaluate.ts";
-import type { PlacementRequest, Violation } from "./facts.ts";
+import type { PlacementRequest, Violation } from "./candidates.ts";
 import type { Policy } from "./policy.ts";
 import { networkTexts } from "./rule_texts.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";

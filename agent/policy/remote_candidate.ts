@@ -1,6 +1,6 @@
 import type { NodeStateResponse, WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DEFAULT_CORES, DEFAULT_MEMORY_MIB } from "../spec/limits.ts";
-import type { Candidate, PlacedWorkload } from "./facts.ts";
+import type { Candidate, PlacedWorkload } from "./candidates.ts";
 
 /** Another node's properties as measured by this node. */
 export type Measured = Pick<Candidate, "latencyMs" | "jitterMs" | "packetLossPercent" | "reputation">;

@@ -1,4 +1,4 @@
-import type { Candidate, PlacementRequest } from "./facts.ts";
+import type { Candidate, PlacementRequest } from "./candidates.ts";
 import { spreadSelector } from "./node_rules.ts";
 import { DEFAULT_SCORING, type Policy, type Scoring } from "./policy.ts";
 import { tally } from "./selector.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { evaluate } from "./evaluate.ts";
-import type { Candidate } from "./facts.ts";
+import type { Candidate } from "./candidates.ts";
 import { MAX_CANDIDATES } from "./limits.ts";
 import { candidate, fileParser, placed, placement, policy } from "./testing.ts";
 import type { PolicyFile } from "./wire.ts";

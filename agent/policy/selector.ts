@@ -1,4 +1,4 @@
-import type { Candidate, PlacedWorkload, PlacementRequest } from "./facts.ts";
+import type { Candidate, PlacedWorkload, PlacementRequest } from "./candidates.ts";
 import { imagePattern, parseImageName } from "./image_pattern.ts";
 import { glob } from "./pattern.ts";
 import type { Selector } from "./policy.ts";

@@ -1,4 +1,4 @@
-import type { Candidate, PlacedWorkload, PlacementRequest } from "./facts.ts";
+import type { Candidate, PlacedWorkload, PlacementRequest } from "./candidates.ts";
 import { NO_RULES, type Policy, UNRESTRICTED } from "./policy.ts";
 import { PolicyParser } from "./parse.ts";
 import type { PolicyFile } from "./wire.ts";

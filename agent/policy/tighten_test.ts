@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { seededRandom } from "../../gossip/random.ts";
 import { includesPort, MAX_NETWORK_RULES } from "../../runtime/network/rules.ts";
 import { evaluate } from "./evaluate.ts";
-import type { Candidate } from "./facts.ts";
+import type { Candidate } from "./candidates.ts";
 import type { Policy } from "./policy.ts";
 import { candidate, fileParser, placed, placement } from "./testing.ts";
 import { tighten, tightenNetwork } from "./tighten.ts";

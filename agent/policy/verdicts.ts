@@ -1,6 +1,6 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Evaluation } from "./evaluate.ts";
-import type { Violation } from "./facts.ts";
+import type { Violation } from "./candidates.ts";
 import { MAX_REASONS } from "./limits.ts";
 import type { Policy } from "./policy.ts";
 

@@ -4,7 +4,7 @@ import { memoryIdentity } from "../beacon/testing.ts";
 import { canonicalJson } from "../../runtime/lib/json.ts";
 import { entryLine, MAX_LINE_BYTES, type ProofEntry, signBody } from "./entry.ts";
 import { ProofLog, readLines } from "./log_file.ts";
-import { ProofLogs } from "./log_store.ts";
+import { ProofLogs } from "./log.ts";
 import { firstBody, followingBody, TEST_SPEC, testLog } from "./testing.ts";
 import { verifyLines } from "./verifier.ts";
 

@@ -8,7 +8,7 @@ import type { Workload, WorkloadEvent } from "../workloads/workload.ts";
 import type { ProofKind } from "./body.ts";
 import { hashOf, type ProofEntry, signBody } from "./entry.ts";
 import type { ProofLog } from "./log_file.ts";
-import type { ProofLogs } from "./log_store.ts";
+import type { ProofLogs } from "./log.ts";
 import { proofMessage } from "./message.ts";
 import { nextBody, type ProofTail, type RunInfo } from "./next_body.ts";
 import { specObject } from "./spec_object.ts";

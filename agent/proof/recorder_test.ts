@@ -7,7 +7,7 @@ import { drain, FakeClock, request, settle, startManager } from "../workloads/te
 import type { ProofBody } from "./body.ts";
 import { peekLine } from "./entry.ts";
 import { MAX_CONCURRENT_PROOFS, type ProofObservation, ProofRecorder, TELL_DELAY_MS } from "./recorder.ts";
-import { ProofLogs } from "./log_store.ts";
+import { ProofLogs } from "./log.ts";
 import { verifyMessage } from "./message.ts";
 
 const INTERVAL_MS = 60_000;

@@ -20,7 +20,7 @@ import {
 import type { ImageMembers } from "./members.ts";
 import type { Platform } from "./platform.ts";
 import { parseReference } from "./reference.ts";
-import { checkConfig, layersToUnpack, registerImage } from "./register_image.ts";
+import { checkConfig, layersToUnpack, registerImage } from "./records.ts";
 import type { Wait } from "./retry.ts";
 import { selectImage } from "./select.ts";
 import { unpackLayer } from "./unpack.ts";

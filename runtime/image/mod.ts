@@ -1,22 +1,440 @@
 /**
- * Images: pulled according to the OCI distribution spec or loaded from archives, stored in containerd's
- * content store, and unpacked into its snapshots.
- *
- * @module
+ * Images: pulled from other nodes or by the OCI distribution spec (`pull.ts`, `registry.ts`), or loaded from archives (`load.ts`).
+ * Their blobs are in containerd's content store (`content.ts`), their layers in its snapshots (`unpack.ts`).
+ * {@linkcode ImageStore} offers all of this to the engine and the agent.
  */
+
+import { timestampMs } from "@bufbuild/protobuf/wkt";
+import type { Image as ImageRecord } from "../../proto/gen/containerd/services/images/v1/images_pb.ts";
+import { KeyedLock } from "../lib/locks.ts";
+import type { ContainerdClient } from "../containerd/client.ts";
+import { isNotFound } from "../containerd/errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { Credentials, CredentialStore } from "./auth.ts";
+import { addLabels, hasContent, readContent } from "./content.ts";
+import type { MakeRoom } from "./disk_space.ts";
+import { Downloads } from "./downloads.ts";
+import { SingleFlight } from "./single_flight.ts";
+import { endLeftLeases, withLease } from "./lease.ts";
+import { loadArchive } from "./load.ts";
+import { LocalBlobs } from "./local_blobs.ts";
+import {
+  chainIds,
+  type ConfigFile,
+  type Descriptor,
+  type ImageConfig,
+  type Manifest,
+  manifestType,
+  MAX_CONFIG_BYTES,
+  MAX_MANIFEST_BYTES,
+} from "./manifest.ts";
+import type { ImageMembers } from "./members.ts";
+import type { Image, PullProgress, SignatureRule, StoredImage } from "./types.ts";
+import { hostPlatform, type Platform, platformName } from "./platform.ts";
+import { type PullContext, pullImage } from "./pull.ts";
+import { parseReference, type Reference, repositoryOf } from "./reference.ts";
+import { checkConfig, layersToUnpack } from "./records.ts";
+import { RecentImages } from "./recent_images.ts";
+import { RegistryClient } from "./registry.ts";
+import { type Wait, waitMs } from "./retry.ts";
+import { saveImage } from "./save.ts";
+import { selectImage } from "./select.ts";
+import { findLayer, unpackLayer } from "./unpack.ts";
+import { removeUnusedImages, type RemoveUnusedOptions } from "./unused_images.ts";
+import { recordsOfVersion } from "./versions.ts";
+import { removeNamelessIngests } from "./content_files.ts";
+
 export { type Credentials, type CredentialStore, dockerConfigCredentials } from "./auth.ts";
-export type { MakeRoom } from "./disk_space.ts";
 export type { LocalBlobs, OpenBlob } from "./local_blobs.ts";
 export { type ImageConfig, isDigest } from "./manifest.ts";
-export type * from "./members.ts";
+export type { MakeRoom } from "./pull.ts";
+export type { RemoveUnusedOptions } from "./records.ts";
 export { isInRepository, parseReference, parseRegistry, type Reference, repositoryOf } from "./reference.ts";
-export {
-  type EnsureOptions,
-  ImageStore,
-  type ImageStoreOptions,
-  type PullOptions,
-  type UnpackedImage,
-} from "./store.ts";
-export { StallGuard } from "./stall_guard.ts";
+export { StallGuard } from "./retry.ts";
 export type * from "./types.ts";
-export type { RemoveUnusedOptions } from "./unused_images.ts";
+
+export interface ImageStoreOptions {
+  client: ContainerdClient;
+  snapshotter: string;
+  /** Base URLs of mirrors by registry host; mirrors are tried before the registry. */
+  mirrors: Readonly<Record<string, readonly string[]>>;
+  /** Registry hosts for which plain HTTP is allowed, in addition to loopback addresses. */
+  insecureRegistries: readonly string[];
+  credentials: CredentialStore;
+  /** Stall timeout of a registry connection: maximum time without received data, in milliseconds. */
+  stallTimeoutMs?: number;
+  /** Waits before a retry; replaced in tests. */
+  wait?: Wait;
+  /** The platform that images must support; this machine by default. */
+  host?: Platform;
+}
+
+/** An unpacked image, from which containers can be created. */
+export interface UnpackedImage {
+  /** Canonical name, such as `docker.io/library/nginx:1`. */
+  name: string;
+  digest: string;
+  /** Chain id of the image's layers. It is also the name of the committed snapshot from which containers are created. */
+  chainId: string;
+  config: ImageConfig;
+}
+
+export interface PullOptions {
+  signal?: AbortSignal;
+  onProgress?: (progress: PullProgress) => void;
+}
+
+/** Options of {@linkcode ImageStore.ensure}. */
+export interface EnsureOptions extends PullOptions {
+  /** Digest of the index or manifest to use; by default, the one that the name refers to. */
+  digest?: string;
+  signatures?: readonly SignatureRule[];
+}
+
+/** Pulls, loads, lists and removes images in containerd's store. Methods throw {@linkcode RuntimeError}. */
+export class ImageStore implements AsyncDisposable {
+  readonly #options: ImageStoreOptions;
+  readonly #context: PullContext;
+  readonly #recent = new RecentImages<UnpackedImage>();
+  /** Digests of the images that {@linkcode ensure} has returned since the last call of {@linkcode removeUnused}. */
+  readonly #used = new Set<string>();
+  readonly #flights = new SingleFlight<void, PullProgress>();
+  /** Blobs that this node can send to other nodes. */
+  readonly blobs: LocalBlobs;
+  #sharedLogin: (registry: string) => Credentials | undefined = () => undefined;
+
+  constructor(options: ImageStoreOptions) {
+    this.#options = options;
+    const wait = options.wait ?? waitMs;
+    const downloads = new Downloads();
+    this.blobs = new LocalBlobs(options.client, downloads);
+    this.#context = {
+      client: options.client,
+      snapshotter: options.snapshotter,
+      host: options.host ?? hostPlatform(),
+      registry: new RegistryClient({
+        ...options,
+        credentials: async (registry, signal) =>
+          this.#sharedLogin(registry) ?? await options.credentials(registry, signal),
+        wait,
+      }),
+      downloads,
+      blobs: new KeyedLock(),
+      chains: new KeyedLock(),
+      wait,
+      now: () => performance.now(),
+    };
+  }
+
+  /** Deletes orphaned containerd leases and downloads of a killed agent process. Call it once, before the first pull. */
+  async start(signal?: AbortSignal): Promise<void> {
+    await endLeftLeases(this.#options.client, signal);
+    await removeNamelessIngests(this.#options.client, signal);
+  }
+
+  /** Enables downloads from other nodes of the cluster. Pulls then prefer these nodes to registries. */
+  joinMembers(members: ImageMembers): void {
+    this.#context.members = members;
+  }
+
+  /** Sets the function that is called if the disk has no space for an image, before the pull fails. */
+  whenFull(makeRoom: MakeRoom): void {
+    this.#context.makeRoom = makeRoom;
+  }
+
+  /**
+   * Sets the function that looks up the cluster's shared credentials for a registry. Shared credentials take precedence over the
+   * node's own.
+   */
+  shareLogins(find: (registry: string) => Credentials | undefined): void {
+    this.#sharedLogin = find;
+  }
+
+  /**
+   * Checks that a registry accepts credentials. Throws `unauthenticated` if it rejects them, and `unavailable` if it does not
+   * respond.
+   */
+  async checkLogin(registry: string, credentials: Credentials, signal?: AbortSignal): Promise<void> {
+    using client = new RegistryClient({ ...this.#options, credentials: () => Promise.resolve(credentials) });
+    await client.check(registry, signal);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#context.blobs.idle();
+    this.#context.registry[Symbol.dispose]();
+  }
+
+  /**
+   * Returns the image, pulling and unpacking it if necessary. With `digest`, returns that version of the name's repository, even if
+   * the tag refers to a different image on this node or in the registry. Throws RuntimeError, also if the image does not satisfy the
+   * rules in `signatures`.
+   */
+  async ensure(text: string, options: EnsureOptions = {}): Promise<UnpackedImage> {
+    const reference = parseReference(text);
+    const { signatures: rules = [], signal } = options;
+    if (rules.length === 0) return await this.#ensure(reference, options);
+    const { checkSignatures } = await import("./signature_check.ts");
+    const { client, registry } = this.#context;
+    const check = (digest: string) => {
+      return checkSignatures({ reference, digest }, rules, { client, registry, signal });
+    };
+    // The signatures are checked before the download, and again if the tag has moved since.
+    const expected = options.digest ?? reference.digest ?? await this.#currentDigest(reference, signal);
+    let labels = await check(expected);
+    const image = await this.#ensure(reference, options);
+    if (image.digest !== expected) labels = await check(image.digest);
+    await addLabels(client, image.digest, { labels, signal });
+    return image;
+  }
+
+  async #ensure(reference: Reference, options: EnsureOptions): Promise<UnpackedImage> {
+    const { name } = reference;
+    const { digest = reference.digest, signal } = options;
+    if (digest === undefined) {
+      return await this.#unpacked(await this.#record(name, signal), signal) ??
+        await this.#pull(reference, options);
+    }
+    const version = { repository: repositoryOf(reference), digest, signal };
+    for (const record of await recordsOfVersion(this.#options.client, version)) {
+      const image = await this.#unpacked(record, signal);
+      if (image !== undefined) return { ...image, name };
+    }
+    return { ...await this.#pullVersion(reference, digest, options), name };
+  }
+
+  /** Returns the digest that a tag refers to on this node or, if the image is missing here, in the registry. */
+  async #currentDigest(reference: Reference, signal?: AbortSignal): Promise<string> {
+    const record = await this.#record(reference.name, signal);
+    if (record?.target !== undefined) return record.target.digest;
+    return (await this.#context.registry.manifest(reference, reference.tag!, { signal })).digest;
+  }
+
+  /**
+   * Pulls an image even if it exists on this node, and replaces the local image. With `digest`, pulls the image with this digest,
+   * regardless of the digest to which the tag refers in the registry.
+   */
+  async pull(text: string, options: PullOptions & { digest?: string } = {}): Promise<Image> {
+    const reference = parseReference(text);
+    const { digest = reference.digest } = options;
+    const { name } = await this.#pull({ ...reference, digest }, options);
+    return await this.get(name, options.signal);
+  }
+
+  /**
+   * Loads the images of an archive (OCI layout or docker-archive; uncompressed, gzip or zstd). `name` replaces the names in the
+   * archive. Without a tag, it is a repository in which the images keep their tags. With a tag, it is allowed only for an archive
+   * with a single image. The archive may omit blobs that {@linkcode findBlobs} reports as available.
+   */
+  async load(
+    archive: AsyncIterable<Uint8Array>,
+    options: { name?: string; signal?: AbortSignal } = {},
+  ): Promise<Image[]> {
+    const names = await loadArchive(this.#context, archive, options);
+    return await Promise.all(names.map((name) => this.get(name, options.signal)));
+  }
+
+  /** Yields an image as an archive for {@linkcode load}, from this node and others; see `saveImage`. */
+  save(digest: string, options: { name: string; signal: AbortSignal }): AsyncIterable<Uint8Array> {
+    return saveImage({ blobs: this.blobs, members: this.#context.members }, { digest, ...options });
+  }
+
+  /** Returns the subset of the digests whose blobs are complete on this node or another one. */
+  async findBlobs(digests: readonly string[], signal?: AbortSignal): Promise<string[]> {
+    const present = new Set(await this.blobs.present(digests, signal));
+    const missing = digests.filter((digest) => !present.has(digest));
+    const { members } = this.#context;
+    await Promise.all(missing.map(async (digest) => {
+      const found = await members?.find(digest, [digest], { isStarting: false, signal });
+      if (found?.has(digest)) present.add(digest);
+    }));
+    return [...present];
+  }
+
+  async list(signal?: AbortSignal): Promise<Image[]> {
+    const { images } = await this.#options.client.images.list({}, { signal });
+    return await Promise.all(images.map((record) => this.#describe(record, signal)));
+  }
+
+  /** Returns the names and digests of all images with one call. {@linkcode list} also reads the manifest and config of each. */
+  async names(): Promise<Pick<Image, "name" | "digest">[]> {
+    const { images } = await this.#options.client.images.list({});
+    return images.map(({ name, target }) => ({ name, digest: target!.digest }));
+  }
+
+  /** Returns an image of this node. Throws `not-found`. */
+  async get(text: string, signal?: AbortSignal): Promise<Image> {
+    const { name } = parseReference(text);
+    const record = await this.#record(name, signal);
+    if (record === undefined) throw notHere(name);
+    return await this.#describe(record, signal);
+  }
+
+  /**
+   * Removes an image by its name, and waits until its content is deleted. Content that other images or containers use is kept.
+   * Throws `not-found`.
+   */
+  async remove(text: string, signal?: AbortSignal): Promise<void> {
+    const { name } = parseReference(text);
+    try {
+      await this.#options.client.images.delete({ name, sync: true }, { signal });
+    } catch (error) {
+      throw isNotFound(error) ? notHere(name, error) : error;
+    }
+  }
+
+  /** Deletes unused images, see {@linkcode removeUnusedImages}. */
+  async removeUnused(options: RemoveUnusedOptions): Promise<string[]> {
+    const isNeeded = (image: StoredImage) => this.#used.has(image.digest) || options.isNeeded(image);
+    const noted = [...this.#used];
+    const removed = await removeUnusedImages(this.#options.client, { ...options, isNeeded });
+    for (const digest of noted) this.#used.delete(digest);
+    return removed;
+  }
+
+  /**
+   * Pulls the image with the given digest. Registers it under the digest instead of the tag, because the tag in `reference` may
+   * refer to another image.
+   */
+  async #pullVersion(
+    reference: Reference,
+    digest: string,
+    options: PullOptions,
+  ): Promise<UnpackedImage> {
+    if (reference.digest !== undefined) return await this.#pull(reference, options);
+    const { registry, repository, name } = reference;
+    try {
+      return await this.#pull(parseReference(`${registry}/${repository}@${digest}`), options);
+    } catch (error) {
+      if (!(error instanceof RuntimeError) || error.code === "canceled") throw error;
+      throw new RuntimeError(
+        error.code,
+        `Cannot use image "${name}" in the version ${digest}: it is not on this node, and ${
+          error.message.replace(/^Cannot /, "the node cannot ")
+        }`,
+        { cause: error },
+      );
+    }
+  }
+
+  async #pull(reference: Reference, options: PullOptions): Promise<UnpackedImage> {
+    await this.#flights.join(
+      reference.name,
+      (flight) => pullImage(this.#context, reference, flight),
+      options,
+    );
+    const record = await this.#record(reference.name, options.signal);
+    const image = await this.#unpacked(record, options.signal);
+    if (image === undefined) {
+      throw new RuntimeError(
+        "failed",
+        `Cannot pull image "${reference.name}": it was removed at the same moment`,
+      );
+    }
+    return image;
+  }
+
+  /**
+   * Returns an image, unpacking it if necessary. Returns undefined if the image, or content that is necessary to unpack it, is
+   * missing.
+   */
+  async #unpacked(
+    record: ImageRecord | undefined,
+    signal?: AbortSignal,
+  ): Promise<UnpackedImage | undefined> {
+    if (record === undefined) return undefined;
+    const { name, target } = record;
+    const { digest } = target!;
+    this.#used.add(digest);
+    const recent = this.#recent.get(digest);
+    if (recent !== undefined && await this.#isUnpacked(recent.chainId, signal)) return { ...recent, name };
+    const parts = await this.#parts(record, signal);
+    if (parts === undefined) return undefined;
+    const chainId = chainIds(parts.config.diffIds).at(-1)!;
+    const image = { name, digest, chainId, config: parts.config.config };
+    if (!await this.#isUnpacked(chainId, signal) && !await this.#unpackHere(parts, signal)) return undefined;
+    this.#recent.add(image);
+    return image;
+  }
+
+  async #isUnpacked(chainId: string, signal?: AbortSignal): Promise<boolean> {
+    const { client, snapshotter } = this.#options;
+    try {
+      await client.snapshots.stat({ snapshotter, key: chainId }, { signal });
+      return true;
+    } catch (error) {
+      if (isNotFound(error)) return false;
+      throw error;
+    }
+  }
+
+  async #unpackHere(
+    parts: { manifest: Manifest; config: ConfigFile },
+    signal?: AbortSignal,
+  ): Promise<boolean> {
+    return await withLease(this.#options.client, async (leaseId) => {
+      const context = { ...this.#context, leaseId, signal };
+      for (const layer of layersToUnpack(parts.manifest, parts.config)) {
+        if (await findLayer(context, layer.chainId) !== undefined) continue;
+        if (!await hasContent(this.#options.client, layer.descriptor.digest, signal)) return false;
+        await unpackLayer(context, layer);
+      }
+      return true;
+    }, signal);
+  }
+
+  async #record(name: string, signal?: AbortSignal): Promise<ImageRecord | undefined> {
+    try {
+      return (await this.#options.client.images.get({ name }, { signal })).image;
+    } catch (error) {
+      if (isNotFound(error)) return undefined;
+      throw error;
+    }
+  }
+
+  /**
+   * Returns an image's manifest and configuration for this platform; undefined if content is missing, e.g. after a partial
+   * removal.
+   */
+  async #parts(
+    { name: image, target }: ImageRecord,
+    signal?: AbortSignal,
+  ): Promise<{ manifest: Manifest; manifestBytes: number; config: ConfigFile } | undefined> {
+    const { client, host } = this.#context;
+    const document = async ({ digest, mediaType }: Pick<Descriptor, "digest" | "mediaType">) => {
+      const bytes = await readContent(client, digest, { maxBytes: MAX_MANIFEST_BYTES, signal });
+      return { bytes, digest, mediaType: manifestType(bytes, mediaType, image) };
+    };
+    const readConfig = ({ config }: Manifest) =>
+      readContent(client, config.digest, { maxBytes: MAX_CONFIG_BYTES, signal });
+    try {
+      const source = { document, config: readConfig };
+      const selected = await selectImage(await document(target!), { image, host, source });
+      const { parsed: manifest, bytes } = selected.manifest;
+      const config = checkConfig(await readConfig(manifest), { image, host, selected });
+      return { manifest, manifestBytes: bytes.length, config };
+    } catch (error) {
+      if (isNotFound(error)) return undefined;
+      throw error;
+    }
+  }
+
+  async #describe(record: ImageRecord, signal?: AbortSignal): Promise<Image> {
+    const parts = await this.#parts(record, signal).catch((error) => {
+      // Images that other containerd clients have pulled are listed even if they cannot run on this platform.
+      if (error instanceof RuntimeError && error.code === "invalid") return undefined;
+      throw error;
+    });
+    const blobs = parts === undefined ? [] : [parts.manifest.config, ...parts.manifest.layers];
+    return {
+      name: record.name,
+      digest: record.target!.digest,
+      sizeBytes: blobs.reduce((sum, blob) => sum + blob.size, parts?.manifestBytes ?? 0),
+      createdAtMs: record.createdAt === undefined ? 0 : timestampMs(record.createdAt),
+      platform: parts === undefined ? "" : platformName(parts.config.platform),
+    };
+  }
+}
+
+function notHere(name: string, cause?: unknown): RuntimeError {
+  return new RuntimeError("not-found", `Cannot find image "${name}": it is not on this node`, { cause });
+}

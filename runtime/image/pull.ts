@@ -11,7 +11,7 @@ import type { PullProgress } from "./types.ts";
 import type { Platform } from "./platform.ts";
 import { BlobProgress } from "./progress.ts";
 import type { Reference } from "./reference.ts";
-import { checkConfig, type ImageToRegister, layersToUnpack, registerImage } from "./register_image.ts";
+import { checkConfig, type ImageToRegister, layersToUnpack, registerImage } from "./records.ts";
 import type { RegistryClient } from "./registry.ts";
 import type { Wait } from "./retry.ts";
 import { type MakeRoom, requireRoom } from "./disk_space.ts";

@@ -223,7 +223,7 @@ Deno.test("memory use does not depend on the size of a layer", async (t) => {
 async function peakRssOfPull(bench: ImageBench, name: string): Promise<number> {
   const code = `
     import { ContainerdClient } from ${JSON.stringify(import.meta.resolve("../containerd/client.ts"))};
-    import { ImageStore } from ${JSON.stringify(import.meta.resolve("./store.ts"))};
+    import { ImageStore } from ${JSON.stringify(import.meta.resolve("./mod.ts"))};
     await using client = new ContainerdClient(${
     JSON.stringify({ socket: bench.containerd.socket, namespace: bench.containerd.namespace })
   });

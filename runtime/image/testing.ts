@@ -7,7 +7,7 @@ import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import type { Credentials } from "./auth.ts";
 import { parseReference } from "./reference.ts";
 import { RegistryClient, type RegistryClientOptions } from "./registry.ts";
-import { ImageStore, type ImageStoreOptions, type UnpackedImage } from "./store.ts";
+import { ImageStore, type ImageStoreOptions, type UnpackedImage } from "./mod.ts";
 
 /** Snapshotter of all tests. */
 export const SNAPSHOTTER = "overlayfs";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { buildImage, ociLayoutTar } from "../../tests/support/images.ts";
 import { startRegistry } from "../../tests/support/registry.ts";
 import { ImageBench } from "./testing.ts";
-import type { ImageStore } from "./store.ts";
+import type { ImageStore } from "./mod.ts";
 import type { StoredImage } from "./types.ts";
 import { KEPT_IMAGE_MS } from "./unused_images.ts";
 

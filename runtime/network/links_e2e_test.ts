@@ -6,7 +6,7 @@ import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";
 /** Watches the networks of a site from a process in its host's network namespace, whose events only such a process receives. */
 function watchInside(site: Site): AsyncDisposable {
   const module = (path: string) => JSON.stringify(new URL(path, import.meta.url));
-  const script = `import { ContainerNetworks } from ${module("./network.ts")};
+  const script = `import { ContainerNetworks } from ${module("./mod.ts")};
     import { MountCalls } from ${module("../userns/mount_calls.ts")};
     import { silentLog } from ${module("../lib/log.ts")};
     const networks = new ContainerNetworks({

@@ -1,9 +1,455 @@
 /**
- * Container networking: network namespaces, CNI plugins, and isolation of containers from the host and from each other. In this
- * folder, the node's containers are called containers.
+ * Container networking: a namespace, a veth pair and an address for each container (`netns.ts`, `links.ts`, `cni.ts`).
+ * One nft table isolates containers from the host and from each other, and translates virtual addresses (`ruleset.ts`).
+ * `host_watch.ts` restores what other programs remove of this.
  */
+
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { KeyedLock, Semaphore, SharedLock } from "../lib/locks.ts";
+import type { Log } from "../lib/log.ts";
+import {
+  NETWORK_NAME,
+  pluginChain,
+  requiredPlugins,
+  type VethLink,
+  vethLink,
+  withInterfaces,
+} from "./chain.ts";
+import { type CniCall, CniDriver, type CniResult, inNetns } from "./cni.ts";
+import { type RunCommand, runCommand } from "../lib/command.ts";
+import { conntrack } from "./conntrack.ts";
+import type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
+import { Forwarding } from "./forwarding.ts";
+import { checkId, isValidId } from "./guest_id.ts";
+import { CONTAINER_INTERFACE } from "./interface_names.ts";
+import { Isolation } from "./isolation.ts";
+import { readLeases, removeEmptyLeases } from "./leases.ts";
+import { VethLinks } from "./links.ts";
+import { NetnsDriver } from "./netns.ts";
+import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
+import { RelayRoute } from "./relay_route.ts";
+import { completeLink, isolatedContainer, type NetworkRecord, NetworkRecords } from "./records.ts";
+import { Routing } from "./routing.ts";
+import type { NetworkRules } from "./rules.ts";
+import { type HostAccess, tableName } from "./ruleset.ts";
+import { parseSubnet, type Subnet } from "./subnet.ts";
+import { type WriteSysctl, writeSysctl } from "./sysctl.ts";
+import { HostWatch } from "./host_watch.ts";
+import { VIRTUAL_NETWORK, type VirtualAddresses } from "./virtual_addresses.ts";
+
 export type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
-export { ContainerNetworks, type ContainerNetworksOptions } from "./network.ts";
 export type { EgressRule, NetworkRules, PortRange } from "./rules.ts";
 export { parseSubnet, type Subnet } from "./subnet.ts";
 export type { DnatTarget, VirtualAddresses } from "./virtual_addresses.ts";
+
+/** Maximum number of concurrent attach and detach operations; others are queued. */
+export const MAX_CONCURRENT_CHANGES = 8;
+
+export interface ContainerNetworksOptions {
+  /** Directory for leases and CNI results. */
+  dataDir: string;
+  /** Subnet of the containers, IPv4 CIDR. */
+  subnet: string;
+  /** Directories with CNI plugins. */
+  cniPath: readonly string[];
+  /** Host addresses at which containers can reach the proxy. All addresses if absent, or if one is `::` or `0.0.0.0`. */
+  proxyHosts?: readonly string[];
+  mounts: NetnsDriver["options"]["mounts"];
+  log: Log;
+  run?: RunCommand;
+  writeSysctl?: WriteSysctl;
+}
+
+/**
+ * Networks of containers. Each container has a network namespace with the interface `lo` and one end of a
+ * veth pair. iptables rules permit the forwarding of packets, and an nft table isolates the containers. All state is on disk and in
+ * the kernel, so the networks survive a restart of the agent.
+ */
+export class ContainerNetworks implements Network {
+  /** Gateway address of all containers, at which they reach the host. */
+  readonly gateway: string;
+  readonly #subnet: Subnet;
+  readonly #ipamDir: string;
+  readonly #records: NetworkRecords;
+  readonly #netns: NetnsDriver;
+  readonly #cni: CniDriver;
+  readonly #links: VethLinks;
+  readonly #isolation: Isolation;
+  readonly #forwarding: Forwarding;
+  readonly #relayRoute: RelayRoute;
+  readonly #containers = new KeyedLock();
+  readonly #changes = new Semaphore(MAX_CONCURRENT_CHANGES);
+  /** Lock of the nft table. Shared by changes for single containers. */
+  readonly #tableLock = new SharedLock();
+  #prepared: PreparedNetworks | undefined;
+  readonly #log: Log;
+  readonly #run: RunCommand;
+  readonly #routing: Routing;
+
+  /** Throws `invalid` for an invalid subnet. */
+  constructor(options: ContainerNetworksOptions) {
+    const run = this.#run = options.run ?? runCommand;
+    this.#subnet = parseSubnet(options.subnet);
+    this.gateway = this.#subnet.gateway;
+    this.#ipamDir = `${options.dataDir}/network/ipam`;
+    this.#records = new NetworkRecords(`${options.dataDir}/network/records`);
+    this.#netns = new NetnsDriver({ mounts: options.mounts });
+    this.#cni = new CniDriver({ cniPath: options.cniPath, run });
+    this.#isolation = new Isolation({ subnet: this.#subnet, proxyHosts: options.proxyHosts, run });
+    this.#relayRoute = new RelayRoute({ run, log: options.log });
+    this.#forwarding = new Forwarding({ subnet: this.#subnet, run });
+    this.#log = options.log;
+    const write = options.writeSysctl ?? writeSysctl;
+    this.#routing = new Routing({ dataDir: options.dataDir, run, writeSysctl: write, log: options.log });
+    this.#links = new VethLinks({ subnet: this.#subnet, run, writeSysctl: write });
+  }
+
+  async ensureHost(signal?: AbortSignal): Promise<boolean> {
+    await Deno.mkdir(this.#records.dir, { recursive: true, mode: 0o700 });
+    await this.#netns.prepareDirectory();
+    await this.#links.addGateway(signal);
+    await this.#relayRoute.restore();
+    const restored = await this.#tableLock.run(async () => {
+      const links = await this.#records.links();
+      return await this.#routing.enable((routed) => this.#isolation.ensure(links, { routed, signal }));
+    });
+    if (restored) await this.#forwarding.forgetUnmasked();
+    return await this.#forwarding.ensure(signal) || restored;
+  }
+
+  /**
+   * Watches the firewall rules, the links and IP forwarding in this process's network namespace until disposal. If another program
+   * removes or changes them, restores them within seconds.
+   */
+  watch(): AsyncDisposable {
+    return new HostWatch({
+      table: tableName(this.#subnet),
+      ensure: () => this.ensureHost(),
+      restoreLinks: () => this.#restoreLinks(),
+      harmsLinks: (event) => this.#links.isHarmedBy(event),
+      log: this.#log,
+    });
+  }
+
+  /**
+   * Maintains a pool of prepared networks for future containers, until disposal. If `hasUserNamespace` is true, the pool is for
+   * containers with user namespaces; otherwise, for those without. Containers with a tap device or their own connection limit
+   * cannot use the pool.
+   */
+  prepare({ hasUserNamespace }: { hasUserNamespace: boolean }): AsyncDisposable {
+    return this.#prepared = new PreparedNetworks({
+      hasUserNamespace,
+      create: (id, signal) =>
+        this.#change(id, async () => {
+          for (const type of requiredPlugins({ tap: false })) this.#cni.find(type);
+          await this.#create(id, { hasUserNamespace, signal });
+        }, signal),
+      remove: (id) => this.#containers.run(id, async () => void await this.#detach(id)),
+      log: this.#log,
+    });
+  }
+
+  async setHostAccess(access: HostAccess): Promise<void> {
+    await this.#tableLock.run(() => this.#isolation.setAccess(access));
+  }
+
+  async setVirtualAddresses(virtual: VirtualAddresses): Promise<void> {
+    const canRelay = virtual.relay === undefined || await this.#relayRoute.add();
+    if (!canRelay) virtual = { ...virtual, relay: undefined };
+    const changed = await this.#tableLock.run(() => this.#isolation.setVirtual(virtual));
+    // Deletes stale conntrack entries, which would still direct packets to the earlier container or relay.
+    for (const protocol of ["tcp", "udp"] as const) {
+      for (const { address, container } of changed[protocol]) {
+        const replies = container === undefined ? [] : ["--reply-src", container];
+        await conntrack(this.#run, ["-D", "-p", protocol, "-d", address, ...replies]);
+      }
+    }
+  }
+
+  attach(id: string, options: NetworkAttachOptions = {}): Promise<ContainerNetwork> {
+    checkId(id);
+    return this.#change(id, async () => {
+      using _pause = this.pause();
+      const existing = await this.#existing(id);
+      const { tap = false, rules, hasUserNamespace = false } = options;
+      if (existing && (existing.firstHostId !== undefined) === hasUserNamespace) {
+        await this.#setRules(id, rules);
+        return existing;
+      }
+      for (const type of requiredPlugins({ tap })) this.#cni.find(type);
+      // Without a record and a namespace, only a lease can remain, which garbage collection removes.
+      if (this.#netns.exists(id) || await this.#records.read(id)) await this.#detach(id);
+      const prepared = await this.#takePrepared(id, options);
+      if (prepared !== undefined) return prepared;
+      try {
+        return await this.#create(id, options);
+      } catch (error) {
+        const isFull = error instanceof RuntimeError && error.code === "exhausted";
+        if (!isFull || this.#prepared === undefined) throw error;
+        await this.#prepared.clear();
+        return await this.#create(id, options);
+      }
+    });
+  }
+
+  pause(): Disposable {
+    return this.#prepared?.pause() ?? { [Symbol.dispose]() {} };
+  }
+
+  setRules(id: string, rules: NetworkRules | undefined): Promise<void> {
+    checkId(id);
+    return this.#change(id, () => this.#setRules(id, rules));
+  }
+
+  detach(id: string): Promise<void> {
+    checkId(id);
+    return this.#change(id, async () => void await this.#detach(id));
+  }
+
+  get(id: string): Promise<ContainerNetwork | undefined> {
+    checkId(id);
+    return this.#existing(id);
+  }
+
+  async check(id: string, signal?: AbortSignal): Promise<void> {
+    checkId(id);
+    await this.#change(id, async () => {
+      const record = await this.#records.read(id);
+      if (!record?.complete || !record.result || !this.#netns.isUsable(id)) {
+        throw new RuntimeError("not-found", `Cannot check network of "${id}": it has none`);
+      }
+      const netnsPath = this.#netns.path(id);
+      const call = this.#caller({ cniId: record.cniId ?? id, netnsPath, signal });
+      const prevResult = inNetns(record.result, netnsPath);
+      for (const plugin of this.#chain(record)) await call({ verb: "CHECK", plugin, prevResult });
+      const isIntact = await this.#tableLock.run(async () =>
+        this.#isolation.isIntact(await this.#records.links(), signal)
+      );
+      if (!isIntact) {
+        throw new RuntimeError(
+          "failed",
+          `Cannot check network of "${id}": the isolation rules are not in place`,
+        );
+      }
+    });
+  }
+
+  async collectGarbage(live: () => Promise<ReadonlySet<string>>): Promise<NetworkGarbage> {
+    const total: NetworkGarbage = { netns: 0, addresses: 0, veths: 0, rules: 0 };
+    const leases = await this.#leases();
+    const owners = await this.#records.owners();
+    const candidates = new Set([
+      ...await this.#records.ids(),
+      ...leases.map(({ id }) => owners.get(id) ?? id),
+    ]);
+    const liveIds = await live();
+    for (const id of candidates) {
+      if (liveIds.has(id) || this.#containers.isBusy(id) || this.#prepared?.has(id) || !isValidId(id)) {
+        continue;
+      }
+      const removed = await this.#change(id, () => this.#detach(id));
+      for (const key of Object.keys(total) as (keyof NetworkGarbage)[]) total[key] += removed[key];
+    }
+    await removeEmptyLeases(`${this.#ipamDir}/${NETWORK_NAME}`, await this.#records.links());
+    if (await this.ensureHost()) this.#log.warn("container isolation rules were put back in place");
+    return total;
+  }
+
+  /** Restores the node's ends of all links, the gateway's address and the relay's route. Returns the names of what was damaged. */
+  async #restoreLinks(): Promise<string[]> {
+    const listing = await this.#links.list();
+    const restored = await this.#links.restoreGateway(listing) ? [this.gateway] : [];
+    if (await this.#relayRoute.restore()) restored.push(VIRTUAL_NETWORK);
+    await this.#records.forEachId((id) =>
+      this.#containers.run(id, async () => {
+        const link = completeLink(await this.#records.read(id));
+        if (link === undefined || !this.#netns.isUsable(id)) return;
+        if (await this.#links.restore(link, { netnsPath: this.#netns.path(id), listing })) restored.push(id);
+      })
+    );
+    return restored;
+  }
+
+  /**
+   * Runs an operation under the container's lock. At most {@linkcode MAX_CONCURRENT_CHANGES} operations run concurrently; others
+   * are queued until `signal` aborts.
+   */
+  #change<T>(id: string, work: () => Promise<T>, signal?: AbortSignal): Promise<T> {
+    return this.#containers.run(id, () => this.#changes.run(work, signal));
+  }
+
+  async #existing(id: string): Promise<ContainerNetwork | undefined> {
+    const record = await this.#records.read(id);
+    const link = completeLink(record);
+    if (link === undefined || !this.#netns.isUsable(id)) return undefined;
+    return this.#container(record!, link);
+  }
+
+  #container({ id, firstHostId }: NetworkRecord, { address, gateway }: VethLink): ContainerNetwork {
+    const netnsPath = this.#netns.path(id);
+    return { netnsPath, address, gateway, ...(firstHostId !== undefined && { firstHostId }) };
+  }
+
+  /** Creates a network. Rolls back if this fails. */
+  async #create(id: string, options: NetworkAttachOptions): Promise<ContainerNetwork> {
+    const { tap = false, rules, connectionsLimit, hasUserNamespace = false } = options;
+    try {
+      const firstHostId = hasUserNamespace ? (await this.#records.idRanges()).take(id) : undefined;
+      const cniId = isPreparedId(id) ? id : undefined;
+      const record = { id, cniId, tap, complete: false, rules, connectionsLimit, firstHostId };
+      return await this.#attach(record, options);
+    } catch (error) {
+      await this.#detach(id).catch((cause) =>
+        this.#log.warn("half-made network stays until the next garbage collection", {
+          id,
+          error: String(cause),
+        })
+      );
+      throw error;
+    }
+  }
+
+  /** Assigns a suitable prepared network to a container; returns undefined if there is none. */
+  async #takePrepared(id: string, options: NetworkAttachOptions): Promise<ContainerNetwork | undefined> {
+    const preparedId = this.#prepared?.take(options);
+    if (preparedId === undefined) return undefined;
+    // Without this lock, a concurrent garbage collection that has already listed the network as unused could remove it.
+    return await this.#containers.run(preparedId, async () => {
+      try {
+        await this.#records.rename(preparedId, id);
+        (await this.#records.knownRanges)?.rename(preparedId, id);
+        await this.#netns.rename(preparedId, id);
+        await this.#setRules(id, options.rules);
+        return await this.#existing(id);
+      } catch (error) {
+        this.#log.warn("cannot use a prepared network, creating another one", { id, error: reasonOf(error) });
+        for (const each of [preparedId, id]) await this.#detach(each);
+        return undefined;
+      }
+    });
+  }
+
+  async #attach(record: NetworkRecord, options: NetworkAttachOptions): Promise<ContainerNetwork> {
+    const { id } = record;
+    const { signal } = options;
+    await this.#records.write(record);
+    const netnsPath = await this.#netns.create(id, { firstHostId: record.firstHostId });
+    const call = this.#caller({ cniId: id, netnsPath, signal });
+    const [first, ...rest] = this.#chain(record);
+    let result = withInterfaces(await call({ verb: "ADD", plugin: first }) as CniResult, netnsPath);
+    const link = vethLink(result);
+    if (link === undefined) {
+      throw new RuntimeError(
+        "failed",
+        `Cannot attach network of "${id}": CNI plugin ${first.type} gave no address`,
+      );
+    }
+    const container = this.#container(record, link);
+    try {
+      await this.#links.create(link, { netnsPath, signal });
+      options.onAddress?.(container);
+      await this.#links.configure(link);
+      await this.#addContainer({ ...record, result }, signal);
+    } catch (error) {
+      this.#links.forget(link);
+      throw error;
+    }
+    for (const plugin of rest) result = await call({ verb: "ADD", plugin, prevResult: result }) ?? result;
+    await this.#records.write({ ...record, result, complete: true });
+    return container;
+  }
+
+  async #setRules(id: string, rules: NetworkRules | undefined): Promise<void> {
+    const record = await this.#records.read(id);
+    if (record === undefined || isolatedContainer(record) === undefined) {
+      throw new RuntimeError("not-found", `Cannot set network rules of "${id}": it has no network`);
+    }
+    if (JSON.stringify(record.rules) === JSON.stringify(rules)) return;
+    await this.#addContainer({ ...record, rules });
+  }
+
+  /**
+   * Adds a container that has an address to the nft table. Stores its record first, so that the next agent process can remove the
+   * rules if this one is killed.
+   */
+  async #addContainer(record: NetworkRecord, signal?: AbortSignal): Promise<void> {
+    const container = isolatedContainer(record)!;
+    // Record and rules change under one lock, so that no check finds a difference between them.
+    const failure = await this.#tableLock.share(async () => {
+      await this.#records.write(record);
+      return await this.#isolation.add(container, signal).then(() => undefined, (error) => ({ error }));
+    });
+    if (failure === undefined) return;
+    if (signal?.aborted) throw failure.error;
+    // Another program has removed the table. Recreates it from the records, which already include the new container.
+    await this.#tableLock.run(async () => this.#isolation.apply(await this.#records.links(), signal));
+  }
+
+  /**
+   * Removes a network completely. Calls the plugins while the namespace still exists. Removes the record last, so that garbage
+   * collection can find and complete an interrupted removal.
+   */
+  async #detach(id: string): Promise<NetworkGarbage> {
+    (await this.#records.knownRanges)?.free(id);
+    const removed: NetworkGarbage = { netns: 0, addresses: 0, veths: 0, rules: 0 };
+    const record = await this.#records.read(id);
+    // A container may have taken the network since garbage collection listed it as prepared.
+    const isTaken = !record && isPreparedId(id) && (await this.#records.owners()).has(id);
+    const cniId = record?.cniId ?? id;
+    const link = record && isolatedContainer(record);
+    const leases = link || isTaken ? [] : (await this.#leases()).filter((lease) => lease.id === cniId);
+    removed.addresses = link ? 1 : leases.length;
+    const isUsable = this.#netns.isUsable(id);
+    if (!record && removed.addresses === 0 && !this.#netns.exists(id)) {
+      // An agent that was killed while writing the first record may have left a temporary file.
+      await this.#records.remove(id);
+      return removed;
+    }
+    const result = record?.result;
+    const call = this.#caller({ cniId, netnsPath: isUsable ? this.#netns.path(id) : "" });
+    if (link) this.#links.forget(link);
+    for (const plugin of this.#chain({ tap: record?.tap ?? false }).reverse()) {
+      if (plugin.ipam && isUsable) await this.#links.remove(this.#netns.path(id));
+      await call({ verb: "DEL", plugin, prevResult: result });
+    }
+    for (const name of new Set([id, cniId])) if (await this.#netns.remove(name)) removed.netns = 1;
+    const isReplica = link !== undefined && this.#isolation.isReplica(link.address);
+    // Record and rules change under one lock, so that no check finds a difference between them.
+    await this.#tableLock.share(async () => {
+      await (link && this.#isolation.remove(link))?.catch((error) =>
+        // The remaining rules refer to a missing interface; the next check replaces the table.
+        this.#log.warn("isolation rules of a removed container stay until the next check", {
+          id,
+          error: String(error),
+        })
+      );
+      await this.#records.remove(id);
+    });
+    // Deletes the container's conntrack entries. Otherwise, datagrams from clients that keep sending would reach the next container
+    // with this address.
+    if (isReplica) await conntrack(this.#run, ["-D", "--reply-src", link.address]);
+    if (link) removed.veths = 1;
+    if (result) removed.rules = 1;
+    return removed;
+  }
+
+  #leases() {
+    return readLeases(`${this.#ipamDir}/${NETWORK_NAME}`);
+  }
+
+  #chain(options: { tap: boolean }) {
+    return pluginChain({ subnet: this.#subnet, ipamDir: this.#ipamDir, tap: options.tap });
+  }
+
+  #caller(context: { cniId: string; netnsPath: string; signal?: AbortSignal }) {
+    return (call: Pick<CniCall, "verb" | "plugin" | "prevResult">) =>
+      this.#cni.call({
+        ...call,
+        ifName: CONTAINER_INTERFACE,
+        network: NETWORK_NAME,
+        containerId: context.cniId,
+        netnsPath: context.netnsPath,
+        signal: context.signal,
+      });
+  }
+}

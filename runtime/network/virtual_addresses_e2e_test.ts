@@ -18,7 +18,7 @@ function echoUdp(netns: string, port: number): Promise<AsyncDisposable> {
 
 /** Starts a transparent listener that sends each client the address to which it connected. */
 function relay(netns: string, port: number): Promise<AsyncDisposable> {
-  const module = new URL("../deno/no_delay.ts", import.meta.url);
+  const module = new URL("../deno/listeners.ts", import.meta.url);
   const script = `import { listenTransparent } from "${module}";` +
     `const listener = listenTransparent({ hostname: "127.0.0.1", port });` +
     "console.log('up'); for await (const connection of listener) {" +

@@ -1,5 +1,5 @@
 import { evaluate } from "../../agent/policy/evaluate.ts";
-import type { Candidate, PlacementRequest } from "../../agent/policy/facts.ts";
+import type { Candidate, PlacementRequest } from "../../agent/policy/candidates.ts";
 import { PolicyParser } from "../../agent/policy/parse.ts";
 import { median, quantile } from "./support/stats.ts";
 

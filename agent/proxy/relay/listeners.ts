@@ -1,4 +1,4 @@
-import { listenPlain, listenTransparent } from "../../../runtime/deno/no_delay.ts";
+import { listenPlain, listenTransparent } from "../../../runtime/deno/listeners.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { accept, stopAccepting, whenFree } from "../io/accepting.ts";
 import { addressOf, closeQuietly } from "../io/conn.ts";

@@ -1,6 +1,6 @@
 import { nodeModule } from "../../../runtime/deno/node_module.ts";
-import { parseAuthority } from "./authority.ts";
 import type { Origin } from "../http1/rewrite.ts";
+import { parseAuthority } from "./authority.ts";
 
 /** Reports whether an address belongs to a trusted proxy. */
 export type TrustedProxies = (address: string) => boolean;

@@ -1,8 +1,8 @@
 import { nodeModule } from "../../../runtime/deno/node_module.ts";
 import type { KeyPair } from "../../../runtime/deno/server_names.ts";
-import type { Authority } from "../routing/authority.ts";
 import { HttpError } from "../http_error.ts";
 import { HTTPS_PORT } from "../limits.ts";
+import type { Authority } from "../routing/authority.ts";
 import type { DomainCertificate } from "../types.ts";
 
 /** Path prefix of ACME HTTP-01 challenges, before the token (RFC 8555 §8.3). */

@@ -5,7 +5,7 @@ import { OwnState } from "../cluster/core/own_state.ts";
 import { type Outcome, StateTable } from "../cluster/core/state_table.ts";
 import { local, member, workload } from "../cluster/core/testing.ts";
 import { PinnedPeers } from "./identity_pins.ts";
-import { IdentitySigner, PinningVerifier } from "./state_signature.ts";
+import { IdentitySigner, PinningVerifier } from "./signatures.ts";
 import { memoryIdentity } from "./testing.ts";
 
 const at = (ms: number) => ({ steadyMs: ms, wallMs: 1_000_000 + ms });

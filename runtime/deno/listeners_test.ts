@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { openCLibrary } from "./c_library.ts";
-import { setOptionsOnListeners } from "./no_delay.ts";
+import { setOptionsOnListeners } from "./listeners.ts";
 import { freePort } from "../../tests/support/free_port.ts";
 import { socketsOf } from "../../agent/proxy/testing/support.ts";
 
