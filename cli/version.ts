@@ -1,4 +1,4 @@
-import { moduleUrl } from "../runtime/deno/module_url.ts";
+import { moduleUrl } from "../runtime/deno/modules.ts";
 
 /** Version of this program and its runtime. */
 export interface VersionInfo {

@@ -1,7 +1,6 @@
 import type { Duplex } from "node:stream";
 import http2 from "./deno/http2.ts";
-import { failWhenCut } from "./deno/cut_stream.ts";
-import { readWhole } from "./deno/http2_streams.ts";
+import { failWhenCut, readWhole } from "./deno/http2_streams.ts";
 
 /** Options for {@linkcode Http2Link}. Times are in milliseconds. */
 export interface Http2LinkOptions {

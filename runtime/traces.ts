@@ -12,10 +12,9 @@ import { type RunCommand, runCommand } from "./lib/command.ts";
 import { Forwarding } from "./network/forwarding.ts";
 import { NETNS_DIR, NETNS_PREFIX } from "./network/netns.ts";
 import { NetworkRecords } from "./network/records.ts";
-import { Routing } from "./network/routing.ts";
+import { Routing, type WriteSysctl, writeSysctl } from "./network/routing.ts";
 import { tableName } from "./network/ruleset.ts";
 import { parseSubnet } from "./network/subnet.ts";
-import { type WriteSysctl, writeSysctl } from "./network/sysctl.ts";
 import { VIRTUAL_NETWORK } from "./network/virtual_addresses.ts";
 import { AppArmor } from "./oci/apparmor.ts";
 

@@ -1,5 +1,5 @@
 import { parseReference, type Reference } from "../../runtime/image/reference.ts";
-import { repositoryPattern } from "../policy/image_pattern.ts";
+import { repositoryPattern } from "../policy/pattern.ts";
 import { coversDomain, parseDomain, withoutWww } from "../spec/domain.ts";
 import { isWebPort } from "../spec/ports.ts";
 

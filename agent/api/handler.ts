@@ -33,7 +33,7 @@ import { CLIENT } from "./principal.ts";
 import { type CallOutcome, codeName, countCalls } from "../rpc/count_calls.ts";
 import { encodeGrpcMessage } from "../rpc/grpc_message.ts";
 import { translateErrors } from "../rpc/errors.ts";
-import { ConnectionRoom } from "../../runtime/deno/connection_room.ts";
+import { ConnectionRoom } from "../../runtime/deno/http2_streams.ts";
 import { parseStrictJson } from "../../runtime/lib/json.ts";
 
 /**

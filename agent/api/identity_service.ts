@@ -1,8 +1,8 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { IdentityService } from "../../proto/gen/hypercore/v1/identity_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import type { RotatableIdentity } from "../beacon/identity_live.ts";
-import { rotationText } from "../beacon/identity_rotation.ts";
+import type { RotatableIdentity } from "../beacon/identity_file.ts";
+import { rotationText } from "../beacon/identity.ts";
 
 /** Returns the service for this node's identity and its key rotation. */
 export function identityService(

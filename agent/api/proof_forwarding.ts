@@ -6,7 +6,7 @@ import type { Location } from "../cluster/cluster_view.ts";
 import type { ForwardingParts } from "./workload_forwarding.ts";
 import type { ProofObservation } from "../proof/recorder.ts";
 import { verdictMessage } from "./proof_service.ts";
-import { verifyExport } from "../proof/remote_log.ts";
+import { verifyExport } from "../proof/export.ts";
 
 type Proofs = ServiceImpl<typeof ProofService>;
 

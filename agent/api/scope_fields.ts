@@ -16,7 +16,7 @@ import * as proofs from "../../proto/gen/hypercore/v1/proof_pb.ts";
 import { ReadStatsRequestSchema } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import * as workloads from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import type { PolicyFile } from "../policy/wire.ts";
+import type { PolicyFile } from "../policy/convert.ts";
 import { denied, type Scope } from "./scope.ts";
 import { type Privileges, weakerContainment } from "./weaker_containment.ts";
 

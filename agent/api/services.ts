@@ -23,7 +23,7 @@ import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { SharedImages } from "../images/shared_images.ts";
-import type { RotatableIdentity } from "../beacon/identity_live.ts";
+import type { RotatableIdentity } from "../beacon/identity_file.ts";
 import { parseImage } from "../spec/mod.ts";
 import type { ClusterCalls } from "./cluster_calls.ts";
 import { clientName, slotHolder } from "./principal.ts";

@@ -5,13 +5,14 @@ import {
   parseCanonical,
 } from "../../runtime/lib/json.ts";
 import {
+  fromBase64,
   type IdentityClaim,
+  isSameBytes,
   type NodeIdentity,
   PUBLIC_KEY_BYTES,
   SIGNATURE_BYTES,
   verify,
 } from "./identity.ts";
-import { fromBase64, isSameBytes } from "./identity_rotation.ts";
 
 /** Types of attestations, which are statements that a node signs on request. */
 export const ATTESTATION_TYPES = ["NODE_IDENTITY", "STATE_HASH", "WORKLOAD"] as const;

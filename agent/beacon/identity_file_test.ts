@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
-import { PrivateKey } from "./identity.ts";
+import { MAX_ROTATIONS, PrivateKey, verifyClaim } from "./identity.ts";
 import { IDENTITY_FILE, loadIdentity, MAX_IDENTITY_BYTES, rotateIdentity } from "./identity_file.ts";
-import { MAX_ROTATIONS, verifyClaim } from "./identity_rotation.ts";
 
 async function inTempDir(test: (dir: string) => Promise<void>): Promise<void> {
   const dir = await Deno.makeTempDir();

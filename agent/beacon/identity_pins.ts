@@ -1,6 +1,4 @@
-import type { IdentityClaim } from "./identity.ts";
-import { fromBase64, isSameBytes, verifyClaim } from "./identity_rotation.ts";
-import { PUBLIC_KEY_BYTES } from "./identity.ts";
+import { fromBase64, type IdentityClaim, isSameBytes, PUBLIC_KEY_BYTES, verifyClaim } from "./identity.ts";
 
 /** Maximum number of pinned keys. For the eviction order, see {@linkcode PinnedPeers}. */
 export const MAX_PINNED_PEERS = 16_384;

@@ -1,8 +1,17 @@
 import assert from "node:assert/strict";
 import { canonicalJson } from "../../runtime/lib/json.ts";
-import { nodeIdOf, PrivateKey, publicKeyPem, type RotationRecord, verify } from "./identity.ts";
+import {
+  fromBase64,
+  MAX_ROTATIONS,
+  nodeIdOf,
+  parseRotations,
+  PrivateKey,
+  publicKeyPem,
+  type RotationRecord,
+  verify,
+  verifyClaim,
+} from "./identity.ts";
 import { FileIdentity } from "./identity_file.ts";
-import { fromBase64, MAX_ROTATIONS, parseRotations, verifyClaim } from "./identity_rotation.ts";
 
 const bytes = new TextEncoder().encode("hello");
 const fresh = () => FileIdentity.parse(PrivateKey.generate().pem());

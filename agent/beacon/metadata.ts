@@ -4,8 +4,7 @@ import {
   BeaconMetadataSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { canonicalBytes } from "../../runtime/lib/json.ts";
-import type { NodeIdentity } from "./identity.ts";
-import { isSameBytes } from "./identity_rotation.ts";
+import { isSameBytes, type NodeIdentity } from "./identity.ts";
 import type { LineMetrics } from "./line_quality.ts";
 
 /** Values in a beacon, the signed measurements that a node publishes about itself. */

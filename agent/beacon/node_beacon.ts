@@ -7,17 +7,14 @@ import {
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
-import type { LocalNodeInfo } from "../policy/local_candidate.ts";
-import type { Measured } from "../policy/remote_candidate.ts";
+import type { LocalNodeInfo, Measured } from "../policy/candidates.ts";
 import { detectCapabilities, type DetectingEngine } from "./capabilities.ts";
 import { idBytes, idText, type NodeIdentity } from "./identity.ts";
 import { type LineMetrics, LineQuality, type ProbeResult } from "./line_quality.ts";
 import { BeaconPublisher } from "./metadata.ts";
 import type { BeaconObservation } from "./observation.ts";
-import { registrationText } from "./registration.ts";
-import { Registry } from "./registry.ts";
+import { registrationText, Registry, type RegistryState } from "./registry.ts";
 import type { BeaconConfig, RegistryEndpoint } from "../config.ts";
-import type { RegistryState } from "./registry_link.ts";
 import {
   type Deed,
   haveMoved,

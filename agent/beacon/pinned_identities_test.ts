@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
+import { canonicalBytes } from "../../runtime/lib/json.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { PinnedPeers } from "./identity_pins.ts";
-import { loadPins, MAX_PINS_BYTES, PINS_FILE, savePins } from "./identity_pins_file.ts";
-import { memoryIdentity } from "./testing.ts";
+import { loadPins, MAX_PINS_BYTES, PINS_FILE, savePins } from "./pinned_identities.ts";
+import { memoryHandshakeIdentity, memoryIdentity } from "./testing.ts";
 
 Deno.test("pins survive a restart, and a damaged file is renamed", async () => {
   const dir = await Deno.makeTempDir();
@@ -33,4 +34,15 @@ Deno.test("the maximum number of pins fits the file", () => {
   const pins = new PinnedPeers();
   pins.accept(memoryIdentity(), Number.MAX_SAFE_INTEGER);
   assert(JSON.stringify(pins.dump()).length + 16 < 256);
+});
+
+Deno.test("a proof of identity with fields of other types is refused", () => {
+  const identity = memoryIdentity();
+  const [own, peer] = [memoryHandshakeIdentity(), memoryHandshakeIdentity(identity)];
+  const bytes = new Uint8Array(8);
+  assert(own.verify(identity.nodeId, { bytes, proof: peer.prove(bytes) }));
+  // Cannot be converted to a string.
+  const field = { toString: 1, valueOf: 1 };
+  const proof = canonicalBytes({ public_key: field, rotations: [], signature: field });
+  assert.equal(own.verify(identity.nodeId, { bytes, proof }), false);
 });

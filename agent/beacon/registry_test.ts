@@ -3,11 +3,18 @@ import { seededRandom } from "../../gossip/mod.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { verify } from "./identity.ts";
 import { BeaconPublisher } from "./metadata.ts";
-import { registrationText } from "./registration.ts";
-import { Registry } from "./registry.ts";
-import { MAX_REGISTRY_ANSWER_BYTES, registryClient } from "./registry_client.ts";
+import {
+  CHANGED_MS,
+  HEALTH_MS,
+  MAX_REGISTRY_ANSWER_BYTES,
+  REGISTER_MS,
+  registrationText,
+  Registry,
+  REGISTRY_RETRY_MS,
+  registryClient,
+  RegistryLink,
+} from "./registry.ts";
 import { endpointText, parseRegistryEndpoint } from "./registry_endpoint.ts";
-import { CHANGED_MS, HEALTH_MS, REGISTER_MS, REGISTRY_RETRY_MS, RegistryLink } from "./registry_link.ts";
 import { memoryIdentity } from "./testing.ts";
 import { until } from "../../tests/support/until.ts";
 

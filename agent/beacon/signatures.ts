@@ -1,8 +1,18 @@
+import type { NodeStateResponse } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SignatureStatus, StateClaim, StateSigner, StateVerifier } from "../cluster/core/contract.ts";
 import { HANDSHAKE_VERSION } from "../peer/handshake/messages.ts";
-import { type NodeIdentity, SIGNATURE_BYTES, verify } from "./identity.ts";
+import type { RecordAuthor, VerifyRecord } from "../records/signing.ts";
+import {
+  fromBase64,
+  type IdentityClaim,
+  type NodeIdentity,
+  parseRotations,
+  rotationText,
+  SIGNATURE_BYTES,
+  verify,
+  verifyClaim,
+} from "./identity.ts";
 import type { PinnedPeers } from "./identity_pins.ts";
-import { fromBase64, parseRotations, rotationText } from "./identity_rotation.ts";
 
 /** Signs the published state of this node, in the context `hypercore/state/1`. */
 export class IdentitySigner implements StateSigner {
@@ -75,5 +85,53 @@ function parseRecords(texts: readonly string[]): ReturnType<typeof parseRotation
     return parseRotations(texts.map((text) => JSON.parse(text)));
   } catch {
     return { reason: "a rotation cannot be read" };
+  }
+}
+
+/** Returns a signer for the records of a node. It always uses the current key of `identity`. */
+export function recordAuthor(identity: NodeIdentity): RecordAuthor {
+  return {
+    nodeId: identity.nodeId,
+    get publicKey() {
+      return identity.publicKey;
+    },
+    get rotations() {
+      return identity.rotations.map(rotationText);
+    },
+    sign: (bytes) => identity.sign("hypercore/record/1", bytes),
+  };
+}
+
+/**
+ * Verifies a record's signature and the identity of its writer: the writer's node id must be derived from the signing key, or from
+ * the first key of its rotation history.
+ */
+export const verifyRecord: VerifyRecord = ({ version, signature, ...claimed }, bytes) => {
+  const claim = stateClaim(
+    version.writer,
+    { ...claimed, rotations: [...claimed.rotations] } as Parameters<typeof stateClaim>[1],
+  );
+  if (claim === undefined) return "its writer's identity cannot be read";
+  const verdict = verifyClaim(claim);
+  if ("reason" in verdict) return `the identity of its writer is invalid: ${verdict.reason}`;
+  return verify(claim.publicKey, "hypercore/record/1", bytes, signature)
+    ? undefined
+    : "its signature is invalid";
+};
+
+/**
+ * Returns the identity claimed in a node's state; undefined if the public key is missing or the key rotations are malformed. Trust
+ * the claim only if the state's signature was verified against the pinned keys.
+ */
+export function stateClaim(
+  nodeId: string,
+  { publicKey, rotations }: Pick<NodeStateResponse, "publicKey" | "rotations">,
+): IdentityClaim | undefined {
+  if (publicKey.length === 0) return undefined;
+  try {
+    const parsed = parseRotations(rotations.map((text) => JSON.parse(text)));
+    return "reason" in parsed ? undefined : { nodeId, publicKey, rotations: parsed.rotations };
+  } catch {
+    return undefined; // no JSON
   }
 }

@@ -5,7 +5,8 @@ import { OwnState } from "../cluster/core/own_state.ts";
 import { type Outcome, StateTable } from "../cluster/core/state_table.ts";
 import { local, member, workload } from "../cluster/core/testing.ts";
 import { PinnedPeers } from "./identity_pins.ts";
-import { IdentitySigner, PinningVerifier } from "./signatures.ts";
+import { verifyClaim } from "./identity.ts";
+import { IdentitySigner, PinningVerifier, stateClaim } from "./signatures.ts";
 import { memoryIdentity } from "./testing.ts";
 
 const at = (ms: number) => ({ steadyMs: ms, wallMs: 1_000_000 + ms });
@@ -137,4 +138,21 @@ Deno.test("a replayed older state is refused", () => {
   own.update(local([workload("a1")]), at(1));
   assert.equal(table.apply(wire(own.whole()), "owner").kind, "applied");
   assert.equal(table.apply(old, "owner").kind, "old");
+});
+
+Deno.test("a state's identity includes its rotations", async () => {
+  const identity = memoryIdentity();
+  await identity.rotate(1_000);
+  const { publicKey, rotations } = new IdentitySigner(identity);
+  const claim = stateClaim(identity.nodeId, { publicKey, rotations })!;
+  assert.deepEqual(claim.publicKey, publicKey);
+  assert.ok("keys" in verifyClaim(claim) && claim.rotations.length === 1);
+});
+
+Deno.test("a state without a key or with invalid rotations has no identity", () => {
+  const { publicKey } = new IdentitySigner(memoryIdentity());
+  assert.equal(stateClaim("n", { publicKey: new Uint8Array(), rotations: [] }), undefined);
+  for (const text of ["", "{", "{}", "1"]) {
+    assert.equal(stateClaim("n", { publicKey, rotations: [text] }), undefined, text);
+  }
 });

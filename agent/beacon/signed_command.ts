@@ -1,6 +1,5 @@
 import { canonicalBytes } from "../../runtime/lib/json.ts";
-import { type NodeIdentity, SIGNATURE_BYTES, verify } from "./identity.ts";
-import { fromBase64 } from "./identity_rotation.ts";
+import { fromBase64, type NodeIdentity, SIGNATURE_BYTES, verify } from "./identity.ts";
 
 /** Command about a workload from one node to another, signed by the sender. */
 export interface Command {

@@ -1,8 +1,7 @@
 import type { BeaconMetadata } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { HandshakeIdentity } from "./handshake_identity.ts";
+import { HandshakeIdentity } from "./pinned_identities.ts";
 import { type NodeIdentity, PrivateKey, verify } from "./identity.ts";
-import { FileIdentity } from "./identity_file.ts";
-import type { RotatableIdentity } from "./identity_live.ts";
+import { FileIdentity, type RotatableIdentity } from "./identity_file.ts";
 import { PinnedPeers } from "./identity_pins.ts";
 import { beaconBytes } from "./metadata.ts";
 

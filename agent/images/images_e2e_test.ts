@@ -8,8 +8,7 @@ import { startPeer, type TestPeer } from "../peer/testing.ts";
 import { buildImage, concat, ociLayoutTar } from "../../tests/support/images.ts";
 import { randomBytes } from "../../tests/support/random.ts";
 import { startRegistry, type TestRegistry } from "../../tests/support/registry.ts";
-import { blobService } from "./blob_service.ts";
-import { Fetchers } from "./fetchers.ts";
+import { blobService, Fetchers } from "./blob_service.ts";
 import { MemberImages } from "./member_images.ts";
 
 const LAYER_BYTES = 4 << 20;

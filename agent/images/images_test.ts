@@ -7,8 +7,15 @@ import {
 } from "../../proto/gen/hypercore/v1/blob_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { startPeer } from "../peer/testing.ts";
-import { blobService, type BlobServiceOptions, MAX_ASKED_BLOBS, MAX_SENT_BLOBS } from "./blob_service.ts";
-import { Fetchers, MAX_FETCHED_IMAGES, MAX_FETCHERS } from "./fetchers.ts";
+import {
+  blobService,
+  type BlobServiceOptions,
+  Fetchers,
+  MAX_ASKED_BLOBS,
+  MAX_FETCHED_IMAGES,
+  MAX_FETCHERS,
+  MAX_SENT_BLOBS,
+} from "./blob_service.ts";
 import { MemberImages } from "./member_images.ts";
 
 const DIGEST = `sha256:${"a".repeat(64)}`;

@@ -10,7 +10,7 @@ import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
-import type { Fetchers } from "./fetchers.ts";
+import type { Fetchers } from "./blob_service.ts";
 
 /**
  * Maximum number of members to query for an image, in each of two groups: the members that rank highest by rendezvous hashing, and

@@ -4,7 +4,7 @@ import tls from "node:tls";
 import { create } from "@bufbuild/protobuf";
 import { type Record, RecordSchema } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { recordAuthor } from "../beacon/record_signature.ts";
+import { recordAuthor } from "../beacon/signatures.ts";
 import { memoryHandshakeIdentity, memoryIdentity } from "../beacon/testing.ts";
 import type { HostPort } from "../config.ts";
 import type { PeerCertificate } from "../peer/certificate.ts";

@@ -3,9 +3,9 @@ import type { BeaconService } from "../../proto/gen/hypercore/v1/beacon_pb.ts";
 import { attestedWorkload, beaconService } from "../api/beacon_service.ts";
 import { Attestations } from "../beacon/attestations.ts";
 import type { IdentityClaim } from "../beacon/identity.ts";
-import { stateClaim } from "../beacon/state_claim.ts";
+import { stateClaim } from "../beacon/signatures.ts";
 import type { ClusterEffect } from "../cluster/core/contract.ts";
-import { sampleProof } from "../proof/proof_sample.ts";
+import { sampleProof } from "../proof/message.ts";
 import type { SharedParts } from "./cluster_parts.ts";
 import { type JoinedProofs, joinProofs } from "./cluster_proofs.ts";
 

@@ -1,8 +1,7 @@
 import type { ConnectRouter } from "@connectrpc/connect";
 import { BlobService } from "../../proto/gen/hypercore/v1/blob_pb.ts";
 import { hasEnded } from "../cluster/core/copies.ts";
-import { blobService } from "../images/blob_service.ts";
-import { Fetchers } from "../images/fetchers.ts";
+import { blobService, Fetchers } from "../images/blob_service.ts";
 import { imageKey, type RequiredImages } from "../images/image_garbage.ts";
 import { MemberImages } from "../images/member_images.ts";
 import { SPARE_INTERVAL_MS, SpareImages } from "../images/spare_images.ts";

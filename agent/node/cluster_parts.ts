@@ -32,7 +32,7 @@ import type { Candidate } from "../policy/candidates.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { RecordStore } from "../records/records.ts";
 import type { PolicyGate } from "../policy/gate.ts";
-import type { RunVotes } from "../schedules/run_votes.ts";
+import type { RunVotes } from "../schedules/electors.ts";
 import type { ScheduleRecords } from "../schedules/schedule_records.ts";
 import type { RegistryLogins } from "../secrets/registry_logins.ts";
 import type { SecretRecords } from "../secrets/secret_records.ts";

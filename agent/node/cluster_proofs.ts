@@ -5,7 +5,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { IdentityClaim } from "../beacon/identity.ts";
 import { clusterProofs } from "../api/proof_forwarding.ts";
 import { verifyMessage } from "../proof/message.ts";
-import { verifyExport } from "../proof/remote_log.ts";
+import { verifyExport } from "../proof/export.ts";
 import type { NodeProofs } from "./proofs.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { PeerNetwork } from "../peer/mod.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { buildImage, ociLayoutTar, type TestImage } from "../../tests/support/images.ts";
 import { startRegistry } from "../../tests/support/registry.ts";
-import { KEPT_IMAGE_MS } from "../../runtime/image/unused_images.ts";
+import { KEPT_IMAGE_MS } from "../../runtime/image/records.ts";
 import { ImageBench } from "../../runtime/image/testing.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { ImageGarbage, type ImageGarbageOptions } from "../images/image_garbage.ts";

@@ -2,7 +2,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { AuditLog } from "../api/audit/audit_log.ts";
 import type { AgentConfig, HostPort } from "../config.ts";
 import { DOMAIN_NETWORK } from "../certificates/domain_check.ts";
-import { policyContext } from "../policy/context.ts";
+import { policyContext } from "../policy/candidates.ts";
 import { PrivateNetworks } from "../discovery/private_networks.ts";
 import type { Cluster } from "./cluster.ts";
 import { GARBAGE_INTERVAL_MS } from "./garbage.ts";

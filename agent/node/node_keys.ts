@@ -3,7 +3,7 @@ import { resolveEndpoints, type Resolver, systemResolver } from "../../gossip/ne
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { isLoopbackName } from "../api/guard.ts";
-import { HandshakeIdentity } from "../beacon/handshake_identity.ts";
+import { HandshakeIdentity } from "../beacon/pinned_identities.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { PinnedPeers } from "../beacon/identity_pins.ts";
 import { type GossipKeys, gossipKeys, hasGossipKeys, KEYRING_FILE } from "../cluster/gossip_keys.ts";

@@ -8,7 +8,7 @@ import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import type { DomainNetwork } from "../certificates/domain_check.ts";
 import type { NameServer } from "../discovery/name_server.ts";
 import type { Images } from "../images/images.ts";
-import type { RotatableIdentity } from "../beacon/identity_live.ts";
+import type { RotatableIdentity } from "../beacon/identity_file.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { NodeKeys } from "./node_keys.ts";
 

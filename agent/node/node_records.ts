@@ -4,7 +4,7 @@ import type { Ballast } from "../../runtime/ballast.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { lostRevision } from "../apps/app_store.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
-import { recordAuthor, verifyRecord } from "../beacon/record_signature.ts";
+import { recordAuthor, verifyRecord } from "../beacon/signatures.ts";
 import { RecordFile } from "../records/record_file.ts";
 import { RecordStore } from "../records/records.ts";
 import { RecordSync } from "../records/record_sync.ts";

@@ -20,7 +20,7 @@ import type { NodeKeys } from "./node_keys.ts";
 import { openRecords } from "./node_records.ts";
 import { ImageRecords } from "../images/image_records.ts";
 import { isLoopbackName } from "../api/guard.ts";
-import { RunVotes } from "../schedules/run_votes.ts";
+import { RunVotes } from "../schedules/electors.ts";
 import { ScheduleRecords } from "../schedules/schedule_records.ts";
 import { RegistryLogins } from "../secrets/registry_logins.ts";
 import { SecretRecords } from "../secrets/secret_records.ts";

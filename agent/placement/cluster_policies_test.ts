@@ -8,7 +8,7 @@ import type { Candidate } from "../policy/candidates.ts";
 import { PolicyGate } from "../policy/gate.ts";
 import { PolicyParser } from "../policy/parse.ts";
 import { candidate, placed } from "../policy/testing.ts";
-import type { PolicyFile } from "../policy/wire.ts";
+import type { PolicyFile } from "../policy/convert.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../rpc/cluster_messages.ts";
 import { ClusterPolicies, PolicyNodes } from "./cluster_policies.ts";
 

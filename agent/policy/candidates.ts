@@ -1,4 +1,14 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type NodeStateResponse,
+  type PolicyContext,
+  PolicyContextSchema,
+  type WorkloadState,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SecurityOptions } from "../../runtime/engine.ts";
+import { DEFAULT_CORES, DEFAULT_MEMORY_MIB } from "../spec/limits.ts";
+import type { WorkloadSpec } from "../spec/spec.ts";
+import type { Policy } from "./policy.ts";
 
 /** Node for which a policy is evaluated. Unknown properties are undefined. */
 export interface Candidate {
@@ -67,4 +77,133 @@ export interface Violation {
   policy: string;
   /** Whether the violation is only reported, because the policy is permissive. */
   advisory: boolean;
+}
+
+/** Properties of this node that its beacon provides. */
+export type LocalNodeInfo = Pick<
+  Candidate,
+  "capabilities" | "pricePerGb" | "reputation" | "queueDepth" | "latencyMs" | "jitterMs" | "packetLossPercent"
+>;
+
+/** Returns this node as a candidate for the evaluation of policies. */
+export function localCandidate(options: {
+  id: string;
+  name: string;
+  tags: Readonly<Record<string, string>>;
+  workloads: readonly { id: string; spec: WorkloadSpec }[];
+  capacity: { milliCpus: number; memoryBytes: number };
+  usage: { milliCpus: number; memoryBytes: number };
+  cordoned?: boolean;
+  facts: LocalNodeInfo;
+}): Candidate {
+  const { id, name, tags, capacity, usage, cordoned = false } = options;
+  return {
+    id,
+    name,
+    tags,
+    latencyMs: 0,
+    jitterMs: 0,
+    packetLossPercent: 0,
+    queueDepth: 0,
+    ...options.facts,
+    cordoned,
+    workloads: options.workloads.map(({ id, spec }) => placedWorkload(id, spec)),
+    capacity: {
+      milliCpus: capacity.milliCpus - usage.milliCpus,
+      memoryBytes: capacity.memoryBytes - usage.memoryBytes,
+    },
+  };
+}
+
+/** Returns the properties of a workload that policies evaluate. */
+export function placedWorkload(id: string, spec: WorkloadSpec): PlacedWorkload {
+  const { name, image, labels, milliCpus, memoryBytes } = spec;
+  return { id, ...(name !== undefined && { name }), image, labels, milliCpus, memoryBytes };
+}
+
+/** Another node's properties as measured by this node. */
+export type Measured = Pick<Candidate, "latencyMs" | "jitterMs" | "packetLossPercent" | "reputation">;
+
+const MEBIBYTE = 1_048_576;
+
+/** Options for {@linkcode remoteCandidate}. */
+export interface RemoteCandidateOptions {
+  name: string;
+  /** Whether the node signed its state. The reputation in an unsigned state is ignored. */
+  isVerified: boolean;
+  measured?: Measured;
+  /** Workloads of the node; by default those in its state. */
+  workloads?: readonly PlacedWorkload[];
+}
+
+/**
+ * Converts another node's published state to a candidate for policy evaluation. This node's own measurements take precedence over
+ * the values in the other node's beacon. Without a beacon, properties such as price and queue depth are unknown.
+ */
+export function remoteCandidate(state: NodeStateResponse, options: RemoteCandidateOptions): Candidate {
+  const { node, beacon, capacity, cordoned, tags } = state;
+  const { name, isVerified, measured, workloads } = options;
+  return {
+    id: node?.id ?? "",
+    name,
+    tags,
+    ...(beacon !== undefined && {
+      capabilities: beacon.nodeCapabilities,
+      latencyMs: beacon.latencyMs,
+      jitterMs: beacon.jitterMs,
+      packetLossPercent: beacon.packetLoss,
+      queueDepth: beacon.queueDepth,
+      pricePerGb: beacon.pricePerGb,
+      reputation: isVerified ? scoreOf(beacon.reputationScore) : undefined,
+    }),
+    ...known(measured ?? {}),
+    workloads: workloads ?? state.workloads.map(placedState),
+    cordoned,
+    ...(capacity !== undefined && {
+      capacity: {
+        milliCpus: capacity.milliCpus - capacity.usedMilliCpus,
+        memoryBytes: Number(capacity.memoryBytes - capacity.usedMemoryBytes),
+      },
+    }),
+  };
+}
+
+/** Converts a workload of a node's published state to the properties that policies evaluate. Omitted fields get their defaults. */
+export function placedState({ id, sourceRequest }: WorkloadState): PlacedWorkload {
+  const name = sourceRequest?.name ?? "";
+  const milliCpus = sourceRequest?.milliCpus || (sourceRequest?.cores || DEFAULT_CORES) * 1000;
+  return {
+    id,
+    ...(name !== "" && { name }),
+    image: sourceRequest?.imageRef ?? "",
+    labels: sourceRequest?.labels ?? {},
+    milliCpus,
+    memoryBytes: (sourceRequest?.memory || DEFAULT_MEMORY_MIB) * MEBIBYTE,
+  };
+}
+
+/** Parses a reputation score. It is transmitted as text, for compatibility with the original Go implementation. */
+function scoreOf(text: string): number | undefined {
+  const score = text.trim() === "" ? NaN : Number(text);
+  return Number.isFinite(score) ? score : undefined;
+}
+
+/** Removes undefined values, which would override those of the beacon. */
+function known(measured: Measured): Measured {
+  return Object.fromEntries(Object.entries(measured).filter(([, value]) => value !== undefined));
+}
+
+/**
+ * Returns the policy fields of this node's published state: the id and mode of its policy, and the node's tags as sorted
+ * `key=value` strings.
+ */
+export function policyContext(
+  policy: Policy | undefined,
+  tags: Readonly<Record<string, string>>,
+): PolicyContext {
+  return create(PolicyContextSchema, {
+    policyId: policy?.id ?? "",
+    enforcementLevel: policy?.mode ?? "",
+    tags: Object.entries(tags).map(([key, value]) => `${key}=${value}`).sort(),
+  });
 }

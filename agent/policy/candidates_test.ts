@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { NodeStateResponseSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { evaluate } from "./evaluate.ts";
-import { remoteCandidate } from "./remote_candidate.ts";
+import { remoteCandidate } from "./candidates.ts";
 import { fileParser, placement } from "./testing.ts";
 
 const state = (fields: MessageInitShape<typeof NodeStateResponseSchema>) =>

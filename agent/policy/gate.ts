@@ -1,10 +1,18 @@
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { NetworkRules } from "../../runtime/network/rules.ts";
-import { CAPACITY_RULE, CORDON_RULE, evaluate, type Evaluation } from "./evaluate.ts";
+import {
+  CAPACITY_RULE,
+  checkRequest,
+  CORDON_RULE,
+  evaluate,
+  type Evaluation,
+  type Judgement,
+  judgements,
+  refusalText,
+} from "./evaluate.ts";
 import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
 import { type PolicyObservation, ruleFamily } from "./observation.ts";
-import { checkRequest, type Judgement, judgements, refusalText } from "./verdicts.ts";
 import { MAX_SPAWN_POLICY_BYTES } from "../spec/limits.ts";
 import type { Admission } from "../workloads/admission.ts";
 import type { Policy } from "./policy.ts";

@@ -5,12 +5,12 @@ import { newSigner } from "../../tests/support/signatures.ts";
 import { MAX_SPAWN_POLICY_BYTES } from "../spec/limits.ts";
 import type { Candidate } from "./candidates.ts";
 import { PolicyGate } from "./gate.ts";
-import { MAX_REASONS } from "./limits.ts";
+import { MAX_REASONS } from "./policy.ts";
 import type { PolicyObservation } from "./observation.ts";
 import { PolicyParser } from "./parse.ts";
 import type { LoadedPolicy } from "./store.ts";
 import { candidate, placed, placement } from "./testing.ts";
-import type { PolicyFile } from "./wire.ts";
+import type { PolicyFile } from "./convert.ts";
 
 const parser = new PolicyParser();
 const parse = (file: Partial<PolicyFile>, name = "cluster") =>

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { evaluate } from "./evaluate.ts";
 import type { Candidate, PlacementRequest } from "./candidates.ts";
 import { candidate, fileParser, placed, placement } from "./testing.ts";
-import type { RulesFile } from "./wire.ts";
+import type { RulesFile } from "./convert.ts";
 
 const parse = fileParser();
 

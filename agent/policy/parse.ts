@@ -1,11 +1,8 @@
 import { Ajv, type ErrorObject, type ValidateFunction } from "ajv";
 import schema from "../../docs/policy.schema.json" with { type: "json" };
-import { convertPolicy, policyNotes } from "./convert.ts";
-import { MAX_POLICY_BYTES, MAX_PROBLEMS } from "./limits.ts";
-import type { Policy } from "./policy.ts";
-import { PolicyError } from "./policy_error.ts";
+import { convertPolicy, type PolicyFile, policyNotes } from "./convert.ts";
+import { MAX_POLICY_BYTES, MAX_PROBLEMS, type Policy, PolicyError } from "./policy.ts";
 import { escapePointer, pathText, type Problem, readSource, type SourceText } from "./source_text.ts";
-import type { PolicyFile } from "./wire.ts";
 
 /** A parsed policy. */
 export interface ParsedPolicy {

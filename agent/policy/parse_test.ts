@@ -1,8 +1,7 @@
 import assert from "node:assert/strict";
-import { MAX_POLICY_BYTES, MAX_POLICY_DEPTH, MAX_PROBLEMS } from "./limits.ts";
+import { MAX_POLICY_BYTES, MAX_POLICY_DEPTH, MAX_PROBLEMS, PolicyError } from "./policy.ts";
 import { PolicyParser } from "./parse.ts";
 import { newSigner } from "../../tests/support/signatures.ts";
-import { PolicyError } from "./policy_error.ts";
 
 const parser = new PolicyParser();
 const PRIVATE_KEY = newSigner().privateKey.export({ type: "pkcs8", format: "pem" });

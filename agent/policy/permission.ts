@@ -3,8 +3,7 @@ import type { SecurityOptions } from "../../runtime/engine.ts";
 import { addedCapabilities } from "../../runtime/oci/capabilities.ts";
 import { formatPorts, includesPort, type PortRange } from "../../runtime/network/rules.ts";
 import type { PlacedWorkload, PlacementRequest } from "./candidates.ts";
-import { imagePattern, parseImageName, repositoryPattern } from "./image_pattern.ts";
-import { anyOf, glob } from "./pattern.ts";
+import { anyOf, glob, imagePattern, parseImageName, repositoryPattern } from "./pattern.ts";
 import type { Permissions, Policy, Quota } from "./policy.ts";
 
 /** A violated rule with its reason. */

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { PlacedWorkload, PlacementRequest } from "./candidates.ts";
 import { requestFindings } from "./permission.ts";
 import { fileParser, placed, placement } from "./testing.ts";
-import type { PermissionsFile } from "./wire.ts";
+import type { PermissionsFile } from "./convert.ts";
 
 const parse = fileParser();
 const DIGEST = `sha256:${"a".repeat(64)}`;

@@ -1,4 +1,6 @@
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { NetworkRules, PortRange } from "../../runtime/network/rules.ts";
+import type { Problem } from "./source_text.ts";
 
 /** Effect of a violation: the workload is refused (`enforce`), or the violation is only reported (`permissive`). */
 export type PolicyMode = "enforce" | "permissive";
@@ -187,3 +189,33 @@ export const DEFAULT_SCORING: Scoring = {
   spreadWeight: 0.5,
   affinityWeight: 0.5,
 };
+
+/** Limits for policy files and their evaluation. Each limit is covered by a test. */
+
+/** Maximum size of a policy file, bytes. */
+export const MAX_POLICY_BYTES = 262_144;
+/** Maximum nesting depth of a policy file. */
+export const MAX_POLICY_DEPTH = 12;
+/** Maximum number of reported problems per policy file. */
+export const MAX_PROBLEMS = 20;
+/** Maximum number of cached policies from the policy directory. */
+export const MAX_CACHED_POLICIES = 64;
+/** Maximum number of nodes for which one request is evaluated. */
+export const MAX_CANDIDATES = 10_000;
+/** Maximum number of reasons in an error message. If there are more, the message ends with the number of omitted reasons. */
+export const MAX_REASONS = 16;
+
+/** Thrown for an invalid policy. The message contains the first problem; {@linkcode problems} contains all, ordered by line. */
+export class PolicyError extends RuntimeError {
+  /** `source` names the policy in the message: the path of its file, or "of the request" for the policy in a spawn request. */
+  constructor(readonly source: string, readonly problems: readonly Problem[], options?: ErrorOptions) {
+    const more = problems.length > 1 ? ` (and ${problems.length - 1} more)` : "";
+    super("invalid", `Cannot use policy "${source}": ${problemText(problems[0])}${more}`, options);
+  }
+}
+
+/** Formats a problem for messages: `line 12, rules.max_latency_ms: must be a number`. */
+export function problemText({ line, path, message }: Problem): string {
+  const where = [...line === undefined ? [] : [`line ${line}`], ...path === "" ? [] : [path]].join(", ");
+  return where === "" ? message : `${where}: ${message}`;
+}

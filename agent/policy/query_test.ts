@@ -10,7 +10,7 @@ import {
 import { MAX_ANSWER_BYTES, packMessage } from "../rpc/cluster_messages.ts";
 import { parseSpawn } from "../spec/mod.ts";
 import { request } from "../workloads/testing.ts";
-import { policyContext } from "./context.ts";
+import { policyContext } from "./candidates.ts";
 import { evaluate } from "./evaluate.ts";
 import type { Policy } from "./policy.ts";
 import { answerPolicyQuery, MAX_QUERY_REASONS } from "./query.ts";

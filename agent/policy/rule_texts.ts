@@ -1,8 +1,7 @@
 import { type EgressRule, formatPorts, type NetworkRules } from "../../runtime/network/rules.ts";
-import { LIMITS } from "./node_rules.ts";
+import { LIMITS, selectorText } from "./node_rules.ts";
 import { layersOf } from "./evaluate.ts";
 import type { NodeRules, Policy } from "./policy.ts";
-import { selectorText } from "./selector.ts";
 
 /** Formats the node rules of a policy for users, one string per rule, such as `max_latency_ms 80`. */
 export function ruleTexts(policy: Policy): string[] {

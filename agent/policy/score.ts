@@ -1,7 +1,6 @@
 import type { Candidate, PlacementRequest } from "./candidates.ts";
-import { spreadSelector } from "./node_rules.ts";
+import { spreadSelector, tally } from "./node_rules.ts";
 import { DEFAULT_SCORING, type Policy, type Scoring } from "./policy.ts";
-import { tally } from "./selector.ts";
 
 /** One term of a node's score. */
 export interface ScoreTerm {

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { evaluate } from "./evaluate.ts";
 import type { Candidate } from "./candidates.ts";
-import { MAX_CANDIDATES } from "./limits.ts";
+import { MAX_CANDIDATES } from "./policy.ts";
 import { candidate, fileParser, placed, placement, policy } from "./testing.ts";
-import type { PolicyFile } from "./wire.ts";
+import type { PolicyFile } from "./convert.ts";
 
 const parse = fileParser();
 

@@ -1,5 +1,5 @@
 import { type ObjectNode, parse, type ValueNode } from "@humanwhocodes/momoa";
-import { MAX_POLICY_DEPTH } from "./limits.ts";
+import { MAX_POLICY_DEPTH } from "./policy.ts";
 
 /** A problem in a policy file. */
 export interface Problem {

@@ -1,9 +1,8 @@
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { MAX_CACHED_POLICIES, MAX_POLICY_BYTES } from "./limits.ts";
+import { MAX_CACHED_POLICIES, MAX_POLICY_BYTES, PolicyError } from "./policy.ts";
 import type { PolicyObservation } from "./observation.ts";
 import type { ParsedPolicy, PolicyParser } from "./parse.ts";
-import { PolicyError } from "./policy_error.ts";
 
 /** Interval for checking the cluster's policy file, milliseconds. */
 export const POLICY_POLL_MS = 1_000;

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { type Log, silentLog } from "../../runtime/lib/log.ts";
 import { FakeClock } from "../workloads/testing.ts";
-import { MAX_CACHED_POLICIES, MAX_POLICY_BYTES } from "./limits.ts";
+import { MAX_CACHED_POLICIES, MAX_POLICY_BYTES } from "./policy.ts";
 import type { PolicyObservation } from "./observation.ts";
 import { POLICY_POLL_MS, PolicyStore } from "./store.ts";
 

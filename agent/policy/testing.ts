@@ -1,7 +1,7 @@
 import type { Candidate, PlacedWorkload, PlacementRequest } from "./candidates.ts";
 import { NO_RULES, type Policy, UNRESTRICTED } from "./policy.ts";
 import { PolicyParser } from "./parse.ts";
-import type { PolicyFile } from "./wire.ts";
+import type { PolicyFile } from "./convert.ts";
 
 /** Creates a policy; by default enforcing and without rules. */
 export function policy(fields: Partial<Policy> = {}): Policy {

@@ -6,7 +6,7 @@ import type { Candidate } from "./candidates.ts";
 import type { Policy } from "./policy.ts";
 import { candidate, fileParser, placed, placement } from "./testing.ts";
 import { tighten, tightenNetwork } from "./tighten.ts";
-import type { PermissionsFile, PolicyFile, RulesFile } from "./wire.ts";
+import type { PermissionsFile, PolicyFile, RulesFile } from "./convert.ts";
 
 const parse = fileParser();
 

@@ -1,3 +1,4 @@
+import type { ContainerMetrics } from "../../runtime/engine.ts";
 import type { CanonicalValue } from "../../runtime/lib/json.ts";
 
 /** Event that a proof records. */
@@ -190,4 +191,208 @@ function isText(value: CanonicalValue): boolean {
 
 function isHash(value: CanonicalValue): boolean {
   return typeof value === "string" && HASH.test(value);
+}
+
+/** Constant properties of a run. A run lasts from a start of the workload to its exit. */
+export interface RunInfo {
+  workload: string;
+  node: string;
+  generation: number;
+  startedAtMs: number;
+  /** Time for which the process existed before the run began, milliseconds. */
+  waitedMs?: number;
+  restarts: number;
+  image: string;
+  imageDigest: string;
+  specHash: string;
+  hypervisorType: string;
+  milliCpus: number;
+  memoryLimitBytes: number;
+  /**
+   * Pid of the container's init process. Measurements of another process are ignored, because they belong to another run. 0 if the
+   * pid is unknown; all measurements are then accepted.
+   */
+  pid: number;
+}
+
+/** Event and measured values that a proof records. */
+export interface Moment {
+  kind: ProofKind;
+  /** Wall-clock time, milliseconds since the epoch; may jump backwards. */
+  nowMs: number;
+  /** Monotonic time since the workload's previous proof, milliseconds; absent if this agent process has not written one yet. */
+  sinceLastMs?: number;
+  /** End of the run, milliseconds since the epoch, if known. */
+  endedAtMs?: number;
+  exitCode?: number;
+  metrics?: ContainerMetrics;
+}
+
+/** The newest proof in a log, to which the next one is chained. */
+export interface ProofTail {
+  body: ProofBody;
+  hash: string;
+}
+
+/**
+ * Returns the content of the proof that follows `tail`. Cumulative values never decrease, even if the clock was set back or
+ * the last values of a run are missing.
+ */
+export function nextBody(facts: RunInfo, moment: Moment, tail?: ProofTail): ProofBody {
+  const { kind, nowMs, exitCode } = moment;
+  const previous = tail?.body;
+  // After a stop the workload may have come back from another node with another image.
+  const spawned = previous?.kind === "stop" ? undefined : previous;
+  const before = previous?.generation === facts.generation ? previous : undefined;
+  const metrics = moment.metrics?.pid === facts.pid || facts.pid === 0 ? moment.metrics : undefined;
+  const grown = (field: GrowingField, value: number | undefined) =>
+    Math.max(before?.[field] ?? 0, value ?? 0);
+  const memoryBytes = metrics?.memoryBytes ?? 0;
+  const code = exitCode ?? metrics?.exitCode;
+  const isEnd = kind === "exit" || kind === "stop" || kind === "gone";
+  return {
+    v: 1,
+    kind,
+    workload: facts.workload,
+    node: facts.node,
+    generation: Math.max(previous?.generation ?? 0, facts.generation),
+    seq: (previous?.seq ?? 0) + 1,
+    prev: tail?.hash ?? ZERO_HASH,
+    at_ms: Math.max(previous?.at_ms ?? 0, nowMs),
+    started_at_ms: before?.started_at_ms ?? facts.startedAtMs,
+    wall_ms: wallMs(facts, moment, { before, ageMs: metrics?.ageMs }),
+    cpu_us: grown("cpu_us", metrics?.cpuUs),
+    cpu_user_us: grown("cpu_user_us", metrics?.cpuUserUs),
+    cpu_kernel_us: grown("cpu_kernel_us", metrics?.cpuKernelUs),
+    memory_bytes: memoryBytes,
+    memory_peak_bytes: Math.max(grown("memory_peak_bytes", metrics?.memoryPeakBytes), memoryBytes),
+    io_read_bytes: grown("io_read_bytes", metrics?.ioReadBytes),
+    io_write_bytes: grown("io_write_bytes", metrics?.ioWriteBytes),
+    pids: metrics?.pids ?? 0,
+    oom_kills: grown("oom_kills", metrics?.oomKills),
+    restarts: Math.max(previous?.restarts ?? 0, facts.restarts),
+    ...(isEnd && code !== undefined && { exit_code: code }),
+    // Copied from the previous proof, because a newer agent version may interpret the container's labels differently.
+    image: spawned?.image ?? facts.image,
+    image_digest: spawned?.image_digest ?? facts.imageDigest,
+    spec_hash: spawned?.spec_hash ?? facts.specHash,
+    hypervisor_type: spawned?.hypervisor_type ?? facts.hypervisorType,
+    milli_cpus: spawned?.milli_cpus ?? facts.milliCpus,
+    memory_limit_bytes: spawned?.memory_limit_bytes ?? facts.memoryLimitBytes,
+    measured: metrics === undefined ? "none" : metrics.isLast ? "last" : "live",
+  };
+}
+
+type GrowingField =
+  | "cpu_us"
+  | "cpu_user_us"
+  | "cpu_kernel_us"
+  | "memory_peak_bytes"
+  | "io_read_bytes"
+  | "io_write_bytes"
+  | "oom_kills";
+
+/**
+ * Returns the duration of a run, milliseconds. While the process runs, this is its age according to the kernel, without the
+ * wait for its start. Afterwards it is calculated from the duration in the previous proof.
+ */
+function wallMs(
+  facts: RunInfo,
+  moment: Moment,
+  known: { before: ProofBody | undefined; ageMs: number | undefined },
+): number {
+  const { before, ageMs } = known;
+  const { kind, nowMs, sinceLastMs, endedAtMs } = moment;
+  if (ageMs !== undefined) return Math.max(before?.wall_ms ?? 0, ageMs - (facts.waitedMs ?? 0));
+  if (kind === "gone") return before?.wall_ms ?? 0;
+  // The run has ended; the backoff before the restart does not count.
+  if (before?.kind === "exit") return before.wall_ms;
+  if (before !== undefined && sinceLastMs !== undefined) {
+    return before.wall_ms + Math.max(0, Math.round(sinceLastMs));
+  }
+  const fromMs = before?.at_ms ?? facts.startedAtMs;
+  return (before?.wall_ms ?? 0) + Math.max(0, (endedAtMs ?? nowMs) - fromMs);
+}
+
+/**
+ * Relative tolerance for the CPU time in a proof: the fraction by which it may exceed cores × wall time. It allows for the limited
+ * resolution of the clocks.
+ */
+export const CPU_TOLERANCE_SHARE = 0.02;
+/**
+ * Absolute tolerance for the CPU time in a proof: how far it may exceed cores × wall time, in microseconds per core. It allows for
+ * three effects:
+ *
+ * - CPU quotas are enforced in periods of 100 ms.
+ * - The clocks are not read at the same time.
+ * - The cgroup also counts the CPU time that the container runtime uses to start the container.
+ */
+export const CPU_TOLERANCE_US = 1_000_000;
+/** Lowest CPU limit that takes effect, in thousandths of a CPU: the kernel accepts no lower quota. */
+const MIN_MILLI_CPUS = 10;
+
+const SAME_LOG = ["workload", "node"] as const;
+/** Fields of a proof that stay constant until the workload is stopped. */
+const CONSTANT = [
+  "image",
+  "image_digest",
+  "spec_hash",
+  "hypervisor_type",
+  "milli_cpus",
+  "memory_limit_bytes",
+] as const;
+/** Fields of a proof that never decrease within a log. */
+const MONOTONIC = ["at_ms", "generation", "restarts"] as const;
+/** Fields of a proof that never decrease within a run, which lasts from a start of the workload to its exit. */
+const MONOTONIC_IN_RUN = [
+  "wall_ms",
+  "cpu_us",
+  "cpu_user_us",
+  "cpu_kernel_us",
+  "memory_peak_bytes",
+  "io_read_bytes",
+  "io_write_bytes",
+  "oom_kills",
+] as const;
+
+/** Checks that the values within a proof are consistent. Returns the contradiction, or undefined if there is none. */
+export function contradiction(body: ProofBody): string | undefined {
+  if (body.memory_bytes > body.memory_peak_bytes) return "memory_bytes is beyond its peak";
+  if (body.cpu_us > cpuBound(body, body.wall_ms)) {
+    return `cpu_us is more than ${body.milli_cpus / 1000} CPUs can give in ${body.wall_ms} ms`;
+  }
+  return undefined;
+}
+
+/**
+ * Checks that the proof `next` is consistent with the earlier proof `previous`. Returns the contradiction, or undefined if there is
+ * none.
+ */
+export function contradictionBetween(previous: ProofBody, next: ProofBody): string | undefined {
+  const other = SAME_LOG.find((field) => previous[field] !== next[field]);
+  if (other !== undefined) return `${other} is another one`;
+  if (previous.kind === "stop") {
+    // After a stop, only a run with a higher generation may follow, for example when the workload moves back to this node.
+    if (next.generation <= previous.generation) return "it follows the end of the workload";
+  } else {
+    const changed = CONSTANT.find((field) => previous[field] !== next[field]);
+    if (changed !== undefined) return `${changed} is not as the workload was spawned`;
+  }
+  const lower = MONOTONIC.find((field) => next[field] < previous[field]);
+  if (lower !== undefined) return `${lower} is lower than before`;
+  if (next.generation !== previous.generation) return undefined;
+  if (next.started_at_ms !== previous.started_at_ms) return "another run has the same generation";
+  const less = MONOTONIC_IN_RUN.find((field) => next[field] < previous[field]);
+  if (less !== undefined) return `${less} is lower than before`;
+  const wallMs = next.wall_ms - previous.wall_ms;
+  if (next.cpu_us - previous.cpu_us > cpuBound(next, wallMs)) {
+    return `cpu_us grew by more than ${next.milli_cpus / 1000} CPUs can give in ${wallMs} ms`;
+  }
+  return undefined;
+}
+
+function cpuBound({ milli_cpus }: ProofBody, wallMs: number): number {
+  if (milli_cpus === 0) return Infinity;
+  const cores = Math.max(milli_cpus, MIN_MILLI_CPUS) / 1000;
+  return cores * wallMs * 1000 * (1 + CPU_TOLERANCE_SHARE) + Math.max(1, cores) * CPU_TOLERANCE_US;
 }

@@ -1,6 +1,11 @@
 import { createHash } from "node:crypto";
-import { type NodeIdentity, PUBLIC_KEY_BYTES, SIGNATURE_BYTES, verify } from "../beacon/identity.ts";
-import { fromBase64 } from "../beacon/identity_rotation.ts";
+import {
+  fromBase64,
+  type NodeIdentity,
+  PUBLIC_KEY_BYTES,
+  SIGNATURE_BYTES,
+  verify,
+} from "../beacon/identity.ts";
 import { canonicalJson, type CanonicalValue, parseCanonical } from "../../runtime/lib/json.ts";
 import { type CheckpointBody, parseBody, type ProofBody } from "./body.ts";
 

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
+import type { IdentityClaim } from "../beacon/identity.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
-import { signBody } from "./entry.ts";
-import { entryLine } from "./entry.ts";
-import { exportText, MAX_EXPORT_BYTES, parseExport } from "./export.ts";
-import { firstBody, followingBody, TEST_SPEC } from "./testing.ts";
+import { entryLine, signBody } from "./entry.ts";
+import { exportText, MAX_EXPORT_BYTES, parseExport, verifyExport } from "./export.ts";
+import { firstBody, followingBody, TEST_SPEC, testLog } from "./testing.ts";
 import { verifyLines } from "./verifier.ts";
 
 const workload = "00000000000a";
@@ -49,4 +49,34 @@ Deno.test("an invalid export is refused with the reason", () => {
   assert.match(reason('{"format":"hypercore-proof/1"}\n'), /missing or too many/);
   assert.match(reason(new Uint8Array([0xff, 0x0a])), /no text/);
   assert.match(reason(new Uint8Array(MAX_EXPORT_BYTES + 1)), /larger than/);
+});
+
+const WORKLOAD = "00000000000a";
+const snapshot = ({ nodeId, publicKey, rotations }: IdentityClaim) => ({ nodeId, publicKey, rotations });
+
+function file(claim: IdentityClaim, lines: string[]) {
+  return new TextEncoder().encode(exportText({ claim, workload: WORKLOAD, lines }));
+}
+
+Deno.test("a key rotation newer than the node's state is accepted", async () => {
+  const owner = memoryIdentity();
+  const known = snapshot(owner);
+  await owner.rotate(1_000);
+  const lines = testLog(owner, 2);
+  const verify = async (given: IdentityClaim, claim?: IdentityClaim) => {
+    const { verdict } = await verifyExport(file(given, lines), {
+      nodeId: owner.nodeId,
+      workload: WORKLOAD,
+      claim,
+    });
+    return verdict.result;
+  };
+  assert.equal(await verify(snapshot(owner), known), "VALID");
+  assert.equal(await verify(snapshot(owner)), "VALID");
+  assert.equal(await verify(known, known), "INVALID");
+  const stranger = memoryIdentity();
+  assert.equal(await verify({ ...snapshot(stranger), nodeId: owner.nodeId }, known), "INVALID");
+  await stranger.rotate(2_000);
+  assert.equal(await verify({ ...snapshot(stranger), nodeId: owner.nodeId }, known), "INVALID");
+  assert.equal(await verify(snapshot(stranger)), "INVALID");
 });

@@ -3,8 +3,7 @@ import { silentLog } from "../../runtime/lib/log.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import { canonicalJson } from "../../runtime/lib/json.ts";
 import { entryLine, MAX_LINE_BYTES, type ProofEntry, signBody } from "./entry.ts";
-import { ProofLog, readLines } from "./log_file.ts";
-import { ProofLogs } from "./log.ts";
+import { ProofLog, ProofLogs, readLines } from "./log.ts";
 import { firstBody, followingBody, TEST_SPEC, testLog } from "./testing.ts";
 import { verifyLines } from "./verifier.ts";
 

@@ -1,10 +1,9 @@
 import { create } from "@bufbuild/protobuf";
 import { type WorkloadProof, WorkloadProofSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { IdentityClaim } from "../beacon/identity.ts";
-import { SIGNATURE_BYTES } from "../beacon/identity.ts";
-import { verifyClaim } from "../beacon/identity_rotation.ts";
-import { NUMBER_FIELDS, parseBody, type ProofBody } from "./body.ts";
-import { contradiction, contradictionBetween } from "./consistency.ts";
+import { type IdentityClaim, SIGNATURE_BYTES, verifyClaim } from "../beacon/identity.ts";
+import type { Deed } from "../beacon/reputation.ts";
+import type { ListedCopy } from "../cluster/core/reads.ts";
+import { contradiction, contradictionBetween, NUMBER_FIELDS, parseBody, type ProofBody } from "./body.ts";
 import { hashOf, isSigned, type ProofEntry } from "./entry.ts";
 
 /**
@@ -81,4 +80,30 @@ function contradictionToKnown(known: ProofBody, body: ProofBody): string | undef
   // A duplicate or out-of-order proof contains nothing new.
   if (body.seq <= known.seq) return undefined;
   return contradictionBetween(known, body);
+}
+
+/** Dependencies of {@linkcode sampleProof}. */
+export interface ProofSampleOptions {
+  /** Returns the workloads of the cluster. */
+  list(): readonly ListedCopy[];
+  /** Returns the verified identity of a node; undefined if no verified state of the node is known. */
+  claimOf(nodeId: string): IdentityClaim | undefined;
+  /** Returns a random integer from 0 (inclusive) to `limit` (exclusive). */
+  random(limit: number): number;
+}
+
+/**
+ * Spot-checks another node: verifies the published proof of a random workload on it. Returns the result as an event for the node's
+ * reputation; undefined if there is no proof, or if the node's key is unknown.
+ */
+export function sampleProof(parts: ProofSampleOptions): { nodeId: string; deed: Deed } | undefined {
+  const proven = parts.list().filter(({ isSelf, isLive, workload }) =>
+    !isSelf && isLive && workload.proof !== undefined
+  );
+  if (proven.length === 0) return undefined;
+  const { nodeId, workload } = proven[parts.random(proven.length)];
+  const claim = parts.claimOf(nodeId);
+  if (claim === undefined) return undefined;
+  const verdict = verifyMessage(workload.proof!, { claim, workload: workload.id });
+  return { nodeId, deed: "reason" in verdict ? "proof-invalid" : "proof-valid" };
 }

@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { create, equals, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { WorkloadProofSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { WorkloadProofSchema, WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
+import type { ListedCopy } from "../cluster/core/reads.ts";
 import { signBody } from "./entry.ts";
-import { bodyOfMessage, proofMessage, verifyMessage } from "./message.ts";
+import { bodyOfMessage, proofMessage, sampleProof, verifyMessage } from "./message.ts";
 import { firstBody, followingBody } from "./testing.ts";
 
 const identity = memoryIdentity();
@@ -88,4 +89,31 @@ Deno.test("a proof signed before a key rotation verifies", async () => {
   assert(
     "body" in verifyMessage(proofMessage(signBody(firstBody(node.nodeId), node)), { claim: node, workload }),
   );
+});
+
+const identity = memoryIdentity();
+const genuine = proofMessage(signBody(firstBody(identity.nodeId), identity));
+
+function sample(proof: typeof genuine | undefined, init: Partial<ListedCopy> = {}, claim = true) {
+  const workload = create(WorkloadStateSchema, { id: "00000000000a", proof });
+  const copy = { nodeId: identity.nodeId, nodeName: "n2", isSelf: false, isLive: true, workload, ...init };
+  return sampleProof({
+    list: () => [copy],
+    claimOf: () => claim ? identity : undefined,
+    random: () => 0,
+  });
+}
+
+Deno.test("a sampled proof affects its node's reputation", () => {
+  assert.deepEqual(sample(genuine), { nodeId: identity.nodeId, deed: "proof-valid" });
+  const metrics = { ...genuine.metrics, cpu_us: `${genuine.metrics.cpu_us}0` };
+  const changed = create(WorkloadProofSchema, { ...genuine, metrics });
+  assert.deepEqual(sample(changed), { nodeId: identity.nodeId, deed: "proof-invalid" });
+});
+
+Deno.test("own proofs and those of unknown nodes are not sampled", () => {
+  assert.equal(sample(genuine, { isSelf: true }), undefined);
+  assert.equal(sample(genuine, { isLive: false }), undefined);
+  assert.equal(sample(genuine, {}, false), undefined);
+  assert.equal(sample(undefined), undefined);
 });

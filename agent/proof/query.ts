@@ -5,13 +5,12 @@ import {
   type ProofVerification,
   ProofVerificationSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { IdentityClaim } from "../beacon/identity.ts";
-import { rotationText } from "../beacon/identity_rotation.ts";
+import { type IdentityClaim, rotationText } from "../beacon/identity.ts";
 import { encodeClusterMessage, unwrap } from "../rpc/cluster_messages.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
 import { hashOf } from "./entry.ts";
 import type { ProofObservation, ProofRecorder } from "./recorder.ts";
-import type { RemoteVerdict } from "./remote_log.ts";
+import type { RemoteVerdict } from "./export.ts";
 import type { ProofVerdict } from "./verifier.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 

@@ -4,9 +4,8 @@ import { ClusterEvent, ProofVerificationSchema } from "../../proto/gen/cluster/s
 import { memoryIdentity } from "../beacon/testing.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../rpc/cluster_messages.ts";
 import { peekLine } from "./entry.ts";
-import { exportText } from "./export.ts";
+import { exportText, verifyExport } from "./export.ts";
 import { MAX_CONCURRENT_QUERIES, ProofQueries, registryHash } from "./query.ts";
-import { verifyExport } from "./remote_log.ts";
 import { testLog } from "./testing.ts";
 import { verifyLines } from "./verifier.ts";
 

@@ -1,17 +1,16 @@
 import type { ContainerEngine, ContainerMetrics } from "../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { canonicalJson, type CanonicalValue } from "../../runtime/lib/json.ts";
+import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
-import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
+import type { WorkloadSpec } from "../spec/spec.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload, WorkloadEvent } from "../workloads/workload.ts";
-import type { ProofKind } from "./body.ts";
+import { nextBody, type ProofKind, type ProofTail, type RunInfo } from "./body.ts";
 import { hashOf, type ProofEntry, signBody } from "./entry.ts";
-import type { ProofLog } from "./log_file.ts";
-import type { ProofLogs } from "./log.ts";
+import type { ProofLog, ProofLogs } from "./log.ts";
 import { proofMessage } from "./message.ts";
-import { nextBody, type ProofTail, type RunInfo } from "./next_body.ts";
-import { specObject } from "./spec_object.ts";
 import { type ProofVerdict, type VerifierOptions, verifyInPortions } from "./verifier.ts";
 
 /** Maximum number of workloads whose resource usage is measured concurrently. */
@@ -371,4 +370,38 @@ function factsOf({ body }: ProofTail): RunInfo {
     memoryLimitBytes: body.memory_limit_bytes,
     pid: 0,
   };
+}
+
+/** Maximum length of a list's canonical JSON in {@linkcode specObject}; longer lists are replaced by their hash. */
+export const MAX_LIST_LENGTH = 8_192;
+
+/**
+ * Converts a spawn request to its representation in proof logs. Possible secrets are omitted: only the names of environment
+ * variables and the number of arguments are included. Omitted values are not hashed either, because a short secret can be
+ * brute-forced from its hash.
+ */
+export function specObject(spec: WorkloadSpec): Record<string, CanonicalValue> {
+  return {
+    args: spec.args.length,
+    env_keys: whole(spec.env.map((entry) => entry.split("=", 1)[0]).sort()),
+    image: spec.image,
+    labels: whole({ ...spec.labels }),
+    memory_bytes: spec.memoryBytes,
+    milli_cpus: spec.milliCpus,
+    name: spec.name ?? "",
+    pids_limit: spec.pidsLimit,
+    ports: spec.ports.map(({ hostPort, containerPort, isHttp2 }) =>
+      `${hostPort}:${containerPort}${isHttp2 ? "/h2c" : ""}`
+    ),
+    restart: { ...spec.restart },
+    runtime: { name: spec.runtime.name, options: { ...spec.runtime.options } },
+    shm_bytes: spec.shmBytes,
+    stdin: spec.stdin,
+    tty: spec.tty,
+  };
+}
+
+/** Returns the value, or its hash if its canonical JSON is longer than {@linkcode MAX_LIST_LENGTH}. */
+function whole(value: CanonicalValue): CanonicalValue {
+  return canonicalJson(value).length <= MAX_LIST_LENGTH ? value : { sha256: hashOf(value) };
 }

@@ -1,14 +1,23 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { canonicalJson } from "../../runtime/lib/json.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
+import { parseSpawn } from "../spec/mod.ts";
 import { drain, FakeClock, request, settle, startManager } from "../workloads/testing.ts";
 import type { ProofBody } from "./body.ts";
-import { peekLine } from "./entry.ts";
-import { MAX_CONCURRENT_PROOFS, type ProofObservation, ProofRecorder, TELL_DELAY_MS } from "./recorder.ts";
+import { hashOf, MAX_LINE_BYTES, peekLine } from "./entry.ts";
 import { ProofLogs } from "./log.ts";
 import { verifyMessage } from "./message.ts";
+import {
+  MAX_CONCURRENT_PROOFS,
+  MAX_LIST_LENGTH,
+  type ProofObservation,
+  ProofRecorder,
+  specObject,
+  TELL_DELAY_MS,
+} from "./recorder.ts";
 
 const INTERVAL_MS = 60_000;
 
@@ -403,3 +412,36 @@ Deno.test("workloads that ended during a disconnect from the events are recorded
     assert.equal((await node.recorder.verify(id)).result, "VALID");
     await node.stop();
   }));
+
+const parse = (fields: Parameters<typeof request>[0]) =>
+  specObject(parseSpawn(request(fields), { reservedPorts: new Set(), nodeName: "n1" }));
+
+Deno.test("the request in proofs omits arguments and values of the environment", () => {
+  const spec = parse({
+    env: ["B=secret", "A=hidden"],
+    args: ["--password=secret"],
+    labels: { team: "x" },
+    name: "web",
+  });
+  const text = canonicalJson(spec);
+  assert(!/secret|hidden/.test(text));
+  assert.deepEqual([spec.env_keys, spec.ports, spec.args, spec.labels], [["A", "B"], ["8080:80"], 1, {
+    team: "x",
+  }]);
+  assert.notEqual(
+    hashOf(spec),
+    hashOf(parse({ env: ["B=secret"], args: ["run"], labels: { team: "x" }, name: "web" })),
+  );
+});
+
+Deno.test("long lists in a proof's request are hashed", () => {
+  const keys = (length: number) => parse({ env: env(length) }).env_keys;
+  const env = (length: number) => Array.from({ length }, (_, i) => `${String(i).padStart(125, "0")}=1`);
+  const fitting = MAX_LIST_LENGTH / 128 - 1;
+  assert.deepEqual(keys(fitting), env(fitting).map((entry) => entry.slice(0, -2)));
+  assert.deepEqual(keys(fitting + 1), {
+    sha256: hashOf(env(fitting + 1).map((entry) => entry.slice(0, -2))),
+  });
+  const spec = parse({ env: env(1_000) });
+  assert(canonicalJson(spec).length < MAX_LINE_BYTES / 2);
+});

@@ -1,7 +1,11 @@
-import type { IdentityClaim } from "../beacon/identity.ts";
-import { isSameBytes, verifyClaim } from "../beacon/identity_rotation.ts";
-import { type CheckpointBody, type ProofBody, ZERO_HASH } from "./body.ts";
-import { contradiction, contradictionBetween } from "./consistency.ts";
+import { type IdentityClaim, isSameBytes, verifyClaim } from "../beacon/identity.ts";
+import {
+  type CheckpointBody,
+  contradiction,
+  contradictionBetween,
+  type ProofBody,
+  ZERO_HASH,
+} from "./body.ts";
 import { type ProofEntry, readLine } from "./entry.ts";
 
 /** Result of the verification of a proof log. */

@@ -1,9 +1,8 @@
 import assert from "node:assert/strict";
 import { memoryIdentity } from "../beacon/testing.ts";
 import { canonicalJson } from "../../runtime/lib/json.ts";
-import type { ProofBody } from "./body.ts";
-import { compact } from "./compact.ts";
-import { CPU_TOLERANCE_US } from "./consistency.ts";
+import { CPU_TOLERANCE_US, type ProofBody } from "./body.ts";
+import { compact } from "./log.ts";
 import { entryLine, foldHash, peekLine, type ProofEntry, signBody } from "./entry.ts";
 import { followingBody, testLog } from "./testing.ts";
 import { verifyLines } from "./verifier.ts";

@@ -1,6 +1,5 @@
-import { listenPlain, listenTls } from "../../runtime/deno/listeners.ts";
+import { listenPlain, listenTls, byServerName } from "../../runtime/deno/listeners.ts";
 import type { SocketOption } from "../../runtime/deno/no_delay.ts";
-import { byServerName } from "../../runtime/deno/server_names.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClientInfo, WorkerContext } from "./context.ts";
 import { classifyFirstBytes } from "./first_bytes.ts";

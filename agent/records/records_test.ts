@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { RecordSchema } from "../../proto/gen/hypercore/v1/record_pb.ts";
-import { recordAuthor } from "../beacon/record_signature.ts";
+import { recordAuthor } from "../beacon/signatures.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import { MAX_KEY_LENGTH, MAX_VALUE_BYTES } from "./core/limits.ts";
 import type { SignedRecord } from "./core/record.ts";

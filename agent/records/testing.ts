@@ -1,5 +1,5 @@
 import { silentLog } from "../../runtime/lib/log.ts";
-import { recordAuthor, verifyRecord } from "../beacon/record_signature.ts";
+import { recordAuthor, verifyRecord } from "../beacon/signatures.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { RecordDisk } from "./record_file.ts";
 import { RecordStore, type RecordStoreParts } from "./records.ts";

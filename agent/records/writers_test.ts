@@ -4,7 +4,7 @@ import { createClient, createRouterTransport } from "@connectrpc/connect";
 import { systemRandom } from "../../gossip/mod.ts";
 import { RecordSchema, RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { recordAuthor } from "../beacon/record_signature.ts";
+import { recordAuthor } from "../beacon/signatures.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import { recordMessage } from "./record_message.ts";
 import { recordService, RecordSync } from "./record_sync.ts";

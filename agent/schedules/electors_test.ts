@@ -1,8 +1,7 @@
 import assert from "node:assert/strict";
 import type { NodeSummary } from "../cluster/core/reads.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { Electors, type ElectorsOptions, MAX_ELECTORS } from "./electors.ts";
-import { RunVotes } from "./run_votes.ts";
+import { Electors, type ElectorsOptions, MAX_ELECTORS, RunVotes } from "./electors.ts";
 
 /** Creates the electors of `count` members that reach each other, except for the `dead` first ones. */
 async function cluster(dir: string, { count, dead = 0 }: { count: number; dead?: number }) {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { CronTimes } from "./cron_times.ts";
-import { decideRun, START_WINDOW_MS, TAKEOVER_MS } from "./due_run.ts";
-import { MAX_CLOCK_AHEAD_MS, MAX_VOTES, RunVotes } from "./run_votes.ts";
+import { decideRun, START_WINDOW_MS, TAKEOVER_MS } from "./scheduler.ts";
+import { MAX_CLOCK_AHEAD_MS, MAX_VOTES, RunVotes } from "./electors.ts";
 
 const ms = (text: string) => Date.parse(text);
 

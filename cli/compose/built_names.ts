@@ -1,5 +1,5 @@
 import { builtImage } from "../../agent/images/built_images.ts";
-import { parseImageName } from "../../agent/policy/image_pattern.ts";
+import { parseImageName } from "../../agent/policy/pattern.ts";
 import type { ReadService } from "./dependencies.ts";
 import { entryOf } from "./value.ts";
 

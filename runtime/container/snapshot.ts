@@ -3,7 +3,7 @@ import { DEFAULT_CALL_TIMEOUT_MS, inLease } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import { prepareWithRetry } from "../containerd/retry_snapshot.ts";
 import { untilDone } from "../containerd/until_done.ts";
-import { layerDirectory, syncLayerName } from "../image/layer_directory.ts";
+import { layerDirectory, syncLayerName } from "../image/unpack.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { isDirectory } from "../lib/files.ts";
 import { type EngineContext, snapshotKey } from "./context.ts";

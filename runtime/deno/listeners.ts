@@ -1,5 +1,5 @@
-import { openCLibrary } from "./c_library.ts";
 import { reasonOf } from "../lib/errors.ts";
+import { openCLibrary } from "./c_library.ts";
 
 /** Constants of `setsockopt(2)` on Linux. */
 const SOL_SOCKET = 1, SO_REUSEADDR = 2, SO_TYPE = 3, SO_KEEPALIVE = 9, SO_ACCEPTCONN = 30;
@@ -155,4 +155,28 @@ function isListener(
 /** Encodes a C `int`. */
 function bytesOf(value: number): Uint8Array<ArrayBuffer> {
   return new Uint8Array(new Int32Array([value]).buffer);
+}
+
+/** A certificate chain and its private key, PEM. */
+export interface KeyPair {
+  cert: string;
+  key: string;
+}
+
+/** Subset of Deno's internal API. `resolverSymbol` is the key of a listener option: the callback that selects the certificate. */
+interface Internals {
+  resolverSymbol: symbol;
+}
+
+/**
+ * Returns key options for `Deno.listenTls` that select the certificate by the server name that the client sends (SNI). `select`
+ * receives this name, or an empty string without SNI. If `select` throws, the handshake fails. Deno 2.9 calls `select` once per
+ * name and caches the result or failure as long as the listener exists.
+ *
+ * Replace when `Deno.listenTls` has a public option for this.
+ */
+export function byServerName(select: (name: string) => KeyPair): Deno.TlsCertifiedKeyPem {
+  const deno = Deno as unknown as Record<symbol, Internals> & { internal: symbol };
+  const { resolverSymbol } = deno[deno.internal];
+  return { cert: {}, key: {}, [resolverSymbol]: select } as unknown as Deno.TlsCertifiedKeyPem;
 }

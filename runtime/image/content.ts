@@ -9,10 +9,8 @@ import { type ContainerdClient, inLease, NO_TIMEOUT } from "../containerd/client
 import { isNotFound } from "../containerd/errors.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { exists } from "../lib/files.ts";
-import { BackgroundFlush } from "./background_flush.ts";
-import { ingestFile } from "./ingest_file.ts";
+import { ingestFile, keepIfIntact } from "./content_files.ts";
 import type { Wait } from "./retry.ts";
-import { keepIfIntact } from "./content_files.ts";
 
 /** Size of each write to containerd's content store, bytes; containerd accepts messages up to 16 MiB. */
 const WRITE_BYTES = 1 << 20;
@@ -365,4 +363,46 @@ async function abandon(client: ContainerdClient, ref: string, because: unknown):
 function isLocked(error: unknown): boolean {
   for (let e = error; e instanceof Error; e = e.cause) if (/\blocked\b/.test(e.message)) return true;
   return false;
+}
+
+/** Number of written bytes after which a flush starts. */
+const FLUSH_BYTES = 8 << 20;
+
+/**
+ * Flushes a file's data to the disk in the background, while more data arrives. Otherwise containerd would flush all data when it
+ * commits the blob, which would delay the pull. Disposal waits for a pending flush and closes the file.
+ */
+export class BackgroundFlush implements AsyncDisposable {
+  readonly #file: Deno.FsFile;
+  #bytes = 0;
+  #flushing?: Promise<void>;
+  #failure: unknown;
+
+  /** `file` must not be the handle that writes the data, because operations on the same handle wait for each other. */
+  constructor(file: Deno.FsFile) {
+    this.#file = file;
+  }
+
+  written(bytes: number): void {
+    this.#bytes += bytes;
+    if (this.#bytes < FLUSH_BYTES || this.#flushing !== undefined) return;
+    this.#bytes = 0;
+    this.#flushing = this.#file.syncData().catch((error) => {
+      this.#failure ??= error;
+    }).finally(() => this.#flushing = undefined);
+  }
+
+  /**
+   * Waits for a pending flush. Throws if any flush has failed. The kernel reports such an error only once, so containerd would not
+   * notice it.
+   */
+  async finish(): Promise<void> {
+    await this.#flushing;
+    if (this.#failure !== undefined) throw this.#failure;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#flushing;
+    this.#file.close();
+  }
 }

@@ -1,7 +1,6 @@
 import { createHash } from "node:crypto";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { ignoreMissing, syncDirectory } from "../lib/files.ts";
-import { contentRoot } from "./content_root.ts";
 
 /** Number of bytes per read from a blob's file. */
 const READ_BYTES = 1 << 20;
@@ -56,4 +55,36 @@ export async function removeNamelessIngests(client: ContainerdClient, signal?: A
 async function visibleRoot(client: ContainerdClient, signal?: AbortSignal): Promise<string | undefined> {
   const root = await contentRoot(client, signal);
   return root !== undefined && await Deno.stat(root).then(() => true, () => false) ? root : undefined;
+}
+
+/**
+ * Returns the directory of containerd's content store, or undefined if containerd does not report it. The directory may be
+ * inaccessible to this process.
+ */
+export async function contentRoot(
+  client: ContainerdClient,
+  signal?: AbortSignal,
+): Promise<string | undefined> {
+  const filters = ["type==io.containerd.content.v1"];
+  const { plugins } = await client.introspection.plugins({ filters }, { signal });
+  return plugins.find(({ exports }) => exports.root !== undefined)?.exports.root;
+}
+
+/**
+ * Returns the path of an ingest's temporary file, which containerd renames on commit. Returns undefined if there is no ingest with
+ * this key, or if containerd's directory is not accessible.
+ */
+export async function ingestFile(client: ContainerdClient, key: string): Promise<string | undefined> {
+  const root = await contentRoot(client);
+  try {
+    for await (const { name } of Deno.readDir(`${root}/ingest`)) {
+      const dir = `${root}/ingest/${name}`;
+      // The file contains NAMESPACE/NUMBER/KEY. Reading it fails if the ingest ends in the meantime.
+      const [namespace, , ...rest] = (await Deno.readTextFile(`${dir}/ref`).catch(() => "")).split("/");
+      if (namespace === client.namespace && rest.join("/") === key) return `${dir}/data`;
+    }
+  } catch (error) {
+    if (!(error instanceof Deno.errors.NotFound)) throw error;
+  }
+  return undefined;
 }

@@ -6,18 +6,17 @@
 
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import type { Image as ImageRecord } from "../../proto/gen/containerd/services/images/v1/images_pb.ts";
-import { KeyedLock } from "../lib/locks.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { KeyedLock } from "../lib/locks.ts";
 import type { Credentials, CredentialStore } from "./auth.ts";
 import { addLabels, hasContent, readContent } from "./content.ts";
-import type { MakeRoom } from "./disk_space.ts";
-import { Downloads } from "./downloads.ts";
-import { SingleFlight } from "./single_flight.ts";
+import { removeNamelessIngests } from "./content_files.ts";
+import { type MakeRoom, type PullContext, pullImage } from "./pull.ts";
+import { Downloads, LocalBlobs } from "./local_blobs.ts";
 import { endLeftLeases, withLease } from "./lease.ts";
 import { loadArchive } from "./load.ts";
-import { LocalBlobs } from "./local_blobs.ts";
 import {
   chainIds,
   type ConfigFile,
@@ -28,21 +27,22 @@ import {
   MAX_CONFIG_BYTES,
   MAX_MANIFEST_BYTES,
 } from "./manifest.ts";
-import type { ImageMembers } from "./members.ts";
-import type { Image, PullProgress, SignatureRule, StoredImage } from "./types.ts";
+import type { Image, ImageMembers, PullProgress, SignatureRule, StoredImage } from "./types.ts";
 import { hostPlatform, type Platform, platformName } from "./platform.ts";
-import { type PullContext, pullImage } from "./pull.ts";
+import {
+  checkConfig,
+  layersToUnpack,
+  recordsOfVersion,
+  removeUnusedImages,
+  type RemoveUnusedOptions,
+} from "./records.ts";
 import { parseReference, type Reference, repositoryOf } from "./reference.ts";
-import { checkConfig, layersToUnpack } from "./records.ts";
-import { RecentImages } from "./recent_images.ts";
 import { RegistryClient } from "./registry.ts";
 import { type Wait, waitMs } from "./retry.ts";
 import { saveImage } from "./save.ts";
 import { selectImage } from "./select.ts";
+import { SingleFlight } from "../lib/async.ts";
 import { findLayer, unpackLayer } from "./unpack.ts";
-import { removeUnusedImages, type RemoveUnusedOptions } from "./unused_images.ts";
-import { recordsOfVersion } from "./versions.ts";
-import { removeNamelessIngests } from "./content_files.ts";
 
 export { type Credentials, type CredentialStore, dockerConfigCredentials } from "./auth.ts";
 export type { LocalBlobs, OpenBlob } from "./local_blobs.ts";
@@ -437,4 +437,24 @@ export class ImageStore implements AsyncDisposable {
 
 function notHere(name: string, cause?: unknown): RuntimeError {
   return new RuntimeError("not-found", `Cannot find image "${name}": it is not on this node`, { cause });
+}
+
+/** Maximum number of images in a {@linkcode RecentImages}. */
+export const MAX_RECENT_IMAGES = 64;
+
+/** Cache of unpacked images by digest. Avoids reading an image's manifest for each new container. */
+export class RecentImages<I extends { digest: string }> {
+  readonly #images = new Map<string, I>();
+
+  get(digest: string): I | undefined {
+    return this.#images.get(digest);
+  }
+
+  /** Adds an image. Beyond {@linkcode MAX_RECENT_IMAGES}, evicts the least recently added one. */
+  add(image: I): void {
+    this.#images.delete(image.digest);
+    this.#images.set(image.digest, image);
+    const [oldest] = this.#images.keys();
+    if (this.#images.size > MAX_RECENT_IMAGES) this.#images.delete(oldest);
+  }
 }

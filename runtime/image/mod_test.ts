@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { MAX_RECENT_IMAGES, RecentImages } from "./recent_images.ts";
+import { MAX_RECENT_IMAGES, RecentImages } from "./mod.ts";
 
 Deno.test("rule 8: the number of remembered images is limited; the oldest are evicted", () => {
   const images = new RecentImages<{ digest: string }>();

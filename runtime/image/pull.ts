@@ -1,20 +1,27 @@
-import { type KeyedLock, Semaphore } from "../lib/locks.ts";
+import { createHash } from "node:crypto";
+import { statfs } from "node:fs/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
+import { formatSize } from "../disk_level.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { addLabels, ingest, ingestKey, readContent } from "./content.ts";
-import type { Downloads } from "./downloads.ts";
-import { ImageSource } from "./image_source.ts";
+import { type KeyedLock, Semaphore } from "../lib/locks.ts";
+import { addLabels, hasContent, ingest, ingestKey, readContent } from "./content.ts";
+import { contentRoot } from "./content_files.ts";
+import type { Downloads } from "./local_blobs.ts";
+import type { Endpoint } from "./endpoints.ts";
 import { withLease } from "./lease.ts";
-import type { ImageMembers } from "./members.ts";
-import { type Descriptor, MAX_CONFIG_BYTES } from "./manifest.ts";
-import type { PullProgress } from "./types.ts";
+import {
+  type Descriptor,
+  type Document,
+  manifestType,
+  MAX_CONFIG_BYTES,
+  MAX_MANIFEST_BYTES,
+} from "./manifest.ts";
+import type { ImageMembers, MemberBlobs, PullProgress } from "./types.ts";
 import type { Platform } from "./platform.ts";
-import { BlobProgress } from "./progress.ts";
-import type { Reference } from "./reference.ts";
 import { checkConfig, type ImageToRegister, layersToUnpack, registerImage } from "./records.ts";
+import { type Reference, repositoryOf } from "./reference.ts";
 import type { RegistryClient } from "./registry.ts";
 import type { Wait } from "./retry.ts";
-import { type MakeRoom, requireRoom } from "./disk_space.ts";
 import { type SelectedImage, selectImage } from "./select.ts";
 import { type UnpackContext, unpackLayer } from "./unpack.ts";
 
@@ -214,4 +221,247 @@ class Pull {
 /** Returns a promise that rejects if `promise` rejects, and otherwise stays pending. */
 function rejectionOf(promise: Promise<unknown>): Promise<never> {
   return new Promise((_, reject) => promise.catch(reject));
+}
+
+/** Dependencies of {@linkcode ImageSource}. */
+export interface ImageSourceOptions {
+  registry: RegistryClient;
+  members?: ImageMembers;
+}
+
+/** Reads the content of an image during a pull, from other nodes if they have it, otherwise from its registry. */
+export class ImageSource {
+  readonly #parts: ImageSourceOptions;
+  readonly #image: { reference: Reference; signal: AbortSignal };
+  /** Digests of the blobs that were read at least partially from another node. */
+  readonly #fromMembers = new Set<string>();
+  #members: MemberBlobs | undefined;
+  /** Registry endpoint that returned the most recently read manifest or index. */
+  #endpoint: Endpoint | undefined;
+
+  constructor(parts: ImageSourceOptions, image: { reference: Reference; signal: AbortSignal }) {
+    this.#parts = parts;
+    this.#image = image;
+  }
+
+  /**
+   * Returns the manifest or index to which the reference refers. Tags are always resolved by the registry, and digests unless another
+   * node has the image in the same repository.
+   */
+  async top(): Promise<Document> {
+    const { reference: { digest, tag }, signal } = this.#image;
+    if (digest === undefined) return await this.#fromRegistry(tag!);
+    this.#members = await this.#parts.members?.find(digest, [digest], { isStarting: false, signal });
+    const repository = repositoryOf(this.#image.reference);
+    return await this.#documentOfMembers(digest, repository) ?? await this.#fromRegistry(digest);
+  }
+
+  /** Returns a manifest or index by its digest. */
+  async document(digest: string): Promise<Document> {
+    return await this.#documentOfMembers(digest) ?? await this.#fromRegistry(digest);
+  }
+
+  /** Finds other nodes that can provide blobs of the image. `top` is the digest of the image's index or manifest. */
+  async findBlobs(top: string, digests: readonly string[]): Promise<void> {
+    const { signal } = this.#image;
+    this.#members = await this.#parts.members?.find(top, digests, { isStarting: true, signal });
+  }
+
+  /**
+   * Streams a blob from `offset` to its end, without verifying the data. Reads as much as possible from other nodes, and the rest
+   * from the registry. With `fromRegistry`, uses only the registry. If the registry fails after other nodes have sent data, tries
+   * these nodes again, because they may only have been busy.
+   */
+  async *blob(
+    descriptor: Descriptor,
+    { offset, fromRegistry }: { offset: number; fromRegistry: boolean },
+  ): AsyncIterable<Uint8Array> {
+    const { digest, size } = descriptor;
+    const { signal } = this.#image;
+    let position = offset;
+    for (let start = position;; start = position) {
+      const members = fromRegistry ? undefined : this.#members;
+      for await (const chunk of members?.read(digest, { offset: position, endBytes: size, signal }) ?? []) {
+        this.#fromMembers.add(digest);
+        position += chunk.length;
+        yield chunk;
+      }
+      if (position === size) return;
+      const hasProgress = position > start;
+      try {
+        for await (const chunk of this.#blobOfRegistry(descriptor, position)) {
+          position += chunk.length;
+          yield chunk;
+        }
+        return;
+      } catch (error) {
+        if (signal.aborted || !hasProgress) throw error;
+      }
+    }
+  }
+
+  async *#blobOfRegistry(descriptor: Descriptor, offset: number): AsyncIterable<Uint8Array> {
+    const { reference, signal } = this.#image;
+    const endpoint = this.#endpoint ?? await this.#findEndpoint();
+    yield* this.#parts.registry.blob(reference, descriptor, { endpoint, offset, signal });
+  }
+
+  /** Reports whether a blob was read at least partially from another node. */
+  isFromMembers(digest: string): boolean {
+    return this.#fromMembers.has(digest);
+  }
+
+  async #documentOfMembers(digest: string, repository?: string): Promise<Document | undefined> {
+    const { reference: { name }, signal } = this.#image;
+    const chunks: BlobPart[] = [];
+    const hash = createHash("sha256");
+    // The size is unknown, so the document is complete once its hash matches the digest.
+    const range = { offset: 0, endBytes: MAX_MANIFEST_BYTES, repository, signal };
+    for await (const chunk of this.#members?.read(digest, range) ?? []) {
+      chunks.push(chunk as Uint8Array<ArrayBuffer>);
+      if (`sha256:${hash.update(chunk).copy().digest("hex")}` !== digest) continue;
+      const bytes = new Uint8Array(await new Blob(chunks).arrayBuffer());
+      return { bytes, digest, mediaType: manifestType(bytes, "", name) };
+    }
+    return undefined;
+  }
+
+  async #fromRegistry(target: string): Promise<Document> {
+    const { reference, signal } = this.#image;
+    const endpoint = this.#endpoint;
+    const document = await this.#parts.registry.manifest(reference, target, { endpoint, signal });
+    this.#endpoint = document.endpoint;
+    return document;
+  }
+
+  /** Returns an endpoint (the registry or a mirror) that has the image. */
+  async #findEndpoint(): Promise<Endpoint> {
+    const { digest, tag } = this.#image.reference;
+    await this.#fromRegistry(digest ?? tag!);
+    return this.#endpoint!;
+  }
+}
+
+/** Minimum interval between progress reports of a blob, milliseconds. */
+const REPORT_INTERVAL_MS = 100;
+const RATE_WINDOW_MS = 1_000;
+
+/**
+ * Reports the progress of a blob: every change of status, and the received bytes at most ten times per
+ * second.
+ */
+export class BlobProgress {
+  #bytes = 0;
+  #status: PullProgress["status"] = "waiting";
+  #reportedAtMs = -Infinity;
+  #windowStartMs: number;
+  #windowBytes = 0;
+  #rate = 0;
+
+  constructor(
+    readonly digest: string,
+    readonly totalBytes: number,
+    readonly options: { report?: (progress: PullProgress) => void; now: () => number },
+  ) {
+    this.#windowStartMs = options.now();
+    this.#report();
+  }
+
+  /**
+   * Sets the number of received bytes. Set `isEarlier` if an earlier, interrupted pull received them, so that they do not count
+   * toward the rate.
+   */
+  bytes(bytes: number, options: { isEarlier?: boolean } = {}): void {
+    const nowMs = this.options.now();
+    if (!options.isEarlier) this.#windowBytes += bytes - this.#bytes;
+    this.#bytes = bytes;
+    const elapsedMs = nowMs - this.#windowStartMs;
+    if (elapsedMs >= RATE_WINDOW_MS) {
+      this.#rate = Math.round(this.#windowBytes * 1000 / elapsedMs);
+      this.#windowStartMs = nowMs;
+      this.#windowBytes = 0;
+    }
+    if (nowMs - this.#reportedAtMs >= REPORT_INTERVAL_MS) this.#report();
+  }
+
+  status(status: PullProgress["status"]): void {
+    if (status === this.#status) return;
+    this.#status = status;
+    if (status !== "waiting" && status !== "downloading") this.#bytes = this.totalBytes;
+    this.#report();
+  }
+
+  #report(): void {
+    this.#reportedAtMs = this.options.now();
+    this.options.report?.({
+      digest: this.digest,
+      status: this.#status,
+      bytes: this.#bytes,
+      totalBytes: this.totalBytes,
+      bytesPerSecond: this.#status === "downloading" ? this.#rate : 0,
+    });
+  }
+}
+
+/** Maximum size of a layer, bytes; more than any known registry accepts. */
+export const MAX_LAYER_BYTES = 128 * 2 ** 30;
+
+/** Tries to free disk space until this number of bytes is available. Does not throw if that is impossible. */
+export type MakeRoom = (bytes: number) => Promise<void>;
+
+/**
+ * Checks the sizes of an image's blobs before their download. Throws `invalid` for an implausible layer size, and `exhausted` if
+ * the disk of containerd's content store has no space for the missing blobs, even after `makeRoom`.
+ */
+export async function requireRoom(
+  client: ContainerdClient,
+  blobs: readonly Descriptor[],
+  options: { image: string; makeRoom?: MakeRoom; signal?: AbortSignal },
+): Promise<void> {
+  const { image, makeRoom, signal } = options;
+  const tooLarge = blobs.find(({ size }) => size > MAX_LAYER_BYTES);
+  if (tooLarge !== undefined) {
+    throw new RuntimeError(
+      "invalid",
+      `Cannot pull image "${image}": layer ${tooLarge.digest} has ${formatSize(tooLarge.size)}, and ${
+        formatSize(MAX_LAYER_BYTES)
+      } are the most`,
+    );
+  }
+  let freeBytes = await freeContentBytes(client, signal);
+  if (freeBytes === undefined || totalOf(blobs) <= freeBytes) return;
+  const missing: Descriptor[] = [];
+  for (const blob of blobs) if (!await hasContent(client, blob.digest, signal)) missing.push(blob);
+  if (totalOf(missing) <= freeBytes) return;
+  await makeRoom?.(totalOf(missing));
+  freeBytes = await freeContentBytes(client, signal) ?? 0;
+  if (totalOf(missing) <= freeBytes) return;
+  throw new RuntimeError(
+    "exhausted",
+    `Cannot pull image "${image}": it takes ${formatSize(totalOf(missing))}, and the disk has ${
+      formatSize(freeBytes)
+    } free`,
+  );
+}
+
+/**
+ * Returns the free disk space of the content store, in bytes. Returns undefined if its directory is not accessible, for example
+ * because containerd runs in a container.
+ */
+async function freeContentBytes(
+  client: ContainerdClient,
+  signal: AbortSignal | undefined,
+): Promise<number | undefined> {
+  const root = await contentRoot(client, signal);
+  if (root === undefined) return undefined;
+  try {
+    const { bavail, bsize } = await statfs(root);
+    return bavail * bsize;
+  } catch {
+    return undefined;
+  }
+}
+
+function totalOf(blobs: readonly Descriptor[]): number {
+  return blobs.reduce((sum, { size }) => sum + size, 0);
 }

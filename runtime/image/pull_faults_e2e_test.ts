@@ -3,7 +3,7 @@ import { statfs } from "node:fs/promises";
 import { startFaultRegistry } from "../../tests/support/fault_registry.ts";
 import { buildImage, withManifest } from "../../tests/support/images.ts";
 import { randomBytes } from "../../tests/support/random.ts";
-import { MAX_LAYER_BYTES } from "./disk_space.ts";
+import { MAX_LAYER_BYTES } from "./pull.ts";
 import { ImageBench, must, refusal, SNAPSHOTTER } from "./testing.ts";
 
 const LARGE_LAYER_BYTES = 300 << 20;

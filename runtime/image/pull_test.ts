@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { PullProgress } from "./types.ts";
-import { BlobProgress } from "./progress.ts";
+import { BlobProgress } from "./pull.ts";
 
 Deno.test("progress reports each status, and bytes at most ten times per second", () => {
   let nowMs = 0;

@@ -1,8 +1,14 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
-import type { ImageSchema } from "../../proto/gen/containerd/services/images/v1/images_pb.ts";
-import type { ContainerdClient } from "../containerd/client.ts";
+import { timestampMs } from "@bufbuild/protobuf/wkt";
+import type {
+  Image as ImageRecord,
+  ImageSchema,
+} from "../../proto/gen/containerd/services/images/v1/images_pb.ts";
+import { type ContainerdClient, NO_TIMEOUT } from "../containerd/client.ts";
+import { ignoreNotFound } from "../containerd/errors.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ingest, ingestKey } from "./content.ts";
+import { syncBlobNames } from "./content_files.ts";
 import {
   chainIds,
   type ConfigFile,
@@ -12,12 +18,11 @@ import {
   parseConfig,
 } from "./manifest.ts";
 import { isSameArchitecture, type Platform } from "./platform.ts";
-import { requireSuitable, type SelectedImage } from "./select.ts";
-import { parseReference } from "./reference.ts";
-import type { LayerToUnpack } from "./unpack.ts";
-import { ORIGIN_LABEL } from "./unused_images.ts";
+import { isInRepository, parseReference } from "./reference.ts";
 import type { Wait } from "./retry.ts";
-import { syncBlobNames } from "./content_files.ts";
+import { requireSuitable, type SelectedImage } from "./select.ts";
+import type { StoredImage } from "./types.ts";
+import type { LayerToUnpack } from "./unpack.ts";
 
 /**
  * Parses an image configuration and checks it against its manifest and this machine. Throws `invalid` for a malformed
@@ -154,4 +159,80 @@ function manifestLabels(manifest: Manifest): Record<string, string> {
     ["containerd.io/gc.ref.content.config", manifest.config.digest],
     ...manifest.layers.map((layer: Descriptor, i) => [`containerd.io/gc.ref.content.l.${i}`, layer.digest]),
   ]);
+}
+
+/**
+ * Returns containerd's records of the images with this digest in a repository, such as `docker.io/library/nginx`. Those of other
+ * repositories do not count: digests are no secrets, so anyone could run a private image under a name that is permitted.
+ */
+export async function recordsOfVersion(
+  client: ContainerdClient,
+  { repository, digest, signal }: { repository: string; digest: string; signal?: AbortSignal },
+): Promise<ImageRecord[]> {
+  const filters = [`target.digest==${JSON.stringify(digest)}`];
+  const { images } = await client.images.list({ filters }, { signal });
+  return images.filter(({ name }) => isInRepository(name, repository));
+}
+
+/**
+ * Label of the images that {@linkcode removeUnusedImages} may delete: `pulled` from a registry, or a version of a loaded image that
+ * a later one has `replaced`. Loaded images and those of other containerd clients have no such label, because no registry may have
+ * them.
+ */
+export const ORIGIN_LABEL = "hypercore.engine/origin";
+/** Minimum time since the last use of an image before it is deleted, milliseconds. */
+export const KEPT_IMAGE_MS = 2 * 3_600_000;
+
+/** Options of {@linkcode removeUnusedImages}. */
+export interface RemoveUnusedOptions {
+  /** Reports whether an image must be kept. */
+  isNeeded: (image: StoredImage) => boolean;
+  /** Reports whether images must still be deleted. Called before each deletion. */
+  isFull: () => Promise<boolean>;
+  nowMs: number;
+  signal?: AbortSignal;
+}
+
+/**
+ * Deletes images that are not needed, the least recently used first, as long as the disk is full. Keeps images that were used in
+ * the last {@linkcode KEPT_IMAGE_MS}. Returns the names of the deleted images.
+ *
+ * The last use of an image is the time of its record's last update, so it survives a restart of the agent. Therefore this function
+ * updates the records of all needed images. It must be called regularly, even if the disk is not full.
+ */
+export async function removeUnusedImages(
+  client: ContainerdClient,
+  { isNeeded, isFull, nowMs, signal }: RemoveUnusedOptions,
+): Promise<string[]> {
+  const list = async () => {
+    const filters = [`labels."${ORIGIN_LABEL}"`];
+    return (await client.images.list({ filters }, { signal })).images;
+  };
+  const isInUse = (image: ImageRecord) => isNeeded(stored(image));
+  for (const { name, target, labels } of (await list()).filter(isInUse)) {
+    const updateMask = { paths: [`labels.${ORIGIN_LABEL}`] };
+    await ignoreNotFound(client.images.update({ image: { name, target, labels }, updateMask }, { signal }));
+  }
+  const removed: string[] = [];
+  while (await isFull()) {
+    // Listed again each time, because a deletion can take long, and images can be used or replaced meanwhile.
+    const unused = (await list()).filter((image) =>
+      nowMs - usedAtMs(image) > KEPT_IMAGE_MS && !isInUse(image)
+    );
+    const [oldest] = unused.sort((a, b) => usedAtMs(a) - usedAtMs(b));
+    if (oldest === undefined) break;
+    // Waits for the garbage collection, which frees the disk space.
+    const request = { name: oldest.name, sync: true };
+    await ignoreNotFound(client.images.delete(request, { signal, timeoutMs: NO_TIMEOUT }));
+    removed.push(oldest.name);
+  }
+  return removed;
+}
+
+function stored({ name, target, labels }: ImageRecord): StoredImage {
+  return { name, digest: target!.digest, isPulled: labels[ORIGIN_LABEL] === "pulled" };
+}
+
+function usedAtMs({ updatedAt }: ImageRecord): number {
+  return updatedAt === undefined ? 0 : timestampMs(updatedAt);
 }

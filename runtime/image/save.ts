@@ -15,7 +15,7 @@ import {
   parseIndex,
   parseManifest,
 } from "./manifest.ts";
-import type { ImageMembers } from "./members.ts";
+import type { ImageMembers } from "./types.ts";
 import { MAX_INDEX_DEPTH } from "./select.ts";
 
 /** Dependencies of {@linkcode saveImage}. */

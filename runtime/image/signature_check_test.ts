@@ -10,8 +10,7 @@ import {
 } from "../../tests/support/signatures.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { parseReference } from "./reference.ts";
-import { checkSignatures } from "./signature_check.ts";
-import { MAX_SIGNATURE_BYTES, MAX_SIGNATURE_DOCUMENTS } from "./signature_search.ts";
+import { checkSignatures, MAX_SIGNATURE_BYTES, MAX_SIGNATURE_DOCUMENTS } from "./signature_check.ts";
 import { TestRegistryClient } from "./testing.ts";
 import type { SignatureResult } from "./types.ts";
 

@@ -4,7 +4,7 @@ import { startRegistry } from "../../tests/support/registry.ts";
 import { ImageBench } from "./testing.ts";
 import type { ImageStore } from "./mod.ts";
 import type { StoredImage } from "./types.ts";
-import { KEPT_IMAGE_MS } from "./unused_images.ts";
+import { KEPT_IMAGE_MS } from "./records.ts";
 
 const NAME = "docker.io/test/web:1";
 

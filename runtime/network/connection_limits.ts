@@ -1,4 +1,4 @@
-import type { VethLink } from "./chain.ts";
+import type { VethLink } from "./cni.ts";
 
 /**
  * Default maximum number of open connections of a container. Higher limits cost CPU time: once a container reaches its limit, the

@@ -1,6 +1,6 @@
-import { RuntimeError } from "../lib/errors.ts";
 import type { CommandRequest, RunCommand } from "../lib/command.ts";
-import { conntrack } from "./conntrack.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { MAX_LISTING_BYTES } from "./nft.ts";
 import type { Subnet } from "./subnet.ts";
 import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";
 
@@ -110,3 +110,19 @@ export function unmaskedFlows(listing: string): Set<string> {
 
 /** Matches a line of `conntrack -L`. Captures the protocol, the original source and the reply destination. */
 const FLOW = /^(udp|icmp|tcp) .*? src=(\S+) dst=.*? src=\S+ dst=(\S+) .*$/gm;
+
+const TIMEOUT_MS = 30_000;
+
+/**
+ * Runs `conntrack` and returns its output. Ignores the exit code, which is 1 if no connection matches. Returns an empty string if
+ * the program is not installed.
+ */
+export async function conntrack(run: RunCommand, args: readonly string[]): Promise<string> {
+  try {
+    const request = { program: "conntrack", args, timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_LISTING_BYTES };
+    return (await run(request)).stdout;
+  } catch (error) {
+    if (error instanceof RuntimeError && error.code === "precondition") return "";
+    throw error;
+  }
+}

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { BLIND_CHECK_MS, CheckSchedule, IDLE_CHECK_MS, MAX_PAUSE_MS } from "./check_schedule.ts";
+import { BLIND_CHECK_MS, CheckSchedule, IDLE_CHECK_MS, MAX_PAUSE_MS } from "./host_watch.ts";
 
 Deno.test("firewall rules are checked immediately after a change, otherwise rarely", () => {
   const schedule = new CheckSchedule(0, IDLE_CHECK_MS);

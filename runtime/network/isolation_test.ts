@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { GroupCommit } from "./group_commit.ts";
+import { GroupCommit } from "./isolation.ts";
 
 Deno.test("changes that arrive during a transaction are committed together", async () => {
   const transactions: string[] = [];

@@ -1,11 +1,11 @@
 import { RuntimeError } from "../lib/errors.ts";
-import type { VethLink } from "./chain.ts";
+import type { VethLink } from "./cni.ts";
 import type { RunCommand } from "../lib/command.ts";
 import { CONTAINER_INTERFACE } from "./interface_names.ts";
 import type { LinkEvent } from "./link_events.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import type { Subnet } from "./subnet.ts";
-import { vethSettings, type WriteSysctl } from "./sysctl.ts";
+import { vethSettings, type WriteSysctl } from "./routing.ts";
 import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";
 
 const TIMEOUT_MS = 30_000;

@@ -4,37 +4,43 @@
  * `host_watch.ts` restores what other programs remove of this.
  */
 
+import { type RunCommand, runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { KeyedLock, Semaphore, SharedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import {
+  type CniCall,
+  CniDriver,
+  type CniResult,
+  inNetns,
   NETWORK_NAME,
   pluginChain,
   requiredPlugins,
   type VethLink,
   vethLink,
   withInterfaces,
-} from "./chain.ts";
-import { type CniCall, CniDriver, type CniResult, inNetns } from "./cni.ts";
-import { type RunCommand, runCommand } from "../lib/command.ts";
-import { conntrack } from "./conntrack.ts";
+} from "./cni.ts";
+import { conntrack, Forwarding } from "./forwarding.ts";
 import type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
-import { Forwarding } from "./forwarding.ts";
-import { checkId, isValidId } from "./guest_id.ts";
+import { HostWatch } from "./host_watch.ts";
 import { CONTAINER_INTERFACE } from "./interface_names.ts";
 import { Isolation } from "./isolation.ts";
-import { readLeases, removeEmptyLeases } from "./leases.ts";
+import {
+  completeLink,
+  isolatedContainer,
+  type NetworkRecord,
+  NetworkRecords,
+  readLeases,
+  removeEmptyLeases,
+} from "./records.ts";
 import { VethLinks } from "./links.ts";
 import { NetnsDriver } from "./netns.ts";
 import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
 import { RelayRoute } from "./relay_route.ts";
-import { completeLink, isolatedContainer, type NetworkRecord, NetworkRecords } from "./records.ts";
-import { Routing } from "./routing.ts";
+import { Routing, type WriteSysctl, writeSysctl } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
 import { parseSubnet, type Subnet } from "./subnet.ts";
-import { type WriteSysctl, writeSysctl } from "./sysctl.ts";
-import { HostWatch } from "./host_watch.ts";
 import { VIRTUAL_NETWORK, type VirtualAddresses } from "./virtual_addresses.ts";
 
 export type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
@@ -452,4 +458,15 @@ export class ContainerNetworks implements Network {
         signal: context.signal,
       });
   }
+}
+
+/** Reports whether a container id can be a file name, a namespace name and a CNI container id (specification 1.0.0, section 2). */
+export function isValidId(id: string): boolean {
+  return /^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/.test(id);
+}
+
+/** Throws `invalid` unless {@linkcode isValidId} accepts the id. */
+export function checkId(id: string): void {
+  if (isValidId(id)) return;
+  throw new RuntimeError("invalid", `Cannot use network id "${id.slice(0, 64)}": it is not a plain name`);
 }

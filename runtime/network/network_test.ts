@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../lib/errors.ts";
-import { pluginChain, vethLink } from "./chain.ts";
-import { CniDriver } from "./cni.ts";
+import { CniDriver, pluginChain, vethLink } from "./cni.ts";
 import { type CommandRequest, MAX_COMMAND_OUTPUT_BYTES, runCommand } from "../lib/command.ts";
 import { Nft } from "./nft.ts";
 import { parseListing, ruleset } from "./ruleset.ts";

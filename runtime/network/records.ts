@@ -1,9 +1,8 @@
-import { type VethLink, vethLink } from "./chain.ts";
-import type { CniResult } from "./cni.ts";
-import type { IsolatedContainer } from "./ruleset.ts";
-import type { NetworkRules } from "./rules.ts";
-import { IdRanges } from "../userns/id_ranges.ts";
 import { writeAtomically } from "../lib/files.ts";
+import { IdRanges } from "../userns/id_ranges.ts";
+import { type CniResult, type VethLink, vethLink } from "./cni.ts";
+import type { NetworkRules } from "./rules.ts";
+import type { IsolatedContainer } from "./ruleset.ts";
 
 /**
  * Persistent description of a container's network. After a restart, the agent uses it to restore the firewall rules or to remove
@@ -169,4 +168,43 @@ export async function fileNames(dir: string): Promise<string[]> {
     if (error instanceof Deno.errors.NotFound) return [];
     throw error;
   }
+}
+
+/** An address that the IPAM plugin host-local has assigned to a container. */
+export interface Lease {
+  id: string;
+  address: string;
+}
+
+/**
+ * Reads the leases of the IPAM plugin host-local for a network. Each lease is a file that is named after the address and contains
+ * the container id.
+ */
+export async function readLeases(dir: string): Promise<Lease[]> {
+  const leases: Lease[] = [];
+  for (const name of await fileNames(dir)) {
+    if (!/^\d+\.\d+\.\d+\.\d+$/.test(name)) continue;
+    try {
+      leases.push({ address: name, id: (await Deno.readTextFile(`${dir}/${name}`)).split(/\r?\n/, 1)[0] });
+    } catch (error) {
+      if (!(error instanceof Deno.errors.NotFound)) throw error;
+    }
+  }
+  return leases;
+}
+
+/**
+ * Removes leases whose content was lost in a power failure, which host-local would keep forever. Keeps the addresses in `used`, for
+ * which records still exist.
+ */
+export async function removeEmptyLeases(dir: string, used: readonly { address: string }[]): Promise<void> {
+  const find = async () =>
+    (await readLeases(dir)).filter(({ id, address }) =>
+      /^\0*$/.test(id) && !used.some((each) => each.address === address)
+    );
+  if ((await find()).length === 0) return;
+  // host-local holds this lock while it creates a lease, which is empty for a moment.
+  using lock = await Deno.open(`${dir}/lock`, { write: true, create: true });
+  if (!await lock.tryLock(true)) return;
+  for (const { address } of await find()) await Deno.remove(`${dir}/${address}`);
 }

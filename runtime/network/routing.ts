@@ -1,11 +1,10 @@
 import { existsSync } from "node:fs";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
-import type { Log } from "../lib/log.ts";
-import { writeAtomically } from "../lib/files.ts";
 import type { RunCommand } from "../lib/command.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { writeAtomically } from "../lib/files.ts";
+import type { Log } from "../lib/log.ts";
 import { INTERFACE_PREFIX } from "./interface_names.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
-import type { WriteSysctl } from "./sysctl.ts";
 
 const TIMEOUT_MS = 30_000;
 /** Names of the settings of the whole machine (`net.ipv4.ip_forward`) and of future interfaces, among those of the interfaces. */
@@ -106,4 +105,38 @@ export class Routing {
       all.filter(({ forwarding }) => forwarding === isOn).map((one) => one.interface);
     return { on: named(true), off: named(false) };
   }
+}
+
+/** Sets a kernel parameter (sysctl) in the caller's network namespace. Returns whether its value has changed. */
+export type WriteSysctl = (name: string, value: string) => Promise<boolean>;
+
+/**
+ * Writes `/proc/sys/net/<name>`. Skips settings that the kernel does not have, such as those of IPv6. Reads synchronously, because
+ * a read from /proc never blocks, and the detour through another thread takes five times the CPU time.
+ */
+export const writeSysctl: WriteSysctl = async (name, value) => {
+  const path = `/proc/sys/net/${name}`;
+  try {
+    if (Deno.readTextFileSync(path).trim() === value) return false;
+    await Deno.writeTextFile(path, value);
+    return true;
+  } catch (error) {
+    if (!(error instanceof Deno.errors.NotFound)) throw error;
+    return false;
+  }
+};
+
+/**
+ * Returns the kernel parameters for the host's end of a container's interface. They enable forwarding, disable IPv6 and ICMP
+ * redirects, and reject spoofed source addresses.
+ */
+export function vethSettings(hostInterface: string): [name: string, value: string][] {
+  return [
+    [`ipv6/conf/${hostInterface}/disable_ipv6`, "1"],
+    [`ipv6/conf/${hostInterface}/accept_ra`, "0"],
+    [`ipv4/conf/${hostInterface}/forwarding`, "1"],
+    [`ipv4/conf/${hostInterface}/rp_filter`, "1"],
+    [`ipv4/conf/${hostInterface}/accept_redirects`, "0"],
+    [`ipv4/conf/${hostInterface}/send_redirects`, "0"],
+  ];
 }

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { containerChains, parseChains, withoutChains } from "./container_rules.ts";
+import { containerChains, parseChains, withoutChains } from "./ruleset.ts";
 import { formatCidr, formatPorts, intersectCidr, intersectPorts, mergePorts, parseCidr } from "./rules.ts";
 
 Deno.test("networks are parsed, formatted and intersected", () => {

@@ -6,7 +6,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import type { Images } from "../../agent/images/images.ts";
-import type { RotatableIdentity } from "../../agent/beacon/identity_live.ts";
+import type { RotatableIdentity } from "../../agent/beacon/identity_file.ts";
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
 import type { AgentConfig, ClusterConfig } from "../../agent/config.ts";
 import { USER_EVENT_LIMIT } from "../../agent/cluster/serf_member.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
-import type { RotatableIdentity } from "../../agent/beacon/identity_live.ts";
+import type { RotatableIdentity } from "../../agent/beacon/identity_file.ts";
 import { KEYRING_FILE } from "../../agent/cluster/gossip_keys.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { openKeys } from "../../agent/node/node_keys.ts";

@@ -6,7 +6,7 @@ import {
   WorkloadStateSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type StateUpdate, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import type { RotatableIdentity } from "../../agent/beacon/identity_live.ts";
+import type { RotatableIdentity } from "../../agent/beacon/identity_file.ts";
 import { IdentitySigner } from "../../agent/beacon/signatures.ts";
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
 import { encodeFragments } from "../../agent/cluster/core/original_states.ts";

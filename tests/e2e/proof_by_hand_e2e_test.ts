@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
-import { compact } from "../../agent/proof/compact.ts";
+import { compact } from "../../agent/proof/log.ts";
 import { entryLine, peekLine, signBody } from "../../agent/proof/entry.ts";
 import { exportText } from "../../agent/proof/export.ts";
 import { followingBody, testLog } from "../../agent/proof/testing.ts";

@@ -1,5 +1,5 @@
 import { createClient, createRouterTransport } from "@connectrpc/connect";
-import { recordAuthor, verifyRecord } from "../../agent/beacon/record_signature.ts";
+import { recordAuthor, verifyRecord } from "../../agent/beacon/signatures.ts";
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
 import { recordService, RecordSync } from "../../agent/records/record_sync.ts";
 import { type LostRecord, type RecordTable } from "../../agent/records/core/table.ts";

@@ -1,5 +1,5 @@
 import { type CommandResult, type RunCommand, runCommand } from "../../runtime/lib/command.ts";
-import type { WriteSysctl } from "../../runtime/network/sysctl.ts";
+import type { WriteSysctl } from "../../runtime/network/routing.ts";
 
 const COMMAND_TIMEOUT_MS = 60_000;
 /**

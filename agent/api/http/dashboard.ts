@@ -3,7 +3,7 @@ import { createHash } from "node:crypto";
 import { promisify } from "node:util";
 import { gzip } from "node:zlib";
 import { type Context, Hono } from "hono";
-import { moduleUrl } from "../../../runtime/deno/module_url.ts";
+import { moduleUrl } from "../../../runtime/deno/modules.ts";
 import type { AccessRule } from "../access_table.ts";
 import { bearerOf, type GuardPolicy, type RequestFacts, requestOrigin } from "../guard.ts";
 import type { Principal } from "../principal.ts";

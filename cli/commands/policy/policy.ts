@@ -1,5 +1,5 @@
 import { PolicyParser } from "../../../agent/policy/parse.ts";
-import { PolicyError, problemText } from "../../../agent/policy/policy_error.ts";
+import { PolicyError, problemText } from "../../../agent/policy/policy.ts";
 import {
   type ExplainResponse,
   type NetworkGrant,

@@ -45,7 +45,7 @@ async function ask(options: IdentityOptions, io: Io, call: "show" | "rotate"): P
 async function readFile(options: IdentityOptions): Promise<Shown> {
   const path = await pathOf(options);
   const { readIdentity } = await import("../../../agent/beacon/identity_file.ts");
-  const { rotationText } = await import("../../../agent/beacon/identity_rotation.ts");
+  const { rotationText } = await import("../../../agent/beacon/identity.ts");
   try {
     const identity = await readIdentity(path);
     if (identity === undefined) throw new Error("there is none; the agent makes it when it first starts");

@@ -1,8 +1,7 @@
 import { Buffer } from "node:buffer";
 import { createPublicKey } from "node:crypto";
 import type { VerifyProofResponse } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
-import { PUBLIC_KEY_BYTES } from "../../../agent/beacon/identity.ts";
-import { fromBase64, isSameBytes, verifyClaim } from "../../../agent/beacon/identity_rotation.ts";
+import { fromBase64, isSameBytes, PUBLIC_KEY_BYTES, verifyClaim } from "../../../agent/beacon/identity.ts";
 import { MAX_EXPORT_BYTES, parseExport } from "../../../agent/proof/export.ts";
 import { verdictMessage } from "../../../agent/api/proof_service.ts";
 import { type ProofVerdict, verifyLines } from "../../../agent/proof/verifier.ts";

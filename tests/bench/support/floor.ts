@@ -2,8 +2,13 @@ import { create, fromBinary } from "@bufbuild/protobuf";
 import { AnySchema } from "@bufbuild/protobuf/wkt";
 import { OptionsSchema } from "../../../proto/gen/containerd/runc/v1/options_pb.ts";
 import type { ContainerdClient } from "../../../runtime/containerd/client.ts";
-import { CniDriver, type CniPlugin, type CniResult } from "../../../runtime/network/cni.ts";
-import { pluginChain, vethLink } from "../../../runtime/network/chain.ts";
+import {
+  CniDriver,
+  type CniPlugin,
+  type CniResult,
+  pluginChain,
+  vethLink,
+} from "../../../runtime/network/cni.ts";
 import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
 import { parseSubnet } from "../../../runtime/network/subnet.ts";
 
