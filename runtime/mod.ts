@@ -9,23 +9,26 @@ import type { EngineContext, Images } from "./container/context.ts";
 import { ContainerdEngine } from "./container/mod.ts";
 import { OwnDisks } from "./container/own_disks.ts";
 import { ProbeContainer, RuntimeCheck } from "./container/runtime_check.ts";
-import { ContainerdClient, type ContainerdInfo, ContainerdSupervisor } from "./containerd/mod.ts";
+import { ContainerdClient } from "./containerd/client.ts";
+import { type ContainerdInfo, ContainerdSupervisor } from "./containerd/mod.ts";
 import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import { TimeSlices } from "./deno/time_slices.ts";
 import type { ContainerEngine } from "./engine.ts";
 import { RamFiles } from "./files/ram_files.ts";
 import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
-import { ContainerIo, type LogLimits, resolveContainerUser } from "./io/mod.ts";
+import { resolveContainerUser } from "./io/container_user.ts";
+import type { LogLimits } from "./io/log_window.ts";
+import { ContainerIo } from "./io/mod.ts";
 import { allDone } from "./lib/async.ts";
 import type { Log } from "./lib/log.ts";
 import { ContainerNetworks, type ContainerNetworksOptions } from "./network/mod.ts";
 import { LayerFiles } from "./oci/layer_files.ts";
 import { HostSpecBuilder } from "./oci/mod.ts";
+import { UserNamespaces } from "./userns/mod.ts";
 import { MountCalls } from "./userns/mount_calls.ts";
-import { UserNamespaces } from "./userns/user_namespaces.ts";
 import { ContainerMounts } from "./volumes/container_mounts.ts";
 import { FolderMounts } from "./volumes/folder_mounts.ts";
-import { VOLUMES_DIR, VolumeStore } from "./volumes/volume_store.ts";
+import { VOLUMES_DIR, VolumeStore } from "./volumes/mod.ts";
 
 /** Options of {@linkcode openRuntime}. */
 export interface RuntimeOptions<I extends Images & AsyncDisposable> {

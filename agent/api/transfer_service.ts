@@ -4,7 +4,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isDirectory } from "../../runtime/lib/files.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
 import { requireRsync, sendFiles } from "../../runtime/volumes/rsync.ts";
-import { volumeSize } from "../../runtime/volumes/volume_size.ts";
+import { volumeSize } from "../../runtime/volumes/file_tools.ts";
 import type { Command } from "../beacon/signed_command.ts";
 import { callerOf, type PeerNetwork } from "../peer/mod.ts";
 import { listedName } from "../spec/replica_name.ts";

@@ -9,7 +9,7 @@ import {
   VolumeService,
 } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { volumeSize } from "../../runtime/volumes/volume_size.ts";
+import { volumeSize } from "../../runtime/volumes/file_tools.ts";
 import { isAnonymous, isOfSlot } from "../../runtime/volumes/names.ts";
 import { listBackups, type ListedBackup, type RepositoryNodes } from "../backups/repository_nodes.ts";
 import type { BackupRecords } from "../backups/backup_records.ts";

@@ -1,4 +1,4 @@
-import { hasVirtualization } from "../../runtime/catalog/catalog.ts";
+import { hasVirtualization } from "../../runtime/catalog/mod.ts";
 import { HOST_ARCHITECTURE } from "../../runtime/image/platform.ts";
 
 /** Properties of a machine from which its capabilities are derived. */

@@ -1,5 +1,5 @@
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import { VOLUMES_DIR, VolumeStore } from "../../runtime/volumes/volume_store.ts";
+import { VOLUMES_DIR, VolumeStore } from "../../runtime/volumes/mod.ts";
 import { BACKUPS_DIR, RepositoryStore } from "../backups/repository_store.ts";
 import { Restic } from "../backups/restic.ts";
 import { NodeBeacon } from "../beacon/node_beacon.ts";

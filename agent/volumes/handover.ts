@@ -1,7 +1,7 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import type { TakenVolumes } from "../../runtime/volumes/taken_volumes.ts";
-import type { StoredVolume, VolumeCopy, VolumeStore } from "../../runtime/volumes/volume_store.ts";
+import type { StoredVolume, VolumeCopy, VolumeStore } from "../../runtime/volumes/mod.ts";
 import { type Epoch, handOver, rewind, takeOver } from "./core/epochs.ts";
 import type { Register, Update } from "./core/register.ts";
 import { wentBack } from "./restores.ts";

@@ -4,7 +4,7 @@ import type { Fence } from "../../runtime/container/fence.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { StoredVolume, VolumeCopy, VolumeStore } from "../../runtime/volumes/volume_store.ts";
+import type { StoredVolume, VolumeCopy, VolumeStore } from "../../runtime/volumes/mod.ts";
 import { canFailOver, isConfirmed, leaseEndMs } from "./core/lease.ts";
 import { majorityOf, type Register, type Voter } from "./core/register.ts";
 import type { VolumeCopies } from "./volume_copies.ts";

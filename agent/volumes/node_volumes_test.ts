@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
+import { VolumeStore } from "../../runtime/volumes/mod.ts";
 import { request, startManager } from "../workloads/testing.ts";
 import { volumeScene as scene } from "./testing.ts";
 

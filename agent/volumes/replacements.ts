@@ -1,7 +1,7 @@
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { directories, syncDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
+import { VolumeStore } from "../../runtime/volumes/mod.ts";
 import { nextCopy, replaceCopy, rewind } from "./core/epochs.ts";
 import type { Update } from "./core/register.ts";
 import { type Restore, wentBack } from "./restores.ts";

@@ -1,5 +1,5 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import type { StoredVolume, VolumeStore } from "../../runtime/volumes/volume_store.ts";
+import type { StoredVolume, VolumeStore } from "../../runtime/volumes/mod.ts";
 import { type Epoch, failOver, firstValue, nextCopy, rewind, takeOver } from "./core/epochs.ts";
 import type { Register, Update } from "./core/register.ts";
 import type { VolumeCopies } from "./volume_copies.ts";

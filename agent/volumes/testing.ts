@@ -4,7 +4,7 @@ import { RegisterService } from "../../proto/gen/hypercore/v1/register_pb.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
+import { VolumeStore } from "../../runtime/volumes/mod.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { MemoryMeasures, memoryStore } from "../records/testing.ts";
 import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";

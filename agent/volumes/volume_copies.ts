@@ -4,7 +4,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { isAnonymous, nameWithTime } from "../../runtime/volumes/names.ts";
-import type { StoredVolume, VolumeCopy, VolumeStore } from "../../runtime/volumes/volume_store.ts";
+import type { StoredVolume, VolumeCopy, VolumeStore } from "../../runtime/volumes/mod.ts";
 import {
   type CopyState,
   copyState,

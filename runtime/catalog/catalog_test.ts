@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../lib/errors.ts";
-import { hasVirtualization, RuntimeCatalog, searchPath } from "./catalog.ts";
+import { hasVirtualization, RuntimeCatalog, searchPath } from "./mod.ts";
 import { parsePlatforms, planGvisor } from "./gvisor.ts";
 import type { MicroVmSpec } from "./mod.ts";
 import { planRuntime, shimProgram } from "./plans.ts";

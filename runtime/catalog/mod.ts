@@ -1,3 +1,291 @@
-export { type ResolvedRuntime, RuntimeCatalog, type RuntimeCatalogOptions, searchPath } from "./catalog.ts";
+/**
+ * The OCI runtimes that a workload can select: runc, crun, gVisor, Kata and others.
+ * `plans.ts` derives a runtime's shim, options and requirements from the selection, without I/O.
+ * {@linkcode RuntimeCatalog} checks these requirements on this machine.
+ */
+
+import { existsSync } from "node:fs";
+import type { Any } from "@bufbuild/protobuf/wkt";
+import { create } from "@bufbuild/protobuf";
+import { OptionsSchema as RuncOptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts";
+import { OptionsSchema as FileOptionsSchema } from "../../proto/gen/containerd/runtimeoptions/v1/options_pb.ts";
+import { anyJson, anyMessage } from "../containerd/any.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { type RunCommand, runCommand } from "../lib/command.ts";
+import { shellWord } from "../lib/text.ts";
+import { cgroupMode } from "../oci/cgroup.ts";
+import { parsePlatforms, planGvisor } from "./gvisor.ts";
+import type { RuntimeSelection } from "./types.ts";
+import {
+  checkOptions,
+  CRUN_RUNTIME,
+  DEFAULT_RUNTIME,
+  GVISOR_RUNTIME,
+  planRuntime,
+  type Requirement,
+  type ShimOptions,
+  shimProgram,
+} from "./plans.ts";
+import { writeAtomically } from "../lib/files.ts";
+
 export { CRUN_RUNTIME, DEFAULT_RUNTIME } from "./plans.ts";
 export type { MicroVmSpec, RuntimeSelection } from "./types.ts";
+
+/** An OCI runtime that this machine can use, with its name and options for containerd. */
+export interface ResolvedRuntime {
+  /** Name of the runtime in containerd, such as `io.containerd.runc.v2`. */
+  name: string;
+  options?: Any;
+  /** Whether the runtime needs a tap device in the network namespace; see `RuntimePlan.isVm`. */
+  isVm: boolean;
+  /** Whether containers can have user namespaces. False for runtimes with their own kernel, which do not need them. */
+  hasUserNamespaces: boolean;
+}
+
+/** Options for {@linkcode RuntimeCatalog}. */
+export interface RuntimeCatalogOptions {
+  /** Directory for generated wrapper scripts and shim configurations. Its file system must not be mounted with `noexec`. */
+  dir: string;
+  /**
+   * State directory of runc and runsc. The shim appends the containerd namespace to it. Default: the program's default directory.
+   */
+  stateRoot?: string;
+  /** Directories searched for programs; containerd's PATH should contain them too. */
+  searchPath: readonly string[];
+  run?: RunCommand;
+}
+
+const RUNC_SHIM = "io.containerd.runc.v2";
+/** Mount point of cgroup v2 on machines that also mount v1 (hybrid mode). */
+const UNIFIED_CGROUPS = "/sys/fs/cgroup/unified";
+const GVISOR_SHIM = "io.containerd.runsc.v1";
+const PROGRAM_TIMEOUT_MS = 10_000;
+
+/**
+ * Runtimes that {@linkcode RuntimeCatalog.working} checks. They need no options. If `program` is set, the runtime counts as working
+ * only if this program succeeds with the argument `--version`.
+ */
+const KNOWN_RUNTIMES: readonly { name: string; program?: string }[] = [
+  { name: DEFAULT_RUNTIME, program: "runc" },
+  { name: CRUN_RUNTIME, program: "crun" },
+  { name: GVISOR_RUNTIME }, // resolving it runs its program
+  { name: "kata" },
+  { name: "cloud-hypervisor" },
+  { name: "firecracker", program: "firecracker" },
+];
+
+/** Resolves OCI runtimes by name: checks their requirements and writes the files that their shims need. */
+export class RuntimeCatalog {
+  readonly #options: RuntimeCatalogOptions;
+  readonly #run: RunCommand;
+
+  constructor(options: RuntimeCatalogOptions) {
+    this.#options = options;
+    this.#run = options.run ?? runCommand;
+  }
+
+  /**
+   * Resolves a runtime. Throws `invalid` for an invalid selection, `precondition` for a missing requirement.
+   */
+  async resolve(
+    selection: RuntimeSelection,
+    options: { signal?: AbortSignal } = {},
+  ): Promise<ResolvedRuntime> {
+    if (selection.name === GVISOR_RUNTIME) return await this.#gvisor(selection, options.signal);
+    if (selection.name === CRUN_RUNTIME) return await this.#crun(selection);
+    const plan = planRuntime(selection);
+    for (const requirement of plan.requires) await this.#require(selection.name, requirement);
+    return {
+      name: plan.name,
+      isVm: plan.isVm,
+      options: this.#any(plan.options),
+      hasUserNamespaces: plan.options.kind === "runc",
+    };
+  }
+
+  /** Returns the path of the default runtime's program. Throws `precondition` if it or its shim is missing. */
+  defaultProgram(): string {
+    this.#program(DEFAULT_RUNTIME, shimProgram(RUNC_SHIM));
+    return this.#program(DEFAULT_RUNTIME, "runc");
+  }
+
+  /** Returns the names of the known runtimes that this machine can use: their requirements are met, and their programs run. */
+  async working(options: { signal?: AbortSignal } = {}): Promise<string[]> {
+    const working = await Promise.all(KNOWN_RUNTIMES.map(async ({ name, program }) => {
+      try {
+        await this.resolve({ name, options: {} }, options);
+        if (program !== undefined) await this.#answers(this.#program(name, program), options.signal);
+        return [name];
+      } catch (error) {
+        if (error instanceof RuntimeError && error.code !== "canceled") return [];
+        throw error;
+      }
+    }));
+    return working.flat();
+  }
+
+  async #answers(program: string, signal?: AbortSignal): Promise<void> {
+    const { code } = await this.#run({ program, args: ["--version"], timeoutMs: PROGRAM_TIMEOUT_MS, signal });
+    if (code !== 0) {
+      throw new RuntimeError("precondition", `Cannot use "${program}": it fails when asked for its version`);
+    }
+  }
+
+  async #crun(selection: RuntimeSelection): Promise<ResolvedRuntime> {
+    const { name } = selection;
+    checkOptions(selection, []);
+    let program = this.#program(name, "crun");
+    this.#program(name, shimProgram(RUNC_SHIM));
+    if (cgroupMode(await Deno.readTextFile("/proc/self/mountinfo"))?.mode === "hybrid") {
+      const wrapper = `${this.#options.dir}/crun`;
+      await this.#write(wrapper, hybridCrun(program));
+      program = wrapper;
+    }
+    return { name: RUNC_SHIM, isVm: false, options: this.#runcOptions(program), hasUserNamespaces: true };
+  }
+
+  async #gvisor(selection: RuntimeSelection, signal?: AbortSignal): Promise<ResolvedRuntime> {
+    const { name } = selection;
+    const runsc = this.#program(name, "runsc");
+    const hasShim = this.#find(shimProgram(GVISOR_SHIM)) !== undefined;
+    const flags = await this.#run({ program: runsc, args: ["flags"], timeoutMs: PROGRAM_TIMEOUT_MS, signal });
+    const plan = planGvisor(selection, { hasShim, platforms: parsePlatforms(flags.stdout + flags.stderr) });
+    if (plan.platform === "kvm") await this.#require(name, { kind: "kvm" });
+    const stem = `runsc-${plan.platform}-${plan.network}`;
+    if (plan.via === "own-shim") {
+      const path = `${this.#options.dir}/${stem}.toml`;
+      await this.#write(
+        path,
+        `${
+          this.#options.stateRoot ? `root = ${JSON.stringify(this.#options.stateRoot)}\n` : ""
+        }[runsc_config]\n` +
+          `platform = "${plan.platform}"\nnetwork = "${plan.network}"\n`,
+      );
+      const typeUrl = "io.containerd.runsc.v1.options";
+      const options = this.#any({ kind: "config-file", typeUrl, path });
+      return { name: GVISOR_SHIM, isVm: false, options, hasUserNamespaces: false };
+    }
+    this.#program(name, shimProgram(RUNC_SHIM));
+    const wrapper = `${this.#options.dir}/${stem}`;
+    await this.#write(
+      wrapper,
+      `#!/bin/sh\nexec ${shellWord(runsc)} --platform=${plan.platform} --network=${plan.network} "$@"\n`,
+    );
+    return { name: RUNC_SHIM, isVm: false, options: this.#runcOptions(wrapper), hasUserNamespaces: false };
+  }
+
+  #any(options: ShimOptions): Any | undefined {
+    switch (options.kind) {
+      case "none":
+        return undefined;
+      case "runc":
+        return this.#runcOptions();
+      case "config-file":
+        return anyMessage(
+          FileOptionsSchema,
+          create(FileOptionsSchema, { typeUrl: options.typeUrl, configPath: options.path }),
+        );
+      case "json":
+        return anyJson(options.typeUrl, options.value);
+    }
+  }
+
+  #runcOptions(binaryName = ""): Any {
+    return anyMessage(
+      RuncOptionsSchema,
+      create(RuncOptionsSchema, { binaryName, root: this.#options.stateRoot ?? "" }),
+    );
+  }
+
+  async #require(runtime: string, requirement: Requirement): Promise<void> {
+    switch (requirement.kind) {
+      case "program":
+        this.#program(runtime, requirement.name);
+        return;
+      case "file":
+        if (isFile(requirement.path)) return;
+        throw lacking(runtime, `its ${requirement.what} "${requirement.path}" does not exist`);
+      case "kvm": {
+        const reason = await kvmProblem();
+        if (reason !== undefined) throw lacking(runtime, reason);
+      }
+    }
+  }
+
+  #program(runtime: string, name: string): string {
+    const path = this.#find(name);
+    if (path !== undefined) return path;
+    throw lacking(runtime, `program "${name}" is not in ${this.#options.searchPath.join(", ")}`);
+  }
+
+  #find(name: string): string | undefined {
+    for (const dir of this.#options.searchPath) {
+      if (isFile(`${dir}/${name}`, { isExecutable: true })) return `${dir}/${name}`;
+    }
+    return undefined;
+  }
+
+  /** Writes a file unless it is up to date; atomically, because several containers may be created concurrently. */
+  async #write(path: string, text: string): Promise<void> {
+    if (isFile(path, { isExecutable: true }) && Deno.readTextFileSync(path) === text) return;
+    await Deno.mkdir(this.#options.dir, { recursive: true, mode: 0o755 });
+    await writeAtomically(path, text, { mode: 0o755 });
+  }
+}
+
+/**
+ * Returns a wrapper script for crun, which cannot create processes while both cgroup versions are mounted. The script unmounts v2 in a
+ * private mount namespace. That takes milliseconds, so it is omitted for `start`, which only releases the created process. The
+ * shim passes three options with their values before the command.
+ */
+function hybridCrun(crun: string): string {
+  const program = shellWord(crun);
+  const unmounted = `umount -l ${UNIFIED_CGROUPS} && exec "$0" "$@"`;
+  return `#!/bin/sh
+[ $# = 8 ] && [ "$7" = start ] && exec ${program} "$@"
+exec unshare --mount --propagation slave -- sh -c '${unmounted}' ${program} "$@"
+`;
+}
+
+/** Returns the absolute directories of a PATH, followed by the standard directories for programs. */
+export function searchPath(path = ""): string[] {
+  const usual = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+  return [...new Set([...path.split(":").filter((dir) => dir.startsWith("/")), ...usual])];
+}
+
+/**
+ * Reports whether the CPU supports virtualization, according to the content of `/proc/cpuinfo`. Always true on arm64, where this
+ * file does not show it.
+ */
+export function hasVirtualization(cpuinfo: string): boolean {
+  const flags = /^flags\s*:(.*)$/m.exec(cpuinfo);
+  return flags === null || /\b(vmx|svm)\b/.test(flags[1]);
+}
+
+/**
+ * Returns the reason why KVM is unavailable; undefined if it is available. Also checks the CPU, because `/dev/kvm` can exist on a
+ * CPU without virtualization.
+ */
+async function kvmProblem(): Promise<string | undefined> {
+  try {
+    (await Deno.open("/dev/kvm", { read: true, write: true })).close();
+  } catch (error) {
+    return `/dev/kvm cannot be used: ${error instanceof Error ? error.message : error}`;
+  }
+  if (hasVirtualization(await Deno.readTextFile("/proc/cpuinfo"))) return undefined;
+  return "/dev/kvm exists, but the CPU has no hardware virtualisation (vmx or svm)";
+}
+
+/**
+ * Reports whether a path is a regular file and, with `isExecutable`, executable. Synchronous, because a search for a program makes
+ * dozens of calls, and asynchronous calls take many times the CPU time, especially for missing files.
+ */
+function isFile(path: string, options: { isExecutable?: boolean } = {}): boolean {
+  if (!existsSync(path)) return false;
+  const info = Deno.statSync(path);
+  return info.isFile && (!options.isExecutable || ((info.mode ?? 0) & 0o111) !== 0);
+}
+
+function lacking(runtime: string, reason: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot use runtime "${runtime}": ${reason}`);
+}

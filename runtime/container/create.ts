@@ -3,10 +3,10 @@ import type { Container } from "../../proto/gen/containerd/services/containers/v
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
-import { untilDone } from "../containerd/until_done.ts";
+import { untilDone } from "../containerd/retries.ts";
 import type { ContainerInfo, ContainerSpec, CreateOptions, StandbyOptions } from "../engine.ts";
 import type { MountedFiles } from "../files/ram_files.ts";
-import { execStartError } from "../io/mod.ts";
+import { execStartError } from "../io/exec_error.ts";
 import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
@@ -15,26 +15,10 @@ import type { MountRequest, PreparedMounts } from "../volumes/container_mounts.t
 import { type EngineContext, findContainer, snapshotKey, type UnpackedImage } from "./context.ts";
 import { EarlyMounts } from "./early_mounts.ts";
 import { endLostProcesses } from "./lost_processes.ts";
-import {
-  containerInfo,
-  decodeRecord,
-  encodeRecord,
-  type EngineRecord,
-  recordLabels,
-  setPhase,
-  storedOptions,
-  updateLabels,
-} from "./record.ts";
+import { containerInfo, decodeRecord, encodeRecord, type EngineRecord, recordLabels, setPhase, storedOptions, updateLabels } from "./record.ts";
 import { removeContainer } from "./remove.ts";
 import { stopSignalNumber } from "./signals.ts";
-import {
-  createLease,
-  deleteLease,
-  newLeaseId,
-  prepareSnapshot,
-  removeSnapshot,
-  syncSnapshot,
-} from "./snapshot.ts";
+import { createLease, deleteLease, newLeaseId, prepareSnapshot, removeSnapshot, syncSnapshot } from "./snapshot.ts";
 import { rollBack, runOrRollBack, type Step } from "./steps.ts";
 import { createTask, endTask, TASK_TIMEOUT_MS } from "./task.ts";
 import { checkUserNamespace, TaskNamespace } from "./task_namespace.ts";

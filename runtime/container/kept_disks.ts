@@ -1,6 +1,6 @@
 import { DEFAULT_CALL_TIMEOUT_MS } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
-import { untilDone } from "../containerd/until_done.ts";
+import { untilDone } from "../containerd/retries.ts";
 import { KEPT_DISK_MS } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, snapshotKey } from "./context.ts";

@@ -1,17 +1,14 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { type Any, timestampMs } from "@bufbuild/protobuf/wkt";
-import type {
-  Container,
-  ContainerSchema,
-} from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
+import type { Container, ContainerSchema } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
+import { DEFAULT_RUNTIME } from "../catalog/mod.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerInfo, ContainerSpec, ContainerStatus } from "../engine.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { NetworkRules } from "../network/mod.ts";
 import { type EngineContext, findContainer } from "./context.ts";
-import { DEFAULT_RUNTIME } from "../catalog/mod.ts";
 import { DEFAULT_STOP_SIGNAL } from "./signals.ts";
 
 /** Prefix of the engine's own labels. */

@@ -1,21 +1,14 @@
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
-import { untilDone } from "../containerd/until_done.ts";
+import { untilDone } from "../containerd/retries.ts";
 import { KEEP_DISK_LABEL, LOG_NAME_LABEL } from "../engine.ts";
 import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
 import { keepDisk } from "./kept_disks.ts";
 import { endLostProcesses } from "./lost_processes.ts";
-import {
-  decodeLabels,
-  decodeRecord,
-  type EngineRecord,
-  recordLabels,
-  setPhase,
-  updateLabels,
-} from "./record.ts";
+import { decodeLabels, decodeRecord, type EngineRecord, recordLabels, setPhase, updateLabels } from "./record.ts";
 import { DEFAULT_STOP_SIGNAL } from "./signals.ts";
 import { findSnapshot, removeSnapshot } from "./snapshot.ts";
 import { endTask } from "./task.ts";

@@ -1,6 +1,295 @@
-/** containerd: client, events, and a supervised private instance. */
-export { anyJson, anyMessage, RUNTIME_PROCESS_TYPE_URL, RUNTIME_SPEC_TYPE_URL } from "./any.ts";
-export * from "./client.ts";
-export { isNotFound } from "./errors.ts";
-export { type TaskEvent, taskEvents } from "./events.ts";
-export { type ContainerdInfo, ContainerdSupervisor, type ContainerdSupervisorOptions } from "./supervisor.ts";
+/**
+ * containerd: a typed gRPC client (`client.ts`), its errors and retries, and the stream of task events (`events.ts`).
+ * {@linkcode ContainerdSupervisor} finds a running containerd, or starts a private one (`private_containerd.ts`).
+ * It restarts a private one whenever that exits.
+ */
+
+import { setTimeout as delay } from "node:timers/promises";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
+import { ContainerdClient } from "./client.ts";
+import { makeDirectory, writeAtomically } from "../lib/files.ts";
+import { type ContainerdProcess, PrivateContainerd, readIfThere } from "./private_containerd.ts";
+import { moveToCgroup, removeIfEmpty } from "./shim_cgroup.ts";
+import { probe, waitUntilReady } from "./ready.ts";
+
+/** Options for {@linkcode ContainerdSupervisor}. */
+export interface ContainerdSupervisorOptions {
+  /** Socket of an existing containerd, used if it responds. */
+  socket: string;
+  namespace: string;
+  /** Data directory of the private containerd: images, snapshots, records and socket. */
+  dataDir: string;
+  /** Directory for the private containerd's runtime state, which a reboot invalidates. */
+  stateDir: string;
+  log: Log;
+  /** Name or path of the containerd program; `containerd` by default. */
+  binary?: string;
+  /**
+   * Environment variable PATH of the private containerd, which uses it to find shims and OCI runtimes. By default the PATH of this
+   * process.
+   */
+  path?: string;
+  /** Name of a top-level cgroup for the private containerd and its shims; by default they stay in that of this process. */
+  cgroup?: string;
+  /** Timeout of a start, milliseconds; {@linkcode START_TIMEOUT_MS} by default. */
+  startTimeoutMs?: number;
+}
+
+/** Description of the containerd that the agent uses. */
+export interface ContainerdInfo {
+  socket: string;
+  /** Whether this containerd is a private instance that the agent manages. */
+  isPrivate: boolean;
+  version: string;
+  /** `overlayfs`, or `native` if the kernel or file system does not support overlayfs. */
+  snapshotter: string;
+  /** The snapshotter's directory, which contains all layers. */
+  snapshotsDir: string;
+}
+
+/** Default timeout for the start of a private containerd, milliseconds. */
+export const START_TIMEOUT_MS = 30_000;
+
+/** Oldest supported release of containerd: major and minor version. */
+export const MIN_VERSION = [1, 6] as const;
+
+/** Exponential backoff between restarts of a private containerd, milliseconds. */
+const RESTART_MS = { first: 50, last: 30_000 };
+
+/** Uptime of a private containerd after which the restart backoff is reset, milliseconds. */
+const STEADY_MS = 60_000;
+
+/** Interval for checking the size of containerd's log, milliseconds. */
+const LOG_CHECK_MS = 60_000;
+
+const SNAPSHOTTER_TYPE = "io.containerd.snapshotter.v1";
+const SNAPSHOTTERS = ["overlayfs", "native"];
+
+/**
+ * Connects the agent to containerd. Uses, in order of preference, the private instance that an earlier agent started, an existing
+ * containerd on the given socket, or a new private instance. Restarts a private instance whenever it exits. Containers keep running
+ * while containerd or the agent is down.
+ */
+export class ContainerdSupervisor implements AsyncDisposable {
+  readonly #options: ContainerdSupervisorOptions;
+  readonly #stopped = new AbortController();
+  readonly #private: PrivateContainerd;
+  readonly #privateSocket: string;
+  /** File with the socket of another program's containerd that has this node's containers. */
+  readonly #externalFile: string;
+  #process?: ContainerdProcess;
+  #supervising?: Promise<void>;
+  #info?: ContainerdInfo;
+  #restarts = 0;
+
+  constructor(options: ContainerdSupervisorOptions) {
+    this.#options = options;
+    this.#externalFile = `${options.dataDir}/external-containerd`;
+    // A socket in the data directory belongs to the private containerd; any other may belong to another
+    // program.
+    this.#privateSocket = options.socket.startsWith(`${options.dataDir}/`)
+      ? options.socket
+      : `${options.dataDir}/containerd.sock`;
+    this.#private = new PrivateContainerd({
+      dataDir: options.dataDir,
+      stateDir: options.stateDir,
+      socket: this.#privateSocket,
+      binary: options.binary ?? "containerd",
+      path: options.path ?? Deno.env.get("PATH") ?? "",
+    });
+  }
+
+  /** Number of restarts of the private containerd. */
+  get restarts(): number {
+    return this.#restarts;
+  }
+
+  /** Describes the containerd in use. Throws an Error before {@linkcode start}. */
+  get info(): ContainerdInfo {
+    if (this.#info === undefined) throw new Error("ContainerdSupervisor is not started");
+    return this.#info;
+  }
+
+  /**
+   * Finds or starts containerd. Throws a RuntimeError on failure. Its code is `precondition` if containerd's version is too old.
+   */
+  async start(signal?: AbortSignal): Promise<ContainerdInfo> {
+    const scope = AbortSignal.any([this.#stopped.signal, ...(signal ? [signal] : [])]);
+    const adopted = await this.#private.running();
+    if (adopted === undefined) {
+      await using client = this.#client(this.#options.socket);
+      if (await this.#isExternal(client, scope)) {
+        this.#info = await this.#inspect(client, { isPrivate: false, signal: scope });
+        await this.#noteExternal(client.socket);
+        return this.#info;
+      }
+    }
+    this.#process = adopted ?? await this.#startPrivate();
+    try {
+      await using client = this.#client(this.#privateSocket);
+      await this.#waitUntilReady(this.#process, client, scope);
+      this.#info = await this.#inspect(client, { isPrivate: true, signal: scope });
+    } catch (error) {
+      await this.#private.stop(this.#process);
+      throw error;
+    }
+    this.#supervising = this.#supervise(this.#process);
+    return this.#info;
+  }
+
+  /**
+   * Reports whether another program's containerd serves the socket. If an earlier agent used that containerd, waits until it
+   * responds, because it has this node's containers. Throws `timeout` if it does not.
+   */
+  async #isExternal(client: ContainerdClient, signal: AbortSignal): Promise<boolean> {
+    if (await readIfThere(this.#externalFile) !== client.socket) {
+      return await probe(client, signal) !== undefined;
+    }
+    await waitUntilReady(client, { timeoutMs: this.#options.startTimeoutMs ?? START_TIMEOUT_MS, signal });
+    return true;
+  }
+
+  /** Records that another program's containerd has this node's containers. */
+  async #noteExternal(socket: string): Promise<void> {
+    if (socket === this.#privateSocket || await readIfThere(this.#externalFile) === socket) return;
+    await makeDirectory(this.#options.dataDir, { mode: 0o711 });
+    await writeAtomically(this.#externalFile, socket);
+  }
+
+  /** Stops a private containerd. Its containers keep running, and the next agent takes them over. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#stopped.abort();
+    await this.#supervising;
+    if (this.#process !== undefined) await this.#private.stop(this.#process);
+    if (this.#options.cgroup !== undefined) await removeIfEmpty(this.#options.cgroup);
+  }
+
+  async #startPrivate(): Promise<ContainerdProcess> {
+    const { cgroup, log } = this.#options;
+    const process = await this.#private.start();
+    if (cgroup === undefined) return process;
+    await moveToCgroup(process.pid, cgroup).catch((error) =>
+      log.warn("containerd stays in the agent's cgroup", { error: reasonOf(error) })
+    );
+    return process;
+  }
+
+  /** Restarts the private containerd whenever it ends, and limits the size of its log, until disposal. */
+  async #supervise(first: ContainerdProcess): Promise<void> {
+    const { log } = this.#options;
+    const bounding = setInterval(() => {
+      this.#private.boundLog().catch((error) =>
+        log.warn("cannot cut containerd's log", { error: String(error) })
+      );
+    }, LOG_CHECK_MS);
+    const { signal } = this.#stopped;
+    const stopped = new Promise<void>((resolve) => signal.addEventListener("abort", () => resolve()));
+    try {
+      let process: ContainerdProcess | undefined = first;
+      let startedMs = performance.now();
+      let pauseMs: number = RESTART_MS.first;
+      for (;;) {
+        await Promise.race([process?.ended, stopped]);
+        if (signal.aborted) return;
+        if (performance.now() - startedMs > STEADY_MS) pauseMs = RESTART_MS.first;
+        log.warn("containerd ended, starting it again", { pid: process?.pid, pauseMs });
+        await delay(pauseMs, undefined, { signal }).catch(() => {});
+        if (signal.aborted) return;
+        pauseMs = Math.min(pauseMs * 2, RESTART_MS.last);
+        startedMs = performance.now();
+        this.#restarts++;
+        process = await this.#restart();
+      }
+    } finally {
+      clearInterval(bounding);
+    }
+  }
+
+  async #restart(): Promise<ContainerdProcess | undefined> {
+    try {
+      this.#process = await this.#startPrivate();
+      await using client = this.#client(this.#privateSocket);
+      await this.#waitUntilReady(this.#process, client, this.#stopped.signal);
+      return this.#process;
+    } catch (error) {
+      if (!this.#stopped.signal.aborted) {
+        this.#options.log.error("cannot start containerd again", {
+          error: error instanceof Error ? error.message : error,
+        });
+        if (this.#process !== undefined) await this.#private.stop(this.#process);
+      }
+      return undefined;
+    }
+  }
+
+  /** Waits until containerd responds. If the start fails, the error contains the end of containerd's log. */
+  async #waitUntilReady(
+    process: ContainerdProcess,
+    client: ContainerdClient,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const dead = new AbortController();
+    let isWaiting = true;
+    void process.ended.then(() => isWaiting && dead.abort());
+    try {
+      await waitUntilReady(client, {
+        timeoutMs: this.#options.startTimeoutMs ?? START_TIMEOUT_MS,
+        signal: AbortSignal.any([signal, dead.signal]),
+      });
+    } catch (error) {
+      if (signal.aborted) {
+        throw new RuntimeError("canceled", "Cannot start containerd: canceled", { cause: signal.reason });
+      }
+      const reason = dead.signal.aborted ? "it ended" : "it does not answer";
+      throw new RuntimeError(
+        "failed",
+        `Cannot start containerd: ${reason}; ${this.#private.logFile} ends with: ${await this.#private
+          .logTail()}`,
+        { cause: error },
+      );
+    } finally {
+      isWaiting = false;
+    }
+  }
+
+  #client(socket: string): ContainerdClient {
+    return new ContainerdClient({ socket, namespace: this.#options.namespace });
+  }
+
+  /**
+   * Returns version and snapshotter of the running containerd. Throws `precondition` if the version is too
+   * old or a plug-in is missing.
+   */
+  async #inspect(
+    client: ContainerdClient,
+    options: { isPrivate: boolean; signal: AbortSignal },
+  ): Promise<ContainerdInfo> {
+    const { isPrivate, signal } = options;
+    const { socket } = client;
+    const { version } = await client.version.version({}, { signal });
+    const { plugins } = await client.introspection.plugins({}, { signal });
+    const refuse = (reason: string) =>
+      new RuntimeError("precondition", `Cannot use containerd ${version} at "${socket}": ${reason}`);
+    if (!isSupported(version)) throw refuse(`${MIN_VERSION.join(".")} or newer is needed`);
+    const loaded = new Set(plugins.filter((p) => p.initErr === undefined).map((p) => `${p.type}/${p.id}`));
+    if (!loaded.has("io.containerd.runtime.v2/task")) throw refuse("it has no runtime plug-in");
+    const snapshotter = SNAPSHOTTERS.find((name) => loaded.has(`${SNAPSHOTTER_TYPE}/${name}`));
+    if (snapshotter === undefined) throw refuse(`it has none of the snapshotters ${SNAPSHOTTERS.join(", ")}`);
+    if (snapshotter !== SNAPSHOTTERS[0]) {
+      this.#options.log.warn("overlayfs can't be used: each container gets a full copy of its image", {
+        snapshotter,
+      });
+    }
+    const { exports } = plugins.find(({ id, type }) => type === SNAPSHOTTER_TYPE && id === snapshotter)!;
+    return { socket, isPrivate, version, snapshotter, snapshotsDir: exports.root ?? "" };
+  }
+}
+
+/** Reports whether a containerd version is supported. Accepts versions that cannot be parsed. */
+export function isSupported(version: string): boolean {
+  const parts = /^v?(\d+)\.(\d+)/.exec(version);
+  if (parts === null) return true;
+  const [major, minor] = [Number(parts[1]), Number(parts[2])];
+  return major > MIN_VERSION[0] || (major === MIN_VERSION[0] && minor >= MIN_VERSION[1]);
+}

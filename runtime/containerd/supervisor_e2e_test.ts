@@ -4,7 +4,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import { ContainerdClient } from "./client.ts";
 import { waitUntilReady } from "./ready.ts";
-import { ContainerdSupervisor, type ContainerdSupervisorOptions, isSupported } from "./supervisor.ts";
+import { ContainerdSupervisor, type ContainerdSupervisorOptions, isSupported } from "./mod.ts";
 
 /**
  * Creates directories and supervisors for a private containerd; disposal ends containerd and deletes the

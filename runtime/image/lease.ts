@@ -1,6 +1,6 @@
 import type { ContainerdClient } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
-import { untilDone } from "../containerd/until_done.ts";
+import { untilDone } from "../containerd/retries.ts";
 
 /**
  * Label of the containerd leases that image pulls and loads create. If the agent is killed, the next agent finds the remaining

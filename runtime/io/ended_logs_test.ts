@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { ContainerIo } from "./container_io.ts";
+import { ContainerIo } from "./mod.ts";
 import { ENDED_LOG_MS, type EndedLogLimits, EndedLogs } from "./ended_logs.ts";
 import { readLog } from "./log_reader.ts";
 import { text } from "./testing.ts";

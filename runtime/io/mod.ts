@@ -1,12 +1,438 @@
 /**
- * Logs, exec and attach: access to the standard streams of containers.
- *
- * @module
+ * The standard streams of containers: logs (`log_file.ts`, `log_reader.ts`), exec (`exec.ts`) and attach (`attach_session.ts`).
+ * The shims write the logs, so output depends neither on the agent nor on containerd.
+ * {@linkcode ContainerIo} offers all of this to the engine.
  */
-export { ContainerIo, type ContainerIoOptions, MAX_EXECS } from "./container_io.ts";
-export { resolveContainerUser } from "./container_user.ts";
-export { ExecStartError, execStartError, EXIT_NOT_EXECUTABLE, EXIT_NOT_FOUND } from "./exec_error.ts";
-export type { LogLimits } from "./log_window.ts";
-export type { ContainerUser } from "./process_spec.ts";
-export type { RotationStats } from "./rotator.ts";
-export type { StdioOptions, TaskStdio } from "./stdio.ts";
+
+import type { ContainerdClient } from "../containerd/client.ts";
+import { isNotFound } from "../containerd/errors.ts";
+import type { AttachOptions, ExecOptions, FoundLog, LogOptions, LogPart, ProcessSession } from "../engine.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
+import { AttachSession } from "./attach_session.ts";
+import { AttachedSessions } from "./attached_sessions.ts";
+import { ClientSessions } from "./client_sessions.ts";
+import { startExec } from "./exec.ts";
+import type { ExecSession } from "./exec_session.ts";
+import { FifoWriter } from "./fifo.ts";
+import { EndedLogs } from "./ended_logs.ts";
+import { errorFromIo } from "./io_error.ts";
+import { KeyedLock } from "../lib/locks.ts";
+import { Libc } from "./libc.ts";
+import { LogFile } from "./log_file.ts";
+import { readDatedLog } from "./dated_log.ts";
+import { canPunchHoles } from "./log_storage.ts";
+import type { LogLimits } from "./log_window.ts";
+import type { ContainerUser } from "./process_spec.ts";
+import { LogRotator, type RotationStats } from "./rotator.ts";
+import { type StdioOptions, type TaskStdio, taskStdio } from "./stdio.ts";
+import { TaskProcess } from "./task_process.ts";
+
+/** Default maximum number of concurrent exec processes per agent. */
+export const MAX_EXECS = 256;
+
+/** Timeout for killing an orphaned exec process of an earlier agent process, in milliseconds. */
+const LEFTOVER_TIMEOUT_MS = 5_000;
+
+const ID_PATTERN = /^[A-Za-z0-9](?:[A-Za-z0-9_.-]{0,126}[A-Za-z0-9])?$/;
+const LOG_SUFFIX = ".log";
+const SIGKILL = 9;
+const TASK_STOPPED = 3;
+
+/** Options of {@linkcode ContainerIo}. */
+export interface ContainerIoOptions {
+  client: ContainerdClient;
+  /** Absolute path of the directory with the logs, `<id>.log`. */
+  logDir: string;
+  /** Absolute path of the directory for the logs of removed containers. If absent, logs are removed with their containers. */
+  endedLogDir?: string;
+  /** Absolute path of the directory for FIFOs, which are ephemeral. */
+  stateDir: string;
+  limits: LogLimits;
+  /** Resolves `user[:group]` in a container to numeric ids, like `resolveContainerUser`. Throws RuntimeError. */
+  resolveUser: (containerId: string, user: string, signal?: AbortSignal) => Promise<ContainerUser>;
+  log: Log;
+  /** Maximum number of concurrent exec processes; {@linkcode MAX_EXECS} by default. */
+  maxExecs?: number;
+  /** Interval for checking the sizes of logs, milliseconds; for tests. */
+  rotationIntervalMs?: number;
+}
+
+/** Provides logs, exec and attach for all containers on a node. All persistent state is in files named after the container. */
+export class ContainerIo implements AsyncDisposable {
+  readonly #options: ContainerIoOptions;
+  readonly #files = new Map<string, LogFile>();
+  readonly #execs = new Set<ExecSession>();
+  readonly attached = new AttachedSessions();
+  /**
+   * Exit codes of containers whose task was deleted, by container id. Sessions need them if a task ends and is deleted before they have
+   * reconnected to containerd.
+   */
+  readonly exitCodes = new Map<string, number>();
+  readonly #execDirectories = new Set<string>();
+  readonly #execStarts = new KeyedLock();
+  readonly #rotator: LogRotator;
+  readonly #ended: EndedLogs | undefined;
+  readonly #stopped = new AbortController();
+  #libc: Libc | undefined;
+  #clients: ClientSessions | undefined;
+  #rotating: Promise<void> | undefined;
+  #pendingExecs = 0;
+
+  constructor(options: ContainerIoOptions) {
+    this.#options = options;
+    const { endedLogDir, limits: logLimits } = options;
+    if (endedLogDir !== undefined) this.#ended = new EndedLogs(endedLogDir, { logLimits });
+    this.#rotator = new LogRotator({
+      files: () => this.#files.values(),
+      log: options.log,
+      intervalMs: options.rotationIntervalMs,
+    });
+  }
+
+  /** Creates the directories and starts trimming logs. Throws RuntimeError. */
+  async start(): Promise<void> {
+    for (const path of [this.#options.logDir, this.#stdinRoot, this.#execRoot]) {
+      try {
+        await Deno.mkdir(path, { recursive: true, mode: 0o700 });
+      } catch (error) {
+        throw errorFromIo(error, `make directory "${path}"`);
+      }
+    }
+    await this.#ended?.start();
+    const libc = this.#libc = new Libc();
+    this.#clients = new ClientSessions({
+      ...this.#options,
+      exitCodes: this.exitCodes,
+      libc,
+      root: this.#pipeRoot,
+    });
+    if (await canPunchHoles(this.#options)) this.#rotating = this.#rotator.run(this.#stopped.signal);
+  }
+
+  /** Statistics of log trimming since the start. */
+  get rotation(): Readonly<RotationStats> {
+    return this.#rotator.stats;
+  }
+
+  /** Current number of exec processes. */
+  get execCount(): number {
+    return this.#execs.size + this.#pendingExecs;
+  }
+
+  /** Returns the path of the container's log. Throws `invalid` for an invalid id. */
+  logPath(id: string): string {
+    return `${this.#options.logDir}/${checkedId(id)}${LOG_SUFFIX}`;
+  }
+
+  /**
+   * Creates the log file and the FIFOs for a container's streams. Returns the streams' configuration for `Tasks.Create`. Keeps an
+   * existing log, and replaces the stdin FIFO. Must be called before each creation of a task. Throws RuntimeError.
+   */
+  async prepare(id: string, options: StdioOptions & { isPiped?: boolean }): Promise<TaskStdio> {
+    this.exitCodes.delete(id);
+    const file = await this.#file(id, options.logLimits);
+    if (options.isPiped) return await this.#clients!.prepare(id, options);
+    const stdinPath = this.#stdinPath(id);
+    await removeIfThere(stdinPath);
+    if (options.stdin) this.#requireLibc().makeFifo(stdinPath);
+    return taskStdio({ log: file.path, stdin: stdinPath }, options);
+  }
+
+  /** Begins to read the output of a created task if it was prepared with `isPiped`. */
+  connect(id: string, pid: number): void {
+    this.#clients?.connect(id, { pid, logPath: this.logPath(id) });
+  }
+
+  /**
+   * Takes over the logs of existing containers, and kills orphaned exec processes of an earlier agent. Call it at start, before any
+   * exec. Failures are logged.
+   */
+  async adopt(containers: readonly { id: string; logLimits?: LogLimits }[]): Promise<void> {
+    for (const { id, logLimits } of containers) {
+      try {
+        await this.#file(id, logLimits);
+        await this.#clients?.adopt(id, this.logPath(id));
+      } catch (error) {
+        this.#options.log.error("cannot adopt a log", { id, error: String(error) });
+      }
+    }
+    await this.#endLeftoverExecs();
+  }
+
+  /** See {@linkcode ContainerEngine.logs}. Throws `not-found` if the container has no log. */
+  async *logs(id: string, options: LogOptions = {}): AsyncGenerator<LogPart> {
+    checkCount(options.tail, "tail");
+    const onGap = this.#reportGap(id);
+    try {
+      yield* readDatedLog(await this.#existingFile(id), { ...options, onGap });
+    } catch (error) {
+      const isGone = error instanceof RuntimeError && error.code === "not-found";
+      const ended = isGone ? await this.#ended?.find(id) : undefined;
+      if (ended === undefined) throw error;
+      yield* readDatedLog(ended, { ...options, follow: false, onGap });
+    }
+  }
+
+  /** See {@linkcode ContainerEngine.findLog}. */
+  async findLog(idOrName: string): Promise<FoundLog | undefined> {
+    if (!ID_PATTERN.test(idOrName)) return undefined;
+    const present = await Deno.stat(this.logPath(idOrName)).catch(() => undefined);
+    if (present === undefined) return await this.#ended?.search(idOrName);
+    return { id: idOrName, endedMs: present.mtime?.getTime() ?? 0 };
+  }
+
+  /** See {@linkcode ContainerEngine.exec}. Aborting `options.signal` kills the process. */
+  async exec(id: string, options: ExecOptions): Promise<ProcessSession> {
+    checkedId(id);
+    const limit = this.#options.maxExecs ?? MAX_EXECS;
+    if (this.execCount >= limit) {
+      throw new RuntimeError(
+        "exhausted",
+        `Cannot exec in "${id}": ${limit} exec'd processes run already`,
+      );
+    }
+    const execId = `exec-${crypto.randomUUID()}`;
+    const directory = `${this.#execRoot}/${id}/${execId}`;
+    this.#pendingExecs++;
+    this.#execDirectories.add(directory);
+    try {
+      const session = await startExec(id, options, {
+        client: this.#options.client,
+        libc: this.#requireLibc(),
+        log: this.#options.log,
+        resolveUser: this.#options.resolveUser,
+        directory,
+        execId,
+        starts: this.#execStarts,
+      });
+      this.#track(session, directory, options.signal);
+      return session;
+    } catch (error) {
+      this.#execDirectories.delete(directory);
+      if (options.signal?.aborted && !(error instanceof RuntimeError)) {
+        throw new RuntimeError("canceled", `Cannot exec in "${id}": canceled`, { cause: error });
+      }
+      throw error;
+    } finally {
+      this.#pendingExecs--;
+    }
+  }
+
+  /** See {@linkcode ContainerEngine.attach}. Throws `precondition` if the container is not running. */
+  async attach(id: string, options: AttachOptions): Promise<ProcessSession> {
+    checkCount(options.tail, "tail");
+    const piped = await this.#clients?.take(id, options);
+    if (piped !== undefined) return piped;
+    const logFile = await this.#existingFile(id);
+    const { process } = await this.#options.client.tasks.get({ containerId: id }, { signal: options.signal })
+      .catch((error) => {
+        if (!isNotFound(error)) throw error;
+        throw new RuntimeError("precondition", `Cannot attach to "${id}": it does not run`, { cause: error });
+      });
+    if (!process || process.status === TASK_STOPPED) {
+      throw new RuntimeError("precondition", `Cannot attach to "${id}": it does not run`);
+    }
+    if (options.stdin && process.stdin === "") {
+      throw new RuntimeError("precondition", `Cannot attach to "${id}": its stdin was not kept open`);
+    }
+    const task = new TaskProcess(this.#options.client, id, this);
+    const logEnd = logFile.size();
+    if (process.terminal && options.window) await task.resize(options.window);
+    const stdin = options.stdin ? this.#openStdin(id, process.stdin) : undefined;
+    const session = new AttachSession({
+      process: task,
+      pid: process.pid,
+      tty: process.terminal,
+      stdin,
+      logFile,
+      logEnd,
+      tail: options.tail ?? 0,
+      signal: options.signal,
+      onGap: this.#reportGap(id),
+    });
+    return this.attached.add(id, session);
+  }
+
+  /**
+   * Removes the container's FIFOs and log, and ends all reads that follow the log. With `keepLog`, the log remains available for up
+   * to {@linkcode ENDED_LOG_MS}, also under the name `logName`. Idempotent.
+   */
+  async release(id: string, options: { keepLog?: boolean; logName?: string } = {}): Promise<void> {
+    const path = this.logPath(id);
+    const file = this.#files.get(id) ?? new LogFile(path, { limits: this.#options.limits });
+    const { keepLog, logName } = options;
+    if (keepLog) await file.mark().catch(() => {}); // without a log there is nothing to keep
+    if (keepLog) await this.#ended?.keep(id, path, { name: logName && checkedId(logName) });
+    // Forgotten only afterwards, because a concurrent reader would create the log again.
+    await file.remove().finally(() => this.#files.delete(id));
+    await removeIfThere(this.#stdinPath(id));
+    await removeIfThere(`${this.#execRoot}/${id}`);
+    await this.#clients?.release(id);
+    this.exitCodes.delete(id);
+  }
+
+  /**
+   * Removes logs and FIFOs of containers that are not in `liveIds`, and expired logs of removed containers.
+   * Returns the number of removed logs.
+   */
+  async collectGarbage(liveIds: ReadonlySet<string>): Promise<number> {
+    const isLive = (id: string) => liveIds.has(id) || this.#files.has(id);
+    let logs = await this.#ended?.sweep(Date.now()) ?? 0;
+    for (const name of await namesIn(this.#options.logDir)) {
+      const id = name.replace(/\.log(\.base|\.times(\.new)?)?$/, "");
+      if (id === name || !ID_PATTERN.test(id) || isLive(id)) continue;
+      await removeIfThere(`${this.#options.logDir}/${name}`);
+      if (name.endsWith(LOG_SUFFIX)) logs++;
+    }
+    for (const root of [this.#stdinRoot, this.#execRoot, this.#pipeRoot]) {
+      for (const id of await namesIn(root)) {
+        const used = [...this.#execDirectories].some((directory) => directory.startsWith(`${root}/${id}/`));
+        if (!isLive(id) && !used) await removeIfThere(`${root}/${id}`);
+      }
+    }
+    return logs;
+  }
+
+  /** Kills exec processes and stops trimming logs. Containers keep running and writing their logs. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#stopped.abort();
+    await this.#rotating;
+    await Promise.all([...this.#execs].map((session) => session[Symbol.asyncDispose]()));
+    this.#clients?.[Symbol.dispose]();
+    this.#libc?.[Symbol.dispose]();
+    this.#libc = undefined;
+  }
+
+  get #stdinRoot(): string {
+    return `${this.#options.stateDir}/stdin`;
+  }
+
+  get #execRoot(): string {
+    return `${this.#options.stateDir}/exec`;
+  }
+
+  get #pipeRoot(): string {
+    return `${this.#options.stateDir}/pipes`;
+  }
+
+  #stdinPath(id: string): string {
+    return `${this.#stdinRoot}/${checkedId(id)}`;
+  }
+
+  #requireLibc(): Libc {
+    if (!this.#libc) throw new Error("ContainerIo is not started");
+    return this.#libc;
+  }
+
+  async #file(id: string, limits = this.#options.limits): Promise<LogFile> {
+    const known = this.#files.get(id);
+    const file = known ?? new LogFile(this.logPath(id), { limits });
+    this.#files.set(id, file);
+    try {
+      await file.open();
+    } catch (error) {
+      if (!known) this.#files.delete(id);
+      throw error;
+    }
+    return file;
+  }
+
+  async #existingFile(id: string): Promise<LogFile> {
+    const known = this.#files.get(id);
+    if (known) return known;
+    const path = this.logPath(id);
+    try {
+      await Deno.stat(path);
+    } catch (error) {
+      if (error instanceof Deno.errors.NotFound) {
+        throw new RuntimeError("not-found", `Cannot read the log of "${id}": there is none`, {
+          cause: error,
+        });
+      }
+      throw errorFromIo(error, `read log "${path}"`);
+    }
+    return await this.#file(id);
+  }
+
+  #openStdin(id: string, path: string): FifoWriter {
+    try {
+      return new FifoWriter(this.#requireLibc(), path, { reader: "present" });
+    } catch (error) {
+      if (!(error instanceof RuntimeError) || error.code !== "precondition") throw error;
+      throw new RuntimeError("precondition", `Cannot attach to "${id}": its stdin is closed`, {
+        cause: error,
+      });
+    }
+  }
+
+  #track(session: ExecSession, directory: string, signal?: AbortSignal): void {
+    this.#execs.add(session);
+    const kill = () => {
+      session[Symbol.asyncDispose]().catch((error) =>
+        this.#options.log.warn("cannot end an exec'd process", { error: String(error) })
+      );
+    };
+    if (signal?.aborted) kill();
+    else signal?.addEventListener("abort", kill, { once: true });
+    void session.finished.then(() => {
+      signal?.removeEventListener("abort", kill);
+      this.#execs.delete(session);
+      this.#execDirectories.delete(directory);
+    });
+  }
+
+  #reportGap(id: string): (bytes: number) => void {
+    return (bytes) =>
+      this.#options.log.warn("a log was trimmed before a slow reader got there", { id, bytes });
+  }
+
+  async #endLeftoverExecs(): Promise<void> {
+    for (const id of await namesIn(this.#execRoot)) {
+      for (const execId of await namesIn(`${this.#execRoot}/${id}`)) {
+        const directory = `${this.#execRoot}/${id}/${execId}`;
+        if (this.#execDirectories.has(directory)) continue;
+        const process = new TaskProcess(this.#options.client, id, { execId });
+        try {
+          await process.kill(SIGKILL);
+          await process.wait(AbortSignal.timeout(LEFTOVER_TIMEOUT_MS));
+          await process.delete(LEFTOVER_TIMEOUT_MS);
+        } catch (error) {
+          this.#options.log.warn("cannot end a left over exec'd process", {
+            id,
+            execId,
+            error: String(error),
+          });
+        }
+        await removeIfThere(directory);
+      }
+    }
+  }
+}
+
+function checkedId(id: string): string {
+  if (ID_PATTERN.test(id)) return id;
+  throw new RuntimeError("invalid", `Cannot use "${id.slice(0, 64)}": it is no container id`);
+}
+
+function checkCount(value: number | undefined, name: string): void {
+  if (value === undefined || (Number.isSafeInteger(value) && value >= 0)) return;
+  throw new RuntimeError("invalid", `Cannot read logs: ${name} ${value} is no count`);
+}
+
+async function namesIn(path: string): Promise<string[]> {
+  try {
+    return (await Array.fromAsync(Deno.readDir(path))).map((entry) => entry.name);
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound || error instanceof Deno.errors.NotADirectory) return [];
+    throw errorFromIo(error, `list directory "${path}"`);
+  }
+}
+
+async function removeIfThere(path: string): Promise<void> {
+  try {
+    await Deno.remove(path, { recursive: true });
+  } catch (error) {
+    if (!(error instanceof Deno.errors.NotFound)) throw errorFromIo(error, `remove "${path}"`);
+  }
+}

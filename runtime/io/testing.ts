@@ -8,9 +8,9 @@ import type { LogPart, ProcessSession } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
-import { ContainerIo } from "./container_io.ts";
 import { resolveContainerUser } from "./container_user.ts";
 import type { LogLimits } from "./log_window.ts";
+import { ContainerIo } from "./mod.ts";
 import type { OutputChunk } from "./output_queue.ts";
 
 const RUNC_OPTIONS_URL = "containerd.runc.v1.Options";

@@ -9,7 +9,7 @@ import { fillVolume } from "./fill_volume.ts";
 import { anonymousName } from "./names.ts";
 import { TakenVolumes } from "./taken_volumes.ts";
 import { kernelDirectory, MAX_MOUNTS, targetProblem } from "./targets.ts";
-import type { VolumeStore } from "./volume_store.ts";
+import type { VolumeStore } from "./mod.ts";
 
 /** Flags of all mounts that a workload requests: device files and setuid bits have no effect there. */
 const FLAGS = ["nosuid", "nodev"];

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { LayerAccess } from "../oci/layered_fs.ts";
 import { ContainerMounts } from "./container_mounts.ts";
-import { VolumeStore } from "./volume_store.ts";
+import { VolumeStore } from "./mod.ts";
 
 Deno.test("containers that start together can share a new volume", async () => {
   const dir = await Deno.makeTempDir({ prefix: "hc-mounts-" });

@@ -1,7 +1,7 @@
 import { basename } from "node:path";
 import { allDone } from "../lib/async.ts";
 import { directories, isDirectory, syncDirectory, writeAtomically } from "../lib/files.ts";
-import { type StoredVolume, TAKEN_FROM_FILE, type VolumeStore } from "./volume_store.ts";
+import { type StoredVolume, TAKEN_FROM_FILE, type VolumeStore } from "./mod.ts";
 
 /** Prefix of the directories of incomplete copies; no valid volume name begins with it. */
 const INCOMING = ".incoming-";

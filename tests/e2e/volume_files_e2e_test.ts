@@ -5,7 +5,7 @@ import { Restic } from "../../agent/backups/restic.ts";
 import { packFiles, unpackFiles } from "../../runtime/volumes/archive.ts";
 import { MIN_SPARSE_BYTES } from "../../runtime/volumes/dig_holes.ts";
 import { FileReceiver, type OpenPass, type PassStream, sendFiles } from "../../runtime/volumes/rsync.ts";
-import { VolumeStore } from "../../runtime/volumes/volume_store.ts";
+import { VolumeStore } from "../../runtime/volumes/mod.ts";
 import { TestDisk } from "../support/disk.ts";
 import { assertSameTree, type FileFacts, RandomFiles, type Tree } from "../support/random_files.ts";
 

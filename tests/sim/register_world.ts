@@ -10,7 +10,7 @@ import {
   type VoteRequest,
 } from "../../agent/volumes/core/register.ts";
 import type { Random } from "../../gossip/random.ts";
-import type { VolumeCopy } from "../../runtime/volumes/volume_store.ts";
+import type { VolumeCopy } from "../../runtime/volumes/mod.ts";
 
 /** Deliberate bugs, each of which a run must detect. */
 export const REGISTER_CANARIES = [

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import type { VolumeCopy } from "../../../runtime/volumes/volume_store.ts";
+import type { VolumeCopy } from "../../../runtime/volumes/mod.ts";
 import type { Register, Span, Update, Voter } from "./register.ts";
 
 /** The fields of a register that name a node and its copy. */

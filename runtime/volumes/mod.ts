@@ -1,3 +1,9 @@
+/**
+ * The volumes on this node's disk ({@linkcode VolumeStore}), and their mounts in containers (`container_mounts.ts`).
+ * Programs in a sandbox copy and archive their files (`rsync.ts`, `file_tools.ts`).
+ * Which node's copy of a volume counts is decided in agent/volumes.
+ */
+
 import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import {

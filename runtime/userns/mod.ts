@@ -1,3 +1,9 @@
+/**
+ * User namespaces, in which a container's root is an unprivileged user of the host ({@linkcode UserNamespaces}).
+ * Each container gets its own host ids (`id_ranges.ts`), and ID-mapped mounts of its files (`second_mounts.ts`).
+ * `mount_calls.ts` has the system calls for mounts and namespaces.
+ */
+
 import { dirname } from "node:path";
 import { reasonOf } from "../lib/errors.ts";
 import { directories } from "../lib/files.ts";

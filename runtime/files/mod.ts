@@ -1,3 +1,9 @@
+/**
+ * Files in containers: copies from and to running containers ({@linkcode ContainerFiles}),
+ * and files that exist only in memory, such as secrets (`ram_files.ts`).
+ * `file_references.ts` opens paths safely although a container can change them.
+ */
+
 import { type EngineContext, findContainer, findTask, isAlive } from "../container/context.ts";
 import { decodeJson, decodeRecord } from "../container/record.ts";
 import { originalSpec } from "../container/task_namespace.ts";
