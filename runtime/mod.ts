@@ -16,7 +16,7 @@ import { TimeSlices } from "./deno/time_slices.ts";
 import type { ContainerEngine } from "./engine.ts";
 import { RamFiles } from "./files/ram_files.ts";
 import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
-import { resolveContainerUser } from "./io/container_user.ts";
+import { resolveContainerUser } from "./io/process_spec.ts";
 import type { LogLimits } from "./io/log_window.ts";
 import { ContainerIo } from "./io/mod.ts";
 import { allDone } from "./lib/async.ts";

@@ -5,7 +5,7 @@ import {
   VolumeService,
 } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import { packFiles, unpackFiles } from "../../runtime/volumes/archive.ts";
+import { packFiles, unpackFiles } from "../../runtime/volumes/file_tools.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
 import { Slots } from "../../runtime/lib/locks.ts";

@@ -5,7 +5,7 @@ import { AbortScope } from "../../runtime/lib/async.ts";
 import { type CommandRequest, runCommand } from "../../runtime/lib/command.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { removeAll } from "../../runtime/lib/files.ts";
-import { digHoles } from "../../runtime/volumes/dig_holes.ts";
+import { digHoles } from "../../runtime/volumes/file_tools.ts";
 import type { Command } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "../backups/limits.ts";
 import { isSnapshot } from "../backups/repository.ts";

@@ -1,15 +1,23 @@
-import { listenPlain, listenTls, byServerName } from "../../runtime/deno/listeners.ts";
-import type { SocketOption } from "../../runtime/deno/no_delay.ts";
+import { byServerName, listenPlain, listenTls, type SocketOption } from "../../runtime/deno/listeners.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClientInfo, WorkerContext } from "./context.ts";
 import { classifyFirstBytes } from "./first_bytes.ts";
 import { Http1Connection } from "./http1/connection.ts";
 import { Http2Connection, isHttp2Preface } from "./http2/connection.ts";
 import { Http2Front } from "./http2/front.ts";
-import { accept, type Accepting, closeAll, type Connection, isPeerFailure, Occupying, Opening, stopAccepting, whenFree } from "./io/accepting.ts";
+import {
+  accept,
+  type Accepting,
+  closeAll,
+  type Connection,
+  isPeerFailure,
+  Occupying,
+  Opening,
+  stopAccepting,
+  whenFree,
+} from "./io/accepting.ts";
 import { addressOf, closeQuietly, isSecure, type WriteHalf } from "./io/conn.ts";
 import { Source } from "./io/source.ts";
-import { preferNewest } from "./newest_listener.ts";
 import { OwnPortConnection } from "./own_port_connection.ts";
 import type { Destination, Relays } from "./relay/relays.ts";
 import { type Place, Shares } from "./shares.ts";

@@ -2,8 +2,8 @@
 // This file is its main thread, which supervises the workers (`workers/worker.ts`) and sends them the routes. A request goes from
 // `listeners.ts` through `http1/connection.ts` or `http2/stream.ts` to `upstream/exchange.ts`, and arrives from another node in `hop/listener.ts`.
 
+import { moduleUrl } from "../../runtime/deno/modules.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import { moduleUrl } from "../../runtime/deno/module_url.ts";
 import { fingerprintOf } from "./hop/protocol.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
 import { parsePortKey, PortChecks, portKey, portsOf, without } from "./ports.ts";
@@ -11,21 +11,7 @@ import { SleepingInWorkers } from "./sleep/sleeping_workloads.ts";
 import { sumStats } from "./telemetry/counters.ts";
 import { CertificateFiles } from "./tls/certificate_files.ts";
 import { HandOvers } from "./tls/hand_overs.ts";
-import type {
-  ApplyOptions,
-  DomainCertificate,
-  HopIdentity,
-  Outage,
-  PortFailure,
-  Proxy,
-  ProxyOptions,
-  ProxyStats,
-  RelayPort,
-  RelayTable,
-  Route,
-  Service,
-  WorkloadRequests,
-} from "./types.ts";
+import type { ApplyOptions, DomainCertificate, HopIdentity, Outage, PortFailure, Proxy, ProxyOptions, ProxyStats, RelayPort, RelayTable, Route, Service, WorkloadRequests } from "./types.ts";
 import { WorkerHandle } from "./workers/handle.ts";
 
 export { fingerprintOf, HOP_ALPN } from "./hop/protocol.ts";

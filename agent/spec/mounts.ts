@@ -1,7 +1,6 @@
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
-import { isVolumeName, VOLUME_NAME_RULE } from "../../runtime/volumes/names.ts";
-import { MAX_MOUNTS, targetProblem } from "../../runtime/volumes/targets.ts";
+import { isVolumeName, MAX_MOUNTS, targetProblem, VOLUME_NAME_RULE } from "../../runtime/volumes/names.ts";
 
 /** Fields of a mount in a spawn request. */
 export type MountFields = Pick<Mount, "type" | "source" | "target" | "readOnly" | "sizeBytes" | "pinned">;

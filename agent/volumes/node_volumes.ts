@@ -2,7 +2,7 @@ import { statfs } from "node:fs/promises";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../runtime/lib/files.ts";
-import { checkSource } from "../../runtime/volumes/allowed_folders.ts";
+import { checkSource } from "../../runtime/volumes/folder_mounts.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import { TakenVolumes } from "../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../runtime/volumes/file_tools.ts";

@@ -1,9 +1,7 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../lib/errors.ts";
-import { hasVirtualization, RuntimeCatalog, searchPath } from "./mod.ts";
-import { parsePlatforms, planGvisor } from "./gvisor.ts";
-import type { MicroVmSpec } from "./mod.ts";
-import { planRuntime, shimProgram } from "./plans.ts";
+import { hasVirtualization, type MicroVmSpec, RuntimeCatalog, searchPath } from "./mod.ts";
+import { parsePlatforms, planGvisor, planRuntime, shimProgram } from "./plans.ts";
 
 const select = (name: string, options: Record<string, string> = {}, microVm?: MicroVmSpec) => ({
   name,

@@ -14,22 +14,23 @@ import { RuntimeError } from "../lib/errors.ts";
 import { type RunCommand, runCommand } from "../lib/command.ts";
 import { shellWord } from "../lib/text.ts";
 import { cgroupMode } from "../oci/cgroup.ts";
-import { parsePlatforms, planGvisor } from "./gvisor.ts";
-import type { RuntimeSelection } from "./types.ts";
 import {
   checkOptions,
   CRUN_RUNTIME,
   DEFAULT_RUNTIME,
   GVISOR_RUNTIME,
+  parsePlatforms,
+  planGvisor,
   planRuntime,
   type Requirement,
+  type RuntimeSelection,
   type ShimOptions,
   shimProgram,
 } from "./plans.ts";
 import { writeAtomically } from "../lib/files.ts";
 
 export { CRUN_RUNTIME, DEFAULT_RUNTIME } from "./plans.ts";
-export type { MicroVmSpec, RuntimeSelection } from "./types.ts";
+export type { MicroVmSpec, RuntimeSelection } from "./plans.ts";
 
 /** An OCI runtime that this machine can use, with its name and options for containerd. */
 export interface ResolvedRuntime {

@@ -1,5 +1,4 @@
 import { RuntimeError } from "../lib/errors.ts";
-import type { MicroVmSpec, RuntimeSelection } from "./types.ts";
 
 /** A requirement of a runtime. */
 export type Requirement =
@@ -240,4 +239,87 @@ function other(selection: RuntimeSelection): RuntimePlan {
     files: [{ path, what: "configuration" }],
     options: { kind: "config-file", typeUrl, path },
   });
+}
+
+/**
+ * gVisor's platforms (mechanisms that intercept system calls) in order of preference. kvm is used only on request, because not
+ * every CPU supports it.
+ */
+export const GVISOR_PLATFORMS = ["systrap", "ptrace", "kvm"] as const;
+
+/** Capabilities of the installed runsc. */
+export interface GvisorHost {
+  /** Whether the shim `containerd-shim-runsc-v1` is on PATH. */
+  hasShim: boolean;
+  platforms: readonly string[];
+}
+
+/** Result of {@linkcode planGvisor}: the containerd shim, and arguments of runsc. */
+export interface GvisorPlan {
+  via: "own-shim" | "runc-shim";
+  platform: string;
+  network: string;
+}
+
+/**
+ * Parses the supported platforms from the output of `runsc flags`; they differ between builds.
+ *
+ * @example
+ * ```ts
+ * import { parsePlatforms } from "./plans.ts";
+ * parsePlatforms("-platform string\n  specifies which platform to use: ptrace (default), kvm."); // ["ptrace", "kvm"]
+ * ```
+ */
+export function parsePlatforms(flags: string): string[] {
+  const list = /which platform to use: ([^\n]*)/.exec(flags)?.[1] ?? "";
+  return GVISOR_PLATFORMS.filter((platform) => new RegExp(`\\b${platform}\\b`).test(list));
+}
+
+/**
+ * Selects the containerd shim and the arguments of runsc. Throws `invalid` for invalid options.
+ *
+ * - `platform`: `systrap`, `ptrace` or `kvm`.
+ * - `network`: network stack of the container. `host`: the kernel's, in the container's network namespace (default). `sandbox`:
+ *   gVisor's own. `none`: loopback only.
+ */
+export function planGvisor(selection: RuntimeSelection, facts: GvisorHost): GvisorPlan {
+  checkOptions(selection, ["platform", "network"]);
+  const { platform, network = "host" } = selection.options;
+  if (!["host", "sandbox", "none"].includes(network)) {
+    throw invalidRuntime(selection.name, `network "${network.slice(0, 64)}" is not host, sandbox or none`);
+  }
+  if (platform !== undefined && !facts.platforms.includes(platform)) {
+    const known = facts.platforms.join(", ") || "none";
+    throw invalidRuntime(
+      selection.name,
+      `this runsc has no platform "${platform.slice(0, 64)}"; it has ${known}`,
+    );
+  }
+  const chosen = platform ?? facts.platforms.find((known) => known !== "kvm");
+  if (chosen === undefined) {
+    throw invalidRuntime(selection.name, "this runsc names no platform that works everywhere");
+  }
+  return { via: facts.hasShim ? "own-shim" : "runc-shim", platform: chosen, network };
+}
+
+/** A containerd runtime by name, with its options; see `RuntimeSelection` in cluster.proto. */
+export interface RuntimeSelection {
+  /**
+   * "runc", "crun", "runsc", "kata", "firecracker", "cloud-hypervisor", "hypercore.example", or any containerd
+   * runtime name.
+   */
+  name: string;
+  options: Readonly<Record<string, string>>;
+  /** Options of "hypercore.example", the VM shim of the original program in Go; absent for other runtimes. */
+  microVm?: MicroVmSpec;
+}
+
+/** Options for the VM shim of the original Go implementation. */
+export interface MicroVmSpec {
+  provider: string;
+  vcpu: number;
+  memoryMiB: number;
+  hostNetDev: string;
+  kernel: string;
+  rootfsPath: string;
 }

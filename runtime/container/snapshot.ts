@@ -1,8 +1,7 @@
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { DEFAULT_CALL_TIMEOUT_MS, inLease } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
-import { prepareWithRetry } from "../containerd/retry_snapshot.ts";
-import { untilDone } from "../containerd/retries.ts";
+import { prepareWithRetry, untilDone } from "../containerd/retries.ts";
 import { layerDirectory, syncLayerName } from "../image/unpack.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { isDirectory } from "../lib/files.ts";

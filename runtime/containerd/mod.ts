@@ -11,7 +11,7 @@ import { ContainerdClient } from "./client.ts";
 import { makeDirectory, writeAtomically } from "../lib/files.ts";
 import { type ContainerdProcess, PrivateContainerd, readIfThere } from "./private_containerd.ts";
 import { moveToCgroup, removeIfEmpty } from "./shim_cgroup.ts";
-import { probe, waitUntilReady } from "./ready.ts";
+import { probe, waitUntilReady } from "./retries.ts";
 
 /** Options for {@linkcode ContainerdSupervisor}. */
 export interface ContainerdSupervisorOptions {

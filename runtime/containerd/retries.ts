@@ -1,5 +1,7 @@
+import { existsSync } from "node:fs";
 import { setTimeout as delay } from "node:timers/promises";
 import { RuntimeError } from "../lib/errors.ts";
+import type { ContainerdClient } from "./client.ts";
 
 /** Default time limit for retries while containerd is unreachable, milliseconds. */
 export const CONTAINERD_ABSENCE_MS = 30_000;
@@ -29,5 +31,63 @@ export async function untilDone<T>(work: () => Promise<T>, options: UntilDoneOpt
       if (!isAway || performance.now() > endMs || signal?.aborted) throw error;
     }
     await delay(pauseMs, undefined, { signal });
+  }
+}
+
+/** Timeout of a readiness probe of containerd, in milliseconds. */
+const PROBE_TIMEOUT_MS = 2_000;
+
+/** Delay between readiness probes of containerd, in milliseconds. */
+const PROBE_INTERVAL_MS = 10;
+
+/** Returns containerd's version, or undefined if containerd does not respond. */
+export async function probe(client: ContainerdClient, signal?: AbortSignal): Promise<string | undefined> {
+  // While containerd starts, this check takes a fraction of the CPU time of a failed connection attempt.
+  if (!existsSync(client.socket)) return undefined;
+  try {
+    return (await client.version.version({}, { signal, timeoutMs: PROBE_TIMEOUT_MS })).version;
+  } catch (error) {
+    if (error instanceof RuntimeError && (error.code === "unavailable" || error.code === "timeout")) {
+      return undefined;
+    }
+    throw error;
+  }
+}
+
+/**
+ * Waits until containerd responds. Returns its version. Throws `timeout` after `timeoutMs`, or the signal's
+ * reason.
+ */
+export async function waitUntilReady(
+  client: ContainerdClient,
+  options: { timeoutMs: number; signal?: AbortSignal },
+): Promise<string> {
+  const deadline = AbortSignal.timeout(options.timeoutMs);
+  for (;;) {
+    options.signal?.throwIfAborted();
+    const version = await probe(client, options.signal);
+    if (version !== undefined) return version;
+    if (deadline.aborted) {
+      throw new RuntimeError(
+        "timeout",
+        `Cannot reach containerd at "${client.socket}": no answer within ${options.timeoutMs} ms`,
+      );
+    }
+    await delay(PROBE_INTERVAL_MS, undefined, { signal: options.signal });
+  }
+}
+
+/**
+ * Calls `prepare` to create a snapshot, and retries once if the snapshot's directory already exists. Such a directory is left over
+ * if containerd is killed before it records a snapshot. The retry succeeds, because the failed attempt removes the directory.
+ */
+export async function prepareWithRetry<T>(prepare: () => Promise<T>): Promise<T> {
+  try {
+    return await prepare();
+  } catch (error) {
+    if (!(error instanceof RuntimeError && /failed to rename: .*: file exists$/.test(error.message))) {
+      throw error;
+    }
+    return await prepare();
   }
 }

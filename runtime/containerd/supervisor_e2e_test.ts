@@ -3,7 +3,7 @@ import { startContainerd, sweepContainerd } from "../../tests/support/containerd
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import { ContainerdClient } from "./client.ts";
-import { waitUntilReady } from "./ready.ts";
+import { waitUntilReady } from "./retries.ts";
 import { ContainerdSupervisor, type ContainerdSupervisorOptions, isSupported } from "./mod.ts";
 
 /**

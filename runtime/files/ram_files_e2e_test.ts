@@ -4,7 +4,7 @@ import { Buffer } from "node:buffer";
 import { type Headers, pack } from "tar-stream";
 import { assertClean, EngineBench } from "../container/testing.ts";
 import type { RamFile } from "../engine.ts";
-import { unpackFolder } from "./unpack_folder.ts";
+import { unpackFolder } from "./ram_files.ts";
 
 const utf8 = new TextEncoder();
 

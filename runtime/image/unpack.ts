@@ -3,7 +3,7 @@ import type { Info } from "../../proto/gen/containerd/services/snapshots/v1/snap
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { type ContainerdClient, inLease, NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
-import { prepareWithRetry } from "../containerd/retry_snapshot.ts";
+import { prepareWithRetry } from "../containerd/retries.ts";
 import { allDone } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";

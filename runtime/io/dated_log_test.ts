@@ -1,8 +1,7 @@
 import assert from "node:assert/strict";
 import type { LogOptions } from "../engine.ts";
-import { readDatedLog } from "./dated_log.ts";
-import { LogFile, timesPathOf } from "./log_file.ts";
-import { LogTimes, MAX_LOG_MARKS } from "./log_times.ts";
+import { readDatedLog } from "./log_reader.ts";
+import { LogFile, LogTimes, MAX_LOG_MARKS, timesPathOf } from "./log_file.ts";
 
 const START_MS = Date.UTC(2026, 0, 1);
 

@@ -1,8 +1,15 @@
+import { isDiskFull, RuntimeError } from "../lib/errors.ts";
+import { writeAtomically } from "../lib/files.ts";
+import type { Log } from "../lib/log.ts";
 import { errorFromIo } from "./io_error.ts";
-import { FileChanges } from "./file_changes.ts";
-import { FileLogStorage, type LogStorage } from "./log_storage.ts";
-import { type LogMark, LogTimes } from "./log_times.ts";
-import { capacityOf, type LogLimits, MAX_UNCUT_LINE_BYTES, trimTarget } from "./log_window.ts";
+import {
+  capacityOf,
+  decodeBase,
+  encodeBase,
+  type LogLimits,
+  MAX_UNCUT_LINE_BYTES,
+  trimTarget,
+} from "./log_window.ts";
 
 const SCAN_BLOCK_BYTES = 64 << 10;
 const NEWLINE = 10;
@@ -178,4 +185,308 @@ export function basePathOf(logPath: string): string {
 /** Returns the path of the file that stores the times of a log's lines; see {@linkcode LogTimes}. */
 export function timesPathOf(logPath: string): string {
   return `${logPath}.times`;
+}
+
+/**
+ * Alignment of the start of a hole, in bytes. The start is rounded down, so that consecutive holes overlap and the file system
+ * block at their boundary is freed too.
+ */
+const HOLE_ALIGNMENT_BYTES = 64 << 10;
+
+/** Timeout for punching a hole, milliseconds. */
+const PUNCH_TIMEOUT_MS = 30_000;
+
+/** File operations for trimming a log. Tests replace them to inject failures. */
+export interface LogStorage {
+  /** Returns the stored base offset, at which the kept data begins; undefined if it is missing or invalid. */
+  readBase(): Promise<number | undefined>;
+  /** Stores the base offset durably. */
+  writeBase(base: number): Promise<void>;
+  /** Frees the disk space of the bytes `[from, to)`, which then read as zeros. The file size is unchanged. Idempotent. */
+  punch(from: number, to: number): Promise<void>;
+}
+
+/**
+ * Storage of a log at `path`, with its base offset in a second file. That file is overwritten in place with
+ * the same length, so that a log can be trimmed on a full disk.
+ */
+export class FileLogStorage implements LogStorage {
+  readonly #path: string;
+  readonly #basePath: string;
+
+  constructor(path: string, basePath: string) {
+    this.#path = path;
+    this.#basePath = basePath;
+  }
+
+  async readBase(): Promise<number | undefined> {
+    try {
+      return decodeBase(await Deno.readFile(this.#basePath));
+    } catch (error) {
+      if (error instanceof Deno.errors.NotFound) return undefined;
+      throw errorFromIo(error, `read "${this.#basePath}"`);
+    }
+  }
+
+  async writeBase(base: number): Promise<void> {
+    try {
+      using file = await Deno.open(this.#basePath, { write: true, create: true, mode: 0o600 });
+      await file.write(encodeBase(base));
+      await file.syncData();
+    } catch (error) {
+      throw errorFromIo(error, `write "${this.#basePath}"`);
+    }
+  }
+
+  punch(from: number, to: number): Promise<void> {
+    return punchHole(this.#path, from - from % HOLE_ALIGNMENT_BYTES, to);
+  }
+}
+
+/**
+ * Frees the disk space of a range of a file with `fallocate(1)` from util-linux, which every Debian system
+ * has. Throws RuntimeError `precondition` if the file system does not support it.
+ */
+export async function punchHole(path: string, from: number, to: number): Promise<void> {
+  if (to <= from) return;
+  const args = ["--punch-hole", "--offset", String(from), "--length", String(to - from), "--", path];
+  let output: Deno.CommandOutput;
+  try {
+    output = await new Deno.Command("fallocate", {
+      args,
+      stdin: "null",
+      stdout: "null",
+      stderr: "piped",
+      env: { LC_ALL: "C" },
+      signal: AbortSignal.timeout(PUNCH_TIMEOUT_MS),
+    }).output();
+  } catch (error) {
+    throw errorFromIo(error, `trim log "${path}"`);
+  }
+  if (output.success) return;
+  const reason = new TextDecoder().decode(output.stderr).trim() || `fallocate ended with ${output.code}`;
+  const code = /not supported|unsupported/i.test(reason) ? "precondition" : "failed";
+  throw new RuntimeError(code, `Cannot trim log "${path}": ${reason}`);
+}
+
+/** Reports whether the file system of the logs supports {@linkcode punchHole}. Logs an error if it does not. */
+export async function canPunchHoles({ logDir, log }: { logDir: string; log: Log }): Promise<boolean> {
+  const probe = `${logDir}/.probe-${crypto.randomUUID()}`;
+  try {
+    await Deno.writeFile(probe, new Uint8Array(8192), { mode: 0o600 });
+    await punchHole(probe, 0, 4096);
+    return true;
+  } catch (error) {
+    if (isDiskFull(error)) return true; // most file systems do, and trimming frees space
+    log.error("logs are kept without limit: the file system cannot free a part of a file", {
+      logDir,
+      error: String(error),
+    });
+    return false;
+  } finally {
+    await Deno.remove(probe).catch(() => {}); // it could not be created
+  }
+}
+
+/** Maximum number of time marks of a log. Beyond it, marks are thinned out, which makes timestamps less exact. */
+export const MAX_LOG_MARKS = 65_536;
+
+/** Size of a mark in the file: offset and time as 64-bit floating point numbers. */
+const MARK_BYTES = 16;
+
+/** A time mark of a log: all bytes before `offset` were written at or before `atMs`, milliseconds since the epoch. */
+export interface LogMark {
+  offset: number;
+  atMs: number;
+}
+
+/**
+ * Approximate write times of a log's lines, stored as time marks in a separate file. The log is checked periodically: if it has
+ * grown, a mark with its current end and the time of the last write is added. The time of a line can therefore be too late by up to
+ * the interval between checks.
+ */
+export class LogTimes {
+  /** Number of marks in the file, and its last mark. Undefined until the file is read. */
+  #state: { count: number; last: LogMark } | undefined;
+
+  constructor(readonly path: string) {}
+
+  /**
+   * Adds a mark if the log has grown since the last one. If there are already {@linkcode MAX_LOG_MARKS} marks, thins them out
+   * first. `base` is the log's base offset.
+   */
+  async add(mark: LogMark, base: number): Promise<void> {
+    const { last, count } = this.#state ??= await this.#open();
+    if (mark.offset === last.offset) return;
+    // Another program has truncated the log.
+    if (mark.offset < last.offset) await this.clear();
+    if (count >= MAX_LOG_MARKS) await this.#thin(base);
+    await Deno.writeFile(this.path, encode([mark]), { append: true, mode: 0o600 });
+    this.#state = { count: (this.#state?.count ?? 0) + 1, last: mark };
+  }
+
+  /** Returns all marks, sorted by offset. */
+  async read(): Promise<LogMark[]> {
+    return (await this.#load()).marks;
+  }
+
+  /** Deletes all marks. */
+  async clear(): Promise<void> {
+    this.#state = undefined;
+    await Deno.remove(this.path).catch((error) => {
+      if (!(error instanceof Deno.errors.NotFound)) throw error;
+    });
+  }
+
+  async #load(): Promise<{ marks: LogMark[]; isIntact: boolean }> {
+    const bytes = await Deno.readFile(this.path).catch((error) => {
+      if (error instanceof Deno.errors.NotFound) return new Uint8Array();
+      throw error;
+    });
+    const marks: LogMark[] = [];
+    const view = new DataView(bytes.buffer, bytes.byteOffset);
+    for (let at = 0; at + MARK_BYTES <= bytes.length; at += MARK_BYTES) {
+      const mark = { offset: view.getFloat64(at), atMs: view.getFloat64(at + 8) };
+      // A power failure may leave zeros, or a part of a mark.
+      if (mark.offset > (marks.at(-1)?.offset ?? 0) && mark.atMs > 0) marks.push(mark);
+    }
+    return { marks, isIntact: marks.length * MARK_BYTES === bytes.length };
+  }
+
+  async #open(): Promise<{ count: number; last: LogMark }> {
+    const { marks, isIntact } = await this.#load();
+    return isIntact ? stateOf(marks) : await this.#write(marks);
+  }
+
+  /** Removes the marks of trimmed lines. If more than half of {@linkcode MAX_LOG_MARKS} remain, also removes every second one. */
+  async #thin(base: number): Promise<void> {
+    const kept = (await this.read()).filter(({ offset }) => offset > base);
+    const marks = kept.length <= MAX_LOG_MARKS / 2 ? kept : kept.filter((_, index) => index % 2 === 1);
+    this.#state = await this.#write(marks);
+  }
+
+  async #write(marks: readonly LogMark[]): Promise<{ count: number; last: LogMark }> {
+    await writeAtomically(this.path, encode(marks), { draft: `${this.path}.new` });
+    return stateOf(marks);
+  }
+}
+
+function stateOf(marks: readonly LogMark[]): { count: number; last: LogMark } {
+  return { count: marks.length, last: marks.at(-1) ?? { offset: 0, atMs: 0 } };
+}
+
+function encode(marks: readonly LogMark[]): Uint8Array<ArrayBuffer> {
+  const bytes = new Uint8Array(marks.length * MARK_BYTES);
+  const view = new DataView(bytes.buffer);
+  for (const [index, { offset, atMs }] of marks.entries()) {
+    view.setFloat64(index * MARK_BYTES, offset);
+    view.setFloat64(index * MARK_BYTES + 8, atMs);
+  }
+  return bytes;
+}
+
+/**
+ * Fallback polling interval while inotify is active, in milliseconds. Polling is still necessary because inotify events can be
+ * lost.
+ */
+const MISSED_CHANGE_MS = 1_000;
+
+/** Polling interval if inotify is unavailable, in milliseconds. */
+const POLL_MS = 100;
+
+/** A subscription to a file's changes. */
+export interface Subscription extends Disposable {
+  /**
+   * Number of changes so far. Get it before reading the file and pass it to {@linkcode next}, so that changes during the read are
+   * not missed.
+   */
+  readonly version: number;
+  /** Resolves once `version` exceeds `seen`, on abort, or after a timeout. */
+  next(seen: number, signal?: AbortSignal): Promise<void>;
+}
+
+/**
+ * Notifies readers when a file changes. All readers share one inotify watch, which exists only while the file has readers. Falls
+ * back to polling if inotify is unavailable, for example because the user's inotify limit is reached.
+ */
+export class FileChanges {
+  readonly #path: string;
+  readonly #waiters = new Set<() => void>();
+  #subscribers = 0;
+  #version = 0;
+  #watcher: Deno.FsWatcher | undefined;
+
+  constructor(path: string) {
+    this.#path = path;
+  }
+
+  /** Number of current readers. */
+  get subscribers(): number {
+    return this.#subscribers;
+  }
+
+  /** Starts watching the file; all later changes are reported. */
+  subscribe(): Subscription {
+    if (this.#subscribers++ === 0) this.#open();
+    let active = true;
+    const version = () => this.#version;
+    return {
+      get version() {
+        return version();
+      },
+      next: (seen, signal) => this.#next(seen, signal),
+      [Symbol.dispose]: () => {
+        if (!active) return;
+        active = false;
+        if (--this.#subscribers === 0) this.#close();
+      },
+    };
+  }
+
+  /** Notifies all readers. */
+  notify(): void {
+    this.#version++;
+    for (const wake of [...this.#waiters]) wake();
+  }
+
+  #next(seen: number, signal?: AbortSignal): Promise<void> {
+    if (this.#version > seen || signal?.aborted) return Promise.resolve();
+    return new Promise((resolve) => {
+      const wake = () => {
+        clearTimeout(timer);
+        signal?.removeEventListener("abort", wake);
+        this.#waiters.delete(wake);
+        resolve();
+      };
+      const timer = setTimeout(wake, this.#watcher ? MISSED_CHANGE_MS : POLL_MS);
+      signal?.addEventListener("abort", wake, { once: true });
+      this.#waiters.add(wake);
+    });
+  }
+
+  #open(): void {
+    try {
+      this.#watcher = Deno.watchFs(this.#path, { recursive: false });
+    } catch {
+      // If inotify is unavailable or the file does not exist, #next polls.
+      this.#watcher = undefined;
+      return;
+    }
+    void this.#pump(this.#watcher);
+  }
+
+  async #pump(watcher: Deno.FsWatcher): Promise<void> {
+    try {
+      for await (const _ of watcher) this.notify();
+    } catch {
+      // After a failed watch, #next polls.
+      if (this.#watcher === watcher) this.#watcher = undefined;
+    }
+  }
+
+  #close(): void {
+    const watcher = this.#watcher;
+    this.#watcher = undefined;
+    watcher?.close();
+  }
 }

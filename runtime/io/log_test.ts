@@ -1,8 +1,7 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../lib/errors.ts";
-import { LogFile } from "./log_file.ts";
+import { FileLogStorage, LogFile, type LogStorage } from "./log_file.ts";
 import { READ_BUFFER_BYTES, readLog } from "./log_reader.ts";
-import { FileLogStorage, type LogStorage } from "./log_storage.ts";
 import {
   capacityOf,
   decodeBase,

@@ -1,6 +1,9 @@
 import { Buffer } from "node:buffer";
-import { RuntimeError } from "../lib/errors.ts";
+import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
+import type { ContainerdClient } from "../containerd/client.ts";
 import type { ExecOptions } from "../engine.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { type LayerAccess, needsUserFiles, readUserFiles, resolveUser } from "../oci/mod.ts";
 import { mergeEnv } from "../oci/spec.ts";
 
 /** Numeric ids of a container's user. */
@@ -64,4 +67,36 @@ function check(options: ExecOptions): void {
   for (const entry of options.env ?? []) {
     if (entry.indexOf("=") < 1) refuse(`"${entry.slice(0, 64)}" is not KEY=value`);
   }
+}
+
+/**
+ * Resolves `user[:group]` to numeric ids with the container's current /etc/passwd and /etc/group. Throws RuntimeError: `invalid`
+ * for an unknown name, `not-found` if the container does not exist.
+ */
+export async function resolveContainerUser(
+  client: ContainerdClient,
+  containerId: string,
+  options: {
+    user: string;
+    layerFiles: LayerAccess;
+    /** Returns the mounts of the container's root file system, if they can differ from those of its snapshot. */
+    rootOf?: (snapshot: Mount[]) => Mount[];
+    signal?: AbortSignal;
+  },
+): Promise<ContainerUser> {
+  const { user, layerFiles, rootOf, signal } = options;
+  const { container } = await client.containers.get({ id: containerId }, { signal });
+  if (!container) {
+    throw new RuntimeError("not-found", `Cannot find user "${user}": no container "${containerId}"`);
+  }
+  const { mounts } = await client.snapshots.mounts({
+    snapshotter: container.snapshotter,
+    key: container.snapshotKey,
+  }, { signal });
+  const files = await readUserFiles(rootOf?.(mounts) ?? mounts, {
+    isNeeded: needsUserFiles(user),
+    layerFiles,
+  });
+  const { uid, gid, additionalGids } = resolveUser(user, files);
+  return { uid, gid, groups: additionalGids };
 }

@@ -8,10 +8,10 @@ import type { LogPart, ProcessSession } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
-import { resolveContainerUser } from "./container_user.ts";
 import type { LogLimits } from "./log_window.ts";
 import { ContainerIo } from "./mod.ts";
-import type { OutputChunk } from "./output_queue.ts";
+import type { OutputChunk } from "./piped_process.ts";
+import { resolveContainerUser } from "./process_spec.ts";
 
 const RUNC_OPTIONS_URL = "containerd.runc.v1.Options";
 const SPEC_URL = "types.containerd.io/opencontainers/runtime-spec/1/Spec";

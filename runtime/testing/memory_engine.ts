@@ -1,21 +1,7 @@
-import {
-  type AttachOptions,
-  type ContainerEngine,
-  type ContainerEvent,
-  type ContainerInfo,
-  type ContainerMetrics,
-  type ContainerSpec,
-  type CreateOptions,
-  type ExecOptions,
-  type FoundLog,
-  type GarbageReport,
-  LOG_NAME_LABEL,
-  type LogOptions,
-  type LogPart,
-  type ProcessSession,
-  type RestartOptions,
-} from "../engine.ts";
+import { type AttachOptions, type ContainerEngine, type ContainerEvent, type ContainerInfo, type ContainerMetrics, type ContainerSpec, type CreateOptions, type ExecOptions, type FoundLog, type GarbageReport, LOG_NAME_LABEL, type LogOptions, type LogPart, type ProcessSession, type RestartOptions } from "../engine.ts";
+import type { FileAccess } from "../files/file_access.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
+import { ExecStartError, EXIT_NOT_FOUND } from "../io/exec_error.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { NetworkRules } from "../network/mod.ts";
@@ -447,4 +433,190 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
 
 function copy(info: ContainerInfo, paused?: ReadonlySet<string>): ContainerInfo {
   return { ...info, labels: { ...info.labels }, ...(paused?.has(info.id) && { status: "paused" }) };
+}
+
+/** Events of the containers of a `MemoryEngine`. */
+export class MemoryEvents {
+  readonly #watchers = new Set<(event: ContainerEvent) => void>();
+
+  emit(event: ContainerEvent): void {
+    for (const push of this.#watchers) push(event);
+  }
+
+  /** Yields `resync`, then all events until `signal` aborts. */
+  async *watch(signal: AbortSignal): AsyncIterable<ContainerEvent> {
+    const queue: ContainerEvent[] = [{ type: "resync" }];
+    let wake = () => {};
+    const push = (event: ContainerEvent) => {
+      queue.push(event);
+      wake();
+    };
+    const onAbort = () => wake();
+    this.#watchers.add(push);
+    signal.addEventListener("abort", onAbort);
+    try {
+      while (!signal.aborted) {
+        const event = queue.shift();
+        if (event !== undefined) yield event;
+        else await new Promise<void>((resolve) => wake = resolve);
+      }
+    } finally {
+      this.#watchers.delete(push);
+      signal.removeEventListener("abort", onAbort);
+    }
+  }
+
+  /** Resolves with the exit code of a container once it ends. */
+  async exitOf(id: string): Promise<number> {
+    const end = new AbortController();
+    for await (const event of this.watch(end.signal)) {
+      if (event.type === "exit" && event.id === id) return event.exitCode;
+    }
+    throw new RuntimeError("failed", `Cannot wait for container "${id}": the engine is closed`);
+  }
+}
+
+/** Simulates the files of `MemoryEngine`'s containers. Stores archives by container id and path, without unpacking them. */
+export class MemoryFiles implements FileAccess {
+  readonly archives = new Map<string, string>();
+
+  typeOf(id: string, path: string): Promise<"directory" | undefined> {
+    return Promise.resolve(this.archives.has(`${id}${path}`) ? "directory" : undefined);
+  }
+
+  async *read(
+    id: string,
+    path: string,
+    _options?: { signal?: AbortSignal },
+  ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+    const archive = await Promise.resolve(this.archives.get(`${id}${path}`));
+    if (archive === undefined) {
+      throw new RuntimeError("not-found", `Cannot read "${path}" of workload "${id}": it does not exist`);
+    }
+    yield new TextEncoder().encode(archive);
+  }
+
+  async write(id: string, path: string, { archive }: { archive: AsyncIterable<Uint8Array> }): Promise<void> {
+    let text = "";
+    for await (const data of archive) text += new TextDecoder().decode(data);
+    this.archives.set(`${id}${path}`, text);
+  }
+}
+
+/** The log of a container of `MemoryEngine`. Each part is a line. */
+export class MemoryLog {
+  readonly #lines: (LogPart & { writtenMs: number })[] = [];
+
+  /** Number of lines. */
+  get length(): number {
+    return this.#lines.length;
+  }
+
+  write(text: string, writtenMs: number): void {
+    for (const line of text.match(/[^\n]*\n|[^\n]+$/g) ?? []) {
+      const data = new TextEncoder().encode(line);
+      this.#lines.push({ data, end: (this.#lines.at(-1)?.end ?? 0) + data.length, writtenMs });
+    }
+  }
+
+  /** Returns the line at `index`, or an empty array if the options exclude it. Ignores the option `tail`. */
+  read(index: number, { after = 0, sinceMs = 0, untilMs = Infinity, hasTimes }: LogOptions): LogPart[] {
+    const { writtenMs, ...part } = this.#lines[index];
+    if (part.end <= after || writtenMs < sinceMs || writtenMs > untilMs) return [];
+    return [hasTimes ? { ...part, writtenMs } : part];
+  }
+}
+
+/** Memory use of a simulated container, bytes. */
+const MEMORY_BYTES = 1 << 20;
+
+/** Returns the metrics of a task that uses half of a CPU and writes one byte per millisecond, after it has waited for its start. */
+export function memoryMetrics(
+  { pid, exitCode, exitedAtMs }: ContainerInfo,
+  times: { startedAtMs: number; waitedMs?: number; nowMs: number },
+): ContainerMetrics {
+  const atMs = exitedAtMs ?? times.nowMs;
+  const ageMs = atMs - times.startedAtMs, runMs = ageMs - (times.waitedMs ?? 0);
+  return {
+    atMs,
+    pid,
+    ...(exitedAtMs === undefined ? { ageMs } : { exitCode }),
+    isLast: exitedAtMs !== undefined,
+    cgroupVersion: 1,
+    cpuUs: runMs * 500,
+    cpuUserUs: runMs * 400,
+    cpuKernelUs: runMs * 100,
+    memoryBytes: MEMORY_BYTES,
+    memoryPeakBytes: 2 * MEMORY_BYTES,
+    ioReadBytes: 0,
+    ioWriteBytes: runMs,
+    pids: 1,
+    oomKills: 0,
+  };
+}
+
+/** Simulates a process for `exec` of a `MemoryEngine`. */
+export type ExecHandler = (id: string, options: ExecOptions) => { output: string; exitCode: number };
+
+const SUCCESS: ExecHandler = () => ({ output: "", exitCode: 0 });
+
+/**
+ * Returns a handler that simulates containers without a shell: `/bin/sh` does not exist, and `others` handles all other programs.
+ * Health checks of such containers cannot share a shell, so each starts its own exec process.
+ */
+export function withoutShell(others: ExecHandler = SUCCESS): ExecHandler {
+  return (id, options) => {
+    if (options.args[0] !== "/bin/sh") return others(id, options);
+    throw new ExecStartError("Cannot exec: executable file not found", EXIT_NOT_FOUND);
+  };
+}
+
+/** Creates a session of a {@linkcode MemoryEngine} from predefined output and exit code. */
+export function memorySession(options: {
+  pid: number;
+  tty: boolean;
+  stdin: boolean;
+  output: AsyncIterable<{ stream: "stdout" | "stderr"; data: Uint8Array }>;
+  exitCode: Promise<number>;
+  kill?: (signal: number) => void;
+  detach?: () => void;
+}): ProcessSession {
+  const { pid, tty, output, exitCode } = options;
+  return {
+    pid,
+    tty,
+    output,
+    exitCode,
+    write: () =>
+      options.stdin
+        ? Promise.resolve()
+        : Promise.reject(new RuntimeError("precondition", "Cannot write to the process: stdin is not open")),
+    closeStdin: () => Promise.resolve(),
+    resize: () => Promise.resolve(),
+    kill(signal) {
+      options.kill?.(signal);
+      return Promise.resolve();
+    },
+    [Symbol.asyncDispose]() {
+      options.detach?.();
+      return Promise.resolve();
+    },
+  };
+}
+
+/** Creates the session of a process that has printed `output` and ended. */
+export function memoryProcess(
+  { output, exitCode }: { output: string; exitCode: number },
+  { pid, tty = false, stdin = false }: Pick<ExecOptions, "tty" | "stdin"> & { pid: number },
+): ProcessSession {
+  const data = new TextEncoder().encode(output);
+  return memorySession({
+    pid,
+    tty,
+    stdin,
+    output: (async function* () {
+      yield await Promise.resolve({ stream: "stdout" as const, data });
+    })(),
+    exitCode: Promise.resolve(exitCode),
+  });
 }

@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { type DiskAmount, type DiskLevel, type DiskLevels, type DiskUsage, sumOf } from "../disk_level.ts";
 import type { ContainerInfo, ContainerMetrics, ContainerSpec, ContainerUsage } from "../engine.ts";
-import { MemoryFiles } from "./memory_files.ts";
+import { MemoryFiles } from "./memory_engine.ts";
 
 /** Base class of `MemoryEngine` that simulates the containers' resource usage, files, pausing and standbys. */
 export abstract class MemoryMeasures {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { ChangedFiles, MAX_ENTRY_BYTES } from "./changed_files.ts";
+import { ChangedFiles, MAX_ENTRY_BYTES } from "./rsync.ts";
 
 const { signal } = new AbortController();
 const FILES = ["a", "b", "d/a", "d/e/a"];

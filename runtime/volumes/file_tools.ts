@@ -1,7 +1,8 @@
-import { allDone } from "../lib/async.ts";
 import { type DiskAmount, sumOf } from "../disk_level.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { allDone } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { FileHelper } from "./file_helper.ts";
 
 /** Timeout of `du`, milliseconds; long, because it visits each file. */
 const TIMEOUT_MS = 5 * 60_000;
@@ -37,4 +38,51 @@ async function du(
   const total = /^([0-9]+)\ttotal\n$/m.exec(stdout)?.[1];
   if (total !== undefined) return Number(total);
   throw new RuntimeError("failed", `Cannot measure "${paths[0]}": du exits with ${code}`);
+}
+
+/** Options of GNU tar that preserve all metadata of a volume's files. */
+const COMPLETE = ["--numeric-owner", "--xattrs", "--xattrs-include=*", "--acls", "--sparse", "--file=-"];
+
+/** Yields a tar archive of a directory's files. Throws if files change during the operation. */
+export async function* packFiles(path: string, signal: AbortSignal): AsyncGenerator<Uint8Array> {
+  const args = ["--create", ...COMPLETE, "--directory", path, "."];
+  await using process = new FileHelper("tar", args, { readable: [path], signal });
+  yield* process.output;
+  await process.end();
+}
+
+/** Extracts a tar archive to a directory. Throws if the archive is damaged or incomplete. */
+export async function unpackFiles(
+  path: string,
+  data: AsyncIterable<Uint8Array>,
+  signal: AbortSignal,
+): Promise<void> {
+  const args = ["--extract", "--preserve-permissions", "--same-owner", ...COMPLETE, "--directory", path];
+  await using process = new FileHelper("tar", args, { writable: [path], signal });
+  const fed = process.feed(data);
+  await process.end();
+  // tar does not detect truncation between two files, so an error of the data source is thrown here.
+  const failure = await fed;
+  if (failure !== undefined) throw failure;
+}
+
+/** Size of the smallest file that {@linkcode digHoles} examines, bytes. Each file costs several processes. */
+export const MIN_SPARSE_BYTES = 1 << 20;
+
+/**
+ * Shell script that frees the blocks of zeros in the files $1…. That changes a file's time and drops its capabilities, so the empty
+ * file $0 keeps them meanwhile. A file system without holes is no error.
+ */
+const DIG = `keep() { cp --attributes-only --preserve=timestamps,xattr -- "$@"; }
+for file; do keep "$file" "$0" && { fallocate --dig-holes -- "$file"; keep "$0" "$file"; } && rm -- "$0" || exit; done`;
+
+/** Turns the blocks of zeros in a directory's large files into holes. No other program may use the directory. */
+export async function digHoles(path: string, signal = new AbortController().signal): Promise<void> {
+  const large = ["-type", "f", "-size", `+${MIN_SPARSE_BYTES - 1}c`];
+  const dig = ["-exec", "sh", "-c", DIG, `${path}/.${crypto.randomUUID()}`, "{}", "+"];
+  await using find = new FileHelper("find", [path, "-ignore_readdir_race", ...large, ...dig], {
+    writable: [path],
+    signal,
+  });
+  await find.end();
 }

@@ -1,7 +1,8 @@
+import { Buffer } from "node:buffer";
 import { AbortScope } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { syncFileSystem } from "../lib/files.ts";
-import { ChangedFiles, listChanges } from "./changed_files.ts";
 import { FileHelper } from "./file_helper.ts";
 
 /** Options that sender and receiver must share. Each transferred file is verified by its digest. */
@@ -156,4 +157,208 @@ export class FileReceiver {
       yield* { [Symbol.asyncIterator]: () => data };
     }
   }
+}
+
+/** Maximum number of entries that a receiver keeps of a list of changes. With a longer list, it compares all files. */
+export const MAX_CHANGES = 2_000_000;
+/** Maximum length of an entry of a list, bytes. Far longer than the paths that rsync can copy. */
+export const MAX_ENTRY_BYTES = 65_536;
+/** Coarsest expected resolution of file timestamps, and tolerated step of the sender's clock, milliseconds. */
+const TIME_STEP_MS = 1_000;
+/** Modification time that is set on a received file, so that rsync does not skip it as unchanged. */
+const NEVER = "@0.123456789";
+
+/**
+ * Yields the list of a directory's changes, for {@linkcode ChangedFiles.read}. Each entry ends with a zero byte:
+ *
+ * - `d INODE CTIME MTIME PATH` for each directory, with times in seconds since the epoch;
+ * - `f PATH` for each other file whose inode has changed since `sinceMs`, unless that is zero;
+ * - `special` for each FIFO, socket and device;
+ * - at the end `complete`, or `incomplete` if some directories could not be read.
+ */
+export async function* listChanges(
+  path: string,
+  { sinceMs, signal }: { sinceMs: number; signal: AbortSignal },
+): AsyncGenerator<Uint8Array> {
+  const directories = ["-type", "d", "-printf", "d %i %C@ %T@ %P\\0"];
+  const files = sinceMs === 0 ? [] : ["-o", "-newerct", `@${sinceMs / 1_000}`, "-printf", "f %P\\0"];
+  const specials = ["-type", "b,c,p,s", "-printf", "special\\0", ","];
+  const args = [path, "-ignore_readdir_race", "-mindepth", "1", ...specials, ...directories, ...files];
+  await using find = new FileHelper("find", args, { readable: [path], signal });
+  yield* find.output;
+  yield Buffer.from(await find.end({ accepted: [1] }) === 0 ? "complete\0" : "incomplete\0");
+}
+
+/**
+ * Tracks which files of a copy may differ from the sender's, over the passes of one transfer.
+ *
+ * rsync skips a file if its size and modification time are the same on both sides. But programs set these times, rename files that
+ * have the same, or write to memory-mapped pages. So the sender lists its changes by the inode change time (ctime), which no program
+ * can set. Renaming a directory does not change the ctime of its files, so the inode numbers of directories are compared too.
+ *
+ * Paths are Latin-1 strings, because file names can contain any bytes.
+ */
+export class ChangedFiles {
+  readonly #maxChanges: number;
+  /** Start of the last pass with a complete list: by the sender's clock, and by this process's monotonic clock. */
+  #last: PassStart | undefined;
+  /** Inode numbers of the sender's directories in the last pass, by path. */
+  #inodes = new Map<string, string>();
+  #hasAllDirectories = false;
+  #hasSpecialFiles = false;
+  #lacksDirectories = false;
+  #changedFiles = new Set<string>();
+  /** Directories that have had the same path since the last pass. The root is the empty path. */
+  #steadyDirectories = new Set<string>();
+
+  constructor({ maxChanges = MAX_CHANGES } = {}) {
+    this.#maxChanges = maxChanges;
+  }
+
+  /** Time from which the sender must list changes, milliseconds since the epoch by its clock; zero in the first pass. */
+  get sinceMs(): number {
+    return this.#last === undefined ? 0 : this.#last.senderMs - 2 * TIME_STEP_MS;
+  }
+
+  /** Whether the pass that {@linkcode distrust} has prepared may create directories, FIFOs, sockets or devices. */
+  get mayCreateNonRegular(): boolean {
+    return !this.#hasAllDirectories || this.#lacksDirectories || this.#hasSpecialFiles;
+  }
+
+  /**
+   * Reads the sender's list for a new pass from `data`. Returns the bytes that follow it in the last chunk that was read; undefined
+   * if the data ends before the list.
+   */
+  async read(data: AsyncIterator<Uint8Array>, start: PassStart): Promise<Uint8Array | undefined> {
+    const [last, former, { sinceMs }] = [this.#last, this.#inodes, this];
+    // After the sender's clock was set back, changed files can have a ctime before `sinceMs`.
+    const isComparable = last !== undefined &&
+      start.senderMs - last.senderMs > start.askedMs - last.answeredMs - TIME_STEP_MS;
+    this.#inodes = new Map();
+    this.#hasSpecialFiles = false;
+    this.#changedFiles = new Set();
+    this.#steadyDirectories = new Set(isComparable ? [""] : []);
+    const entries = new Entries(data);
+    for (let count = 1;; count++) {
+      const entry = await entries.next();
+      if (entry === undefined) return undefined;
+      if (entry === "complete") this.#last = start;
+      if (entry === "complete" || entry === "incomplete") {
+        this.#hasAllDirectories = entry === "complete" && count <= this.#maxChanges;
+        return entries.rest;
+      }
+      if (count > this.#maxChanges) this.#steadyDirectories.clear();
+      else if (entry === "special") this.#hasSpecialFiles = true;
+      else if (entry.startsWith("f ")) this.#changedFiles.add(entry.slice(2));
+      else {
+        const [, inode, ctime, mtime, path] = /^d (\S+) (\S+) (\S+) (.*)$/s.exec(entry) ?? [];
+        if (path === undefined) throw new RuntimeError("failed", "the list of changed files is damaged");
+        this.#inodes.set(path, inode);
+        // A directory that was renamed and renamed back has its former inode, but a new ctime without a new mtime.
+        const isRenamed = former.get(path) !== inode || (Number(ctime) * 1_000 > sinceMs && ctime !== mtime);
+        if (!isRenamed && this.#steadyDirectories.has(parentOf(path))) this.#steadyDirectories.add(path);
+      }
+    }
+  }
+
+  /**
+   * Makes the next rsync pass compare the content of all files in the copy `path` that may differ. Such files keep only one of
+   * their names: rsync creates hard links, but never separates them, and would write one file's content into another.
+   *
+   * The sender's paths are only looked up, never opened, because they could lead through the symbolic links in the copy.
+   */
+  async distrust(path: string, signal: AbortSignal): Promise<void> {
+    await using find = new FileHelper("find", [path, "-mindepth", "1", "-printf", "%y%n %P\\0"], {
+      readable: [path],
+      signal,
+    });
+    const entries = new Entries(find.output[Symbol.asyncIterator]());
+    const [changed, steady, directories] = [this.#changedFiles, this.#steadyDirectories, this.#inodes];
+    const goneDirectories: string[] = [];
+    let hasLinks = false, keptDirectories = 0;
+    const distrusted = async function* () {
+      for (let entry; (entry = await entries.next()) !== undefined;) {
+        const file = entry.slice(entry.indexOf(" ") + 1), parent = parentOf(file);
+        if (entry.startsWith("d")) {
+          if (directories.has(file)) keptDirectories++;
+          else if (parent === "" || directories.has(parent)) goneDirectories.push(file);
+        } else if (!steady.has(parent) || changed.has(file)) {
+          hasLinks ||= !entry.startsWith("1 ", 1);
+          yield file;
+        }
+      }
+    };
+    await runOn(distrusted(), ["touch", "--no-dereference", `--date=${NEVER}`], { path, signal });
+    await find.end();
+    this.#lacksDirectories = keptDirectories < directories.size;
+    // rsync can fail if it must replace a directory by a hard link.
+    if (this.#hasAllDirectories && goneDirectories.length > 0) {
+      await runOn(goneDirectories, ["rm", "--recursive"], { path, signal });
+    }
+    if (!hasLinks) return;
+    // find reads the link count when it visits a name, so the last name of each file stays.
+    const linked = ["!", "-type", "d", "-links", "+1", "!", "-newermt", NEVER];
+    await using unlink = new FileHelper("find", [path, ...linked, "-delete"], { writable: [path], signal });
+    await unlink.end();
+  }
+}
+
+/** Time at which the sender began a pass. */
+export interface PassStart {
+  /** Milliseconds since the epoch, by the sender's clock. */
+  senderMs: number;
+  /** Times of `performance.now()` before and after the sender read its clock. */
+  askedMs: number;
+  answeredMs: number;
+}
+
+/** Reader of entries that end with a zero byte. */
+class Entries {
+  readonly #data: AsyncIterator<Uint8Array>;
+  #buffer = Buffer.alloc(0);
+
+  constructor(data: AsyncIterator<Uint8Array>) {
+    this.#data = data;
+  }
+
+  /** Bytes that were read, but not returned yet. */
+  get rest(): Uint8Array {
+    return this.#buffer;
+  }
+
+  /** Returns the next entry; undefined at the end of the data. */
+  async next(): Promise<string | undefined> {
+    let end;
+    while ((end = this.#buffer.subarray(0, MAX_ENTRY_BYTES + 1).indexOf(0)) < 0) {
+      if (this.#buffer.length > MAX_ENTRY_BYTES) throw new RuntimeError("failed", "a path is too long");
+      const { done, value } = await this.#data.next();
+      if (done) return undefined;
+      this.#buffer = Buffer.concat([this.#buffer, value]);
+    }
+    const entry = this.#buffer.toString("latin1", 0, end);
+    this.#buffer = this.#buffer.subarray(end + 1);
+    return entry;
+  }
+}
+
+/** Runs a command with files of the directory `path` as its last arguments. */
+async function runOn(
+  files: Iterable<string> | AsyncIterable<string>,
+  command: string[],
+  { path, signal }: { path: string; signal: AbortSignal },
+): Promise<void> {
+  await using xargs = new FileHelper("xargs", ["--null", "--no-run-if-empty", ...command, "--"], {
+    writable: [path],
+    signal,
+  });
+  const failure = await xargs.feed(async function* () {
+    const prefix = Buffer.from(`${path}/`);
+    for await (const file of files) yield Buffer.concat([prefix, Buffer.from(`${file}\0`, "latin1")]);
+  }());
+  if (failure !== undefined) throw failure;
+  await xargs.end();
+}
+
+function parentOf(path: string): string {
+  return path.slice(0, Math.max(0, path.lastIndexOf("/")));
 }

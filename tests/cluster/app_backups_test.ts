@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ApplicationSchema, AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { slotVolumeName } from "../../runtime/volumes/names.ts";
-import { withoutShell } from "../../runtime/testing/memory_session.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { slotId } from "../../agent/apps/core/situation.ts";
 import { BackupRecords } from "../../agent/backups/backup_records.ts";

@@ -9,7 +9,7 @@ import {
   type RolloutOutcome,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
-import { withoutShell } from "../../runtime/testing/memory_session.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { clientOf, isolate, startNodes, type TestNode } from "./nodes.ts";
 

@@ -4,7 +4,7 @@ import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.
 import { ApplicationSchema, AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
-import { withoutShell } from "../../runtime/testing/memory_session.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { clientOf, startNodes, type TestNode } from "./nodes.ts";
 

@@ -4,8 +4,7 @@ import { ApplicationSchema, AppService, type RolloutEvent } from "../../proto/ge
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { ContainerSpec, CreateOptions } from "../../runtime/engine.ts";
-import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
-import { withoutShell } from "../../runtime/testing/memory_session.ts";
+import { MemoryEngine, withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
 import { clientOf, isolate, startNodes, type TestNode } from "./nodes.ts";
 

@@ -3,7 +3,7 @@ import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { OffsiteService } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { SecretService } from "../../proto/gen/hypercore/v1/secret_pb.ts";
-import { withoutShell } from "../../runtime/testing/memory_session.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { OffsiteRecords } from "../../agent/offsite/offsite_records.ts";
 import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";

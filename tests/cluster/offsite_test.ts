@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { fromJson } from "@bufbuild/protobuf";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { ApplicationSchema, AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { withoutShell } from "../../runtime/testing/memory_session.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { startTarget, type TestTarget } from "../support/offsite_targets.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
 import { FIRST_BACKUP_MS } from "../../agent/backups/limits.ts";

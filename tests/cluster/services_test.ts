@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema, AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { withoutShell } from "../../runtime/testing/memory_session.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { freePort } from "../support/free_port.ts";
 import { until } from "../support/until.ts";
 import { openProxy } from "../../agent/proxy/mod.ts";

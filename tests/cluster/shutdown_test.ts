@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { withoutShell } from "../../runtime/testing/memory_session.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { clientOf, startNodes, type TestNode } from "./nodes.ts";
 

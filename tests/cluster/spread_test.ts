@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { withoutShell } from "../../runtime/testing/memory_session.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { clientOf, startNodes } from "./nodes.ts";
 

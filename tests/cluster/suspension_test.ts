@@ -9,7 +9,7 @@ import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.
 import { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { SecretService } from "../../proto/gen/hypercore/v1/secret_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
-import { withoutShell } from "../../runtime/testing/memory_session.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { ImageRecords } from "../../agent/images/image_records.ts";
 import { savedRecords } from "../../agent/offsite/saved_records.ts";

@@ -1,6 +1,6 @@
 import { ContainerdClient } from "../../runtime/containerd/client.ts";
-import { containerdConfig } from "../../runtime/containerd/config.ts";
-import { waitUntilReady } from "../../runtime/containerd/ready.ts";
+import { containerdConfig } from "../../runtime/containerd/private_containerd.ts";
+import { waitUntilReady } from "../../runtime/containerd/retries.ts";
 import { makeStateDir } from "./state_dir.ts";
 
 /** Options of {@linkcode startContainerd}. */

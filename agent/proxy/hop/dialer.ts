@@ -2,7 +2,6 @@ import { nodeModule } from "../../../runtime/deno/modules.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
 import type { Closer } from "../io/closer.ts";
 import type { Handshake, PeerUpstream } from "../types.ts";
-import { Certificates } from "./certificates.ts";
 import { type BeginHandshake, shakeHands } from "./handshake.ts";
 import { HOP_ALPN, HOP_SERVER_NAME, parseFingerprint } from "./protocol.ts";
 

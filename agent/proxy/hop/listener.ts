@@ -1,5 +1,5 @@
 import { UnauthenticatedConnections } from "../../../gossip/net/unauthenticated_connections.ts";
-import { listenTls } from "../../../runtime/deno/no_delay.ts";
+import { listenTls } from "../../../runtime/deno/listeners.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import { Http1Connection } from "../http1/connection.ts";
 import {

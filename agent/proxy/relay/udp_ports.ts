@@ -1,6 +1,6 @@
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { shareUdpPort } from "../../../runtime/deno/no_delay.ts";
+import { shareUdpPort } from "../../../runtime/deno/listeners.ts";
 import { OriginalDestinations } from "../../../runtime/deno/original_destination.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { addressOf, closeQuietly } from "../io/conn.ts";
 import { type Place, Shares } from "../shares.ts";
 import { DATAGRAM_BYTES, type Datagrams, DatagramSender } from "./datagrams.ts";

@@ -1,4 +1,4 @@
-import { nodeModule } from "../../../runtime/deno/node_module.ts";
+import { nodeModule } from "../../../runtime/deno/modules.ts";
 import type { Origin } from "../http1/rewrite.ts";
 import { parseAuthority } from "./authority.ts";
 

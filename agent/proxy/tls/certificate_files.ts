@@ -1,4 +1,4 @@
-import type { KeyPair } from "../../../runtime/deno/server_names.ts";
+import type { KeyPair } from "../../../runtime/deno/listeners.ts";
 
 export interface CertificateOptions {
   certFile: string;

@@ -1,5 +1,5 @@
-import { nodeModule } from "../../../runtime/deno/node_module.ts";
-import type { KeyPair } from "../../../runtime/deno/server_names.ts";
+import type { KeyPair } from "../../../runtime/deno/listeners.ts";
+import { nodeModule } from "../../../runtime/deno/modules.ts";
 import { HttpError } from "../http_error.ts";
 import { HTTPS_PORT } from "../limits.ts";
 import type { Authority } from "../routing/authority.ts";

@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import type { ProcessSession } from "../../../runtime/engine.ts";
-import { MemoryEngine } from "../../../runtime/testing/memory_engine.ts";
-import { withoutShell } from "../../../runtime/testing/memory_session.ts";
+import { MemoryEngine, withoutShell } from "../../../runtime/testing/memory_engine.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { workloadState } from "../convert.ts";
 import { MAX_CONCURRENT_CHECKS } from "../../spec/limits.ts";
