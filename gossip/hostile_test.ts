@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { encodeCompound } from "./codec/compound.ts";
+import { encodeCompound } from "./codec/packet.ts";
 import { LIMITS } from "./codec/limits.ts";
 import { encodeAck, encodeAlive, encodeDead, encodeSuspect } from "./codec/messages.ts";
 import { MsgpackWriter } from "./codec/msgpack_writer.ts";

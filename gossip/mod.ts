@@ -1,7 +1,79 @@
 /**
- * Serf for Deno: membership, failure detection, events, queries, key rotation and network coordinates. Compatible
- * with hashicorp/serf and hashicorp/memberlist, so that a cluster can contain both.
+ * Serf for Deno: membership, failure detection, events, queries, key rotation and network coordinates, compatible with hashicorp/serf.
+ * The cores (`serf/`, `memberlist/`) are state machines without a clock or sockets; {@linkcode createSerf} connects them to real ones (`net/`).
+ * See docs/development/gossip.md for joining, encryption, limits and metrics.
+ */
+
+import { reasonOf } from "../runtime/lib/errors.ts";
+import { type Log, silentLog } from "../runtime/lib/log.ts";
+import { Keyring } from "./codec/keyring.ts";
+import { LIMITS } from "./codec/limits.ts";
+import { NO_BYTES } from "./codec/text.ts";
+import { Endpoint, splitHostPort } from "./endpoint.ts";
+import {
+  DEFAULT_EAGER,
+  type EagerOptions,
+  type MemberlistConfig,
+  type MemberlistTiming,
+  type Profile,
+  PROFILES,
+} from "./memberlist/config.ts";
+import type { MetricsRegistry } from "./metrics.ts";
+import { type KeyringExtras, readKeyring, readKeyringExtras, writeKeyring } from "./net/keyring_file.ts";
+import { privateAddress } from "./net/private_address.ts";
+import type { Resolver } from "./net/resolve.ts";
+import { SnapshotFile } from "./net/snapshot_file.ts";
+import { SocketTransport } from "./net/socket_transport.ts";
+import { type Clock, systemClock, type Transport } from "./net/transport.ts";
+import { type Random, systemRandom } from "./random.ts";
+import { Serf } from "./serf.ts";
+import { DEFAULT_SERF_CONFIG, type SerfConfig } from "./serf/config.ts";
+import type { Address } from "./serf/rejoin.ts";
+import { SerfCore } from "./serf/serf_core.ts";
+
+export {
+  type ProbeListener,
+  type Query,
+  type QueueDepth,
+  type Reachability,
+  Serf,
+  type SerfListener,
+} from "./serf.ts";
+export type { AskOptions, QueryResult } from "./serf.ts";
+export type { KeyResult } from "./keys.ts";
+export { type KeyHolder, rotateKey, type Rotation } from "./keys.ts";
+export type { JoinOptions, RetryOptions } from "./net/joiner.ts";
+export { type Resolver, systemResolver } from "./net/resolve.ts";
+export type { PayloadLimits } from "./serf.ts";
+export type { MemberEvent, ProbeOutcome, QueryEvent, SerfEvent, UserEvent } from "./serf/events.ts";
+export type { MemberInfo, MemberStatusName } from "./serf/member.ts";
+export { SerfError } from "./serf/queries.ts";
+export { DEFAULT_SERF_CONFIG, type SerfConfig } from "./serf/config.ts";
+export {
+  DEFAULT_EAGER,
+  type EagerOptions,
+  type MemberlistTiming,
+  type Profile,
+  PROFILES,
+} from "./memberlist/config.ts";
+export type { QueryFilter } from "./codec/serf_messages.ts";
+export type { MetricsRegistry } from "./metrics.ts";
+export { distanceS } from "./serf/coordinates.ts";
+export { SerfCore } from "./serf/serf_core.ts";
+export { Memberlist } from "./memberlist/memberlist.ts";
+export { chooseAddress, outwardInterface } from "./net/private_address.ts";
+export { nodeStream } from "./net/node_stream.ts";
+export { UnauthenticatedConnections } from "./net/unauthenticated_connections.ts";
+export { SocketTransport, type SocketTransportOptions } from "./net/socket_transport.ts";
+export type { ByteStream, Clock, Transport, TransportHandler } from "./net/transport.ts";
+export { type Random, seededRandom, systemRandom } from "./random.ts";
+export { Endpoint } from "./endpoint.ts";
+
+/**
+ * Creates and starts a gossip node. The node forms its own cluster until it joins an existing one with {@linkcode Serf.join}. If
+ * `snapshotFile` exists, the node rejoins the members listed there in the background.
  *
+ * @example
  * ```ts
  * import { createSerf } from "./mod.ts";
  * import assert from "node:assert/strict";
@@ -22,49 +94,201 @@
  * const answers = responses.map(({ from, payload }) => `${from}: ${new TextDecoder().decode(payload)}`);
  * assert.deepEqual(answers, ["bob: 5 days"]);
  * ```
- *
- * The cores ({@linkcode SerfCore}, {@linkcode Memberlist}) are state machines without a clock or sockets; `createSerf`
- * connects a core to real ones. See docs/development/gossip.md for joining, encryption, limits and metrics.
- *
- * @module
  */
-export { createSerf } from "./create.ts";
-export type { SerfOptions } from "./options.ts";
-export {
-  type ProbeListener,
-  type Query,
-  type QueueDepth,
-  type Reachability,
-  Serf,
-  type SerfListener,
-} from "./serf.ts";
-export type { AskOptions, QueryResult } from "./ask.ts";
-export type { KeyResult } from "./key_result.ts";
-export { type KeyHolder, rotateKey, type Rotation } from "./key_rotation.ts";
-export type { JoinOptions, RetryOptions } from "./net/joiner.ts";
-export { type Resolver, systemResolver } from "./net/resolve.ts";
-export type { PayloadLimits } from "./serf/payload_limits.ts";
-export type { MemberEvent, ProbeOutcome, QueryEvent, SerfEvent, UserEvent } from "./serf/events.ts";
-export type { MemberInfo, MemberStatusName } from "./serf/member.ts";
-export { SerfError } from "./serf/queries.ts";
-export { DEFAULT_SERF_CONFIG, type SerfConfig } from "./serf/config.ts";
-export {
-  DEFAULT_EAGER,
-  type EagerOptions,
-  type MemberlistTiming,
-  type Profile,
-  PROFILES,
-} from "./memberlist/config.ts";
-export type { QueryFilter } from "./codec/filter.ts";
-export type { MetricsRegistry } from "./metrics.ts";
-export { type Log, silentLog } from "./log.ts";
-export { distanceS } from "./serf/coordinates.ts";
-export { SerfCore } from "./serf/serf_core.ts";
-export { Memberlist } from "./memberlist/memberlist.ts";
-export { chooseAddress, outwardInterface } from "./net/private_address.ts";
-export { nodeStream } from "./net/node_stream.ts";
-export { UnauthenticatedConnections } from "./net/unauthenticated_connections.ts";
-export { SocketTransport, type SocketTransportOptions } from "./net/socket_transport.ts";
-export type { ByteStream, Clock, Transport, TransportHandler } from "./net/transport.ts";
-export { type Random, seededRandom, systemRandom } from "./random.ts";
-export { Endpoint } from "./endpoint.ts";
+export async function createSerf(options: SerfOptions): Promise<Serf> {
+  const { log = silentLog, clock = systemClock, random = systemRandom() } = options;
+  const { keyringFile } = options;
+  const keys = (keyringFile && await readKeyring(keyringFile)) || options.keys || [];
+  const extras = keyringFile === undefined ? undefined : await readExtras(keyringFile, log);
+  const snapshot = options.snapshotFile === undefined
+    ? undefined
+    : await SnapshotFile.read(options.snapshotFile, { rejoinAfterLeave: options.rejoinAfterLeave });
+  const config = memberlistConfig(options);
+  const keyring = keys.length > 0 ? new Keyring(keys) : undefined;
+  if (extras) keyring?.retire(extras.retired);
+
+  await using stack = new AsyncDisposableStack();
+  const transport = stack.use(options.transport ?? SocketTransport.bind(options.bind));
+  const core = new SerfCore({
+    random,
+    keyring,
+    label: options.label,
+    compression: options.compression ?? true,
+    serf: { ...DEFAULT_SERF_CONFIG, ...options.serf },
+    memberlist: config,
+    advertise: advertised(options, transport.local),
+    tags: new Map(Object.entries(options.tags ?? {})),
+    keyMemory: extras,
+  });
+  if (snapshot) core.resume(snapshot.replay.clocks);
+  const file = snapshot && options.snapshotFile
+    ? SnapshotFile.open({
+      path: options.snapshotFile,
+      replay: snapshot.replay,
+      bytes: snapshot.bytes,
+      clock,
+      log,
+      readClocks: () => core.clocks,
+    })
+    : undefined;
+  const saveKeys = () => {
+    const memory = core.keys.memory;
+    if (keyringFile === undefined || keyring === undefined || memory === undefined) return;
+    writeKeyring(
+      keyringFile,
+      { keys: keyring.keys(), extras: { ...memory, retired: keyring.retired() } },
+      log,
+    );
+  };
+  // Saved at the start too: other members store this node's public key, so the private one must survive a
+  // restart.
+  saveKeys();
+  const { metrics, resolver } = options;
+  const serf = new Serf({
+    core,
+    transport,
+    clock,
+    log,
+    random,
+    resolver,
+    metrics,
+    keyring,
+    snapshot: file,
+    saveKeys,
+  });
+  stack.move();
+  serf.start();
+  if (snapshot) {
+    const former = formerMembers(snapshot.replay.alive, serf);
+    serf.rejoin(former, otherMembers(options.knownAddresses ?? [], former));
+  }
+  return serf;
+}
+
+/** Returns the known addresses that are not among the members of the snapshot. */
+function otherMembers(
+  known: NonNullable<SerfOptions["knownAddresses"]>,
+  former: readonly Address[],
+): Address[] {
+  const found = new Set(former.map(({ endpoint }) => endpoint.toString()));
+  return known.flatMap(({ host, port }) => {
+    const endpoint = Endpoint.parse(host, port);
+    return endpoint === undefined || found.has(endpoint.toString()) ? [] : [{ endpoint }];
+  });
+}
+
+function formerMembers(alive: ReadonlyMap<string, string>, serf: Serf): Address[] {
+  const former: Address[] = [];
+  for (const [name, text] of alive) {
+    const parts = name === serf.name ? undefined : splitHostPort(text, serf.local.port);
+    const endpoint = parts && Endpoint.parse(parts.host, parts.port);
+    if (endpoint !== undefined) former.push({ name, endpoint });
+  }
+  return former;
+}
+
+/**
+ * Reads the {@linkcode KeyringExtras} that are stored beside the key ring file. Returns undefined if they are missing or
+ * unreadable; the caller then generates new ones.
+ */
+async function readExtras(keyringFile: string, log: Log): Promise<KeyringExtras | undefined> {
+  try {
+    return await readKeyringExtras(keyringFile);
+  } catch (error) {
+    log.error("cannot read the data stored beside the key ring; creating it again", {
+      reason: reasonOf(error),
+    });
+  }
+}
+
+function memberlistConfig(options: SerfOptions): MemberlistConfig {
+  if (options.name === "" || options.name.length > 128) {
+    throw new RangeError(`Cannot use node name "${options.name}": it must have 1 to 128 characters`);
+  }
+  return {
+    ...PROFILES[options.profile ?? "hypercore"],
+    ...options.timing,
+    name: options.name,
+    meta: NO_BYTES,
+    vsn: new Uint8Array([1, 5, 2, 2, 5, options.protocol ?? 4]),
+    udpBufferBytes: LIMITS.udpBufferBytes,
+    eager: options.eager === false ? undefined : options.eager ?? DEFAULT_EAGER,
+    deadNodeReclaimMs: options.acceptMoves === false ? undefined : 0,
+    verifyMoves: options.acceptMoves !== false,
+    lastCall: options.lastCall !== false,
+  };
+}
+
+function advertised(options: SerfOptions, local: { host: string; port: number }): Endpoint {
+  const isAny = local.host === "0.0.0.0" || local.host === "::";
+  const host = options.advertise?.host ?? (isAny ? privateAddress() ?? "127.0.0.1" : local.host);
+  const endpoint = Endpoint.parse(host, options.advertise?.port ?? local.port);
+  if (endpoint === undefined) throw new RangeError(`Cannot advertise "${host}": it is no IP address`);
+  return endpoint;
+}
+
+/** Options for {@linkcode createSerf}. Only `name` and `bind` are required. */
+export interface SerfOptions {
+  /** Node name, unique in the cluster. */
+  name: string;
+  /** Address to listen on, UDP and TCP. Port 0 selects a free one; `0.0.0.0` and `::` bind all addresses. */
+  bind: { host: string; port: number };
+  /**
+   * Address announced to other nodes. Default: the bound address or, with `0.0.0.0` and `::`, the address of
+   * the interface with the default route.
+   */
+  advertise?: { host: string; port?: number };
+  /** Tags announced to other members, at most 512 bytes when encoded. */
+  tags?: Readonly<Record<string, string>>;
+  /** Timing profile; `hypercore` by default. */
+  profile?: Profile;
+  /** Timing values that override those of the profile. */
+  timing?: Partial<MemberlistTiming>;
+  /** Settings that override those of {@linkcode DEFAULT_SERF_CONFIG}. */
+  serf?: Partial<SerfConfig>;
+  /**
+   * Options for sending new broadcasts immediately instead of at the next gossip interval. Absent: `DEFAULT_EAGER`. False: new
+   * broadcasts wait for the interval, as in hashicorp/memberlist.
+   */
+  eager?: EagerOptions | false;
+  /** Keys for gossip encryption, 16, 24 or 32 bytes each, the primary first. Absent or empty: no encryption. */
+  keys?: readonly Uint8Array[];
+  /**
+   * File in which the key ring is persisted, in Serf's format (JSON array of base64). If the file exists, it takes
+   * precedence over `keys`.
+   */
+  keyringFile?: string;
+  /** Label of the cluster, equal on all members. Messages with another label are rejected. */
+  label?: string;
+  /** Whether to compress messages; true by default. */
+  compression?: boolean;
+  /**
+   * Snapshot file in Serf's format, with the alive members and the Lamport clocks. After a restart, the node rejoins
+   * through these members.
+   */
+  snapshotFile?: string;
+  /**
+   * Further addresses of members that a restarted node contacts. The snapshot has only those that were alive, so it is empty if the
+   * node was stopped during a partition.
+   */
+  knownAddresses?: readonly { host: string; port: number }[];
+  /** Whether a restarted node rejoins the members of its snapshot even if it had left the cluster gracefully. False by default. */
+  rejoinAfterLeave?: boolean;
+  /** Serf protocol version to announce: 4 like Serf's library (the default), or 5 like Serf's agent. */
+  protocol?: 4 | 5;
+  /**
+   * Whether to accept a new address of a known member. If the member is alive, the new address is accepted only if the old one no
+   * longer responds. True by default.
+   */
+  acceptMoves?: boolean;
+  /** Whether to probe a suspected node once more before declaring it dead; true by default. */
+  lastCall?: boolean;
+  log?: Log;
+  metrics?: MetricsRegistry;
+  /** Network transport. Default: UDP and TCP sockets on `bind`. */
+  transport?: Transport;
+  clock?: Clock;
+  random?: Random;
+  /** Resolves the names of join addresses. Default: the system resolver. */
+  resolver?: Resolver;
+}

@@ -1,26 +1,31 @@
-import type { AskOptions, QueryResult } from "./ask.ts";
+import { reasonOf } from "../runtime/lib/errors.ts";
+import { type Log, silentLog } from "../runtime/lib/log.ts";
+import {
+  encodeFilter,
+  encodeQuery,
+  encodeQueryResponse,
+  encodeUserEvent,
+  MAX_TIME,
+  type QueryFilter,
+} from "./codec/serf_messages.ts";
 import type { Keyring } from "./codec/keyring.ts";
 import { NO_BYTES, utf8 } from "./codec/text.ts";
 import { Endpoint } from "./endpoint.ts";
-import { type AskForKeys, askForKeys, type KeyResult } from "./key_result.ts";
-import { type Log, silentLog } from "./log.ts";
-import type { MetricsRegistry } from "./metrics.ts";
+import { type AskForKeys, askForKeys, type KeyResult } from "./keys.ts";
+import { type MetricsRegistry, registerMetrics } from "./metrics.ts";
 import { Driver } from "./net/driver.ts";
 import { Joiner, type JoinOptions, type RetryOptions } from "./net/joiner.ts";
 import { type Resolver, systemResolver } from "./net/resolve.ts";
 import type { SnapshotFile } from "./net/snapshot_file.ts";
 import type { Clock, Transport } from "./net/transport.ts";
-import type { Random } from "./random.ts";
-import { systemRandom } from "./random.ts";
+import { type Random, systemRandom } from "./random.ts";
+import { USER_EVENT_CEILING_BYTES } from "./serf/config.ts";
 import type { ProbeOutcome, QueryEvent, SerfEvent } from "./serf/events.ts";
 import type { KeyOperation } from "./serf/key_queries.ts";
 import { type MemberInfo, MemberStatus } from "./serf/member.ts";
-import { type PayloadLimits, payloadLimits } from "./serf/payload_limits.ts";
 import { SerfError } from "./serf/queries.ts";
 import type { Address } from "./serf/rejoin.ts";
 import type { SerfCore } from "./serf/serf_core.ts";
-import { registerMetrics } from "./serf_metrics.ts";
-import { reasonOf } from "./reason.ts";
 
 /** Query from a member, to be answered with {@linkcode Serf.respond}. */
 export type Query = QueryEvent;
@@ -91,33 +96,33 @@ export class Serf implements AsyncDisposable {
   formerMembers = 0;
   #leaving: Promise<void> | undefined;
 
-  constructor(parts: SerfComponents) {
-    this.#core = parts.core;
-    this.#transport = parts.transport;
-    this.#snapshot = parts.snapshot;
-    this.#log = parts.log ?? silentLog;
-    this.#saveKeys = parts.saveKeys;
+  constructor(components: SerfComponents) {
+    this.#core = components.core;
+    this.#transport = components.transport;
+    this.#snapshot = components.snapshot;
+    this.#log = components.log ?? silentLog;
+    this.#saveKeys = components.saveKeys;
     this.#driver = new Driver({
-      core: parts.core,
-      transport: parts.transport,
-      clock: parts.clock,
+      core: components.core,
+      transport: components.transport,
+      clock: components.clock,
       log: this.#log,
       onEvent: (event) => this.#onEvent(event),
     });
-    this.#clock = parts.clock;
-    this.#keyring = parts.keyring;
-    const { self } = parts.core.memberlist;
+    this.#clock = components.clock;
+    this.#keyring = components.keyring;
+    const { self } = components.core.memberlist;
     this.#joiner = new Joiner({
-      clock: parts.clock,
+      clock: components.clock,
       log: this.#log,
-      random: parts.random ?? systemRandom(),
-      resolver: parts.resolver ?? systemResolver(),
+      random: components.random ?? systemRandom(),
+      resolver: components.resolver ?? systemResolver(),
       defaultPort: () => self.endpoint.port,
       isSelf: (endpoint) => endpoint.toString() === self.endpoint.toString(),
-      isAlone: () => parts.core.members.aliveCount <= 1,
+      isAlone: () => components.core.members.aliveCount <= 1,
       contact: (endpoint, options) => this.#contact(endpoint, options),
     });
-    if (parts.metrics) registerMetrics(parts.metrics, this.#core, parts.transport);
+    if (components.metrics) registerMetrics(components.metrics, this.#core, components.transport);
   }
 
   /** Starts listening and probing. */
@@ -441,4 +446,85 @@ export class Serf implements AsyncDisposable {
 
 function toBytes(payload: Uint8Array | string): Uint8Array {
   return typeof payload === "string" ? utf8(payload) : payload;
+}
+
+/** Options for a query. */
+export interface AskOptions {
+  payload?: Uint8Array | string;
+  /** Only members that match all filters respond. Absent: all members. */
+  filters?: readonly QueryFilter[];
+  requestAck?: boolean;
+  relayFactor?: number;
+  timeoutMs?: number;
+  /** Aborting this signal ends the query early. The responses received so far are returned. */
+  signal?: AbortSignal;
+  onAck?(from: string): void;
+  /** Called for each response on arrival. */
+  onResponse?(from: string, payload: Uint8Array): void;
+}
+
+/** Result of a query. */
+export interface QueryResult {
+  acks: string[];
+  responses: { from: string; payload: Uint8Array }[];
+}
+
+/** Size of the sample payload that is encoded to determine the overhead of a message, bytes. */
+const PROBE_BYTES = 256;
+
+/** Maximum sizes of events, queries and responses in bytes. Larger ones are rejected when they are sent. */
+export interface PayloadLimits {
+  /** Maximum size of an encoded user event. */
+  readonly userEvent: number;
+  /** Maximum size of an encoded query. */
+  readonly query: number;
+  /** Maximum size of an encoded response. */
+  readonly response: number;
+  /** Maximum size of a message that fits into a packet. Larger events are sent by stream, up to {@linkcode userEvent}. */
+  readonly packet: number;
+  /** Returns the maximum payload of an event with this name, bytes. */
+  eventPayload(name: string): number;
+  /** Returns the maximum payload of a query with this name, bytes. */
+  queryPayload(name: string, options?: { filters?: readonly QueryFilter[] }): number;
+  /** Returns the maximum payload of a response from this node, bytes. */
+  responsePayload(): number;
+}
+
+/** Returns the payload limits that follow from a node's configuration. */
+export function payloadLimits(core: SerfCore): PayloadLimits {
+  const { config, memberlist } = core;
+  const { name: node } = memberlist.config;
+  const userEvent = Math.min(config.userEventSizeLimit, USER_EVENT_CEILING_BYTES);
+  const payload = new Uint8Array(PROBE_BYTES);
+  const left = (limit: number, encoded: Uint8Array) => Math.max(0, limit - (encoded.length - PROBE_BYTES));
+  return {
+    userEvent,
+    query: config.querySizeLimit,
+    response: config.queryResponseSizeLimit,
+    packet: core.packetMessageBytes,
+    eventPayload: (name) =>
+      left(userEvent, encodeUserEvent({ ltime: MAX_TIME, name, payload, coalesce: true })),
+    queryPayload: (name, options = {}) =>
+      left(
+        config.querySizeLimit,
+        encodeQuery({
+          ltime: MAX_TIME,
+          id: 0x7fff_ffff,
+          addr: memberlist.self.endpoint.addr,
+          port: 0xffff,
+          sourceNode: node,
+          filters: (options.filters ?? []).map(encodeFilter),
+          flags: 1,
+          relayFactor: 255,
+          timeoutNs: MAX_TIME,
+          name,
+          payload,
+        }),
+      ),
+    responsePayload: () =>
+      left(
+        config.queryResponseSizeLimit,
+        encodeQueryResponse({ ltime: MAX_TIME, id: 0x7fff_ffff, from: node, flags: 1, payload }),
+      ),
+  };
 }

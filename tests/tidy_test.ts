@@ -165,7 +165,7 @@ Deno.test("forbidden imports are detected", () => {
 
 Deno.test("the cores of gossip have no side effects", () => {
   const cores = code.filter(({ path }) =>
-    path.startsWith("gossip/") && !/driver|transport|random\.ts|create\.ts|^gossip\/net\//.test(path)
+    path.startsWith("gossip/") && !/driver|transport|random\.ts|^gossip\/mod\.ts|^gossip\/net\//.test(path)
   );
   assert.deepEqual(
     cores.filter(({ text }) => IMPURE.test(withoutComments(text))).map(({ path }) => path),
@@ -215,7 +215,7 @@ Deno.test("programs and workers that files start by their path exist", () => {
 });
 
 function isAllowed(path: string, target: string): boolean {
-  if (target.startsWith("runtime/lib/")) return !/^(gossip|proto)\//.test(path);
+  if (target.startsWith("runtime/lib/")) return !path.startsWith("proto/");
   const folder = longestMatch(path);
   if (folder === undefined || target === folder || target.startsWith(`${folder}/`)) return true;
   return MAY_IMPORT[folder].some((allowed) => target === allowed || target.startsWith(`${allowed}/`));

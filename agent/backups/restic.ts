@@ -6,7 +6,6 @@ import { digHoles } from "../../runtime/volumes/file_tools.ts";
 import { type Access, type Command, sandboxed } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "./limits.ts";
 import { FILE_TYPES, type FileName, parseFileName, type RepositoryFiles } from "./repository.ts";
-import { ResticGateway, type ResticGatewayOptions } from "./restic_gateway.ts";
 
 /** Timeout of `restic version`, milliseconds. */
 const VERSION_TIMEOUT_MS = 10_000;

@@ -46,7 +46,7 @@ export interface Attested {
   publicKey: Uint8Array<ArrayBuffer>;
 }
 
-/** Names of the fields that all statements have. Attested facts must not use these names. */
+/** Names of the fields that all statements have. Attested attributes must not use these names. */
 const FIXED = ["at_ms", "node", "nonce", "type"] as const;
 
 /** Encodes the nonce and workload of a challenge. Its node and type are sent in the enclosing message. */
@@ -65,7 +65,7 @@ export function decodeChallenge(
   const fields = readObject(asked.attestationData);
   if ("reason" in fields) return fields;
   const { nonce: nonceText, workload, ...rest } = fields.value;
-  const nonce = typeof nonceText === "string" ? fromBase64(nonceText, NONCE_BYTES) : undefined;
+  const nonce = fromBase64(nonceText, NONCE_BYTES);
   if (nonce === undefined) return { reason: `its nonce is not ${NONCE_BYTES} bytes` };
   const isWorkload = type === "WORKLOAD";
   if (Object.keys(rest).length > 0 || isWorkload !== (typeof workload === "string")) {
@@ -77,12 +77,12 @@ export function decodeChallenge(
 /** Creates the response to a challenge: the attested values with the nonce, signed in the context `hypercore/attest/1`. */
 export function attest(
   challenge: Challenge,
-  options: { identity: NodeIdentity; facts: AttestedAttributes; nowMs: number },
+  options: { identity: NodeIdentity; attributes: AttestedAttributes; nowMs: number },
 ): Uint8Array<ArrayBuffer> {
-  const { identity, facts, nowMs } = options;
+  const { identity, attributes, nowMs } = options;
   const { type, nonce, workload } = challenge;
   const statement = canonicalJson({
-    ...facts,
+    ...attributes,
     ...(workload !== undefined && { workload }),
     at_ms: Math.round(nowMs),
     node: identity.nodeId,
@@ -112,8 +112,8 @@ export function verifyAttestation(
   if (typeof text !== "string" || Object.keys(more).length > 0) {
     return { reason: "it has wrong or missing fields" };
   }
-  const publicKey = typeof key === "string" ? fromBase64(key, PUBLIC_KEY_BYTES) : undefined;
-  const signatureBytes = typeof signature === "string" ? fromBase64(signature, SIGNATURE_BYTES) : undefined;
+  const publicKey = fromBase64(key, PUBLIC_KEY_BYTES);
+  const signatureBytes = fromBase64(signature, SIGNATURE_BYTES);
   if (publicKey === undefined || signatureBytes === undefined) {
     return { reason: "its key or signature cannot be read" };
   }
@@ -137,7 +137,7 @@ export function verifyAttestation(
 }
 
 /** Returns the attested values, without the fields that all statements have. */
-export function factsOf({ statement }: Attested): AttestedAttributes {
+export function attributesOf({ statement }: Attested): AttestedAttributes {
   return Object.fromEntries(
     Object.entries(statement).filter(([name, value]) =>
       !(FIXED as readonly string[]).includes(name) && (typeof value === "string" || typeof value === "number")

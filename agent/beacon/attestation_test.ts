@@ -2,10 +2,10 @@ import assert from "node:assert/strict";
 import {
   attest,
   ATTESTATION_TYPES,
+  attributesOf,
   type Challenge,
   decodeChallenge,
   encodeChallenge,
-  factsOf,
   MAX_ATTESTATION_BYTES,
   NONCE_BYTES,
   verifyAttestation,
@@ -13,7 +13,7 @@ import {
 import type { NodeIdentity } from "./identity.ts";
 import { memoryIdentity } from "./testing.ts";
 
-const facts = { incarnation: "7", root: "ab".repeat(32), version: "3" };
+const attributes = { incarnation: "7", root: "ab".repeat(32), version: "3" };
 
 function challengeFor(identity: NodeIdentity, init: Partial<Challenge> = {}): Challenge {
   const nonce = crypto.getRandomValues(new Uint8Array(NONCE_BYTES));
@@ -38,11 +38,11 @@ Deno.test("each type of attestation passes verification", () => {
       attestationData: encodeChallenge(asked),
     });
     assert.deepEqual(challenge, asked);
-    const answer = attest(asked, { identity, facts, nowMs: 5 });
+    const answer = attest(asked, { identity, attributes, nowMs: 5 });
     const result = verifyAttestation(answer, { challenge: asked, claim: claimOf(identity) });
     assert.ok(!("reason" in result), JSON.stringify(result));
-    const { workload: _workload, ...rest } = factsOf(result);
-    assert.deepEqual(rest, facts);
+    const { workload: _workload, ...rest } = attributesOf(result);
+    assert.deepEqual(rest, attributes);
     assert.equal(result.statement.at_ms, 5);
   }
 });
@@ -50,7 +50,7 @@ Deno.test("each type of attestation passes verification", () => {
 Deno.test("a replayed attestation is refused by its nonce", () => {
   const identity = memoryIdentity();
   const first = challengeFor(identity);
-  const answer = attest(first, { identity, facts, nowMs: 1 });
+  const answer = attest(first, { identity, attributes, nowMs: 1 });
   assert.equal(judge(answer, first, identity), "");
   assert.equal(judge(answer, challengeFor(identity), identity), "it does not answer this question");
   const other = challengeFor(identity, { nonce: first.nonce, type: "NODE_IDENTITY" });
@@ -62,13 +62,13 @@ Deno.test("a replayed attestation is refused by its nonce", () => {
 Deno.test("an attestation signed with another key is refused", async () => {
   const identity = memoryIdentity();
   const challenge = challengeFor(identity);
-  assert.equal(judge(attest(challenge, { identity, facts, nowMs: 1 }), challenge, identity), "");
+  assert.equal(judge(attest(challenge, { identity, attributes, nowMs: 1 }), challenge, identity), "");
   const forger = memoryIdentity();
-  const byItself = attest(challenge, { identity: forger, facts, nowMs: 1 });
+  const byItself = attest(challenge, { identity: forger, attributes, nowMs: 1 });
   assert.match(judge(byItself, challenge, identity), /its key is not the one/);
   const inItsName = { ...claimOf(identity), sign: forger.sign } as NodeIdentity;
   assert.equal(
-    judge(attest(challenge, { identity: inItsName, facts, nowMs: 1 }), challenge, identity),
+    judge(attest(challenge, { identity: inItsName, attributes, nowMs: 1 }), challenge, identity),
     "its signature is not good",
   );
   const otherContext = {
@@ -76,7 +76,7 @@ Deno.test("an attestation signed with another key is refused", async () => {
     sign: (_context: unknown, bytes: Uint8Array) => identity.sign("hypercore/state/1", bytes),
   } as NodeIdentity;
   assert.equal(
-    judge(attest(challenge, { identity: otherContext, facts, nowMs: 1 }), challenge, identity),
+    judge(attest(challenge, { identity: otherContext, attributes, nowMs: 1 }), challenge, identity),
     "its signature is not good",
   );
   const lying = { ...claimOf(forger), nodeId: identity.nodeId };
@@ -85,7 +85,7 @@ Deno.test("an attestation signed with another key is refused", async () => {
 
   const before = claimOf(identity);
   await identity.rotate(2);
-  const rekeyed = attest(challenge, { identity, facts, nowMs: 3 });
+  const rekeyed = attest(challenge, { identity, attributes, nowMs: 3 });
   assert.ok("reason" in verifyAttestation(rekeyed, { challenge, claim: before }));
   assert.equal(judge(rekeyed, challenge, identity), "");
 });
@@ -93,7 +93,7 @@ Deno.test("an attestation signed with another key is refused", async () => {
 Deno.test("an attestation with any flipped bit is refused", () => {
   const identity = memoryIdentity();
   const challenge = challengeFor(identity);
-  const genuine = attest(challenge, { identity, facts, nowMs: 1 });
+  const genuine = attest(challenge, { identity, attributes, nowMs: 1 });
   assert.equal(judge(genuine, challenge, identity), "");
   for (let bit = 0; bit < genuine.length * 8; bit++) {
     const changed = genuine.slice();

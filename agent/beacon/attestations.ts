@@ -15,10 +15,10 @@ import {
   type AttestationType,
   type Attested,
   type AttestedAttributes,
+  attributesOf,
   type Challenge,
   decodeChallenge,
   encodeChallenge,
-  factsOf,
   NONCE_BYTES,
   verifyAttestation,
 } from "./attestation.ts";
@@ -39,7 +39,7 @@ export const MAX_ATTEST_CALLS = 16;
  * Maximum length of a text value in an attestation, in characters. Longer values are truncated, so that the response fits one
  * packet.
  */
-const MAX_FACT_LENGTH = 160;
+const MAX_ATTRIBUTE_LENGTH = 160;
 
 /** Dependencies of {@linkcode Attestations}. */
 export interface AttestationsOptions {
@@ -51,7 +51,7 @@ export interface AttestationsOptions {
   claimOf(nodeId: string): IdentityClaim | undefined;
   /** Returns the latest version of a node's state that this node has received, with its root hash. */
   rootOf(nodeId: string): (StateVersion & { root: Uint8Array }) | undefined;
-  /** Returns the facts to attest about a local workload; undefined if this node does not run it. */
+  /** Returns the attributes to attest about a local workload; undefined if this node does not run it. */
   workload(id: string): AttestedAttributes | undefined;
   nowMs(): number;
   elapsedMs(): number;
@@ -67,11 +67,11 @@ type Response = MessageInitShape<typeof AttestResponseSchema>;
 
 /** Requests and verifies attestations of other nodes, and answers their requests. */
 export class Attestations {
-  readonly #parts: AttestationsOptions;
+  readonly #options: AttestationsOptions;
   readonly #slots = new Slots("attestations", MAX_ATTEST_CALLS);
 
-  constructor(parts: AttestationsOptions) {
-    this.#parts = parts;
+  constructor(options: AttestationsOptions) {
+    this.#options = options;
   }
 
   /**
@@ -84,7 +84,7 @@ export class Attestations {
     holder?: string,
   ): Promise<Response> {
     using _slot = this.#slots.take(holder);
-    const { view, claimOf, elapsedMs, observe } = this.#parts;
+    const { view, claimOf, elapsedMs, observe } = this.#options;
     const { nodeId, type, workload } = this.#target(request);
     const startMs = elapsedMs();
     const claim = claimOf(nodeId);
@@ -95,12 +95,12 @@ export class Attestations {
     const judged = "reason" in result ? result : this.#compare(result, { nodeId, type, workload });
     const verified = !("reason" in judged);
     // A response without a valid signature does not affect the node's reputation, because another node could have sent it.
-    if (!("reason" in result)) this.#parts.onDeed?.(nodeId, verified ? "attested" : "contradiction");
+    if (!("reason" in result)) this.#options.onDeed?.(nodeId, verified ? "attested" : "contradiction");
     observe?.({ kind: "asked", type, result: verified ? "verified" : "refused", latencyMs });
-    const facts = { nodeName: view.nodeName(nodeId), nodeId, type, latencyMs };
-    if ("reason" in judged) return { ...facts, verified, reason: judged.reason };
+    const common = { nodeName: view.nodeName(nodeId), nodeId, type, latencyMs };
+    if ("reason" in judged) return { ...common, verified, reason: judged.reason };
     const { text: statement, signature, publicKey, remark } = judged;
-    return { ...facts, verified, statement, signature, publicKey, remark };
+    return { ...common, verified, statement, signature, publicKey, remark };
   }
 
   /**
@@ -109,7 +109,7 @@ export class Attestations {
    */
   answer(message: ClusterMessage): Promise<Uint8Array<ArrayBuffer> | undefined> {
     const asked = unwrap(message, BeaconAttestationSchema);
-    const { node, observe } = this.#parts;
+    const { node, observe } = this.#options;
     if (asked === undefined || asked.nodeId !== node.id) return Promise.resolve(undefined);
     const type = ATTESTATION_TYPES.find((each) => each === asked.attestationType) ?? "unknown";
     try {
@@ -131,7 +131,7 @@ export class Attestations {
   }
 
   #target(request: Pick<AttestRequest, "node" | "type" | "workload">) {
-    const { view } = this.#parts;
+    const { view } = this.#options;
     const text = request.type || (request.workload === "" ? "NODE_IDENTITY" : "WORKLOAD");
     const type = ATTESTATION_TYPES.find((each) => each === text);
     if (type === undefined) {
@@ -158,7 +158,7 @@ export class Attestations {
     claim: IdentityClaim,
     signal: AbortSignal | undefined,
   ): Promise<Attested | { reason: string }> {
-    const { node } = this.#parts;
+    const { node } = this.#options;
     for (let tries = 0; tries < ATTEST_TRIES; tries++) {
       const challenge = { ...target, nonce: crypto.getRandomValues(new Uint8Array(NONCE_BYTES)) };
       if (target.nodeId === node.id) {
@@ -179,7 +179,7 @@ export class Attestations {
     challenge: Challenge,
     signal: AbortSignal | undefined,
   ): Promise<BeaconAttestation | { reason: string } | undefined> {
-    const { membership, view } = this.#parts;
+    const { membership, view } = this.#options;
     const question = create(BeaconAttestationSchema, {
       nodeId: challenge.nodeId,
       attestationType: challenge.type,
@@ -202,17 +202,17 @@ export class Attestations {
   }
 
   #sign(challenge: Challenge): Uint8Array<ArrayBuffer> {
-    const { identity, nowMs } = this.#parts;
-    return attest(challenge, { identity, facts: this.#facts(challenge), nowMs: nowMs() });
+    const { identity, nowMs } = this.#options;
+    return attest(challenge, { identity, attributes: this.#attributes(challenge), nowMs: nowMs() });
   }
 
-  #facts({ type, workload }: Challenge): AttestedAttributes {
-    const { node, identity, rootOf, workload: stated } = this.#parts;
+  #attributes({ type, workload }: Challenge): AttestedAttributes {
+    const { node, identity, rootOf, workload: stated } = this.#options;
     switch (type) {
       case "NODE_IDENTITY":
         return {
-          agent_version: node.version.slice(0, MAX_FACT_LENGTH),
-          name: node.name.slice(0, MAX_FACT_LENGTH),
+          agent_version: node.version.slice(0, MAX_ATTRIBUTE_LENGTH),
+          name: node.name.slice(0, MAX_ATTRIBUTE_LENGTH),
           rotations: identity.rotations.length,
         };
       case "STATE_HASH": {
@@ -220,12 +220,12 @@ export class Attestations {
         return { incarnation: String(incarnation), root: root.toHex(), version: String(version) };
       }
       case "WORKLOAD": {
-        const facts = stated(workload!);
-        if (facts === undefined) throw new Error("Cannot attest the workload: it does not run here");
+        const attributes = stated(workload!);
+        if (attributes === undefined) throw new Error("Cannot attest the workload: it does not run here");
         return Object.fromEntries(
-          Object.entries(facts).map(([key, value]) => [
+          Object.entries(attributes).map(([key, value]) => [
             key,
-            typeof value === "string" ? value.slice(0, MAX_FACT_LENGTH) : value,
+            typeof value === "string" ? value.slice(0, MAX_ATTRIBUTE_LENGTH) : value,
           ]),
         );
       }
@@ -240,24 +240,27 @@ export class Attestations {
     attested: Attested,
     target: { nodeId: string; type: AttestationType; workload?: string },
   ): (Attested & { remark: string }) | { reason: string } {
-    const facts = factsOf(attested);
+    const attributes = attributesOf(attested);
     if (target.type === "STATE_HASH") {
-      const known = this.#parts.rootOf(target.nodeId);
+      const known = this.#options.rootOf(target.nodeId);
       if (known === undefined) return { ...attested, remark: "no state of it is known here" };
-      const isSameVersion = facts.incarnation === String(known.incarnation) &&
-        facts.version === String(known.version);
+      const isSameVersion = attributes.incarnation === String(known.incarnation) &&
+        attributes.version === String(known.version);
       if (!isSameVersion) {
-        return { ...attested, remark: `version ${known.version} is known here, it is at ${facts.version}` };
+        return {
+          ...attested,
+          remark: `version ${known.version} is known here, it is at ${attributes.version}`,
+        };
       }
-      if (facts.root !== known.root.toHex()) {
+      if (attributes.root !== known.root.toHex()) {
         return { reason: `it announced another state of version ${known.version}` };
       }
       return { ...attested, remark: "the same state is known here" };
     }
     if (target.type === "WORKLOAD") {
       const announced = this.#announcedProof(target.workload!);
-      if (announced === "" || facts.proof_hash === "") return { ...attested, remark: "" };
-      const isSame = announced === facts.proof_hash;
+      if (announced === "" || attributes.proof_hash === "") return { ...attested, remark: "" };
+      const isSame = announced === attributes.proof_hash;
       return {
         ...attested,
         remark: isSame ? "its state contains the same proof" : "its state contains another proof",
@@ -268,7 +271,7 @@ export class Attestations {
 
   #announcedProof(workload: string): string {
     try {
-      return this.#parts.view.find(workload).workload.proof?.proofHash ?? "";
+      return this.#options.view.find(workload).workload.proof?.proofHash ?? "";
     } catch {
       return ""; // removed in the meantime
     }

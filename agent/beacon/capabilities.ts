@@ -1,4 +1,4 @@
-import { hasVirtualization } from "../../runtime/catalog/mod.ts";
+import { kvmProblem } from "../../runtime/catalog/mod.ts";
 import { HOST_ARCHITECTURE } from "../../runtime/image/platform.ts";
 
 /** Properties of a machine from which its capabilities are derived. */
@@ -21,8 +21,8 @@ export const MAX_CAPABILITIES = 32;
 export const MAX_CAPABILITY_LENGTH = 64;
 
 /** Returns the sorted capabilities of a machine, such as `arch:amd64` and `kvm`, for beacons and policies. */
-export function capabilityList(facts: MachineInfo): string[] {
-  const { arch, containerdVersion, runtimes, hasKvm, cgroupVersion, gpus } = facts;
+export function capabilityList(machine: MachineInfo): string[] {
+  const { arch, containerdVersion, runtimes, hasKvm, cgroupVersion, gpus } = machine;
   const capabilities = [
     `arch:${arch}`,
     `cgroup:v${cgroupVersion}`,
@@ -47,7 +47,7 @@ export async function detectCapabilities(engine: DetectingEngine): Promise<strin
   const [runtimes, version, hasKvm, isUnified, gpus] = await Promise.all([
     engine.runtimes().catch(() => []),
     engine.health().then((health) => health.version, () => undefined),
-    canUseKvm(),
+    kvmProblem().then((problem) => problem === undefined, () => false),
     exists("/sys/fs/cgroup/cgroup.controllers"),
     findGpus(),
   ]);
@@ -84,16 +84,6 @@ async function findGpus(): Promise<string[]> {
     // No such directory: no GPU driver is loaded.
   }
   return [...makers].sort();
-}
-
-/** Reports whether KVM can be used. Also checks the CPU, because `/dev/kvm` may exist without virtualization support. */
-async function canUseKvm(): Promise<boolean> {
-  try {
-    (await Deno.open("/dev/kvm", { read: true, write: true })).close();
-    return hasVirtualization(await Deno.readTextFile("/proc/cpuinfo"));
-  } catch {
-    return false;
-  }
 }
 
 async function exists(path: string): Promise<boolean> {

@@ -1,5 +1,6 @@
 import { dirname } from "node:path";
-import { makeDirectory, writeAtomically } from "../../runtime/lib/files.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { ignoreMissing, makeDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 import { parseCanonical } from "../../runtime/lib/json.ts";
 import {
   type NodeIdentity,
@@ -21,6 +22,52 @@ export const MAX_IDENTITY_BYTES = 131_072;
 const NONE = "there is none; the agent makes it when it first starts";
 const BEGIN_ROTATIONS = "-----BEGIN HYPERCORE ROTATIONS-----\n";
 const END_ROTATIONS = "-----END HYPERCORE ROTATIONS-----\n";
+
+/** An identity whose key can be rotated while in use. */
+export interface RotatableIdentity extends NodeIdentity {
+  /** Replaces the node's key with a new key that is signed by the old one. Throws an Error with the reason on failure. */
+  rotate(nowMs: number): Promise<void>;
+}
+
+/** Identity of a running agent. A rotation takes effect for all users of this object. */
+export class LiveIdentity implements RotatableIdentity {
+  #current: FileIdentity;
+  readonly path: string;
+
+  private constructor(current: FileIdentity, path: string) {
+    this.#current = current;
+    this.path = path;
+  }
+
+  /** Loads or creates the identity file. Throws an Error with the file's path on failure. */
+  static async open(path: string): Promise<LiveIdentity> {
+    return new LiveIdentity(await loadIdentity(path), path);
+  }
+
+  get nodeId(): string {
+    return this.#current.nodeId;
+  }
+
+  get publicKey(): Uint8Array {
+    return this.#current.publicKey;
+  }
+
+  get rotations(): readonly RotationRecord[] {
+    return this.#current.rotations;
+  }
+
+  sign(context: SigningContext, bytes: Uint8Array): Uint8Array<ArrayBuffer> {
+    return this.#current.sign(context, bytes);
+  }
+
+  /**
+   * Rotates the key in the identity file, then switches to the new key. The new key is signed with the key in the file, not the one
+   * in memory, because another process may have rotated the key in the meantime.
+   */
+  async rotate(nowMs: number): Promise<void> {
+    this.#current = await rotateIdentity(this.path, { nowMs, nodeId: this.nodeId });
+  }
+}
 
 /** Content of an identity file. Immutable: a rotation returns a new object. */
 export class FileIdentity implements NodeIdentity {
@@ -113,13 +160,8 @@ export async function rotateIdentity(
 
 /** Reads an identity file; undefined if it does not exist. Throws an Error with the reason if the file is invalid. */
 export async function readIdentity(path: string): Promise<FileIdentity | undefined> {
-  let before: Deno.FileInfo;
-  try {
-    before = await Deno.lstat(path);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return undefined;
-    throw error;
-  }
+  const before = await Deno.lstat(path).catch(ignoreMissing);
+  if (before === undefined) return undefined;
   // Checked before opening: opening a pipe would block.
   if (!before.isFile) throw new Error("it is not a regular file");
   using file = await Deno.open(path);
@@ -170,56 +212,6 @@ async function lockFile(path: string): Promise<Disposable> {
 }
 
 function failure(action: string, path: string, error: unknown): Error {
-  const reason = error instanceof Deno.errors.NotFound
-    ? NONE
-    : error instanceof Error
-    ? error.message
-    : String(error);
+  const reason = error instanceof Deno.errors.NotFound ? NONE : reasonOf(error);
   return new Error(`Cannot ${action} the identity "${path}": ${reason}`, { cause: error });
-}
-
-/** An identity whose key can be rotated while in use. */
-export interface RotatableIdentity extends NodeIdentity {
-  /** Replaces the node's key with a new key that is signed by the old one. Throws an Error with the reason on failure. */
-  rotate(nowMs: number): Promise<void>;
-}
-
-/** Identity of a running agent. A rotation takes effect for all users of this object. */
-export class LiveIdentity implements RotatableIdentity {
-  #current: FileIdentity;
-  readonly path: string;
-
-  private constructor(current: FileIdentity, path: string) {
-    this.#current = current;
-    this.path = path;
-  }
-
-  /** Loads or creates the identity file. Throws an Error with the file's path on failure. */
-  static async open(path: string): Promise<LiveIdentity> {
-    return new LiveIdentity(await loadIdentity(path), path);
-  }
-
-  get nodeId(): string {
-    return this.#current.nodeId;
-  }
-
-  get publicKey(): Uint8Array {
-    return this.#current.publicKey;
-  }
-
-  get rotations(): readonly RotationRecord[] {
-    return this.#current.rotations;
-  }
-
-  sign(context: SigningContext, bytes: Uint8Array): Uint8Array<ArrayBuffer> {
-    return this.#current.sign(context, bytes);
-  }
-
-  /**
-   * Rotates the key in the identity file, then switches to the new key. The new key is signed with the key in the file, not the one
-   * in memory, because another process may have rotated the key in the meantime.
-   */
-  async rotate(nowMs: number): Promise<void> {
-    this.#current = await rotateIdentity(this.path, { nowMs, nodeId: this.nodeId });
-  }
 }

@@ -116,7 +116,7 @@ function parsePin(entry: unknown): Pin | undefined {
   if (typeof entry !== "object" || entry === null) return undefined;
   const { node_id, public_key, rotations, seen_at_ms } = entry as Record<string, unknown>;
   const isCount = (value: unknown): value is number => Number.isSafeInteger(value) && (value as number) >= 0;
-  const publicKey = typeof public_key === "string" ? fromBase64(public_key, PUBLIC_KEY_BYTES) : undefined;
+  const publicKey = fromBase64(public_key, PUBLIC_KEY_BYTES);
   if (typeof node_id !== "string" || !NODE_ID.test(node_id) || publicKey === undefined) return undefined;
   if (!isCount(rotations) || !isCount(seen_at_ms)) return undefined;
   return { nodeId: node_id, publicKey, rotations, seenAtMs: seen_at_ms };

@@ -86,19 +86,19 @@ export class LineQuality {
    */
   overall(nowMs: number): LineMetrics {
     const lines = Array.from(this.#lines.keys(), (node) => this.to(node, nowMs));
-    const figures: LineMetrics = {};
+    const metrics: LineMetrics = {};
     for (const key of ["latencyMs", "jitterMs", "packetLossPercent"] as const) {
       const values = lines.flatMap((line) => line[key] ?? []);
-      if (values.length > 0) figures[key] = lowerMedian(values);
+      if (values.length > 0) metrics[key] = lowerMedian(values);
     }
     const withLoss = lines.filter(({ packetLossPercent }) => packetLossPercent !== undefined).length;
     if (withLoss * 2 <= lines.length) {
       const probes = [...this.#lines.values()].flatMap((line) =>
         line.probes.filter(({ atMs }) => nowMs - atMs <= LOSS_WINDOW_MS)
       );
-      if (probes.length >= MIN_LOSS_SAMPLES) figures.packetLossPercent = lossPercent(probes);
+      if (probes.length >= MIN_LOSS_SAMPLES) metrics.packetLossPercent = lossPercent(probes);
     }
-    return figures;
+    return metrics;
   }
 }
 

@@ -47,19 +47,19 @@ export class BeaconPublisher {
   }
 
   /** Returns the beacon for these values, or the previous object if no value has changed significantly. */
-  publish(facts: BeaconStatus, nowMs: number): BeaconMetadata {
+  publish(status: BeaconStatus, nowMs: number): BeaconMetadata {
     const { nodeId, publicKey } = this.#identity;
     const next = create(BeaconMetadataSchema, {
       beaconNodeId: nodeId,
       timestamp: BigInt(Math.round(nowMs)),
-      reputationScore: String(rounded(facts.reputation)),
-      nodeCapabilities: [...facts.capabilities],
-      latencyMs: rounded(facts.latencyMs ?? 0),
-      jitterMs: rounded(facts.jitterMs ?? 0),
-      packetLoss: rounded(facts.packetLossPercent ?? 0),
-      queueDepth: facts.queueDepth,
-      pricePerGb: facts.pricePerGb,
-      startingReputation: facts.startingReputation,
+      reputationScore: String(rounded(status.reputation)),
+      nodeCapabilities: [...status.capabilities],
+      latencyMs: rounded(status.latencyMs ?? 0),
+      jitterMs: rounded(status.jitterMs ?? 0),
+      packetLoss: rounded(status.packetLossPercent ?? 0),
+      queueDepth: status.queueDepth,
+      pricePerGb: status.pricePerGb,
+      startingReputation: status.startingReputation,
     });
     if (this.#published !== undefined && this.isKeyCurrent && !isWorthPublishing(this.#published, next)) {
       return this.#published;

@@ -8,7 +8,7 @@ import { verifyBeacon } from "./testing.ts";
 import { BeaconPublisher, type BeaconStatus } from "./metadata.ts";
 import { memoryIdentity } from "./testing.ts";
 
-const facts: BeaconStatus = {
+const status: BeaconStatus = {
   capabilities: ["arch:amd64", "runtime:runc"],
   latencyMs: 12.34567,
   jitterMs: 1.5,
@@ -21,7 +21,7 @@ const facts: BeaconStatus = {
 
 Deno.test("a beacon contains the signed measurements in thousandths", () => {
   const identity = memoryIdentity();
-  const beacon = new BeaconPublisher(identity).publish(facts, 1_000);
+  const beacon = new BeaconPublisher(identity).publish(status, 1_000);
   assert.equal(beacon.beaconNodeId, identity.nodeId);
   assert.deepEqual([beacon.latencyMs, beacon.jitterMs, beacon.packetLoss], [12.346, 1.5, 0]);
   assert.deepEqual([beacon.queueDepth, beacon.pricePerGb, beacon.reputationScore], [3, 0.1, "0.5"]);
@@ -31,7 +31,7 @@ Deno.test("a beacon contains the signed measurements in thousandths", () => {
 
 Deno.test("a modified beacon is refused", () => {
   const identity = memoryIdentity();
-  const genuine = new BeaconPublisher(identity).publish(facts, 1_000);
+  const genuine = new BeaconPublisher(identity).publish(status, 1_000);
   assert.equal(verifyBeacon(clone(BeaconMetadataSchema, genuine), identity.publicKey), true);
   const changes: ((beacon: BeaconMetadata) => void)[] = [
     (beacon) => beacon.beaconNodeId = beacon.beaconNodeId.replace(/.$/, "x"),
@@ -59,8 +59,8 @@ Deno.test("a modified beacon is refused", () => {
 
 Deno.test("a beacon is unchanged without a significant change", () => {
   const publisher = new BeaconPublisher(memoryIdentity());
-  const first = publisher.publish(facts, 1_000);
-  const quiet = { ...facts, latencyMs: 17.9, jitterMs: 6.4, packetLossPercent: 1.9, queueDepth: 18 };
+  const first = publisher.publish(status, 1_000);
+  const quiet = { ...status, latencyMs: 17.9, jitterMs: 6.4, packetLossPercent: 1.9, queueDepth: 18 };
   assert.equal(publisher.publish(quiet, 9_000), first);
   for (
     const moved of [
@@ -74,8 +74,8 @@ Deno.test("a beacon is unchanged without a significant change", () => {
     ]
   ) {
     const one = new BeaconPublisher(memoryIdentity());
-    const before = one.publish(facts, 1_000);
-    const after = one.publish({ ...facts, ...moved }, 2_000);
+    const before = one.publish(status, 1_000);
+    const after = one.publish({ ...status, ...moved }, 2_000);
     assert.notEqual(after, before, JSON.stringify(moved));
     assert.equal(after.timestamp, 2_000n);
   }
@@ -84,9 +84,9 @@ Deno.test("a beacon is unchanged without a significant change", () => {
 Deno.test("a key rotation signs the beacon again", async () => {
   const identity = memoryIdentity();
   const publisher = new BeaconPublisher(identity);
-  publisher.publish(facts, 1_000);
+  publisher.publish(status, 1_000);
   await identity.rotate(1);
-  assert.equal(verifyBeacon(publisher.publish(facts, 2_000), identity.publicKey), true);
+  assert.equal(verifyBeacon(publisher.publish(status, 2_000), identity.publicKey), true);
 });
 
 /** Returns the next larger double. */

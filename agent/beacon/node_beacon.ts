@@ -161,7 +161,7 @@ export class NodeBeacon implements AsyncDisposable {
 
   /** Returns the capabilities, load, price and reputation of this node, for policies. */
   localNodeInfo(): LocalNodeInfo {
-    const { capabilities, queueDepth, pricePerGb, reputation } = this.#facts();
+    const { capabilities, queueDepth, pricePerGb, reputation } = this.#status();
     return { capabilities, queueDepth, pricePerGb, reputation };
   }
 
@@ -172,12 +172,12 @@ export class NodeBeacon implements AsyncDisposable {
    */
   measured(node: Pick<NodeSummary, "id" | "name" | "header" | "isVerified">): Measured {
     const { name } = node;
-    const figures: LineMetrics = this.#lines.to(name, performance.now());
+    const metrics: LineMetrics = this.#lines.to(name, performance.now());
     const serf = this.#membership?.serf;
     const byCoordinates = serf?.isAlive(name) ? serf.rttMs(name) : undefined;
     return {
       ...(byCoordinates !== undefined && { latencyMs: byCoordinates }),
-      ...figures,
+      ...metrics,
       ...(node.isVerified && { reputation: this.judge(node).score }),
     };
   }
@@ -212,7 +212,7 @@ export class NodeBeacon implements AsyncDisposable {
     });
   }
 
-  #facts() {
+  #status() {
     return {
       capabilities: this.#capabilities,
       queueDepth: this.#membership?.serf.queueDepth.total ?? 0,
@@ -261,7 +261,7 @@ export class NodeBeacon implements AsyncDisposable {
 
   #measure(): BeaconMetadata {
     return this.#publisher.publish(
-      { ...this.#facts(), ...this.#lines.overall(performance.now()) },
+      { ...this.#status(), ...this.#lines.overall(performance.now()) },
       Date.now(),
     );
   }

@@ -1,10 +1,5 @@
 import { writeAtomically } from "../../runtime/lib/files.ts";
-import {
-  canonicalBytes,
-  canonicalJson,
-  type CanonicalValue,
-  parseCanonical,
-} from "../../runtime/lib/json.ts";
+import { canonicalBytes, canonicalJson, isObject, parseCanonical } from "../../runtime/lib/json.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
 import {
@@ -48,7 +43,8 @@ export class PinnedIdentities implements AsyncDisposable {
     dataDir: string,
     options: { requireSigned: (nodeId: string) => boolean; log: Log },
   ): Promise<PinnedIdentities> {
-    return new PinnedIdentities(dataDir, { ...options, pins: await loadPins(dataDir, options) });
+    const { requireSigned, log } = options;
+    return new PinnedIdentities(dataDir, { requireSigned, log, pins: await loadPins(dataDir, { log }) });
   }
 
   /** Creates the {@linkcode HandshakeIdentity}, which authenticates this node and its peers in handshakes. */
@@ -196,8 +192,4 @@ function claimOf(
   if (publicKey === undefined || signed === undefined || "reason" in parsed) return undefined;
   if (!verify(publicKey, "hypercore/handshake/2", bytes, signed)) return undefined;
   return { nodeId, publicKey, rotations: parsed.rotations };
-}
-
-function isObject(value: CanonicalValue): value is { readonly [key: string]: CanonicalValue } {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
 }

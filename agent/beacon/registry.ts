@@ -1,7 +1,8 @@
 import { type Random, systemRandom } from "../../gossip/mod.ts";
 import type { BeaconMetadata } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
+import { asError, reasonOf } from "../../runtime/lib/errors.ts";
+import { writeAll } from "../../runtime/lib/files.ts";
 import { canonicalJson } from "../../runtime/lib/json.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { RegistryEndpoint } from "../config.ts";
@@ -190,8 +191,8 @@ export interface RegistrationInfo {
  * Formats a registration with the external beacon registry: `{"registration":TEXT,"signature":BASE64}`. TEXT is canonical JSON,
  * which the node signs in the context `hypercore/register/1`. Fractions are strings, because this canonical JSON has only integers.
  */
-export function registrationText(identity: NodeIdentity, facts: RegistrationInfo): string {
-  const { nodeName, version, beacon, nowMs } = facts;
+export function registrationText(identity: NodeIdentity, info: RegistrationInfo): string {
+  const { nodeName, version, beacon, nowMs } = info;
   const registration = canonicalJson({
     agent_version: version,
     at_ms: Math.round(nowMs),
@@ -277,7 +278,7 @@ function tcpClient({ host, port }: { host: string; port: number }): RegistryClie
 }
 
 async function exchange(
-  address: { hostname?: string; host: string; port: number },
+  address: { host: string; port: number },
   line: string,
   signal: AbortSignal,
 ): Promise<string> {
@@ -292,8 +293,7 @@ async function exchange(
   };
   signal.addEventListener("abort", close, { once: true });
   try {
-    const bytes = new TextEncoder().encode(`${line}\n`);
-    for (let sent = 0; sent < bytes.length;) sent += await connection.write(bytes.subarray(sent));
+    await writeAll(connection, new TextEncoder().encode(`${line}\n`));
     const answer = new Uint8Array(MAX_REGISTRY_ANSWER_BYTES);
     for (let length = 0; length < answer.length;) {
       const read = await connection.read(answer.subarray(length));
@@ -310,5 +310,5 @@ async function exchange(
 
 function whyNot(error: unknown, { scope, signal }: { scope: AbortScope; signal: AbortSignal }): Error {
   if (scope.signal.aborted && !signal.aborted) return new Error(`no answer within ${REGISTRY_CALL_MS} ms`);
-  return error instanceof Error ? error : new Error(String(error));
+  return asError(error);
 }

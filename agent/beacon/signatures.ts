@@ -80,14 +80,6 @@ export class PinningVerifier implements StateVerifier {
   }
 }
 
-function parseRecords(texts: readonly string[]): ReturnType<typeof parseRotations> {
-  try {
-    return parseRotations(texts.map((text) => JSON.parse(text)));
-  } catch {
-    return { reason: "a rotation cannot be read" };
-  }
-}
-
 /** Returns a signer for the records of a node. It always uses the current key of `identity`. */
 export function recordAuthor(identity: NodeIdentity): RecordAuthor {
   return {
@@ -128,10 +120,14 @@ export function stateClaim(
   { publicKey, rotations }: Pick<NodeStateResponse, "publicKey" | "rotations">,
 ): IdentityClaim | undefined {
   if (publicKey.length === 0) return undefined;
+  const parsed = parseRecords(rotations);
+  return "reason" in parsed ? undefined : { nodeId, publicKey, rotations: parsed.rotations };
+}
+
+function parseRecords(texts: readonly string[]): ReturnType<typeof parseRotations> {
   try {
-    const parsed = parseRotations(rotations.map((text) => JSON.parse(text)));
-    return "reason" in parsed ? undefined : { nodeId, publicKey, rotations: parsed.rotations };
+    return parseRotations(texts.map((text) => JSON.parse(text)));
   } catch {
-    return undefined; // no JSON
+    return { reason: "a rotation cannot be read" };
   }
 }

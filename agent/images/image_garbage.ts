@@ -39,10 +39,10 @@ export interface ImageGarbageOptions {
 
 /** Deletes unused images of this node when its disk is nearly full. */
 export class ImageGarbage {
-  readonly #parts: ImageGarbageOptions;
+  readonly #options: ImageGarbageOptions;
 
-  constructor(parts: ImageGarbageOptions) {
-    this.#parts = parts;
+  constructor(options: ImageGarbageOptions) {
+    this.#options = options;
   }
 
   /**
@@ -51,8 +51,8 @@ export class ImageGarbage {
    */
   async collect(neededBytes = 0): Promise<void> {
     const { nodeName, images, imageRecords, engine, manager, events, required, nowMs, signal, log } =
-      this.#parts;
-    let limit = this.#parts.imageDiskLimit;
+      this.#options;
+    let limit = this.#options.imageDiskLimit;
     if (limit >= 1) return;
     let percent: number | undefined;
     try {
@@ -72,7 +72,7 @@ export class ImageGarbage {
           if (totalBytes === 0) return false; // unknown
           const used = 1 - freeBytes / totalBytes;
           percent ??= Math.round(used * 100);
-          if (used > limit) limit = this.#parts.imageDiskLimit - MARGIN;
+          if (used > limit) limit = this.#options.imageDiskLimit - MARGIN;
           else if (freeBytes >= neededBytes) return false;
           return true;
         },

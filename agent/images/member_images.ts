@@ -33,10 +33,10 @@ export interface MemberImagesOptions {
 
 /** Finds images on other members and downloads them from there. */
 export class MemberImages implements ImageMembers {
-  readonly #parts: MemberImagesOptions;
+  readonly #options: MemberImagesOptions;
 
-  constructor(parts: MemberImagesOptions) {
-    this.#parts = parts;
+  constructor(options: MemberImagesOptions) {
+    this.#options = options;
   }
 
   /**
@@ -47,7 +47,7 @@ export class MemberImages implements ImageMembers {
    * pulls from the registry.
    */
   async find(image: string, digests: readonly string[], options: FindOptions): Promise<MemberBlobs> {
-    const { core, nodeId, fetchers } = this.#parts;
+    const { core, nodeId, fetchers } = this.#options;
     const { isStarting, signal } = options;
     const ranked = core.arbiters(`image/${image}`, MAX_ASKED);
     const asked = new Set([...ranked, ...runningOn(core, image).slice(0, MAX_ASKED)]);
@@ -76,7 +76,7 @@ export class MemberImages implements ImageMembers {
     question: { image: string; digests: string[]; starting: boolean },
     signal: AbortSignal | undefined,
   ): Promise<FindBlobsResponse | undefined> {
-    const { network, maxSilenceMs: timeoutMs = MAX_SILENCE_MS, log } = this.#parts;
+    const { network, maxSilenceMs: timeoutMs = MAX_SILENCE_MS, log } = this.#options;
     try {
       return await network.client(BlobService, id).find(question, { signal, timeoutMs });
     } catch (error) {
@@ -102,7 +102,7 @@ export class MemberImages implements ImageMembers {
         }
       } catch (error) {
         signal?.throwIfAborted();
-        this.#parts.log.debug("a node does not send a blob", { node, digest, reason: reasonOf(error) });
+        this.#options.log.debug("a node does not send a blob", { node, digest, reason: reasonOf(error) });
       }
     }
   }
@@ -111,7 +111,7 @@ export class MemberImages implements ImageMembers {
     node: string,
     { digest, offset, repository, signal }: Omit<ReadOptions, "endBytes"> & { digest: string },
   ): AsyncIterable<Uint8Array> {
-    const { network, maxSilenceMs = MAX_SILENCE_MS } = this.#parts;
+    const { network, maxSilenceMs = MAX_SILENCE_MS } = this.#options;
     using stall = new StallGuard(maxSilenceMs, signal);
     const request = { digest, offset: BigInt(offset), repository };
     const call = network.client(BlobService, node).read(request, { signal: stall.signal, timeoutMs: 0 });

@@ -22,17 +22,17 @@ export interface SharedImagesOptions {
  * that all members can pull it. The record is removed together with the image, or when a client pulls the registry's version.
  */
 export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "remove"> {
-  readonly #parts: SharedImagesOptions;
+  readonly #options: SharedImagesOptions;
 
-  constructor(parts: SharedImagesOptions) {
-    this.#parts = parts;
+  constructor(options: SharedImagesOptions) {
+    this.#options = options;
   }
 
   /**
    * Pulls the registry's version of an image. If that fails, pulls the version that was last loaded from an archive on any node.
    */
   async pull(reference: string, options: Parameters<Images["pull"]>[1]): Promise<Image> {
-    const { images, imageRecords } = this.#parts;
+    const { images, imageRecords } = this.#options;
     const loaded = imageRecords.get(reference);
     try {
       const image = await images.pull(reference, options);
@@ -49,7 +49,7 @@ export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "re
   }
 
   async load(archive: AsyncIterable<Uint8Array>, options: Parameters<Images["load"]>[1]): Promise<Image[]> {
-    const { images, imageRecords, node } = this.#parts;
+    const { images, imageRecords, node } = this.#options;
     const loaded = await images.load(archive, options);
     for (const { name, digest } of loaded) {
       if (name.includes("@")) continue; // a name with a digest needs no record
@@ -66,11 +66,11 @@ export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "re
     if (digests.length > MAX_ASKED_BLOBS) {
       throw new RuntimeError("invalid", `Cannot find blobs: more than ${MAX_ASKED_BLOBS} are asked for`);
     }
-    return await this.#parts.images.findBlobs?.(digests.filter(isDigest), signal) ?? [];
+    return await this.#options.images.findBlobs?.(digests.filter(isDigest), signal) ?? [];
   }
 
   list(signal?: AbortSignal): Promise<Image[]> {
-    return this.#parts.images.list(signal);
+    return this.#options.images.list(signal);
   }
 
   /**
@@ -81,7 +81,7 @@ export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "re
    * it.
    */
   async remove(reference: string, signal?: AbortSignal): Promise<void> {
-    const { images, imageRecords, node, usersOf } = this.#parts;
+    const { images, imageRecords, node, usersOf } = this.#options;
     const loaded = imageRecords.get(reference);
     const users = loaded?.nodeId === node.id ? usersOf(loaded.digest) : [];
     if (users.length > 0) {

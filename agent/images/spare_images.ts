@@ -12,7 +12,7 @@ import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
 
 /** Number of nodes that keep an image which no registry has. */
-export const IMAGE_KEEPERS = 3;
+export const IMAGE_HOLDERS = 3;
 /** Interval at which a node looks for images that it must keep, milliseconds. */
 export const SPARE_INTERVAL_MS = 3_000;
 /** Interval at which a node checks that it still has such an image, and maximum backoff after failed downloads, milliseconds. */
@@ -45,13 +45,13 @@ interface Needed {
  * any other one asks for this image.
  */
 export class SpareImages {
-  readonly #parts: SpareImagesOptions;
+  readonly #options: SpareImagesOptions;
   /** Time of the next check of each image that this node keeps, and the number of failed downloads in a row, by `versionName`. */
   readonly #kept = new Map<string, { dueMs: number; failures: number }>();
   #isFetching = false;
 
-  constructor(parts: SpareImagesOptions) {
-    this.#parts = parts;
+  constructor(options: SpareImagesOptions) {
+    this.#options = options;
   }
 
   /** Downloads the images that this node must keep, one at a time. Call it every {@linkcode SPARE_INTERVAL_MS}. Never throws. */
@@ -63,7 +63,7 @@ export class SpareImages {
       for (const version of this.#kept.keys()) if (!own.has(version)) this.#kept.delete(version);
       for (const [version, image] of own) await this.#keep(version, image);
     } catch (error) {
-      const { signal, log } = this.#parts;
+      const { signal, log } = this.#options;
       if (!signal.aborted) log.warn("cannot keep spare images", { reason: reasonOf(error) });
     } finally {
       this.#isFetching = false;
@@ -71,7 +71,7 @@ export class SpareImages {
   }
 
   async #keep(version: string, { imageRef, digest }: Needed): Promise<void> {
-    const { images, steadyMs, signal, log } = this.#parts;
+    const { images, steadyMs, signal, log } = this.#options;
     const { dueMs = -Infinity, failures = 0 } = this.#kept.get(version) ?? {};
     if (steadyMs() < dueMs) return;
     try {
@@ -87,26 +87,26 @@ export class SpareImages {
 
   /** Returns the images that this node must keep, by `versionName`. Only nodes with the architecture of an image can store it. */
   #own(): Map<string, Needed> {
-    const { nodeId: selfId, core } = this.#parts;
+    const { nodeId: selfId, core } = this.#options;
     const needed = this.#needed();
     if (needed.size === 0) return needed;
     const nodes = core.nodes().filter(({ kind }) => kind === "hypercore");
     const architectures = new Map(nodes.map((node) => [node.id, architectureOf(node)]));
     const own = architectures.get(selfId);
-    const keepers = new Rendezvous(
+    const holders = new Rendezvous(
       nodes.filter((node) => node.life === "live" && architectureOf(node) === own).map(({ id }) => id),
     );
     return new Map(
       [...needed].filter(([, { digest, nodeId }]) =>
         (architectures.get(nodeId) ?? own) === own &&
-        keepers.first(`image/${digest}`, IMAGE_KEEPERS).includes(selfId)
+        holders.first(`image/${digest}`, IMAGE_HOLDERS).includes(selfId)
       ),
     );
   }
 
   /** Returns the loaded images of all workloads and schedules that can start without their node, by `versionName`. */
   #needed(): Map<string, Needed> {
-    const { core, schedules, imageRecords } = this.#parts;
+    const { core, schedules, imageRecords } = this.#options;
     const needed = new Map<string, Needed>();
     const latest = new Set(imageRecords.list().map(({ name, digest }) => versionName(name, digest)));
     if (latest.size === 0) return needed;

@@ -6,7 +6,7 @@ import { TAG } from "../cluster/core/tags.ts";
 import { memoryStore } from "../records/testing.ts";
 import { ImageRecords } from "./image_records.ts";
 import {
-  IMAGE_KEEPERS,
+  IMAGE_HOLDERS,
   SPARE_AGAIN_MS,
   SPARE_INTERVAL_MS,
   SpareImages,
@@ -63,7 +63,7 @@ async function scene(size: number, workloads: Request[], schedules: Request[] = 
 Deno.test("a few nodes keep a loaded image, and another one replaces a failed keeper", async () => {
   const { nodes, after } = await scene(8, [REPLICA, REPLICA]);
   const keepers = await after(0);
-  assert.equal(new Set(keepers).size, IMAGE_KEEPERS);
+  assert.equal(new Set(keepers).size, IMAGE_HOLDERS);
   assert.deepEqual(await after(SPARE_INTERVAL_MS), []);
   nodes.find(({ id }) => keepers[0].startsWith(id))!.life = "dead";
   const successors = await after(SPARE_INTERVAL_MS);

@@ -18,7 +18,7 @@ import { TAG } from "../cluster/core/tags.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { ClusterConfig } from "../config.ts";
 import type { Images } from "../images/images.ts";
-import { IMAGE_KEEPERS } from "../images/spare_images.ts";
+import { IMAGE_HOLDERS } from "../images/spare_images.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { ClusterPolicies } from "../placement/cluster_policies.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
@@ -286,7 +286,7 @@ function spareNodesOf(workloads: readonly WorkloadInfo[], snapshot: Snapshot): N
   );
   const ids = [...images].flatMap(([digest, nodeId = ""]) => {
     const able = byArchitecture.get(snapshot.nodes.get(nodeId)?.tags[TAG.arch] ?? "") ?? [];
-    return new Rendezvous(able.map(({ id }) => id)).first(`image/${digest}`, IMAGE_KEEPERS);
+    return new Rendezvous(able.map(({ id }) => id)).first(`image/${digest}`, IMAGE_HOLDERS);
   });
   return Array.from(new Set(ids), (id) => snapshot.nodes.get(id)!);
 }

@@ -2,16 +2,16 @@ import { setTimeout } from "node:timers/promises";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { systemRandom } from "../../gossip/mod.ts";
 import type { AuditService } from "../../proto/gen/hypercore/v1/audit_pb.ts";
+import type { BackupService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import type { BeaconService } from "../../proto/gen/hypercore/v1/beacon_pb.ts";
 import type { CertificateService } from "../../proto/gen/hypercore/v1/certificate_pb.ts";
 import type { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import type { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import type { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import type { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
-import type { BackupService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import type { OffsiteService } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import type { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
 import type { SecretService } from "../../proto/gen/hypercore/v1/secret_pb.ts";
+import type { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import type { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { HOST_ARCHITECTURE } from "../../runtime/image/platform.ts";
@@ -34,32 +34,32 @@ import { CoreDriver } from "../cluster/core_driver.ts";
 import { SerfMember } from "../cluster/serf_member.ts";
 import { StateFetcher } from "../cluster/state_fetcher.ts";
 import { ImageGarbage } from "../images/image_garbage.ts";
-import type { Locks } from "../placement/locks.ts";
-import type { ClusterPolicies } from "../placement/cluster_policies.ts";
 import { handOver } from "../moves/hand_over.ts";
-import type { LocalNode } from "../placement/local_node.ts";
 import type { Mover } from "../moves/mover.ts";
+import type { ClusterPolicies } from "../placement/cluster_policies.ts";
+import type { LocalNode } from "../placement/local_node.ts";
+import type { Locks } from "../placement/locks.ts";
 import { VolumeMembers } from "../placement/volume_members.ts";
 import type { PeerUpstream } from "../proxy/mod.ts";
-import type { VolumeCluster } from "../volumes/volume_copies.ts";
-import type { RecordStore } from "../records/records.ts";
 import type { RecordSync } from "../records/record_sync.ts";
+import type { RecordStore } from "../records/records.ts";
+import type { Scheduler } from "../schedules/scheduler.ts";
+import type { VolumeCluster } from "../volumes/volume_copies.ts";
 import type { TransferPeers } from "../workloads/context.ts";
 import type { RouteSet } from "../workloads/routes.ts";
 import { type ClusterApps, startApps } from "./cluster_apps.ts";
-import { ClusterCertificates } from "./cluster_certificates.ts";
 import { nodeBackups } from "./cluster_backups.ts";
 import { ClusterBeacon } from "./cluster_beacon.ts";
+import { ClusterCertificates } from "./cluster_certificates.ts";
+import { ClusterEffects } from "./cluster_effects.ts";
 import { forwardWorkloadEvents, receiveGossip } from "./cluster_gossip.ts";
-import type { ClusterParts, SharedParts } from "./cluster_parts.ts";
 import { requiredImages } from "./cluster_images.ts";
 import { type NodeOffsite, nodeOffsite } from "./cluster_offsite.ts";
+import type { ClusterParts, SharedParts } from "./cluster_parts.ts";
 import { clusterPlacement } from "./cluster_placement.ts";
 import type { JoinedProofs } from "./cluster_proofs.ts";
-import { clusterServices } from "./cluster_services.ts";
-import type { Scheduler } from "../schedules/scheduler.ts";
 import { startScheduler } from "./cluster_scheduler.ts";
-import { ClusterEffects } from "./cluster_effects.ts";
+import { clusterServices } from "./cluster_services.ts";
 import { joinRecords } from "./node_records.ts";
 
 /**
@@ -129,7 +129,6 @@ export class Cluster implements ClusterServices, AsyncDisposable {
         [TAG.fingerprint]: network.fingerprint,
         ...(parts.hopPort !== undefined && { [TAG.hopPort]: String(parts.hopPort) }),
         ...(config.respawn && { [TAG.respawn]: "1" }),
-        [TAG.schedules]: "1",
         [TAG.voter]: parts.registers.voter.id,
         ...(parts.acme && { [TAG.certificates]: "1" }),
       },

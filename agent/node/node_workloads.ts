@@ -101,7 +101,7 @@ export async function openWorkloads(
       capacity: manager.capacity,
       usage: manager.usage,
       cordoned: link.cluster?.isCordoned,
-      facts: beacon.localNodeInfo(),
+      info: beacon.localNodeInfo(),
     });
   const candidates = () => link.cluster?.policies.candidates() ?? [selfCandidate()];
   const policies = stack.use(

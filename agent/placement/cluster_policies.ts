@@ -1,20 +1,31 @@
 import { create } from "@bufbuild/protobuf";
-import { type ClusterMessage, type NodeStateResponse, NodeStateResponseSchema, PolicyQuerySchema, type VmSpawnRequest, VmSpawnRequestSchema, type WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type ClusterMessage,
+  type NodeStateResponse,
+  NodeStateResponseSchema,
+  PolicyQuerySchema,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type WorkloadState,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { NodeBeacon } from "../beacon/node_beacon.ts";
 import { hasEnded } from "../cluster/core/copies.ts";
 import type { ListedCopy, NodeSummary } from "../cluster/core/reads.ts";
-import type { Candidate, PlacementRequest } from "../policy/candidates.ts";
+import {
+  type Candidate,
+  placedState,
+  type PlacedWorkload,
+  type PlacementRequest,
+  remoteCandidate,
+} from "../policy/candidates.ts";
 import { evaluate, judgements } from "../policy/evaluate.ts";
-import type { PlacedWorkload } from "../policy/facts.ts";
 import type { PolicyGate } from "../policy/gate.ts";
 import { answerPolicyQuery } from "../policy/query.ts";
-import { placedState, remoteCandidate } from "../policy/remote_candidate.ts";
 import { packMessage, unwrap } from "../rpc/cluster_messages.ts";
 import { parseSpawn } from "../spec/mod.ts";
 import { couldTake, type PlacementPolicy } from "./offer_ranking.ts";
-import type { PolicyNodes } from "./policy_nodes.ts";
 import type { RequestFinder } from "./request_finder.ts";
 
 /** Dependencies of {@linkcode ClusterPolicies}. */

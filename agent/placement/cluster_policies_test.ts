@@ -1,6 +1,11 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import { ClusterEvent, NodeStateResponseSchema, PolicyQuerySchema, type VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  ClusterEvent,
+  NodeStateResponseSchema,
+  PolicyQuerySchema,
+  type VmSpawnRequest,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import type { ListedCopy, NodeSummary } from "../cluster/core/reads.ts";
 import { member, spawnRequest, workload } from "../cluster/core/testing.ts";

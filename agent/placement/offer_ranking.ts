@@ -1,6 +1,11 @@
 import { isFieldSet } from "@bufbuild/protobuf";
 import type { Random } from "../../gossip/random.ts";
-import { type Capacity, type Offer, type VmSpawnRequest, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type Capacity,
+  type Offer,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { hasEnded } from "../cluster/core/copies.ts";
 import { MAX_ASKED, MAX_REASONS } from "../cluster/core/limits.ts";
 import type { ListedCopy, NodeSummary } from "../cluster/core/reads.ts";

@@ -7,8 +7,8 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SecurityOptions } from "../../runtime/engine.ts";
 import { DEFAULT_CORES, DEFAULT_MEMORY_MIB } from "../spec/limits.ts";
-import type { WorkloadSpec } from "../spec/spec.ts";
-import type { Policy } from "./policy.ts";
+import type { WorkloadSpec } from "../spec/mod.ts";
+import { defined, type Policy } from "./policy.ts";
 
 /** Node for which a policy is evaluated. Unknown properties are undefined. */
 export interface Candidate {
@@ -94,7 +94,7 @@ export function localCandidate(options: {
   capacity: { milliCpus: number; memoryBytes: number };
   usage: { milliCpus: number; memoryBytes: number };
   cordoned?: boolean;
-  facts: LocalNodeInfo;
+  info: LocalNodeInfo;
 }): Candidate {
   const { id, name, tags, capacity, usage, cordoned = false } = options;
   return {
@@ -105,7 +105,7 @@ export function localCandidate(options: {
     jitterMs: 0,
     packetLossPercent: 0,
     queueDepth: 0,
-    ...options.facts,
+    ...options.info,
     cordoned,
     workloads: options.workloads.map(({ id, spec }) => placedWorkload(id, spec)),
     capacity: {
@@ -156,7 +156,7 @@ export function remoteCandidate(state: NodeStateResponse, options: RemoteCandida
       pricePerGb: beacon.pricePerGb,
       reputation: isVerified ? scoreOf(beacon.reputationScore) : undefined,
     }),
-    ...known(measured ?? {}),
+    ...defined(measured ?? {}),
     workloads: workloads ?? state.workloads.map(placedState),
     cordoned,
     ...(capacity !== undefined && {
@@ -186,11 +186,6 @@ export function placedState({ id, sourceRequest }: WorkloadState): PlacedWorkloa
 function scoreOf(text: string): number | undefined {
   const score = text.trim() === "" ? NaN : Number(text);
   return Number.isFinite(score) ? score : undefined;
-}
-
-/** Removes undefined values, which would override those of the beacon. */
-function known(measured: Measured): Measured {
-  return Object.fromEntries(Object.entries(measured).filter(([, value]) => value !== undefined));
 }
 
 /**

@@ -10,6 +10,7 @@ import {
 } from "../../runtime/network/rules.ts";
 import {
   DEFAULT_SCORING,
+  defined,
   type NodeRules,
   type Permissions,
   type Policy,
@@ -247,12 +248,6 @@ function tagRules(tags: Record<string, string | string[]> = {}): TagRule[] {
 
 function listOf(patterns: string[] | undefined): string[][] {
   return patterns === undefined ? [] : [patterns];
-}
-
-/** Removes keys with undefined values. */
-function defined<T extends Record<string, unknown>>(values: T): { [K in keyof T]: Exclude<T[K], undefined> } {
-  const entries = Object.entries(values).filter(([, value]) => value !== undefined);
-  return Object.fromEntries(entries) as { [K in keyof T]: Exclude<T[K], undefined> };
 }
 
 /** JSON of a policy file that has passed schema validation. */

@@ -1,8 +1,8 @@
 import { Ajv, type ErrorObject, type ValidateFunction } from "ajv";
 import schema from "../../docs/policy.schema.json" with { type: "json" };
 import { convertPolicy, type PolicyFile, policyNotes } from "./convert.ts";
-import { MAX_POLICY_BYTES, MAX_PROBLEMS, type Policy, PolicyError } from "./policy.ts";
-import { escapePointer, pathText, type Problem, readSource, type SourceText } from "./source_text.ts";
+import { MAX_POLICY_BYTES, MAX_PROBLEMS, type Policy, PolicyError, type Problem } from "./policy.ts";
+import { escapePointer, pathText, readSource, type SourceText } from "./source_text.ts";
 
 /** A parsed policy. */
 export interface ParsedPolicy {

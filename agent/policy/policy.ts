@@ -1,6 +1,18 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { NetworkRules, PortRange } from "../../runtime/network/rules.ts";
-import type { Problem } from "./source_text.ts";
+
+/** Maximum size of a policy file, bytes. */
+export const MAX_POLICY_BYTES = 262_144;
+/** Maximum nesting depth of a policy file. */
+export const MAX_POLICY_DEPTH = 12;
+/** Maximum number of reported problems per policy file. */
+export const MAX_PROBLEMS = 20;
+/** Maximum number of cached policies from the policy directory. */
+export const MAX_CACHED_POLICIES = 64;
+/** Maximum number of nodes for which one request is evaluated. */
+export const MAX_CANDIDATES = 10_000;
+/** Maximum number of reasons in an error message. If there are more, the message ends with the number of omitted reasons. */
+export const MAX_REASONS = 16;
 
 /** Effect of a violation: the workload is refused (`enforce`), or the violation is only reported (`permissive`). */
 export type PolicyMode = "enforce" | "permissive";
@@ -190,20 +202,16 @@ export const DEFAULT_SCORING: Scoring = {
   affinityWeight: 0.5,
 };
 
-/** Limits for policy files and their evaluation. Each limit is covered by a test. */
-
-/** Maximum size of a policy file, bytes. */
-export const MAX_POLICY_BYTES = 262_144;
-/** Maximum nesting depth of a policy file. */
-export const MAX_POLICY_DEPTH = 12;
-/** Maximum number of reported problems per policy file. */
-export const MAX_PROBLEMS = 20;
-/** Maximum number of cached policies from the policy directory. */
-export const MAX_CACHED_POLICIES = 64;
-/** Maximum number of nodes for which one request is evaluated. */
-export const MAX_CANDIDATES = 10_000;
-/** Maximum number of reasons in an error message. If there are more, the message ends with the number of omitted reasons. */
-export const MAX_REASONS = 16;
+/** A problem in a policy file. */
+export interface Problem {
+  /** Line, from 1; absent for a problem of the file as a whole. */
+  line?: number;
+  /** Column, from 1; absent if `line` is absent. */
+  column?: number;
+  /** Path of the value, such as `rules.nodes[0]`; empty for the root. */
+  path: string;
+  message: string;
+}
 
 /** Thrown for an invalid policy. The message contains the first problem; {@linkcode problems} contains all, ordered by line. */
 export class PolicyError extends RuntimeError {
@@ -218,4 +226,12 @@ export class PolicyError extends RuntimeError {
 export function problemText({ line, path, message }: Problem): string {
   const where = [...line === undefined ? [] : [`line ${line}`], ...path === "" ? [] : [path]].join(", ");
   return where === "" ? message : `${where}: ${message}`;
+}
+
+/** Removes keys with undefined values. */
+export function defined<T extends Record<string, unknown>>(
+  values: T,
+): { [K in keyof T]: Exclude<T[K], undefined> } {
+  const entries = Object.entries(values).filter(([, value]) => value !== undefined);
+  return Object.fromEntries(entries) as { [K in keyof T]: Exclude<T[K], undefined> };
 }

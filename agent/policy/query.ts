@@ -59,19 +59,19 @@ const CONTEXT_KEYS = ["image_ref", "cores", "memory", "ports", "labels", "env_ke
  */
 export async function answerPolicyQuery(
   query: PolicyQuery,
-  parts: PolicyQueriesOptions,
+  options: PolicyQueriesOptions,
 ): Promise<ClusterMessage> {
   try {
-    const { id, request } = await subjectOf(query, parts);
-    const placement = { ...parts.parse(request), ...(id !== undefined && { id }) };
-    const policy = await parts.policyOf(request);
+    const { id, request } = await subjectOf(query, options);
+    const placement = { ...options.parse(request), ...(id !== undefined && { id }) };
+    const policy = await options.policyOf(request);
     return message(query, {
-      node: parts.node.name,
-      node_id: parts.node.id,
+      node: options.node.name,
+      node_id: options.node.id,
       policy: policy?.name ?? "",
       policy_id: policy?.id ?? "",
       enforcement_level: policy?.mode ?? "",
-      ...findings(query.policyType, { policy, placement, judge: parts.judge }),
+      ...findings(query.policyType, { policy, placement, judge: options.judge }),
     });
   } catch (error) {
     const reason = cutText(reasonOf(error), MAX_REFUSAL_BYTES);
@@ -142,10 +142,10 @@ function network(rules: NetworkRules | undefined): Record<string, string> {
  */
 async function subjectOf(
   { workloadId, context }: PolicyQuery,
-  parts: PolicyQueriesOptions,
+  options: PolicyQueriesOptions,
 ): Promise<{ id?: string; request: VmSpawnRequest }> {
   if (workloadId === "") return { request: described(context) };
-  const known = await parts.find(workloadId);
+  const known = await options.find(workloadId);
   if (known !== undefined) return known;
   throw new Error(`Cannot find workload "${workloadId.slice(0, 100)}": it is not known to this node`);
 }

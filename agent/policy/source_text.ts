@@ -1,16 +1,5 @@
 import { type ObjectNode, parse, type ValueNode } from "@humanwhocodes/momoa";
-import { MAX_POLICY_DEPTH } from "./policy.ts";
-
-/** A problem in a policy file. */
-export interface Problem {
-  /** Line, from 1; absent for a problem of the file as a whole. */
-  line?: number;
-  /** Column, from 1; absent if `line` is absent. */
-  column?: number;
-  /** Path of the value, such as `rules.nodes[0]`; empty for the root. */
-  path: string;
-  message: string;
-}
+import { MAX_POLICY_DEPTH, type Problem } from "./policy.ts";
 
 /** Parsed JSON with source positions. */
 export interface SourceText {

@@ -9,7 +9,7 @@ import {
   type NetworkRules,
   parseCidr,
 } from "../../runtime/network/rules.ts";
-import type { NodeRules, Permissions, Policy } from "./policy.ts";
+import { defined, type NodeRules, type Permissions, type Policy } from "./policy.ts";
 
 /**
  * Combines the cluster's policy with the policy of a spawn request, so that a workload must comply with both. The stricter of two
@@ -78,7 +78,7 @@ function failure(cluster: Policy, spawn: Policy): Policy["onFailure"] {
 
 function tightenRules(a: NodeRules, b: NodeRules): NodeRules {
   return withPreferences({
-    ...limits({
+    ...defined({
       maxLatencyMs: least(a.maxLatencyMs, b.maxLatencyMs),
       maxPricePerGb: least(a.maxPricePerGb, b.maxPricePerGb),
       minReputationScore: most(a.minReputationScore, b.minReputationScore),
@@ -117,7 +117,7 @@ function withPreferences(rules: NodeRules, other: NodeRules): NodeRules {
 
 function tightenPermissions(a: Permissions, b: Permissions): Permissions {
   return {
-    ...limits({
+    ...defined({
       maxCores: least(a.maxCores, b.maxCores),
       maxMemoryMib: least(a.maxMemoryMib, b.maxMemoryMib),
       maxEnv: least(a.maxEnv, b.maxEnv),
@@ -179,9 +179,4 @@ function least(a: number | undefined, b: number | undefined): number | undefined
 
 function most(a: number | undefined, b: number | undefined): number | undefined {
   return a === undefined || b === undefined ? a ?? b : Math.max(a, b);
-}
-
-/** Removes keys with undefined values. */
-function limits<T extends Record<string, number | undefined>>(values: T): Partial<T> {
-  return Object.fromEntries(Object.entries(values).filter(([, value]) => value !== undefined)) as Partial<T>;
 }

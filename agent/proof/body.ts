@@ -238,13 +238,13 @@ export interface ProofTail {
  * Returns the content of the proof that follows `tail`. Cumulative values never decrease, even if the clock was set back or
  * the last values of a run are missing.
  */
-export function nextBody(facts: RunInfo, moment: Moment, tail?: ProofTail): ProofBody {
+export function nextBody(run: RunInfo, moment: Moment, tail?: ProofTail): ProofBody {
   const { kind, nowMs, exitCode } = moment;
   const previous = tail?.body;
   // After a stop the workload may have come back from another node with another image.
   const spawned = previous?.kind === "stop" ? undefined : previous;
-  const before = previous?.generation === facts.generation ? previous : undefined;
-  const metrics = moment.metrics?.pid === facts.pid || facts.pid === 0 ? moment.metrics : undefined;
+  const before = previous?.generation === run.generation ? previous : undefined;
+  const metrics = moment.metrics?.pid === run.pid || run.pid === 0 ? moment.metrics : undefined;
   const grown = (field: GrowingField, value: number | undefined) =>
     Math.max(before?.[field] ?? 0, value ?? 0);
   const memoryBytes = metrics?.memoryBytes ?? 0;
@@ -253,14 +253,14 @@ export function nextBody(facts: RunInfo, moment: Moment, tail?: ProofTail): Proo
   return {
     v: 1,
     kind,
-    workload: facts.workload,
-    node: facts.node,
-    generation: Math.max(previous?.generation ?? 0, facts.generation),
+    workload: run.workload,
+    node: run.node,
+    generation: Math.max(previous?.generation ?? 0, run.generation),
     seq: (previous?.seq ?? 0) + 1,
     prev: tail?.hash ?? ZERO_HASH,
     at_ms: Math.max(previous?.at_ms ?? 0, nowMs),
-    started_at_ms: before?.started_at_ms ?? facts.startedAtMs,
-    wall_ms: wallMs(facts, moment, { before, ageMs: metrics?.ageMs }),
+    started_at_ms: before?.started_at_ms ?? run.startedAtMs,
+    wall_ms: wallMs(run, moment, { before, ageMs: metrics?.ageMs }),
     cpu_us: grown("cpu_us", metrics?.cpuUs),
     cpu_user_us: grown("cpu_user_us", metrics?.cpuUserUs),
     cpu_kernel_us: grown("cpu_kernel_us", metrics?.cpuKernelUs),
@@ -270,15 +270,15 @@ export function nextBody(facts: RunInfo, moment: Moment, tail?: ProofTail): Proo
     io_write_bytes: grown("io_write_bytes", metrics?.ioWriteBytes),
     pids: metrics?.pids ?? 0,
     oom_kills: grown("oom_kills", metrics?.oomKills),
-    restarts: Math.max(previous?.restarts ?? 0, facts.restarts),
+    restarts: Math.max(previous?.restarts ?? 0, run.restarts),
     ...(isEnd && code !== undefined && { exit_code: code }),
-    // Copied from the previous proof, because a newer agent version may interpret the container's labels differently.
-    image: spawned?.image ?? facts.image,
-    image_digest: spawned?.image_digest ?? facts.imageDigest,
-    spec_hash: spawned?.spec_hash ?? facts.specHash,
-    hypervisor_type: spawned?.hypervisor_type ?? facts.hypervisorType,
-    milli_cpus: spawned?.milli_cpus ?? facts.milliCpus,
-    memory_limit_bytes: spawned?.memory_limit_bytes ?? facts.memoryLimitBytes,
+    // Copied from the previous proof, because the verifier requires that they stay the same.
+    image: spawned?.image ?? run.image,
+    image_digest: spawned?.image_digest ?? run.imageDigest,
+    spec_hash: spawned?.spec_hash ?? run.specHash,
+    hypervisor_type: spawned?.hypervisor_type ?? run.hypervisorType,
+    milli_cpus: spawned?.milli_cpus ?? run.milliCpus,
+    memory_limit_bytes: spawned?.memory_limit_bytes ?? run.memoryLimitBytes,
     measured: metrics === undefined ? "none" : metrics.isLast ? "last" : "live",
   };
 }
@@ -297,20 +297,20 @@ type GrowingField =
  * wait for its start. Afterwards it is calculated from the duration in the previous proof.
  */
 function wallMs(
-  facts: RunInfo,
+  run: RunInfo,
   moment: Moment,
   known: { before: ProofBody | undefined; ageMs: number | undefined },
 ): number {
   const { before, ageMs } = known;
   const { kind, nowMs, sinceLastMs, endedAtMs } = moment;
-  if (ageMs !== undefined) return Math.max(before?.wall_ms ?? 0, ageMs - (facts.waitedMs ?? 0));
+  if (ageMs !== undefined) return Math.max(before?.wall_ms ?? 0, ageMs - (run.waitedMs ?? 0));
   if (kind === "gone") return before?.wall_ms ?? 0;
   // The run has ended; the backoff before the restart does not count.
   if (before?.kind === "exit") return before.wall_ms;
   if (before !== undefined && sinceLastMs !== undefined) {
     return before.wall_ms + Math.max(0, Math.round(sinceLastMs));
   }
-  const fromMs = before?.at_ms ?? facts.startedAtMs;
+  const fromMs = before?.at_ms ?? run.startedAtMs;
   return (before?.wall_ms ?? 0) + Math.max(0, (endedAtMs ?? nowMs) - fromMs);
 }
 

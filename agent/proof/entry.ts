@@ -76,10 +76,8 @@ export function readLine(line: string): ReadEntry | { reason: string } {
   if ("reason" in shape) return shape;
   const { fields, parsed } = shape;
   if (hashOf(fields.body) !== fields.hash) return { reason: "its hash is not that of its body" };
-  const key = typeof fields.key === "string" ? fromBase64(fields.key, PUBLIC_KEY_BYTES) : undefined;
-  const signature = typeof fields.signature === "string"
-    ? fromBase64(fields.signature, SIGNATURE_BYTES)
-    : undefined;
+  const key = fromBase64(fields.key, PUBLIC_KEY_BYTES);
+  const signature = fromBase64(fields.signature, SIGNATURE_BYTES);
   if (key === undefined || signature === undefined) return { reason: "its key or signature cannot be read" };
   if (!isSigned(fields.hash as string, { key, signature })) {
     return { reason: "its signature is not of its key" };

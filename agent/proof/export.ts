@@ -64,7 +64,7 @@ function parseHeader(line: string): Omit<ProofExport, "lines"> | { reason: strin
     return { reason: "fields are missing or too many" };
   }
   const { node_id, public_key, workload } = fields;
-  const publicKey = typeof public_key === "string" ? fromBase64(public_key, PUBLIC_KEY_BYTES) : undefined;
+  const publicKey = fromBase64(public_key, PUBLIC_KEY_BYTES);
   if (publicKey === undefined) return { reason: "public_key is not 32 bytes in base64" };
   if (typeof node_id !== "string" || typeof workload !== "string") return { reason: "an id is no text" };
   const parsed = parseRotations(fields.rotations);
@@ -95,11 +95,11 @@ export interface RemoteVerdict {
 }
 
 /** Verifies a proof log that was received from another node as an export. */
-export async function verifyExport(file: Uint8Array, facts: RemoteLogSource): Promise<RemoteVerdict> {
-  const { nodeId, workload, announcedHash, wantedHash } = facts;
+export async function verifyExport(file: Uint8Array, source: RemoteLogSource): Promise<RemoteVerdict> {
+  const { nodeId, workload, announcedHash, wantedHash } = source;
   const read = parseExport(file);
   const given = "claim" in read ? read.claim : undefined;
-  const claim = facts.claim === undefined ? given : newerClaim(facts.claim, given);
+  const claim = source.claim === undefined ? given : newerClaim(source.claim, given);
   if ("reason" in read) return { verdict: { result: "INVALID", reason: read.reason }, claim };
   if (claim !== undefined && claim.nodeId !== nodeId) {
     return { verdict: { result: "INVALID", reason: "it is of another node" }, claim };

@@ -1,6 +1,12 @@
 import { dirname } from "node:path";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { makeDirectory, syncDirectory, writeAtomically } from "../../runtime/lib/files.ts";
+import {
+  ignoreMissing,
+  makeDirectory,
+  syncDirectory,
+  writeAll,
+  writeAtomically,
+} from "../../runtime/lib/files.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { type CheckpointBody, type ProofTail, ZERO_HASH } from "./body.ts";
@@ -66,9 +72,7 @@ export class ProofLogs {
     for (const { path, size, changedMs } of stopped) {
       bytes += size;
       if (bytes <= maxBytes && nowMs - changedMs <= retentionMs) continue;
-      await Deno.remove(path).catch((error) => {
-        if (!(error instanceof Deno.errors.NotFound)) throw error;
-      });
+      await Deno.remove(path).catch(ignoreMissing);
       removed++;
     }
     return removed;
@@ -244,13 +248,7 @@ export class ProofLog {
 
 /** Reads the complete lines of a log; empty if the file does not exist. */
 export async function readLines(path: string): Promise<string[]> {
-  let bytes: Uint8Array;
-  try {
-    bytes = await Deno.readFile(path);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return [];
-    throw error;
-  }
+  const bytes = await Deno.readFile(path).catch(ignoreMissing) ?? new Uint8Array();
   return decode(bytes.subarray(0, bytes.lastIndexOf(NEWLINE) + 1)).split("\n").slice(0, -1);
 }
 
@@ -268,10 +266,6 @@ async function readAll(file: Deno.FsFile, length: number): Promise<Uint8Array> {
     at += read;
   }
   return bytes.subarray(0, at);
-}
-
-async function writeAll(file: Deno.FsFile, bytes: Uint8Array): Promise<void> {
-  for (let rest = bytes; rest.length > 0;) rest = rest.subarray(await file.write(rest));
 }
 
 /** Maximum size of a proof log, bytes. A larger log is compacted: proofs between the first and the newest ones are removed. */

@@ -96,13 +96,13 @@ export interface ProofSampleOptions {
  * Spot-checks another node: verifies the published proof of a random workload on it. Returns the result as an event for the node's
  * reputation; undefined if there is no proof, or if the node's key is unknown.
  */
-export function sampleProof(parts: ProofSampleOptions): { nodeId: string; deed: Deed } | undefined {
-  const proven = parts.list().filter(({ isSelf, isLive, workload }) =>
+export function sampleProof(options: ProofSampleOptions): { nodeId: string; deed: Deed } | undefined {
+  const proven = options.list().filter(({ isSelf, isLive, workload }) =>
     !isSelf && isLive && workload.proof !== undefined
   );
   if (proven.length === 0) return undefined;
-  const { nodeId, workload } = proven[parts.random(proven.length)];
-  const claim = parts.claimOf(nodeId);
+  const { nodeId, workload } = proven[options.random(proven.length)];
+  const claim = options.claimOf(nodeId);
   if (claim === undefined) return undefined;
   const verdict = verifyMessage(workload.proof!, { claim, workload: workload.id });
   return { nodeId, deed: "reason" in verdict ? "proof-invalid" : "proof-valid" };

@@ -91,7 +91,6 @@ Deno.test("a proof signed before a key rotation verifies", async () => {
   );
 });
 
-const identity = memoryIdentity();
 const genuine = proofMessage(signBody(firstBody(identity.nodeId), identity));
 
 function sample(proof: typeof genuine | undefined, init: Partial<ListedCopy> = {}, claim = true) {

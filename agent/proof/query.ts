@@ -37,11 +37,11 @@ export interface ProofQueriesOptions {
  * verification.
  */
 export class ProofQueries {
-  readonly #parts: ProofQueriesOptions;
+  readonly #options: ProofQueriesOptions;
   readonly #slots = new Slots("verifications for other nodes", MAX_CONCURRENT_QUERIES);
 
-  constructor(parts: ProofQueriesOptions) {
-    this.#parts = parts;
+  constructor(options: ProofQueriesOptions) {
+    this.#options = options;
   }
 
   /** Answers a message that contains a PROOF_VERIFY query; returns undefined for other messages. */
@@ -57,7 +57,7 @@ export class ProofQueries {
     const wantedHash = proofHash === "" ? undefined : proofHash;
     const answer = (verdict: ProofVerdict, claim?: IdentityClaim) => {
       const { result } = verdict;
-      this.#parts.observe?.({ kind: "verified", result });
+      this.#options.observe?.({ kind: "verified", result });
       return create(ProofVerificationSchema, {
         workloadId,
         proofHash,
@@ -69,7 +69,7 @@ export class ProofQueries {
     };
     try {
       using _slot = this.#slots.take();
-      const { recorder, identity, remote } = this.#parts;
+      const { recorder, identity, remote } = this.#options;
       if (await recorder.has(workloadId)) {
         return answer(await recorder.verify(workloadId, { wantedHash }), identity);
       }

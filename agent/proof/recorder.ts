@@ -4,7 +4,7 @@ import { canonicalJson, type CanonicalValue } from "../../runtime/lib/json.ts";
 import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
-import type { WorkloadSpec } from "../spec/spec.ts";
+import type { WorkloadSpec } from "../spec/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload, WorkloadEvent } from "../workloads/workload.ts";
 import { nextBody, type ProofKind, type ProofTail, type RunInfo } from "./body.ts";
@@ -52,7 +52,7 @@ export type ProofObservation =
 /** State that is kept per workload between two proofs. */
 interface Tracked {
   log?: ProofLog;
-  facts?: RunInfo;
+  run?: RunInfo;
   /** Monotonic time of the workload's newest proof, milliseconds; absent until this agent process has written one. */
   lastMs?: number;
 }
@@ -62,7 +62,7 @@ interface Occasion {
   id: string;
   kind: ProofKind;
   workload?: Workload;
-  facts?: RunInfo;
+  run?: RunInfo;
   endedAtMs?: number;
   exitCode?: number;
 }
@@ -101,7 +101,7 @@ export class ProofRecorder implements AsyncDisposable {
     const { workloads, logs, log } = this.#options;
     for (const workload of workloads.list()) {
       if (workload.phase === "running" && !this.#tracked.has(workload.id)) {
-        void this.#note({ id: workload.id, kind: "resume", workload, facts: this.#factsOf(workload) });
+        void this.#note({ id: workload.id, kind: "resume", workload, run: this.#runOf(workload) });
       }
     }
     try {
@@ -190,7 +190,7 @@ export class ProofRecorder implements AsyncDisposable {
       case "started":
       case "woken":
         if (workload !== undefined) {
-          void this.#note({ id, kind: "start", workload, facts: this.#factsOf(workload) });
+          void this.#note({ id, kind: "start", workload, run: this.#runOf(workload) });
         }
         return;
       case "exited":
@@ -200,7 +200,7 @@ export class ProofRecorder implements AsyncDisposable {
           id,
           kind: "exit",
           workload,
-          facts: this.#factsOf(workload),
+          run: this.#runOf(workload),
           endedAtMs: workload.container?.exitedAtMs,
           ...(type === "exited" && { exitCode: workload.record.exitCode }),
         });
@@ -209,7 +209,7 @@ export class ProofRecorder implements AsyncDisposable {
     }
   }
 
-  #factsOf({ id, spec, record, container }: Workload): RunInfo {
+  #runOf({ id, spec, record, container }: Workload): RunInfo {
     return {
       workload: id,
       node: this.#options.identity.nodeId,
@@ -256,11 +256,11 @@ export class ProofRecorder implements AsyncDisposable {
     const { tail } = tracked.log;
     const kind = kindOf(occasion, tail);
     if (kind === undefined) return;
-    const facts = occasion.facts ?? tracked.facts ?? (tail && factsOf(tail));
-    if (facts === undefined) return; // the workload never ran
-    tracked.facts = facts;
+    const run = occasion.run ?? tracked.run ?? (tail && runOf(tail));
+    if (run === undefined) return; // the workload never ran
+    tracked.run = run;
     const running = (kind === "interval" || kind === "start") &&
-      { pid: facts.pid, runtime: facts.hypervisorType };
+      { pid: run.pid, runtime: run.hypervisorType };
     const options = { signal: this.#closing.signal, ...running };
     const metrics = kind === "gone"
       ? undefined
@@ -270,7 +270,7 @@ export class ProofRecorder implements AsyncDisposable {
       });
     const measuredMs = monotonicMs();
     const sinceLastMs = tracked.lastMs === undefined ? undefined : measuredMs - tracked.lastMs;
-    const body = nextBody(facts, { kind, nowMs: nowMs(), sinceLastMs, endedAtMs, exitCode, metrics }, tail);
+    const body = nextBody(run, { kind, nowMs: nowMs(), sinceLastMs, endedAtMs, exitCode, metrics }, tail);
     const spec = tail === undefined && { spec: workload && specObject(workload.spec) };
     const entry: ProofEntry = { ...signBody(body, identity), ...spec };
     await tracked.log.append(entry, { identity, nowMs: nowMs() });
@@ -310,7 +310,7 @@ export class ProofRecorder implements AsyncDisposable {
     try {
       const due = workloads.list().filter(({ phase }) => phase === "running");
       await Promise.all(due.map((workload) => {
-        return this.#note({ id: workload.id, kind: "interval", workload, facts: this.#factsOf(workload) });
+        return this.#note({ id: workload.id, kind: "interval", workload, run: this.#runOf(workload) });
       }));
       observe?.({ kind: "aggregated", durationMs: monotonicMs() - beganMs });
       await this.#sweep();
@@ -335,16 +335,16 @@ export class ProofRecorder implements AsyncDisposable {
  * Reports whether a queued proof is still needed. A periodic proof is obsolete after the end of the run, because the exit has its
  * own proof.
  */
-function isCurrent({ kind, workload, facts }: Occasion): boolean {
+function isCurrent({ kind, workload, run }: Occasion): boolean {
   if (kind !== "interval" && kind !== "resume") return true;
-  return workload?.phase === "running" && workload.record.generation === facts?.generation;
+  return workload?.phase === "running" && workload.record.generation === run?.generation;
 }
 
 /** Returns the kind of proof to write for an event; undefined if the log already covers the event. */
-function kindOf({ kind, facts }: Occasion, tail: ProofTail | undefined): ProofKind | undefined {
+function kindOf({ kind, run }: Occasion, tail: ProofTail | undefined): ProofKind | undefined {
   const isOver = tail !== undefined && hasEnded(tail);
   if (kind === "stop" || kind === "gone") return isOver ? undefined : kind;
-  const isNewRun = tail === undefined || isOver || tail.body.generation < (facts?.generation ?? 0);
+  const isNewRun = tail === undefined || isOver || tail.body.generation < (run?.generation ?? 0);
   // The timer may fire before the start event arrives.
   if (kind === "interval") return isNewRun ? "start" : kind;
   return kind === "start" && !isNewRun ? undefined : kind;
@@ -355,7 +355,7 @@ function hasEnded({ body }: ProofTail): boolean {
 }
 
 /** Restores the constant properties of a run from its newest proof. */
-function factsOf({ body }: ProofTail): RunInfo {
+function runOf({ body }: ProofTail): RunInfo {
   return {
     workload: body.workload,
     node: body.node,

@@ -11,7 +11,21 @@ import { SleepingInWorkers } from "./sleep/sleeping_workloads.ts";
 import { sumStats } from "./telemetry/counters.ts";
 import { CertificateFiles } from "./tls/certificate_files.ts";
 import { HandOvers } from "./tls/hand_overs.ts";
-import type { ApplyOptions, DomainCertificate, HopIdentity, Outage, PortFailure, Proxy, ProxyOptions, ProxyStats, RelayPort, RelayTable, Route, Service, WorkloadRequests } from "./types.ts";
+import type {
+  ApplyOptions,
+  DomainCertificate,
+  HopIdentity,
+  Outage,
+  PortFailure,
+  Proxy,
+  ProxyOptions,
+  ProxyStats,
+  RelayPort,
+  RelayTable,
+  Route,
+  Service,
+  WorkloadRequests,
+} from "./types.ts";
 import { WorkerHandle } from "./workers/handle.ts";
 
 export { fingerprintOf, HOP_ALPN } from "./hop/protocol.ts";

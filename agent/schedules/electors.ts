@@ -6,7 +6,7 @@ import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
-import { TAG } from "../cluster/core/tags.ts";
+import { isForeign } from "../cluster/core/tags.ts";
 import type { ClusterConfig } from "../config.ts";
 import { callerOf, type PeerNetwork } from "../peer/mod.ts";
 
@@ -35,15 +35,12 @@ export interface ElectorsOptions {
   log: Pick<Log, "debug">;
 }
 
-/**
- * Ensures by a majority vote that only one node decides about each scheduled run. Agents of earlier versions, which do not support
- * schedules, do not vote.
- */
+/** Ensures by a majority vote that only one node decides about each scheduled run. Only agents vote, not other members. */
 export class Electors {
-  readonly #parts: ElectorsOptions;
+  readonly #options: ElectorsOptions;
 
-  constructor(parts: ElectorsOptions) {
-    this.#parts = parts;
+  constructor(options: ElectorsOptions) {
+    this.#options = options;
   }
 
   /**
@@ -51,14 +48,14 @@ export class Electors {
    * one takes over.
    */
   rank(scheduleId: string): number {
-    const live = this.#parts.core.nodes().filter((node) => node.life === "live" && knowsSchedules(node));
+    const live = this.#options.core.nodes().filter((node) => node.life === "live" && isAgent(node));
     const ranking = new Rendezvous(live.map(({ id }) => id));
-    return ranking.position(keyOf(scheduleId), this.#parts.nodeId, { most: MAX_RANK });
+    return ranking.position(keyOf(scheduleId), this.#options.nodeId, { most: MAX_RANK });
   }
 
   /** Error message if this node lacks the quorum to start runs; otherwise undefined. No quorum is needed if `quorum` is "any". */
   get obstacle(): string | undefined {
-    const { config, core } = this.#parts;
+    const { config, core } = this.#options;
     if (config.quorum === "any" || core.hasMajority) return undefined;
     const { alive, known } = core.headcount;
     return `only ${alive} of ${known} members can be reached`;
@@ -69,9 +66,9 @@ export class Electors {
    * agrees, otherwise the objection. A quorum is more than half of the electors, or any one of them if `quorum` is "any".
    */
   async objection(scheduleId: string, dueMs: number): Promise<string | undefined> {
-    const { config, core } = this.#parts;
+    const { config, core } = this.#options;
     const members = core.nodes().filter((node) =>
-      node.life !== "left" && node.member?.status !== "left" && knowsSchedules(node)
+      node.life !== "left" && node.member?.status !== "left" && isAgent(node)
     );
     const electors = new Rendezvous(members.map(({ id }) => id)).first(keyOf(scheduleId), MAX_ELECTORS);
     const failed = new Set(members.filter(({ life }) => life !== "live").map(({ id }) => id));
@@ -97,7 +94,7 @@ export class Electors {
     id: string,
     { scheduleId, dueMs }: { scheduleId: string; dueMs: number },
   ): Promise<VoteAnswer | undefined> {
-    const { nodeId, network, runVotes, scheduleClock, log } = this.#parts;
+    const { nodeId, network, runVotes, scheduleClock, log } = this.#options;
     try {
       if (id === nodeId) return await runVotes.vote(scheduleId, { dueMs, nodeId }, scheduleClock());
       const request = { scheduleId, dueMs: BigInt(dueMs) };
@@ -108,8 +105,8 @@ export class Electors {
   }
 }
 
-function knowsSchedules({ isSelf, member }: NodeSummary): boolean {
-  return isSelf || member?.tags[TAG.schedules] === "1";
+function isAgent({ isSelf, member }: NodeSummary): boolean {
+  return isSelf || (member !== undefined && !isForeign(member));
 }
 
 function keyOf(scheduleId: string): string {

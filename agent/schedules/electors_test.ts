@@ -21,7 +21,7 @@ async function cluster(dir: string, { count, dead = 0 }: { count: number; dead?:
             id,
             isSelf: id === nodeId,
             life: ids.indexOf(id) < dead ? "failed" : "live",
-            member: { tags: { jobs: "1" } },
+            member: { tags: { hc: "1" } },
           } as unknown as NodeSummary)),
       },
       network: {

@@ -105,7 +105,7 @@ export class ScheduleRecords {
     });
   }
 
-  /** Decodes a schedule. Returns undefined if this version of the agent cannot read the record. */
+  /** Decodes a schedule. Returns undefined if this node cannot read the record. */
   #decode(record: StoredRecord): Schedule | undefined {
     const known = this.#known.get(record) ?? this.#read(record);
     if (known !== undefined) this.#known.set(record, known);

@@ -23,17 +23,17 @@ export interface ScheduleStatesOptions {
 
 /** Converts schedules to API messages. The API lists a schedule as a workload without a node. */
 export class ScheduleStates {
-  readonly #parts: ScheduleStatesOptions;
+  readonly #options: ScheduleStatesOptions;
 
-  constructor(parts: ScheduleStatesOptions) {
-    this.#parts = parts;
+  constructor(options: ScheduleStatesOptions) {
+    this.#options = options;
   }
 
   /** Adds all schedules to a list of the cluster's workloads. */
   addTo(workloads: NodesStateResponse): NodesStateResponse {
-    const schedules = this.#parts.schedules.list();
+    const schedules = this.#options.schedules.list();
     if (schedules.length === 0) return workloads;
-    const copies = this.#parts.core.list();
+    const copies = this.#options.core.list();
     const node = create(NodeStateResponseSchema, {
       node: create(NodeSchema),
       workloads: schedules.map((schedule) => this.#state(schedule, copies)),
@@ -43,12 +43,12 @@ export class ScheduleStates {
 
   /** Returns a schedule by id or name, as a workload of the API. */
   find(idOrName: string): WorkloadState | undefined {
-    const schedule = this.#parts.schedules.find(idOrName);
-    return schedule && this.#state(schedule, this.#parts.core.list());
+    const schedule = this.#options.schedules.find(idOrName);
+    return schedule && this.#state(schedule, this.#options.core.list());
   }
 
   #state(schedule: Schedule, copies: readonly ListedCopy[]): WorkloadState {
-    const { schedules, scheduleClock } = this.#parts;
+    const { schedules, scheduleClock } = this.#options;
     const { id, times, createdAtMs, createdBy, request } = schedule;
     const last = schedules.lastRun(id);
     const nowMs = scheduleClock();

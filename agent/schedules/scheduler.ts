@@ -60,7 +60,7 @@ export interface SchedulerOptions {
  * starts the run again after a failure. A run is skipped if the previous one is still in progress.
  */
 export class Scheduler implements Disposable {
-  readonly #parts: SchedulerOptions;
+  readonly #options: SchedulerOptions;
   /** Pending decisions of this node about scheduled runs, by schedule id. */
   readonly #busy = new Map<string, Promise<void>>();
   /** Time at which this node asks the electors again after an objection, by schedule id. */
@@ -71,9 +71,9 @@ export class Scheduler implements Disposable {
   readonly #aheadMs = new Map<string, number>();
   #timer: ReturnType<typeof setTimeout> | undefined;
 
-  constructor(parts: SchedulerOptions) {
-    this.#parts = parts;
-    parts.schedules.listen({
+  constructor(options: SchedulerOptions) {
+    this.#options = options;
+    options.schedules.listen({
       changed: () => this.#arm(0),
       settled: (id, run) => this.#report(id, run),
     });
@@ -82,7 +82,7 @@ export class Scheduler implements Disposable {
 
   /** Starts the runs that are due. Resolves once all runs that this node is responsible for have been started. */
   async check(): Promise<void> {
-    const { schedules, recordSync, signal } = this.#parts;
+    const { schedules, recordSync, signal } = this.#options;
     if (signal.aborted) return;
     const all = schedules.list();
     for (const map of [this.#retryMs, this.#blockedMs, this.#aheadMs]) {
@@ -99,10 +99,10 @@ export class Scheduler implements Disposable {
 
   #arm(delayMs: number): void {
     clearTimeout(this.#timer);
-    if (this.#parts.signal.aborted) return;
+    if (this.#options.signal.aborted) return;
     this.#timer = setTimeout(() => {
       this.check().catch((error) =>
-        this.#parts.log.error("cannot check schedules", { reason: reasonOf(error) })
+        this.#options.log.error("cannot check schedules", { reason: reasonOf(error) })
       );
     }, delayMs);
   }
@@ -112,7 +112,7 @@ export class Scheduler implements Disposable {
    * milliseconds.
    */
   #decide(schedule: Schedule): number {
-    const { schedules, electors, scheduleClock } = this.#parts;
+    const { schedules, electors, scheduleClock } = this.#options;
     const { id, times, createdAtMs } = schedule;
     const nowMs = scheduleClock();
     const waitMs = (this.#retryMs.get(id) ?? 0) - nowMs;
@@ -146,7 +146,7 @@ export class Scheduler implements Disposable {
 
   /** Runs `work` in the background to decide about a scheduled run. Returns the time until the next check, milliseconds. */
   #begin(id: string, work: () => Promise<void>): number {
-    const { signal, log } = this.#parts;
+    const { signal, log } = this.#options;
     const done = work().catch((error) => {
       if (!signal.aborted) log.error("cannot decide about a scheduled run", { id, reason: reasonOf(error) });
     });
@@ -159,7 +159,7 @@ export class Scheduler implements Disposable {
    * previous one.
    */
   async #settle(schedule: Schedule, run: Decided): Promise<void> {
-    const { schedules, electors, scheduleClock, log } = this.#parts;
+    const { schedules, electors, scheduleClock, log } = this.#options;
     const { id } = schedule;
     const objection = await electors.objection(id, run.settledMs);
     if (objection !== undefined) {
@@ -174,7 +174,7 @@ export class Scheduler implements Disposable {
 
   /** Revokes a decision about runs that are not due yet, if a majority agrees about the time. */
   async #revoke(id: string, last: LastRun): Promise<void> {
-    const { schedules, electors, scheduleClock } = this.#parts;
+    const { schedules, electors, scheduleClock } = this.#options;
     this.#aheadMs.delete(id);
     const nowMs = scheduleClock();
     if (await electors.objection(id, nowMs) !== undefined) return;
@@ -186,13 +186,13 @@ export class Scheduler implements Disposable {
   #overlap(id: string): string {
     const previous = this.#runs(id).find(({ isLive, workload }) => isLive && !hasEnded(workload));
     if (previous !== undefined) return `run ${previous.workload.id} has not ended`;
-    const last = this.#parts.schedules.lastRun(id);
+    const last = this.#options.schedules.lastRun(id);
     return last?.isStarting && !this.#isLost(last) ? "the previous run is still being started" : "";
   }
 
   /** Reports whether the start of a run was interrupted, because the agent that was starting it has failed or restarted. */
   #isLost({ isStarting, nodeId }: LastRun): boolean {
-    const { core, nodeId: selfId } = this.#parts;
+    const { core, nodeId: selfId } = this.#options;
     // This node handles one run of a schedule at a time. If its own previous start is still unfinished, its agent has restarted.
     return isStarting && (nodeId === selfId || core.unreachable([nodeId]).length > 0);
   }
@@ -202,11 +202,11 @@ export class Scheduler implements Disposable {
       return Number(workload.sourceRequest?.job?.dueMs) === last.dueMs;
     });
     const problem = isKnown ? "" : "a node failed while it started the run";
-    await this.#parts.schedules.settle(id, { ...last, problem, isStarting: false });
+    await this.#options.schedules.settle(id, { ...last, problem, isStarting: false });
   }
 
   async #start(schedule: Schedule, run: Decided): Promise<void> {
-    const { schedules, spawn, stop, signal, log } = this.#parts;
+    const { schedules, spawn, stop, signal, log } = this.#options;
     const { id, createdBy } = schedule;
     log.info("starting a scheduled run", { id, due: new Date(run.dueMs).toISOString() });
     let problem = "";
@@ -226,7 +226,7 @@ export class Scheduler implements Disposable {
 
   /** Returns the runs of a schedule that have not been removed, oldest first. */
   #runs(scheduleId: string): ListedCopy[] {
-    return this.#parts.core.list().filter(({ workload }) => {
+    return this.#options.core.list().filter(({ workload }) => {
       return workload.sourceRequest?.job?.scheduleId === scheduleId;
     });
   }
@@ -242,14 +242,14 @@ export class Scheduler implements Disposable {
   }
 
   #report(id: string, { dueMs, settledMs, problem }: LastRun): void {
-    const { schedules, scheduleClock } = this.#parts;
+    const { schedules, scheduleClock } = this.#options;
     if (problem === "" || scheduleClock() - settledMs > RECENT_MS) return;
     const name = schedules.find(id)?.request.name || id;
     this.#note(`Schedule "${name}" missed a run`, { dueMs, reason: problem });
   }
 
   #note(text: string, { dueMs, reason }: { dueMs: number; reason: string }): void {
-    const { events, nodeName, log } = this.#parts;
+    const { events, nodeName, log } = this.#options;
     const due = new Date(dueMs).toISOString();
     log.warn("a scheduled run was not started", { due, reason });
     events.emit(nodeName, { case: "note", value: `${text}, due at ${due}: ${reason}` });

@@ -1,26 +1,29 @@
-import { isIP } from "node:net";
+import { isIP, isIPv4 } from "node:net";
 import { posix } from "node:path";
 import type {
   MicroVMSpec,
   RuntimeSelection,
   VmSpawnRequest,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { RuntimeSelection as Runtime } from "../../runtime/catalog/mod.ts";
 import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
 import { signalNumber } from "../../runtime/container/signals.ts";
-import type { DeviceRequest, ExtraHost, ProcessOptions, SecurityOptions } from "../../runtime/engine.ts";
+import type {
+  ContainerSpec,
+  DeviceRequest,
+  ExtraHost,
+  ProcessOptions,
+  SecurityOptions,
+  Ulimit,
+} from "../../runtime/engine.ts";
+import type { LogLimits } from "../../runtime/io/log_window.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import { DEFAULT_CONNECTIONS } from "../../runtime/network/connection_limits.ts";
 import { refusedCapability, selectCapabilities, userNamespaceNeed } from "../../runtime/oci/capabilities.ts";
 import { isCdiName } from "../../runtime/oci/cdi.ts";
 import { parseSeccompProfile } from "../../runtime/oci/seccomp_profile.ts";
-import { isUlimit } from "../../runtime/oci/spec.ts";
-import { inRange, invalid } from "./invalid.ts";
-import { isIPv4 } from "node:net";
-import type { ContainerSpec, Ulimit } from "../../runtime/engine.ts";
-import type { LogLimits } from "../../runtime/io/mod.ts";
-import type { RuntimeSelection as Runtime } from "../../runtime/catalog/mod.ts";
-import { DEFAULT_CONNECTIONS } from "../../runtime/network/connection_limits.ts";
-import { DEFAULT_SHM_BYTES } from "../../runtime/oci/spec.ts";
-import { ifSet } from "./invalid.ts";
+import { DEFAULT_SHM_BYTES, isUlimit } from "../../runtime/oci/spec.ts";
+import { ifSet, inRange, invalid } from "./invalid.ts";
 import { MAX_CORES, MAX_MEMORY_MIB } from "./limits.ts";
 import { reservedMemoryMib } from "./memory_limit.ts";
 

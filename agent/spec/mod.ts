@@ -9,7 +9,7 @@ import type { ContentFile, Job, VmSpawnRequest } from "../../proto/gen/cluster/s
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { BUILT_REGISTRY } from "../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import { targetProblem } from "../../runtime/volumes/targets.ts";
+import { targetProblem } from "../../runtime/volumes/names.ts";
 import { isSecretName, SECRET_NAME_RULE, secretNameOf } from "../secrets/secret_records.ts";
 import type { FileSource, SecretSources } from "../secrets/workload_secrets.ts";
 import { type BackupPlan, parseBackup } from "./backup_plan.ts";

@@ -3,8 +3,29 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MAX_SECCOMP_BYTES } from "../../runtime/oci/seccomp_profile.ts";
 import { MAX_MOUNTS } from "../../runtime/volumes/names.ts";
 import { request } from "../workloads/testing.ts";
-import { MAX_BACKUP_COPIES, MAX_BACKUP_SECONDS, MAX_BACKUP_VOLUMES, MAX_KEPT_BACKUPS, MIN_BACKUP_SECONDS } from "./backup_plan.ts";
-import { MAX_CAPABILITIES, MAX_CONNECTIONS, MAX_DEVICES, MAX_DISK_BYTES, MAX_DISK_RATE, MAX_DNS_SERVERS, MAX_ENV_ENTRIES, MAX_ENV_ENTRY_BYTES, MAX_EXTRA_HOSTS, MAX_LOG_LIMIT_BYTES, MAX_OPEN_FILES, MAX_PIDS, MAX_SYSCTLS, parseEnv } from "./container_options.ts";
+import {
+  MAX_BACKUP_COPIES,
+  MAX_BACKUP_SECONDS,
+  MAX_BACKUP_VOLUMES,
+  MAX_KEPT_BACKUPS,
+  MIN_BACKUP_SECONDS,
+} from "./backup_plan.ts";
+import {
+  MAX_CAPABILITIES,
+  MAX_CONNECTIONS,
+  MAX_DEVICES,
+  MAX_DISK_BYTES,
+  MAX_DISK_RATE,
+  MAX_DNS_SERVERS,
+  MAX_ENV_ENTRIES,
+  MAX_ENV_ENTRY_BYTES,
+  MAX_EXTRA_HOSTS,
+  MAX_LOG_LIMIT_BYTES,
+  MAX_OPEN_FILES,
+  MAX_PIDS,
+  MAX_SYSCTLS,
+  parseEnv,
+} from "./container_options.ts";
 import * as limits from "./limits.ts";
 import { memoryLimit } from "./memory_limit.ts";
 import { parseIdOrName, parseSpawn } from "./mod.ts";

@@ -1,7 +1,6 @@
 import { Endpoint } from "../endpoint.ts";
-import { type CommonFields, decodeAlive, encodeAlive } from "./messages.ts";
+import { type CommonFields, decodeAlive, encodeAlive, encodeState } from "./messages.ts";
 import { MsgpackReader, type RememberedStrings, rememberStrings } from "./msgpack_reader.ts";
-import { encodeState } from "./node_state.ts";
 import { decodeTags, type Tags } from "./tags.ts";
 import { equalBytes, hashBytes, NO_BYTES, sameBytes } from "./text.ts";
 import { type Alive, NodeState, type PushPullNode } from "./types.ts";

@@ -12,8 +12,9 @@ import {
   MessageType,
   type Nack,
   type Ping,
+  type PushPullNode,
+  type Suspect,
 } from "./types.ts";
-import type { Suspect } from "./types.ts";
 
 const U32 = 0xffff_ffff;
 const U16 = 0xffff;
@@ -282,4 +283,18 @@ function writeSource(out: MsgpackWriter, message: Ping): void {
 /** Returns undefined if `bytes` is empty, so that it is encoded as nil. Go encodes empty meta data in the same way. */
 export function orNil(bytes: Uint8Array): Uint8Array | undefined {
   return bytes.length === 0 ? undefined : bytes;
+}
+
+/** Encodes a node's entry in a push/pull (exchange of full states). */
+export function encodeState(node: PushPullNode): Uint8Array {
+  const out = new MsgpackWriter();
+  writeState(out, node);
+  return out.finish();
+}
+
+/** Appends a node's push/pull entry to `out`. */
+export function writeState(out: MsgpackWriter, node: PushPullNode): void {
+  out.map(7).string("Addr").bytes(node.addr).string("Incarnation").int(node.incarnation)
+    .string("Meta").bytes(orNil(node.meta)).string("Name").string(node.node).string("Port").int(node.port)
+    .string("State").int(node.state).string("Vsn").bytes(node.vsn);
 }

@@ -1,14 +1,12 @@
-import { decodeCompound, encodeCompound, MAX_COMPOUND_PARTS } from "./compound.ts";
+import type { Random } from "../random.ts";
 import type { AliveCache } from "./alive_cache.ts";
 import { Compressor } from "./compress.ts";
-import { crc32 } from "./crc32.ts";
+import { concatBytes, crc32, sameBytes } from "./text.ts";
 import { DecodeError } from "./error.ts";
 import { ENCRYPTION_OVERHEAD, type Keyring } from "./keyring.ts";
 import { encodeLabelHeader, labelHeaderLength } from "./label.ts";
 import { LIMITS } from "./limits.ts";
-import { concatBytes, sameBytes } from "./text.ts";
 import { MessageType } from "./types.ts";
-import type { Random } from "../random.ts";
 
 /** Options for the encryption, compression and label of packets and streams. */
 export interface WrapOptions {
@@ -151,4 +149,53 @@ function join(messages: readonly Uint8Array[]): Uint8Array {
     compounds.push(encodeCompound(messages.slice(i, i + MAX_COMPOUND_PARTS)));
   }
   return encodeCompound(compounds);
+}
+
+/** Maximum number of parts of a compound message, which packs several messages into one packet. */
+export const MAX_COMPOUND_PARTS = 255;
+/** Overhead per part of a compound message (its length field), bytes. */
+export const COMPOUND_PART_OVERHEAD = 2;
+/** Size of a compound message's header (type and number of parts), bytes. */
+export const COMPOUND_HEAD = 2;
+
+/** Encodes up to 255 non-empty messages as one compound message. */
+export function encodeCompound(parts: readonly Uint8Array[]): Uint8Array {
+  let length = COMPOUND_HEAD + COMPOUND_PART_OVERHEAD * parts.length;
+  for (const part of parts) length += part.length;
+  const out = new Uint8Array(length);
+  out[0] = MessageType.compound;
+  out[1] = parts.length;
+  let head = COMPOUND_HEAD;
+  let at = COMPOUND_HEAD + COMPOUND_PART_OVERHEAD * parts.length;
+  for (const part of parts) {
+    out[head++] = part.length >>> 8;
+    out[head++] = part.length & 0xff;
+    out.set(part, at);
+    at += part.length;
+  }
+  return out;
+}
+
+/**
+ * Decodes the compound message that occupies `bytes` from `start` (its type byte) to `end`. Calls `visit` with the offsets of each
+ * complete, non-empty part. Returns the number of truncated parts.
+ */
+export function decodeCompound(
+  bytes: Uint8Array,
+  start: number,
+  end: number,
+  visit: (bytes: Uint8Array, start: number, end: number) => void,
+): number {
+  if (end - start < COMPOUND_HEAD) throw new DecodeError("compound", "the input ends inside its head");
+  const count = bytes[start + 1];
+  let at = start + COMPOUND_HEAD + COMPOUND_PART_OVERHEAD * count;
+  if (at > end) throw new DecodeError("compound", "the input ends inside the lengths");
+  for (let i = 0; i < count; i++) {
+    const head = start + COMPOUND_HEAD + COMPOUND_PART_OVERHEAD * i;
+    const length = (bytes[head] << 8) | bytes[head + 1];
+    if (at + length > end) return count - i;
+    if (length > 0) visit(bytes, at, at + length);
+    at += length;
+  }
+  return 0;
 }

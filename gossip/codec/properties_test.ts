@@ -1,12 +1,10 @@
 import assert from "node:assert/strict";
 import { createSecretKey } from "node:crypto";
 import { seededRandom } from "../random.ts";
-import { Compressor } from "./compress.ts";
+import { Compressor, LzwDecoder, LzwEncoder } from "./compress.ts";
 import { DecodeError } from "./error.ts";
-import { Keyring, KeyringError } from "./keyring.ts";
-import { Gcm192 } from "./gcm192.ts";
+import { Gcm192, Keyring, KeyringError } from "./keyring.ts";
 import { LIMITS } from "./limits.ts";
-import { LzwDecoder, LzwEncoder } from "./lzw.ts";
 import * as messages from "./messages.ts";
 import { MsgpackReader, rememberStrings } from "./msgpack_reader.ts";
 import { MsgpackWriter } from "./msgpack_writer.ts";

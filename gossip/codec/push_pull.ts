@@ -1,10 +1,9 @@
 import type { AliveCache } from "./alive_cache.ts";
 import { DecodeError } from "./error.ts";
 import { LIMITS } from "./limits.ts";
-import { readAliveField } from "./messages.ts";
+import { readAliveField, writeState } from "./messages.ts";
 import type { MsgpackReader } from "./msgpack_reader.ts";
 import { MsgpackWriter } from "./msgpack_writer.ts";
-import { writeState } from "./node_state.ts";
 import { NO_BYTES } from "./text.ts";
 import { type Draft, MessageType, NodeState, type PushPullNode } from "./types.ts";
 

@@ -1,11 +1,10 @@
+import type { AliveCache, AliveRecord } from "../codec/alive_cache.ts";
 import type { PacketCodec } from "../codec/packet.ts";
 import type { StreamCodec } from "../codec/stream.ts";
 import type { Alive } from "../codec/types.ts";
 import type { Endpoint } from "../endpoint.ts";
 import type { Random } from "../random.ts";
 import type { TimerHeap } from "../timers.ts";
-import type { AliveCache, AliveRecord } from "../codec/alive_cache.ts";
-import type { Awareness } from "./awareness.ts";
 import type { PickOptions } from "./broadcast_queue.ts";
 import type { MemberlistConfig } from "./config.ts";
 import type { Node } from "./node.ts";
@@ -135,4 +134,28 @@ export interface Context {
   readonly self: Node;
   /** Whether this node has left the cluster. */
   left: boolean;
+}
+
+/** Lifeguard's local health score. 0 is healthy; a higher score means that this node itself may be slow. */
+export class Awareness {
+  #score = 0;
+  readonly #max: number;
+
+  constructor(maxMultiplier: number) {
+    this.#max = maxMultiplier - 1;
+  }
+
+  get score(): number {
+    return this.#score;
+  }
+
+  /** Adds `delta` to the score, and clamps the result to the valid range. */
+  apply(delta: number): void {
+    this.#score = Math.min(Math.max(this.#score + delta, 0), this.#max);
+  }
+
+  /** Multiplies a timeout by the score plus one. */
+  scale(timeoutMs: number): number {
+    return timeoutMs * (this.#score + 1);
+  }
 }

@@ -1,5 +1,6 @@
 import { encodePushPull, type PushPull } from "../codec/push_pull.ts";
 import type { Endpoint } from "../endpoint.ts";
+import type { Timer } from "../timers.ts";
 import type { Context } from "./context.ts";
 import type { DialResult, Streams } from "./streams.ts";
 
@@ -38,16 +39,16 @@ export class Exchanges {
   readonly #local: (join: boolean) => PushPull;
   readonly #merge: Merge;
 
-  constructor(ctx: Context, parts: {
+  constructor(ctx: Context, options: {
     streams: Streams;
     /** Returns this node's full state. */
     local: (join: boolean) => PushPull;
     merge: Merge;
   }) {
     this.#ctx = ctx;
-    this.#streams = parts.streams;
-    this.#local = parts.local;
-    this.#merge = parts.merge;
+    this.#streams = options.streams;
+    this.#local = options.local;
+    this.#merge = options.merge;
   }
 
   /** Exchanges full states with one node. `done` receives an error message, or undefined on success. */
@@ -97,5 +98,90 @@ export class Exchanges {
     // this node is accepted.
     const state = { join: false, nodes: [], userState: message.message.userState };
     return this.#merge(state, { byRetiredKey: true, answered: true });
+  }
+}
+
+/** Cluster size up to which the push/pull interval is constant. */
+const SCALE_THRESHOLD = 32;
+/** Threshold for an early push/pull: minimum number of joins and leaves since the last push/pull. */
+const CATCH_UP_CHANGES = 32;
+/** Like {@linkcode CATCH_UP_CHANGES}, but as a fraction of the cluster size. The higher of the two thresholds applies. */
+const CATCH_UP_SHARE = 1 / 32;
+/**
+ * Base delay before an early push/pull, in milliseconds. {@linkcode CATCH_UP_MS_PER_NODE} is added for each node of the cluster,
+ * and jitter of up to ±50% is applied to the sum.
+ */
+const CATCH_UP_MS = 1_000;
+/**
+ * Delay that is added to {@linkcode CATCH_UP_MS} for each node of the cluster, in milliseconds. The size of a push/pull grows with
+ * the number of nodes.
+ */
+const CATCH_UP_MS_PER_NODE = 0.5;
+
+/**
+ * Returns the push/pull interval for a cluster size of `nodes`. It is `intervalMs` in small clusters, and grows with the logarithm
+ * of the size in larger ones.
+ */
+export function pushPullScale(intervalMs: number, nodes: number): number {
+  if (nodes <= SCALE_THRESHOLD) return intervalMs;
+  return intervalMs * (Math.ceil(Math.log2(nodes) - Math.log2(SCALE_THRESHOLD)) + 1);
+}
+
+/**
+ * Anti-entropy: periodically exchanges full states with a random node, and more often while many nodes join or leave. After a mass
+ * restart or a healed partition, this converges faster than gossip.
+ */
+export class AntiEntropy {
+  readonly #ctx: Context;
+  readonly #exchange: () => void;
+  #timer: Timer | undefined;
+  /** Whether the next exchange was scheduled early, because many nodes joined or left. */
+  #isEarly = false;
+  /** Number of nodes that joined or left since the last exchange began. */
+  #changes = 0;
+
+  /** `exchange` starts one push/pull. */
+  constructor(ctx: Context, exchange: () => void) {
+    this.#ctx = ctx;
+    this.#exchange = exchange;
+  }
+
+  /** Starts the periodic exchanges after a random delay of up to one interval. */
+  start(): void {
+    const { nowMs, random, config } = this.#ctx;
+    this.#arm(nowMs + random.float() * config.pushPullIntervalMs);
+  }
+
+  /** Records that a node has joined or left. Schedules an early exchange after many such changes. */
+  changed(): void {
+    this.#changes++;
+    if (this.#isEarly || this.#timer === undefined) return;
+    const { table, nowMs } = this.#ctx;
+    if (this.#changes < Math.max(CATCH_UP_CHANGES, table.size * CATCH_UP_SHARE)) return;
+    const atMs = nowMs + this.#pauseMs();
+    if (atMs >= this.#timer.atMs) return;
+    this.#timer.cancel();
+    this.#arm(atMs);
+    this.#isEarly = true;
+  }
+
+  #pauseMs(): number {
+    const { table, random } = this.#ctx;
+    return (CATCH_UP_MS + table.size * CATCH_UP_MS_PER_NODE) * (0.5 + random.float());
+  }
+
+  #arm(atMs: number): void {
+    this.#timer = this.#ctx.timers.set(atMs, () => this.#due());
+  }
+
+  #due(): void {
+    const { config, table, nowMs } = this.#ctx;
+    const scaledMs = pushPullScale(config.pushPullIntervalMs, table.size);
+    // If no node joined or left since the last exchange, this node's view is as complete as those of its peers. The interval then
+    // returns to normal.
+    this.#isEarly &&= this.#changes > 0;
+    this.#changes = 0;
+    this.#arm(nowMs + (this.#isEarly ? Math.min(scaledMs, this.#pauseMs()) : scaledMs));
+    this.#exchange();
   }
 }

@@ -4,11 +4,11 @@ import { NodeState } from "../codec/types.ts";
 import { Endpoint } from "../endpoint.ts";
 import { Bench } from "../testing.ts";
 import { TimerHeap } from "../timers.ts";
-import { Awareness } from "./awareness.ts";
+import { Awareness } from "./context.ts";
 import { BroadcastQueue, retransmitLimit, type Subject } from "./broadcast_queue.ts";
 import { PROFILES } from "./config.ts";
-import { pushPullScale } from "./anti_entropy.ts";
-import { Suspicion } from "./suspicion.ts";
+import { pushPullScale } from "./exchanges.ts";
+import { Suspicion } from "./node.ts";
 
 const FROM = new Endpoint(new Uint8Array([127, 0, 0, 9]), 9);
 const VSN = new Uint8Array([1, 5, 2, 2, 5, 4]);

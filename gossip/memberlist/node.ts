@@ -1,8 +1,9 @@
 import type { AliveRecord } from "../codec/alive_cache.ts";
-import type { Endpoint } from "../endpoint.ts";
 import { type Alive, NodeState } from "../codec/types.ts";
+import type { Endpoint } from "../endpoint.ts";
+import type { Timer, TimerHeap } from "../timers.ts";
 import type { Broadcast, Subject } from "./broadcast_queue.ts";
-import type { Suspicion } from "./suspicion.ts";
+import type { MemberlistTiming } from "./config.ts";
 
 /** Record of a node in the member list. The local node has one too. */
 export class Node implements Subject {
@@ -63,5 +64,83 @@ export class Node implements Subject {
   toAlive(): Alive {
     const { node, addr, port, meta, vsn } = this.aliveRecord;
     return { node, addr, port, meta, vsn, incarnation: this.incarnation };
+  }
+}
+
+/** Returns Lifeguard's minimum suspicion timeout for a cluster of `nodes`, milliseconds. */
+export function suspicionMinMs(config: MemberlistTiming, nodes: number): number {
+  const scale = Math.trunc(Math.max(1, Math.log10(Math.max(1, nodes))) * 1000) / 1000;
+  return config.suspicionMult * scale * config.probeIntervalMs;
+}
+
+/**
+ * Timer of a suspicion: the node is declared dead when it expires. Each confirmation by another node shortens the timeout
+ * (Lifeguard, section IV-B).
+ */
+export class Suspicion {
+  readonly #accusers = new Set<string>();
+  readonly #startMs: number;
+  readonly #minMs: number;
+  readonly #maxMs: number;
+  /** Number of confirmations at which the timeout reaches its minimum. */
+  readonly #wanted: number;
+  readonly #timers: TimerHeap;
+  readonly #leadMs: number;
+  readonly #expire: (confirmations: number) => void;
+  #confirmations = 0;
+  #timer: Timer;
+
+  constructor(
+    options: {
+      config: MemberlistTiming;
+      nodes: number;
+      from: string;
+      nowMs: number;
+      timers: TimerHeap;
+      /** Factor for Lifeguard's suspicion timeout, at most 1. */
+      share: number;
+      /** Factor for the minimum timeout, which applies once enough nodes have confirmed the suspicion. */
+      confirmedShare: number;
+      /** Time reserved for a final probe, in milliseconds. `expire` is called this long before the suspicion timeout. */
+      leadMs: number;
+      /** Called `leadMs` before the timeout, with the number of confirmations. */
+      expire: (confirmations: number) => void;
+    },
+  ) {
+    const { config, nodes } = options;
+    const wanted = config.suspicionMult - 2;
+    this.#wanted = nodes - 2 < wanted ? 0 : wanted;
+    const stockMs = suspicionMinMs(config, nodes);
+    this.#minMs = (this.#wanted > 0 ? options.confirmedShare : options.share) * stockMs;
+    this.#maxMs = config.suspicionMaxTimeoutMult * options.share * stockMs;
+    this.#startMs = options.nowMs;
+    this.#timers = options.timers;
+    this.#leadMs = options.leadMs;
+    this.#expire = options.expire;
+    this.#accusers.add(options.from);
+    this.#timer = this.#arm(this.#startMs + (this.#wanted < 1 ? this.#minMs : this.#maxMs));
+  }
+
+  /**
+   * Counts a confirmation by the node `from`. Returns whether the confirmation shortened the timeout. If so, it should be
+   * forwarded.
+   */
+  confirm(from: string, nowMs: number): boolean {
+    if (this.#confirmations >= this.#wanted || this.#accusers.has(from)) return false;
+    this.#accusers.add(from);
+    this.#confirmations++;
+    const share = Math.log(this.#confirmations + 1) / Math.log(this.#wanted + 1);
+    const totalMs = Math.max(this.#minMs, Math.floor(this.#maxMs - share * (this.#maxMs - this.#minMs)));
+    this.#timer.cancel();
+    this.#timer = this.#arm(Math.max(nowMs + this.#leadMs, this.#startMs + totalMs));
+    return true;
+  }
+
+  cancel(): void {
+    this.#timer.cancel();
+  }
+
+  #arm(atMs: number): Timer {
+    return this.#timers.set(atMs - this.#leadMs, () => this.#expire(this.#confirmations));
   }
 }

@@ -47,11 +47,14 @@ export class Prober {
   #tick: Timer | undefined;
 
   /** `suspect` is called for each node that failed a probe. */
-  constructor(ctx: Context, parts: { gossiper: Gossiper; streams: Streams; suspect: (node: Node) => void }) {
+  constructor(
+    ctx: Context,
+    options: { gossiper: Gossiper; streams: Streams; suspect: (node: Node) => void },
+  ) {
     this.#ctx = ctx;
-    this.#gossiper = parts.gossiper;
-    this.#streams = parts.streams;
-    this.#suspect = parts.suspect;
+    this.#gossiper = options.gossiper;
+    this.#streams = options.streams;
+    this.#suspect = options.suspect;
   }
 
   /** Number of pings in flight, including indirect pings on behalf of other nodes. */

@@ -1,22 +1,13 @@
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { DecodeError } from "../codec/error.ts";
+import type { StreamMessage, StreamReader } from "../codec/stream.ts";
 import type { Endpoint } from "../endpoint.ts";
-import type { Log } from "../log.ts";
 import type { Effect } from "../memberlist/context.ts";
 import type { SerfEvent } from "../serf/events.ts";
 import type { SerfCore } from "../serf/serf_core.ts";
-import { AwakeClock } from "./awake_clock.ts";
-import {
-  BudgetError,
-  ByteBudget,
-  closeOnAbort,
-  exchange,
-  MAX_SERVED_STREAMS,
-  readMessage,
-  writeAll,
-} from "./stream_driver.ts";
 import type { ByteStream, Clock, Transport } from "./transport.ts";
 import { UnauthenticatedConnections } from "./unauthenticated_connections.ts";
-import { reasonOf } from "../reason.ts";
 
 /** Maximum delay of a timer, milliseconds. For later deadlines, the timer is rearmed. */
 const MAX_SLEEP_MS = 3_600_000;
@@ -237,5 +228,149 @@ export class Driver implements AsyncDisposable {
         reason: reasonOf(error),
       });
     }
+  }
+}
+
+/**
+ * Maximum number of open accepted streams. At the limit, a new stream evicts a stream on which no complete message has arrived yet.
+ * If there is no such stream, the new stream is closed.
+ */
+export const MAX_SERVED_STREAMS = 191;
+/**
+ * Maximum total size of the incomplete messages on all accepted streams, bytes. A stream that exceeds the remaining
+ * budget is closed.
+ */
+export const MAX_RECEIVING_BYTES = 128 * 1024 * 1024;
+const READ_BYTES = 64 * 1024;
+
+/** Sends a request on a new stream. If a reader is given, waits for the response and returns it. Throws if any step fails. */
+export async function exchange(
+  transport: Transport,
+  to: Endpoint,
+  options: { request: Uint8Array; reader?: StreamReader; signal: AbortSignal },
+): Promise<StreamMessage | undefined> {
+  const { signal } = options;
+  const stream = await transport.dial(to, signal);
+  using _closing = closeOnAbort(stream, signal);
+  await writeAll(stream, options.request);
+  if (options.reader === undefined) return undefined;
+  return await readMessage(stream, options.reader);
+}
+
+/**
+ * Reads one message. Throws {@linkcode DecodeError} if it is malformed or truncated, {@linkcode BudgetError}
+ * if the memory budget is exhausted.
+ */
+export async function readMessage(
+  stream: ByteStream,
+  reader: StreamReader,
+  budget?: ByteBudget,
+): Promise<StreamMessage> {
+  const buffer = new Uint8Array(READ_BYTES);
+  let taken = 0;
+  try {
+    for (;;) {
+      const length = await stream.read(buffer);
+      if (length === null) throw new DecodeError("stream", "it ended early", { incomplete: true });
+      budget?.take(length);
+      taken += length;
+      const message = reader.push(buffer.subarray(0, length));
+      if (message !== undefined) return message;
+    }
+  } finally {
+    budget?.give(taken);
+  }
+}
+
+/** Thrown when the incomplete messages of all accepted streams exceed their memory budget. */
+export class BudgetError extends Error {
+  override readonly name = "BudgetError";
+}
+
+/**
+ * Memory budget shared by the incomplete messages on all accepted streams. It prevents unauthenticated peers from exhausting the
+ * memory.
+ */
+export class ByteBudget {
+  #left: number;
+
+  constructor(readonly limit: number = MAX_RECEIVING_BYTES) {
+    this.#left = limit;
+  }
+
+  /** Reserves `bytes`. Throws {@linkcode BudgetError} if the budget is exhausted. */
+  take(bytes: number): void {
+    this.#left -= bytes;
+    if (this.#left >= 0) return;
+    this.#left += bytes;
+    throw new BudgetError(`Cannot receive stream: streams of ${this.limit} bytes are under way`);
+  }
+
+  give(bytes: number): void {
+    this.#left += bytes;
+  }
+}
+
+/** Writes all bytes. Repeats the write if the stream accepts only a part of them. */
+export async function writeAll(stream: ByteStream, bytes: Uint8Array): Promise<void> {
+  for (let at = 0; at < bytes.length;) at += await stream.write(bytes.subarray(at));
+}
+
+/** Closes `stream` when `signal` aborts or the returned object is disposed of. */
+export function closeOnAbort(stream: ByteStream, signal: AbortSignal): Disposable {
+  let open = true;
+  const close = () => {
+    if (!open) return;
+    open = false;
+    signal.removeEventListener("abort", close);
+    stream.close();
+  };
+  if (signal.aborted) close();
+  else signal.addEventListener("abort", close);
+  return { [Symbol.dispose]: close };
+}
+
+/** Stall threshold, in milliseconds. If a timer fires late by more than this, the process was stalled. */
+export const STALL_MS = 500;
+
+/**
+ * Monotonic clock that stands still while the process is stalled, i.e. stopped, suspended or without CPU time. With a normal clock,
+ * all timeouts would expire right after a stall, before the process reads the responses that have arrived. Live nodes would then be
+ * declared dead. Supports one timer at a time.
+ */
+export class AwakeClock implements Clock {
+  readonly #clock: Clock;
+  /** Total duration of all stalls, milliseconds. */
+  #stalledMs = 0;
+  /** Time at which the timer is due, by the underlying clock. */
+  #dueMs = Infinity;
+  /** Time of the last call of `now`, by the underlying clock. A stall can only have begun after it. */
+  #seenMs = -Infinity;
+
+  constructor(clock: Clock) {
+    this.#clock = clock;
+  }
+
+  now(): number {
+    const nowMs = this.#clock.now();
+    if (nowMs - this.#dueMs > STALL_MS) {
+      this.#stalledMs += nowMs - Math.max(this.#dueMs, this.#seenMs);
+      this.#dueMs = nowMs;
+    }
+    this.#seenMs = nowMs;
+    return nowMs - this.#stalledMs;
+  }
+
+  after(delayMs: number, run: () => void): () => void {
+    this.#dueMs = this.#clock.now() + delayMs;
+    const cancel = this.#clock.after(delayMs, () => {
+      this.now(); // Records a stall.
+      this.#dueMs = Infinity;
+      run();
+    });
+    return () => {
+      this.#dueMs = Infinity;
+      cancel();
+    };
   }
 }

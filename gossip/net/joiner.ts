@@ -1,10 +1,10 @@
 import type { Endpoint } from "../endpoint.ts";
-import type { Log } from "../log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { Random } from "../random.ts";
 import { SerfError } from "../serf/queries.ts";
 import { resolveEndpoints, type Resolver } from "./resolve.ts";
 import type { Clock } from "./transport.ts";
-import { reasonOf } from "../reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Maximum number of addresses contacted in parallel. */
 const PARALLEL = 4;

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { Endpoint } from "../endpoint.ts";
-import { silentLog } from "../log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { seededRandom } from "../random.ts";
 import { Joiner, type JoinerOptions } from "./joiner.ts";
 

@@ -1,9 +1,9 @@
 import { rm } from "node:fs/promises";
 import { dirname } from "node:path";
 import { X25519_BYTES } from "../codec/serf_push_pull.ts";
-import type { Log } from "../log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { KeyMemory } from "../serf/key_queries.ts";
-import { reasonOf } from "../reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Maximum size of a key ring file, bytes. */
 const MAX_BYTES = 1024 * 1024;

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { createSerf } from "../mod.ts";
-import { silentLog } from "../log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { readKeyring, readKeyringExtras, writeKeyring } from "./keyring_file.ts";
 
 const keys = [1, 2].map((fill) => new Uint8Array(32).fill(fill));

@@ -1,6 +1,6 @@
 import { lookup } from "node:dns/promises";
 import { Endpoint, splitHostPort } from "../endpoint.ts";
-import { reasonOf } from "../reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Maximum number of endpoints per join address. Further results of the name resolution are ignored. */
 const MAX_ADDRESSES = 16;

@@ -6,9 +6,9 @@ import {
   type SnapshotClocks,
   SnapshotLog,
 } from "../serf/snapshot.ts";
-import type { Log } from "../log.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { Clock } from "./transport.ts";
-import { reasonOf } from "../reason.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 const FLUSH_MS = 500;
 
@@ -75,7 +75,14 @@ export class SnapshotFile implements AsyncDisposable {
       readClocks: () => SnapshotClocks;
     },
   ): SnapshotFile {
-    const file = new SnapshotFile({ ...options, lines: new SnapshotLog(options.replay, options.bytes) });
+    const { path, clock, log, readClocks } = options;
+    const file = new SnapshotFile({
+      path,
+      clock,
+      log,
+      readClocks,
+      lines: new SnapshotLog(options.replay, options.bytes),
+    });
     file.#arm();
     return file;
   }

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../log.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import type { MemberInfo } from "../serf/member.ts";
 import { SnapshotFile } from "./snapshot_file.ts";
 

@@ -2,11 +2,11 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { connect, type Socket } from "node:net";
 import { freePort } from "../../tests/support/free_port.ts";
+import { until } from "../../tests/support/until.ts";
 import { Endpoint } from "../endpoint.ts";
 import { createSerf } from "../mod.ts";
-import { MAX_SERVED_STREAMS } from "./stream_driver.ts";
-import { MAX_SEND_QUEUE, SocketTransport } from "./socket_transport.ts";
-import { until } from "../../tests/support/until.ts";
+import { KnownSources, MAX_KNOWN_SOURCES, MAX_SEND_QUEUE, SocketTransport } from "./socket_transport.ts";
+import { MAX_SERVED_STREAMS } from "./driver.ts";
 
 const LOOPBACK = { host: "127.0.0.1", port: 0 };
 
@@ -106,4 +106,19 @@ Deno.test("stopping a node rejects its joins and ends its queries with the respo
   peer.close();
   await refused;
   assert.deepEqual((await query).acks, ["a"]);
+});
+
+Deno.test("rule 8: the cache of packet senders is bounded and never mixes them up", () => {
+  const sources = new KnownSources();
+  const first = sources.endpoint("10.0.0.1", 1)!;
+  assert.equal(sources.endpoint("10.0.0.1", 1), first);
+  for (let n = 0; n < 2 * MAX_KNOWN_SOURCES + 5; n++) {
+    const [hostname, port] = [`10.1.${n >> 8}.${n & 255}`, 1 + n];
+    assert.equal(sources.endpoint(hostname, port)!.toString(), `${hostname}:${port}`);
+    assert.ok(sources.size <= MAX_KNOWN_SOURCES);
+  }
+  const again = sources.endpoint("10.0.0.1", 1)!;
+  assert.notEqual(again, first);
+  assert.equal(again.toString(), "10.0.0.1:1");
+  assert.equal(sources.endpoint("no address", 1), undefined);
 });

@@ -4,13 +4,12 @@ import { MsgpackReader, type RememberedStrings } from "../codec/msgpack_reader.t
 import * as codec from "../codec/serf_messages.ts";
 import { NO_BYTES } from "../codec/text.ts";
 import { asUser, type Broadcasts } from "./broadcasts.ts";
-import { type EventCache, receivedEvent, type TakenEvent } from "./received_event.ts";
+import { type EventCache, receivedEvent, type TakenEvent, type UserEvents } from "./user_events.ts";
 import type { SerfCounters } from "./counters.ts";
 import type { UserEvent } from "./events.ts";
 import type { Members } from "./members.ts";
 import type { Queries } from "./queries.ts";
 import type { SeenMessages } from "./seen.ts";
-import type { UserEvents } from "./user_events.ts";
 
 /** Options for {@linkcode Inbox}. */
 export interface InboxOptions {

@@ -12,12 +12,12 @@ export class Leaver {
   readonly #broadcasts: Broadcasts;
 
   constructor(
-    parts: { config: SerfConfig; memberlist: Memberlist; members: Members; broadcasts: Broadcasts },
+    options: { config: SerfConfig; memberlist: Memberlist; members: Members; broadcasts: Broadcasts },
   ) {
-    this.#config = parts.config;
-    this.#memberlist = parts.memberlist;
-    this.#members = parts.members;
-    this.#broadcasts = parts.broadcasts;
+    this.#config = options.config;
+    this.#memberlist = options.memberlist;
+    this.#members = options.members;
+    this.#broadcasts = options.broadcasts;
   }
 
   /**

@@ -1,22 +1,33 @@
 import { DecodeError } from "../codec/error.ts";
-import { encodeFilter, type QueryFilter } from "../codec/filter.ts";
-import { MsgpackReader } from "../codec/msgpack_reader.ts";
-import { decodeConflictResponse, decodeRelayHeader, encodeConflictResponse } from "../codec/serf_internal.ts";
-import { encodeRelay } from "../codec/serf_internal.ts";
 import * as codec from "../codec/serf_messages.ts";
+import {
+  decodeFilter,
+  encodeFilter,
+  type QueryFilter,
+  QueryFlag,
+  type QueryResponseMessage,
+} from "../codec/serf_messages.ts";
+import { MsgpackReader } from "../codec/msgpack_reader.ts";
+import {
+  decodeConflictResponse,
+  decodeRelayHeader,
+  encodeConflictResponse,
+  encodeRelay,
+} from "../codec/serf_internal.ts";
+import type { Tags } from "../codec/tags.ts";
 import { fromUtf8, NO_BYTES, utf8 } from "../codec/text.ts";
 import { Endpoint } from "../endpoint.ts";
 import type { Memberlist } from "../memberlist/memberlist.ts";
 import type { Random } from "../random.ts";
+import { compileRegExp, RegExpError } from "../regexp.ts";
+import type { Timer, TimerHeap } from "../timers.ts";
+import { asUser } from "./broadcasts.ts";
 import type { SerfConfig } from "./config.ts";
 import type { SerfCounters } from "./counters.ts";
 import type { QueryEvent, SerfEvent } from "./events.ts";
-import { filterFault, filtersMatch } from "./filters.ts";
 import type { KeyManager, KeyOperation } from "./key_queries.ts";
 import type { Member } from "./member.ts";
 import type { Members } from "./members.ts";
-import { asUser } from "./broadcasts.ts";
-import { OpenQueries, type QueryHandler } from "./open_queries.ts";
 import { QueryLog } from "./query_log.ts";
 import type { SeenMessages } from "./seen.ts";
 
@@ -363,4 +374,123 @@ function describe(member: Member | undefined) {
     delegateMax,
     delegateCur,
   };
+}
+
+/** Maximum number of queries that this node can have open at the same time. Further queries are rejected. */
+export const MAX_OPEN_QUERIES = 1_024;
+/**
+ * Number of acks that a query accepts in addition to the number of members at its start, because members can join while it is open.
+ * The same limit applies to responses.
+ */
+const SPARE_ANSWERS = 64;
+
+/** Callbacks for the acks and responses to a query. */
+export interface QueryHandler {
+  onAck?(from: string): void;
+  onResponse?(from: string, payload: Uint8Array): void;
+  /** Called once when the query closes, at the latest at its deadline. */
+  onDone(): void;
+}
+
+interface Open {
+  id: number;
+  handler: QueryHandler;
+  acks: Set<string>;
+  responses: Set<string>;
+  limit: number;
+  timer: Timer;
+}
+
+/** This node's queries that still accept responses. */
+export class OpenQueries {
+  readonly #open = new Map<number, Open>();
+  readonly #timers: TimerHeap;
+
+  constructor(timers: TimerHeap) {
+    this.#timers = timers;
+  }
+
+  get size(): number {
+    return this.#open.size;
+  }
+
+  get isFull(): boolean {
+    return this.#open.size >= MAX_OPEN_QUERIES;
+  }
+
+  /** Opens a query. Returns false if too many queries are open, or if an open query has the same Lamport time. */
+  open(
+    ltime: number,
+    id: number,
+    options: { handler: QueryHandler; deadlineMs: number; members: number },
+  ): boolean {
+    if (this.isFull || this.#open.has(ltime)) return false;
+    const timer = this.#timers.set(options.deadlineMs, () => this.close(ltime));
+    const limit = options.members + SPARE_ANSWERS;
+    this.#open.set(ltime, {
+      id,
+      handler: options.handler,
+      acks: new Set(),
+      responses: new Set(),
+      limit,
+      timer,
+    });
+    return true;
+  }
+
+  /** Closes a query and notifies its handler. Called automatically at the query's deadline. */
+  close(ltime: number): void {
+    const open = this.#open.get(ltime);
+    if (open === undefined) return;
+    open.timer.cancel();
+    this.#open.delete(ltime);
+    open.handler.onDone();
+  }
+
+  closeAll(): void {
+    for (const ltime of [...this.#open.keys()]) this.close(ltime);
+  }
+
+  /** Handles an ack or response. Accepts at most one ack and one response per member. */
+  respond(response: QueryResponseMessage): void {
+    const open = this.#open.get(response.ltime);
+    if (open === undefined || open.id !== response.id) return;
+    const isAck = (response.flags & QueryFlag.ack) !== 0;
+    const seen = isAck ? open.acks : open.responses;
+    if (seen.has(response.from) || seen.size >= open.limit) return;
+    seen.add(response.from);
+    if (isAck) open.handler.onAck?.(response.from);
+    else open.handler.onResponse?.(response.from, response.payload ?? NO_BYTES);
+  }
+}
+
+/** Reports whether all filters of a query match this node. An invalid filter matches no node. */
+export function filtersMatch(filters: readonly Uint8Array[], node: { name: string; tags: Tags }): boolean {
+  return filters.every((bytes) => filterMatches(bytes, node));
+}
+
+/**
+ * Validates a query filter before this node sends the query. Returns the reason why the filter is invalid; undefined if it is
+ * valid.
+ */
+export function filterFault(filter: QueryFilter): string | undefined {
+  if (filter.kind === "nodes") return undefined;
+  try {
+    compileRegExp(filter.expr);
+    return undefined;
+  } catch (error) {
+    if (!(error instanceof RegExpError)) throw error;
+    return `tag "${filter.tag}": "${filter.expr}" is no regular expression: ${error.message}`;
+  }
+}
+
+function filterMatches(bytes: Uint8Array, node: { name: string; tags: Tags }): boolean {
+  try {
+    const filter = decodeFilter(bytes);
+    if (filter.kind === "nodes") return filter.nodes.includes(node.name);
+    return compileRegExp(filter.expr).test(node.tags.get(filter.tag) ?? "");
+  } catch (error) {
+    if (error instanceof DecodeError || error instanceof RegExpError) return false;
+    throw error;
+  }
 }

@@ -11,7 +11,7 @@ import type { Node } from "../memberlist/node.ts";
 import type { WrapOptions } from "../codec/packet.ts";
 import { asUser, Broadcasts } from "./broadcasts.ts";
 import { type CoalescerOptions, MemberCoalescer, UserEventCoalescer } from "./coalesce.ts";
-import type { EventCache } from "./received_event.ts";
+import { type EventCache, UserEvents } from "./user_events.ts";
 import { type SerfConfig, USER_EVENT_CEILING_BYTES } from "./config.ts";
 import { newSerfCounters, type SerfCounters } from "./counters.ts";
 import { CoordinateClient } from "./coordinates.ts";
@@ -21,13 +21,11 @@ import { KeyManager, type KeyMemory } from "./key_queries.ts";
 import { Leaver } from "./leaver.ts";
 import { Member, type MemberInfo, MemberStatus } from "./member.ts";
 import { Members } from "./members.ts";
-import type { QueryHandler } from "./open_queries.ts";
-import { Queries, type QueryOptions, SerfError } from "./queries.ts";
+import { Queries, type QueryHandler, type QueryOptions, SerfError } from "./queries.ts";
 import { Reconnector } from "./reconnector.ts";
 import type { Address } from "./rejoin.ts";
 import { SeenMessages } from "./seen.ts";
 import { PushPullState } from "./push_pull_state.ts";
-import { UserEvents } from "./user_events.ts";
 
 /** Options for {@linkcode SerfCore}. */
 export interface SerfCoreOptions extends WrapOptions {
@@ -66,18 +64,18 @@ export class SerfCore {
   #events: SerfEvent[] = [];
   #state: "alive" | "leaving" | "left" = "alive";
 
-  constructor(given: SerfCoreOptions) {
-    const aliveCache = given.aliveCache ?? new AliveCache();
-    const options = this.#options = { ...given, aliveCache };
+  constructor(options: SerfCoreOptions) {
+    const { random, aliveCache = new AliveCache() } = options;
+    this.#options = options;
     this.#config = options.serf;
     const emit = (event: SerfEvent) => this.#emit(event);
-    this.coordinates = new CoordinateClient(options.random);
+    this.coordinates = new CoordinateClient(random);
     this.#userEvents = new UserEvents(this.#config.eventBuffer, options.events);
     const { name } = options.memberlist;
     const keys = this.keys = new KeyManager({
       keyring: options.keyring,
       memory: options.keyMemory,
-      random: options.random,
+      random,
       remembered: this.#config.rememberedPeers,
       failed: () => this.members.failed,
       changed: (keys) => emit({ kind: "keyring", keys }),
@@ -95,12 +93,22 @@ export class SerfCore {
       },
     });
     const meta = options.tags ? encodeTags(keys.withPublicKey(options.tags)) : options.memberlist.meta;
-    const config = { ...options.memberlist, meta };
-    this.memberlist = new Memberlist({ ...options, config, delegate: this.#delegate() });
+    this.memberlist = new Memberlist({
+      config: { ...options.memberlist, meta },
+      advertise: options.advertise,
+      delegate: this.#delegate(),
+      random,
+      keyring: options.keyring,
+      label: options.label,
+      compression: options.compression,
+      verifyIncoming: options.verifyIncoming,
+      verifyOutgoing: options.verifyOutgoing,
+      aliveCache,
+    });
     this.#reconnector = new Reconnector({
       remembered: this.#config.rememberedPeers,
       members: this.members,
-      random: options.random,
+      random,
       later: (delayMs, run) => this.memberlist.timers.set(this.memberlist.nowMs + delayMs, run),
       contact: (to, options, done) => this.#contact(to, options, done),
     });
@@ -109,18 +117,15 @@ export class SerfCore {
       nowMs: () => this.memberlist.nowMs,
       emit: (event: SerfEvent) => void this.#events.push(event),
     });
-    const parts = {
-      config: this.#config,
-      memberlist: this.memberlist,
-      members: this.members,
-      random: options.random,
-    };
-    this.#broadcasts = new Broadcasts(parts);
-    this.#leaver = new Leaver({ ...parts, broadcasts: this.#broadcasts });
+    const { config, memberlist, members, counters } = this;
+    this.#broadcasts = new Broadcasts({ config, memberlist, members, random });
+    this.#leaver = new Leaver({ config, memberlist, members, broadcasts: this.#broadcasts });
     const seen = new SeenMessages();
-    const { counters } = this;
     this.queries = new Queries({
-      ...parts,
+      config,
+      memberlist,
+      members,
+      random,
       keys,
       emit,
       seen,
@@ -438,10 +443,10 @@ export class SerfCore {
 /** Creates the coalescers that the configuration enables. */
 function coalescers(
   { coalesceMembers, coalesceUserEvents }: SerfConfig,
-  options: Omit<CoalescerOptions, "window">,
+  { timers, nowMs, emit }: Omit<CoalescerOptions, "window">,
 ): [MemberCoalescer | undefined, UserEventCoalescer | undefined] {
   return [
-    coalesceMembers && new MemberCoalescer({ ...options, window: coalesceMembers }),
-    coalesceUserEvents && new UserEventCoalescer({ ...options, window: coalesceUserEvents }),
+    coalesceMembers && new MemberCoalescer({ timers, nowMs, emit, window: coalesceMembers }),
+    coalesceUserEvents && new UserEventCoalescer({ timers, nowMs, emit, window: coalesceUserEvents }),
   ];
 }

@@ -267,7 +267,7 @@ export function hasVirtualization(cpuinfo: string): boolean {
  * Returns the reason why KVM is unavailable; undefined if it is available. Also checks the CPU, because `/dev/kvm` can exist on a
  * CPU without virtualization.
  */
-async function kvmProblem(): Promise<string | undefined> {
+export async function kvmProblem(): Promise<string | undefined> {
   try {
     (await Deno.open("/dev/kvm", { read: true, write: true })).close();
   } catch (error) {

@@ -85,7 +85,7 @@ export function planRuntime(selection: RuntimeSelection): RuntimePlan {
 }
 
 /**
- * Returns the name of the shim's program, which containerd derives from the last two parts of a runtime name.
+ * Returns the name of the shim's program, which containerd derives from the last two needs of a runtime name.
  */
 export function shimProgram(name: string): string {
   return `containerd-shim-${name.split(".").slice(-2).join("-")}`;
@@ -106,7 +106,7 @@ export function invalidRuntime(name: string, reason: string): RuntimeError {
 
 function shim(
   name: string,
-  parts: {
+  needs: {
     options?: ShimOptions;
     programs?: readonly string[];
     files?: readonly { path: string; what: string }[];
@@ -116,13 +116,13 @@ function shim(
 ): RuntimePlan {
   return {
     name,
-    isVm: parts.isVm ?? false,
-    options: parts.options ?? { kind: "none" },
+    isVm: needs.isVm ?? false,
+    options: needs.options ?? { kind: "none" },
     requires: [
       { kind: "program", name: shimProgram(name) },
-      ...(parts.programs ?? []).map((name) => ({ kind: "program" as const, name })),
-      ...(parts.files ?? []).map((file) => ({ kind: "file" as const, ...file })),
-      ...parts.needsKvm ? [{ kind: "kvm" as const }] : [],
+      ...(needs.programs ?? []).map((name) => ({ kind: "program" as const, name })),
+      ...(needs.files ?? []).map((file) => ({ kind: "file" as const, ...file })),
+      ...needs.needsKvm ? [{ kind: "kvm" as const }] : [],
     ],
   };
 }
@@ -282,24 +282,24 @@ export function parsePlatforms(flags: string): string[] {
  * - `network`: network stack of the container. `host`: the kernel's, in the container's network namespace (default). `sandbox`:
  *   gVisor's own. `none`: loopback only.
  */
-export function planGvisor(selection: RuntimeSelection, facts: GvisorHost): GvisorPlan {
+export function planGvisor(selection: RuntimeSelection, host: GvisorHost): GvisorPlan {
   checkOptions(selection, ["platform", "network"]);
   const { platform, network = "host" } = selection.options;
   if (!["host", "sandbox", "none"].includes(network)) {
     throw invalidRuntime(selection.name, `network "${network.slice(0, 64)}" is not host, sandbox or none`);
   }
-  if (platform !== undefined && !facts.platforms.includes(platform)) {
-    const known = facts.platforms.join(", ") || "none";
+  if (platform !== undefined && !host.platforms.includes(platform)) {
+    const known = host.platforms.join(", ") || "none";
     throw invalidRuntime(
       selection.name,
       `this runsc has no platform "${platform.slice(0, 64)}"; it has ${known}`,
     );
   }
-  const chosen = platform ?? facts.platforms.find((known) => known !== "kvm");
+  const chosen = platform ?? host.platforms.find((known) => known !== "kvm");
   if (chosen === undefined) {
     throw invalidRuntime(selection.name, "this runsc names no platform that works everywhere");
   }
-  return { via: facts.hasShim ? "own-shim" : "runc-shim", platform: chosen, network };
+  return { via: host.hasShim ? "own-shim" : "runc-shim", platform: chosen, network };
 }
 
 /** A containerd runtime by name, with its options; see `RuntimeSelection` in cluster.proto. */

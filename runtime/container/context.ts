@@ -11,7 +11,7 @@ import type { ContainerIo } from "../io/mod.ts";
 import type { Log } from "../lib/log.ts";
 import type { Network } from "../network/mod.ts";
 import type { HostSpecBuilder } from "../oci/mod.ts";
-import type { UserNamespaces } from "../userns/user_namespaces.ts";
+import type { UserNamespaces } from "../userns/mod.ts";
 import type { ContainerMounts } from "../volumes/container_mounts.ts";
 import type { FolderMounts } from "../volumes/folder_mounts.ts";
 import type { CgroupMoves } from "./cgroup_moves.ts";

@@ -15,10 +15,26 @@ import type { MountRequest, PreparedMounts } from "../volumes/container_mounts.t
 import { type EngineContext, findContainer, snapshotKey, type UnpackedImage } from "./context.ts";
 import { EarlyMounts } from "./early_mounts.ts";
 import { endLostProcesses } from "./lost_processes.ts";
-import { containerInfo, decodeRecord, encodeRecord, type EngineRecord, recordLabels, setPhase, storedOptions, updateLabels } from "./record.ts";
+import {
+  containerInfo,
+  decodeRecord,
+  encodeRecord,
+  type EngineRecord,
+  recordLabels,
+  setPhase,
+  storedOptions,
+  updateLabels,
+} from "./record.ts";
 import { removeContainer } from "./remove.ts";
 import { stopSignalNumber } from "./signals.ts";
-import { createLease, deleteLease, newLeaseId, prepareSnapshot, removeSnapshot, syncSnapshot } from "./snapshot.ts";
+import {
+  createLease,
+  deleteLease,
+  newLeaseId,
+  prepareSnapshot,
+  removeSnapshot,
+  syncSnapshot,
+} from "./snapshot.ts";
 import { rollBack, runOrRollBack, type Step } from "./steps.ts";
 import { createTask, endTask, TASK_TIMEOUT_MS } from "./task.ts";
 import { checkUserNamespace, TaskNamespace } from "./task_namespace.ts";
@@ -191,7 +207,8 @@ export class Creation {
       {
         name: "container",
         run: () => this.#createRecord(),
-        undo: () => untilDone(() => ignoreNotFound(client.containers.delete({ id })), { absenceMs }),
+        undo: async () =>
+          void await untilDone(() => ignoreNotFound(client.containers.delete({ id })), { absenceMs }),
       },
       { name: "task", run: (signal) => this.#createTask(signal), undo: () => this.#endTask() },
       { name: "start", run: (signal) => this.#start(signal) },

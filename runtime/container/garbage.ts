@@ -1,6 +1,6 @@
 import { setTimeout as delay } from "node:timers/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { probe } from "../containerd/ready.ts";
+import { probe } from "../containerd/retries.ts";
 import type { GarbageReport } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { KeyedLock } from "../lib/locks.ts";
@@ -8,9 +8,9 @@ import type { Log } from "../lib/log.ts";
 import { type EngineContext, listContainers } from "./context.ts";
 import { removeKeptDisks } from "./kept_disks.ts";
 import { endLostProcesses, processOwners } from "./lost_processes.ts";
-import { PROBE_ID } from "./runtime_check.ts";
 import { decodeRecord } from "./record.ts";
 import { removeContainer } from "./remove.ts";
+import { PROBE_ID } from "./runtime_check.ts";
 import { deleteLease, leaseOwners, removeSnapshot, snapshotOwners } from "./snapshot.ts";
 
 /** Exponential backoff for polling an unreachable containerd, milliseconds. */

@@ -7,7 +7,26 @@
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { taskEvents } from "../containerd/events.ts";
 import type { DiskLevel, DiskLevels, DiskUsage } from "../disk_level.ts";
-import type { AttachOptions, ContainerEngine, ContainerEvent, ContainerInfo, ContainerMetrics, ContainerSpec, ContainerUsage, CreateOptions, EngineHealth, ExecOptions, FoundLog, GarbageReport, LogOptions, LogPart, MetricsOptions, ProcessSession, RestartOptions, StandbyOptions } from "../engine.ts";
+import type {
+  AttachOptions,
+  ContainerEngine,
+  ContainerEvent,
+  ContainerInfo,
+  ContainerMetrics,
+  ContainerSpec,
+  ContainerUsage,
+  CreateOptions,
+  EngineHealth,
+  ExecOptions,
+  FoundLog,
+  GarbageReport,
+  LogOptions,
+  LogPart,
+  MetricsOptions,
+  ProcessSession,
+  RestartOptions,
+  StandbyOptions,
+} from "../engine.ts";
 import { ContainerFiles } from "../files/mod.ts";
 import { AbortScope } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
@@ -15,7 +34,14 @@ import { KeyedLock } from "../lib/locks.ts";
 import type { NetworkRules } from "../network/mod.ts";
 import { inUserNamespace } from "../oci/user_namespace.ts";
 import { CgroupMoves } from "./cgroup_moves.ts";
-import { type EngineContext, findContainer, findTask, isAlive, listContainers, listTasks } from "./context.ts";
+import {
+  type EngineContext,
+  findContainer,
+  findTask,
+  isAlive,
+  listContainers,
+  listTasks,
+} from "./context.ts";
 import { diskUsage, NodeDisks } from "./disk_usage.ts";
 import { collectGarbage, Leftovers } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";

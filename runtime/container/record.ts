@@ -1,6 +1,9 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { type Any, timestampMs } from "@bufbuild/protobuf/wkt";
-import type { Container, ContainerSchema } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
+import type {
+  Container,
+  ContainerSchema,
+} from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { DEFAULT_RUNTIME } from "../catalog/mod.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";

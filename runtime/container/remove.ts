@@ -8,7 +8,14 @@ import { RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
 import { keepDisk } from "./kept_disks.ts";
 import { endLostProcesses } from "./lost_processes.ts";
-import { decodeLabels, decodeRecord, type EngineRecord, recordLabels, setPhase, updateLabels } from "./record.ts";
+import {
+  decodeLabels,
+  decodeRecord,
+  type EngineRecord,
+  recordLabels,
+  setPhase,
+  updateLabels,
+} from "./record.ts";
 import { DEFAULT_STOP_SIGNAL } from "./signals.ts";
 import { findSnapshot, removeSnapshot } from "./snapshot.ts";
 import { endTask } from "./task.ts";

@@ -7,8 +7,8 @@ import type { Log } from "../lib/log.ts";
 import { HostSpecBuilder, type HostSpecBuilderOptions } from "../oci/mod.ts";
 import { inUserNamespace } from "../oci/user_namespace.ts";
 import { FIRST_HOST_ID, IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
+import type { UserNamespaces } from "../userns/mod.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
-import type { UserNamespaces } from "../userns/user_namespaces.ts";
 import { endLostProcesses, type ProcessOwner } from "./lost_processes.ts";
 import { TASK_TIMEOUT_MS } from "./task.ts";
 

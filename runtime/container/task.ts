@@ -5,12 +5,12 @@ import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
-import { untilDone } from "../containerd/until_done.ts";
+import { untilDone } from "../containerd/retries.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { isProcessOf } from "./processes.ts";
 import { type EngineContext, findTask, isAlive } from "./context.ts";
 import { endLostProcesses } from "./lost_processes.ts";
+import { isProcessOf } from "./processes.ts";
 
 /** Timeout of calls that start a runtime, milliseconds; long, because VMs start slowly. */
 export const TASK_TIMEOUT_MS = 120_000;

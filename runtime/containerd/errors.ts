@@ -50,10 +50,10 @@ export function isNotFound(error: unknown): boolean {
   return error instanceof RuntimeError && error.code === "not-found";
 }
 
-/** Awaits a call and ignores `not found`. */
-export async function ignoreNotFound(call: Promise<unknown>): Promise<void> {
+/** Returns the result of a call; undefined if it fails with `not-found`. */
+export async function ignoreNotFound<T>(call: Promise<T>): Promise<T | undefined> {
   try {
-    await call;
+    return await call;
   } catch (error) {
     if (!isNotFound(error)) throw error;
   }

@@ -23,6 +23,12 @@ export function openCLibrary<const S extends Deno.ForeignLibraryInterface>(
   });
 }
 
+/** Returns the error number (errno) of this thread's last failed call. The library needs the symbol `__errno_location`. */
+export function errnoOf(library: { symbols: { __errno_location(): Deno.PointerValue } }): number {
+  const location = library.symbols.__errno_location();
+  return location === null ? 0 : new Deno.UnsafePointerView(location).getInt32();
+}
+
 /** Encodes a path as a C string. Throws RuntimeError `invalid` if it contains NUL, at which C would cut it off. */
 export function cString(text: string): Uint8Array<ArrayBuffer> {
   if (text.includes("\0")) {

@@ -1,4 +1,4 @@
-import { openCLibrary } from "../deno/c_library.ts";
+import { errnoOf, openCLibrary } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 
 const SYMBOLS = {
@@ -93,13 +93,8 @@ export class FileReferences implements Disposable {
       if (fd >= 0) {
         return { fd, path: `/proc/${Deno.pid}/fd/${fd}`, [Symbol.dispose]: () => void close(fd) };
       }
-      const errno = this.#errno();
+      const errno = errnoOf(this.#library);
       if (errno !== EAGAIN || attempt === MAX_ATTEMPTS) throw new PathError(path, errno);
     }
-  }
-
-  #errno(): number {
-    const location = this.#library.symbols.__errno_location();
-    return location === null ? 0 : new Deno.UnsafePointerView(location).getInt32();
   }
 }

@@ -9,10 +9,9 @@ import { isProcessOf } from "../container/processes.ts";
 import { decodeJson, decodeRecord } from "../container/record.ts";
 import { originalSpec } from "../container/task_namespace.ts";
 import { AbortScope } from "../lib/async.ts";
-import { helperEnvironment } from "../lib/command.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { helperEnvironment, killChild } from "../lib/command.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { syncFileSystem } from "../lib/files.ts";
-import { ConfinedTar, requireTar, type TarPlace } from "./confined_tar.ts";
 import type { FileAccess } from "./file_access.ts";
 import { type FileReference, FileReferences, PathError } from "./file_references.ts";
 
@@ -187,7 +186,7 @@ function failure(
   const what = `Cannot ${verb} "${path}" of workload "${id}"`;
   if (signal?.aborted) return new RuntimeError("canceled", `${what}: canceled`, { cause: error });
   const code = error instanceof RuntimeError ? error.code : "failed";
-  const text = error instanceof Error ? error.message : String(error);
+  const text = reasonOf(error);
   const reason = error instanceof PathError ? text.slice(text.lastIndexOf('": ') + 3) : text;
   return new RuntimeError(code, `${what}: ${reason}`, { cause: error });
 }
@@ -283,14 +282,7 @@ export class ConfinedTar implements AsyncDisposable {
     ]);
   }
 
-  readonly #kill = () => {
-    try {
-      this.#child.kill("SIGKILL");
-    } catch (error) {
-      // The process has ended.
-      if (!(error instanceof TypeError) && !(error instanceof Deno.errors.NotFound)) throw error;
-    }
-  };
+  readonly #kill = () => killChild(this.#child);
 }
 
 /** Throws `precondition` if this machine lacks a program that {@linkcode ConfinedTar} needs. */

@@ -3,11 +3,10 @@ import { Buffer } from "node:buffer";
 import { extract } from "tar-stream";
 import type { RamFile } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { directories } from "../lib/files.ts";
+import { directories, ignoreMissing } from "../lib/files.ts";
 import type { SpecMount } from "../oci/spec.ts";
 import { IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
-import { unpackFolder } from "./unpack_folder.ts";
 
 /**
  * ramfs with a container's files, mounted on the host until disposal. Dispose of it once the container's task is created, because
@@ -69,11 +68,7 @@ export class RamFiles {
   async release(id: string): Promise<void> {
     const dir = `${this.#dir}/${id}`;
     this.#calls.unmount(dir);
-    try {
-      await Deno.remove(dir);
-    } catch (error) {
-      if (!(error instanceof Deno.errors.NotFound)) throw error;
-    }
+    await Deno.remove(dir).catch(ignoreMissing);
   }
 
   /** Returns the ids of containers whose files are still mounted on the host, e.g. after a crash of the agent. */

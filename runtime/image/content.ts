@@ -6,7 +6,7 @@ import {
   type WriteContentResponse,
 } from "../../proto/gen/containerd/services/content/v1/content_pb.ts";
 import { type ContainerdClient, inLease, NO_TIMEOUT } from "../containerd/client.ts";
-import { isNotFound } from "../containerd/errors.ts";
+import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { exists } from "../lib/files.ts";
 import { ingestFile, keepIfIntact } from "./content_files.ts";
@@ -324,13 +324,7 @@ export async function hasContent(
   digest: string,
   signal?: AbortSignal,
 ): Promise<boolean> {
-  try {
-    await client.content.info({ digest }, { signal });
-    return true;
-  } catch (error) {
-    if (isNotFound(error)) return false;
-    throw error;
-  }
+  return await ignoreNotFound(client.content.info({ digest }, { signal })) !== undefined;
 }
 
 /** Adds labels to a blob; its other labels are kept. */

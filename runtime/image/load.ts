@@ -2,7 +2,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { KeyedLock } from "../lib/locks.ts";
 import { readArchive } from "./archive.ts";
-import { addLabels, hasContent, ingest, ingestKey, readContent } from "./content.ts";
+import { hasContent, ingest, ingestKey, readContent } from "./content.ts";
 import { withLease } from "./lease.ts";
 import {
   type Descriptor,
@@ -22,7 +22,7 @@ import { checkConfig, layersToUnpack, registerImage } from "./records.ts";
 import { parseReference } from "./reference.ts";
 import type { Wait } from "./retry.ts";
 import { selectImage } from "./select.ts";
-import { unpackLayer } from "./unpack.ts";
+import { labelLayer, unpackLayer } from "./unpack.ts";
 
 /** Dependencies of {@linkcode loadArchive}. */
 export interface LoadContext {
@@ -122,7 +122,8 @@ class Load {
   }
 
   async #register(top: Document, image: string): Promise<void> {
-    const { host } = this.context;
+    const { client, snapshotter, chains, host, wait } = this.context;
+    const { leaseId, signal } = this;
     if ((parseReference(image).digest ?? top.digest) !== top.digest) {
       throw new RuntimeError(
         "invalid",
@@ -142,17 +143,11 @@ class Load {
     }
     const config = checkConfig(await source.config(parsed), { image, host, selected });
     for (const layer of layersToUnpack(parsed, config)) {
-      await addLabels(this.context.client, layer.descriptor.digest, {
-        labels: { "containerd.io/uncompressed": layer.diffId },
-        signal: this.signal,
-      });
-      await unpackLayer({ ...this.context, leaseId: this.leaseId, signal: this.signal }, layer);
+      await labelLayer(client, layer, signal);
+      await unpackLayer({ client, snapshotter, chains, leaseId, signal }, layer);
     }
-    await registerImage({ ...selected, name: image, config, isPulled: false }, {
-      ...this.context,
-      leaseId: this.leaseId,
-      signal: this.signal,
-    });
+    const registered = { ...selected, name: image, config, isPulled: false };
+    await registerImage(registered, { client, snapshotter, leaseId, wait, signal });
   }
 
   /**

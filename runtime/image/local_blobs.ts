@@ -2,6 +2,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { untilAborted } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { ignoreMissing } from "../lib/files.ts";
 import { ingestKey } from "./content.ts";
 import { contentRoot, ingestFile } from "./content_files.ts";
 import type { Descriptor } from "./manifest.ts";
@@ -94,7 +95,7 @@ export class LocalBlobs {
   /** Opens the file of an unfinished download. The open file stays valid when containerd renames it. */
   async #openPart(digest: string): Promise<Deno.FsFile | undefined> {
     const path = await ingestFile(this.#client, ingestKey(digest));
-    return path === undefined ? undefined : await Deno.open(path).catch(ifExists);
+    return path === undefined ? undefined : await Deno.open(path).catch(ignoreMissing);
   }
 
   async #path(digest: string): Promise<string> {
@@ -109,11 +110,6 @@ export class LocalBlobs {
     if (root === undefined) throw new Deno.errors.NotFound("containerd's content is not visible");
     return root;
   }
-}
-
-/** Error handler for files that may be missing: returns undefined if the file does not exist, and rethrows other errors. */
-function ifExists(error: unknown): undefined {
-  if (!(error instanceof Deno.errors.NotFound)) throw error;
 }
 
 async function* read(file: Deno.FsFile, offset: number): AsyncIterable<Uint8Array> {

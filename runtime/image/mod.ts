@@ -7,7 +7,7 @@
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import type { Image as ImageRecord } from "../../proto/gen/containerd/services/images/v1/images_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { isNotFound } from "../containerd/errors.ts";
+import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { Credentials, CredentialStore } from "./auth.ts";
@@ -112,12 +112,9 @@ export class ImageStore implements AsyncDisposable {
       client: options.client,
       snapshotter: options.snapshotter,
       host: options.host ?? hostPlatform(),
-      registry: new RegistryClient({
-        ...options,
-        credentials: async (registry, signal) =>
-          this.#sharedLogin(registry) ?? await options.credentials(registry, signal),
-        wait,
-      }),
+      registry: this.#registryClient(async (registry, signal) =>
+        this.#sharedLogin(registry) ?? await options.credentials(registry, signal)
+      ),
       downloads,
       blobs: new KeyedLock(),
       chains: new KeyedLock(),
@@ -155,8 +152,13 @@ export class ImageStore implements AsyncDisposable {
    * respond.
    */
   async checkLogin(registry: string, credentials: Credentials, signal?: AbortSignal): Promise<void> {
-    using client = new RegistryClient({ ...this.#options, credentials: () => Promise.resolve(credentials) });
+    using client = this.#registryClient(() => Promise.resolve(credentials));
     await client.check(registry, signal);
+  }
+
+  #registryClient(credentials: CredentialStore): RegistryClient {
+    const { mirrors, insecureRegistries, stallTimeoutMs, wait } = this.#options;
+    return new RegistryClient({ mirrors, insecureRegistries, credentials, stallTimeoutMs, wait });
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -347,35 +349,33 @@ export class ImageStore implements AsyncDisposable {
     this.#used.add(digest);
     const recent = this.#recent.get(digest);
     if (recent !== undefined && await this.#isUnpacked(recent.chainId, signal)) return { ...recent, name };
-    const parts = await this.#parts(record, signal);
-    if (parts === undefined) return undefined;
-    const chainId = chainIds(parts.config.diffIds).at(-1)!;
-    const image = { name, digest, chainId, config: parts.config.config };
-    if (!await this.#isUnpacked(chainId, signal) && !await this.#unpackHere(parts, signal)) return undefined;
+    const content = await this.#readManifest(record, signal);
+    if (content === undefined) return undefined;
+    const chainId = chainIds(content.config.diffIds).at(-1)!;
+    const image = { name, digest, chainId, config: content.config.config };
+    if (!await this.#isUnpacked(chainId, signal) && !await this.#unpackHere(content, signal)) {
+      return undefined;
+    }
     this.#recent.add(image);
     return image;
   }
 
   async #isUnpacked(chainId: string, signal?: AbortSignal): Promise<boolean> {
     const { client, snapshotter } = this.#options;
-    try {
-      await client.snapshots.stat({ snapshotter, key: chainId }, { signal });
-      return true;
-    } catch (error) {
-      if (isNotFound(error)) return false;
-      throw error;
-    }
+    return await ignoreNotFound(client.snapshots.stat({ snapshotter, key: chainId }, { signal })) !==
+      undefined;
   }
 
   async #unpackHere(
-    parts: { manifest: Manifest; config: ConfigFile },
+    content: { manifest: Manifest; config: ConfigFile },
     signal?: AbortSignal,
   ): Promise<boolean> {
     return await withLease(this.#options.client, async (leaseId) => {
-      const context = { ...this.#context, leaseId, signal };
-      for (const layer of layersToUnpack(parts.manifest, parts.config)) {
+      const { client, snapshotter, chains } = this.#context;
+      const context = { client, snapshotter, chains, leaseId, signal };
+      for (const layer of layersToUnpack(content.manifest, content.config)) {
         if (await findLayer(context, layer.chainId) !== undefined) continue;
-        if (!await hasContent(this.#options.client, layer.descriptor.digest, signal)) return false;
+        if (!await hasContent(client, layer.descriptor.digest, signal)) return false;
         await unpackLayer(context, layer);
       }
       return true;
@@ -383,19 +383,14 @@ export class ImageStore implements AsyncDisposable {
   }
 
   async #record(name: string, signal?: AbortSignal): Promise<ImageRecord | undefined> {
-    try {
-      return (await this.#options.client.images.get({ name }, { signal })).image;
-    } catch (error) {
-      if (isNotFound(error)) return undefined;
-      throw error;
-    }
+    return (await ignoreNotFound(this.#options.client.images.get({ name }, { signal })))?.image;
   }
 
   /**
    * Returns an image's manifest and configuration for this platform; undefined if content is missing, e.g. after a partial
    * removal.
    */
-  async #parts(
+  async #readManifest(
     { name: image, target }: ImageRecord,
     signal?: AbortSignal,
   ): Promise<{ manifest: Manifest; manifestBytes: number; config: ConfigFile } | undefined> {
@@ -419,18 +414,18 @@ export class ImageStore implements AsyncDisposable {
   }
 
   async #describe(record: ImageRecord, signal?: AbortSignal): Promise<Image> {
-    const parts = await this.#parts(record, signal).catch((error) => {
+    const content = await this.#readManifest(record, signal).catch((error) => {
       // Images that other containerd clients have pulled are listed even if they cannot run on this platform.
       if (error instanceof RuntimeError && error.code === "invalid") return undefined;
       throw error;
     });
-    const blobs = parts === undefined ? [] : [parts.manifest.config, ...parts.manifest.layers];
+    const blobs = content === undefined ? [] : [content.manifest.config, ...content.manifest.layers];
     return {
       name: record.name,
       digest: record.target!.digest,
-      sizeBytes: blobs.reduce((sum, blob) => sum + blob.size, parts?.manifestBytes ?? 0),
+      sizeBytes: blobs.reduce((sum, blob) => sum + blob.size, content?.manifestBytes ?? 0),
       createdAtMs: record.createdAt === undefined ? 0 : timestampMs(record.createdAt),
-      platform: parts === undefined ? "" : platformName(parts.config.platform),
+      platform: content === undefined ? "" : platformName(content.config.platform),
     };
   }
 }

@@ -4,7 +4,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { formatSize } from "../disk_level.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type KeyedLock, Semaphore } from "../lib/locks.ts";
-import { addLabels, hasContent, ingest, ingestKey, readContent } from "./content.ts";
+import { hasContent, ingest, ingestKey, readContent } from "./content.ts";
 import { contentRoot } from "./content_files.ts";
 import type { Downloads } from "./local_blobs.ts";
 import type { Endpoint } from "./endpoints.ts";
@@ -23,7 +23,7 @@ import { type Reference, repositoryOf } from "./reference.ts";
 import type { RegistryClient } from "./registry.ts";
 import type { Wait } from "./retry.ts";
 import { type SelectedImage, selectImage } from "./select.ts";
-import { type UnpackContext, unpackLayer } from "./unpack.ts";
+import { labelLayer, unpackLayer } from "./unpack.ts";
 
 /** Maximum number of concurrent downloads per pull. */
 export const MAX_PARALLEL_DOWNLOADS = 4;
@@ -95,6 +95,8 @@ class Pull {
 
   async run(): Promise<void> {
     const { context, request } = this;
+    const { client, snapshotter, chains, host, makeRoom, wait } = context;
+    const { leaseId, signal } = request;
     const { top, image } = await this.#resolve();
     const { parsed } = image.manifest;
     const blobs = new Map([parsed.config, ...parsed.layers].map((blob) => [blob.digest, blob]));
@@ -109,14 +111,10 @@ class Pull {
     await this.#fetch(parsed.config, progress.get(parsed.config.digest)!);
     const config = checkConfig(await this.#readConfig(parsed.config), {
       image: image.name,
-      host: context.host,
+      host,
       selected: image,
     });
-    await requireRoom(context.client, [...blobs.values()], {
-      image: image.name,
-      makeRoom: context.makeRoom,
-      signal: request.signal,
-    });
+    await requireRoom(client, [...blobs.values()], { image: image.name, makeRoom, signal });
     const layers = layersToUnpack(parsed, config);
     const slots = new Semaphore(MAX_PARALLEL_DOWNLOADS);
     const downloads = new Map<string, Promise<void>>();
@@ -126,25 +124,17 @@ class Pull {
       downloads.set(descriptor.digest, download);
       this.#work.push(download.catch(() => undefined));
     }
-    const unpack: UnpackContext = { ...context, leaseId: request.leaseId, signal: request.signal };
     const anyFailure = Promise.all(downloads.values());
     anyFailure.catch(() => undefined);
     for (const layer of layers) {
       await Promise.race([downloads.get(layer.descriptor.digest), rejectionOf(anyFailure)]);
       const blob = progress.get(layer.descriptor.digest)!;
       blob.status("unpacking");
-      await addLabels(context.client, layer.descriptor.digest, {
-        labels: { "containerd.io/uncompressed": layer.diffId },
-        signal: request.signal,
-      });
-      await unpackLayer(unpack, layer);
+      await labelLayer(client, layer, signal);
+      await unpackLayer({ client, snapshotter, chains, leaseId, signal }, layer);
       blob.status("done");
     }
-    await registerImage({ ...image, config, isPulled: true }, {
-      ...context,
-      leaseId: request.leaseId,
-      signal: request.signal,
-    });
+    await registerImage({ ...image, config, isPulled: true }, { client, snapshotter, leaseId, wait, signal });
   }
 
   /** Resolves once no download of this pull is running. */
@@ -231,7 +221,7 @@ export interface ImageSourceOptions {
 
 /** Reads the content of an image during a pull, from other nodes if they have it, otherwise from its registry. */
 export class ImageSource {
-  readonly #parts: ImageSourceOptions;
+  readonly #options: ImageSourceOptions;
   readonly #image: { reference: Reference; signal: AbortSignal };
   /** Digests of the blobs that were read at least partially from another node. */
   readonly #fromMembers = new Set<string>();
@@ -239,8 +229,8 @@ export class ImageSource {
   /** Registry endpoint that returned the most recently read manifest or index. */
   #endpoint: Endpoint | undefined;
 
-  constructor(parts: ImageSourceOptions, image: { reference: Reference; signal: AbortSignal }) {
-    this.#parts = parts;
+  constructor(options: ImageSourceOptions, image: { reference: Reference; signal: AbortSignal }) {
+    this.#options = options;
     this.#image = image;
   }
 
@@ -251,7 +241,7 @@ export class ImageSource {
   async top(): Promise<Document> {
     const { reference: { digest, tag }, signal } = this.#image;
     if (digest === undefined) return await this.#fromRegistry(tag!);
-    this.#members = await this.#parts.members?.find(digest, [digest], { isStarting: false, signal });
+    this.#members = await this.#options.members?.find(digest, [digest], { isStarting: false, signal });
     const repository = repositoryOf(this.#image.reference);
     return await this.#documentOfMembers(digest, repository) ?? await this.#fromRegistry(digest);
   }
@@ -264,7 +254,7 @@ export class ImageSource {
   /** Finds other nodes that can provide blobs of the image. `top` is the digest of the image's index or manifest. */
   async findBlobs(top: string, digests: readonly string[]): Promise<void> {
     const { signal } = this.#image;
-    this.#members = await this.#parts.members?.find(top, digests, { isStarting: true, signal });
+    this.#members = await this.#options.members?.find(top, digests, { isStarting: true, signal });
   }
 
   /**
@@ -303,7 +293,7 @@ export class ImageSource {
   async *#blobOfRegistry(descriptor: Descriptor, offset: number): AsyncIterable<Uint8Array> {
     const { reference, signal } = this.#image;
     const endpoint = this.#endpoint ?? await this.#findEndpoint();
-    yield* this.#parts.registry.blob(reference, descriptor, { endpoint, offset, signal });
+    yield* this.#options.registry.blob(reference, descriptor, { endpoint, offset, signal });
   }
 
   /** Reports whether a blob was read at least partially from another node. */
@@ -329,7 +319,7 @@ export class ImageSource {
   async #fromRegistry(target: string): Promise<Document> {
     const { reference, signal } = this.#image;
     const endpoint = this.#endpoint;
-    const document = await this.#parts.registry.manifest(reference, target, { endpoint, signal });
+    const document = await this.#options.registry.manifest(reference, target, { endpoint, signal });
     this.#endpoint = document.endpoint;
     return document;
   }

@@ -88,7 +88,8 @@ export class RegistryClient implements Disposable {
   async check(registry: string, signal?: AbortSignal): Promise<void> {
     const reference = { registry, repository: "", name: registry };
     let failure: unknown;
-    for (const endpoint of endpointsOf(reference, { ...this.#options, mirrors: {} })) {
+    const { insecureRegistries } = this.#options;
+    for (const endpoint of endpointsOf(reference, { insecureRegistries, mirrors: {} })) {
       try {
         return await withRetries(async () => {
           using _ = await this.#get(reference, endpoint, "", { headers: {}, signal });

@@ -2,7 +2,7 @@ import { dirname } from "node:path";
 import type { Info } from "../../proto/gen/containerd/services/snapshots/v1/snapshots_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { type ContainerdClient, inLease, NO_TIMEOUT } from "../containerd/client.ts";
-import { isNotFound } from "../containerd/errors.ts";
+import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import { prepareWithRetry } from "../containerd/retries.ts";
 import { allDone } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
@@ -10,6 +10,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import { syncDirectory, syncFileSystem, syncTree } from "../lib/files.ts";
 import type { KeyedLock } from "../lib/locks.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";
+import { addLabels } from "./content.ts";
 import { leaseSnapshot } from "./lease.ts";
 import type { Descriptor } from "./manifest.ts";
 
@@ -43,6 +44,16 @@ export function unpackLayer(context: UnpackContext, layer: LayerToUnpack): Promi
   return context.chains.run(layer.chainId, () => unpackAlone(context, layer), { signal: context.signal });
 }
 
+/** Labels a layer's blob with the digest of its uncompressed content, as containerd's own clients do. */
+export function labelLayer(
+  client: ContainerdClient,
+  layer: LayerToUnpack,
+  signal?: AbortSignal,
+): Promise<void> {
+  const labels = { "containerd.io/uncompressed": layer.diffId };
+  return addLabels(client, layer.descriptor.digest, { labels, signal });
+}
+
 /**
  * Returns the committed snapshot of a layer; undefined if there is none. Adds it to the lease first, so that it cannot be removed
  * afterwards.
@@ -50,12 +61,7 @@ export function unpackLayer(context: UnpackContext, layer: LayerToUnpack): Promi
 export async function findLayer(context: UnpackContext, chainId: string): Promise<Info | undefined> {
   const { client, snapshotter, leaseId, signal } = context;
   await leaseSnapshot(client, { snapshotter, key: chainId }, { leaseId, signal });
-  try {
-    return (await client.snapshots.stat({ snapshotter, key: chainId }, { signal })).info;
-  } catch (error) {
-    if (isNotFound(error)) return undefined;
-    throw error;
-  }
+  return (await ignoreNotFound(client.snapshots.stat({ snapshotter, key: chainId }, { signal })))?.info;
 }
 
 /**

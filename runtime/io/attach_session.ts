@@ -35,27 +35,27 @@ export class AttachSession implements ProcessSession {
   readonly output: AsyncIterable<OutputChunk>;
   readonly #drained = Promise.withResolvers<void>();
   readonly #exited = Promise.withResolvers<number>();
-  readonly #parts: AttachSessionOptions;
+  readonly #options: AttachSessionOptions;
   readonly #detach = new AbortController();
   readonly #ended = new AbortController();
   readonly #onAbort = () => this.#close();
   /** Offset in the log at which the output of the container's next process begins. */
   #limit = Infinity;
 
-  constructor(parts: AttachSessionOptions) {
-    this.#parts = parts;
-    this.pid = parts.pid;
-    this.tty = parts.tty;
+  constructor(options: AttachSessionOptions) {
+    this.#options = options;
+    this.pid = options.pid;
+    this.tty = options.tty;
     this.output = this.#read();
-    const waited = parts.process.wait(AbortSignal.any([this.#detach.signal, this.#ended.signal]));
+    const waited = options.process.wait(AbortSignal.any([this.#detach.signal, this.#ended.signal]));
     this.exitCode = Promise.race([waited, this.#exited.promise]).finally(() => {
       this.#ended.abort();
-      parts.stdin?.[Symbol.dispose]();
+      options.stdin?.[Symbol.dispose]();
     });
     // Prevents an unhandled rejection if the caller does not await the exit code.
     this.exitCode.catch(() => {});
-    if (parts.signal?.aborted) this.#close();
-    else parts.signal?.addEventListener("abort", this.#onAbort, { once: true });
+    if (options.signal?.aborted) this.#close();
+    else options.signal?.addEventListener("abort", this.#onAbort, { once: true });
   }
 
   /** Resolves when the session no longer reads the container's log. */
@@ -70,35 +70,35 @@ export class AttachSession implements ProcessSession {
 
   /** Ends the output at the log's current end, because the container's next process appends to the same log. */
   limitOutput(): void {
-    this.#limit = Math.min(this.#limit, this.#parts.logFile.size());
+    this.#limit = Math.min(this.#limit, this.#options.logFile.size());
   }
 
   write(data: Uint8Array): Promise<void> {
-    if (this.#parts.stdin) return this.#parts.stdin.write(data);
+    if (this.#options.stdin) return this.#options.stdin.write(data);
     return Promise.reject(
       new RuntimeError(
         "precondition",
-        `Cannot write to "${this.#parts.process.containerId}": stdin is not open`,
+        `Cannot write to "${this.#options.process.containerId}": stdin is not open`,
       ),
     );
   }
 
   async closeStdin(): Promise<void> {
-    if (!this.#parts.stdin) return;
-    await this.#parts.process.closeStdin();
-    await this.#parts.stdin.end();
+    if (!this.#options.stdin) return;
+    await this.#options.process.closeStdin();
+    await this.#options.stdin.end();
   }
 
   async resize(window: WindowSize): Promise<void> {
     if (!this.tty) {
-      const { containerId } = this.#parts.process;
+      const { containerId } = this.#options.process;
       throw new RuntimeError("precondition", `Cannot resize "${containerId}": it has no terminal`);
     }
-    await this.#parts.process.resize(window);
+    await this.#options.process.resize(window);
   }
 
   kill(signal: number): Promise<void> {
-    return this.#parts.process.kill(signal);
+    return this.#options.process.kill(signal);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -107,22 +107,22 @@ export class AttachSession implements ProcessSession {
   }
 
   #close(): void {
-    this.#parts.signal?.removeEventListener("abort", this.#onAbort);
+    this.#options.signal?.removeEventListener("abort", this.#onAbort);
     this.#detach.abort();
-    this.#parts.stdin?.[Symbol.dispose]();
+    this.#options.stdin?.[Symbol.dispose]();
     this.#drained.resolve();
   }
 
   async *#read(): AsyncGenerator<OutputChunk> {
-    const chunks = readLog(this.#parts.logFile, {
-      tail: this.#parts.tail,
-      endedAt: this.#parts.logEnd,
+    const chunks = readLog(this.#options.logFile, {
+      tail: this.#options.tail,
+      endedAt: this.#options.logEnd,
       follow: true,
       partialLines: true,
       signal: this.#detach.signal,
       writerEnded: this.#ended.signal,
       limit: () => this.#limit,
-      onGap: this.#parts.onGap,
+      onGap: this.#options.onGap,
     });
     try {
       for await (const data of chunks) yield { stream: "stdout", data };

@@ -4,7 +4,7 @@ import { reasonOf } from "../lib/errors.ts";
 import { exists } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { FifoReader, FifoWriter, type Libc } from "./fifo.ts";
-import { errorFromIo } from "./io_error.ts";
+import { errorFromIo, makePrivateDirectory } from "./io_error.ts";
 import { PipedProcess, type PipedProcessOptions } from "./piped_process.ts";
 import type { StdioOptions, TaskStdio } from "./stdio.ts";
 import { TaskProcess } from "./task_process.ts";
@@ -33,25 +33,21 @@ interface Pipes {
  * open while the agent is stopped. During this time, the containers keep running, but block once a pipe is full.
  */
 export class ClientSessions implements Disposable {
-  readonly #parts: ClientSessionsOptions;
+  readonly #options: ClientSessionsOptions;
   readonly #pipes = new Map<string, Pipes>();
   readonly #sessions = new Map<string, ClientSession>();
   readonly #closing = new AbortController();
 
-  constructor(parts: ClientSessionsOptions) {
-    this.#parts = parts;
+  constructor(options: ClientSessionsOptions) {
+    this.#options = options;
   }
 
   /** Creates the pipes of a new container, and returns the configuration of its streams. */
   async prepare(id: string, { tty, stdin }: StdioOptions): Promise<TaskStdio> {
-    const { libc, root } = this.#parts;
+    const { libc, root } = this.#options;
     const directory = `${root}/${id}`;
     await this.release(id);
-    try {
-      await Deno.mkdir(directory, { recursive: true, mode: 0o700 });
-    } catch (error) {
-      throw errorFromIo(error, `make directory "${directory}"`);
-    }
+    await makePrivateDirectory(directory);
     const names = ["stdout", ...(tty ? [] : ["stderr"]), ...(stdin ? ["stdin"] : [])];
     for (const name of names) libc.makeFifo(`${directory}/${name}`);
     // Readers are opened first, because the shim waits for them.
@@ -71,7 +67,7 @@ export class ClientSessions implements Disposable {
     const pipes = this.#pipes.get(id);
     if (pipes === undefined) return;
     this.#pipes.delete(id);
-    const { client, exitCodes, log } = this.#parts;
+    const { client, exitCodes, log } = this.#options;
     const process = new TaskProcess(client, id, { exitCodes });
     const exited = process.wait(this.#closing.signal);
     const session = new ClientSession({ ...pipes, process, pid, exited }, { logPath, log });
@@ -83,7 +79,7 @@ export class ClientSessions implements Disposable {
    * log.
    */
   async adopt(id: string, logPath: string): Promise<void> {
-    const { client, root } = this.#parts;
+    const { client, root } = this.#options;
     if (!await exists(`${root}/${id}/stdout`)) return;
     const { process } = await client.tasks.get({ containerId: id });
     if (process === undefined) return;
@@ -107,7 +103,7 @@ export class ClientSessions implements Disposable {
     this.#pipes.delete(id);
     this.#sessions.delete(id);
     for (const pipe of [pipes?.stdin, pipes?.stdout, pipes?.stderr]) pipe?.[Symbol.dispose]();
-    await Deno.remove(`${this.#parts.root}/${id}`, { recursive: true }).catch((error) => {
+    await Deno.remove(`${this.#options.root}/${id}`, { recursive: true }).catch((error) => {
       if (!(error instanceof Deno.errors.NotFound)) throw errorFromIo(error, `remove the pipes of "${id}"`);
     });
   }
@@ -118,7 +114,7 @@ export class ClientSessions implements Disposable {
   }
 
   #open(id: string, tty: boolean): Pipes {
-    const { libc, root } = this.#parts;
+    const { libc, root } = this.#options;
     return {
       tty,
       stdout: new FifoReader(libc, `${root}/${id}/stdout`),
@@ -141,8 +137,8 @@ export class ClientSession extends PipedProcess {
   readonly #timer: ReturnType<typeof setTimeout>;
 
   /** `logPath` is the container's log, to which the output is appended. */
-  constructor(parts: PipedProcessOptions, { logPath, log }: { logPath: string; log: Log }) {
-    super(parts);
+  constructor(options: PipedProcessOptions, { logPath, log }: { logPath: string; log: Log }) {
+    super(options);
     this.#log = log;
     this.#file = Deno.openSync(logPath, { append: true });
     this.#timer = setTimeout(() => this[Symbol.asyncDispose](), ATTACH_MS);

@@ -1,6 +1,6 @@
 import type { FoundLog } from "../engine.ts";
 import { ignoreMissing } from "../lib/files.ts";
-import { errorFromIo } from "./io_error.ts";
+import { errorFromIo, makePrivateDirectory } from "./io_error.ts";
 import { basePathOf, LogFile, timesPathOf } from "./log_file.ts";
 import type { LogLimits } from "./log_window.ts";
 
@@ -48,11 +48,7 @@ export class EndedLogs {
 
   /** Creates the directory. Throws RuntimeError. */
   async start(): Promise<void> {
-    try {
-      await Deno.mkdir(this.#dir, { recursive: true, mode: 0o700 });
-    } catch (error) {
-      throw errorFromIo(error, `make directory "${this.#dir}"`);
-    }
+    await makePrivateDirectory(this.#dir);
   }
 
   /**

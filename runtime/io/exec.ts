@@ -1,15 +1,15 @@
-import { anyJson } from "../containerd/any.ts";
+import { isProcessOf } from "../container/processes.ts";
+import { anyJson, RUNTIME_PROCESS_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { ExecOptions } from "../engine.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { KeyedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
-import { isProcessOf } from "../process_of.ts";
 import { execStartError } from "./exec_error.ts";
 import { FifoReader, FifoWriter, type Libc } from "./fifo.ts";
-import { errorFromIo } from "./io_error.ts";
+import { makePrivateDirectory } from "./io_error.ts";
 import { PipedProcess, type PipedProcessOptions } from "./piped_process.ts";
-import { type ContainerUser, execProcessSpec, PROCESS_TYPE_URL, type ProcessSpec } from "./process_spec.ts";
+import { type ContainerUser, execProcessSpec, type ProcessSpec } from "./process_spec.ts";
 import { TaskProcess } from "./task_process.ts";
 
 /** Timeout for deleting a process that did not start, milliseconds. */
@@ -55,7 +55,7 @@ export async function startExec(
 
   await using undo = new AsyncDisposableStack();
   undo.defer(() => removeDirectory(directory, context.log));
-  await makeDirectory(directory);
+  await makePrivateDirectory(directory);
   const fifo = (name: string) => {
     const path = `${directory}/${name}`;
     libc.makeFifo(path);
@@ -83,7 +83,7 @@ export async function startExec(
         execId,
         ...paths,
         terminal: tty,
-        spec: anyJson(PROCESS_TYPE_URL, spec),
+        spec: anyJson(RUNTIME_PROCESS_TYPE_URL, spec),
       }, { signal: options.signal });
       return (await client.tasks.start({ containerId: id, execId }, { signal: options.signal })).pid;
     }, { signal: options.signal });
@@ -130,14 +130,6 @@ async function processOf(client: ContainerdClient, id: string, signal?: AbortSig
   }
 }
 
-async function makeDirectory(path: string): Promise<void> {
-  try {
-    await Deno.mkdir(path, { recursive: true, mode: 0o700 });
-  } catch (error) {
-    throw errorFromIo(error, `make directory "${path}"`);
-  }
-}
-
 async function removeDirectory(path: string, log: Log): Promise<void> {
   try {
     await Deno.remove(path, { recursive: true });
@@ -153,8 +145,6 @@ const KILL_TIMEOUT_MS = 10_000;
 /** Timeout for deleting an ended process, milliseconds. */
 const DELETE_TIMEOUT_MS = 5_000;
 
-const SIGKILL = 9;
-
 /** Resources that an exec session owns, and releases at its end. */
 export interface ExecSessionOptions extends PipedProcessOptions {
   /** Cancels waiting for `exited`. */
@@ -168,12 +158,12 @@ export interface ExecSessionOptions extends PipedProcessOptions {
 
 /** A running exec process. Disposing the session kills it. */
 export class ExecSession extends PipedProcess {
-  readonly #parts: ExecSessionOptions;
+  readonly #options: ExecSessionOptions;
   readonly #finished: Promise<void>;
 
-  constructor(parts: ExecSessionOptions) {
-    super(parts);
-    this.#parts = parts;
+  constructor(options: ExecSessionOptions) {
+    super(options);
+    this.#options = options;
     this.#finished = this.exitCode.then(() => {}, () => {}).then(() => this.#release());
   }
 
@@ -187,13 +177,13 @@ export class ExecSession extends PipedProcess {
     this.queue.discard();
     if (!this.hasEnded) {
       try {
-        if (this.#parts.endsGroup) await this.#killGroup();
-        await this.#parts.process.kill(SIGKILL);
+        if (this.#options.endsGroup) await this.#killGroup();
+        await this.#options.process.kill(SIGKILL);
       } catch (error) {
-        this.#parts.log.warn("cannot kill an exec'd process", this.#fields(error));
+        this.#options.log.warn("cannot kill an exec'd process", this.#fields(error));
       }
     }
-    const timer = setTimeout(() => this.#parts.stopWaiting(), KILL_TIMEOUT_MS);
+    const timer = setTimeout(() => this.#options.stopWaiting(), KILL_TIMEOUT_MS);
     await this.#finished;
     clearTimeout(timer);
   }
@@ -201,26 +191,26 @@ export class ExecSession extends PipedProcess {
   /** Kills the process group of the exec process. Container runtimes start each exec process in its own group. */
   async #killGroup(): Promise<void> {
     try {
-      const isOnHost = await isProcessOf(this.#parts.process.containerId, this.pid);
+      const isOnHost = await isProcessOf(this.#options.process.containerId, this.pid);
       if (isOnHost && !this.hasEnded) Deno.kill(-this.pid, "SIGKILL");
     } catch (error) {
-      this.#parts.log.debug("an exec'd process is gone", this.#fields(error));
+      this.#options.log.debug("an exec'd process is gone", this.#fields(error));
     }
   }
 
   async #release(): Promise<void> {
-    this.#parts.stopWaiting();
+    this.#options.stopWaiting();
     try {
-      await this.#parts.process.delete(DELETE_TIMEOUT_MS);
+      await this.#options.process.delete(DELETE_TIMEOUT_MS);
     } catch (error) {
       const level = error instanceof RuntimeError && error.code === "timeout" ? "debug" : "warn";
-      this.#parts.log[level]("cannot remove an exec'd process", this.#fields(error));
+      this.#options.log[level]("cannot remove an exec'd process", this.#fields(error));
     }
-    await this.#parts.cleanUp();
+    await this.#options.cleanUp();
   }
 
   #fields(error: unknown): Record<string, unknown> {
-    const { containerId, execId } = this.#parts.process;
+    const { containerId, execId } = this.#options.process;
     return { containerId, execId, error: reasonOf(error) };
   }
 }

@@ -1,5 +1,5 @@
 import net from "node:net";
-import { cString, openCLibrary } from "../deno/c_library.ts";
+import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 
 /** Maximum number of pending bytes per writer. */
@@ -144,8 +144,7 @@ export class Libc implements Disposable {
   }
 
   #error(action: string): RuntimeError {
-    const location = this.#library.symbols.__errno_location();
-    const errno = location === null ? 0 : new Deno.UnsafePointerView(location).getInt32();
+    const errno = errnoOf(this.#library);
     if (errno === ENXIO) return new RuntimeError("precondition", `Cannot ${action}: nobody reads it`);
     const exhausted = errno === EMFILE || errno === ENFILE || errno === ENOSPC;
     return new RuntimeError(

@@ -10,6 +10,15 @@ export function errorFromIo(error: unknown, action: string): RuntimeError {
   return new RuntimeError(codeOf(error), `Cannot ${action}: ${reason}`, { cause: error });
 }
 
+/** Creates a directory that only its owner can use, with its parents. Throws RuntimeError. */
+export async function makePrivateDirectory(path: string): Promise<void> {
+  try {
+    await Deno.mkdir(path, { recursive: true, mode: 0o700 });
+  } catch (error) {
+    throw errorFromIo(error, `make directory "${path}"`);
+  }
+}
+
 function codeOf(error: unknown): RuntimeErrorCode {
   if (error instanceof Deno.errors.NotFound) return "not-found";
   if (error instanceof Deno.errors.AlreadyExists) return "already-exists";

@@ -1,5 +1,5 @@
 import { isDiskFull, RuntimeError } from "../lib/errors.ts";
-import { writeAtomically } from "../lib/files.ts";
+import { ignoreMissing, writeAtomically } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { errorFromIo } from "./io_error.ts";
 import {
@@ -333,16 +333,11 @@ export class LogTimes {
   /** Deletes all marks. */
   async clear(): Promise<void> {
     this.#state = undefined;
-    await Deno.remove(this.path).catch((error) => {
-      if (!(error instanceof Deno.errors.NotFound)) throw error;
-    });
+    await Deno.remove(this.path).catch(ignoreMissing);
   }
 
   async #load(): Promise<{ marks: LogMark[]; isIntact: boolean }> {
-    const bytes = await Deno.readFile(this.path).catch((error) => {
-      if (error instanceof Deno.errors.NotFound) return new Uint8Array();
-      throw error;
-    });
+    const bytes = await Deno.readFile(this.path).catch(ignoreMissing) ?? new Uint8Array();
     const marks: LogMark[] = [];
     const view = new DataView(bytes.buffer, bytes.byteOffset);
     for (let at = 0; at + MARK_BYTES <= bytes.length; at += MARK_BYTES) {

@@ -179,7 +179,6 @@ async function readFully(file: Deno.FsFile, into: Uint8Array): Promise<boolean> 
   return true;
 }
 
-const NEWLINE = 10;
 /** Maximum delay of a timer, milliseconds. */
 const MAX_TIMER_MS = 2 ** 31 - 1;
 

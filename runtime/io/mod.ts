@@ -14,7 +14,7 @@ import { ClientSessions } from "./client_sessions.ts";
 import { type ExecSession, startExec } from "./exec.ts";
 import { FifoWriter, Libc } from "./fifo.ts";
 import { EndedLogs } from "./ended_logs.ts";
-import { errorFromIo } from "./io_error.ts";
+import { errorFromIo, makePrivateDirectory } from "./io_error.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import { canPunchHoles, LogFile } from "./log_file.ts";
 import { readDatedLog } from "./log_reader.ts";
@@ -89,21 +89,19 @@ export class ContainerIo implements AsyncDisposable {
   /** Creates the directories and starts trimming logs. Throws RuntimeError. */
   async start(): Promise<void> {
     for (const path of [this.#options.logDir, this.#stdinRoot, this.#execRoot]) {
-      try {
-        await Deno.mkdir(path, { recursive: true, mode: 0o700 });
-      } catch (error) {
-        throw errorFromIo(error, `make directory "${path}"`);
-      }
+      await makePrivateDirectory(path);
     }
     await this.#ended?.start();
     const libc = this.#libc = new Libc();
+    const { client, logDir, log } = this.#options;
     this.#clients = new ClientSessions({
-      ...this.#options,
+      client,
       exitCodes: this.exitCodes,
       libc,
       root: this.#pipeRoot,
+      log,
     });
-    if (await canPunchHoles(this.#options)) this.#rotating = this.#rotator.run(this.#stopped.signal);
+    if (await canPunchHoles({ logDir, log })) this.#rotating = this.#rotator.run(this.#stopped.signal);
   }
 
   /** Statistics of log trimming since the start. */

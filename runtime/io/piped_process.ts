@@ -32,17 +32,17 @@ export abstract class PipedProcess implements ProcessSession {
   readonly exitCode: Promise<number>;
   protected readonly queue = new OutputQueue();
   protected hasEnded = false;
-  readonly #parts: PipedProcessOptions;
+  readonly #options: PipedProcessOptions;
   #activity = 0;
   /** Number of pending calls of {@linkcode record}. */
   #recording = 0;
 
-  constructor(parts: PipedProcessOptions) {
-    this.#parts = parts;
-    this.pid = parts.pid;
-    this.tty = parts.tty;
-    const pumps = [this.#pump("stdout", parts.stdout)];
-    if (parts.stderr) pumps.push(this.#pump("stderr", parts.stderr));
+  constructor(options: PipedProcessOptions) {
+    this.#options = options;
+    this.pid = options.pid;
+    this.tty = options.tty;
+    const pumps = [this.#pump("stdout", options.stdout)];
+    if (options.stderr) pumps.push(this.#pump("stderr", options.stderr));
     const pumped = Promise.all(pumps);
     pumped.catch(() => {}); // a pipe can break before the process ends, and only then is this awaited
     this.exitCode = this.#run(pumped);
@@ -61,33 +61,33 @@ export abstract class PipedProcess implements ProcessSession {
   }
 
   write(data: Uint8Array): Promise<void> {
-    if (this.#parts.stdin) return this.#parts.stdin.write(data);
+    if (this.#options.stdin) return this.#options.stdin.write(data);
     return Promise.reject(
       new RuntimeError("precondition", `Cannot write to process ${this.pid}: its stdin is not open`),
     );
   }
 
   async closeStdin(): Promise<void> {
-    if (!this.#parts.stdin) return;
-    await this.#parts.process.closeStdin();
-    await this.#parts.stdin.end();
+    if (!this.#options.stdin) return;
+    await this.#options.process.closeStdin();
+    await this.#options.stdin.end();
   }
 
   async resize(window: WindowSize): Promise<void> {
     if (!this.tty) {
       throw new RuntimeError("precondition", `Cannot resize process ${this.pid}: it has no terminal`);
     }
-    if (!this.hasEnded) await this.#parts.process.resize(window);
+    if (!this.hasEnded) await this.#options.process.resize(window);
   }
 
   async kill(signal: number): Promise<void> {
-    if (!this.hasEnded) await this.#parts.process.kill(signal);
+    if (!this.hasEnded) await this.#options.process.kill(signal);
   }
 
   async #run(pumps: Promise<unknown>): Promise<number> {
     let failure: unknown;
     try {
-      const exitCode = await this.#parts.exited;
+      const exitCode = await this.#options.exited;
       this.hasEnded = true;
       this.queue.lift();
       await this.#drained(pumps);
@@ -139,9 +139,9 @@ export abstract class PipedProcess implements ProcessSession {
   }
 
   #closeStreams(): void {
-    this.#parts.stdin?.[Symbol.dispose]();
-    this.#parts.stdout[Symbol.dispose]();
-    this.#parts.stderr?.[Symbol.dispose]();
+    this.#options.stdin?.[Symbol.dispose]();
+    this.#options.stdout[Symbol.dispose]();
+    this.#options.stderr?.[Symbol.dispose]();
   }
 }
 

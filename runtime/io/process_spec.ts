@@ -3,8 +3,10 @@ import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { ExecOptions } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { type LayerAccess, needsUserFiles, readUserFiles, resolveUser } from "../oci/mod.ts";
+import type { LayerAccess } from "../oci/layered_fs.ts";
+import { needsUserFiles, readUserFiles } from "../oci/rootfs.ts";
 import { mergeEnv } from "../oci/spec.ts";
+import { resolveUser } from "../oci/user.ts";
 
 /** Numeric ids of a container's user. */
 export interface ContainerUser {
@@ -24,9 +26,6 @@ export interface ProcessSpec {
   cwd?: string;
   [field: string]: unknown;
 }
-
-/** containerd's type URL for OCI process specs. */
-export const PROCESS_TYPE_URL = "types.containerd.io/opencontainers/runtime-spec/1/Process";
 
 /** Maximum size of an exec's arguments and environment, bytes; the kernel's limit is 2 MiB. */
 export const MAX_EXEC_BYTES = 1 << 20;

@@ -3,7 +3,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import { mergeEnv } from "../oci/spec.ts";
 import { ExecStartError, execStartError } from "./exec_error.ts";
-import { FifoReader, FifoWriter, MAX_PENDING_WRITE_BYTES, Libc } from "./fifo.ts";
+import { FifoReader, FifoWriter, Libc, MAX_PENDING_WRITE_BYTES } from "./fifo.ts";
 import { LogFile } from "./log_file.ts";
 import { OUTPUT_HIGH_WATER_BYTES, OutputQueue } from "./piped_process.ts";
 import { execProcessSpec, MAX_EXEC_BYTES } from "./process_spec.ts";

@@ -59,14 +59,7 @@ export const runCommand: RunCommand = async (request) => {
   } catch (error) {
     throw new RuntimeError("precondition", `Cannot run "${program}": ${reasonOf(error)}`, { cause: error });
   }
-  const kill = () => {
-    try {
-      child.kill("SIGKILL");
-    } catch (error) {
-      // The process has ended.
-      if (!(error instanceof TypeError) && !(error instanceof Deno.errors.NotFound)) throw error;
-    }
-  };
+  const kill = () => killChild(child);
   scope.signal.addEventListener("abort", kill, { once: true });
   try {
     const [status, stdout, stderr] = await Promise.all([
@@ -84,6 +77,15 @@ export const runCommand: RunCommand = async (request) => {
     scope.signal.removeEventListener("abort", kill);
   }
 };
+
+/** Sends SIGKILL to a child process. Does nothing if it has ended, so that an abort listener can call this. */
+export function killChild(child: Deno.ChildProcess): void {
+  try {
+    child.kill("SIGKILL");
+  } catch (error) {
+    if (!(error instanceof TypeError) && !(error instanceof Deno.errors.NotFound)) throw error;
+  }
+}
 
 /**
  * Returns the environment of helper programs: the PATH with the standard directories added, because root's

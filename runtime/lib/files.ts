@@ -5,6 +5,17 @@ import { runCommand } from "./command.ts";
 import { reasonOf, RuntimeError } from "./errors.ts";
 import { Semaphore } from "./locks.ts";
 
+/** Maximum number of files and directories that are synced one by one. */
+export const MAX_SINGLE_SYNCS = 256;
+/** Number of concurrent syncs. The file system combines them into one commit of its journal. */
+const PARALLEL_SYNCS = 16;
+/** Maximum length of a path, as in the kernel, bytes. */
+const MAX_PATH_BYTES = 4_095;
+/** Shell script that prints type and path of the first $2 regular files and directories in $1, and "!" if it cannot list them. */
+const LIST = `{ find "$1" -type f,d -printf '%y%p\\0' || printf '!\\0'; } | head -zn "$2"`;
+const SYNC_TIMEOUT_MS = 30 * 60_000;
+const ALLOCATE_TIMEOUT_MS = 5 * 60_000;
+
 /** Options of {@linkcode writeAtomically}. */
 export interface AtomicWriteOptions {
   /** Mode of the file; 0600 by default. */
@@ -52,7 +63,7 @@ export async function writeAtomically(
 export async function overwriteFile(path: string, text: string): Promise<void> {
   const bytes = new TextEncoder().encode(text);
   using file = await Deno.open(path, { write: true, create: true, mode: 0o600 });
-  for (let rest = bytes; rest.length > 0;) rest = rest.subarray(await file.write(rest));
+  await writeAll(file, bytes);
   await file.truncate(bytes.length);
 }
 
@@ -83,16 +94,6 @@ export async function makeDirectory(path: string, { mode }: { mode?: number } = 
 function isMissing(path: string): Promise<boolean> {
   return Deno.lstat(path).then(() => false, (error) => error instanceof Deno.errors.NotFound);
 }
-
-/** Maximum number of files and directories that are synced one by one. */
-export const MAX_SINGLE_SYNCS = 256;
-/** Number of concurrent syncs. The file system combines them into one commit of its journal. */
-const PARALLEL_SYNCS = 16;
-/** Maximum length of a path, as in the kernel, bytes. */
-const MAX_PATH_BYTES = 4_095;
-/** Shell script that prints type and path of the first $2 regular files and directories in $1, and "!" if it cannot list them. */
-const LIST = `{ find "$1" -type f,d -printf '%y%p\\0' || printf '!\\0'; } | head -zn "$2"`;
-const SYNC_TIMEOUT_MS = 30 * 60_000;
 
 /**
  * Syncs a directory with everything in it to the disk. Nothing may change it meanwhile. Throws RuntimeError.
@@ -139,8 +140,6 @@ async function listSmallTree(
   return lines.map((line) => ({ path: line.slice(1), isDirectory: line[0] === "d" }));
 }
 
-const ALLOCATE_TIMEOUT_MS = 5 * 60_000;
-
 /**
  * Allocates disk space for the first `bytes` of a file without changing its data; creates the file if necessary. Returns false if the
  * file system cannot do that. Throws `failed` for other errors, such as a full disk.
@@ -156,6 +155,11 @@ export async function allocateFile(path: string, bytes: number, signal?: AbortSi
   if (code === 0) return true;
   if (/not supported|unsupported/i.test(stderr)) return false;
   throw new RuntimeError("failed", `Cannot allocate "${path}": ${stderr.trim()}`);
+}
+
+/** Writes all bytes to a file or connection, whose `write` may accept only a part. */
+export async function writeAll(target: Pick<Deno.FsFile, "write">, bytes: Uint8Array): Promise<void> {
+  for (let rest = bytes; rest.length > 0;) rest = rest.subarray(await target.write(rest));
 }
 
 /** Reports whether a path leads to a file or directory. Throws if that cannot be determined, for example without permission. */

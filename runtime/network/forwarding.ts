@@ -111,8 +111,6 @@ export function unmaskedFlows(listing: string): Set<string> {
 /** Matches a line of `conntrack -L`. Captures the protocol, the original source and the reply destination. */
 const FLOW = /^(udp|icmp|tcp) .*? src=(\S+) dst=.*? src=\S+ dst=(\S+) .*$/gm;
 
-const TIMEOUT_MS = 30_000;
-
 /**
  * Runs `conntrack` and returns its output. Ignores the exit code, which is 1 if no connection matches. Returns an empty string if
  * the program is not installed.

@@ -1,4 +1,4 @@
-import { openCLibrary } from "../deno/c_library.ts";
+import { errnoOf, openCLibrary } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 
 const AF_NETLINK = 16;
@@ -49,7 +49,7 @@ export class NetlinkSocket implements Disposable {
     const mask = groups.reduce((mask, group) => mask | 1 << (group - 1), 0);
     const address = new Uint8Array(new Uint32Array([AF_NETLINK, 0, mask]).buffer);
     if (this.#socket >= 0 && bind(this.#socket, address, address.length) === 0) return;
-    const errno = this.#errno();
+    const errno = errnoOf(this.#library);
     this[Symbol.dispose]();
     throw new RuntimeError("precondition", `Cannot watch ${subject}: netlink fails with error ${errno}`);
   }
@@ -59,7 +59,7 @@ export class NetlinkSocket implements Disposable {
     let found = false;
     for (let reads = 0; reads < MAX_READS; reads++) {
       const length = Number(this.#library.symbols.recv(this.#socket, this.#buffer, BigInt(BUFFER_BYTES), 0));
-      if (length < 0) return found || this.#errno() === ENOBUFS;
+      if (length < 0) return found || errnoOf(this.#library) === ENOBUFS;
       found ||= parseMessages(this.#buffer.subarray(0, length)).some(matters);
     }
     return true;
@@ -68,11 +68,6 @@ export class NetlinkSocket implements Disposable {
   [Symbol.dispose](): void {
     if (this.#socket >= 0) this.#library.symbols.close(this.#socket);
     this.#library.close();
-  }
-
-  #errno(): number {
-    const pointer = this.#library.symbols.__errno_location();
-    return pointer === null ? 0 : new Deno.UnsafePointerView(pointer).getInt32();
   }
 }
 

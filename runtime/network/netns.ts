@@ -1,3 +1,4 @@
+import { ignoreMissing } from "../lib/files.ts";
 import { IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
 
@@ -47,12 +48,8 @@ export class NetnsDriver {
   async remove(id: string): Promise<boolean> {
     if (!this.exists(id)) return false;
     this.options.mounts.unmount(this.path(id));
-    try {
-      await Deno.remove(this.path(id));
-    } catch (error) {
-      // Another process has removed the name at the same time.
-      if (!(error instanceof Deno.errors.NotFound)) throw error;
-    }
+    // Another process has removed the name at the same time.
+    await Deno.remove(this.path(id)).catch(ignoreMissing);
     return true;
   }
 

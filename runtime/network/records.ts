@@ -1,4 +1,4 @@
-import { writeAtomically } from "../lib/files.ts";
+import { ignoreMissing, readIfExists, writeAtomically } from "../lib/files.ts";
 import { IdRanges } from "../userns/id_ranges.ts";
 import { type CniResult, type VethLink, vethLink } from "./cni.ts";
 import type { NetworkRules } from "./rules.ts";
@@ -44,13 +44,8 @@ export class NetworkRecords {
 
   /** Returns the record of a container. Treats a malformed file as the record of a partially created network. */
   async read(id: string): Promise<NetworkRecord | undefined> {
-    let text: string;
-    try {
-      text = await Deno.readTextFile(this.#path(id));
-    } catch (error) {
-      if (error instanceof Deno.errors.NotFound) return undefined;
-      throw error;
-    }
+    const text = await readIfExists(this.#path(id));
+    if (text === undefined) return undefined;
     try {
       return { ...JSON.parse(text), id };
     } catch (error) {
@@ -61,11 +56,7 @@ export class NetworkRecords {
 
   async remove(id: string): Promise<void> {
     for (const path of [this.#path(id), `${this.#path(id)}.tmp`]) {
-      try {
-        await Deno.remove(path);
-      } catch (error) {
-        if (!(error instanceof Deno.errors.NotFound)) throw error;
-      }
+      await Deno.remove(path).catch(ignoreMissing);
     }
   }
 
@@ -158,18 +149,6 @@ export function isolatedContainer(
   };
 }
 
-/** Returns the names of the regular files in a directory; none if it is missing. */
-export async function fileNames(dir: string): Promise<string[]> {
-  try {
-    return (await Array.fromAsync(Deno.readDir(dir))).filter((entry) => entry.isFile).map((entry) =>
-      entry.name
-    );
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return [];
-    throw error;
-  }
-}
-
 /** An address that the IPAM plugin host-local has assigned to a container. */
 export interface Lease {
   id: string;
@@ -184,11 +163,8 @@ export async function readLeases(dir: string): Promise<Lease[]> {
   const leases: Lease[] = [];
   for (const name of await fileNames(dir)) {
     if (!/^\d+\.\d+\.\d+\.\d+$/.test(name)) continue;
-    try {
-      leases.push({ address: name, id: (await Deno.readTextFile(`${dir}/${name}`)).split(/\r?\n/, 1)[0] });
-    } catch (error) {
-      if (!(error instanceof Deno.errors.NotFound)) throw error;
-    }
+    const text = await readIfExists(`${dir}/${name}`);
+    if (text !== undefined) leases.push({ address: name, id: text.split(/\r?\n/, 1)[0] });
   }
   return leases;
 }
@@ -207,4 +183,10 @@ export async function removeEmptyLeases(dir: string, used: readonly { address: s
   using lock = await Deno.open(`${dir}/lock`, { write: true, create: true });
   if (!await lock.tryLock(true)) return;
   for (const { address } of await find()) await Deno.remove(`${dir}/${address}`);
+}
+
+/** Returns the names of the regular files in a directory; none if it is missing. */
+export async function fileNames(dir: string): Promise<string[]> {
+  const entries = await Array.fromAsync(Deno.readDir(dir)).catch(ignoreMissing) ?? [];
+  return entries.filter((entry) => entry.isFile).map((entry) => entry.name);
 }

@@ -120,8 +120,7 @@ export function parseVirtual(listing: string): VirtualAddresses | undefined {
   if (rules.replace(NETWORK_RULE, "") !== "" || (relay !== "" && port === undefined)) return undefined;
   if (spread.replace(SPREAD_RULE, "") !== "") return undefined;
   const udpRelay = port === undefined ? "" : `\t\tmeta l4proto udp redirect to :${port}\n`;
-  // The tables of earlier versions lack this chain.
-  if ((bodies.get(UDP_RELAY) ?? udpRelay) !== udpRelay) return undefined;
+  if ((bodies.get(UDP_RELAY) ?? "") !== udpRelay) return undefined;
   const elementsOf = (name: string) =>
     new RegExp(`\\b(?:map|set) ${name} \\{[^{}]*elements = \\{([^}]*)\\}`).exec(listing)?.[1] ?? "";
   return {

@@ -1,5 +1,5 @@
 import { RuntimeError } from "../lib/errors.ts";
-import { cString, openCLibrary } from "../deno/c_library.ts";
+import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
 
 const SYMBOLS = {
   open: { parameters: ["buffer", "i32", "i32"], result: "i32" },
@@ -84,8 +84,7 @@ export class LayerFiles implements Disposable {
   }
 
   #failed(path: string): undefined {
-    const location = this.#library.symbols.__errno_location();
-    const errno = location === null ? 0 : new Deno.UnsafePointerView(location).getInt32();
+    const errno = errnoOf(this.#library);
     if (errno === ENOENT || errno === ENOTDIR) return undefined;
     throw new RuntimeError("failed", `Cannot open "${path}" of the container: error ${errno} of the kernel`);
   }

@@ -1,4 +1,20 @@
-import { type AttachOptions, type ContainerEngine, type ContainerEvent, type ContainerInfo, type ContainerMetrics, type ContainerSpec, type CreateOptions, type ExecOptions, type FoundLog, type GarbageReport, LOG_NAME_LABEL, type LogOptions, type LogPart, type ProcessSession, type RestartOptions } from "../engine.ts";
+import {
+  type AttachOptions,
+  type ContainerEngine,
+  type ContainerEvent,
+  type ContainerInfo,
+  type ContainerMetrics,
+  type ContainerSpec,
+  type CreateOptions,
+  type ExecOptions,
+  type FoundLog,
+  type GarbageReport,
+  LOG_NAME_LABEL,
+  type LogOptions,
+  type LogPart,
+  type ProcessSession,
+  type RestartOptions,
+} from "../engine.ts";
 import type { FileAccess } from "../files/file_access.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
 import { ExecStartError, EXIT_NOT_FOUND } from "../io/exec_error.ts";
@@ -6,11 +22,7 @@ import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { NetworkRules } from "../network/mod.ts";
 import { mergeEnv } from "../oci/spec.ts";
-import { MemoryEvents } from "./memory_events.ts";
-import { MemoryLog } from "./memory_log.ts";
 import { MemoryMeasures } from "./memory_measures.ts";
-import { memoryMetrics } from "./memory_metrics.ts";
-import { type ExecHandler, memoryProcess, memorySession } from "./memory_session.ts";
 
 export interface MemoryEngineOptions {
   /** Returns the current time, milliseconds since the epoch; `Date.now` by default. */

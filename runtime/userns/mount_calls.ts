@@ -1,4 +1,4 @@
-import { cString, openCLibrary } from "../deno/c_library.ts";
+import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { SecondMount } from "./second_mounts.ts";
 
@@ -236,7 +236,7 @@ export class MountCalls implements Disposable {
   share(path: string): void {
     const share = () => this.#library.symbols.mount(NONE, cString(path), NONE, MS_SHARED | MS_REC, NONE);
     if (share() === 0) return;
-    const errno = this.#errno();
+    const errno = errnoOf(this.#library);
     // The directory is no mount point yet.
     if (errno !== EINVAL) throw this.#error(`share directory "${path}"`, errno);
     this.bind(path, path);
@@ -261,7 +261,7 @@ export class MountCalls implements Disposable {
   /** Unmounts a directory or file, even if it is in use (MNT_DETACH). Does nothing if nothing is mounted there. */
   unmount(target: string): void {
     if (this.#library.symbols.umount2(cString(target), MNT_DETACH) === 0) return;
-    const errno = this.#errno();
+    const errno = errnoOf(this.#library);
     if (errno !== EINVAL && errno !== ENOENT) throw this.#error(`unmount "${target}"`, errno);
   }
 
@@ -283,13 +283,8 @@ export class MountCalls implements Disposable {
     };
   }
 
-  #error(action: string, errno = this.#errno()): RuntimeError {
+  #error(action: string, errno = errnoOf(this.#library)): RuntimeError {
     return new RuntimeError("failed", `Cannot ${action}: error ${errno} of the kernel`);
-  }
-
-  #errno(): number {
-    const location = this.#library.symbols.__errno_location();
-    return location === null ? 0 : new Deno.UnsafePointerView(location).getInt32();
   }
 }
 

@@ -1,14 +1,12 @@
-import { posix, dirname } from "node:path";
+import { dirname, posix } from "node:path";
 import type { ContainerMount, ContainerSpec, CreateOptions } from "../engine.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { syncDirectory, syncTree } from "../lib/files.ts";
+import { ignoreMissing, removeAll, syncDirectory, syncTree } from "../lib/files.ts";
 import { KeyedLock } from "../lib/locks.ts";
-import type { LayerAccess } from "../oci/layered_fs.ts";
-import { findLayeredDirectory } from "../oci/mod.ts";
+import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
 import { snapshotLayers, type SnapshotMount } from "../oci/rootfs.ts";
 import type { SpecMount } from "../oci/spec.ts";
-import { fillVolume } from "./fill_volume.ts";
 import type { VolumeStore } from "./mod.ts";
 import { anonymousName, kernelDirectory, MAX_MOUNTS, targetProblem } from "./names.ts";
 import { TakenVolumes } from "./taken_volumes.ts";
@@ -216,13 +214,7 @@ function specMount(
 }
 
 async function exists(path: string): Promise<boolean> {
-  try {
-    await Deno.lstat(path);
-    return true;
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return false;
-    throw error;
-  }
+  return await Deno.lstat(path).catch(ignoreMissing) !== undefined;
 }
 
 function refusal(id: string, reason: string): RuntimeError {
@@ -257,7 +249,7 @@ export interface FillOptions {
 export async function fillVolume(path: string, options: FillOptions): Promise<void> {
   const { layers, source, layerFiles, signal } = options;
   const [draft, image, links] = [`${path}.new`, `${path}.image`, `${path}.layers`];
-  await removeAll([draft, image, links]);
+  for (const each of [draft, image, links]) await removeAll(each);
   const found = await findLayeredDirectory(layers, source, layerFiles);
   if (found === undefined) await Deno.mkdir(draft, { mode: 0o755 });
   else {
@@ -283,15 +275,5 @@ export async function fillVolume(path: string, options: FillOptions): Promise<vo
   }
   await Deno.rename(draft, path);
   await syncDirectory(dirname(path));
-  await removeAll([image, links]);
-}
-
-async function removeAll(paths: readonly string[]): Promise<void> {
-  for (const path of paths) {
-    try {
-      await Deno.remove(path, { recursive: true });
-    } catch (error) {
-      if (!(error instanceof Deno.errors.NotFound)) throw error;
-    }
-  }
+  for (const each of [image, links]) await removeAll(each);
 }

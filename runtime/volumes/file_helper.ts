@@ -1,5 +1,5 @@
 import { isDiskFull, RuntimeError } from "../lib/errors.ts";
-import { helperEnvironment } from "../lib/command.ts";
+import { helperEnvironment, killChild } from "../lib/command.ts";
 import { type Access, sandboxed } from "./sandbox.ts";
 
 /** Maximum number of characters to keep of a process's error output. Earlier output is discarded. */
@@ -80,13 +80,7 @@ export class FileHelper implements AsyncDisposable {
 
   readonly #kill = () => {
     this.#close();
-    try {
-      this.#child.kill("SIGKILL");
-    } catch (error) {
-      // The process has already exited. This error is ignored, because an uncaught exception in an abort listener would end the
-      // agent.
-      if (!(error instanceof TypeError) && !(error instanceof Deno.errors.NotFound)) throw error;
-    }
+    killChild(this.#child);
   };
 
   /** Writes to the standard input of the process. Returns false if the process has ended. */

@@ -4,7 +4,6 @@ import { RuntimeError } from "../lib/errors.ts";
 import { withoutSetuid } from "../oci/setuid_filter.ts";
 import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
-import { allowedSource, checkSource, mountRefusal } from "./allowed_folders.ts";
 import { isDirectoryMount, mountsOf } from "./container_mounts.ts";
 
 /** Options of {@linkcode FolderMounts}. */

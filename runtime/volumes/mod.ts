@@ -8,6 +8,7 @@ import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import {
   directories,
+  exists,
   isDirectory,
   makeDirectory,
   readIfExists,
@@ -212,8 +213,4 @@ export class VolumeStore {
 function isCopy(copy: Partial<VolumeCopy> | undefined): copy is VolumeCopy {
   return typeof copy?.id === "string" && typeof copy.volumeId === "string" &&
     Number.isSafeInteger(copy.generation) && Number.isSafeInteger(copy.epoch);
-}
-
-async function exists(path: string): Promise<boolean> {
-  return await readIfExists(path) !== undefined;
 }

@@ -1,6 +1,13 @@
 import { basename } from "node:path";
 import { allDone } from "../lib/async.ts";
-import { directories, isDirectory, syncDirectory, writeAtomically } from "../lib/files.ts";
+import {
+  directories,
+  isDirectory,
+  readIfExists,
+  removeAll,
+  syncDirectory,
+  writeAtomically,
+} from "../lib/files.ts";
 import { type StoredVolume, TAKEN_FROM_FILE, type VolumeStore } from "./mod.ts";
 
 /** Prefix of the directories of incomplete copies; no valid volume name begins with it. */
@@ -26,7 +33,7 @@ export class TakenVolumes {
     await this.withdraw(name, { isRefused: true });
     const dir = this.#incoming(name);
     await Deno.mkdir(`${dir}/data`, { recursive: true, mode: 0o700 });
-    await remove(`${dir}/${TAKEN_FROM_FILE}`);
+    await removeAll(`${dir}/${TAKEN_FROM_FILE}`);
     await Deno.utime(dir, new Date(), new Date()); // so that `clean` keeps it
     return this.dataPath(name);
   }
@@ -69,7 +76,7 @@ export class TakenVolumes {
     const mark = await markOf(path);
     if (mark === undefined) return true;
     if (mark !== from) return false;
-    await remove(`${path}/${TAKEN_FROM_FILE}`);
+    await removeAll(`${path}/${TAKEN_FROM_FILE}`);
     await syncDirectory(path);
     return true;
   }
@@ -84,9 +91,9 @@ export class TakenVolumes {
     const path = this.#store.path(name);
     if (await markOf(path) === undefined) return;
     const dir = this.#incoming(name);
-    await remove(dir);
+    await removeAll(dir);
     await Deno.rename(path, dir);
-    if (isRefused) await remove(`${dir}/${TAKEN_FROM_FILE}`);
+    if (isRefused) await removeAll(`${dir}/${TAKEN_FROM_FILE}`);
   }
 
   /**
@@ -113,19 +120,6 @@ export class TakenVolumes {
   }
 }
 
-async function markOf(dir: string): Promise<string | undefined> {
-  try {
-    return await Deno.readTextFile(`${dir}/${TAKEN_FROM_FILE}`);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return undefined;
-    throw error;
-  }
-}
-
-async function remove(path: string): Promise<void> {
-  try {
-    await Deno.remove(path, { recursive: true });
-  } catch (error) {
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
-  }
+function markOf(dir: string): Promise<string | undefined> {
+  return readIfExists(`${dir}/${TAKEN_FROM_FILE}`);
 }

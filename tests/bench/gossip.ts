@@ -1,5 +1,5 @@
 import { encodeAlive, encodePing, encodeSuspect } from "../../gossip/codec/messages.ts";
-import { encodeCompound } from "../../gossip/codec/compound.ts";
+import { encodeCompound } from "../../gossip/codec/packet.ts";
 import { encodeUserEvent } from "../../gossip/codec/serf_messages.ts";
 import { concatBytes, utf8 } from "../../gossip/codec/text.ts";
 import { Endpoint } from "../../gossip/endpoint.ts";

@@ -11,7 +11,7 @@ import { Endpoint } from "../../gossip/endpoint.ts";
 import type { Profile } from "../../gossip/memberlist/config.ts";
 import { createSerf } from "../../gossip/mod.ts";
 import { SocketTransport } from "../../gossip/net/socket_transport.ts";
-import { exchange, readMessage, writeAll } from "../../gossip/net/stream_driver.ts";
+import { exchange, readMessage, writeAll } from "../../gossip/net/driver.ts";
 import type { ByteStream } from "../../gossip/net/transport.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import { freshCoordinate } from "../../gossip/serf/coordinates.ts";

@@ -1,9 +1,9 @@
 import vectors from "../../gossip/testdata/vectors.json" with { type: "json" };
 import { DecodeError } from "../../gossip/codec/error.ts";
-import { decodeFilter } from "../../gossip/codec/filter.ts";
+import { decodeFilter } from "../../gossip/codec/serf_messages.ts";
 import { Keyring } from "../../gossip/codec/keyring.ts";
 import { LIMITS } from "../../gossip/codec/limits.ts";
-import { LzwDecoder } from "../../gossip/codec/lzw.ts";
+import { LzwDecoder } from "../../gossip/codec/compress.ts";
 import { MsgpackReader, rememberStrings } from "../../gossip/codec/msgpack_reader.ts";
 import { decodePushPull } from "../../gossip/codec/push_pull.ts";
 import {

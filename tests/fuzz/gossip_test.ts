@@ -1,8 +1,7 @@
 import assert from "node:assert/strict";
 import { Compressor } from "../../gossip/codec/compress.ts";
 import { LIMITS } from "../../gossip/codec/limits.ts";
-import { PacketCodec } from "../../gossip/codec/packet.ts";
-import { encodeCompound } from "../../gossip/codec/compound.ts";
+import { encodeCompound, PacketCodec } from "../../gossip/codec/packet.ts";
 import { DecodeError } from "../../gossip/codec/error.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import { AllocationMeter, weigh } from "./allocation.ts";

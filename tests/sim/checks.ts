@@ -2,8 +2,7 @@ import { MAX_BROADCASTS } from "../../gossip/memberlist/gossip.ts";
 import { MAX_NODES } from "../../gossip/memberlist/merge_rules.ts";
 import { MAX_INTENTS } from "../../gossip/serf/members.ts";
 import { MemberStatus } from "../../gossip/serf/member.ts";
-import { MAX_OPEN_QUERIES } from "../../gossip/serf/open_queries.ts";
-import { MAX_UNANSWERED } from "../../gossip/serf/queries.ts";
+import { MAX_OPEN_QUERIES, MAX_UNANSWERED } from "../../gossip/serf/queries.ts";
 import type { SerfCore } from "../../gossip/serf/serf_core.ts";
 import type { SimNode, World } from "./world.ts";
 

@@ -1,6 +1,6 @@
 import type { UserEventMessage } from "../../gossip/codec/serf_messages.ts";
 import { equalBytes, hashBytes } from "../../gossip/codec/text.ts";
-import type { EventCache, ReceivedEvent } from "../../gossip/serf/received_event.ts";
+import type { EventCache, ReceivedEvent } from "../../gossip/serf/user_events.ts";
 import { isQueued, messageHash } from "../../gossip/serf/seen.ts";
 
 /** Number of slots of the cache: a power of two, and several times the events in flight in a busy cluster. */

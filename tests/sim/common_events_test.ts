@@ -2,8 +2,7 @@ import assert from "node:assert/strict";
 import { MsgpackReader } from "../../gossip/codec/msgpack_reader.ts";
 import { encodeUserEvent } from "../../gossip/codec/serf_messages.ts";
 import { utf8 } from "../../gossip/codec/text.ts";
-import { receivedEvent } from "../../gossip/serf/received_event.ts";
-import { UserEvents } from "../../gossip/serf/user_events.ts";
+import { receivedEvent, UserEvents } from "../../gossip/serf/user_events.ts";
 import { CommonEvents } from "./common_events.ts";
 
 Deno.test("events from push/pulls and messages share their payload", () => {

@@ -10,8 +10,6 @@ export const TAG = {
   hopPort: "hp",
   /** "1" if the agent reschedules standalone workloads of failed nodes. All agents reschedule replicas of applications. */
   respawn: "respawn",
-  /** "1" if the agent starts scheduled jobs. */
-  schedules: "jobs",
   /** "1" if the agent orders certificates for domains. */
   certificates: "acme",
   /** Id of the node's store of votes on volumes. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../random.ts";
 import { TimerHeap } from "../timers.ts";
-import { AntiEntropy } from "./anti_entropy.ts";
+import { AntiEntropy } from "./exchanges.ts";
 import { PROFILES } from "./config.ts";
 import type { Context } from "./context.ts";
 

@@ -1,12 +1,53 @@
 import assert from "node:assert/strict";
-import { StreamCodec } from "../codec/stream.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { encodeAck } from "../codec/messages.ts";
-import { silentLog } from "../log.ts";
+import { StreamCodec } from "../codec/stream.ts";
 import { seededRandom } from "../random.ts";
 import { Bench } from "../testing.ts";
-import { Driver } from "./driver.ts";
-import { ByteBudget, MAX_SERVED_STREAMS, readMessage } from "./stream_driver.ts";
+import { AwakeClock, ByteBudget, Driver, MAX_SERVED_STREAMS, readMessage, STALL_MS } from "./driver.ts";
 import { type ByteStream, systemClock, type Transport, type TransportHandler } from "./transport.ts";
+
+Deno.test("a clock stands still while the process is stalled", () => {
+  let nowMs = 1_000;
+  let timer = () => {};
+  const clock = new AwakeClock({
+    now: () => nowMs,
+    after: (_delayMs, run) => {
+      timer = run;
+      return () => {};
+    },
+  });
+  const seen: number[] = [];
+  clock.after(200, () => seen.push(clock.now()));
+  nowMs += 200 + STALL_MS;
+  timer();
+  assert.deepEqual(seen, [1_200 + STALL_MS], "a late timer is no stall");
+
+  clock.after(200, () => seen.push(clock.now()));
+  nowMs += 60_000;
+  const resumedMs = 1_200 + STALL_MS + 200;
+  // A packet can be handled before the timer.
+  assert.equal(clock.now(), resumedMs);
+  nowMs += 10;
+  timer();
+  assert.equal(seen[1], resumedMs + 10);
+
+  const cancel = clock.after(200, () => {});
+  cancel();
+  nowMs += 60_000;
+  assert.equal(clock.now(), resumedMs + 60_010, "without a timer, no stall can be noticed");
+});
+
+Deno.test("the clock of a process does not go back when a late timer turns out to be a stall", () => {
+  let nowMs = 0;
+  const clock = new AwakeClock({ now: () => nowMs, after: () => () => {} });
+  clock.after(100, () => {});
+  const seen = [500, 590, 700, 5_000, 5_010].map((atMs) => {
+    nowMs = atMs;
+    return clock.now();
+  });
+  assert.deepEqual(seen, [500, 590, 590, 590, 600]);
+});
 
 const codec = new StreamCodec({ random: seededRandom(1) });
 
