@@ -128,7 +128,8 @@ export class AppChanges {
     );
     checkImages(application, action);
     parseBackup(backup);
-    await checkSecrets(application, { ...this.#options, action, ...options });
+    const { workloadSecrets } = this.#options;
+    await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
     return await this.#change(
       name,
       { action, ...options },

@@ -260,12 +260,13 @@ export class Placer {
     request: VmSpawnRequest,
     { nodes: all, ...options }: RoundOptions & { nodes: readonly PlacementCandidate[] },
   ): Promise<Round> {
-    const { policies } = this.#options;
-    const isAlone = all.length === 1 && all[0].id === this.#options.nodeId;
+    const { nodeId, local, membership, network, random, policies } = this.#options;
+    const isAlone = all.length === 1 && all[0].id === nodeId;
     const candidates = options.to === undefined ? all : all.filter(({ id }) => id === options.to);
     // If this node is the only candidate, it evaluates the policy at admission.
     const judged = isAlone ? { request } : await policies.judge(request, { id: options.id });
-    return new Round(this.#options, judged, { ...options, candidates, isAlone });
+    const context = { nodeId, local, membership, network, random };
+    return new Round(context, judged, { ...options, candidates, isAlone });
   }
 
   /**
