@@ -491,7 +491,7 @@ export interface PayloadLimits {
 }
 
 /** Returns the payload limits that follow from a node's configuration. */
-export function payloadLimits(core: SerfCore): PayloadLimits {
+function payloadLimits(core: SerfCore): PayloadLimits {
   const { config, memberlist } = core;
   const { name: node } = memberlist.config;
   const userEvent = Math.min(config.userEventSizeLimit, USER_EVENT_CEILING_BYTES);

@@ -30,9 +30,9 @@ import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../rpc/clust
 import type { ClusterView } from "../cluster/cluster_view.ts";
 
 /** Timeout of each attestation request, in milliseconds. A retry uses a new nonce. */
-export const ATTEST_WAIT_MS = 3_000;
+const ATTEST_WAIT_MS = 3_000;
 /** Maximum number of requests per attestation, including retries. */
-export const ATTEST_TRIES = 3;
+const ATTEST_TRIES = 3;
 /** Maximum number of concurrent attestations requested by clients. */
 export const MAX_ATTEST_CALLS = 16;
 /**

@@ -31,7 +31,7 @@ export const LOSS_WINDOW_MS = 1_800_000;
 /** Minimum number of probes for a packet loss value. */
 export const MIN_LOSS_SAMPLES = 5;
 /** Minimum number of round-trip times for a jitter value. */
-export const MIN_JITTER_SAMPLES = 3;
+const MIN_JITTER_SAMPLES = 3;
 
 interface Line {
   rttsMs: number[];
@@ -103,7 +103,7 @@ export class LineQuality {
 }
 
 /** Returns the median. For an even number of values, returns the lower of the two middle values. `values` must not be empty. */
-export function lowerMedian(values: readonly number[]): number {
+function lowerMedian(values: readonly number[]): number {
   return values.toSorted((a, b) => a - b)[(values.length - 1) >> 1];
 }
 

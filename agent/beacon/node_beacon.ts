@@ -28,11 +28,11 @@ import {
 export const DEFAULT_BEACON: BeaconConfig = { pricePerGb: 0, reputation: 0.5 };
 
 /** Interval at which this node updates its measurements and its beacon, in milliseconds. */
-export const BEACON_REFRESH_MS = 5_000;
+const BEACON_REFRESH_MS = 5_000;
 /** Interval of spot checks, in milliseconds. Each one verifies the published proof of a random workload on another node. */
 export const SAMPLE_MS = 60_000;
 /** Interval at which the machine's capabilities are detected again, milliseconds. */
-export const DETECT_MS = 600_000;
+const DETECT_MS = 600_000;
 /** Timeout of the first detection of capabilities, in milliseconds. The agent's start waits for this detection. */
 const FIRST_DETECT_MS = 3_000;
 

@@ -218,7 +218,7 @@ export function registrationText(identity: NodeIdentity, info: RegistrationInfo)
 }
 
 /** Timeout of a request to the beacon registry, milliseconds. */
-export const REGISTRY_CALL_MS = 5_000;
+const REGISTRY_CALL_MS = 5_000;
 /** Maximum size of a response of the beacon registry, bytes. */
 export const MAX_REGISTRY_ANSWER_BYTES = 65_536;
 

@@ -41,7 +41,7 @@ export const MAX_EVIDENCE = 200;
 /** Maximum total weight of the observations that other nodes share about one node. */
 export const MAX_HEARSAY = 20;
 /** Maximum weight of one observer's observation of a node. */
-export const HEARSAY_EACH = 4;
+const HEARSAY_EACH = 4;
 /** Half-life of an event's weight, milliseconds. */
 export const HALF_LIFE_MS = 86_400_000;
 /** Maximum number of nodes whose events are stored; the least recently observed node is evicted. */

@@ -6,7 +6,7 @@ import { parseReference, repositoryOf } from "../../runtime/image/mod.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 
-export const IMAGE_PREFIX = "image/";
+const IMAGE_PREFIX = "image/";
 /** Maximum number of records for images that were loaded from archives. Beyond it, the oldest records are evicted. */
 export const MAX_LOADED_IMAGES = 1_000;
 

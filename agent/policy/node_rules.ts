@@ -255,7 +255,7 @@ export function tally(selector: Selector, request: PlacementRequest, nodes: read
 }
 
 /** Compiles a selector to a predicate. */
-export function compileSelector(
+function compileSelector(
   selector: Selector,
   request: PlacementRequest,
 ): (workload: PlacedWorkload) => boolean {

@@ -80,7 +80,7 @@ export interface TagRule {
 export interface Selector {
   /** Pattern for the id or name of the workload. */
   workload?: string;
-  /** Pattern for the image, see `image_pattern.ts`. */
+  /** Pattern for the image, see `imagePattern` in `pattern.ts`. */
   image?: string;
   /** Required labels: for each label key, a pattern for its value. */
   labels?: Readonly<Record<string, string>>;

@@ -318,7 +318,7 @@ function wallMs(
  * Relative tolerance for the CPU time in a proof: the fraction by which it may exceed cores × wall time. It allows for the limited
  * resolution of the clocks.
  */
-export const CPU_TOLERANCE_SHARE = 0.02;
+const CPU_TOLERANCE_SHARE = 0.02;
 /**
  * Absolute tolerance for the CPU time in a proof: how far it may exceed cores × wall time, in microseconds per core. It allows for
  * three effects:

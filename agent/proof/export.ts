@@ -11,7 +11,7 @@ import { MAX_LOG_BYTES } from "./log.ts";
 import { type ProofVerdict, verifyInPortions } from "./verifier.ts";
 
 /** Format name in the first line of an exported proof log. */
-export const EXPORT_FORMAT = "hypercore-proof/1";
+const EXPORT_FORMAT = "hypercore-proof/1";
 /**
  * Maximum size of an exported proof log, bytes. It has room for the longest log, and for a header with the maximum number of key
  * rotations.

@@ -15,7 +15,7 @@ import { entryLine, foldHash, MAX_LINE_BYTES, peekLine, type ProofEntry, signBod
 /** Name of the directory with the proof logs, in the data directory. */
 export const PROOFS_DIR = "proofs";
 /** Retention of a stopped workload's proof log, milliseconds. It is one day, the same as for the workload's tombstone. */
-export const STOPPED_LOG_RETENTION_MS = 24 * 3_600_000;
+const STOPPED_LOG_RETENTION_MS = 24 * 3_600_000;
 /** Maximum total size of the proof logs of stopped workloads, bytes; the oldest are removed first. */
 export const MAX_STOPPED_LOG_BYTES = 256 << 20;
 
@@ -110,7 +110,7 @@ function isId(id: string): boolean {
 }
 
 /** Suffix of the temporary file to which a compacted proof log is written. */
-export const DRAFT_SUFFIX = ".new";
+const DRAFT_SUFFIX = ".new";
 /** Suffix of a proof log that exceeds its limit and is too damaged to be compacted. */
 export const DAMAGED_SUFFIX = ".damaged";
 
@@ -271,7 +271,7 @@ async function readAll(file: Deno.FsFile, length: number): Promise<Uint8Array> {
 /** Maximum size of a proof log, bytes. A larger log is compacted: proofs between the first and the newest ones are removed. */
 export const MAX_LOG_BYTES = 1 << 20;
 /** Maximum total size of the newest proofs that a compaction keeps, bytes. */
-export const KEPT_BYTES = MAX_LOG_BYTES / 2;
+const KEPT_BYTES = MAX_LOG_BYTES / 2;
 
 /**
  * Compacts a proof log: keeps the first proof, and the newest ones up to a total of `keptBytes`. A checkpoint replaces the proofs

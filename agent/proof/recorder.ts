@@ -16,9 +16,9 @@ import { type ProofVerdict, type VerifierOptions, verifyInPortions } from "./ver
 /** Maximum number of workloads whose resource usage is measured concurrently. */
 export const MAX_CONCURRENT_PROOFS = 4;
 /** Maximum number of queued operations per proof log. */
-export const MAX_QUEUED_PER_LOG = 64;
+const MAX_QUEUED_PER_LOG = 64;
 /** Interval at which expired proof logs are removed, milliseconds. */
-export const SWEEP_INTERVAL_MS = 600_000;
+const SWEEP_INTERVAL_MS = 600_000;
 /** Delay before new proofs are published, milliseconds. It batches the proofs of one interval. */
 export const TELL_DELAY_MS = 5_000;
 /** Delay before the stream of workload events is reopened after it has closed, milliseconds. */

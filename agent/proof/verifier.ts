@@ -50,7 +50,7 @@ export interface VerifierOptions {
  * Verifies a proof log line by line: form, hash, signature, signer, hash chain and consistency. Stops at the first invalid
  * line. The caller pushes the lines, so that it can yield to the event loop in between.
  */
-export class LogVerifier {
+class LogVerifier {
   readonly #options: VerifierOptions;
   readonly #keys: readonly Uint8Array[] = [];
   #verdict?: ProofVerdict;

@@ -281,7 +281,7 @@ function writeSource(out: MsgpackWriter, message: Ping): void {
 }
 
 /** Returns undefined if `bytes` is empty, so that it is encoded as nil. Go encodes empty meta data in the same way. */
-export function orNil(bytes: Uint8Array): Uint8Array | undefined {
+function orNil(bytes: Uint8Array): Uint8Array | undefined {
   return bytes.length === 0 ? undefined : bytes;
 }
 

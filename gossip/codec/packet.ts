@@ -152,9 +152,9 @@ function join(messages: readonly Uint8Array[]): Uint8Array {
 }
 
 /** Maximum number of parts of a compound message, which packs several messages into one packet. */
-export const MAX_COMPOUND_PARTS = 255;
+const MAX_COMPOUND_PARTS = 255;
 /** Overhead per part of a compound message (its length field), bytes. */
-export const COMPOUND_PART_OVERHEAD = 2;
+const COMPOUND_PART_OVERHEAD = 2;
 /** Size of a compound message's header (type and number of parts), bytes. */
 export const COMPOUND_HEAD = 2;
 
@@ -180,7 +180,7 @@ export function encodeCompound(parts: readonly Uint8Array[]): Uint8Array {
  * Decodes the compound message that occupies `bytes` from `start` (its type byte) to `end`. Calls `visit` with the offsets of each
  * complete, non-empty part. Returns the number of truncated parts.
  */
-export function decodeCompound(
+function decodeCompound(
   bytes: Uint8Array,
   start: number,
   end: number,

@@ -204,7 +204,7 @@ function frameHead(length: number): Uint8Array {
  * Checks incrementally whether the received part of a plaintext stream contains a complete message. Each check resumes where the
  * previous one stopped, so that the total work is linear for any chunk size.
  */
-export class StreamScan {
+class StreamScan {
   readonly #reader = new MsgpackReader();
   /** Offset of the first byte that has not been checked. */
   #at = 1;
@@ -271,7 +271,7 @@ export class StreamScan {
 }
 
 /** Decodes the header of a user message on a stream. Returns the length of the body. */
-export function decodeUserHeader(reader: MsgpackReader): number {
+function decodeUserHeader(reader: MsgpackReader): number {
   let length = 0;
   for (let entries = reader.map(); entries > 0; entries--) {
     if (reader.string() === "UserMsgLen") length = reader.uint(LIMITS.userStateBytes);

@@ -398,7 +398,7 @@ function withType(type: number, message: Uint8Array): Uint8Array {
  * Checks whether the nodes of a push/pull and the known nodes have compatible protocol versions: all alive nodes must support the
  * current versions of every node. Returns a description of the conflict, or undefined if there is none.
  */
-export function versionConflict(remote: readonly PushPullNode[], local: readonly Node[]): string | undefined {
+function versionConflict(remote: readonly PushPullNode[], local: readonly Node[]): string | undefined {
   const range = { maxPMin: 0, minPMax: 255, maxDMin: 0, minDMax: 255 };
   const widen = (vsn: Uint8Array) => {
     if (vsn.length < 6) return;

@@ -394,7 +394,7 @@ export class MergeRules {
 }
 
 /** Highest incarnation (version of a node's announcements) that the protocol can encode. */
-export const MAX_INCARNATION = 0xffff_ffff;
+const MAX_INCARNATION = 0xffff_ffff;
 /** Incarnation above which only small increases are accepted, so that a forged message cannot exhaust the range. */
 const SCARCE = 0xff00_0000;
 /** Maximum accepted increase of an incarnation above {@linkcode SCARCE}. */
@@ -410,6 +410,6 @@ const OWN_WORD = 0x1_0000;
  * could otherwise use up the range, and the node could no longer refute a suspicion. `known`: last accepted incarnation. `own`:
  * whether the node itself announced the new incarnation.
  */
-export function isPlausible(incarnation: number, options: { known: number; own: boolean }): boolean {
+function isPlausible(incarnation: number, options: { known: number; own: boolean }): boolean {
   return incarnation < SCARCE + (options.own ? OWN_WORD : 0) || incarnation <= options.known + SCARCE_STEP;
 }

@@ -283,7 +283,7 @@ export async function readMessage(
 }
 
 /** Thrown when the incomplete messages of all accepted streams exceed their memory budget. */
-export class BudgetError extends Error {
+class BudgetError extends Error {
   override readonly name = "BudgetError";
 }
 
@@ -317,7 +317,7 @@ export async function writeAll(stream: ByteStream, bytes: Uint8Array): Promise<v
 }
 
 /** Closes `stream` when `signal` aborts or the returned object is disposed of. */
-export function closeOnAbort(stream: ByteStream, signal: AbortSignal): Disposable {
+function closeOnAbort(stream: ByteStream, signal: AbortSignal): Disposable {
   let open = true;
   const close = () => {
     if (!open) return;

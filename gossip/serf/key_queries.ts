@@ -15,7 +15,7 @@ export type KeyOperation = "install-key" | "use-key" | "remove-key" | "list-keys
 /**
  * Name of the tag in which a node announces its public key (base64url), so that others can encrypt a key ring for it.
  */
-export const REJOIN_TAG = "rejoin";
+const REJOIN_TAG = "rejoin";
 /** Maximum version of a key ring. A ring with a higher version is not adopted from a push/pull. */
 const MAX_VERSION = MAX_TIME - 2 ** 20;
 /** Capacity of the token bucket that rate-limits the encryption of key rings for nodes that missed a rotation. */

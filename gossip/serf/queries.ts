@@ -402,7 +402,7 @@ interface Open {
 }
 
 /** This node's queries that still accept responses. */
-export class OpenQueries {
+class OpenQueries {
   readonly #open = new Map<number, Open>();
   readonly #timers: TimerHeap;
 
@@ -465,7 +465,7 @@ export class OpenQueries {
 }
 
 /** Reports whether all filters of a query match this node. An invalid filter matches no node. */
-export function filtersMatch(filters: readonly Uint8Array[], node: { name: string; tags: Tags }): boolean {
+function filtersMatch(filters: readonly Uint8Array[], node: { name: string; tags: Tags }): boolean {
   return filters.every((bytes) => filterMatches(bytes, node));
 }
 
@@ -473,7 +473,7 @@ export function filtersMatch(filters: readonly Uint8Array[], node: { name: strin
  * Validates a query filter before this node sends the query. Returns the reason why the filter is invalid; undefined if it is
  * valid.
  */
-export function filterFault(filter: QueryFilter): string | undefined {
+function filterFault(filter: QueryFilter): string | undefined {
   if (filter.kind === "nodes") return undefined;
   try {
     compileRegExp(filter.expr);

@@ -173,7 +173,7 @@ export interface RejoinerOptions {
  * Rejoins the cluster after a restart. Contacts former members with exponential backoff until one responds, then a few more that
  * are still absent. If all nodes restart at once, separate clusters can form, and these additional contacts merge them.
  */
-export class Rejoiner {
+class Rejoiner {
   readonly #options: RejoinerOptions;
   #former: Address[] = [];
   #tries = 0;

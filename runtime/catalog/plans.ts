@@ -32,7 +32,7 @@ export interface RuntimePlan {
  * Directories from which Kata configurations can be selected. Without this restriction, a workload's options could make the shim
  * read arbitrary files as root.
  */
-export const KATA_CONFIG_DIRS: readonly string[] = [
+const KATA_CONFIG_DIRS: readonly string[] = [
   "/etc/kata-containers",
   "/opt/kata/share/defaults/kata-containers",
   "/usr/share/defaults/kata-containers",
@@ -40,11 +40,11 @@ export const KATA_CONFIG_DIRS: readonly string[] = [
 ];
 
 /** Maximum number of vCPUs of a micro VM, as in the original program in Go. */
-export const MAX_MICRO_VM_VCPUS = 64;
+const MAX_MICRO_VM_VCPUS = 64;
 /** Minimum memory of a micro VM, MiB, as in the original program in Go. */
-export const MIN_MICRO_VM_MIB = 1024;
+const MIN_MICRO_VM_MIB = 1024;
 /** Maximum memory of a micro VM, MiB, as in the original program in Go. */
-export const MAX_MICRO_VM_MIB = 32_768;
+const MAX_MICRO_VM_MIB = 32_768;
 
 /** Runtime of containers that do not select one. */
 export const DEFAULT_RUNTIME = "runc";
@@ -100,7 +100,7 @@ export function checkOptions(selection: RuntimeSelection, known: readonly string
 }
 
 /** Creates the error for an invalid runtime selection. */
-export function invalidRuntime(name: string, reason: string): RuntimeError {
+function invalidRuntime(name: string, reason: string): RuntimeError {
   return new RuntimeError("invalid", `Cannot use runtime "${name.slice(0, 64)}": ${reason}`);
 }
 
@@ -245,7 +245,7 @@ function other(selection: RuntimeSelection): RuntimePlan {
  * gVisor's platforms (mechanisms that intercept system calls) in order of preference. kvm is used only on request, because not
  * every CPU supports it.
  */
-export const GVISOR_PLATFORMS = ["systrap", "ptrace", "kvm"] as const;
+const GVISOR_PLATFORMS = ["systrap", "ptrace", "kvm"] as const;
 
 /** Capabilities of the installed runsc. */
 export interface GvisorHost {

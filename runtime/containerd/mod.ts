@@ -52,7 +52,7 @@ export interface ContainerdInfo {
 export const START_TIMEOUT_MS = 30_000;
 
 /** Oldest supported release of containerd: major and minor version. */
-export const MIN_VERSION = [1, 6] as const;
+const MIN_VERSION = [1, 6] as const;
 
 /** Exponential backoff between restarts of a private containerd, milliseconds. */
 const RESTART_MS = { first: 50, last: 30_000 };

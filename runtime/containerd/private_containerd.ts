@@ -234,7 +234,7 @@ function isAbsent(error: unknown): boolean {
 }
 
 /** Maximum length of a unix socket path on Linux, bytes (`sun_path` without its NUL). */
-export const MAX_SOCKET_PATH_BYTES = 107;
+const MAX_SOCKET_PATH_BYTES = 107;
 
 /** Paths of a private containerd, which the agent runs for itself. */
 export interface ContainerdPaths {

@@ -4,7 +4,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerdClient } from "./client.ts";
 
 /** Default time limit for retries while containerd is unreachable, milliseconds. */
-export const CONTAINERD_ABSENCE_MS = 30_000;
+const CONTAINERD_ABSENCE_MS = 30_000;
 
 /** Exponential backoff between attempts while containerd is unreachable, milliseconds. */
 const RETRY_MS = { first: 20, last: 500 };

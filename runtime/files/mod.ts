@@ -218,7 +218,7 @@ export interface TarPlace {
 }
 
 /** GNU tar in a sandbox: it can access only the files of one container, with at most the privileges of the container's root. */
-export class ConfinedTar implements AsyncDisposable {
+class ConfinedTar implements AsyncDisposable {
   readonly #child: Deno.ChildProcess;
   readonly #scope: AbortScope;
   readonly #errors: Promise<string>;
@@ -286,7 +286,7 @@ export class ConfinedTar implements AsyncDisposable {
 }
 
 /** Throws `precondition` if this machine lacks a program that {@linkcode ConfinedTar} needs. */
-export async function requireTar(): Promise<void> {
+async function requireTar(): Promise<void> {
   for (const name of ["tar", "setpriv"]) {
     await Deno.stat(`/usr/bin/${name}`).catch((error) => {
       throw new RuntimeError("precondition", `Cannot copy files: the node has no /usr/bin/${name}`, {

@@ -366,7 +366,7 @@ const FLUSH_BYTES = 8 << 20;
  * Flushes a file's data to the disk in the background, while more data arrives. Otherwise containerd would flush all data when it
  * commits the blob, which would delay the pull. Disposal waits for a pending flush and closes the file.
  */
-export class BackgroundFlush implements AsyncDisposable {
+class BackgroundFlush implements AsyncDisposable {
   readonly #file: Deno.FsFile;
   #bytes = 0;
   #flushing?: Promise<void>;

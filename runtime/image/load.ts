@@ -299,7 +299,7 @@ export interface ArchivedName {
 }
 
 /** Returns the image name in an entry of an OCI layout's `index.json`; undefined if the entry has none. */
-export function archivedName({ annotations = {} }: Descriptor): ArchivedName | undefined {
+function archivedName({ annotations = {} }: Descriptor): ArchivedName | undefined {
   const reference = annotations["io.containerd.image.name"];
   if (reference) return { references: [reference] };
   const name = annotations["org.opencontainers.image.ref.name"];

@@ -26,7 +26,7 @@ import { type SelectedImage, selectImage } from "./select.ts";
 import { labelLayer, unpackLayer } from "./unpack.ts";
 
 /** Maximum number of concurrent downloads per pull. */
-export const MAX_PARALLEL_DOWNLOADS = 4;
+const MAX_PARALLEL_DOWNLOADS = 4;
 
 /** Shared dependencies of all pulls of a store. */
 export interface PullContext {
@@ -220,7 +220,7 @@ export interface ImageSourceOptions {
 }
 
 /** Reads the content of an image during a pull, from other nodes if they have it, otherwise from its registry. */
-export class ImageSource {
+class ImageSource {
   readonly #options: ImageSourceOptions;
   readonly #image: { reference: Reference; signal: AbortSignal };
   /** Digests of the blobs that were read at least partially from another node. */

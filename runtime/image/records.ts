@@ -179,7 +179,7 @@ export async function recordsOfVersion(
  * a later one has `replaced`. Loaded images and those of other containerd clients have no such label, because no registry may have
  * them.
  */
-export const ORIGIN_LABEL = "hypercore.engine/origin";
+const ORIGIN_LABEL = "hypercore.engine/origin";
 /** Minimum time since the last use of an image before it is deleted, milliseconds. */
 export const KEPT_IMAGE_MS = 2 * 3_600_000;
 

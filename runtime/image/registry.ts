@@ -31,7 +31,7 @@ import {
 } from "./retry.ts";
 
 /** Default stall timeout: time without received data after which a connection counts as lost, milliseconds. */
-export const STALL_TIMEOUT_MS = 30_000;
+const STALL_TIMEOUT_MS = 30_000;
 const MAX_REDIRECTS = 5;
 /** Maximum size of a token response, bytes. */
 const MAX_TOKEN_BYTES = 1 << 20;
@@ -434,7 +434,7 @@ export class Exchange extends StallGuard {
 }
 
 /** Returns the query string for the next page from a `Link` header (RFC 8288); undefined on the last page. */
-export function nextPageOf(link: string | null): string | undefined {
+function nextPageOf(link: string | null): string | undefined {
   const url = /<([^>]*)>\s*;\s*rel="?next"?/.exec(link ?? "")?.[1];
   return url === undefined ? undefined : URL.parse(url, "http://registry")?.search;
 }
@@ -456,7 +456,7 @@ export function startOf(response: Response, wanted: number, what: string): numbe
  * Returns a retryable error if a response's status denotes an overload or an outage, also the statuses above 511 of content delivery
  * networks. `server` names the sender in the error.
  */
-export function temporaryFailure({ status, headers }: Response, server: string): TransientError | undefined {
+function temporaryFailure({ status, headers }: Response, server: string): TransientError | undefined {
   if (status < 500 && status !== 408 && status !== 429) return undefined;
   const afterMs = parseRetryAfter(headers.get("retry-after"), Date.now());
   const hint = status === 429 ? " (too many requests; a login can raise the limit)" : "";

@@ -190,7 +190,7 @@ export type SignatureSource = Pick<RegistryClient, "manifest" | "referrers" | "b
  *
  * Throws `unavailable` if the registry does not respond.
  */
-export async function* findSignatures(
+async function* findSignatures(
   source: SignatureSource,
   image: SignedImage,
   signal?: AbortSignal,

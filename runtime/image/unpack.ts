@@ -183,7 +183,7 @@ export async function layerDirectory(mounts: readonly Mount[]): Promise<string |
 }
 
 /** Syncs a layer's files and its place among the snapshots to the disk. containerd syncs only its own records. */
-export async function syncLayer(dir: string, signal?: AbortSignal): Promise<void> {
+async function syncLayer(dir: string, signal?: AbortSignal): Promise<void> {
   await syncTree(dir, signal);
   await syncLayerName(dir);
 }
@@ -199,7 +199,7 @@ export async function fingerprintOf(dir: string, signal?: AbortSignal): Promise<
 }
 
 /** Replaces the files of a damaged layer with those of an intact copy. Processes keep the files that they have open. */
-export async function restoreLayer(
+async function restoreLayer(
   dir: string,
   { from, signal }: { from: string; signal?: AbortSignal },
 ): Promise<void> {

@@ -124,13 +124,13 @@ export class ClientSessions implements Disposable {
 }
 
 /** Timeout for a client to attach to a new container, milliseconds. Afterwards, the output goes to the log only. */
-export const ATTACH_MS = 30_000;
+const ATTACH_MS = 30_000;
 
 /**
  * Session of one client with a container's init process. The output goes to the client and to the log. Disposal detaches the
  * client: the process keeps running, its stdin is closed, and the rest of its output goes to the log only.
  */
-export class ClientSession extends PipedProcess {
+class ClientSession extends PipedProcess {
   readonly #log: Log;
   #file: Deno.FsFile | undefined;
   #hasClient = false;

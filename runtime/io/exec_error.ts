@@ -1,7 +1,7 @@
 import { RuntimeError } from "../lib/errors.ts";
 
 /** Exit code for a command that exists but cannot be run, as in shells and Docker. */
-export const EXIT_NOT_EXECUTABLE = 126;
+const EXIT_NOT_EXECUTABLE = 126;
 
 /** Exit code for a missing command, as in shells and Docker. */
 export const EXIT_NOT_FOUND = 127;

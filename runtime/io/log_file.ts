@@ -247,7 +247,7 @@ export class FileLogStorage implements LogStorage {
  * Frees the disk space of a range of a file with `fallocate(1)` from util-linux, which every Debian system
  * has. Throws RuntimeError `precondition` if the file system does not support it.
  */
-export async function punchHole(path: string, from: number, to: number): Promise<void> {
+async function punchHole(path: string, from: number, to: number): Promise<void> {
   if (to <= from) return;
   const args = ["--punch-hole", "--offset", String(from), "--length", String(to - from), "--", path];
   let output: Deno.CommandOutput;
@@ -404,7 +404,7 @@ export interface Subscription extends Disposable {
  * Notifies readers when a file changes. All readers share one inotify watch, which exists only while the file has readers. Falls
  * back to polling if inotify is unavailable, for example because the user's inotify limit is reached.
  */
-export class FileChanges {
+class FileChanges {
   readonly #path: string;
   readonly #waiters = new Set<() => void>();
   #subscribers = 0;

@@ -7,7 +7,7 @@ import type { LogFile, LogMark } from "./log_file.ts";
 export const READ_BUFFER_BYTES = 128 << 10;
 
 /** Idle timeout for draining a log whose writer has ended, in milliseconds. */
-export const QUIET_MS = 150;
+const QUIET_MS = 150;
 
 const NEWLINE = 10;
 
@@ -41,7 +41,7 @@ export interface ReadLogOptions {
  * {@linkcode READ_BUFFER_BYTES}, it is the last line of the log, or `partialLines` is set. Reads with backpressure and a single
  * buffer. Yields no byte twice, even if the log is trimmed in the meantime. Throws RuntimeError.
  */
-export async function* readLogParts(log: LogFile, options: ReadLogOptions = {}): AsyncGenerator<LogPart> {
+async function* readLogParts(log: LogFile, options: ReadLogOptions = {}): AsyncGenerator<LogPart> {
   const { follow = false, signal } = options;
   const wakeUp = firstOf(signal, options.writerEnded);
   using changes = follow ? log.changes.subscribe() : undefined;
@@ -110,7 +110,7 @@ export async function* readLog(
  * Returns the offset at which the line that contains `offset` starts. If the start of the line was trimmed, returns the log's base
  * offset.
  */
-export async function lineStartAt(log: LogFile, offset: number): Promise<number> {
+async function lineStartAt(log: LogFile, offset: number): Promise<number> {
   if (offset <= log.base) return log.base;
   using file = await openForReading(log.path);
   await file.seek(offset - 1, Deno.SeekMode.Start);

@@ -7,7 +7,7 @@ import { pause } from "./task_process.ts";
  * Interval for checking the sizes of all logs, milliseconds. A check takes one stat per log, whereas inotify
  * would wake the agent for every line. A log may exceed its limit by the data written during the interval.
  */
-export const ROTATION_INTERVAL_MS = 2_000;
+const ROTATION_INTERVAL_MS = 2_000;
 /** The interval shortly after a log was trimmed, milliseconds. A program can write gigabytes in the usual one. */
 const FLOOD_INTERVAL_MS = 100;
 

@@ -4,16 +4,16 @@ import { CONTAINER_INTERFACE, newVethName } from "./interface_names.ts";
 import type { Subnet } from "./subnet.ts";
 
 /** Version of the CNI specification; the newest that all plugins of Debian 12 support. */
-export const CNI_VERSION = "1.0.0";
+const CNI_VERSION = "1.0.0";
 
 /** Timeout of a CNI plugin, in milliseconds. It is long because host-local and iptables wait for locks. */
-export const CNI_PLUGIN_TIMEOUT_MS = 60_000;
+const CNI_PLUGIN_TIMEOUT_MS = 60_000;
 
 /**
  * Grace period for a CNI plugin to finish after its call was canceled, in milliseconds. After that, the plugin is killed. An
  * immediate kill would leave child processes running, which could create network objects after the operation DEL has cleaned up.
  */
-export const CNI_CANCELED_MS = 5_000;
+const CNI_CANCELED_MS = 5_000;
 
 /** Operation of a plugin (CNI specification 1.0.0, section 2). */
 export type CniVerb = "ADD" | "DEL" | "CHECK";

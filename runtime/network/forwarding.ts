@@ -98,7 +98,7 @@ export class Forwarding {
  * Finds the connections in a conntrack listing that are not masqueraded. Returns filters for `conntrack -D`, one per address and
  * protocol. Skips established TCP connections: without masquerading, these can only be connections to the host.
  */
-export function unmaskedFlows(listing: string): Set<string> {
+function unmaskedFlows(listing: string): Set<string> {
   const flows = new Set<string>();
   for (const [line, protocol, source, target] of listing.matchAll(FLOW)) {
     if (source !== target || (protocol === "tcp" && !line.includes(" SYN_SENT "))) continue;

@@ -461,7 +461,7 @@ export class ContainerNetworks implements Network {
 }
 
 /** Reports whether a container id can be a file name, a namespace name and a CNI container id (specification 1.0.0, section 2). */
-export function isValidId(id: string): boolean {
+function isValidId(id: string): boolean {
   return /^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/.test(id);
 }
 

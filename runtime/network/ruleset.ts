@@ -40,7 +40,7 @@ export const NO_ACCESS: HostAccess = { openPorts: [], closedPorts: [] };
  * credentials. Port 53 stays open, because some providers serve DNS at these addresses. IPv6 addresses (fd00:ec2::254,
  * fd20:ce::254) need no entry, because containers have no IPv6.
  */
-export const METADATA_NETWORKS: readonly string[] = [
+const METADATA_NETWORKS: readonly string[] = [
   // AWS, Google, Azure, Oracle, OpenStack, DigitalOcean, Hetzner (169.254.169.254), ECS (169.254.170.2), Tencent.
   "169.254.0.0/16",
   // Azure's wire server: https://learn.microsoft.com/azure/virtual-network/what-is-ip-address-168-63-129-16
@@ -289,7 +289,7 @@ export function parseListing(text: string): Listing {
  * Names of the nft verdict maps that assign a chain of rules to a container's address: `egress` for packets from the container,
  * `ingress` for packets to it.
  */
-export const RULE_MAPS = ["egress", "ingress"] as const;
+const RULE_MAPS = ["egress", "ingress"] as const;
 
 /** A chain with the rules of one container. */
 interface ContainerChain {
@@ -317,14 +317,14 @@ export function containerChains(address: string, rules: NetworkRules | undefined
 }
 
 /** Returns the definitions of the chains of all containers, as a part of the nft table. */
-export function chainBlocks(containers: readonly { address: string; rules?: NetworkRules }[]): string {
+function chainBlocks(containers: readonly { address: string; rules?: NetworkRules }[]): string {
   return containers.flatMap(({ address, rules }) => containerChains(address, rules)).map(({ name, rules }) =>
     `  chain ${name} {\n${rules.map((rule) => `    ${rule}\n`).join("")}  }\n`
   ).join("");
 }
 
 /** Returns the elements of the verdict map `map`, which assign each container's address to its chain. */
-export function mapElements(
+function mapElements(
   map: ContainerChain["map"],
   containers: readonly { address: string; rules?: NetworkRules }[],
 ): string[] {
@@ -336,7 +336,7 @@ export function mapElements(
 }
 
 /** Returns nft commands that remove the chains for a container's address. Idempotent. */
-export function removeChains(table: string, address: string): string[] {
+function removeChains(table: string, address: string): string[] {
   return RULE_MAPS.flatMap((map) => {
     const name = chainName(map, address);
     const element = `element ${table} ${map} { ${address} : goto ${name} }`;
@@ -352,7 +352,7 @@ export function removeChains(table: string, address: string): string[] {
 }
 
 /** Returns nft commands that create the chains of a container, which must have none yet. */
-export function addChains(table: string, container: { address: string; rules?: NetworkRules }): string[] {
+function addChains(table: string, container: { address: string; rules?: NetworkRules }): string[] {
   return containerChains(container.address, container.rules).flatMap(({ map, name, rules }) => [
     `add chain ${table} ${name}`,
     ...rules.map((rule) => `add rule ${table} ${name} ${rule}`),

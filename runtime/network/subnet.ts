@@ -4,10 +4,10 @@ import { RuntimeError } from "../lib/errors.ts";
  * Maximum prefix length of the containers' subnet. It leaves 13 addresses for containers, besides the network, gateway and
  * broadcast address.
  */
-export const MAX_SUBNET_PREFIX = 28;
+const MAX_SUBNET_PREFIX = 28;
 
 /** Minimum prefix length of the containers' subnet. It limits the size of the subnet. */
-export const MIN_SUBNET_PREFIX = 8;
+const MIN_SUBNET_PREFIX = 8;
 
 /** The IPv4 network of a node's containers. */
 export interface Subnet {

@@ -516,7 +516,7 @@ export class MemoryFiles implements FileAccess {
 }
 
 /** The log of a container of `MemoryEngine`. Each part is a line. */
-export class MemoryLog {
+class MemoryLog {
   readonly #lines: (LogPart & { writtenMs: number })[] = [];
 
   /** Number of lines. */
@@ -543,7 +543,7 @@ export class MemoryLog {
 const MEMORY_BYTES = 1 << 20;
 
 /** Returns the metrics of a task that uses half of a CPU and writes one byte per millisecond, after it has waited for its start. */
-export function memoryMetrics(
+function memoryMetrics(
   { pid, exitCode, exitedAtMs }: ContainerInfo,
   times: { startedAtMs: number; waitedMs?: number; nowMs: number },
 ): ContainerMetrics {
@@ -584,7 +584,7 @@ export function withoutShell(others: ExecHandler = SUCCESS): ExecHandler {
 }
 
 /** Creates a session of a {@linkcode MemoryEngine} from predefined output and exit code. */
-export function memorySession(options: {
+function memorySession(options: {
   pid: number;
   tty: boolean;
   stdin: boolean;
@@ -617,7 +617,7 @@ export function memorySession(options: {
 }
 
 /** Creates the session of a process that has printed `output` and ended. */
-export function memoryProcess(
+function memoryProcess(
   { output, exitCode }: { output: string; exitCode: number },
   { pid, tty = false, stdin = false }: Pick<ExecOptions, "tty" | "stdin"> & { pid: number },
 ): ProcessSession {

@@ -147,7 +147,7 @@ export interface AllowedSource {
  * Finds the allowed folder that contains a path, by its text alone. That is safe only if no symbolic link is followed in either: a
  * workload can replace any directory below an allowed folder, even another allowed one. Throws `precondition`.
  */
-export function allowedSource(source: string, allowed: readonly string[]): AllowedSource {
+function allowedSource(source: string, allowed: readonly string[]): AllowedSource {
   if (allowed.length === 0) throw mountRefusal(source, "this node allows none (agent --allow-mount)");
   const path = posix.resolve("/", source);
   const [folder] = allowed.map((each) => posix.resolve("/", each))
@@ -174,7 +174,7 @@ export async function checkSource(source: string, allowed: readonly string[]): P
   return path;
 }
 
-export function mountRefusal(source: string, reason: string, cause?: unknown): RuntimeError {
+function mountRefusal(source: string, reason: string, cause?: unknown): RuntimeError {
   const message = `Cannot mount directory "${source.slice(0, 256)}": ${reason}`;
   return new RuntimeError("precondition", message, { cause });
 }

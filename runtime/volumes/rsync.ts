@@ -176,7 +176,7 @@ const NEVER = "@0.123456789";
  * - `special` for each FIFO, socket and device;
  * - at the end `complete`, or `incomplete` if some directories could not be read.
  */
-export async function* listChanges(
+async function* listChanges(
   path: string,
   { sinceMs, signal }: { sinceMs: number; signal: AbortSignal },
 ): AsyncGenerator<Uint8Array> {
