@@ -7,7 +7,7 @@ import { InputQueue, MAX_QUEUED_INPUTS } from "./commands/workloads/input_queue.
 import { LineSplitter, MAX_LINE_LENGTH } from "./commands/workloads/log_printer.ts";
 import { spawnRequest } from "./commands/workloads/spawn_options.ts";
 import { MAX_LAYERS_SHOWN, progressLines } from "./output/progress.ts";
-import { formatAge, formatBytes, formatTable } from "./output/table.ts";
+import { formatAge, formatBytes, formatTable } from "./output/mod.ts";
 import { runCli } from "./testing/run_cli.ts";
 
 Deno.test("hac.toml of the original becomes a request for its VM shim; flags override it", () => {

@@ -5,7 +5,7 @@ import type {
   NodeView,
   WorkloadView,
 } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
-import { FigureStore } from "./figures.ts";
+import { FigureStore } from "./metrics.ts";
 
 /** Maximum number of events that the timeline keeps. */
 export const MAX_EVENTS = 1_000;

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { DashboardUpdateSchema } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { Cluster, runTimeMs } from "./cluster.ts";
-import { FigureStore } from "./figures.ts";
+import { FigureStore } from "./metrics.ts";
 
 const figures = (nodeId: string) => ({
   nodeId,

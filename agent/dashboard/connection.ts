@@ -1,6 +1,6 @@
 import { api, isLoggedOut } from "./api.ts";
 import { Cluster } from "./cluster.ts";
-import { FigureStore } from "./figures.ts";
+import { FigureStore } from "./metrics.ts";
 
 const FIRST_PAUSE_MS = 500;
 const MAX_PAUSE_MS = 4_000;

@@ -1,5 +1,5 @@
 import { render } from "preact";
-import { App } from "./app.tsx";
+import { App } from "./mod.tsx";
 import { Connection } from "./connection.ts";
 import { logInByLink } from "./session.ts";
 

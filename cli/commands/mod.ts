@@ -1,6 +1,6 @@
 import { Argument, Command, Option } from "@commander-js/extra-typings";
 import { addAccessCommands } from "./access/mod.ts";
-import { addAgentOptions } from "./agent/options.ts";
+import { addAgentOptions } from "./agent/mod.ts";
 import { addAppCommands } from "./apps/mod.ts";
 import { addClusterCommands } from "./cluster/mod.ts";
 import { addContextCommands } from "./contexts/mod.ts";

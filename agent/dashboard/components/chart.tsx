@@ -1,5 +1,5 @@
 import { useState } from "preact/hooks";
-import { MINUTES } from "../figures.ts";
+import { MINUTES } from "../metrics.ts";
 import { memo } from "./memo.ts";
 
 const WIDTH = 240;

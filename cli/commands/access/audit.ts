@@ -4,7 +4,7 @@ import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/printable.ts";
-import { formatTable } from "../../output/table.ts";
+import { formatTable } from "../../output/mod.ts";
 
 /**
  * Runs `hypercore audit`. Prints the audit log of all nodes, or of one node with `--node`. With `--json`, prints one object per

@@ -4,7 +4,7 @@ import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/printable.ts";
-import { formatAge, formatTable } from "../../output/table.ts";
+import { formatAge, formatTable } from "../../output/mod.ts";
 
 /** Runs `hypercore certificates`. Prints the domains of workloads and the state of their certificates. */
 export async function certificates(options: ClientOptions & { json?: true }, io: Io): Promise<number> {

@@ -1,6 +1,6 @@
 import type { AgentConfig } from "../../../agent/config.ts";
 import { agentConfig } from "./config.ts";
-import type { AgentOptions } from "./options.ts";
+import type { AgentOptions } from "./mod.ts";
 import { disableCoreDumps } from "./core_dumps.ts";
 import { exitCode } from "../../exit.ts";
 import { SHUTDOWN_TIMEOUT_SECONDS } from "../install/layout.ts";

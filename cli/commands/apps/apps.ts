@@ -10,7 +10,7 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/printable.ts";
 import { changesJson } from "./plan_text.ts";
-import { formatAge, formatTable } from "../../output/table.ts";
+import { formatAge, formatTable } from "../../output/mod.ts";
 
 /** Runs `hypercore apps [APP]`. Prints all applications, or the services and revisions of one. */
 export async function apps(

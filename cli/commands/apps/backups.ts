@@ -6,7 +6,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/printable.ts";
-import { formatAge, formatTable } from "../../output/table.ts";
+import { formatAge, formatTable } from "../../output/mod.ts";
 
 type Options = ClientOptions & { json?: true };
 

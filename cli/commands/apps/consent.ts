@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
-import { findApplication } from "../../client/applications.ts";
+import { findApplication } from "../../client/names.ts";
 import type { ComposeApplication, Reach } from "../../compose/types.ts";
 import { CommandError, UsageError } from "../../exit.ts";
 import { readLine } from "../../input.ts";

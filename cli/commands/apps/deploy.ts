@@ -53,7 +53,7 @@ export async function deploy(options: DeployOptions, io: Io): Promise<number> {
   }
   if (!isDryRun && builds.length + seeds.length > 0) {
     using interrupt = untilInterrupted(io);
-    const { prepare } = await import("./prepare_deployment.ts");
+    const { prepare } = await import("./prepare.ts");
     await prepare({ seeds, builds }, { api, action, application, interrupt, io });
   }
   const code = await followRollout({

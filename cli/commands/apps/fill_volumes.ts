@@ -8,7 +8,7 @@ import type { Application } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
 import { importVolume } from "../volumes/archive.ts";
 import type { VolumeSeed } from "../../compose/types.ts";
-import { pack } from "../../copy/local_tar.ts";
+import { pack } from "../../local_tar.ts";
 import type { Io } from "../../io.ts";
 import type { Interrupt } from "../../interrupt.ts";
 import { printable } from "../../output/printable.ts";

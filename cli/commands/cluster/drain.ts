@@ -3,7 +3,7 @@ import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mo
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatBytes } from "../../output/table.ts";
+import { formatBytes } from "../../output/mod.ts";
 import { requireId } from "../../workload_id.ts";
 import { WorkloadNames } from "../../client/workload_names.ts";
 

@@ -3,7 +3,7 @@ import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatBytes, formatFacts } from "../../output/table.ts";
+import { formatBytes, formatFacts } from "../../output/mod.ts";
 
 /** Runs `hypercore info`. Prints the state of the agent and its cluster. */
 export async function info(options: ClientOptions & { json?: true }, io: Io): Promise<number> {

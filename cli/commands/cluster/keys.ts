@@ -4,7 +4,7 @@ import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatTable } from "../../output/table.ts";
+import { formatTable } from "../../output/mod.ts";
 
 /** Size of a generated gossip key, bytes. */
 const KEY_BYTES = 32;

@@ -4,7 +4,7 @@ import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { memberJson } from "../../output/json.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatTable, terminalWidth } from "../../output/table.ts";
+import { formatTable, terminalWidth } from "../../output/mod.ts";
 
 const STATUSES: readonly string[] = ["alive", "leaving", "left", "failed"];
 

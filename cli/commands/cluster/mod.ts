@@ -39,13 +39,13 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
     .argument("<addresses...>", "host[:port] of members")
     .addOption(jsonOption())
     .action(async (addresses, options) => {
-      const { join } = await import("./join_leave.ts");
+      const { join } = await import("./join.ts");
       finish(await join(addresses, options, io));
     });
   clientCommand(program, "leave").description("leave the cluster and stop the agent; containers keep running")
     .addOption(jsonOption())
     .action(async (options) => {
-      const { leave } = await import("./join_leave.ts");
+      const { leave } = await import("./join.ts");
       finish(await leave(options, io));
     });
   clientCommand(program, "force-leave").description("remove a failed member")
@@ -53,7 +53,7 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
     .option("--prune", "remove it permanently")
     .addOption(jsonOption())
     .action(async (node, options) => {
-      const { forceLeave } = await import("./join_leave.ts");
+      const { forceLeave } = await import("./join.ts");
       finish(await forceLeave(node, options, io));
     });
   clientCommand(program, "info").description("print the state of the agent and its cluster")
@@ -154,7 +154,7 @@ function addMessageCommands(program: Command, io: Io, finish: Finish): void {
     .option("--no-coalesce", "deliver it separately from other events with this name")
     .addOption(jsonOption())
     .action(async (name, payload, options) => {
-      const { event } = await import("./gossip_messages.ts");
+      const { event } = await import("./gossip.ts");
       finish(await event({ name, payload }, options, io));
     });
   clientCommand(program, "query").description("send a query to the members and print the responses")
@@ -175,7 +175,7 @@ function addMessageCommands(program: Command, io: Io, finish: Finish): void {
     )
     .addOption(jsonOption())
     .action(async (name, payload, options) => {
-      const { query } = await import("./gossip_messages.ts");
+      const { query } = await import("./gossip.ts");
       finish(await query({ name, payload }, options, io));
     });
   clientCommand(program, "events").description("follow the events of the cluster")

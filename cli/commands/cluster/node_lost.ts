@@ -6,7 +6,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/printable.ts";
-import { formatAge } from "../../output/table.ts";
+import { formatAge } from "../../output/mod.ts";
 
 /** Maximum length of a printed line. */
 const MAX_LINE_LENGTH = 2_000;

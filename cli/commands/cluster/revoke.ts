@@ -4,7 +4,7 @@ import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/printable.ts";
-import { formatTable } from "../../output/table.ts";
+import { formatTable } from "../../output/mod.ts";
 
 /** Length after which a line is truncated. A subject and its remedy can both contain a long name. */
 const MAX_LINE = 600;

@@ -11,7 +11,7 @@ import {
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { DEFAULT_API } from "../../options/mod.ts";
-import { formatTable } from "../../output/table.ts";
+import { formatTable } from "../../output/mod.ts";
 
 /** Runs `hypercore context add NAME`. Replaces an existing context with the same name. */
 export async function contextAdd(name: string, given: Partial<Context>, io: Io): Promise<number> {

@@ -7,7 +7,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { parseImageRef } from "../../parse/values.ts";
 import { ProgressView } from "../../output/progress.ts";
 import { LOAD_CHUNK_BYTES, pushImage, sendImages } from "./send_images.ts";
-import { formatAge, formatBytes, formatTable, terminalWidth } from "../../output/table.ts";
+import { formatAge, formatBytes, formatTable, terminalWidth } from "../../output/mod.ts";
 import { type Image, ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 
 type ImageOptions = ClientOptions & { json?: true };

@@ -5,7 +5,7 @@ import { savedImage } from "./saved_image.ts";
 import type { Interrupt } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { ProgressView } from "../../output/progress.ts";
-import { formatBytes } from "../../output/table.ts";
+import { formatBytes } from "../../output/mod.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
 export const LOAD_CHUNK_BYTES = 1 << 20;

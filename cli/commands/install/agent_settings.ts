@@ -5,7 +5,7 @@ import {
   DEFAULT_CONTAINERD_NS,
   DEFAULT_STATE_DIR,
   DEFAULT_SUBNET,
-} from "../agent/options.ts";
+} from "../agent/mod.ts";
 import { CommandError } from "../../exit.ts";
 import { DEFAULT_DATA_DIR } from "../../options/mod.ts";
 import { parseHostPort } from "../../parse/host_port.ts";

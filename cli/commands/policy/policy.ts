@@ -1,19 +1,13 @@
 import { PolicyParser } from "../../../agent/policy/parse.ts";
 import { PolicyError, problemText } from "../../../agent/policy/policy.ts";
-import {
-  type ExplainResponse,
-  type NetworkGrant,
-  type NodeVerdict,
-  PolicyService,
-  type PolicyViolation,
-} from "../../../proto/gen/hypercore/v1/policy_pb.ts";
+import { type ExplainResponse, type NetworkGrant, type NodeVerdict, PolicyService, type PolicyViolation } from "../../../proto/gen/hypercore/v1/policy_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { formatTable } from "../../output/mod.ts";
 import { printable } from "../../output/printable.ts";
-import { formatTable } from "../../output/table.ts";
 import type { PortTarget } from "../../parse/values.ts";
 import { spawnRequest } from "../workloads/spawn_options.ts";
 import { readPolicy } from "./policy_file.ts";

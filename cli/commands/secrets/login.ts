@@ -4,7 +4,7 @@ import { exitCode, UsageError } from "../../exit.ts";
 import { readAll, readHidden, readLine } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatAge, formatTable } from "../../output/table.ts";
+import { formatAge, formatTable } from "../../output/mod.ts";
 
 /** Maximum size of a password from standard input, bytes. */
 const MAX_PASSWORD_BYTES = 16_384;

@@ -6,7 +6,7 @@ import { readAll, readHidden } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/printable.ts";
-import { formatAge, formatTable } from "../../output/table.ts";
+import { formatAge, formatTable } from "../../output/mod.ts";
 
 /** Matches a single line of text that ends with a line feed, as printed by `echo`. */
 const LINE = /^[^\p{Cc}\ufffd]+\r?\n$/u;

@@ -4,7 +4,7 @@ import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/printable.ts";
-import { formatTable } from "../../output/table.ts";
+import { formatTable } from "../../output/mod.ts";
 
 const HEADER = [
   "NAME",

@@ -4,7 +4,7 @@ import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/printable.ts";
-import { formatAge, formatTable, terminalWidth } from "../../output/table.ts";
+import { formatAge, formatTable, terminalWidth } from "../../output/mod.ts";
 
 /** Runs `hypercore volume list`. Prints the volumes of all nodes. */
 export async function volumeList(options: ClientOptions & { json?: true }, io: Io): Promise<number> {

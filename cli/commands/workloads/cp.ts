@@ -2,7 +2,7 @@ import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
 import { parseServiceName } from "../../../agent/spec/replica_name.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { fileProblem } from "../../compose/local_files.ts";
-import { extract, pack } from "../../copy/local_tar.ts";
+import { extract, pack } from "../../local_tar.ts";
 import { localTarget, makeWritable, placeFiles } from "../../copy/place_files.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";

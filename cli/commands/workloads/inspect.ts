@@ -6,7 +6,7 @@ import type { Io } from "../../io.ts";
 import { type WorkloadJson, workloadJson } from "../../output/json.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/printable.ts";
-import { formatAge, formatFacts } from "../../output/table.ts";
+import { formatAge, formatFacts } from "../../output/mod.ts";
 import { portsText, restartsText, statusText } from "./workload_text.ts";
 import { requireId } from "../../workload_id.ts";
 

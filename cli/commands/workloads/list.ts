@@ -4,7 +4,7 @@ import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type WorkloadJson, workloadsJson } from "../../output/json.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatAge, formatTable, terminalWidth } from "../../output/table.ts";
+import { formatAge, formatTable, terminalWidth } from "../../output/mod.ts";
 import { portsText, restartsText, statusText } from "./workload_text.ts";
 
 /** Runs `hypercore list`. Prints the workloads of all nodes. */

@@ -1,7 +1,7 @@
 import { setTimeout as delay } from "node:timers/promises";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
-import { expandNames } from "../../client/applications.ts";
+import { expandNames } from "../../client/names.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";

@@ -3,7 +3,7 @@ import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { MAX_GRACE_MS } from "../../../agent/spec/limits.ts";
 import { parseServiceName } from "../../../agent/spec/replica_name.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
-import { findApplication } from "../../client/applications.ts";
+import { findApplication } from "../../client/names.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";

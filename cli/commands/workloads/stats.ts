@@ -5,13 +5,13 @@ import {
   type WorkloadStats,
 } from "../../../proto/gen/hypercore/v1/stats_pb.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
-import { expandNames } from "../../client/applications.ts";
+import { expandNames } from "../../client/names.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/printable.ts";
-import { formatBytes, formatTable, terminalWidth } from "../../output/table.ts";
+import { formatBytes, formatTable, terminalWidth } from "../../output/mod.ts";
 
 /** Sampling interval for CPU usage, in milliseconds. */
 const INTERVAL_MS = 1_000;
