@@ -1,3 +1,3 @@
-import { main } from "./cli/process.ts";
+import { main } from "./cli/mod.ts";
 
 Deno.exit(await main());

@@ -8,7 +8,7 @@ import { runCompiled } from "../runtime/deno/compiled_program.ts";
 // `cluster` is an alias of `agent`.
 const name = ["agent", "cluster"].includes(Deno.args[0]) ? "agent" : "commands";
 const file = (extension: string) => new URL(`./${name}.${extension}`, import.meta.url);
-const { exports, storeCode } = runCompiled<typeof import("./process.ts")>(file("js"), file("code"));
+const { exports, storeCode } = runCompiled<typeof import("./mod.ts")>(file("js"), file("code"));
 const code = await exports.main({ onReady: storeCode });
 if (name === "commands") await storeCode?.();
 Deno.exit(code);

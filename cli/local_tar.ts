@@ -1,4 +1,4 @@
-import { printable } from "./output/printable.ts";
+import { printable } from "./output/mod.ts";
 
 /** Command prefix that removes CAP_MKNOD, so that tar cannot create device nodes from a workload's archive. */
 const WITHOUT_DEVICES = ["setpriv", "--bounding-set=-mknod"];

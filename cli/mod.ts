@@ -1,8 +1,10 @@
 import { type Command, CommanderError, type CommandUnknownOpts } from "@commander-js/extra-typings";
-import { checkCode, CommandError, exitCode } from "./exit.ts";
-import type { Io } from "./io.ts";
+import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";
+import { reasonOf } from "../runtime/lib/errors.ts";
 import { buildProgram } from "./commands/mod.ts";
-import { usageError } from "./usage_error.ts";
+import { checkCode, CommandError, exitCode } from "./exit.ts";
+import { denoIo, type Io } from "./io.ts";
+import { hideSecretArguments } from "./process_arguments.ts";
 
 /** Runs a command line. Returns the exit code, and throws only for programming errors. */
 export async function run(args: readonly string[], io: Io): Promise<number> {
@@ -42,4 +44,58 @@ function configure(command: Command | CommandUnknownOpts, pending: Promise<void>
     outputError: (text, write) => write(usageError(text)),
   });
   for (const child of command.commands) configure(child, pending, io);
+}
+
+/** Runs the command line of this process. Returns the exit code. */
+export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
+  // `cluster` is an alias of `agent`. First, because this can start the process again with its arguments.
+  try {
+    if (["agent", "cluster"].includes(Deno.args[0])) pollSocketsEveryTurn();
+  } catch (error) {
+    console.error(`hypercore: under load the agent may read gossip late: ${reasonOf(error)}`);
+  }
+  hideSecretArguments(Deno.args);
+  return run(Deno.args, { ...denoIo(), ...hooks });
+}
+
+/** Hypercore commands by the name of the equivalent command in Docker, Compose or Kubernetes. */
+const OTHER_NAMES: Readonly<Record<string, string>> = {
+  create: "spawn",
+  delete: "stop",
+  describe: "inspect",
+  down: "remove",
+  get: "list",
+  kill: "stop",
+  load: "image load",
+  nodes: "members",
+  pull: "image pull",
+  push: "image push",
+  rmi: "image rm",
+  start: "spawn",
+  status: "info",
+  up: "deploy",
+};
+
+/** Matches an error message of Commander, with suggested names on an optional second line. */
+const ERROR = /^error: (.*?)(?:\n\(Did you mean (?:one of )?(.*)\?\))?\n$/s;
+const UNKNOWN_COMMAND = /^unknown command '(.*)'$/;
+/**
+ * Matches Commander's error for an invalid value. Captures the flag and the reason, but not the value: the reason already contains
+ * it, unless it is secret.
+ */
+const INVALID_VALUE =
+  /^(?:option '(?:-\w, )?(--[\w-]+)[^']*' argument|command-argument value) '.*' is invalid(?: for argument '[^']*')?\. (?!Allowed choices)(.*)$/s;
+
+/** Converts an error message of Commander to a one-line message of this program. */
+export function usageError(text: string): string {
+  const [, message = text.trimEnd(), similar] = ERROR.exec(text) ?? [];
+  const [, flag, invalid] = INVALID_VALUE.exec(message) ?? [];
+  const error = invalid === undefined ? message : flag === undefined ? invalid : `${flag}: ${invalid}`;
+  const command = UNKNOWN_COMMAND.exec(error)?.[1];
+  const reason = command === undefined ? error : `unknown command "${command}"`;
+  const name = command !== undefined && Object.hasOwn(OTHER_NAMES, command)
+    ? OTHER_NAMES[command]
+    : similar?.replace(/, (?=[^,]*$)/, " or ");
+  const hint = name !== undefined ? `; did you mean ${name}?` : command !== undefined ? "; see --help" : "";
+  return `hypercore: ${reason}${hint}\n`;
 }

@@ -1,13 +1,12 @@
 import assert from "node:assert/strict";
 import type { PullProgress } from "../proto/gen/hypercore/v1/image_pb.ts";
-import { agentLog } from "./commands/agent/log.ts";
-import { DetachScanner, MAX_DETACH_KEYS, parseDetachKeys } from "./commands/workloads/detach_keys.ts";
+import { agentLog } from "./commands/agent/agent.ts";
 import { parseHac } from "./commands/workloads/hac.ts";
-import { InputQueue, MAX_QUEUED_INPUTS } from "./commands/workloads/input_queue.ts";
-import { LineSplitter, MAX_LINE_LENGTH } from "./commands/workloads/log_printer.ts";
+import { LineSplitter, MAX_LINE_LENGTH } from "./commands/workloads/logs.ts";
+import { DetachScanner, MAX_DETACH_KEYS, parseDetachKeys, InputQueue, MAX_QUEUED_INPUTS } from "./commands/workloads/session.ts";
 import { spawnRequest } from "./commands/workloads/spawn_options.ts";
-import { MAX_LAYERS_SHOWN, progressLines } from "./output/progress.ts";
 import { formatAge, formatBytes, formatTable } from "./output/mod.ts";
+import { MAX_LAYERS_SHOWN, progressLines } from "./output/progress.ts";
 import { runCli } from "./testing/run_cli.ts";
 
 Deno.test("hac.toml of the original becomes a request for its VM shim; flags override it", () => {

@@ -45,7 +45,7 @@ bundle() {
   local kind=$1 dir=$work/$1
   "$2" "$dir" >"$work/log" 2>&1 &&
     deno bundle --frozen --quiet --platform deno -o "$dir/proxy_worker.js" agent/proxy/workers/worker.ts >>"$work/log" 2>&1 &&
-    deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/dashboard/main.tsx >>"$work/log" 2>&1 || {
+    deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/dashboard/mod.tsx >>"$work/log" 2>&1 || {
     cat "$work/log" >&2
     die "cannot bundle"
   }
@@ -67,7 +67,7 @@ bundle_programs() {
 bundle_program() {
   local file=$1
   shift
-  deno bundle --frozen --quiet --platform deno --format cjs "$@" -o "$file.cjs" cli/process.ts || return 1
+  deno bundle --frozen --quiet --platform deno --format cjs "$@" -o "$file.cjs" cli/mod.ts || return 1
   # Only comments contain other characters than ASCII. With them, V8 would need two bytes for each character.
   { printf '(function (require, exports, module) {' && tr -d '\200-\377' <"$file.cjs" && printf '})\n'; } >"$file"
   rm "$file.cjs"

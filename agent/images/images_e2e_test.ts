@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { BlobService } from "../../proto/gen/hypercore/v1/blob_pb.ts";
-import { missingBlobs } from "../../cli/commands/images/missing_blobs.ts";
+import { missingBlobs } from "../../cli/commands/images/send_images.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { ImageBench } from "../../runtime/image/testing.ts";
 import type { PeerAddress } from "../peer/mod.ts";

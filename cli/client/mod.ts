@@ -18,7 +18,7 @@ import type { Http2Api } from "./http2_api.ts";
 import type { Io } from "../io.ts";
 import { type ClientOptions, DEFAULT_API } from "../options/mod.ts";
 import { formatHostPort, isLoopback, parseHostPort } from "../parse/host_port.ts";
-import { printable } from "../output/printable.ts";
+import { printable } from "../output/mod.ts";
 
 /** Name of the API token file in the agent's data directory. */
 export const TOKEN_FILE = "token";

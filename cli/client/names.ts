@@ -1,6 +1,8 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { parseServiceName, replicaName } from "../../agent/spec/replica_name.ts";
+import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService, type AppState } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { workloadsJson } from "../output/json.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS } from "./mod.ts";
 
 /**
@@ -62,4 +64,30 @@ function replicas({ name, services }: AppState, only?: string): NamedWorkload[] 
         name: replicaName({ application: name, service: service.name, slot: i + 1 }),
       }))
     );
+}
+
+/** Cache of workload names, for output that shows names instead of ids. */
+export class WorkloadNames {
+  readonly #api: Api;
+  #names = new Map<string, string>();
+
+  constructor(api: Api) {
+    this.#api = api;
+  }
+
+  /** Returns the name of a workload, or its id if it has none. Refreshes the cache for an unknown id. */
+  async of(id: string): Promise<string> {
+    try {
+      if (!this.#names.has(id)) await this.read();
+    } catch {
+      // Fall back to the id.
+    }
+    return this.#names.get(id) || id;
+  }
+
+  /** Refreshes the cache. Returns the names of all workloads by id. The name is empty if the workload has none. */
+  async read(): Promise<ReadonlyMap<string, string>> {
+    const { states } = await this.#api.client(ClusterService).list({}, { timeoutMs: CALL_TIMEOUT_MS });
+    return this.#names = new Map(workloadsJson(states).map(({ id, name }) => [id, name]));
+  }
 }

@@ -86,7 +86,7 @@ export function buildProgram(io: Io, finish: Finish): Command {
   program.command("version").description("print version, build and runtime")
     .addOption(jsonOption())
     .action(async (options) => {
-      const { version } = await import("./version.ts");
+      const { version } = await import("../version.ts");
       finish(await version({ json: options.json === true }, io));
     });
   program.command("completion").description("print a completion script for a shell")

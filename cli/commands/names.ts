@@ -9,7 +9,7 @@ import { exitCode } from "../exit.ts";
 import type { Io } from "../io.ts";
 import { workloadsJson } from "../output/json.ts";
 import type { ClientOptions } from "../options/mod.ts";
-import { printable } from "../output/printable.ts";
+import { printable } from "../output/mod.ts";
 
 /** Timeout of the API call, milliseconds. Short, because the shell blocks during completion. */
 const TIMEOUT_MS = 2_000;

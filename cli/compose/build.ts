@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
-import { isOwnVariable } from "../own_variables.ts";
-import { printable } from "../output/printable.ts";
+import { isOwnVariable } from "../options/settings.ts";
+import { printable } from "../output/mod.ts";
 import { isLink } from "./local_files.ts";
 import type { Project } from "./service/service_draft.ts";
 import type { ImageBuild } from "./types.ts";

@@ -1,5 +1,5 @@
 import { UsageError } from "../exit.ts";
-import { printable } from "../output/printable.ts";
+import { printable } from "../output/mod.ts";
 
 /** Reads a UTF-8 text file on this machine. `shown` is its path in error messages. Throws {@linkcode UsageError}. */
 export function readText(path: string, { shown, maxBytes }: { shown: string; maxBytes: number }): string {

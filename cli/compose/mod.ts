@@ -1,25 +1,24 @@
 import { create } from "@bufbuild/protobuf";
 import { MAX_SERVICES } from "../../agent/apps/core/limits.ts";
 import { builtImage } from "../../agent/images/built_images.ts";
+import { parseImageName } from "../../agent/policy/image_pattern.ts";
 import { DEFAULT_MEMORY_MIB } from "../../agent/spec/limits.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { UsageError } from "../exit.ts";
-import { printable } from "../output/printable.ts";
+import { printable } from "../output/mod.ts";
 import { buildOf } from "./build.ts";
-import { useBuiltImages } from "./built_names.ts";
 import { Contents } from "./contents.ts";
 import { linkServices, type ReadService } from "./dependencies.ts";
 import { ModelReader } from "./model/mod.ts";
-import { Notes } from "./notes.ts";
+import { findProjectFiles, nameOfFolder, parseApplicationName } from "./model/project_files.ts";
+import { entriesOf, entryOf, invalid, type Mapping, Notes, parsedBy, textsOf, type Value } from "./value.ts";
+import { readService } from "./service/mod.ts";
 import { pinReaders } from "./service/pinned_folders.ts";
 import { settlePorts } from "./service/ports.ts";
-import { findProjectFiles, nameOfFolder, parseApplicationName } from "./model/project_files.ts";
-import { readService } from "./service/mod.ts";
 import type { Project } from "./service/service_draft.ts";
 import { addServiceReaches } from "./service_reaches.ts";
 import type { ComposeApplication, ComposeInput, ImageBuild } from "./types.ts";
-import { entriesOf, entryOf, invalid, type Mapping, parsedBy, textsOf, type Value } from "./value.ts";
 
 /** Keys at the root of a Compose file. */
 export const ROOT_KEYS = [
@@ -154,4 +153,17 @@ function noteDefaults(services: readonly ReadService[], notes: Notes): void {
       "of the node's memory",
     ({ memory, memoryReservationBytes }) => memory === 0 && memoryReservationBytes === 0n,
   );
+}
+
+/** Gives the services with `build` the names of their application's own images, and also the services that use one of these images. */
+export function useBuiltImages(services: readonly ReadService[], application: string): void {
+  const nameOf = ({ service }: ReadService) => parseImageName(service.template!.imageRef)?.name;
+  const building = services.filter(({ section }) => entryOf(section, "build") !== undefined);
+  const builders = new Map(building.map((each) => [nameOf(each), each]));
+  for (const each of services) {
+    const builder = building.includes(each) ? each : builders.get(nameOf(each));
+    if (builder !== undefined) {
+      each.service.template!.imageRef = builtImage(application, builder.service.name);
+    }
+  }
 }

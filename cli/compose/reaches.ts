@@ -1,6 +1,6 @@
 import { basename, dirname, join, resolve } from "node:path";
 import { UsageError } from "../exit.ts";
-import { printable } from "../output/printable.ts";
+import { printable } from "../output/mod.ts";
 import { isLink, statOf } from "./local_files.ts";
 import type { Reach } from "./types.ts";
 

@@ -1,5 +1,6 @@
 import { Argument, type Command, InvalidArgumentError, Option } from "@commander-js/extra-typings";
 import { isPin } from "../../agent/api/tls/key_pin.ts";
+import { UsageError } from "../exit.ts";
 import { formatHostPort, parseHostPort } from "../parse/host_port.ts";
 import { parseWorkloadId } from "../parse/values.ts";
 import { repeatable } from "./settings.ts";
@@ -189,5 +190,18 @@ function invalidArgument<T>(parse: () => T): T {
     return parse();
   } catch (error) {
     throw new InvalidArgumentError((error as Error).message);
+  }
+}
+
+/**
+ * Returns the workload's id or name, given as an argument or by `--id`. Throws {@linkcode UsageError} if it is missing
+ * or invalid.
+ */
+export function requireId(given: string | undefined): string {
+  if (given === undefined) throw new UsageError("which workload? Give its id or name");
+  try {
+    return parseWorkloadId(given);
+  } catch (error) {
+    throw new UsageError(`id: ${(error as Error).message}`, { cause: error });
   }
 }

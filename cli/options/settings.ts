@@ -1,8 +1,8 @@
 import { parseEnv } from "node:util";
 import type { CommandUnknownOpts, Option } from "@commander-js/extra-typings";
-import { findContext, LOCAL_CONTEXT, readContexts } from "./contexts.ts";
 import { UsageError } from "../exit.ts";
 import type { Io } from "../io.ts";
+import { findContext, LOCAL_CONTEXT, readContexts } from "./contexts.ts";
 
 /** File with environment variables of the installed agent. */
 export const SETTINGS_PATH = "/etc/default/hypercore";
@@ -186,4 +186,9 @@ function settingNames(command: CommandUnknownOpts, into = new Set<string>()): Se
   for (const option of command.options) if (isSetting(option)) into.add(option.name());
   for (const child of command.commands) settingNames(child, into);
   return into;
+}
+
+/** Reports whether a variable configures Hypercore itself. Such variables can contain the API token, so no project gets them. */
+export function isOwnVariable(name: string): boolean {
+  return name.startsWith("HYPERCORE_");
 }

@@ -1,7 +1,6 @@
 import type { PullProgress } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import type { Io } from "../io.ts";
-import { printable } from "./printable.ts";
-import { formatBytes } from "./mod.ts";
+import { formatBytes, printable } from "./mod.ts";
 
 /** Maximum number of layers shown in the progress of a pull. An additional line shows the number of further layers. */
 export const MAX_LAYERS_SHOWN = 40;

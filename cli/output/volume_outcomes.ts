@@ -1,5 +1,5 @@
 import type { VolumeOutcome } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { printable } from "./printable.ts";
+import { printable } from "./mod.ts";
 
 /** Formats what a removal has done with volumes: one line for each, with the command that deletes a kept one. */
 export function volumesText(volumes: readonly VolumeOutcome[]): string {

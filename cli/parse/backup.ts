@@ -6,7 +6,7 @@ import {
   MIN_BACKUP_SECONDS,
 } from "../../agent/spec/backup_plan.ts";
 import { parseDuration } from "./duration.ts";
-import { printable } from "../output/printable.ts";
+import { printable } from "../output/mod.ts";
 import { parseInteger } from "./values.ts";
 
 /**

@@ -1,4 +1,4 @@
-import { printable } from "../output/printable.ts";
+import { printable } from "../output/mod.ts";
 
 const UNITS_MS: Readonly<Record<string, number>> = {
   ms: 1,

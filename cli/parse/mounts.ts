@@ -1,5 +1,5 @@
 import { type MountFields, parseMounts } from "../../agent/spec/mounts.ts";
-import { printable } from "../output/printable.ts";
+import { printable } from "../output/mod.ts";
 import { parseBytes } from "./values.ts";
 
 const NONE: MountFields = { type: "volume", source: "", target: "", readOnly: false, sizeBytes: 0n };

@@ -1,7 +1,7 @@
 import { isSecretName, SECRET_NAME_RULE, secretKey } from "../../agent/secrets/secret_records.ts";
 import { parseSecrets } from "../../agent/spec/mod.ts";
 import { UsageError } from "../exit.ts";
-import { printable } from "../output/printable.ts";
+import { printable } from "../output/mod.ts";
 import { parseInteger } from "./values.ts";
 
 /** Directory of secrets in a workload, as in Docker. */

@@ -11,8 +11,8 @@ import {
   MIN_SLEEP_AFTER_MS,
 } from "../../agent/spec/limits.ts";
 import { parseServiceName } from "../../agent/spec/replica_name.ts";
+import { printable } from "../output/mod.ts";
 import { parseDuration } from "./duration.ts";
-import { printable } from "../output/printable.ts";
 import { isIpv4, parsePort } from "./host_port.ts";
 
 const MEBIBYTE = 1_048_576;
@@ -227,4 +227,25 @@ export function parsePair(text: string): [string, string] {
   const equals = text.indexOf("=");
   if (equals < 1) throw new Error(`"${printable(text)}" is not KEY=value`);
   return [text.slice(0, equals), text.slice(equals + 1)];
+}
+
+/** Maximum number of replicas of a service. */
+const MAX_REPLICAS = 1_000;
+
+/** A service and its desired number of replicas. */
+export interface ServiceScale {
+  application: string;
+  service: string;
+  replicas: number;
+}
+
+/** Parses `APP/SERVICE=N`. */
+export function parseServiceScale(text: string): ServiceScale {
+  const equals = text.lastIndexOf("=");
+  const name = parseServiceName(text.slice(0, Math.max(equals, 0)));
+  if (name === undefined || name.slot !== undefined) {
+    throw new Error(`"${printable(text)}" is not APP/SERVICE=N`);
+  }
+  const { application, service } = name;
+  return { application, service, replicas: parseInteger(text.slice(equals + 1), 0, MAX_REPLICAS) };
 }

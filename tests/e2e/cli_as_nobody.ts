@@ -1,5 +1,5 @@
 import "../../cli/commands/workloads/list.ts";
-import { main } from "../../cli/process.ts";
+import { main } from "../../cli/mod.ts";
 import { openCLibrary } from "../../runtime/deno/c_library.ts";
 
 /**

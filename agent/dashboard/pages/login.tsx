@@ -1,5 +1,5 @@
 import { useState } from "preact/hooks";
-import { logIn } from "../session.ts";
+import { logIn } from "../api.ts";
 
 /** Login page with a field for the API token. `reason` is shown as the initial error, for example that a login link has expired. */
 export function Login({ onLogin, reason }: { onLogin: () => void; reason: string }) {

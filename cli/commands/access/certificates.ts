@@ -3,8 +3,7 @@ import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
-import { formatAge, formatTable } from "../../output/mod.ts";
+import { formatAge, formatTable, printable } from "../../output/mod.ts";
 
 /** Runs `hypercore certificates`. Prints the domains of workloads and the state of their certificates. */
 export async function certificates(options: ClientOptions & { json?: true }, io: Io): Promise<number> {

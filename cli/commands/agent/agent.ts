@@ -1,17 +1,16 @@
 import type { AgentConfig } from "../../../agent/config.ts";
-import { agentConfig } from "./config.ts";
-import type { AgentOptions } from "./mod.ts";
-import { disableCoreDumps } from "./core_dumps.ts";
-import { exitCode } from "../../exit.ts";
-import { SHUTDOWN_TIMEOUT_SECONDS } from "../install/layout.ts";
-import type { Io } from "../../io.ts";
-import { agentLog } from "./log.ts";
-import { hideSecretArguments } from "../../process_arguments.ts";
-import { envName } from "../../options/settings.ts";
-import { extendTimeout, isSystemStopping, notifyFailure, notifyReady } from "./systemd.ts";
-import { versionInfo } from "../../version.ts";
+import { openCLibrary } from "../../../runtime/deno/c_library.ts";
 import { trustMachineAuthorities } from "../../../runtime/deno/machine_authorities.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { exitCode } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { envName } from "../../options/settings.ts";
+import { hideSecretArguments } from "../../process_arguments.ts";
+import { versionInfo } from "../../version.ts";
+import { SHUTDOWN_TIMEOUT_SECONDS } from "../install/layout.ts";
+import { agentConfig } from "./config.ts";
+import type { AgentOptions } from "./mod.ts";
 
 /**
  * Runs `hypercore agent`. The first SIGINT or SIGTERM stops it gracefully, the second immediately; SIGHUP reloads the policy.
@@ -103,4 +102,119 @@ export async function stopWorkloads(options: AgentOptions, io: Io): Promise<numb
 
 function stderrLog({ logLevel, logFormat }: AgentConfig) {
   return agentLog({ level: logLevel, format: logFormat, write: (line) => Deno.stderr.writeSync(line) });
+}
+
+const LEVELS = ["debug", "info", "warn", "error"] as const;
+
+/** Options for {@linkcode agentLog}. */
+export interface AgentLogOptions {
+  level: typeof LEVELS[number];
+  format: "text" | "json";
+  /** Writes an encoded line. */
+  write(line: Uint8Array): void;
+  /** Returns the current time, milliseconds since the epoch. The default is the system clock. */
+  now?: () => number;
+}
+
+/** Creates the agent's log: one line per message, as text or JSON. Line breaks in values are escaped. */
+export function agentLog(options: AgentLogOptions): Log {
+  const encoder = new TextEncoder();
+  const now = options.now ?? Date.now;
+  const at = (level: typeof LEVELS[number]) => {
+    if (LEVELS.indexOf(level) < LEVELS.indexOf(options.level)) return () => {};
+    return (message: string, fields: Record<string, unknown> = {}) => {
+      const time = new Date(now()).toISOString();
+      const line = options.format === "json"
+        ? JSON.stringify({ time, level, message, ...plain(fields) })
+        : `${time} ${level.padEnd(5)} ${message}${text(plain(fields))}`;
+      options.write(encoder.encode(`${line}\n`));
+    };
+  };
+  return { debug: at("debug"), info: at("info"), warn: at("warn"), error: at("error") };
+}
+
+function plain(fields: Record<string, unknown>): Record<string, unknown> {
+  return Object.fromEntries(
+    Object.entries(fields).map(([key, value]) => {
+      if (value instanceof Error) return [key, value.message];
+      return [key, typeof value === "bigint" ? String(value) : value];
+    }),
+  );
+}
+
+function text(fields: Record<string, unknown>): string {
+  return Object.entries(fields).filter(([, value]) => value !== undefined).map(([key, value]) => {
+    const shown = typeof value === "string" && /^[\x21-\x7e]+$/.test(value) && !value.includes('"')
+      ? value
+      : JSON.stringify(value);
+    return ` ${key}=${shown}`;
+  }).join("");
+}
+
+const PR_SET_DUMPABLE = 4;
+const CAP_SYS_PTRACE = 19n;
+
+/**
+ * Prevents core dumps of this process, whose memory contains keys and tokens. Throws an Error if that is not possible.
+ *
+ * It clears the attribute "dumpable", which the kernel resets for each new program. RLIMIT_CORE and `coredump_filter` would be
+ * inherited by containerd and all workloads, and the limit does not apply if `core_pattern` is a pipe, as with systemd-coredump.
+ */
+export function disableCoreDumps(): void {
+  // tar opens /proc/PID/fd of the agent, which needs this capability if the process is not dumpable.
+  if (!hasCapability(CAP_SYS_PTRACE)) {
+    throw new Error("Cannot disable core dumps: this process lacks CAP_SYS_PTRACE");
+  }
+  const library = openCLibrary({ prctl: { parameters: ["i32", "u64", "u64", "u64", "u64"], result: "i32" } });
+  const result = library.symbols.prctl(PR_SET_DUMPABLE, 0n, 0n, 0n, 0n);
+  library.close();
+  if (result !== 0) throw new Error("Cannot disable core dumps: the kernel refuses it");
+}
+
+function hasCapability(bit: bigint): boolean {
+  const [, effective = "0"] = /^CapEff:\s*(\w+)$/m.exec(Deno.readTextFileSync("/proc/self/status")) ?? [];
+  return (BigInt(`0x${effective}`) >> bit & 1n) === 1n;
+}
+
+/**
+ * Notifies systemd that the service is ready, as in sd_notify(3). `notifySocket` is the value of `NOTIFY_SOCKET`: the path of a
+ * datagram socket, or the name of an abstract socket after an `@`. Does nothing if `notifySocket` is undefined.
+ */
+export async function notifyReady(notifySocket: string | undefined): Promise<void> {
+  if (notifySocket !== undefined) await notify(notifySocket, "READY=1");
+}
+
+/**
+ * Sets the line that `systemctl status` shows for the service: the reason why the node takes no workloads, or nothing. Does nothing if
+ * `notifySocket` is undefined.
+ */
+export async function notifyFailure(notifySocket: string | undefined, failure = ""): Promise<void> {
+  if (notifySocket !== undefined) await notify(notifySocket, `STATUS=${failure.replaceAll("\n", " ")}`);
+}
+
+/** Asks systemd to wait `seconds` from now for the service's stop, instead of `TimeoutStopSec`. */
+export function extendTimeout(notifySocket: string, seconds: number): Promise<void> {
+  return notify(notifySocket, `EXTEND_TIMEOUT_USEC=${seconds * 1_000_000}`);
+}
+
+/** Reports whether systemd is shutting the machine down or rebooting it. False on a machine without systemctl. */
+export async function isSystemStopping(): Promise<boolean> {
+  try {
+    // The exit code is not 0 in any other state than "running".
+    const { stdout } = await new Deno.Command("systemctl", { args: ["is-system-running"] }).output();
+    return new TextDecoder().decode(stdout).trim() === "stopping";
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) return false;
+    throw error;
+  }
+}
+
+async function notify(notifySocket: string, message: string): Promise<void> {
+  const path = notifySocket.replace(/^@/, "\0");
+  const socket = Deno.listenDatagram({ transport: "unixpacket", path: "" });
+  try {
+    await socket.send(new TextEncoder().encode(message), { transport: "unixpacket", path });
+  } finally {
+    socket.close();
+  }
 }

@@ -8,9 +8,8 @@ import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
-import { changesJson } from "./plan_text.ts";
-import { formatAge, formatTable } from "../../output/mod.ts";
+import { formatAge, formatTable, printable } from "../../output/mod.ts";
+import { changesJson } from "./rollout.ts";
 
 /** Runs `hypercore apps [APP]`. Prints all applications, or the services and revisions of one. */
 export async function apps(

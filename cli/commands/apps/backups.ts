@@ -5,8 +5,7 @@ import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
-import { formatAge, formatTable } from "../../output/mod.ts";
+import { formatAge, formatTable, printable } from "../../output/mod.ts";
 
 type Options = ClientOptions & { json?: true };
 

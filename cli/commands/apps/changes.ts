@@ -3,10 +3,9 @@ import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import type { ClientOptions } from "../../options/mod.ts";
-import type { ServiceScale } from "../../parse/service.ts";
+import { type ClientOptions, requireId } from "../../options/mod.ts";
+import type { ServiceScale } from "../../parse/values.ts";
 import { followRollout } from "./rollout.ts";
-import { requireId } from "../../workload_id.ts";
 
 type Options = ClientOptions & { json?: true };
 

@@ -7,8 +7,8 @@ import type { ComposeApplication, Reach } from "../../compose/types.ts";
 import { CommandError, UsageError } from "../../exit.ts";
 import { readLine } from "../../input.ts";
 import type { Io } from "../../io.ts";
-import { printable } from "../../output/printable.ts";
-import { type PlannedReach, reachesText } from "./plan_text.ts";
+import { printable } from "../../output/mod.ts";
+import { type PlannedReach, reachesText } from "./rollout.ts";
 
 /** The parts of an application that need consent, and those that identify its project. */
 type Project = Pick<ComposeApplication, "application" | "folder" | "reaches" | "claims">;

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { buildImage } from "./build_image.ts";
+import { buildImage } from "./prepare.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";
 import { type CliWorld, runCli } from "../../testing/run_cli.ts";
 

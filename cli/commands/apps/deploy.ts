@@ -7,8 +7,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
-import { reachesText } from "./plan_text.ts";
-import { followRollout } from "./rollout.ts";
+import { followRollout, reachesText } from "./rollout.ts";
 import { printFate } from "../cluster/check.ts";
 
 /** Options of `hypercore deploy`. */

@@ -10,8 +10,13 @@ import {
   workloadCommand,
 } from "../../options/mod.ts";
 import { parseAppBackup, parseTime } from "../../parse/backup.ts";
-import { parseServiceScale, type ServiceScale } from "../../parse/service.ts";
-import { parseImageRef, parseInteger, parseName } from "../../parse/values.ts";
+import {
+  parseImageRef,
+  parseInteger,
+  parseName,
+  parseServiceScale,
+  type ServiceScale,
+} from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
 
 const text = (text: string) => text;

@@ -4,7 +4,7 @@ import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mo
 import { checkCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
+import { printable } from "../../output/mod.ts";
 
 /** Maximum number of lines with the same status and topic, unless `--all` is given. */
 const MAX_SIMILAR = 10;

@@ -1,6 +1,30 @@
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import type { IncomingMessage, ServerResponse } from "node:http";
+import { pipeline } from "node:stream/promises";
+import { Hono } from "hono";
+import {
+  authorize,
+  type GuardPolicy,
+  holdCall,
+  localToken,
+  requestOrigin,
+} from "../../../agent/api/guard.ts";
+import type { ApiHandler } from "../../../agent/api/handler.ts";
+import {
+  DASHBOARD_ACCESS,
+  dashboardFacts,
+  dashboardRoutes,
+  loginToken,
+} from "../../../agent/api/http/dashboard.ts";
+import { BrowserSessions, LoginCodes, SessionList } from "../../../agent/api/http/logins.ts";
+import type { Bindings } from "../../../agent/api/http/mod.ts";
+import { listenHttp } from "../../../agent/api/http/server.ts";
+import { OpenCalls } from "../../../agent/api/open_calls.ts";
+import { LOCAL, type Principal } from "../../../agent/api/principal.ts";
 import { DashboardService } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
-import { apiError, apiUrl, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
-import { openTunnel } from "./dashboard_tunnel.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
+import { type Api, apiError, apiUrl, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -28,4 +52,96 @@ export async function dashboard(options: ClientOptions, io: Io): Promise<number>
   await io.err(`This is the dashboard of ${api.address}, until you press Ctrl-C.\n`);
   await new Promise((resolve) => interrupt.signal.addEventListener("abort", resolve, { once: true }));
   return exitCode.ok;
+}
+
+/** Matches the names of the request and response headers that the tunnel forwards. */
+const PASSED = /^(connect-|grpc-|x-grpc-|content-(type|encoding)$|accept$)/;
+/** Path of the method that would give a browser a login at the agent itself, which outlasts its session here. */
+const CREATE_LOGIN = "/hypercore.v1.DashboardService/CreateLogin";
+
+/** Local server that shows the dashboard of a remote agent. */
+export interface Tunnel extends AsyncDisposable {
+  /** One-time login link for a browser. */
+  link: string;
+}
+
+/**
+ * Serves the dashboard on loopback, and forwards its API calls over this process's connection to the agent. The API token never
+ * leaves this process. Browsers log in with a one-time code instead, so that other users of this machine cannot use the tunnel.
+ */
+export async function openTunnel(api: Pick<Api, "forward">): Promise<Tunnel> {
+  const secret = randomBytes(32).toString("base64url");
+  const logins = { sessions: new BrowserSessions(secret, new SessionList()), codes: new LoginCodes() };
+  const guard: GuardPolicy = {
+    principalOf: localToken(secret),
+    tokenOfSession: logins.sessions.tokenOf,
+    openCalls: new OpenCalls(),
+    hosts: new Set(),
+  };
+  const app = new Hono<{ Bindings: Bindings; Variables: { client?: Principal; token?: string } }>();
+  app.use(async (c, next) => {
+    const facts = dashboardFacts(c, logins);
+    const { principal, refusal } = authorize(
+      facts,
+      guard,
+      DASHBOARD_ACCESS[c.req.path] ?? { role: "read", scope: "any" },
+    );
+    if (refusal !== undefined) {
+      return c.json({ error: refusal.reason }, refusal.kind === "foreign" ? 403 : 401);
+    }
+    c.set("client", principal);
+    if (c.req.path === "/login") c.set("token", loginToken(facts, guard));
+    await next();
+  });
+  app.route("/", dashboardRoutes(logins));
+  const listener = await listenHttp(app, {
+    address: { host: "127.0.0.1", port: 0 },
+    log: silentLog,
+    calls: forwardTo(api, guard),
+  });
+  return {
+    link: `http://127.0.0.1:${listener.address.port}/#login=${logins.codes.create(secret, LOCAL.name)}`,
+    [Symbol.asyncDispose]: () => listener[Symbol.asyncDispose](),
+  };
+}
+
+/** Returns a handler that forwards the calls of logged-in browsers. */
+function forwardTo(api: Pick<Api, "forward">, guard: GuardPolicy): ApiHandler {
+  return (request, response, accepted) => {
+    const { headers } = request;
+    const facts = requestOrigin(headers.host, (name) => headers[name]);
+    const { principal, refusal } = authorize(facts, guard, { role: "read", scope: "any" });
+    if (refusal !== undefined || request.url === CREATE_LOGIN) {
+      response.statusCode = refusal === undefined || refusal.kind === "foreign" ? 403 : 401;
+      return void (response as ServerResponse).end();
+    }
+    accepted?.();
+    const call = holdCall(facts, guard, principal);
+    call?.ended.addEventListener("abort", () => response.destroy());
+    response.once("close", () => call?.[Symbol.dispose]());
+    forward(api, request as IncomingMessage, response as ServerResponse).catch(() => response.destroy());
+  };
+}
+
+async function forward(
+  api: Pick<Api, "forward">,
+  request: IncomingMessage,
+  response: ServerResponse,
+): Promise<void> {
+  const stream = await api.forward(request.url!, passedHeaders(request.headers));
+  response.once("close", () => stream.close());
+  const answered = once(stream, "response");
+  const sent = pipeline(request, stream);
+  const [headers] = await Promise.race([answered, sent.then(() => answered)]);
+  response.writeHead(Number(headers[":status"]), passedHeaders(headers));
+  response.flushHeaders();
+  await Promise.all([sent, pipeline(stream, response)]);
+}
+
+function passedHeaders(headers: Record<string, unknown>): Record<string, string> {
+  return Object.fromEntries(
+    Object.entries(headers).filter(([name]) => PASSED.test(name)).map((
+      [name, value],
+    ) => [name, String(value)]),
+  );
 }

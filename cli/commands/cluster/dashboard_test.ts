@@ -4,7 +4,7 @@ import { createConnectTransport } from "@connectrpc/connect-node";
 import { startNodes } from "../../../tests/cluster/nodes.ts";
 import { DashboardService } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { connectApi } from "../../client/mod.ts";
-import { openTunnel } from "./dashboard_tunnel.ts";
+import { openTunnel } from "./dashboard.ts";
 
 const TOKEN = "0123456789abcdef0123456789abcdef";
 

@@ -2,10 +2,9 @@ import { ClusterAdminService, type MoveEvent } from "../../../proto/gen/hypercor
 import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import type { ClientOptions } from "../../options/mod.ts";
+import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { formatBytes } from "../../output/mod.ts";
-import { requireId } from "../../workload_id.ts";
-import { WorkloadNames } from "../../client/workload_names.ts";
+import { WorkloadNames } from "../../client/names.ts";
 
 type Options = ClientOptions & { json?: true };
 /** `minUptime` is in milliseconds. */

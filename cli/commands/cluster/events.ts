@@ -5,8 +5,8 @@ import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
-import { WorkloadNames } from "../../client/workload_names.ts";
+import { printable } from "../../output/mod.ts";
+import { WorkloadNames } from "../../client/names.ts";
 
 /**
  * Runs `hypercore events [ID…]` until it is interrupted. Prints all cluster events, or only those about the given workloads and

@@ -1,10 +1,14 @@
-import { ClusterAdminService, type Member } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import {
+  ClusterAdminService,
+  type Member,
+  type Unconfirmed,
+} from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
-import { exitCode, UsageError } from "../../exit.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { memberJson } from "../../output/json.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatTable, terminalWidth } from "../../output/mod.ts";
+import { memberJson } from "../../output/json.ts";
+import { formatTable, printable, terminalWidth } from "../../output/mod.ts";
 
 const STATUSES: readonly string[] = ["alive", "leaving", "left", "failed"];
 
@@ -57,4 +61,101 @@ export async function members(
 function tagsText({ tags }: Member): string {
   return Object.entries(tags).sort(([a], [b]) => a < b ? -1 : 1).map(([key, value]) => `${key}=${value}`)
     .join(",");
+}
+
+/** Length after which a line is truncated. A subject and its remedy can both contain a long name. */
+const MAX_LINE = 600;
+
+type Options = ClientOptions & { json?: true };
+
+/**
+ * Runs `hypercore members revoke NODE`. Excludes a node from the cluster permanently, and rotates the cluster's keys. Exits with 1
+ * if a member has not received the new keys yet.
+ */
+export async function revoke(node: string, options: Options, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  const answer = await api.client(ClusterAdminService).revoke({ node }, { timeoutMs: CALL_TIMEOUT_MS })
+    .catch((error) => {
+      throw apiError(`Cannot revoke "${node}"`, api, error);
+    });
+  const { nodeId, missing, workloads } = answer;
+  const enrolled = answer.enrolled.map(({ id, name }) => ({ id, name }));
+  const exposed = answer.exposed.map(({ subject, remedy }) => ({ subject, remedy }));
+  const unconfirmed = answer.unconfirmed.map(plain);
+  if (options.json) {
+    await io.out(
+      `${JSON.stringify({ nodeId, missing, exposed, enrolled, unconfirmed, workloads }, null, 2)}\n`,
+    );
+  } else {
+    const written = (isSuspended: boolean) =>
+      unconfirmed.filter(({ suspended }) => suspended === isSuspended)
+        .map(({ subject, detail }) => detail === "" ? subject : `${subject}: ${detail}`);
+    const confirm = `"hypercore members confirm ${printable(unconfirmed[0]?.node ?? "")}"`;
+    await io.out([
+      `revoked ${nodeId}; the other members have new keys\n`,
+      section(
+        "it enrolled these members, revoke those that you do not know",
+        enrolled.map(({ id, name }) => `${id} ${name}`),
+      ),
+      section(`it wrote these, which are suspended until ${confirm}`, written(true)),
+      section("it wrote these, which stay in force; check them", written(false)),
+      section("its workloads can start elsewhere, stop those that you do not know", workloads),
+      section(
+        "it could read these, replace them",
+        exposed.map(({ subject, remedy }) => `${subject}: ${remedy}`),
+      ),
+    ].join(""));
+  }
+  if (missing.length === 0) return exitCode.ok;
+  throw new CommandError(`${missing.join(", ")} did not get the new keys; they ask for them when they can`);
+}
+
+/** Runs `hypercore members review [NODE]`. Lists what revoked nodes wrote, and nobody has confirmed. */
+export async function review(node: string | undefined, options: Options, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  const { unconfirmed } = await api.client(ClusterAdminService).review({ node }, {
+    timeoutMs: CALL_TIMEOUT_MS,
+  })
+    .catch((error) => {
+      throw apiError("Cannot list what revoked nodes wrote", api, error);
+    });
+  const rows = unconfirmed.map((
+    { node, subject, suspended, detail },
+  ) => [node, subject, suspended ? "suspended" : "in force", detail]);
+  await io.out(options.json ? json(unconfirmed) : formatTable(["NODE", "SUBJECT", "STATE", "DETAIL"], rows));
+  return exitCode.ok;
+}
+
+/** Runs `hypercore members confirm|discard NODE [SUBJECT…]`. Prints the subjects that it has affected. */
+export async function decide(
+  { verb, node, subjects }: { verb: "confirm" | "discard"; node: string; subjects: string[] },
+  options: Options,
+  io: Io,
+): Promise<number> {
+  const api = connectApi(options, io);
+  const { unconfirmed } = await api.client(ClusterAdminService)[verb]({ node, subjects }, {
+    timeoutMs: CALL_TIMEOUT_MS,
+  })
+    .catch((error) => {
+      throw apiError(`Cannot ${verb} what "${node}" wrote`, api, error);
+    });
+  await io.out(
+    options.json ? json(unconfirmed) : unconfirmed.map(({ subject }) => `${printable(subject)}\n`).join(""),
+  );
+  return exitCode.ok;
+}
+
+/** Returns a heading with indented lines, which may come from a hostile node; nothing without lines. */
+function section(heading: string, lines: readonly string[]): string {
+  return lines.length === 0
+    ? ""
+    : `${heading}:\n${lines.map((line) => `  ${printable(line, MAX_LINE)}\n`).join("")}`;
+}
+
+function plain({ node, subject, detail, suspended }: Unconfirmed) {
+  return { node, subject, detail, suspended };
+}
+
+function json(unconfirmed: readonly Unconfirmed[]): string {
+  return `${JSON.stringify(unconfirmed.map(plain), null, 2)}\n`;
 }

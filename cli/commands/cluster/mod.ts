@@ -31,7 +31,7 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
     .argument("<node>", "name or id")
     .addOption(jsonOption())
     .action(async (node, options) => {
-      const { revoke } = await import("./revoke.ts");
+      const { revoke } = await import("./members.ts");
       finish(await revoke(node, options, io));
     });
   addReviewCommands(members, io, finish);
@@ -72,13 +72,13 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
     .argument("[other]", "name; this agent's node without it")
     .addOption(jsonOption())
     .action(async (node, other, options) => {
-      const { rtt } = await import("./diagnostics.ts");
+      const { rtt } = await import("./gossip.ts");
       finish(await rtt({ from: node, to: other }, options, io));
     });
   clientCommand(program, "reachability").description("check which members respond")
     .addOption(jsonOption())
     .action(async (options) => {
-      const { reachability } = await import("./diagnostics.ts");
+      const { reachability } = await import("./gossip.ts");
       finish(await reachability(options, io));
     });
 }
@@ -88,7 +88,7 @@ function addReviewCommands(members: Command, io: Io, finish: Finish): void {
     .argument("[node]", "name or id of a revoked node; all by default")
     .addOption(jsonOption())
     .action(async (node, options) => {
-      const { review } = await import("./revoke.ts");
+      const { review } = await import("./members.ts");
       finish(await review(node, options, io));
     });
   const descriptions = {
@@ -101,7 +101,7 @@ function addReviewCommands(members: Command, io: Io, finish: Finish): void {
       .argument("[subjects...]", "as listed by `members review`; all by default")
       .addOption(jsonOption())
       .action(async (node, subjects, options) => {
-        const { decide } = await import("./revoke.ts");
+        const { decide } = await import("./members.ts");
         finish(await decide({ verb, node, subjects }, options, io));
       });
   }
@@ -129,20 +129,20 @@ function addJoinTokenCommands(program: Command, io: Io, finish: Finish): void {
     )
     .addOption(jsonOption())
     .action(async (options) => {
-      const { createJoinToken } = await import("./join_token.ts");
+      const { createJoinToken } = await import("./join.ts");
       finish(await createJoinToken(options, io));
     });
   clientCommand(tokens, "list").description("list the join tokens that have not expired")
     .addOption(jsonOption())
     .action(async (options) => {
-      const { listJoinTokens } = await import("./join_token.ts");
+      const { listJoinTokens } = await import("./join.ts");
       finish(await listJoinTokens(options, io));
     });
   clientCommand(tokens, "remove").description("make a join token useless")
     .argument("<token>", "its id")
     .addOption(jsonOption())
     .action(async (id, options) => {
-      const { removeJoinToken } = await import("./join_token.ts");
+      const { removeJoinToken } = await import("./join.ts");
       finish(await removeJoinToken(id, options, io));
     });
 }

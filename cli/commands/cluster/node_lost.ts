@@ -5,8 +5,7 @@ import { readLine } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
-import { formatAge } from "../../output/mod.ts";
+import { formatAge, printable } from "../../output/mod.ts";
 
 /** Maximum length of a printed line. */
 const MAX_LINE_LENGTH = 2_000;

@@ -1,11 +1,15 @@
+import { createHash } from "node:crypto";
+import { once } from "node:events";
+// @ts-types="@types/tar-stream"
+import { pack } from "tar-stream";
 import { type Image, ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
+import { readArchive } from "../../../runtime/image/archive.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
-import { missingBlobs } from "./missing_blobs.ts";
-import { savedImage } from "./saved_image.ts";
+import { CommandError } from "../../exit.ts";
 import type { Interrupt } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
+import { formatBytes, printable } from "../../output/mod.ts";
 import { ProgressView } from "../../output/progress.ts";
-import { formatBytes } from "../../output/mod.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
 export const LOAD_CHUNK_BYTES = 1 << 20;
@@ -86,4 +90,137 @@ async function* watched<T extends { data?: Uint8Array }>(
     await view.step(`reading ${formatBytes(bytes)}${total}`);
   }
   await view.step("unpacking");
+}
+
+/**
+ * Minimum size of blobs that can be omitted, bytes. Smaller blobs are always sent, because that is cheaper than asking whether the
+ * receiver has them.
+ */
+const MIN_BLOB_BYTES = 64 << 10;
+
+/** Options of {@linkcode missingBlobs}. */
+export interface MissingBlobsOptions {
+  /** Reports whether the receiver has a blob. */
+  has: (digest: string) => Promise<boolean>;
+  signal: AbortSignal;
+}
+
+/**
+ * Yields an image archive without the large blobs that the receiver already has. Finds blobs by their path in an OCI layout,
+ * `blobs/sha256/…`; archives in other formats remain complete. Throws RuntimeError for an invalid archive.
+ */
+export async function* missingBlobs(
+  archive: AsyncIterable<Uint8Array>,
+  options: MissingBlobsOptions,
+): AsyncGenerator<Uint8Array> {
+  const output = pack();
+  const writing = copy(archive, output, options).then(
+    () => output.finalize(),
+    (error) => output.destroy(error),
+  );
+  try {
+    yield* output as unknown as AsyncIterable<Uint8Array>;
+  } finally {
+    output.destroy();
+    await writing;
+  }
+}
+
+async function copy(
+  archive: AsyncIterable<Uint8Array>,
+  output: ReturnType<typeof pack>,
+  { has, signal }: MissingBlobsOptions,
+): Promise<void> {
+  for await (const entry of readArchive(archive, signal)) {
+    if (entry.kind === "link") {
+      output.entry({ name: entry.path, type: "link", linkname: entry.target });
+      continue;
+    }
+    const { path: name, size } = entry;
+    const hex = /^blobs\/sha256\/([0-9a-f]{64})$/.exec(name)?.[1];
+    if (hex !== undefined && size >= MIN_BLOB_BYTES && await has(`sha256:${hex}`)) continue;
+    const target = output.entry({ name, size });
+    for await (const chunk of entry.data) {
+      if (!target.write(chunk)) await once(target, "drain", { signal });
+    }
+    target.end();
+  }
+}
+
+/**
+ * Yields the archive of a local image. Exports it with the first of docker, podman and buildah that has the image. If none has it,
+ * throws CommandError with a reason for each program.
+ */
+export async function* savedImage(ref: string, signal: AbortSignal): AsyncGenerator<Uint8Array> {
+  const byDocker = yield* output("docker", ["image", "save", ref], signal);
+  if (byDocker === undefined) return;
+  const reasons = [`docker: ${byDocker}`];
+  const dir = await Deno.makeTempDir({ prefix: "hypercore-image-" });
+  try {
+    // Unlike OCI archives, this format keeps the health check of an image and, unlike Docker's archives, the digests of its layers.
+    const save = ["image", "save", "--quiet", "--compress", "--format=docker-dir"];
+    const exports = {
+      podman: [...save, `--output=${dir}/podman`, ref],
+      buildah: ["push", "--quiet", ref, `dir:${dir}/buildah`],
+    };
+    for (const [program, args] of Object.entries(exports)) {
+      let reason = yield* output(program, args, signal);
+      if (reason === undefined) {
+        await arrange(`${dir}/${program}`);
+        // Without --sparse: agents ignore sparse entries, and file systems such as ZFS can report new files as sparse.
+        reason = yield* output("tar", ["--create", "--file=-", `--directory=${dir}/${program}`, "."], signal);
+      }
+      if (reason === undefined) return;
+      reasons.push(`${program}: ${reason}`);
+    }
+    throw new CommandError(`Cannot push "${ref}": ${reasons.join("; ")}`);
+  } finally {
+    await Deno.remove(dir, { recursive: true });
+  }
+}
+
+/** Converts an image in podman's directory format, a manifest beside files that are named after their digests, to an OCI layout. */
+async function arrange(dir: string): Promise<void> {
+  const blobs = `${dir}/blobs/sha256`;
+  const names = Array.from(Deno.readDirSync(dir), ({ name }) => name);
+  await Deno.mkdir(blobs, { recursive: true });
+  for (const name of names) {
+    if (/^[0-9a-f]{64}$/.test(name)) await Deno.rename(`${dir}/${name}`, `${blobs}/${name}`);
+  }
+  const manifest = await Deno.readFile(`${dir}/manifest.json`);
+  const hex = createHash("sha256").update(manifest).digest("hex");
+  await Deno.rename(`${dir}/manifest.json`, `${blobs}/${hex}`);
+  const { mediaType } = JSON.parse(new TextDecoder().decode(manifest));
+  const manifests = [{ mediaType, digest: `sha256:${hex}`, size: manifest.length }];
+  await Deno.writeTextFile(`${dir}/index.json`, JSON.stringify({ schemaVersion: 2, manifests }));
+}
+
+/**
+ * Runs a program and yields its output. If the program fails before any output, returns the reason, so that the caller can try
+ * another program. Throws CommandError if it fails later.
+ */
+async function* output(
+  program: string,
+  args: string[],
+  signal: AbortSignal,
+): AsyncGenerator<Uint8Array, string | undefined> {
+  let child;
+  try {
+    child = new Deno.Command(program, { args, stdin: "null", stdout: "piped", stderr: "piped", signal })
+      .spawn();
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) return "not installed";
+    throw error;
+  }
+  const errors = new Response(child.stderr).text();
+  let hasOutput = false;
+  for await (const chunk of child.stdout) {
+    hasOutput = true;
+    yield chunk;
+  }
+  const { code } = await child.status;
+  if (code === 0) return undefined;
+  const reason = printable((await errors).trim().split("\n").at(-1)!) || `ended with ${code}`;
+  if (hasOutput) throw new CommandError(`Cannot push the image: ${program}: ${reason}`);
+  return reason;
 }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { readArchive } from "../../../runtime/image/archive.ts";
-import { savedImage } from "./saved_image.ts";
+import { savedImage } from "./send_images.ts";
 
 Deno.test("an image of podman is complete if its layers are sparse files", async () => {
   const dir = await Deno.makeTempDir();

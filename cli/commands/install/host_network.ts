@@ -1,8 +1,7 @@
 import { existsSync } from "node:fs";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
-import type { AgentSettings } from "./agent_settings.ts";
+import { type AgentSettings, isActive, type Machine } from "./machine.ts";
 import type { InstalledFile } from "./layout.ts";
-import { isActive, type Machine } from "./machine.ts";
 
 const INTERFACES = `${INTERFACE_PREFIX}*`;
 const HEADING = "# The Hypercore agent configures the interfaces of its workloads itself.";

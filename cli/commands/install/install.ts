@@ -3,14 +3,20 @@ import { dirname, resolve } from "node:path";
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
-import { readAgentSettings } from "./agent_settings.ts";
+import {
+  agentFailure,
+  execute,
+  type Machine,
+  missingPackages,
+  readAgentSettings,
+  removeTraces,
+  serviceState,
+  systemctl,
+} from "./machine.ts";
 import { isSameFile, ownExecutable, readCandidate, stage, versionOf } from "./executable.ts";
 import { networkAdvice, networkManagerFiles } from "./host_network.ts";
 import { executablePath, installedFiles, type Layout } from "./layout.ts";
-import { agentFailure, execute, type Machine, serviceState, systemctl } from "./machine.ts";
 import { planInstall, planUninstall, type Step, stepText } from "./plan.ts";
-import { removeTraces } from "./remove_traces.ts";
-import { missingPackages } from "./requirements.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";

@@ -3,11 +3,10 @@ import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 import { CommandError } from "../../exit.ts";
 import { install, type InstallOptions, uninstall, upgrade } from "./install.ts";
-import type { Machine } from "./machine.ts";
-import { missingPackages } from "./requirements.ts";
+import { type Machine, missingPackages } from "./machine.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { notifyReady } from "../agent/systemd.ts";
+import { notifyReady } from "../agent/agent.ts";
 
 const EXECUTABLE = "/usr/local/bin/hypercore";
 

@@ -1,9 +1,23 @@
 import { existsSync } from "node:fs";
 import { dirname } from "node:path";
+import { parseEnv } from "node:util";
+import { runningAgent } from "../../../agent/node/agent_lock.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { makeDirectory, syncDirectory, syncFile } from "../../../runtime/lib/files.ts";
+import { findTraces, hasContainers } from "../../../runtime/traces.ts";
 import { CommandError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { DEFAULT_DATA_DIR } from "../../options/mod.ts";
+import { envName, SETTINGS_PATH } from "../../options/settings.ts";
+import { parseHostPort } from "../../parse/host_port.ts";
+import {
+  DEFAULT_CLUSTER_BIND,
+  DEFAULT_CONTAINERD_NS,
+  DEFAULT_STATE_DIR,
+  DEFAULT_SUBNET,
+} from "../agent/mod.ts";
 import { SERVICE } from "./layout.ts";
 import type { ServiceState, Step } from "./plan.ts";
-import { makeDirectory, syncDirectory, syncFile } from "../../../runtime/lib/files.ts";
 
 /** The machine on which the agent is installed. */
 export interface Machine {
@@ -130,4 +144,91 @@ async function writeWhole(path: string, write: (path: string) => Promise<void>, 
     await Deno.remove(unfinished).catch(() => {});
     throw error;
   }
+}
+
+/** Directories that are searched for required programs. The same as in the PATH of systemd's services. */
+const PROGRAM_DIRS = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+
+/** Debian packages that the agent needs. A package counts as installed if one of the listed paths exists. */
+const PACKAGES: Readonly<Record<string, readonly string[]>> = {
+  containerd: program("containerd"),
+  runc: program("runc"),
+  "containernetworking-plugins": ["/usr/lib/cni/host-local", "/opt/cni/bin/host-local"],
+  iptables: program("iptables"),
+  nftables: program("nft"),
+  iproute2: program("ip"),
+  conntrack: program("conntrack"),
+  rsync: program("rsync"),
+  e2fsprogs: program("mke2fs"),
+  mount: program("mount"),
+};
+
+function program(name: string): string[] {
+  return PROGRAM_DIRS.map((dir) => `${dir}/${name}`);
+}
+
+/** Returns the names of the missing Debian packages. */
+export function missingPackages(exists: (path: string) => boolean): string[] {
+  return Object.keys(PACKAGES).filter((name) => !PACKAGES[name].some(exists));
+}
+
+/** Settings of the installed agent that say what it uses of the machine. */
+export interface AgentSettings {
+  dataDir: string;
+  stateDir: string;
+  containerdNamespace: string;
+  subnet: string;
+  /** Port of gossip and of calls between nodes. */
+  clusterPort: number;
+}
+
+/**
+ * Reads the settings as the service gets them: from {@linkcode SETTINGS_PATH}, else from the TOML file named there, else the
+ * defaults. `read` returns undefined for a missing file. Throws {@linkcode CommandError} if they are malformed.
+ */
+export async function readAgentSettings(read: (path: string) => string | undefined): Promise<AgentSettings> {
+  try {
+    const env: Record<string, string | undefined> = parseEnv(read(SETTINGS_PATH) ?? "");
+    const config = env[envName("config")];
+    const file = config ? (await import("smol-toml")).parse(read(config) ?? "") : {};
+    const setting = (flag: string, usual: string) => env[envName(flag)] || String(file[flag] ?? usual);
+    return {
+      dataDir: setting("data-dir", DEFAULT_DATA_DIR),
+      stateDir: setting("state-dir", DEFAULT_STATE_DIR),
+      containerdNamespace: setting("containerd-ns", DEFAULT_CONTAINERD_NS),
+      subnet: setting("subnet", DEFAULT_SUBNET),
+      clusterPort: parseHostPort(setting("cluster-bind-addr", DEFAULT_CLUSTER_BIND)).port,
+    };
+  } catch (error) {
+    if (error instanceof CommandError) throw error;
+    const reason = reasonOf(error).split("\n")[0];
+    throw new CommandError(`Cannot use the settings of "${SETTINGS_PATH}": ${reason}`, 1, { cause: error });
+  }
+}
+
+/**
+ * Removes what the stopped agent has left in the kernel and in `/run`, and prints each removal. While an agent or containers still
+ * run, removes nothing and says so. With `dryRun` only prints; `stopsAgent` then says whether the real run would stop the agent
+ * first. Returns whether anything was found. Throws {@linkcode CommandError}.
+ */
+export async function removeTraces(
+  settings: AgentSettings,
+  { io, dryRun = false, stopsAgent }: { io: Io; dryRun?: boolean; stopsAgent: boolean },
+): Promise<boolean> {
+  const pid = dryRun && stopsAgent ? undefined : runningAgent(settings.stateDir);
+  if (pid !== undefined || await hasContainers(settings.containerdNamespace)) {
+    const user = pid === undefined ? "workloads still run" : `an agent still runs (pid ${pid})`;
+    await io.out(`${user}, so firewall rules, addresses and cgroups remain until the next boot\n`);
+    return true;
+  }
+  const traces = await findTraces(settings);
+  for (const { name, remove } of traces) {
+    try {
+      if (!dryRun) await remove();
+    } catch (error) {
+      throw new CommandError(`Cannot remove ${name}: ${reasonOf(error)}`, 1, { cause: error });
+    }
+    await io.out(`remove ${name}\n`);
+  }
+  return traces.length > 0;
 }

@@ -70,7 +70,7 @@ export function addOffsiteCommands(program: Command, io: Io, finish: Finish): vo
     )
     .addOption(jsonOption())
     .action(async (target, options) => {
-      const { recover } = await import("./recover.ts");
+      const { recover } = await import("./offsite.ts");
       finish(await recover(target, options, io));
     });
 }

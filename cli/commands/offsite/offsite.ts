@@ -1,13 +1,20 @@
 import type { Client } from "@connectrpc/connect";
+import { MAX_CREDENTIAL_BYTES } from "../../../agent/offsite/limits.ts";
+import { parseTargetAddress, type Target } from "../../../agent/offsite/target.ts";
+import {
+  OffsiteService,
+  type OffsiteStatusResponse,
+  type RecoverOutcome,
+} from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { intervalText } from "../../../runtime/lib/text.ts";
-import { OffsiteService, type OffsiteStatusResponse } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
-import { CommandError, exitCode } from "../../exit.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { readAll, readHidden } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
-import { readTarget, type TargetFlags } from "./offsite_target.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
+import { printable } from "../../output/mod.ts";
 
 type Options = ClientOptions & { json?: true };
 
@@ -142,4 +149,99 @@ function statusJson({ target, everySeconds, keep, keepDaily, ...status }: Offsit
     problem: status.problem || undefined,
     backups: status.backupsAtMs.map(timeText),
   };
+}
+
+/** Maximum length of a printed line. */
+const MAX_LINE_LENGTH = 2_000;
+
+/** Runs `hypercore recover TARGET`. Fails if anything has not come back. */
+export async function recover(
+  url: string,
+  options: ClientOptions & TargetFlags & { at?: number; readOnly?: boolean; json?: true },
+  io: Io,
+): Promise<number> {
+  const target = await readTarget(url, { keyFile: "-", ...options }, io);
+  const request = { target, atMs: BigInt(options.at ?? 0), readOnly: options.readOnly };
+  const outcome = await call({ ...options, action: "Cannot recover", io }, async (client, long) => {
+    let last: RecoverOutcome | undefined;
+    for await (const { event } of client.recover(request, long)) {
+      if (event.case === "step") await io.err(lines([event.value]));
+      if (event.case === "outcome") last = event.value;
+    }
+    return last;
+  });
+  if (outcome === undefined) throw new CommandError("Cannot recover: the agent's answer has no outcome");
+  const { running, urls, warnings, problems } = outcome;
+  const at = timeText(outcome.atMs);
+  const volumes = Object.entries(outcome.volumesAtMs).map(([name, atMs]) => ({ name, at: timeText(atMs) }))
+    .sort((a, b) => a.name < b.name ? -1 : 1);
+  await io.out(
+    options.json
+      ? `${JSON.stringify({ at, volumes, running, urls, warnings, problems }, null, 2)}\n`
+      : lines([
+        `recovered as of ${at}; later changes are missing`,
+        ...volumes.map(({ name, at }) => `volume ${name} is as of ${at}`),
+        ...running.map((name) => `${name} runs`),
+        ...urls,
+      ]),
+  );
+  await io.err(
+    lines([...warnings.map((text) => `warning: ${text}`), ...problems.map((text) => `hypercore: ${text}`)]),
+  );
+  return problems.length === 0 ? exitCode.ok : exitCode.failed;
+}
+
+function lines(texts: readonly string[]): string {
+  return texts.map((text) => `${printable(text, MAX_LINE_LENGTH)}\n`).join("");
+}
+
+/** Flags that name the files with the secrets of a target. No secret is an argument, because other users can see those. */
+export interface TargetFlags {
+  credentials?: string;
+  sshKey?: string;
+  /** "-" for the terminal or standard input. */
+  keyFile?: string;
+}
+
+/** Reads the secrets of a target. What is not given stays empty. Throws {@linkcode UsageError}, which repeats no secret. */
+export async function readTarget(url: string | undefined, flags: TargetFlags, io: Io): Promise<Target> {
+  try {
+    if (url !== undefined) parseTargetAddress(url);
+  } catch (error) {
+    throw new UsageError(reasonOf(error));
+  }
+  const read = (flag: string, path: string | undefined) => {
+    try {
+      return path === undefined ? "" : io.readTextFile(path);
+    } catch (cause) {
+      throw new UsageError(`${flag}: cannot read "${printable(path!)}": ${reasonOf(cause)}`, { cause });
+    }
+  };
+  const credentials = parseCredentials(read("--credentials", flags.credentials));
+  const sshKey = read("--ssh-key", flags.sshKey);
+  const recoveryKey = (flags.keyFile === "-" ? await askForKey(io) : read("--key-file", flags.keyFile))
+    .trim();
+  if (flags.keyFile !== undefined && !/^\P{Cc}+$/u.test(recoveryKey)) {
+    throw new UsageError("the recovery key must be one line that is not empty; pass it with --key-file FILE");
+  }
+  return { url: url ?? "", credentials, sshKey, hostKey: "", recoveryKey };
+}
+
+/** Parses lines `NAME=VALUE`. Accepts `export` and quotes around the value, so that a shell can read the same file for restic. */
+function parseCredentials(text: string): Record<string, string> {
+  return Object.fromEntries(
+    text.split("\n").flatMap((line, i) => {
+      if (/^\s*(#|$)/.test(line)) return [];
+      const [, name, , value] = /^(?:export +)?([A-Z_]+)=(["']?)(.*)\2$/.exec(line.trim()) ?? [];
+      if (name === undefined) throw new UsageError(`--credentials: line ${i + 1} is not NAME=VALUE`);
+      return [[name, value]];
+    }),
+  );
+}
+
+async function askForKey(io: Io): Promise<string> {
+  if (io.stdinIsTerminal) return await readHidden("Recovery key: ", io);
+  return new TextDecoder().decode(
+    await readAll(io, { what: "the recovery key", maxBytes: MAX_CREDENTIAL_BYTES }),
+  );
 }

@@ -5,8 +5,7 @@ import { exitCode, UsageError } from "../../exit.ts";
 import { readAll, readHidden } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
-import { formatAge, formatTable } from "../../output/mod.ts";
+import { formatAge, formatTable, printable } from "../../output/mod.ts";
 
 /** Matches a single line of text that ends with a line feed, as printed by `echo`. */
 const LINE = /^[^\p{Cc}\ufffd]+\r?\n$/u;

@@ -3,7 +3,7 @@ import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
+import { printable } from "../../output/mod.ts";
 
 /** Options of `hypercore attest`. */
 export interface AttestOptions extends ClientOptions {

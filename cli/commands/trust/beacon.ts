@@ -3,8 +3,7 @@ import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
-import { formatTable } from "../../output/mod.ts";
+import { formatTable, printable } from "../../output/mod.ts";
 
 const HEADER = [
   "NAME",

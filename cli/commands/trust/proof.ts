@@ -2,10 +2,8 @@ import { ProofService } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
-import { formatTable } from "../../output/mod.ts";
-import { requireId } from "../../workload_id.ts";
+import { type ClientOptions, requireId } from "../../options/mod.ts";
+import { formatTable, printable } from "../../output/mod.ts";
 import type { ShownVerdict } from "./proof_file.ts";
 
 export interface ProofOptions extends ClientOptions {

@@ -7,7 +7,7 @@ import { verdictMessage } from "../../../agent/api/proof_service.ts";
 import { type ProofVerdict, verifyLines } from "../../../agent/proof/verifier.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { printable } from "../../output/printable.ts";
+import { printable } from "../../output/mod.ts";
 
 /** Printed result of a proof verification. */
 export type ShownVerdict = Omit<VerifyProofResponse, "$typeName" | "$unknown" | "summary"> & {

@@ -25,7 +25,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     .option("--node <node>", "its node, if several have a volume with this name")
     .addOption(jsonOption())
     .action(async (name, options) => {
-      const { volumeBackup } = await import("./backup.ts");
+      const { volumeBackup } = await import("./volume.ts");
       finish(await volumeBackup(name, options, io));
     });
   clientCommand(volume, "restore").description("create a new volume from a backup")
@@ -38,7 +38,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     .option("--node <node>", "node of the new volume (default: this agent's)")
     .addOption(jsonOption())
     .action(async (name, options) => {
-      const { volumeRestore } = await import("./backup.ts");
+      const { volumeRestore } = await import("./volume.ts");
       finish(await volumeRestore(name, options, io));
     });
   clientCommand(volume, "acknowledge").description("end the announcement that a volume was restored")
@@ -56,7 +56,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     .addOption(jsonOption())
     .action(async (name, options) => {
       if (options.backups) {
-        const { removeBackups } = await import("./backup.ts");
+        const { removeBackups } = await import("./volume.ts");
         return finish(await removeBackups(name, options, io));
       }
       const { volumeRemove } = await import("./volume.ts");
@@ -68,7 +68,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     .argument("<name>", "of the volume")
     .option("--node <node>", "its node, if several have a volume with this name")
     .action(async (name, options) => {
-      const { volumeExport } = await import("./archive.ts");
+      const { volumeExport } = await import("./volume.ts");
       finish(await volumeExport(name, options, io));
     });
   clientCommand(volume, "import").description(
@@ -78,7 +78,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     .option("--node <node>", "node for it; the agent's own by default")
     .addOption(jsonOption())
     .action(async (name, options) => {
-      const { volumeImport } = await import("./archive.ts");
+      const { volumeImport } = await import("./volume.ts");
       finish(await volumeImport(name, options, io));
     });
 }

@@ -7,9 +7,8 @@ import {
 import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import type { ClientOptions } from "../../options/mod.ts";
+import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { runSession, type SessionInput } from "./session.ts";
-import { requireId } from "../../workload_id.ts";
 import { detachKeysOf } from "./exec.ts";
 
 /** Options of `hypercore attach`. */

@@ -1,14 +1,14 @@
-import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
 import { parseServiceName } from "../../../agent/spec/replica_name.ts";
+import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
+import { ignoreMissing } from "../../../runtime/lib/files.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { fileProblem } from "../../compose/local_files.ts";
-import { extract, pack } from "../../local_tar.ts";
-import { localTarget, makeWritable, placeFiles } from "../../copy/place_files.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
+import { extract, pack } from "../../local_tar.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
+import { printable } from "../../output/mod.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
 const MESSAGE_BYTES = 128 << 10;
@@ -148,4 +148,81 @@ async function local<T>(work: Promise<T>): Promise<T> {
   } catch (error) {
     throw new LocalError(fileProblem(error), { cause: error });
   }
+}
+
+/** Local target of copied files, by the rules of `docker cp`. */
+export interface LocalTarget {
+  /** If the target is a symbolic link to a file, the path of that file. */
+  path: string;
+  /** Type of the existing file at `path`. */
+  type: "directory" | "file" | "nothing";
+  /**
+   * Parent of the temporary directory for extracted files. On the target's file system, so that the files can be renamed into
+   * place.
+   */
+  directory: string;
+}
+
+/**
+ * Returns the target for files that are copied to a local path. Throws an Error if the parent directory does not exist, or if the
+ * target is a special file: a copied file would replace a device such as `/dev/null`.
+ */
+export async function localTarget(given: string): Promise<LocalTarget> {
+  const type = await typeOf(given);
+  if (type === "directory") return { path: given, type, directory: given };
+  const path = type === "file" ? await Deno.realPath(given) : given;
+  const directory = /^(.*\/)?[^/]+\/*$/s.exec(path)?.[1] ?? ".";
+  if (await typeOf(directory) !== "directory") throw new Error(`there is no directory "${directory}"`);
+  return { path: path.replace(/\/+$/, ""), type, directory };
+}
+
+/**
+ * Gives the current user write access to an extracted directory and its subdirectories. Only root can move or remove files in
+ * read-only directories, such as `/usr/lib` of many images.
+ */
+export async function makeWritable(directory: string): Promise<void> {
+  const mode = (await Deno.lstat(directory)).mode! & 0o777;
+  if ((mode & 0o700) !== 0o700) await Deno.chmod(directory, mode | 0o700);
+  for await (const { name, isDirectory } of Deno.readDir(directory)) {
+    if (isDirectory) await makeWritable(`${directory}/${name}`);
+  }
+}
+
+/**
+ * Moves extracted files from the temporary directory `draft` to their target. `name` is the copied file or directory in `draft`, or
+ * "." for all its content.
+ *
+ * Merges directories that already exist at the target, but does not follow symbolic links in them. Throws an Error with the reason.
+ */
+export async function placeFiles(draft: string, name: string, { path, type }: LocalTarget): Promise<void> {
+  const source = name === "." ? draft : `${draft}/${name}`;
+  const { isDirectory } = await Deno.lstat(source);
+  if (type === "directory") {
+    return await (name === "." ? mergeAll(draft, path) : merge(source, `${path}/${name}`));
+  }
+  if (type === "file" && isDirectory) throw new Error(`"${path}" is a file`);
+  await Deno.rename(source, path);
+}
+
+async function merge(source: string, target: string): Promise<void> {
+  const { isDirectory } = await Deno.lstat(source);
+  const present = await Deno.lstat(target).catch(ignoreMissing);
+  if (present !== undefined && !present.isSymlink && present.isDirectory !== isDirectory) {
+    throw new Error(`"${target}" is ${present.isDirectory ? "a directory" : "a file"}`);
+  }
+  if (present === undefined || !isDirectory) return await Deno.rename(source, target);
+  if (present.isSymlink) throw new Error(`"${target}" is a symbolic link`);
+  await mergeAll(source, target);
+}
+
+async function mergeAll(source: string, target: string): Promise<void> {
+  for await (const { name } of Deno.readDir(source)) await merge(`${source}/${name}`, `${target}/${name}`);
+}
+
+async function typeOf(path: string): Promise<LocalTarget["type"]> {
+  const found = await Deno.stat(path).catch(ignoreMissing);
+  if (found === undefined) return "nothing";
+  if (found.isDirectory) return "directory";
+  if (found.isFile) return "file";
+  throw new Error(`"${path}" is no regular file`);
 }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { against } from "../../testing/against.ts";
-import { makeWritable } from "../../copy/place_files.ts";
+import { makeWritable } from "./cp.ts";
 
 Deno.test("cp writes to the target of a link, and replaces no device", async () => {
   const dir = await Deno.makeTempDir();

@@ -6,13 +6,11 @@ import {
   WorkloadService,
 } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
-import { parseDetachKeys } from "./detach_keys.ts";
+import { parseDetachKeys, runSession, type SessionInput } from "./session.ts";
 import { readEnvironment } from "./environment.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import type { ClientOptions } from "../../options/mod.ts";
-import { runSession, type SessionInput } from "./session.ts";
-import { requireId } from "../../workload_id.ts";
+import { type ClientOptions, requireId } from "../../options/mod.ts";
 
 /** Options of `hypercore exec`. */
 export interface ExecCommandOptions extends ClientOptions {

@@ -1,6 +1,6 @@
 import { parse } from "smol-toml";
 import { MAX_CPUS, MAX_MEMORY_MIB, parseImageRef } from "../../parse/values.ts";
-import { printable } from "../../output/printable.ts";
+import { printable } from "../../output/mod.ts";
 
 /** Content of a `hac.toml` file, the workload description of the original Go implementation. */
 export interface HacFile {

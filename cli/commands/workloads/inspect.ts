@@ -4,11 +4,9 @@ import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type WorkloadJson, workloadJson } from "../../output/json.ts";
-import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
-import { formatAge, formatFacts } from "../../output/mod.ts";
-import { portsText, restartsText, statusText } from "./workload_text.ts";
-import { requireId } from "../../workload_id.ts";
+import { type ClientOptions, requireId } from "../../options/mod.ts";
+import { formatAge, formatFacts, printable } from "../../output/mod.ts";
+import { portsText, restartsText, statusText } from "./list.ts";
 
 /** Maximum length of a value in the output without `--json`. */
 const MAX_FACT_LENGTH = 2_000;

@@ -2,10 +2,9 @@ import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { type WorkloadJson, workloadsJson } from "../../output/json.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { type ScheduleJson, type WorkloadJson, workloadsJson } from "../../output/json.ts";
 import { formatAge, formatTable, terminalWidth } from "../../output/mod.ts";
-import { portsText, restartsText, statusText } from "./workload_text.ts";
 
 /** Runs `hypercore list`. Prints the workloads of all nodes. */
 export async function list(options: ClientOptions & { json?: true; quiet?: true }, io: Io): Promise<number> {
@@ -55,4 +54,38 @@ function imageNames(workloads: readonly Pick<WorkloadJson, "image" | "imageDiges
     const isAmbiguous = imageDigest !== "" && versions.get(image)!.size > 1;
     return isAmbiguous ? `${image}@${imageDigest.slice("sha256:".length).slice(0, 12)}` : image;
   });
+}
+
+/** Formats the ports in the syntax of `--ports` and `--publish`. */
+export function portsText({ ports, http2Ports = [], published }: WorkloadJson): string {
+  const http = Object.entries(ports).map(([host, container]) =>
+    `${host}:${container}${http2Ports.includes(Number(host)) ? "/h2c" : ""}`
+  );
+  return [...http, ...published].join(",");
+}
+
+/**
+ * Returns the status, with one detail in parentheses: the health of a running workload, or the reason or exit code of a stopped
+ * one. Omits the exit if the workload has a newer reason not to run, for example a failed restart.
+ */
+export function statusText({ status, exitCode, exitReason, reason, health, schedule }: WorkloadJson): string {
+  if (schedule !== undefined) return scheduleText(schedule);
+  if (health !== undefined) return `${status} (${health})`;
+  const end = exitReason ?? exitCode;
+  return end !== undefined && hasStopped(status) && reason.endsWith(`${end}`) ? `${status} (${end})` : status;
+}
+
+/** Returns the number of restarts. While the workload runs, adds the reason for the last restart in parentheses. */
+export function restartsText({ status, restarts, exitReason }: WorkloadJson): string {
+  return exitReason === undefined || hasStopped(status) ? String(restarts) : `${restarts} (${exitReason})`;
+}
+
+function hasStopped(status: string): boolean {
+  return ["backing-off", "completed", "failed"].includes(status);
+}
+
+/** Returns the next due time of a schedule, and the result of its last run. */
+function scheduleText({ nextRunAt, lastRunAt, lastStatus }: ScheduleJson): string {
+  const next = `next run ${nextRunAt?.replace("T", " ").replace(/:00\.000Z$/, " UTC") ?? "never"}`;
+  return lastRunAt === undefined ? next : `${next}, last ${lastStatus ?? "removed"}`;
 }

@@ -6,9 +6,8 @@ import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { findApplication } from "../../client/names.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import type { ClientOptions } from "../../options/mod.ts";
+import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { followRollout } from "../apps/rollout.ts";
-import { requireId } from "../../workload_id.ts";
 
 type Options = ClientOptions & { grace?: number; json?: true };
 

@@ -1,6 +1,4 @@
-import { DetachScanner } from "./detach_keys.ts";
 import { CommandError, exitCode } from "../../exit.ts";
-import { InputQueue } from "./input_queue.ts";
 import type { Io } from "../../io.ts";
 
 /** Message from the client of an exec or attach session, after the initial one. */
@@ -131,5 +129,126 @@ async function pumpStdin(
     }
   } finally {
     signal.removeEventListener("abort", stop);
+  }
+}
+
+/** Maximum number of queued messages. At the limit, producers wait. */
+export const MAX_QUEUED_INPUTS = 64;
+
+/** Bounded queue for the client's messages in an exec or attach session. Supports several producers and one consumer. */
+export class InputQueue<T> implements AsyncIterable<T> {
+  readonly #items: T[] = [];
+  /** Pending urgent messages by kind. At most one message of each kind is pending: a new one replaces it. */
+  readonly #urgent = new Map<string, T>();
+  #closed = false;
+  #wakeReader: () => void = () => {};
+  #wakeWriters: (() => void)[] = [];
+
+  /** Appends an item. Waits while the queue is full. Returns false if the queue is closed. */
+  async push(item: T): Promise<boolean> {
+    while (!this.#closed && this.#items.length >= MAX_QUEUED_INPUTS) {
+      await new Promise<void>((resolve) => this.#wakeWriters.push(resolve));
+    }
+    if (this.#closed) return false;
+    this.#items.push(item);
+    this.#wakeReader();
+    return true;
+  }
+
+  /**
+   * Queues an urgent item ahead of all normal ones, without waiting. If an item of the same kind is pending, such as an older
+   * window size, replaces it and returns true. Does nothing if the queue is closed.
+   */
+  urge(kind: string, item: T): boolean {
+    if (this.#closed) return false;
+    const isRepeated = this.#urgent.has(kind);
+    this.#urgent.set(kind, item);
+    this.#wakeReader();
+    return isRepeated;
+  }
+
+  /** Closes the queue: new items are refused, queued ones are still delivered. */
+  close(): void {
+    this.#closed = true;
+    this.#wakeReader();
+    this.#releaseWriters();
+  }
+
+  async *[Symbol.asyncIterator](): AsyncGenerator<T> {
+    while (true) {
+      const [urgent] = this.#urgent;
+      if (urgent !== undefined) {
+        this.#urgent.delete(urgent[0]);
+        yield urgent[1];
+      } else if (this.#items.length > 0) {
+        const item = this.#items.shift()!;
+        this.#releaseWriters();
+        yield item;
+      } else if (this.#closed) {
+        return;
+      } else {
+        await new Promise<void>((resolve) => this.#wakeReader = resolve);
+      }
+    }
+  }
+
+  #releaseWriters(): void {
+    for (const wake of this.#wakeWriters.splice(0)) wake();
+  }
+}
+
+/** Maximum number of keys in the detach sequence, which ends an exec or attach session but leaves its process running. */
+export const MAX_DETACH_KEYS = 8;
+
+/**
+ * Parses a detach sequence, such as `ctrl-p,ctrl-q` or `q`, into the bytes that a terminal sends. An empty text
+ * disables it.
+ */
+export function parseDetachKeys(text: string): number[] {
+  if (text === "") return [];
+  const keys = text.split(",").map((key) => {
+    const control = /^ctrl-([a-z@[\\\]^_])$/i.exec(key);
+    if (control !== null) return control[1].toUpperCase().charCodeAt(0) & 0x1f;
+    if (/^[\x21-\x7e]$/.test(key)) return key.charCodeAt(0);
+    throw new Error(`"${key}" is not a key (a character or ctrl-<letter>)`);
+  });
+  if (keys.length > MAX_DETACH_KEYS) throw new Error(`more than ${MAX_DETACH_KEYS} keys`);
+  return keys;
+}
+
+/**
+ * Detects the detach sequence in a terminal's input. Holds back the bytes of a partial match, and returns them if the
+ * match fails.
+ */
+export class DetachScanner {
+  #matched = 0;
+
+  constructor(readonly keys: readonly number[]) {}
+
+  /** Returns the bytes to forward, and whether the detach sequence is complete. Drops the bytes after the sequence. */
+  scan(data: Uint8Array): { pass: Uint8Array<ArrayBuffer>; detached: boolean } {
+    const pass: number[] = [];
+    for (const byte of data) {
+      while (this.#matched > 0 && byte !== this.keys[this.#matched]) {
+        // Keeps the longest suffix of the held bytes that is a prefix of the sequence.
+        const keep = this.#shorterMatch();
+        pass.push(...this.keys.slice(0, this.#matched - keep));
+        this.#matched = keep;
+      }
+      if (byte === this.keys[this.#matched]) this.#matched += 1;
+      else pass.push(byte);
+      if (this.keys.length > 0 && this.#matched === this.keys.length) {
+        return { pass: Uint8Array.from(pass), detached: true };
+      }
+    }
+    return { pass: Uint8Array.from(pass), detached: false };
+  }
+
+  #shorterMatch(): number {
+    for (let length = this.#matched - 1; length > 0; length--) {
+      const end = this.keys.slice(this.#matched - length, this.#matched);
+      if (end.every((byte, index) => byte === this.keys[index])) return length;
+    }
+    return 0;
   }
 }

@@ -10,8 +10,7 @@ import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
-import { formatBytes, formatTable, terminalWidth } from "../../output/mod.ts";
+import { formatBytes, formatTable, printable, terminalWidth } from "../../output/mod.ts";
 
 /** Sampling interval for CPU usage, in milliseconds. */
 const INTERVAL_MS = 1_000;

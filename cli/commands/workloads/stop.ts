@@ -3,9 +3,8 @@ import { MAX_GRACE_MS } from "../../../agent/spec/limits.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import type { ClientOptions } from "../../options/mod.ts";
+import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
-import { requireId } from "../../workload_id.ts";
 
 /** Maximum number of workloads that are stopped at the same time. */
 const MAX_PARALLEL = 16;

@@ -1,14 +1,10 @@
 import { dirname, relative, resolve } from "node:path";
 import { UsageError } from "../../exit.ts";
-import { printable } from "../../output/printable.ts";
-import { canonicalService } from "./canonical.ts";
-import { interpolate } from "./interpolate.ts";
+import { printable } from "../../output/mod.ts";
+import { canonicalService, completed, mergeFiles, mergeServices } from "./merge.ts";
+import { interpolate, type Variables } from "./variables.ts";
 import { MAX_EXPANDED_LENGTH, MAX_EXTENSIONS, MAX_FILE_BYTES, MAX_FILES } from "../limits.ts";
 import { readText, statOf } from "../local_files.ts";
-import { completed, mergeFiles, mergeServices } from "./merge.ts";
-import type { Notes } from "../notes.ts";
-import { readVariables } from "./project_files.ts";
-import type { Reaches } from "../reaches.ts";
 import {
   entriesOf,
   entryOf,
@@ -16,6 +12,7 @@ import {
   isNull,
   itemsOf,
   type Mapping,
+  type Notes,
   plain,
   requiredEntry,
   type Source,
@@ -23,7 +20,8 @@ import {
   textsOf,
   type Value,
 } from "../value.ts";
-import type { Variables } from "./variables.ts";
+import { readVariables } from "./project_files.ts";
+import type { Reaches } from "../reaches.ts";
 import { parseYaml } from "./yaml_file.ts";
 
 /** Compose files to merge, with the folder and the variables that they use. */

@@ -1,13 +1,11 @@
 import { basename, dirname, relative, resolve } from "node:path";
 import { UsageError } from "../../exit.ts";
-import { printable } from "../../output/printable.ts";
-import type { Lookup } from "./interpolate.ts";
+import { printable } from "../../output/mod.ts";
+import { type Lookup, parseVariableFile, Variables } from "./variables.ts";
 import { MAX_FILE_BYTES } from "../limits.ts";
 import { readText, statOf } from "../local_files.ts";
 import { Reaches } from "../reaches.ts";
 import type { ComposeInput } from "../types.ts";
-import { parseVariableFile } from "./variable_file.ts";
-import { Variables } from "./variables.ts";
 
 const FILE_NAMES = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 const OVERRIDE_NAMES = [

@@ -1,4 +1,5 @@
-import { isOwnVariable } from "../../own_variables.ts";
+import { isOwnVariable } from "../../options/settings.ts";
+import { printable } from "../../output/mod.ts";
 import type { Reaches } from "../reaches.ts";
 
 /** Variables of the environment that only tell where the project is. */
@@ -54,4 +55,200 @@ export class Variables {
   get withheld(): string[] {
     return [...this.#environment.withheld];
   }
+}
+
+const ESCAPES: Readonly<Record<string, string>> = {
+  n: "\n",
+  r: "\r",
+  t: "\t",
+  '"': '"',
+  "\\": "\\",
+  $: "$$",
+};
+
+/**
+ * Parses a variable file such as `.env` as Docker Compose does. Supports `KEY=value` lines, comments, `export`, and quoted values
+ * that may span lines.
+ *
+ * - Variables in values are interpolated, except in single quotes. `lookup` takes precedence over variables from earlier lines,
+ *   and these over `before`, the variables of earlier files.
+ * - A `KEY` without a value takes its value from `lookup`. So do the variables of Hypercore, whatever the file says.
+ *
+ * Throws an Error whose message begins with the line number.
+ */
+export function parseVariableFile(
+  text: string,
+  lookup: Lookup,
+  before?: ReadonlyMap<string, string>,
+): Map<string, string> {
+  const variables = new Map<string, string>();
+  const find: Lookup = (name) => lookup(name) ?? variables.get(name) ?? before?.get(name);
+  const source = text.replace(/^\uFEFF/, "").replaceAll("\r\n", "\n");
+  let at = 0;
+  while (at < source.length) {
+    const end = endOfLine(source, at);
+    const line = source.slice(at, end);
+    if (/^\s*(#|$)/.test(line)) {
+      at = end + 1;
+      continue;
+    }
+    const [prefix, key, separator] = /^\s*(?:export\s+)?([^=:#]*?)\s*([=:]|$|#)/.exec(line)!;
+    try {
+      if (!/^[^\s"'\0]+$/.test(key)) throw new Error(`"${printable(key)}" is not the name of a variable`);
+      if (separator !== "=" && separator !== ":") {
+        const value = lookup(key);
+        if (value !== undefined) variables.set(key, value);
+        at = end + 1;
+        continue;
+      }
+      const value = readValue(source, at + prefix.length, find);
+      const given = isOwnVariable(key) ? lookup(key) : value.text;
+      if (given !== undefined) variables.set(key, given);
+      at = value.end;
+    } catch (error) {
+      const number = source.slice(0, at).split("\n").length;
+      throw new Error(`${number}: ${(error as Error).message}`, { cause: error });
+    }
+  }
+  return variables;
+}
+
+/** Parses a variable file in the `raw` format of Compose, in which quotes, `$` and `#` are literal characters of a value. */
+export function parseRawVariableFile(text: string, lookup: Lookup): Map<string, string> {
+  const variables = new Map<string, string>();
+  text.split(/\r?\n/).forEach((line, index) => {
+    if (/^\s*(#|$)/.test(line)) return;
+    const [key] = line.split("=", 1);
+    if (!/^\S+$/.test(key)) {
+      throw new Error(`${index + 1}: "${printable(key)}" is not the name of a variable`);
+    }
+    const value = line.includes("=") && !isOwnVariable(key) ? line.slice(key.length + 1) : lookup(key);
+    if (value !== undefined) variables.set(key, value);
+  });
+  return variables;
+}
+
+/** Parses the value that begins at `start`. The returned `end` is the start of the next line. */
+function readValue(source: string, start: number, find: Lookup): { text: string; end: number } {
+  const expand = (text: string) => interpolate(text, find, { onMissing: () => {} });
+  const from = start + /^[ \t]*/.exec(source.slice(start, endOfLine(source, start)))![0].length;
+  const quote = source[from];
+  if (quote !== '"' && quote !== "'") {
+    const end = endOfLine(source, from);
+    // As in Docker Compose, only " #" begins a comment after a value, so that a password can begin with #.
+    const text = source.slice(from, end).replace(/ #.*$/, "").trim();
+    return { text: expand(text), end: end + 1 };
+  }
+  for (let at = from + 1; at < source.length; at++) {
+    if (source[at] === "\\") at++;
+    else if (source[at] === quote) {
+      const text = source.slice(from + 1, at);
+      const end = endOfLine(source, at) + 1;
+      if (quote === "'") return { text: text.replaceAll("\\'", "'"), end };
+      return { text: expand(text.replace(/\\([^])/g, (all, letter) => ESCAPES[letter] ?? all)), end };
+    }
+  }
+  throw new Error("a quote is not closed");
+}
+
+function endOfLine(source: string, at: number): number {
+  const end = source.indexOf("\n", at);
+  return end === -1 ? source.length : end;
+}
+
+/** Returns the value of a variable; undefined if it is not set. */
+export type Lookup = (name: string) => string | undefined;
+
+const NAME = /[A-Za-z_][A-Za-z0-9_]*/y;
+/** Maximum nesting depth of `${…}` expressions. */
+const MAX_NESTED = 32;
+/** Maximum length of a text after interpolation. */
+const MAX_TEXT_LENGTH = 1_048_576;
+
+/**
+ * Interpolates `$X`, `${X}`, `${X:-default}`, `${X-default}`, `${X:?error}`, `${X?error}`, `${X:+value}`, `${X+value}` and `$$` as
+ * Docker Compose does. Operators with a colon treat an empty variable as unset. Defaults, values and errors may contain variables.
+ *
+ * An unset variable without an operator becomes empty, and its name is passed to `onMissing`. Throws an Error if an expression is
+ * invalid, a required variable is unset or a limit is exceeded.
+ */
+export function interpolate(
+  text: string,
+  lookup: Lookup,
+  { onMissing, depth = 0 }: { onMissing: (name: string) => void; depth?: number },
+): string {
+  if (!text.includes("$")) return text;
+  if (depth > MAX_NESTED) throw new Error(`more than ${MAX_NESTED} variables are nested`);
+  const inner = (part: string) => interpolate(part, lookup, { onMissing, depth: depth + 1 });
+  const read = (name: string) => {
+    const value = lookup(name);
+    if (value === undefined) onMissing(name);
+    return value ?? "";
+  };
+  let result = "";
+  let at = 0;
+  while (at < text.length) {
+    const dollar = text.indexOf("$", at);
+    if (dollar === -1) break;
+    if (result.length > MAX_TEXT_LENGTH) {
+      throw new Error(`its variables make it longer than ${MAX_TEXT_LENGTH} characters`);
+    }
+    result += text.slice(at, dollar);
+    const next = text[dollar + 1];
+    const name = nameAt(text, dollar + 1);
+    if (next === "$") {
+      result += "$";
+      at = dollar + 2;
+    } else if (name !== "") {
+      result += read(name);
+      at = dollar + 1 + name.length;
+    } else if (next === "{") {
+      const end = closingBrace(text, dollar + 2);
+      result += substitute(text.slice(dollar + 2, end), { lookup, read, inner });
+      at = end + 1;
+    } else {
+      result += "$";
+      at = dollar + 1;
+    }
+  }
+  return result + text.slice(at);
+}
+
+function nameAt(text: string, at: number): string {
+  NAME.lastIndex = at;
+  return NAME.exec(text)?.[0] ?? "";
+}
+
+/** Returns the position of the brace that closes the `${…}` expression. */
+function closingBrace(text: string, start: number): number {
+  let open = 1;
+  for (let at = start; at < text.length; at++) {
+    if (text[at] === "{") open++;
+    if (text[at] === "}" && --open === 0) return at;
+  }
+  throw new Error(`"${printable(text.slice(start - 2))}" has no closing brace; a $ itself is written $$`);
+}
+
+/** Returns the value of a `${…}` expression, given without `${` and `}`. */
+function substitute(
+  expression: string,
+  { lookup, read, inner }: {
+    lookup: Lookup;
+    read: (name: string) => string;
+    inner: (part: string) => string;
+  },
+): string {
+  const name = nameAt(expression, 0);
+  const [, colon, operator, operand] = /^(:?)([-?+])([^]*)$/.exec(expression.slice(name.length)) ?? [];
+  if (name === "" || (operator === undefined && name !== expression)) {
+    throw new Error(`"\${${printable(expression)}}" is no variable; a $ itself is written $$`);
+  }
+  if (operator === undefined) return read(name);
+  const value = lookup(name);
+  const isSet = value !== undefined && (colon === "" || value !== "");
+  if (operator === "+") return isSet ? inner(operand) : "";
+  if (isSet) return value;
+  if (operator === "-") return inner(operand);
+  const reason = inner(operand);
+  throw new Error(`the variable ${name} is not set${reason === "" ? "" : `: ${printable(reason)}`}`);
 }

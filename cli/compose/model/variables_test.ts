@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
-import { interpolate } from "./interpolate.ts";
-import { parseVariableFile } from "./variable_file.ts";
+import { interpolate, parseVariableFile } from "./variables.ts";
 import { shellWords } from "../service/shell_words.ts";
 
 // All results are those of compose-go 2.16.1.

@@ -2,7 +2,7 @@ import { resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { type ContentFile, ContentFileSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseInteger } from "../../parse/values.ts";
-import { printable } from "../../output/printable.ts";
+import { printable } from "../../output/mod.ts";
 import { accessOf, type FileAccess } from "../contents.ts";
 import { externalName } from "./external.ts";
 import { MAX_CONTENT_BYTES } from "../limits.ts";

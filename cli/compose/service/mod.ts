@@ -2,7 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { parseSpawn } from "../../../agent/spec/mod.ts";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ServiceSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { printable } from "../../output/printable.ts";
+import { printable } from "../../output/mod.ts";
 import { CONTENT_KEYS } from "./content_keys.ts";
 import { readDependencies } from "../dependencies.ts";
 import { readExtension } from "./extension.ts";

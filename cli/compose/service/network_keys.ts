@@ -1,5 +1,5 @@
 import { isIPv4 } from "node:net";
-import { printable } from "../../output/printable.ts";
+import { printable } from "../../output/mod.ts";
 import { parseNetworkName } from "../../parse/values.ts";
 import { externalName } from "./external.ts";
 import { readPorts } from "./ports.ts";

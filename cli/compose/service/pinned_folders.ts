@@ -1,7 +1,7 @@
 import { posix } from "node:path";
 import { commonFolder, isPinned, writtenFolders } from "../../../agent/spec/folders.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { printable } from "../../output/printable.ts";
+import { printable } from "../../output/mod.ts";
 import type { ServiceDraft } from "./service_draft.ts";
 import { entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
 

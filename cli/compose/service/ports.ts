@@ -1,11 +1,10 @@
 import { create } from "@bufbuild/protobuf";
 import { PublishedPortSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { printable } from "../../output/printable.ts";
+import { printable } from "../../output/mod.ts";
 import { parsePort } from "../../parse/host_port.ts";
 import type { ReadService } from "../dependencies.ts";
-import type { Notes } from "../notes.ts";
+import { entryOf, invalid, itemsOf, type Notes, requiredEntry, textOf, type Value } from "../value.ts";
 import type { ServiceDraft } from "./service_draft.ts";
-import { entryOf, invalid, itemsOf, requiredEntry, textOf, type Value } from "../value.ts";
 
 /** Host ports for HTTP and HTTPS. Several services can share them, because the proxies route by host name. */
 const URL_PORTS = [80, 443];

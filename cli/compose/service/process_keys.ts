@@ -3,9 +3,9 @@ import { MAX_GRACE_MS } from "../../../agent/spec/limits.ts";
 import { parseLabels } from "../../../agent/spec/mod.ts";
 import { UsageError } from "../../exit.ts";
 import { parseDuration } from "../../parse/duration.ts";
-import { printable } from "../../output/printable.ts";
+import { printable } from "../../output/mod.ts";
 import { parseEnvEntry, parseImageRef, parseRestart } from "../../parse/values.ts";
-import type { Lookup } from "../model/interpolate.ts";
+import { type Lookup, parseRawVariableFile, parseVariableFile } from "../model/variables.ts";
 import { MAX_FILE_BYTES } from "../limits.ts";
 import { readText, statOf } from "../local_files.ts";
 import type { Reaches } from "../reaches.ts";
@@ -22,7 +22,6 @@ import {
   textOf,
   type Value,
 } from "../value.ts";
-import { parseRawVariableFile, parseVariableFile } from "../model/variable_file.ts";
 
 /** Readers for the Compose keys that configure a service's image and main process. */
 export const PROCESS_KEYS: KeyReaders = {
