@@ -12,7 +12,7 @@ const [CTRL_C, CTRL_D, BACKSPACE, DELETE, LINE_FEED, RETURN] = [3, 4, 8, 127, 10
 export async function readAll(
   io: Io,
   { what, maxBytes }: { what: string; maxBytes: number },
-): Promise<Uint8Array> {
+): Promise<Uint8Array<ArrayBuffer>> {
   const parts: Uint8Array[] = [];
   let size = 0;
   for await (const part of io.stdin()) {

@@ -5,6 +5,8 @@ import type { Io } from "./io.ts";
 export interface Interrupt extends Disposable {
   /** Aborted by the first SIGINT or SIGTERM. */
   readonly signal: AbortSignal;
+  /** Options for an API call that has no deadline, and ends with the signal. */
+  readonly callOptions: { signal: AbortSignal; timeoutMs: 0 };
   /**
    * Returns the error to throw for a failed action. After SIGINT or SIGTERM, its reason is "interrupted". In all other cases, the
    * callback `otherwise` creates the error.
@@ -19,6 +21,7 @@ export function untilInterrupted(io: Io): Interrupt {
   const stops = (["SIGINT", "SIGTERM"] as const).map((name) => io.onSignal(name, () => controller.abort()));
   return {
     signal,
+    callOptions: { signal, timeoutMs: 0 },
     error: (action, otherwise) =>
       signal.aborted ? new CommandError(`${action}: interrupted`, exitCode.interrupted) : otherwise(),
     [Symbol.dispose]() {

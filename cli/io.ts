@@ -32,6 +32,7 @@ export interface Io {
    * closed when the process exits.
    */
   onConnect?(close: () => void): void;
+  /** Called when the agent is ready. A bundle then stores its compiled code. */
   onReady?(): Promise<void>;
 }
 

@@ -1,3 +1,7 @@
+// The command line of Hypercore: `main` parses the arguments, runs one command and returns its exit code.
+// commands/ has the commands by group, client/ their connection to an agent, compose/ the reader of Compose files.
+// Commands reach the operating system through `Io` (io.ts). bundle_main.ts starts the built program.
+
 import { type Command, CommanderError, type CommandUnknownOpts } from "@commander-js/extra-typings";
 import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
@@ -5,6 +9,18 @@ import { buildProgram } from "./commands/mod.ts";
 import { checkCode, CommandError, exitCode } from "./exit.ts";
 import { denoIo, type Io } from "./io.ts";
 import { hideSecretArguments } from "./process_arguments.ts";
+
+/** Runs the command line of this process. Returns the exit code. */
+export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
+  // `cluster` is an alias of `agent`. First, because this can start the process again with its arguments.
+  try {
+    if (["agent", "cluster"].includes(Deno.args[0])) pollSocketsEveryTurn();
+  } catch (error) {
+    console.error(`hypercore: under load the agent may read gossip late: ${reasonOf(error)}`);
+  }
+  hideSecretArguments(Deno.args);
+  return run(Deno.args, { ...denoIo(), ...hooks });
+}
 
 /** Runs a command line. Returns the exit code, and throws only for programming errors. */
 export async function run(args: readonly string[], io: Io): Promise<number> {
@@ -46,18 +62,6 @@ function configure(command: Command | CommandUnknownOpts, pending: Promise<void>
   for (const child of command.commands) configure(child, pending, io);
 }
 
-/** Runs the command line of this process. Returns the exit code. */
-export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
-  // `cluster` is an alias of `agent`. First, because this can start the process again with its arguments.
-  try {
-    if (["agent", "cluster"].includes(Deno.args[0])) pollSocketsEveryTurn();
-  } catch (error) {
-    console.error(`hypercore: under load the agent may read gossip late: ${reasonOf(error)}`);
-  }
-  hideSecretArguments(Deno.args);
-  return run(Deno.args, { ...denoIo(), ...hooks });
-}
-
 /** Hypercore commands by the name of the equivalent command in Docker, Compose or Kubernetes. */
 const OTHER_NAMES: Readonly<Record<string, string>> = {
   create: "spawn",
@@ -87,7 +91,7 @@ const INVALID_VALUE =
   /^(?:option '(?:-\w, )?(--[\w-]+)[^']*' argument|command-argument value) '.*' is invalid(?: for argument '[^']*')?\. (?!Allowed choices)(.*)$/s;
 
 /** Converts an error message of Commander to a one-line message of this program. */
-export function usageError(text: string): string {
+function usageError(text: string): string {
   const [, message = text.trimEnd(), similar] = ERROR.exec(text) ?? [];
   const [, flag, invalid] = INVALID_VALUE.exec(message) ?? [];
   const error = invalid === undefined ? message : flag === undefined ? invalid : `${flag}: ${invalid}`;

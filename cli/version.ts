@@ -1,6 +1,4 @@
 import { moduleUrl } from "../runtime/deno/modules.ts";
-import { exitCode } from "./exit.ts";
-import type { Io } from "./io.ts";
 
 /** Version of this program and its runtime. */
 export interface VersionInfo {
@@ -42,11 +40,4 @@ export function versionText({ version, commit, build, deno, v8, platform } = ver
 
 function sourceVersion(): string {
   return JSON.parse(Deno.readTextFileSync(new URL("../deno.json", import.meta.url))).version;
-}
-
-/** Runs `hypercore version`. */
-export async function version(options: { json: boolean }, io: Io): Promise<number> {
-  const info = versionInfo();
-  await io.out(`${options.json ? JSON.stringify(info) : versionText(info)}\n`);
-  return exitCode.ok;
 }

@@ -5,7 +5,7 @@ import type {
   NodeView,
   WorkloadView,
 } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
-import { FigureStore } from "./metrics.ts";
+import { MetricsStore } from "./metrics.ts";
 
 /** Maximum number of events that the timeline keeps. */
 export const MAX_EVENTS = 1_000;
@@ -20,14 +20,14 @@ export class Cluster {
   eventCount = 0;
   /** Round-trip times between nodes; empty in large clusters. */
   links: readonly Link[] = [];
-  readonly figures: FigureStore;
+  readonly metrics: MetricsStore;
   /** Titles of workloads that no longer exist, by workload id, for events that refer to them. */
   readonly #goneTitles = new Map<string, string>();
   /** Offset of the agent's clock from the browser's clock, in milliseconds; positive if the agent's clock is ahead. */
   #aheadMs = 0;
 
-  constructor(figures: FigureStore) {
-    this.figures = figures;
+  constructor(metrics: MetricsStore) {
+    this.metrics = metrics;
   }
 
   /** Applies an update. The first update of a connection replaces the whole state. */
@@ -36,12 +36,12 @@ export class Cluster {
       this.nodes.clear();
       this.workloads.clear();
       this.events = this.links = [];
-      this.figures.clear();
+      this.metrics.clear();
     }
     this.#aheadMs = Number(update.nowMs) - nowMs;
     for (const node of update.nodes) {
       this.nodes.set(node.id, node);
-      if (node.status !== "live") this.figures.drop(node.id);
+      if (node.status !== "live") this.metrics.drop(node.id);
     }
     for (const workload of update.workloads) this.workloads.set(workload.id, workload);
     for (const id of update.gone) {
@@ -50,7 +50,7 @@ export class Cluster {
       if (this.#goneTitles.size > MAX_EVENTS) this.#goneTitles.delete(this.#goneTitles.keys().next().value!);
       this.nodes.delete(id);
       this.workloads.delete(id);
-      this.figures.drop(id);
+      this.metrics.drop(id);
     }
     if (update.events.length > 0) {
       this.eventCount += update.events.length;
@@ -58,8 +58,8 @@ export class Cluster {
     }
     if (update.links.length > 0) this.links = update.links;
     // The last measurements of a failed node can arrive after its failure.
-    const figures = update.metrics.filter(({ nodeId }) => this.nodes.get(nodeId)?.status === "live");
-    this.figures.apply(figures, Number(update.nowMs));
+    const metrics = update.metrics.filter(({ nodeId }) => this.nodes.get(nodeId)?.status === "live");
+    this.metrics.apply(metrics, Number(update.nowMs));
   }
 
   /** Converts a time from the browser's clock to the agent's clock, in milliseconds since the epoch. */
@@ -91,7 +91,7 @@ export class Cluster {
   /** Reports whether the connection between two live nodes is interrupted in at least one direction. */
   isCut(a: string, b: string): boolean {
     const misses = (from: string, to: string) =>
-      this.figures.nodes.get(from)?.unreachable.includes(to) === true;
+      this.metrics.nodes.get(from)?.unreachable.includes(to) === true;
     return misses(a, b) || misses(b, a);
   }
 }

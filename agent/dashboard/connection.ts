@@ -1,6 +1,6 @@
 import { api, isLoggedOut } from "./api.ts";
 import { Cluster } from "./cluster.ts";
-import { FigureStore } from "./metrics.ts";
+import { MetricsStore } from "./metrics.ts";
 
 const FIRST_PAUSE_MS = 500;
 const MAX_PAUSE_MS = 4_000;
@@ -13,7 +13,7 @@ export type ConnectionStatus = "connecting" | "connected" | "lost" | "logged-out
 /** Receives updates of the cluster while the page is visible, and reconnects with exponential backoff. */
 export class Connection {
   readonly cluster = new Cluster(
-    new FigureStore(
+    new MetricsStore(
       async (ids) => (await api.dashboard.readHistory({ ids })).series,
       () => this.#become(this.status),
     ),

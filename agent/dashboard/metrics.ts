@@ -6,10 +6,10 @@ const MINUTE_MS = 60_000;
 const FIELDS = ["cpus", "memoryMib", "requests", "errors", "p95Ms"] as const;
 
 /** Resource use, requests and latency of a workload or node. */
-export type Figures = Record<typeof FIELDS[number], number>;
+export type Metrics = Record<typeof FIELDS[number], number>;
 
 /** Values of the last hour, one per minute, oldest first. The last one is the average of the current minute. */
-export type FigureSeries = Record<typeof FIELDS[number], readonly number[]>;
+export type MetricsHistory = Record<typeof FIELDS[number], readonly number[]>;
 
 interface History {
   values: Record<typeof FIELDS[number], number[]>;
@@ -20,9 +20,9 @@ interface History {
 }
 
 /** Stores the current metrics of all nodes and workloads, and the history of the last hour for those that are displayed. */
-export class FigureStore {
+export class MetricsStore {
   readonly nodes = new Map<string, NodeMetrics>();
-  #current = new Map<string, Figures>();
+  #current = new Map<string, Metrics>();
   readonly #histories = new Map<string, History>();
   readonly #wanted = new Set<string>();
   readonly #fetch: (ids: string[]) => Promise<Series[]>;
@@ -50,9 +50,9 @@ export class FigureStore {
   }
 
   /** Applies new measurements of some nodes. `nowMs` is the agent's time. */
-  apply(figures: readonly NodeMetrics[], nowMs: number): void {
-    if (figures.length === 0) return;
-    for (const node of figures) this.nodes.set(node.nodeId, node);
+  apply(metrics: readonly NodeMetrics[], nowMs: number): void {
+    if (metrics.length === 0) return;
+    for (const node of metrics) this.nodes.set(node.nodeId, node);
     this.#current = sum(this.nodes.values());
     const minute = Math.floor(nowMs / MINUTE_MS);
     for (const [id, history] of this.#histories) {
@@ -69,7 +69,7 @@ export class FigureStore {
   }
 
   /** Returns the current load of a workload or node. */
-  of(id: string): Figures {
+  of(id: string): Metrics {
     return this.#current.get(id) ?? NONE;
   }
 
@@ -77,7 +77,7 @@ export class FigureStore {
    * Returns the measurements of the last hour for a workload or node. The first call returns zeros and fetches the measurements in
    * the background. The fetches of one rendering are batched.
    */
-  historyOf(id: string): FigureSeries {
+  historyOf(id: string): MetricsHistory {
     const known = this.#histories.get(id);
     if (known === undefined && !this.#wanted.has(id)) {
       if (this.#wanted.size === 0) setTimeout(() => void this.#load());
@@ -101,18 +101,18 @@ export class FigureStore {
   }
 }
 
-const NONE: Figures = { cpus: 0, memoryMib: 0, requests: 0, errors: 0, p95Ms: 0 };
+const NONE: Metrics = { cpus: 0, memoryMib: 0, requests: 0, errors: 0, p95Ms: 0 };
 const ZEROS: readonly number[] = new Array(MINUTES).fill(0);
-const EMPTY: FigureSeries = { cpus: ZEROS, memoryMib: ZEROS, requests: ZEROS, errors: ZEROS, p95Ms: ZEROS };
+const EMPTY: MetricsHistory = { cpus: ZEROS, memoryMib: ZEROS, requests: ZEROS, errors: ZEROS, p95Ms: ZEROS };
 
 /**
  * Returns the metrics of nodes and workloads by id. A workload's metrics are summed over all nodes, because every node can receive
  * requests for it.
  */
-function sum(nodes: Iterable<NodeMetrics>): Map<string, Figures> {
-  const sums = new Map<string, Figures>();
+function sum(nodes: Iterable<NodeMetrics>): Map<string, Metrics> {
+  const sums = new Map<string, Metrics>();
   for (const { nodeId, busyCpus, usedMemoryBytes, workloads } of nodes) {
-    const node: Figures = { ...NONE, cpus: busyCpus, memoryMib: Number(usedMemoryBytes) / 2 ** 20 };
+    const node: Metrics = { ...NONE, cpus: busyCpus, memoryMib: Number(usedMemoryBytes) / 2 ** 20 };
     sums.set(nodeId, node);
     for (const { id, cpus, memoryBytes, requests, errors, p95Ms } of workloads) {
       const before = sums.get(id) ?? NONE;

@@ -1,3 +1,7 @@
+// The dashboard: a program for the browser, which uses the API like any client. The agent serves its bundle.
+// connection.ts keeps the state of the cluster (cluster.ts, metrics.ts) up to date.
+// pages/ has the view of each route, components/ what they share.
+
 import { type ComponentChildren, render } from "preact";
 import { useCallback, useEffect, useReducer, useRef, useState } from "preact/hooks";
 import { Icon, type IconName } from "./components/icon.tsx";
@@ -20,7 +24,7 @@ import { logInByLink, logOut } from "./api.ts";
  * Root component of the dashboard: the login page, or the view of the current route. `problem` is the error message of a failed
  * login link, otherwise empty.
  */
-export function App({ connection, problem }: { connection: Connection; problem: string }) {
+function App({ connection, problem }: { connection: Connection; problem: string }) {
   const [, draw] = useReducer((count: number) => count + 1, 0);
   const [run, restart] = useState(0);
   const route = useRoute();
@@ -71,7 +75,7 @@ const VIEWS: readonly { route: string; title: string; icon: IconName }[] = [
 ];
 
 /** Page layout: navigation and connection status around a view. */
-export function Frame(
+function Frame(
   { route, connection, children }: { route: Route; connection: Connection; children: ComponentChildren },
 ) {
   const main = useRef<HTMLElement>(null);

@@ -1,3 +1,7 @@
+// The client of an agent's API: address, token, TLS, timeouts, and the messages for failed calls.
+// A command calls a method as `api.client(Service).method(request)`; the agent implements the same generated `Service`.
+// names.ts resolves the names of applications and workloads.
+
 import { X509Certificate } from "node:crypto";
 import type { ClientHttp2Stream } from "node:http2";
 import type { DescService } from "@bufbuild/protobuf";
@@ -15,6 +19,7 @@ import { parseToken } from "../../agent/api/tokens/token_text.ts";
 import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
 import { CommandError, exitCode, UsageError } from "../exit.ts";
 import type { Http2Api } from "./http2_api.ts";
+import type { Interrupt } from "../interrupt.ts";
 import type { Io } from "../io.ts";
 import { type ClientOptions, DEFAULT_API } from "../options/mod.ts";
 import { formatHostPort, isLoopback, parseHostPort } from "../parse/host_port.ts";
@@ -32,7 +37,7 @@ const MAX_MESSAGE = 4_000;
 export interface Api {
   /**
    * Returns a client for a gRPC service of the agent. The service definition is a parameter, so that each command loads only the
-   * definitions that it uses.
+   * definitions that it uses. Unary calls without `timeoutMs` time out after {@linkcode CALL_TIMEOUT_MS}.
    */
   client<Service extends DescService>(service: Service): Client<Service>;
   /**
@@ -40,6 +45,11 @@ export interface Api {
    * messages.
    */
   forward(path: string, headers: Record<string, string>): Promise<ClientHttp2Stream>;
+  /**
+   * Returns a handler for the rejection of a call, which throws its {@linkcode apiError}. `action` begins the message, such as
+   * `Cannot list images`. `interrupt` is the one whose signal the call has, if any.
+   */
+  failure(action: string, interrupt?: Interrupt): (error: unknown) => never;
   /** Address of the agent, for error messages. */
   address: string;
 }
@@ -76,14 +86,20 @@ export function connectApi(options: ClientOptions, io: Io): Api {
     opened ??= import("./http2_api.ts").then(({ openHttp2Api }) => openHttp2Api(url, http2Options));
   const local = isLocal && url.protocol === "http:" ? localTransport(url, interceptors, io) : undefined;
   const transport: Transport = {
-    unary: async (...call) => await (local ?? (await http2()).transport).unary(...call),
+    unary: async (method, signal, timeoutMs = CALL_TIMEOUT_MS, ...rest) =>
+      await (local ?? (await http2()).transport).unary(method, signal, timeoutMs, ...rest),
     stream: async (...call) => await (await http2()).transport.stream(...call),
   };
-  return {
+  const api: Api = {
     client: (service) => createClient(service, transport),
     forward: async (path, headers) => (await http2()).request(path, { ...headers, ...authorization() }),
+    failure: (action, interrupt) => (error) => {
+      const failed = () => apiError(action, api, error);
+      throw interrupt?.error(action, failed) ?? failed();
+    },
     address: url.host,
   };
+  return api;
 }
 
 /**

@@ -3,13 +3,10 @@ import { parseServiceName, replicaName } from "../../agent/spec/replica_name.ts"
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService, type AppState } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { workloadsJson } from "../output/json.ts";
-import { type Api, apiError, CALL_TIMEOUT_MS } from "./mod.ts";
+import { type Api, apiError } from "./mod.ts";
 
-/**
- * Error codes that mean "no such application". Older agents that do not support applications return `Unimplemented`. Tokens whose
- * scope excludes the application get `PermissionDenied`.
- */
-const WITHOUT_APPLICATIONS = new Set([Code.Unimplemented, Code.NotFound, Code.PermissionDenied]);
+/** Error codes that mean "no such application". Tokens whose scope excludes the application get `PermissionDenied`. */
+const WITHOUT_APPLICATIONS = new Set([Code.NotFound, Code.PermissionDenied]);
 
 /** A workload selected by a command's arguments, directly or as a replica of an application. */
 export interface NamedWorkload {
@@ -25,10 +22,7 @@ export async function findApplication(
   signal?: AbortSignal,
 ): Promise<AppState | undefined> {
   try {
-    const { applications } = await api.client(AppService).list({ application: name }, {
-      signal,
-      timeoutMs: CALL_TIMEOUT_MS,
-    });
+    const { applications } = await api.client(AppService).list({ application: name }, { signal });
     return applications[0];
   } catch (error) {
     if (WITHOUT_APPLICATIONS.has(ConnectError.from(error).code)) return undefined;
@@ -87,7 +81,7 @@ export class WorkloadNames {
 
   /** Refreshes the cache. Returns the names of all workloads by id. The name is empty if the workload has none. */
   async read(): Promise<ReadonlyMap<string, string>> {
-    const { states } = await this.#api.client(ClusterService).list({}, { timeoutMs: CALL_TIMEOUT_MS });
+    const { states } = await this.#api.client(ClusterService).list({});
     return this.#names = new Map(workloadsJson(states).map(({ id, name }) => [id, name]));
   }
 }

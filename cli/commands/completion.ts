@@ -7,7 +7,7 @@ export type Shell = "bash" | "zsh" | "fish";
  * Kinds of names that `hypercore names` prints for shell completion. Each kind lists the command arguments that accept its names,
  * as written in the help text: `id` for `<id>`.
  */
-export const NAME_KINDS = {
+const NAME_KINDS = {
   workloads: ["id", "ids"],
   nodes: ["node", "other"],
   images: ["image", "ref"],

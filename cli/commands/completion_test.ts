@@ -63,6 +63,7 @@ Deno.test({
       }),
     },
     admin: { members: () => ({ members: [{ name: "n2" }, { name: "n1" }] }) },
+    apps: { list: undefined },
   };
   await using api = await serveFakeApi(fake);
   assert.equal((await runCli(["names", "workloads", "--api", api.address])).out, "w1\nweb\n");

@@ -1,3 +1,4 @@
+import { Buffer } from "node:buffer";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
 
@@ -31,13 +32,7 @@ export function readBytes(path: string, maxBytes: number): Uint8Array<ArrayBuffe
     if (size > maxBytes) throw new Error(`it has more than ${maxBytes} bytes`);
     chunks.push(chunk.subarray(0, count));
   }
-  const bytes = new Uint8Array(size);
-  let at = 0;
-  for (const chunk of chunks) {
-    bytes.set(chunk, at);
-    at += chunk.length;
-  }
-  return bytes;
+  return Buffer.concat(chunks);
 }
 
 /** Returns the metadata of a file or folder; undefined if it does not exist. */

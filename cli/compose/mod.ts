@@ -1,7 +1,11 @@
+// Reads Compose files into the `Application` that `deploy` sends; the agents know nothing of Compose.
+// model/ finds, interpolates and merges the files into a tree of values with positions (value.ts), and service/ converts each service.
+// What the files use outside their project is collected in reaches.ts, for the user's consent.
+
 import { create } from "@bufbuild/protobuf";
 import { MAX_SERVICES } from "../../agent/apps/core/limits.ts";
 import { builtImage } from "../../agent/images/built_images.ts";
-import { parseImageName } from "../../agent/policy/image_pattern.ts";
+import { parseImageName } from "../../agent/policy/pattern.ts";
 import { DEFAULT_MEMORY_MIB } from "../../agent/spec/limits.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
@@ -12,13 +16,13 @@ import { Contents } from "./contents.ts";
 import { linkServices, type ReadService } from "./dependencies.ts";
 import { ModelReader } from "./model/mod.ts";
 import { findProjectFiles, nameOfFolder, parseApplicationName } from "./model/project_files.ts";
-import { entriesOf, entryOf, invalid, type Mapping, Notes, parsedBy, textsOf, type Value } from "./value.ts";
 import { readService } from "./service/mod.ts";
 import { pinReaders } from "./service/pinned_folders.ts";
 import { settlePorts } from "./service/ports.ts";
 import type { Project } from "./service/service_draft.ts";
 import { addServiceReaches } from "./service_reaches.ts";
 import type { ComposeApplication, ComposeInput, ImageBuild } from "./types.ts";
+import { entriesOf, entryOf, invalid, type Mapping, Notes, parsedBy, textsOf, type Value } from "./value.ts";
 
 /** Keys at the root of a Compose file. */
 export const ROOT_KEYS = [
@@ -69,7 +73,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
       `${printable(name)} counts as not set, because Compose files get no variables of Hypercore`,
     );
   }
-  const claims = addServiceReaches(services, { name, isNamedByFiles, reaches });
+  const ownIfNew = addServiceReaches(services, { name, isNamedByFiles, reaches });
   return {
     application: create(ApplicationSchema, {
       name,
@@ -81,7 +85,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     builds,
     folder: reaches.folder,
     reaches: reaches.all,
-    claims,
+    ownIfNew,
   };
 }
 
@@ -156,7 +160,7 @@ function noteDefaults(services: readonly ReadService[], notes: Notes): void {
 }
 
 /** Gives the services with `build` the names of their application's own images, and also the services that use one of these images. */
-export function useBuiltImages(services: readonly ReadService[], application: string): void {
+function useBuiltImages(services: readonly ReadService[], application: string): void {
   const nameOf = ({ service }: ReadService) => parseImageName(service.template!.imageRef)?.name;
   const building = services.filter(({ section }) => entryOf(section, "build") !== undefined);
   const builders = new Map(building.map((each) => [nameOf(each), each]));

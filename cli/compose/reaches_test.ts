@@ -227,17 +227,20 @@ Deno.test("the home directory and shared folders are no project", async () => {
 });
 
 Deno.test("a name that the files choose does not make anything their own", async () => {
-  const claimsOf = async (files: TestFiles, input?: Partial<ComposeInput>) =>
-    (await readFiles(files, input)).claims.map(({ name }) => name).join();
+  const ownIfNewOf = async (files: TestFiles, input?: Partial<ComposeInput>) =>
+    (await readFiles(files, input)).ownIfNew.map(({ name }) => name).join();
   const named = compose("volumes: [data:/a]", "name: bank\nvolumes: {data: }");
-  assert.equal(await claimsOf(named), "bank,bank_default,bank_data");
-  assert.equal(await claimsOf({ ...compose(""), ".env": "COMPOSE_PROJECT_NAME=bank" }), "bank,bank_default");
+  assert.equal(await ownIfNewOf(named), "bank,bank_default,bank_data");
   assert.equal(
-    await claimsOf({ "bank/a.yaml": OTHER, ".env": "COMPOSE_FILE=bank/a.yaml" }),
+    await ownIfNewOf({ ...compose(""), ".env": "COMPOSE_PROJECT_NAME=bank" }),
     "bank,bank_default",
   );
-  assert.equal(await claimsOf(named, { projectName: "bank" }), "");
-  assert.equal(await claimsOf(compose("", "name: shop")), "");
+  assert.equal(
+    await ownIfNewOf({ "bank/a.yaml": OTHER, ".env": "COMPOSE_FILE=bank/a.yaml" }),
+    "bank,bank_default",
+  );
+  assert.equal(await ownIfNewOf(named, { projectName: "bank" }), "");
+  assert.equal(await ownIfNewOf(compose("", "name: shop")), "");
 });
 
 Deno.test("the variables of Hypercore reach no service and no build", async () => {

@@ -17,8 +17,8 @@ export function addServiceReaches(
   services: readonly ReadService[],
   { name, isNamedByFiles, reaches }: { name: string; isNamedByFiles: boolean; reaches: Reaches },
 ): Reach[] {
-  const claims = new Map<string, Reach>();
-  if (isNamedByFiles) claims.set("", { kind: "application", name, usedBy: ["name"] });
+  const ownIfNew = new Map<string, Reach>();
+  if (isNamedByFiles) ownIfNew.set("", { kind: "application", name, usedBy: ["name"] });
   for (const { key, service } of services) {
     const user = `services.${key}`;
     for (const [kind, each] of usesOf(service.template!)) {
@@ -27,12 +27,12 @@ export function addServiceReaches(
         (kind === "volume" || kind === "network" || (kind === "secret" && !isNamedByFiles));
       if (!isOwn) reaches.add(kind, each, user);
       else if (isNamedByFiles) {
-        const others = claims.get(`${kind} ${each}`)?.usedBy ?? [];
-        claims.set(`${kind} ${each}`, { kind, name: each, usedBy: [...new Set([...others, user])] });
+        const others = ownIfNew.get(`${kind} ${each}`)?.usedBy ?? [];
+        ownIfNew.set(`${kind} ${each}`, { kind, name: each, usedBy: [...new Set([...others, user])] });
       }
     }
   }
-  return [...claims.values()];
+  return [...ownIfNew.values()];
 }
 
 function* usesOf(template: VmSpawnRequest): Generator<[kind: Reach["kind"], name: string]> {

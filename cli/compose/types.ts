@@ -33,7 +33,7 @@ export interface ComposeApplication {
   /** Everything that the files reach outside the project or the application. */
   reaches: readonly Reach[];
   /** The application, its volumes and its networks, if the files have chosen its name. Those that exist already are reaches too. */
-  claims: readonly Reach[];
+  ownIfNew: readonly Reach[];
 }
 
 /** Something outside the project or the application that Compose files use, which needs the user's consent. */

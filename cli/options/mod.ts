@@ -1,3 +1,7 @@
+// Builders of flags and arguments, and the flags that all client commands share.
+// settings.ts fills missing flags from environment variables, the configuration file and the context (contexts.ts).
+// The parsers of their values are in cli/parse/.
+
 import { Argument, type Command, InvalidArgumentError, Option } from "@commander-js/extra-typings";
 import { isPin } from "../../agent/api/tls/key_pin.ts";
 import { UsageError } from "../exit.ts";
@@ -91,7 +95,7 @@ export const DEFAULT_DATA_DIR = "/var/lib/hypercore";
  * `--grpc-bind-addr`: address of the agent's API. Client commands also accept this flag of the agent, for compatibility with the
  * original Go implementation.
  */
-export function grpcBindAddrOption() {
+function grpcBindAddrOption() {
   return parsed(
     "--grpc-bind-addr <host:port>",
     "address of the agent's API",
@@ -131,7 +135,7 @@ export function tokenOption() {
 }
 
 /** `--data-dir`: data directory of the agent, which contains its API token. */
-export function dataDirOption() {
+function dataDirOption() {
   return new Option("--data-dir <dir>", "data directory of the agent; contains its token").default(
     DEFAULT_DATA_DIR,
   );
@@ -141,7 +145,7 @@ export function dataDirOption() {
  * `--context`: name of a context, which contains the address and credentials of a cluster. Contexts are created by `hypercore
  * context add`.
  */
-export function contextOption() {
+function contextOption() {
   return new Option("--context <context>", "cluster, as stored by `hypercore context add`");
 }
 
@@ -172,25 +176,9 @@ export function addLocalOptions(command: Command) {
 
 /** Adds a client command that takes a workload's id as an argument or by `--id`. */
 export function workloadCommand(parent: Command, name: string) {
-  return parent.command(name)
+  return clientCommand(parent, name)
     .argument("[id]", "id or name")
-    .addOption(parsed("--id <id>", "id or name, instead of the argument", parseWorkloadId))
-    .addOption(configOption())
-    .addOption(grpcBindAddrOption())
-    .addOption(apiOption())
-    .addOption(apiCaOption())
-    .addOption(apiPinOption())
-    .addOption(tokenOption())
-    .addOption(dataDirOption())
-    .addOption(contextOption());
-}
-
-function invalidArgument<T>(parse: () => T): T {
-  try {
-    return parse();
-  } catch (error) {
-    throw new InvalidArgumentError((error as Error).message);
-  }
+    .addOption(parsed("--id <id>", "id or name, instead of the argument", parseWorkloadId));
 }
 
 /**
@@ -203,5 +191,13 @@ export function requireId(given: string | undefined): string {
     return parseWorkloadId(given);
   } catch (error) {
     throw new UsageError(`id: ${(error as Error).message}`, { cause: error });
+  }
+}
+
+function invalidArgument<T>(parse: () => T): T {
+  try {
+    return parse();
+  } catch (error) {
+    throw new InvalidArgumentError((error as Error).message);
   }
 }

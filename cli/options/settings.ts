@@ -91,7 +91,7 @@ export function repeatable<T extends Option>(option: T): T {
   return option;
 }
 
-export function isRepeatable(option: Option): boolean {
+function isRepeatable(option: Option): boolean {
   return REPEATABLE in option;
 }
 

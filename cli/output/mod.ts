@@ -1,6 +1,25 @@
+// Text for terminals: tables, times and sizes, and the sanitizing of what agents and files say.
+// json.ts has the objects that several commands print with `--json`.
+// progress.ts shows the progress of pulls and uploads.
+
 import type { Io } from "../io.ts";
 
 const GAP = "  ";
+/** Maximum length of a line of {@linkcode formatLines}. */
+const MAX_LINE_LENGTH = 2_000;
+/** Maximum length of an invalid value in an error message. */
+const MAX_SHOWN = 200;
+
+/** Sanitizes untrusted text for one line of a terminal: truncates it, and replaces control characters by `?`. */
+export function printable(text: string, maxLength = MAX_SHOWN): string {
+  // deno-lint-ignore no-control-regex
+  return text.slice(0, maxLength).replace(/[\x00-\x1f\x7f-\x9f]/g, "?");
+}
+
+/** Formats untrusted texts, one per line; see {@linkcode printable}. */
+export function formatLines(texts: readonly string[]): string {
+  return texts.map((text) => `${printable(text, MAX_LINE_LENGTH)}\n`).join("");
+}
 
 /** Limit for the width of a table. */
 export interface TableFit {
@@ -47,10 +66,15 @@ function columnsThatFit(header: readonly string[], widths: readonly number[], { 
 }
 
 /** Formats names and values as two aligned columns. Omits empty values. */
-export function formatFacts(facts: readonly (readonly [name: string, value: string])[]): string {
-  const shown = facts.filter(([, value]) => value !== "");
+export function formatAttributes(attributes: readonly (readonly [name: string, value: string])[]): string {
+  const shown = attributes.filter(([, value]) => value !== "");
   const width = Math.max(...shown.map(([name]) => name.length));
   return shown.map(([name, value]) => `${name.padEnd(width)}${GAP}${value}\n`).join("");
+}
+
+/** Formats a time of the API, in milliseconds since the epoch, by ISO 8601. */
+export function formatTime(ms: bigint): string {
+  return new Date(Number(ms)).toISOString();
 }
 
 /** Formats a duration in its largest unit: `12s`, `5m`, `3h`, `9d`. */
@@ -72,13 +96,4 @@ export function formatBytes(bytes: number): string {
     unit += 1;
   }
   return unit === 0 ? `${value} B` : `${value.toFixed(1)} ${units[unit]}`;
-}
-
-/** Maximum length of an invalid value in an error message. */
-const MAX_SHOWN = 200;
-
-/** Sanitizes untrusted text for one line of a terminal: truncates it, and replaces control characters by `?`. */
-export function printable(text: string, maxLength = MAX_SHOWN): string {
-  // deno-lint-ignore no-control-regex
-  return text.slice(0, maxLength).replace(/[\x00-\x1f\x7f-\x9f]/g, "?");
 }

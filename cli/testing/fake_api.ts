@@ -24,7 +24,7 @@ import { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 
-/** Handlers of a fake agent. Calls without a handler fail with `unimplemented`. */
+/** Handlers of a fake agent. By default it has no applications and no findings; other calls fail with `unimplemented`. */
 export interface FakeApi {
   token?: string;
   cluster?: Partial<ServiceImpl<typeof ClusterService>>;
@@ -75,8 +75,8 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
       router.service(BackupService, fake.backups ?? {});
       router.service(FileService, fake.files ?? {});
       router.service(ScheduleService, fake.schedules ?? {});
-      router.service(AppService, fake.apps ?? {});
-      router.service(LossService, fake.loss ?? {});
+      router.service(AppService, { list: () => ({}), ...fake.apps });
+      router.service(LossService, { check: () => ({}), ...fake.loss });
       router.service(SecretService, fake.secrets ?? {});
     },
   }));

@@ -18,7 +18,7 @@ const WORKLOADS = {
 const DESK: Appearance = { width: 1280, height: 860 };
 const PHONE: Appearance = { width: 390, height: 844, scheme: "dark", scale: 1.5 };
 /** Time until the metrics of all nodes have arrived, milliseconds. */
-const FIGURES_MS = 11_000;
+const METRICS_MS = 11_000;
 /** Time until a page is drawn after a change, milliseconds. */
 const DRAWN_MS = 600;
 
@@ -59,7 +59,7 @@ await Deno.mkdir(FOLDER, { recursive: true });
 await using browser = await Browser.start();
 const page = await browser.open(`http://127.0.0.1:${running.httpAddress.port}/`, DESK);
 await page.sees(/Latest events/);
-await new Promise((resolve) => setTimeout(resolve, FIGURES_MS));
+await new Promise((resolve) => setTimeout(resolve, METRICS_MS));
 await take(page, "cluster", { view: "#/", shows: /ams-1/, look: DESK });
 await take(page, "workloads", { view: "#/workloads", shows: /metrics/, look: DESK });
 await take(page, "application", { view: "#/apps/shop", shows: /Deployments/, look: DESK });

@@ -169,7 +169,7 @@ async function readSource(file: string): Promise<Uint8Array> {
   const folder = new URL("../../dashboard/", import.meta.url);
   if (file !== "dashboard.js") return await Deno.readFile(new URL(file, folder));
   const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
-    args: ["bundle", "--quiet", "--platform", "browser", "main.tsx"],
+    args: ["bundle", "--quiet", "--platform", "browser", "mod.tsx"],
     cwd: folder, // Deno looks there for its configuration.
   }).output();
   if (!success) throw new Error(`Cannot bundle the dashboard: ${Buffer.from(stderr)}`);

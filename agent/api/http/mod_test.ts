@@ -157,9 +157,9 @@ Deno.test("responses over HTTP and Connect match the OpenAPI document", async ()
   };
   const [http, connect] = ["/list", "/cluster.services.api.ClusterService/List"].map(validator);
   const [plain, canonical] = [await get("/list", LIST), toJson(NodesStateResponseSchema, LIST)];
+  assert(!http({ response: canonical }) && !connect(plain.response));
   assert(http(plain), JSON.stringify(http.errors));
   assert(connect(canonical), JSON.stringify(connect.errors));
-  assert(!http({ response: canonical }) && !connect(plain.response));
 });
 
 Deno.test("the OpenAPI document has the methods of each path, and no streams", async () => {

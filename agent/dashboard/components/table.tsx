@@ -122,18 +122,18 @@ function compare(a: string | number, b: string | number): number {
 }
 
 /** Distance from the viewport within which rows are updated, as a CSS length. */
-const MARGIN = "300px";
+const ROW_MARGIN = "300px";
 
-const rows = new WeakMap<Element, TableRow>();
+const mountedRows = new WeakMap<Element, TableRow>();
 const observer = new IntersectionObserver((entries) => {
-  for (const { target, isIntersecting } of entries) rows.get(target)?.show(isIntersecting);
-}, { rootMargin: MARGIN });
+  for (const { target, isIntersecting } of entries) mountedRows.get(target)?.show(isIntersecting);
+}, { rootMargin: ROW_MARGIN });
 
 /**
  * Table row that re-renders only while it is near the viewport, so that updates of a long table cost no more than those of a short
  * one.
  */
-export class TableRow extends Component<{ cells: () => ComponentChildren }> {
+class TableRow extends Component<{ cells: () => ComponentChildren }> {
   readonly #element = createRef<HTMLTableRowElement>();
   #isInView = true;
 
@@ -145,7 +145,7 @@ export class TableRow extends Component<{ cells: () => ComponentChildren }> {
   }
 
   override componentDidMount(): void {
-    rows.set(this.#element.current!, this);
+    mountedRows.set(this.#element.current!, this);
     observer.observe(this.#element.current!);
   }
 

@@ -98,8 +98,8 @@ function Time({ cluster, from, to }: { cluster: Cluster; from: Place; to: Place 
 }
 
 function NodeMark({ cluster, node, x, y, isOrigin }: Place & { cluster: Cluster; isOrigin: boolean }) {
-  const { cpus = 1 } = cluster.figures.nodes.get(node.id) ?? {};
-  const load = Math.min(1, cluster.figures.of(node.id).cpus / cpus);
+  const { cpus = 1 } = cluster.metrics.nodes.get(node.id) ?? {};
+  const load = Math.min(1, cluster.metrics.of(node.id).cpus / cpus);
   const round = 2 * Math.PI * RADIUS;
   return (
     <g class={`node ${node.status}${isOrigin ? " origin" : ""}`}>

@@ -12,8 +12,8 @@ export function NodePage({ cluster, name }: { cluster: Cluster; name: string }) 
   const node = cluster.nodes.values().find((each) => each.name === name);
   if (node === undefined) return <h1>There is no node “{name}”</h1>;
   const { id, status, cordoned } = node;
-  const figures = cluster.figures.of(id), history = cluster.figures.historyOf(id);
-  const measured = cluster.figures.nodes.get(id);
+  const metrics = cluster.metrics.of(id), history = cluster.metrics.historyOf(id);
+  const measured = cluster.metrics.nodes.get(id);
   const cpus = measured?.cpus || 1;
   const others = cluster.nodes.values().filter((other) => other.id !== id).toArray();
   const workloads = cluster.workloads.values().filter(({ nodeId }) => nodeId === id).toArray();
@@ -35,25 +35,25 @@ export function NodePage({ cluster, name }: { cluster: Cluster; name: string }) 
         <Chart
           title="CPU"
           values={history.cpus.map((busy) => busy / cpus)}
-          now={figures.cpus / cpus}
+          now={metrics.cpus / cpus}
           limit={1}
           format={formatCpus}
         />
         <Chart
           title="Memory"
           values={history.memoryMib}
-          now={figures.memoryMib}
+          now={metrics.memoryMib}
           limit={Number(measured?.memoryBytes ?? 0) / 2 ** 20}
           format={formatMib}
         />
         <Chart
           title="Requests received"
           values={history.requests}
-          now={figures.requests}
+          now={metrics.requests}
           format={formatRate}
         />
       </div>
-      <dl class="facts">
+      <dl class="attributes">
         <dt>Address</dt>
         <dd>{node.address}</dd>
         <dt>Id</dt>

@@ -18,13 +18,13 @@ export function Overview({ cluster }: { cluster: Cluster }) {
   const running = workloads.filter(({ status }) => status === "running");
   const total = { cpus: 0, busy: 0, memory: 0, used: 0, requests: 0, errors: 0 };
   for (const { id } of live) {
-    const figures = cluster.figures.of(id), node = cluster.figures.nodes.get(id);
+    const metrics = cluster.metrics.of(id), node = cluster.metrics.nodes.get(id);
     total.cpus += node?.cpus ?? 0;
-    total.busy += figures.cpus;
+    total.busy += metrics.cpus;
     total.memory += Number(node?.memoryBytes ?? 0) / 2 ** 20;
-    total.used += figures.memoryMib;
-    total.requests += figures.requests;
-    total.errors += figures.errors;
+    total.used += metrics.memoryMib;
+    total.requests += metrics.requests;
+    total.errors += metrics.errors;
   }
   const counts = new Map<string, number>();
   for (const { nodeId } of workloads) counts.set(nodeId, (counts.get(nodeId) ?? 0) + 1);
@@ -128,7 +128,7 @@ function Problems({ cluster }: { cluster: Cluster }) {
 
 function NodeCard({ cluster, node, workloads }: { cluster: Cluster; node: NodeView; workloads: number }) {
   const { id, name, status, cordoned } = node;
-  const figures = cluster.figures.of(id), measured = cluster.figures.nodes.get(id);
+  const metrics = cluster.metrics.of(id), measured = cluster.metrics.nodes.get(id);
   return (
     <li class={status === "live" ? "card" : "card away"}>
       <div class="head">
@@ -137,15 +137,15 @@ function NodeCard({ cluster, node, workloads }: { cluster: Cluster; node: NodeVi
       </div>
       <Meter
         title="CPU"
-        share={figures.cpus / (measured?.cpus ?? 1)}
-        text={formatCpus(figures.cpus / (measured?.cpus ?? 1))}
+        share={metrics.cpus / (measured?.cpus ?? 1)}
+        text={formatCpus(metrics.cpus / (measured?.cpus ?? 1))}
       />
       <Meter
         title="Memory"
-        share={figures.memoryMib * 2 ** 20 / Number(measured?.memoryBytes ?? 1)}
-        text={formatMib(figures.memoryMib)}
+        share={metrics.memoryMib * 2 ** 20 / Number(measured?.memoryBytes ?? 1)}
+        text={formatMib(metrics.memoryMib)}
       />
-      <small>{formatCount(workloads, "workload")} · {formatRate(figures.requests)}</small>
+      <small>{formatCount(workloads, "workload")} · {formatRate(metrics.requests)}</small>
     </li>
   );
 }

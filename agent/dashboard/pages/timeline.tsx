@@ -73,7 +73,7 @@ const Event = memo((
 ));
 
 /** Description of an event for the timeline. */
-export interface EventText {
+interface EventText {
   tone: Tone;
   /** Name of the workload or node that the event is about. */
   subject: string;
@@ -101,7 +101,7 @@ const TONES: Readonly<Record<string, Tone>> = {
 };
 
 /** Describes an event of the cluster; returns undefined for events that are not shown to users. */
-export function describeEvent({ node, event }: ClusterEvent, cluster: Cluster): EventText | undefined {
+function describeEvent({ node, event }: ClusterEvent, cluster: Cluster): EventText | undefined {
   const toNode = { subject: node, link: linkTo("nodes", node) };
   switch (event.case) {
     case "member":

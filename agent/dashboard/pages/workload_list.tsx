@@ -50,7 +50,7 @@ export function WorkloadTable(
 }
 
 function columnsOf(cluster: Cluster): Column<WorkloadView>[] {
-  const { figures } = cluster;
+  const { metrics } = cluster;
   const nowMs = cluster.agentTime(Date.now());
   return [
     {
@@ -81,12 +81,12 @@ function columnsOf(cluster: Cluster): Column<WorkloadView>[] {
     {
       title: "CPU",
       isNumber: true,
-      value: (item) => figures.of(item.id).cpus,
+      value: (item) => metrics.of(item.id).cpus,
       cell: ({ id }) => (
         <Spark
           title="CPU"
-          values={figures.historyOf(id).cpus}
-          now={figures.of(id).cpus}
+          values={metrics.historyOf(id).cpus}
+          now={metrics.of(id).cpus}
           format={formatCpus}
         />
       ),
@@ -94,18 +94,18 @@ function columnsOf(cluster: Cluster): Column<WorkloadView>[] {
     {
       title: "Memory",
       isNumber: true,
-      value: (item) => figures.of(item.id).memoryMib,
-      cell: (item) => formatMib(figures.of(item.id).memoryMib),
+      value: (item) => metrics.of(item.id).memoryMib,
+      cell: (item) => formatMib(metrics.of(item.id).memoryMib),
     },
     {
       title: "Requests",
       isNumber: true,
-      value: (item) => figures.of(item.id).requests,
+      value: (item) => metrics.of(item.id).requests,
       cell: ({ id }) => (
         <Spark
           title="Requests"
-          values={figures.historyOf(id).requests}
-          now={figures.of(id).requests}
+          values={metrics.historyOf(id).requests}
+          now={metrics.of(id).requests}
           format={formatRate}
         />
       ),
@@ -130,7 +130,7 @@ function upText(workload: WorkloadView, nowMs: number): string {
 }
 
 /** Button that opens a form to start a workload from an image. */
-export function SpawnButton({ cluster }: { cluster: Cluster }) {
+function SpawnButton({ cluster }: { cluster: Cluster }) {
   const nodes = cluster.nodes.values().filter(({ status, cordoned }) => status === "live" && !cordoned)
     .toArray();
   return (

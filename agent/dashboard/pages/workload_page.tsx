@@ -32,7 +32,7 @@ export function WorkloadPage({ cluster, id }: { cluster: Cluster; id: string }) 
       </>
     );
   }
-  const figures = cluster.figures.of(id), history = cluster.figures.historyOf(id);
+  const metrics = cluster.metrics.of(id), history = cluster.metrics.historyOf(id);
   return (
     <>
       <p class="trail">
@@ -47,30 +47,30 @@ export function WorkloadPage({ cluster, id }: { cluster: Cluster; id: string }) 
       </div>
       {workload.reason !== "" && <p class="problem">{workload.reason}</p>}
       <div class="charts">
-        <Chart title="CPU" values={history.cpus} now={figures.cpus} format={formatCpus} />
+        <Chart title="CPU" values={history.cpus} now={metrics.cpus} format={formatCpus} />
         <Chart
           title="Memory"
           values={history.memoryMib}
-          now={figures.memoryMib}
+          now={metrics.memoryMib}
           limit={Number(workload.memoryBytes) / 2 ** 20}
           format={formatMib}
         />
-        <Chart title="Requests" values={history.requests} now={figures.requests} format={formatRate} />
-        <Chart title="Latency, 95 %" values={history.p95Ms} now={figures.p95Ms} format={formatMs} />
+        <Chart title="Requests" values={history.requests} now={metrics.requests} format={formatRate} />
+        <Chart title="Latency, 95 %" values={history.p95Ms} now={metrics.p95Ms} format={formatMs} />
       </div>
-      <Facts cluster={cluster} workload={workload} />
+      <Attributes cluster={cluster} workload={workload} />
       <Requests cluster={cluster} id={id} />
       <LogView id={id} />
     </>
   );
 }
 
-function Facts({ cluster, workload }: { cluster: Cluster; workload: WorkloadView }) {
+function Attributes({ cluster, workload }: { cluster: Cluster; workload: WorkloadView }) {
   const { id, image, nodeId, url, application, service, restarts, milliCpus, memoryBytes } = workload;
   const node = cluster.nodeName(nodeId);
   const runMs = runTimeMs(workload, cluster.agentTime(Date.now()));
   return (
-    <dl class="facts">
+    <dl class="attributes">
       <dt>Image</dt>
       <dd>{image}</dd>
       <dt>Node</dt>
@@ -112,7 +112,7 @@ function Facts({ cluster, workload }: { cluster: Cluster; workload: WorkloadView
  * clients.
  */
 function Requests({ cluster, id }: { cluster: Cluster; id: string }) {
-  const rows = cluster.figures.nodes.values().flatMap(({ nodeId, workloads }: NodeMetrics) => {
+  const rows = cluster.metrics.nodes.values().flatMap(({ nodeId, workloads }: NodeMetrics) => {
     return workloads.filter((each) => each.id === id && each.requests > 0).map((each) => ({
       nodeId,
       ...each,

@@ -1,9 +1,9 @@
 import { type AuditEntry, AuditService } from "../../../proto/gen/hypercore/v1/audit_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatTable, printable } from "../../output/mod.ts";
+import { formatTable, formatTime, printable } from "../../output/mod.ts";
 
 /**
  * Runs `hypercore audit`. Prints the audit log of all nodes, or of one node with `--node`. With `--json`, prints one object per
@@ -19,11 +19,7 @@ export async function audit(
     sinceMs: BigInt(options.since === undefined ? 0 : Date.now() - options.since),
     limit: options.tail,
   };
-  const answer = await api.client(AuditService).read(request, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError("Cannot read the audit log", api, error);
-    },
-  );
+  const answer = await api.client(AuditService).read(request).catch(api.failure("Cannot read the audit log"));
   const entries = answer.entries.map(entryJson);
   if (options.json) await io.out(entries.map((entry) => `${JSON.stringify(entry)}\n`).join(""));
   else {
@@ -50,7 +46,7 @@ export async function audit(
 
 function entryJson({ atMs, node, who, via, from, call, object, result, signed, count }: AuditEntry) {
   return {
-    at: new Date(Number(atMs)).toISOString(),
+    at: formatTime(atMs),
     node,
     who,
     via: via || undefined,

@@ -1,18 +1,14 @@
 import { CertificateService } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatAge, formatTable, printable } from "../../output/mod.ts";
+import { formatAge, formatTable, formatTime, printable } from "../../output/mod.ts";
 
 /** Runs `hypercore certificates`. Prints the domains of workloads and the state of their certificates. */
 export async function certificates(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const answer = await api.client(CertificateService).list({}, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError("Cannot list certificates", api, error);
-    },
-  );
+  const answer = await api.client(CertificateService).list({}).catch(api.failure("Cannot list certificates"));
   const domains = answer.domains.map((domain) => ({
     name: domain.name,
     issuer: domain.issuer || undefined,
@@ -40,11 +36,8 @@ export async function certificates(options: ClientOptions & { json?: true }, io:
 /** Runs `hypercore certificates renew DOMAIN`. Orders a new certificate immediately. */
 export async function certificatesRenew(domain: string, options: ClientOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  await api.client(CertificateService).renew({ name: domain }, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError(`Cannot renew the certificate of "${domain}"`, api, error);
-    },
-  );
+  await api.client(CertificateService).renew({ name: domain })
+    .catch(api.failure(`Cannot renew the certificate of "${domain}"`));
   await io.out(`${domain}\n`);
   return exitCode.ok;
 }
@@ -55,12 +48,8 @@ export async function certificatesReplaceKey(
   io: Io,
 ): Promise<number> {
   const api = connectApi(options, io);
-  const { account, refusal } = await api.client(CertificateService).replaceKey({}, {
-    timeoutMs: CALL_TIMEOUT_MS,
-  })
-    .catch((error) => {
-      throw apiError("Cannot replace the key of the account", api, error);
-    });
+  const { account, refusal } = await api.client(CertificateService).replaceKey({})
+    .catch(api.failure("Cannot replace the key of the account"));
   const text = refusal === ""
     ? `replaced the key of ${printable(account)}`
     : `created ${printable(account)}, because the authority refuses the old key: ${printable(refusal)}`;
@@ -73,5 +62,5 @@ function expiry(ms: number): string {
 }
 
 function timeOf(ms: bigint): string | undefined {
-  return ms === 0n ? undefined : new Date(Number(ms)).toISOString();
+  return ms === 0n ? undefined : formatTime(ms);
 }

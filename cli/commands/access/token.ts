@@ -1,9 +1,9 @@
 import { TokenService } from "../../../proto/gen/hypercore/v1/token_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatTable } from "../../output/mod.ts";
+import { formatTable, formatTime } from "../../output/mod.ts";
 
 /** Runs `hypercore token create NAME`. Creates an API token and prints it. */
 export async function tokenCreate(
@@ -22,11 +22,8 @@ export async function tokenCreate(
   const api = connectApi(options, io);
   const { role, scope, ttl, domain: domains, port: ports, image: images } = options;
   const request = { name, role, scope, domains, ports, images, ttlMs: BigInt(ttl ?? 0) };
-  const { token } = await api.client(TokenService).create(request, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError(`Cannot create token "${name}"`, api, error);
-    },
-  );
+  const { token } = await api.client(TokenService).create(request)
+    .catch(api.failure(`Cannot create token "${name}"`));
   if (scope && role === "operate" && images === undefined) {
     await io.err(
       "note: without --image, this token can start only images that its applications have built\n",
@@ -39,9 +36,7 @@ export async function tokenCreate(
 /** Runs `hypercore token list`. */
 export async function tokenList(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const answer = await api.client(TokenService).list({}, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
-    throw apiError("Cannot list tokens", api, error);
-  });
+  const answer = await api.client(TokenService).list({}).catch(api.failure("Cannot list tokens"));
   const tokens = answer.tokens.map((
     { name, role, scope, domains, ports, images, createdAtMs, createdBy, expiresAtMs },
   ) => ({
@@ -51,9 +46,9 @@ export async function tokenList(options: ClientOptions & { json?: true }, io: Io
     domains,
     ports,
     images,
-    createdAt: timeOf(createdAtMs),
+    createdAt: formatTime(createdAtMs),
     createdBy,
-    expiresAt: expiresAtMs === 0n ? undefined : timeOf(expiresAtMs),
+    expiresAt: expiresAtMs === 0n ? undefined : formatTime(expiresAtMs),
     isExpired: expiresAtMs !== 0n && Number(expiresAtMs) <= Date.now(),
   }));
   if (options.json) await io.out(`${JSON.stringify(tokens, null, 2)}\n`);
@@ -83,9 +78,7 @@ export async function tokenRemove(
   io: Io,
 ): Promise<number> {
   const api = connectApi(options, io);
-  await api.client(TokenService).remove({ name }, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
-    throw apiError(`Cannot remove token "${name}"`, api, error);
-  });
+  await api.client(TokenService).remove({ name }).catch(api.failure(`Cannot remove token "${name}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
   return exitCode.ok;
 }
@@ -93,15 +86,8 @@ export async function tokenRemove(
 /** Runs `hypercore token replace-key`. Replaces the key of the agents' API certificates, and prints the new public-key pin. */
 export async function replaceApiKey(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const { pin } = await api.client(TokenService).replaceKey({}, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError("Cannot replace the key of the API's certificates", api, error);
-    },
-  );
+  const { pin } = await api.client(TokenService).replaceKey({})
+    .catch(api.failure("Cannot replace the key of the API's certificates"));
   await io.out(options.json ? `${JSON.stringify({ pin })}\n` : `${pin}\n`);
   return exitCode.ok;
-}
-
-function timeOf(ms: bigint): string {
-  return new Date(Number(ms)).toISOString();
 }

@@ -112,18 +112,15 @@ export interface AgentLogOptions {
   format: "text" | "json";
   /** Writes an encoded line. */
   write(line: Uint8Array): void;
-  /** Returns the current time, milliseconds since the epoch. The default is the system clock. */
-  now?: () => number;
 }
 
 /** Creates the agent's log: one line per message, as text or JSON. Line breaks in values are escaped. */
 export function agentLog(options: AgentLogOptions): Log {
   const encoder = new TextEncoder();
-  const now = options.now ?? Date.now;
   const at = (level: typeof LEVELS[number]) => {
     if (LEVELS.indexOf(level) < LEVELS.indexOf(options.level)) return () => {};
     return (message: string, fields: Record<string, unknown> = {}) => {
-      const time = new Date(now()).toISOString();
+      const time = new Date().toISOString();
       const line = options.format === "json"
         ? JSON.stringify({ time, level, message, ...plain(fields) })
         : `${time} ${level.padEnd(5)} ${message}${text(plain(fields))}`;
@@ -160,7 +157,7 @@ const CAP_SYS_PTRACE = 19n;
  * It clears the attribute "dumpable", which the kernel resets for each new program. RLIMIT_CORE and `coredump_filter` would be
  * inherited by containerd and all workloads, and the limit does not apply if `core_pattern` is a pipe, as with systemd-coredump.
  */
-export function disableCoreDumps(): void {
+function disableCoreDumps(): void {
   // tar opens /proc/PID/fd of the agent, which needs this capability if the process is not dumpable.
   if (!hasCapability(CAP_SYS_PTRACE)) {
     throw new Error("Cannot disable core dumps: this process lacks CAP_SYS_PTRACE");
@@ -188,17 +185,17 @@ export async function notifyReady(notifySocket: string | undefined): Promise<voi
  * Sets the line that `systemctl status` shows for the service: the reason why the node takes no workloads, or nothing. Does nothing if
  * `notifySocket` is undefined.
  */
-export async function notifyFailure(notifySocket: string | undefined, failure = ""): Promise<void> {
+async function notifyFailure(notifySocket: string | undefined, failure = ""): Promise<void> {
   if (notifySocket !== undefined) await notify(notifySocket, `STATUS=${failure.replaceAll("\n", " ")}`);
 }
 
 /** Asks systemd to wait `seconds` from now for the service's stop, instead of `TimeoutStopSec`. */
-export function extendTimeout(notifySocket: string, seconds: number): Promise<void> {
+function extendTimeout(notifySocket: string, seconds: number): Promise<void> {
   return notify(notifySocket, `EXTEND_TIMEOUT_USEC=${seconds * 1_000_000}`);
 }
 
 /** Reports whether systemd is shutting the machine down or rebooting it. False on a machine without systemctl. */
-export async function isSystemStopping(): Promise<boolean> {
+async function isSystemStopping(): Promise<boolean> {
   try {
     // The exit code is not 0 in any other state than "running".
     const { stdout } = await new Deno.Command("systemctl", { args: ["is-system-running"] }).output();

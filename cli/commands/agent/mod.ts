@@ -1,7 +1,13 @@
+// `hypercore agent` and its flags, which this file declares.
+// config.ts converts them to the configuration of an agent.
+// agent.ts runs the agent as a process: signals, its log, and notifications for systemd.
+
 import { type Command, Option } from "@commander-js/extra-typings";
 import { parseRegistryEndpoint } from "../../../agent/beacon/registry_endpoint.ts";
 import { parseJoin } from "../../../agent/cluster/join_address.ts";
 import { parseNetwork } from "../../../agent/proxy/routing/forwarded.ts";
+import type { Finish } from "../../exit.ts";
+import type { Io } from "../../io.ts";
 import {
   collected,
   configOption,
@@ -10,6 +16,7 @@ import {
   type OptionsOf,
   parsed,
 } from "../../options/mod.ts";
+import { onlyFlag } from "../../options/settings.ts";
 import { parseDuration } from "../../parse/duration.ts";
 import { isHostName, isIpv4, isIpv6, parseHostPort } from "../../parse/host_port.ts";
 import {
@@ -31,7 +38,7 @@ export const DEFAULT_SUBNET = "192.168.127.0/24";
 export const DEFAULT_BASE_URL = "example.com";
 
 /** Maximum price per GB in `--beacon-price`. */
-export const MAX_PRICE = 1_000_000;
+const MAX_PRICE = 1_000_000;
 
 /** Parsed options of `hypercore agent`. */
 export type AgentOptions =
@@ -43,8 +50,26 @@ export type AgentOptions =
   & OptionsOf<typeof addCertificateOptions>
   & OptionsOf<typeof addMembershipOptions>;
 
+/** Adds `hypercore agent`. Returns the command. */
+export function addAgentCommand(program: Command, io: Io, finish: Finish): Command {
+  const agent = program.command("agent");
+  const readAgentOptions = addAgentOptions(agent);
+  agent.alias("cluster")
+    .description("run this node's agent")
+    .argument("[address]", "address of a member to join")
+    .addOption(onlyFlag(new Option("--stop-workloads", "stop what an earlier agent left running, and exit")))
+    .enablePositionalOptions()
+    .passThroughOptions(false)
+    .action(async (address, flags) => {
+      const { agent, stopWorkloads } = await import("./agent.ts");
+      const options = readAgentOptions();
+      finish(await (flags.stopWorkloads ? stopWorkloads(options, io) : agent(address, options, io)));
+    });
+  return agent;
+}
+
 /** Adds the options of `hypercore agent`. Returns a function that reads their values after parsing. */
-export function addAgentOptions(command: Command): () => AgentOptions {
+function addAgentOptions(command: Command): () => AgentOptions {
   const api = addApiOptions(command);
   const node = addNodeOptions(command);
   const container = addContainerOptions(command);
@@ -133,7 +158,7 @@ function addContainerOptions(command: Command) {
         parseAbsolute,
       ),
     )
-    .addOption(parsed("--subnet <cidr>", "network of the guests", parseSubnet).default(DEFAULT_SUBNET))
+    .addOption(parsed("--subnet <cidr>", "network of the workloads", parseSubnet).default(DEFAULT_SUBNET))
     .addOption(
       collected(
         "--dns <address>",

@@ -4,11 +4,11 @@ import {
   type RevisionState,
   type ServiceState,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatAge, formatTable, printable } from "../../output/mod.ts";
+import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
 import { changesJson } from "./rollout.ts";
 
 /** Runs `hypercore apps [APP]`. Prints all applications, or the services and revisions of one. */
@@ -19,10 +19,7 @@ export async function apps(
 ): Promise<number> {
   const api = connectApi(options, io);
   const action = application === undefined ? "Cannot list applications" : `Cannot show "${application}"`;
-  const { applications } = await api.client(AppService).list({ application }, { timeoutMs: CALL_TIMEOUT_MS })
-    .catch((error) => {
-      throw apiError(action, api, error);
-    });
+  const { applications } = await api.client(AppService).list({ application }).catch(api.failure(action));
   if (application === undefined) {
     await io.out(
       options.json ? `${JSON.stringify(applications.map(appJson), null, 2)}\n` : overview(applications),
@@ -49,7 +46,7 @@ function overview(applications: readonly AppState[]): string {
       ];
     }),
   );
-  return table + applications.flatMap(restoreLines).map((line) => `${printable(line, 2_000)}\n`).join("");
+  return table + formatLines(applications.flatMap(restoreLines));
 }
 
 function statusText({ status, services }: Pick<AppState, "status" | "services">): string {
@@ -64,12 +61,9 @@ function restoreLines({ name, services }: AppState): string[] {
   return Array.from(
     times,
     ([volume, atMs]) =>
-      `volume ${volume} is restored as of ${timeText(atMs)}; acknowledge with: hypercore acknowledge ${name}`,
+      `volume ${volume} is restored as of ${formatTime(atMs)}; ` +
+      `acknowledge with: hypercore acknowledge ${name}`,
   );
-}
-
-function timeText(ms: bigint): string {
-  return new Date(Number(ms)).toISOString();
 }
 
 function sum(services: readonly ServiceState[], field: "ready" | "replicas"): number {
@@ -92,7 +86,7 @@ function details(application: AppState, nowMs: number): string {
     ...urls,
   ];
   return [
-    head.map((line) => `${printable(line, 2_000)}\n`).join(""),
+    formatLines(head),
     formatTable(["SERVICE", "IMAGE", "READY", "REPLICAS", "DATA"], services.map(serviceRow)),
     formatTable(
       ["REVISION", "AGE", "BY", "CAUSE", "STATUS", "CHANGES"],
@@ -137,7 +131,7 @@ function appJson({ name, revision, status, problem, services, revisions, urls }:
       volumes,
       ...(Object.keys(restoredAtMs).length > 0 && {
         restoredAt: Object.fromEntries(
-          Object.entries(restoredAtMs).map(([name, atMs]) => [name, timeText(atMs)]),
+          Object.entries(restoredAtMs).map(([name, atMs]) => [name, formatTime(atMs)]),
         ),
       }),
     })),
@@ -148,7 +142,7 @@ function appJson({ name, revision, status, problem, services, revisions, urls }:
 function revisionJson({ number, createdAtMs, createdBy, cause, status, problem, changes }: RevisionState) {
   return {
     number: Number(number),
-    createdAt: new Date(Number(createdAtMs)).toISOString(),
+    createdAt: formatTime(createdAtMs),
     createdBy,
     cause,
     status,

@@ -1,11 +1,11 @@
 import type { CallOptions, Client } from "@connectrpc/connect";
 import { type AppMoment, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { apiError, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatAge, formatTable, printable } from "../../output/mod.ts";
+import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
 
 type Options = ClientOptions & { json?: true };
 
@@ -20,9 +20,9 @@ export async function backup(application: string, options: Options, io: Io): Pro
   await io.out(
     options.json
       ? `${JSON.stringify({ application, at, volumes, nodes, folders })}\n`
-      : lines([`${at}: ${volumes.join(", ")} on ${nodes.join(", ")}`]),
+      : formatLines([`${at}: ${volumes.join(", ")} on ${nodes.join(", ")}`]),
   );
-  await io.err(lines(folders.map((path) => `note: ${path} is a folder of a node, and in no backup`)));
+  await io.err(formatLines(folders.map((path) => `note: ${path} is a folder of a node, and in no backup`)));
   return exitCode.ok;
 }
 
@@ -34,7 +34,7 @@ export async function backups(application: string, options: Options, io: Io): Pr
     io,
   });
   const rows = moments.map(({ atMs, volumes, nodes }) => [
-    timeText(atMs),
+    formatTime(atMs),
     formatAge(Date.now() - Number(atMs)),
     nodes.join(", "),
     volumes.join(", "),
@@ -44,7 +44,7 @@ export async function backups(application: string, options: Options, io: Io): Pr
       ? `${JSON.stringify(moments.map(momentJson), null, 2)}\n`
       : formatTable(["TIME", "AGE", "STORED ON", "VOLUMES"], rows),
   );
-  await io.err(lines(unreachable.map((reason) => `warning: moments may be missing: ${reason}`)));
+  await io.err(formatLines(unreachable.map((reason) => `warning: moments may be missing: ${reason}`)));
   return exitCode.ok;
 }
 
@@ -61,7 +61,7 @@ export async function restore(
     options,
     io,
   });
-  const at = timeText(atMs);
+  const at = formatTime(atMs);
   const volumes = response.volumes.map(({ name, node, keptAs }) => ({
     name,
     node,
@@ -77,10 +77,12 @@ export async function restore(
     `${application} has its data of ${at}; acknowledge with: hypercore acknowledge ${application}`,
   ];
   await io.out(
-    options.json ? `${JSON.stringify({ application, at, volumes, unchanged, problems })}\n` : lines(text),
+    options.json
+      ? `${JSON.stringify({ application, at, volumes, unchanged, problems })}\n`
+      : formatLines(text),
   );
   if (problems.length === 0) return exitCode.ok;
-  await io.err(lines([`The volumes are restored, but ${problems.join("; ")}`]));
+  await io.err(formatLines([`The volumes are restored, but ${problems.join("; ")}`]));
   return exitCode.failed;
 }
 
@@ -91,7 +93,7 @@ export async function acknowledge(application: string, options: Options, io: Io)
     options,
     io,
   });
-  await io.out(options.json ? `${JSON.stringify({ application, volumes })}\n` : lines(volumes));
+  await io.out(options.json ? `${JSON.stringify({ application, volumes })}\n` : formatLines(volumes));
   return exitCode.ok;
 }
 
@@ -102,19 +104,10 @@ async function call<T>(
 ): Promise<T> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
-  return await work(api.client(AppService), { signal: interrupt.signal, timeoutMs: 0 }).catch((error) => {
-    throw interrupt.error(action, () => apiError(action, api, error));
-  });
+  return await work(api.client(AppService), interrupt.callOptions)
+    .catch(api.failure(action, interrupt));
 }
 
 function momentJson({ atMs, volumes, nodes }: AppMoment) {
-  return { at: timeText(atMs), volumes, nodes };
-}
-
-function timeText(ms: bigint): string {
-  return new Date(Number(ms)).toISOString();
-}
-
-function lines(texts: readonly string[]): string {
-  return texts.map((text) => `${printable(text, 2_000)}\n`).join("");
+  return { at: formatTime(atMs), volumes, nodes };
 }

@@ -1,17 +1,22 @@
 import { createHash } from "node:crypto";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type Api, apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
+import type { Api } from "../../client/mod.ts";
 import { findApplication } from "../../client/names.ts";
 import type { ComposeApplication, Reach } from "../../compose/types.ts";
 import { CommandError, UsageError } from "../../exit.ts";
 import { readLine } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
-import { type PlannedReach, reachesText } from "./rollout.ts";
+
+/** Something that a deployment reaches outside its project or application. */
+export interface PlannedReach extends Reach {
+  /** Whether the user has not allowed it before. */
+  isNew: boolean;
+}
 
 /** The parts of an application that need consent, and those that identify its project. */
-type Project = Pick<ComposeApplication, "application" | "folder" | "reaches" | "claims">;
+type Project = Pick<ComposeApplication, "application" | "folder" | "reaches" | "ownIfNew">;
 
 /**
  * The user's consent to what a project reaches outside itself or its application. It is stored on this machine, for the project's
@@ -29,7 +34,7 @@ export class Consent {
   static async of(project: Project, { api, io }: { api: Api; io: Io }): Promise<Consent> {
     const given = await readConsent(project, io);
     const isNew = (reach: Reach) => !given.has(keyOf(reach));
-    const reaches = [...await existing(project.claims.filter(isNew), api), ...project.reaches];
+    const reaches = [...await existing(project.ownIfNew.filter(isNew), api), ...project.reaches];
     return new Consent(project, given, reaches.map((reach) => ({ ...reach, isNew: isNew(reach) })));
   }
 
@@ -53,8 +58,8 @@ export class Consent {
 
   /** Stores the consent for later deployments. If that fails, prints a note. */
   async remember(io: Io): Promise<void> {
-    const { folder, application, reaches, claims } = this.project;
-    const allowed = [...new Set([...this.given, ...[...reaches, ...claims].map(keyOf)])];
+    const { folder, application, reaches, ownIfNew } = this.project;
+    const allowed = [...new Set([...this.given, ...[...reaches, ...ownIfNew].map(keyOf)])];
     if (allowed.length === this.given.size) return;
     try {
       const path = pathOf(this.project, io);
@@ -67,6 +72,28 @@ export class Consent {
       await io.err(`note: the next deploy may ask for consent: ${printable((error as Error).message)}\n`);
     }
   }
+}
+
+/** Descriptions of the kinds of reaches, which the name follows. */
+const REACHES: Readonly<Record<Reach["kind"], string>> = {
+  file: "reads outside the project",
+  variable: "reads your variable",
+  build: "builds with",
+  application: "replaces the application",
+  secret: "reads the cluster's secret",
+  volume: "mounts the cluster's volume",
+  network: "joins the cluster's network",
+  folder: "mounts the node's folder",
+  device: "uses the node's device",
+  privilege: "weakens its containment by",
+};
+
+/** Formats reaches, one per line. `!` marks those that need consent. Names are never shortened. */
+export function reachesText(reaches: readonly PlannedReach[]): string {
+  return reaches.map(({ kind, name, usedBy, isNew }) => {
+    const users = `${printable(usedBy.join(", "))}${isNew ? "" : "; allowed before"}`;
+    return `${isNew ? "!" : "="} ${REACHES[kind]} ${printable(name, Infinity)} (${users})\n`;
+  }).join("");
 }
 
 function keyOf({ kind, name }: Reach): string {
@@ -96,28 +123,25 @@ async function readConsent(project: Project, io: Io): Promise<Set<string>> {
   }
 }
 
-/** Returns the applications, volumes and networks among `claims` that the cluster has already. */
-async function existing(claims: readonly Reach[], api: Api): Promise<Reach[]> {
-  if (claims.length === 0) return [];
+/** Returns the applications, volumes and networks among `ownIfNew` that the cluster has already. */
+async function existing(ownIfNew: readonly Reach[], api: Api): Promise<Reach[]> {
+  if (ownIfNew.length === 0) return [];
   const { VolumeService } = await import("../../../proto/gen/hypercore/v1/volume_pb.ts");
-  const call = { timeoutMs: CALL_TIMEOUT_MS };
-  const fail = (error: unknown) => {
-    throw apiError("Cannot find out whether the application's name is in use", api, error);
-  };
-  const { states } = await api.client(ClusterService).list({}, call).catch(fail);
+  const fail = api.failure("Cannot find out whether the application's name is in use");
+  const { states } = await api.client(ClusterService).list({}).catch(fail);
   const networks = states.flatMap(({ workloads }) => workloads).flatMap(({ sourceRequest }) =>
     sourceRequest?.networks ?? []
   );
   // A token with a scope cannot list volumes, and the agent keeps it from those of other scopes.
-  const { volumes } = await api.client(VolumeService).list({}, call).catch((error) =>
+  const { volumes } = await api.client(VolumeService).list({}).catch((error) =>
     ConnectError.from(error).code === Code.PermissionDenied ? { volumes: [] } : fail(error)
   );
   const found: Reach[] = [];
-  for (const claim of claims) {
-    const exists = claim.kind === "application"
-      ? await findApplication(api, claim.name) !== undefined
-      : (claim.kind === "volume" ? volumes.map(({ name }) => name) : networks).includes(claim.name);
-    if (exists) found.push(claim);
+  for (const each of ownIfNew) {
+    const exists = each.kind === "application"
+      ? await findApplication(api, each.name) !== undefined
+      : (each.kind === "volume" ? volumes.map(({ name }) => name) : networks).includes(each.name);
+    if (exists) found.push(each);
   }
   return found;
 }

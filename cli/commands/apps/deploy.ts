@@ -1,14 +1,14 @@
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { readApplication } from "../../compose/mod.ts";
-import { Consent } from "./consent.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
-import { followRollout, reachesText } from "./rollout.ts";
-import { printFate } from "../cluster/check.ts";
+import { printForecast } from "../cluster/check.ts";
+import { Consent, reachesText } from "./consent.ts";
+import { followRollout } from "./rollout.ts";
 
 /** Options of `hypercore deploy`. */
 export interface DeployOptions extends ClientOptions {
@@ -24,7 +24,7 @@ export interface DeployOptions extends ClientOptions {
 
 /**
  * Runs `hypercore deploy`. Asks for consent to what the Compose files reach outside the project or the application, builds the images
- * and creates the volumes that they require, then rolls the application out.
+ * and creates the volumes that they require, then calls `AppService.Deploy` and follows the rollout.
  */
 export async function deploy(options: DeployOptions, io: Io): Promise<number> {
   const project = await readApplication({
@@ -65,6 +65,6 @@ export async function deploy(options: DeployOptions, io: Io): Promise<number> {
     isDryRun,
     reaches: consent.reaches,
   }, io);
-  if (code === exitCode.ok && !isDryRun) await printFate(application.name, api, io);
+  if (code === exitCode.ok && !isDryRun) await printForecast(application.name, api, io);
   return code;
 }

@@ -1,3 +1,7 @@
+// The commands for applications: `deploy`, `apps`, their changes (changes.ts) and their backups.
+// deploy.ts reads the Compose files, asks for consent, prepares images and volumes, and calls the agent.
+// The agent performs each rollout; rollout.ts only shows it.
+
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";

@@ -68,7 +68,7 @@ const BUILDERS = ["docker", "podman", "buildah"];
 /**
  * Returns the first builder that is usable on this machine. If there is none, throws CommandError with a reason for each builder.
  */
-export async function findBuilder(signal: AbortSignal): Promise<string> {
+async function findBuilder(signal: AbortSignal): Promise<string> {
   const reasons: string[] = [];
   for (const program of BUILDERS) {
     try {
@@ -141,28 +141,17 @@ const PLACEMENT_FIELDS = [
   "labels",
 ] as const;
 
-/** Options of {@linkcode fillVolumes}. */
-export interface FillOptions {
-  api: Api;
-  application: Application;
-  interrupt: Interrupt;
-  io: Io;
-}
-
 /**
  * Creates the volumes that are initialized from local folders, unless they exist. Each volume is created on the node with another
  * volume of its group. If there is none, it is created on a node that suits the group or, failing that, the first service that mounts it.
  */
-export async function fillVolumes(
+async function fillVolumes(
   seeds: readonly VolumeSeed[],
-  { api, application, interrupt, io }: FillOptions,
+  { api, application, interrupt, io }: Preparation,
 ): Promise<void> {
   const { signal } = interrupt;
-  const listed = await api.client(VolumeService).list({}, { signal, timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError("Cannot list the volumes", api, error);
-    },
-  );
+  const listed = await api.client(VolumeService).list({}, { signal })
+    .catch(api.failure("Cannot list the volumes"));
   // A deleted volume whose backups remain is listed without a node.
   const volumes = listed.volumes.filter(({ node }) => node !== "");
   const nodes = new Map(volumes.map(({ name, node }) => [name, node]));

@@ -7,12 +7,12 @@ import type {
   ServiceChange,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Api, apiError } from "../../client/mod.ts";
-import type { Reach } from "../../compose/types.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
+import type { PlannedReach } from "./consent.ts";
 
 /** Maximum length of a printed problem or log line. */
 const MAX_LINE_LENGTH = 2_000;
@@ -42,7 +42,7 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
   let plan: Plan | undefined;
   let outcome: RolloutOutcome | undefined;
   try {
-    for await (const { event } of rollout.call({ signal: interrupt.signal, timeoutMs: 0 })) {
+    for await (const { event } of rollout.call(interrupt.callOptions)) {
       if (event.case === "step") await view.step(event.value);
       if (event.case === "outcome") outcome = event.value;
       if (event.case === "plan") {
@@ -109,7 +109,7 @@ function resultJson(
  * Shows the progress of a rollout on standard error. On a terminal, updates one line per service in place. Otherwise, prints a new
  * line for each step.
  */
-export class RolloutView {
+class RolloutView {
   readonly #io: Pick<Io, "err" | "stderrIsTerminal" | "windowSize">;
   /** Latest step of each replica, by service and replica index. Index 0 stands for the whole service. */
   readonly #services = new Map<string, Map<number, string>>();
@@ -179,7 +179,7 @@ const HIDDEN = "***";
 /**
  * Formats the changes of a plan like a diff: one line per changed setting, or a single line for a service without changed settings.
  */
-export function planText({ changes }: Pick<Plan, "changes">, options: { hasColors: boolean }): string {
+function planText({ changes }: Pick<Plan, "changes">, options: { hasColors: boolean }): string {
   const widths = [0, 0];
   for (const { service, action } of changes) {
     widths[0] = Math.max(widths[0], service.length);
@@ -221,32 +221,4 @@ export function changesJson(changes: readonly ServiceChange[]) {
     action,
     fields: fields.map(({ field, before, after }) => ({ field, before, after })),
   }));
-}
-
-/** Something that a deployment reaches outside its project or application. */
-export interface PlannedReach extends Reach {
-  /** Whether the user has not allowed it before. */
-  isNew: boolean;
-}
-
-/** Descriptions of the kinds of reaches, which the name follows. */
-const REACHES: Readonly<Record<Reach["kind"], string>> = {
-  file: "reads outside the project",
-  variable: "reads your variable",
-  build: "builds with",
-  application: "replaces the application",
-  secret: "reads the cluster's secret",
-  volume: "mounts the cluster's volume",
-  network: "joins the cluster's network",
-  folder: "mounts the node's folder",
-  device: "uses the node's device",
-  privilege: "weakens its containment by",
-};
-
-/** Formats reaches, one per line. `!` marks those that need consent. Names are never shortened. */
-export function reachesText(reaches: readonly PlannedReach[]): string {
-  return reaches.map(({ kind, name, usedBy, isNew }) => {
-    const users = `${printable(usedBy.join(", "))}${isNew ? "" : "; allowed before"}`;
-    return `${isNew ? "!" : "="} ${REACHES[kind]} ${printable(name, Infinity)} (${users})\n`;
-  }).join("");
 }

@@ -1,6 +1,5 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import { type Finding, LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
-import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { checkCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -18,10 +17,8 @@ export async function check(
   io: Io,
 ): Promise<number> {
   const api = connectApi(options, io);
-  const { findings } = await api.client(LossService).check({ application }, { timeoutMs: CALL_TIMEOUT_MS })
-    .catch((error) => {
-      throw apiError("Cannot check the cluster", api, error);
-    });
+  const { findings } = await api.client(LossService).check({ application })
+    .catch(api.failure("Cannot check the cluster"));
   const count = (wanted: string) => findings.filter(({ status }) => status === wanted).length;
   const status = (["critical", "warning"] as const).find((each) => count(each) > 0) ?? "ok";
   if (options.json) {
@@ -36,16 +33,15 @@ export async function check(
 }
 
 /** Prints to standard error what happens to an application if a node dies. A failure is only a note: the deployment has succeeded. */
-export async function printFate(application: string, api: Api, io: Io): Promise<void> {
+export async function printForecast(application: string, api: Api, io: Io): Promise<void> {
   try {
-    const { findings } = await api.client(LossService).check({ application }, { timeoutMs: CALL_TIMEOUT_MS });
+    const { findings } = await api.client(LossService).check({ application });
     await io.err(
       findings.map((finding) => `${finding.status === "ok" ? "note" : "warning"}: ${textOf(finding)}\n`).join(
         "",
       ),
     );
   } catch (error) {
-    if (ConnectError.from(error).code === Code.Unimplemented) return;
     await io.err(`note: ${apiError(`Cannot check "${application}"`, api, error).message}\n`);
   }
 }

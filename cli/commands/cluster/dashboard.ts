@@ -24,7 +24,7 @@ import { OpenCalls } from "../../../agent/api/open_calls.ts";
 import { LOCAL, type Principal } from "../../../agent/api/principal.ts";
 import { DashboardService } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { type Api, apiError, apiUrl, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { type Api, apiUrl, connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -37,10 +37,8 @@ import { isLoopback } from "../../parse/host_port.ts";
  */
 export async function dashboard(options: ClientOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const login = await api.client(DashboardService).createLogin({}, { timeoutMs: CALL_TIMEOUT_MS })
-    .catch((error) => {
-      throw apiError("Cannot open the dashboard", api, error);
-    });
+  const login = await api.client(DashboardService).createLogin({})
+    .catch(api.failure("Cannot open the dashboard"));
   if (isLoopback(apiUrl(options).hostname) && !login.hasTls) {
     const code = login.code === "" ? "" : `#login=${login.code}`;
     await io.out(`http://127.0.0.1:${login.port}/${code}\n`);

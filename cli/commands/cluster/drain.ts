@@ -1,5 +1,5 @@
 import { ClusterAdminService, type MoveEvent } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
@@ -20,9 +20,8 @@ export async function cordon(
   io: Io,
 ): Promise<number> {
   const api = connectApi(options, io);
-  await api.client(ClusterAdminService).cordon(request, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
-    throw apiError(`Cannot ${request.cordoned ? "cordon" : "uncordon"} "${request.node}"`, api, error);
-  });
+  await api.client(ClusterAdminService).cordon(request)
+    .catch(api.failure(`Cannot ${request.cordoned ? "cordon" : "uncordon"} "${request.node}"`));
   await io.out(options.json ? `${JSON.stringify(request)}\n` : `${request.node}\n`);
   return exitCode.ok;
 }

@@ -5,7 +5,7 @@ import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/mod.ts";
+import { formatTime, printable } from "../../output/mod.ts";
 import { WorkloadNames } from "../../client/names.ts";
 
 /**
@@ -22,12 +22,7 @@ export async function events(
   using interrupt = untilInterrupted(io);
   try {
     if (given.length > 0) requireKnown(given, await names.read());
-    for await (
-      const event of api.client(ClusterAdminService).watchCluster({}, {
-        signal: interrupt.signal,
-        timeoutMs: 0,
-      })
-    ) {
+    for await (const event of api.client(ClusterAdminService).watchCluster({}, interrupt.callOptions)) {
       if (given.length > 0 && !await concerns(event, given, names)) continue;
       await io.out(`${options.json ? JSON.stringify(eventJson(event)) : await line(event, names)}\n`);
     }
@@ -65,7 +60,7 @@ function isOneOf(given: readonly string[], id: string, name: string): boolean {
 }
 
 function eventJson({ atMs, node, event }: ClusterEvent) {
-  const at = new Date(Number(atMs)).toISOString();
+  const at = formatTime(atMs);
   switch (event.case) {
     case "member":
       return { at, node, kind: "member", what: event.value };

@@ -1,7 +1,8 @@
 import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
-import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { apiError, connectApi } from "../../client/mod.ts";
+import { CommandError, exitCode } from "../../exit.ts";
+import { readAll } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
@@ -31,9 +32,7 @@ export async function event(
   const payload = await payloadBytes(message, io);
   const api = connectApi(options, io);
   const request = { name, payload, coalesce: options.coalesce };
-  await api.client(ClusterAdminService).sendEvent(request, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
-    throw apiError(`Cannot send event "${name}"`, api, error);
-  });
+  await api.client(ClusterAdminService).sendEvent(request).catch(api.failure(`Cannot send event "${name}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `event "${printable(name)}" sent\n`);
   return exitCode.ok;
 }
@@ -86,26 +85,6 @@ export async function query(message: Message, options: QueryOptions, io: Io): Pr
   return exitCode.ok;
 }
 
-async function payloadBytes({ payload }: Message, io: Io): Promise<Uint8Array<ArrayBuffer>> {
-  if (payload === undefined) return new Uint8Array();
-  if (payload !== "-") return new TextEncoder().encode(payload);
-  const chunks: Uint8Array[] = [];
-  let length = 0;
-  for await (const chunk of io.stdin()) {
-    length += chunk.length;
-    if (length > MAX_PAYLOAD_BYTES) throw new UsageError(`payload: at most ${MAX_PAYLOAD_BYTES} bytes`);
-    chunks.push(chunk);
-  }
-  if (io.stdinIsTerminal && length === 0) throw new CommandError("Cannot read the payload: there is none");
-  const all = new Uint8Array(length);
-  let at = 0;
-  for (const chunk of chunks) {
-    all.set(chunk, at);
-    at += chunk.length;
-  }
-  return all;
-}
-
 type Options = ClientOptions & { json?: true };
 
 /** Runs `hypercore rtt NODE [OTHER]`. Prints the estimated round-trip time between two members. */
@@ -117,8 +96,8 @@ export async function rtt(
   const { from } = pair;
   const api = connectApi(options, io);
   try {
-    const to = pair.to ?? (await api.client(NodeService).info({}, { timeoutMs: CALL_TIMEOUT_MS })).nodeName;
-    const { rttMs } = await api.client(ClusterAdminService).rtt({ from, to }, { timeoutMs: CALL_TIMEOUT_MS });
+    const to = pair.to ?? (await api.client(NodeService).info({})).nodeName;
+    const { rttMs } = await api.client(ClusterAdminService).rtt({ from, to });
     await io.out(
       options.json
         ? `${JSON.stringify({ from, to, rttMs })}\n`
@@ -133,12 +112,8 @@ export async function rtt(
 /** Runs `hypercore reachability`. Exits with 1 if an alive member did not respond. */
 export async function reachability(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const { members, acked, missing } = await api.client(ClusterAdminService).reachability({}, {
-    timeoutMs: CALL_TIMEOUT_MS,
-  })
-    .catch((error) => {
-      throw apiError("Cannot ask the members", api, error);
-    });
+  const { members, acked, missing } = await api.client(ClusterAdminService).reachability({})
+    .catch(api.failure("Cannot ask the members"));
   if (options.json) {
     await io.out(`${JSON.stringify({ members, acked, missing }, null, 2)}\n`);
   } else {
@@ -146,4 +121,13 @@ export async function reachability(options: Options, io: Io): Promise<number> {
     for (const name of missing) await io.out(`no answer: ${name}\n`);
   }
   return missing.length === 0 ? exitCode.ok : exitCode.failed;
+}
+
+async function payloadBytes({ payload = "" }: Message, io: Io): Promise<Uint8Array<ArrayBuffer>> {
+  if (payload !== "-") return new TextEncoder().encode(payload);
+  const bytes = await readAll(io, { what: "the payload", maxBytes: MAX_PAYLOAD_BYTES });
+  if (io.stdinIsTerminal && bytes.length === 0) {
+    throw new CommandError("Cannot read the payload: there is none");
+  }
+  return bytes;
 }

@@ -1,17 +1,16 @@
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatBytes, formatFacts } from "../../output/mod.ts";
+import { formatAttributes, formatBytes } from "../../output/mod.ts";
 
 /** Runs `hypercore info`. Prints the state of the agent and its cluster. */
 export async function info(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const answer = await api.client(NodeService).info({}, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
-    throw apiError("Cannot ask the agent about itself", api, error);
-  });
-  const facts = {
+  const answer = await api.client(NodeService).info({})
+    .catch(api.failure("Cannot ask the agent about itself"));
+  const status = {
     node: answer.nodeName,
     nodeId: answer.nodeId,
     version: answer.version,
@@ -43,29 +42,29 @@ export async function info(options: ClientOptions & { json?: true }, io: Io): Pr
     runtimeFailure: answer.runtimeFailure || undefined,
   };
   if (options.json) {
-    await io.out(`${JSON.stringify(facts, null, 2)}\n`);
+    await io.out(`${JSON.stringify(status, null, 2)}\n`);
     return exitCode.ok;
   }
-  const { vcpus, memoryBytes, containerd } = facts;
+  const { vcpus, memoryBytes, containerd } = status;
   const rows: [string, string][] = [
-    ["node", `${facts.node} (${facts.nodeId})${facts.cordoned ? ", cordoned" : ""}`],
-    ...facts.runtimeFailure ? [["NOT READY", facts.runtimeFailure] as [string, string]] : [],
-    ["version", facts.version],
-    ["gossip", `${facts.gossipAddress}, ${facts.gossipEncrypted ? "encrypted" : "NOT ENCRYPTED"}`],
-    ...facts.allowsOriginals
+    ["node", `${status.node} (${status.nodeId})${status.cordoned ? ", cordoned" : ""}`],
+    ...status.runtimeFailure ? [["NOT READY", status.runtimeFailure] as [string, string]] : [],
+    ["version", status.version],
+    ["gossip", `${status.gossipAddress}, ${status.gossipEncrypted ? "encrypted" : "NOT ENCRYPTED"}`],
+    ...status.allowsOriginals
       ? [["access", "EVERYONE who takes part in gossip can start and stop workloads"] as [string, string]]
       : [],
     [
       "API",
-      `${facts.insecure ? "NO TOKEN needed" : "needs a token"}${
-        facts.apiPin ? `, --api-pin ${facts.apiPin}` : ""
+      `${status.insecure ? "NO TOKEN needed" : "needs a token"}${
+        status.apiPin ? `, --api-pin ${status.apiPin}` : ""
       }`,
     ],
-    ["members", `${facts.membersAlive} alive`],
-    ["respawn", `${facts.respawn.all ? "all workloads" : "only replicas"}, ${respawnText(facts.respawn)}`],
+    ["members", `${status.membersAlive} alive`],
+    ["respawn", `${status.respawn.all ? "all workloads" : "only replicas"}, ${respawnText(status.respawn)}`],
     [
       "workloads",
-      `${facts.workloads} here, ${facts.clusterWorkloads} in the cluster, at <name>.${facts.baseUrl}`,
+      `${status.workloads} here, ${status.clusterWorkloads} in the cluster, at <name>.${status.baseUrl}`,
     ],
     ["vCPUs", `${vcpus.used} of ${vcpus.total} allocated`],
     ["memory", `${formatBytes(memoryBytes.used)} of ${formatBytes(memoryBytes.total)} allocated`],
@@ -76,10 +75,10 @@ export async function info(options: ClientOptions & { json?: true }, io: Io): Pr
     ],
     [
       "userns",
-      facts.userns.enabled ? "on" : `OFF, root in workloads is the host's: ${facts.userns.obstacle}`,
+      status.userns.enabled ? "on" : `OFF, root in workloads is the host's: ${status.userns.obstacle}`,
     ],
   ];
-  await io.out(formatFacts(rows));
+  await io.out(formatAttributes(rows));
   return exitCode.ok;
 }
 

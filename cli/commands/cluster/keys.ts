@@ -1,6 +1,6 @@
 import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { parseGossipKey } from "../../../agent/cluster/join_address.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -48,13 +48,8 @@ export async function keys(
     }
   }
   const api = connectApi(options, io);
-  const answer = await api.client(ClusterAdminService).manageKeys({ operation, key }, {
-    timeoutMs: CALL_TIMEOUT_MS,
-  }).catch(
-    (error) => {
-      throw apiError(`Cannot ${operation} gossip keys`, api, error);
-    },
-  );
+  const answer = await api.client(ClusterAdminService).manageKeys({ operation, key })
+    .catch(api.failure(`Cannot ${operation} gossip keys`));
   const { members, answers, errors, step } = answer;
   if (options.json) {
     const list = answer.keys.map(({ key, nodes, primaryOn }) => ({ key, nodes, primaryOn }));

@@ -31,7 +31,7 @@ Deno.test("check exits as a monitoring plugin does, and shortens many similar li
   assert.match(out, /and 990 more, which --all shows/);
   assert.equal((await check(many, "--all")).out.trimEnd().split("\n").length, 1_001);
   assert.equal((await check([], "--wrong")).code, 3);
-  assert.equal((await against({}, ["check"])).code, 3);
+  assert.equal((await against({ loss: { check: undefined } }, ["check"])).code, 3);
 });
 
 Deno.test("node lost prints its plan, and changes nothing without a confirmation", async () => {

@@ -3,7 +3,7 @@ import {
   type Member,
   type Unconfirmed,
 } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -21,11 +21,7 @@ export async function members(
     throw new UsageError(`--status: "${options.status}" is none of ${STATUSES.join(", ")}`);
   }
   const api = connectApi(options, io);
-  const answer = await api.client(ClusterAdminService).members({}, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError("Cannot list members", api, error);
-    },
-  );
+  const answer = await api.client(ClusterAdminService).members({}).catch(api.failure("Cannot list members"));
   const wanted = answer.members.filter((member) =>
     options.status === undefined || member.status === options.status
   );
@@ -74,10 +70,8 @@ type Options = ClientOptions & { json?: true };
  */
 export async function revoke(node: string, options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const answer = await api.client(ClusterAdminService).revoke({ node }, { timeoutMs: CALL_TIMEOUT_MS })
-    .catch((error) => {
-      throw apiError(`Cannot revoke "${node}"`, api, error);
-    });
+  const answer = await api.client(ClusterAdminService).revoke({ node })
+    .catch(api.failure(`Cannot revoke "${node}"`));
   const { nodeId, missing, workloads } = answer;
   const enrolled = answer.enrolled.map(({ id, name }) => ({ id, name }));
   const exposed = answer.exposed.map(({ subject, remedy }) => ({ subject, remedy }));
@@ -113,12 +107,8 @@ export async function revoke(node: string, options: Options, io: Io): Promise<nu
 /** Runs `hypercore members review [NODE]`. Lists what revoked nodes wrote, and nobody has confirmed. */
 export async function review(node: string | undefined, options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const { unconfirmed } = await api.client(ClusterAdminService).review({ node }, {
-    timeoutMs: CALL_TIMEOUT_MS,
-  })
-    .catch((error) => {
-      throw apiError("Cannot list what revoked nodes wrote", api, error);
-    });
+  const { unconfirmed } = await api.client(ClusterAdminService).review({ node })
+    .catch(api.failure("Cannot list what revoked nodes wrote"));
   const rows = unconfirmed.map((
     { node, subject, suspended, detail },
   ) => [node, subject, suspended ? "suspended" : "in force", detail]);
@@ -133,12 +123,8 @@ export async function decide(
   io: Io,
 ): Promise<number> {
   const api = connectApi(options, io);
-  const { unconfirmed } = await api.client(ClusterAdminService)[verb]({ node, subjects }, {
-    timeoutMs: CALL_TIMEOUT_MS,
-  })
-    .catch((error) => {
-      throw apiError(`Cannot ${verb} what "${node}" wrote`, api, error);
-    });
+  const { unconfirmed } = await api.client(ClusterAdminService)[verb]({ node, subjects })
+    .catch(api.failure(`Cannot ${verb} what "${node}" wrote`));
   await io.out(
     options.json ? json(unconfirmed) : unconfirmed.map(({ subject }) => `${printable(subject)}\n`).join(""),
   );

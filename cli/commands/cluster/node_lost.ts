@@ -1,14 +1,11 @@
 import { type LossPlan, LossService, type LostVolume } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { readLine } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatAge, printable } from "../../output/mod.ts";
-
-/** Maximum length of a printed line. */
-const MAX_LINE_LENGTH = 2_000;
+import { formatAge, formatLines, formatTime, printable } from "../../output/mod.ts";
 
 /** Options of `hypercore node lost`. */
 export interface NodeLostOptions extends ClientOptions {
@@ -22,9 +19,7 @@ export async function nodeLost(nodes: string[], options: NodeLostOptions, io: Io
   const api = connectApi(options, io);
   const client = api.client(LossService);
   const action = `Cannot declare "${printable(nodes.join(", "))}" lost`;
-  const plan = await client.planLoss({ nodes }, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
-    throw apiError(action, api, error);
-  });
+  const plan = await client.planLoss({ nodes }).catch(api.failure(action));
   const asks = !options.yes && !options.dryRun;
   if (!options.json) await io.out(planText(plan));
   else if (asks) await io.err(planText(plan));
@@ -38,12 +33,10 @@ export async function nodeLost(nodes: string[], options: NodeLostOptions, io: Io
       goneVolumeIds: plan.volumes.filter(isGone).map(({ id }) => id),
     };
     try {
-      for await (
-        const { text, failed } of client.declareLost(request, { signal: interrupt.signal, timeoutMs: 0 })
-      ) {
+      for await (const { text, failed } of client.declareLost(request, interrupt.callOptions)) {
         steps.push({ text, failed });
-        if (failed) await io.err(`hypercore: ${line(text)}`);
-        else if (!options.json) await io.out(line(text));
+        if (failed) await io.err(`hypercore: ${formatLines([text])}`);
+        else if (!options.json) await io.out(formatLines([text]));
       }
     } catch (error) {
       const failure = interrupt.error(action, () => apiError(action, api, error));
@@ -68,7 +61,7 @@ async function confirm(action: string, io: Io): Promise<void> {
 function planText({ nodes, overridesMajority, volumes, workloads, lostBackups, warnings }: LossPlan): string {
   const lines = [
     ...nodes.map(({ id, name }) => `node ${name} (${id}) is excluded for good`),
-    ...volumes.map((volume) => `volume ${volume.name} ${fateOf(volume)}`),
+    ...volumes.map((volume) => `volume ${volume.name} ${outcomeOf(volume)}`),
     ...warnings,
     ...lostBackups.map((name) => `volume ${name} keeps its data, but its backups in the cluster are GONE`),
     ...workloads.map(({ name, obstacle, emptyVolumes }) => {
@@ -84,10 +77,10 @@ function planText({ nodes, overridesMajority, volumes, workloads, lostBackups, w
         "if they are only cut off, they may be serving, and their changes will not count.",
     );
   }
-  return lines.map(line).join("");
+  return formatLines(lines);
 }
 
-function fateOf(volume: LostVolume): string {
+function outcomeOf(volume: LostVolume): string {
   if (volume.movedTo !== "") return `continues on ${volume.movedTo}, to which it was moving`;
   if (isGone(volume)) return "is GONE: it has no backup";
   const age = formatAge(Date.now() - Number(volume.restoreAtMs));
@@ -123,9 +116,5 @@ function isGone({ restoreAtMs, movedTo }: LostVolume): boolean {
 }
 
 function timeOf({ restoreAtMs }: LostVolume): string | undefined {
-  return restoreAtMs === 0n ? undefined : new Date(Number(restoreAtMs)).toISOString();
-}
-
-function line(text: string): string {
-  return `${printable(text, MAX_LINE_LENGTH)}\n`;
+  return restoreAtMs === 0n ? undefined : formatTime(restoreAtMs);
 }

@@ -1,4 +1,4 @@
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -20,12 +20,7 @@ export async function imagePull(given: string, options: ImageOptions, io: Io): P
   const view = new ProgressView(io);
   let image: Image | undefined;
   try {
-    for await (
-      const { event } of api.client(ImageService).pull({ imageRef }, {
-        signal: interrupt.signal,
-        timeoutMs: 0,
-      })
-    ) {
+    for await (const { event } of api.client(ImageService).pull({ imageRef }, interrupt.callOptions)) {
       if (event.case === "progress") await view.update(event.value);
       if (event.case === "image") image = event.value;
     }
@@ -87,11 +82,7 @@ async function printImages(images: readonly Image[], { json }: ImageOptions, io:
 /** Runs `hypercore image list`. */
 export async function imageList(options: ImageOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const { images } = await api.client(ImageService).listImages({}, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError("Cannot list images", api, error);
-    },
-  );
+  const { images } = await api.client(ImageService).listImages({}).catch(api.failure("Cannot list images"));
   const now = Date.now();
   await io.out(
     options.json ? `${JSON.stringify(images.map(imageJson), null, 2)}\n` : formatTable(
@@ -113,9 +104,7 @@ export async function imageList(options: ImageOptions, io: Io): Promise<number> 
 export async function imageRemove(given: string, options: ImageOptions, io: Io): Promise<number> {
   const imageRef = requireRef(given);
   const api = connectApi(options, io);
-  await api.client(ImageService).removeImage({ imageRef }, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
-    throw apiError(`Cannot remove "${imageRef}"`, api, error);
-  });
+  await api.client(ImageService).removeImage({ imageRef }).catch(api.failure(`Cannot remove "${imageRef}"`));
   await io.out(options.json ? `${JSON.stringify({ removed: imageRef })}\n` : `${imageRef}\n`);
   return exitCode.ok;
 }

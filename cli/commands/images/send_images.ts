@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { pack } from "tar-stream";
 import { type Image, ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import { readArchive } from "../../../runtime/image/archive.ts";
-import { type Api, apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
+import type { Api } from "../../client/mod.ts";
 import { CommandError } from "../../exit.ts";
 import type { Interrupt } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -33,10 +33,8 @@ export async function sendImages(source: AsyncIterable<Uint8Array>, options: Sen
   const { api, interrupt, io, action, name, size } = options;
   const view = new ProgressView(io);
   const sent = watched(chunks(source, name), { view, size });
-  const { images } = await api.client(ImageService).load(sent, { signal: interrupt.signal, timeoutMs: 0 })
-    .catch((error) => {
-      throw interrupt.error(action, () => apiError(action, api, error));
-    })
+  const { images } = await api.client(ImageService).load(sent, interrupt.callOptions)
+    .catch(api.failure(action, interrupt))
     .finally(() => view.clear());
   return images;
 }
@@ -47,17 +45,17 @@ export async function sendImages(source: AsyncIterable<Uint8Array>, options: Sen
  */
 export async function pushImage(
   name: string,
-  { archive, ...options }: Omit<SendOptions, "action" | "name"> & { archive?: AsyncIterable<Uint8Array> },
+  { api, interrupt, io, archive }: Pick<SendOptions, "api" | "interrupt" | "io"> & {
+    archive?: AsyncIterable<Uint8Array>;
+  },
 ): Promise<Image[]> {
-  const { signal } = options.interrupt;
+  const { signal } = interrupt;
   const has = async (digest: string) => {
-    const call = { signal, timeoutMs: CALL_TIMEOUT_MS };
-    return (await options.api.client(ImageService).findBlobs({ digests: [digest] }, call)).digests.includes(
-      digest,
-    );
+    const { digests } = await api.client(ImageService).findBlobs({ digests: [digest] }, { signal });
+    return digests.includes(digest);
   };
   const source = missingBlobs(archive ?? savedImage(name, signal), { has, signal });
-  return await sendImages(source, { ...options, name, action: `Cannot push "${name}"` });
+  return await sendImages(source, { api, interrupt, io, name, action: `Cannot push "${name}"` });
 }
 
 async function* chunks(source: AsyncIterable<Uint8Array>, name: string | undefined) {

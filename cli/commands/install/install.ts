@@ -1,7 +1,7 @@
 import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import {
   agentFailure,
@@ -88,12 +88,8 @@ export async function uninstall(
   const service = await serviceState(machine);
   if (service?.isActive && !options.force) {
     const api = connectApi(options, io);
-    const { workloads, nodeName } = await api.client(NodeService).info({}, { timeoutMs: CALL_TIMEOUT_MS })
-      .catch(
-        (error) => {
-          throw apiError("Cannot find out whether workloads run here", api, error);
-        },
-      );
+    const { workloads, nodeName } = await api.client(NodeService).info({})
+      .catch(api.failure("Cannot find out whether workloads run here"));
     if (workloads > 0) {
       throw new CommandError(
         `Cannot uninstall: this node has ${workloads} workload(s); run "hypercore drain ${nodeName}" or stop them. ` +

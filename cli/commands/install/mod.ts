@@ -1,3 +1,7 @@
+// `install`, `upgrade` and `uninstall`, which manage the agent as a systemd service on this machine.
+// layout.ts has the installed files, and plan.ts derives the steps from what exists, without side effects.
+// machine.ts inspects the machine and executes the steps.
+
 import { type Command, Option } from "@commander-js/extra-typings";
 import { parseJoin } from "../../../agent/cluster/join_address.ts";
 import type { Finish } from "../../exit.ts";

@@ -1,3 +1,7 @@
+// `hypercore offsite`, for backups of the whole cluster in a target outside it,
+// and `recover`, which brings a lost cluster back from there.
+// Secrets of the target come from files or the terminal, never from arguments.
+
 import { type Command, Option } from "@commander-js/extra-typings";
 import { MAX_BACKUP_SECONDS, MAX_KEPT_BACKUPS, MIN_BACKUP_SECONDS } from "../../../agent/spec/backup_plan.ts";
 import type { Finish } from "../../exit.ts";
@@ -69,10 +73,7 @@ export function addOffsiteCommands(program: Command, io: Io, finish: Finish): vo
       onlyFlag(new Option("--read-only", "never write to the target, for a drill beside the real cluster")),
     )
     .addOption(jsonOption())
-    .action(async (target, options) => {
-      const { recover } = await import("./offsite.ts");
-      finish(await recover(target, options, io));
-    });
+    .action(async (target, options) => finish(await (await commands()).recover(target, options, io)));
 }
 
 /** Parses the interval of backups to seconds. */

@@ -1,4 +1,3 @@
-import type { Client } from "@connectrpc/connect";
 import { MAX_CREDENTIAL_BYTES } from "../../../agent/offsite/limits.ts";
 import { parseTargetAddress, type Target } from "../../../agent/offsite/target.ts";
 import {
@@ -8,13 +7,13 @@ import {
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { intervalText } from "../../../runtime/lib/text.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { readAll, readHidden } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { printable } from "../../output/mod.ts";
+import { formatLines, formatTime, printable } from "../../output/mod.ts";
 
 type Options = ClientOptions & { json?: true };
 
@@ -29,10 +28,10 @@ export async function offsiteSet(
 ): Promise<number> {
   const { every: everySeconds, keep, keepDaily, takeOver } = options;
   const request = { target: await readTarget(url, options, io), everySeconds, keep, keepDaily, takeOver };
-  const { status, newRecoveryKey } = await call(
-    { ...options, action: "Cannot set the offsite target", io },
-    (client, long) => client.set(request, long),
-  );
+  const api = connectApi(options, io);
+  using interrupt = untilInterrupted(io);
+  const { status, newRecoveryKey } = await api.client(OffsiteService).set(request, interrupt.callOptions)
+    .catch(api.failure("Cannot set the offsite target", interrupt));
   if (options.json) {
     await io.out(`${JSON.stringify({ ...statusJson(status!), recoveryKey: newRecoveryKey || undefined })}\n`);
     return exitCode.ok;
@@ -50,10 +49,10 @@ export async function offsiteSet(
 
 /** Runs `hypercore offsite status`. Fails without a target, and if the latest backup has a problem or is late. */
 export async function offsiteStatus(options: Options, io: Io): Promise<number> {
-  const status = await call(
-    { ...options, action: "Cannot show the offsite backups", io },
-    (client) => client.status({}, { timeoutMs: CALL_TIMEOUT_MS }),
-  );
+  const api = connectApi(options, io);
+  using interrupt = untilInterrupted(io);
+  const status = await api.client(OffsiteService).status({}, { signal: interrupt.signal })
+    .catch(api.failure("Cannot show the offsite backups", interrupt));
   if (status.target === "") throw new CommandError('no offsite target is set; "offsite set TARGET" sets one');
   const json = statusJson(status);
   const { target, everySeconds, keep, keepDaily, completeAt, late, problem, backups } = json;
@@ -74,11 +73,11 @@ export async function offsiteStatus(options: Options, io: Io): Promise<number> {
 
 /** Runs `hypercore offsite backup`. */
 export async function offsiteBackup(options: Options, io: Io): Promise<number> {
-  const { atMs, volumes, images } = await call(
-    { ...options, action: "Cannot back up the cluster", io },
-    (client, long) => client.backUp({}, long),
-  );
-  const at = timeText(atMs);
+  const api = connectApi(options, io);
+  using interrupt = untilInterrupted(io);
+  const { atMs, volumes, images } = await api.client(OffsiteService).backUp({}, interrupt.callOptions)
+    .catch(api.failure("Cannot back up the cluster", interrupt));
+  const at = formatTime(atMs);
   await io.out(`${options.json ? JSON.stringify({ at, volumes, images }) : at}\n`);
   return exitCode.ok;
 }
@@ -89,11 +88,15 @@ export async function offsiteRestore(
   options: Options & { at?: number; as?: string },
   io: Io,
 ): Promise<number> {
-  const { volume: name, node, atMs } = await call(
-    { ...options, action: `Cannot restore volume "${printable(volume)}"`, io },
-    (client, long) => client.restore({ volume, atMs: BigInt(options.at ?? 0), newName: options.as }, long),
-  );
-  const at = timeText(atMs);
+  const api = connectApi(options, io);
+  using interrupt = untilInterrupted(io);
+  const request = { volume, atMs: BigInt(options.at ?? 0), newName: options.as };
+  const { volume: name, node, atMs } = await api.client(OffsiteService).restore(
+    request,
+    interrupt.callOptions,
+  )
+    .catch(api.failure(`Cannot restore volume "${printable(volume)}"`, interrupt));
+  const at = formatTime(atMs);
   await io.out(options.json ? `${JSON.stringify({ name, node, at })}\n` : `${name}\n`);
   if (!options.json) await io.err(`as of ${at}, on ${node}\n`);
   return exitCode.ok;
@@ -101,41 +104,22 @@ export async function offsiteRestore(
 
 /** Runs `hypercore offsite key`. */
 export async function offsiteKey(options: Options, io: Io): Promise<number> {
-  const { recoveryKey } = await call(
-    { ...options, action: "Cannot show the recovery key", io },
-    (client) => client.showKey({}, { timeoutMs: CALL_TIMEOUT_MS }),
-  );
+  const api = connectApi(options, io);
+  using interrupt = untilInterrupted(io);
+  const { recoveryKey } = await api.client(OffsiteService).showKey({}, { signal: interrupt.signal })
+    .catch(api.failure("Cannot show the recovery key", interrupt));
   await io.out(`${options.json ? JSON.stringify({ recoveryKey }) : recoveryKey}\n`);
   return exitCode.ok;
 }
 
 /** Runs `hypercore offsite remove`. */
 export async function offsiteRemove(options: Options, io: Io): Promise<number> {
-  const { target } = await call(
-    { ...options, action: "Cannot remove the offsite target", io },
-    (client) => client.remove({}, { timeoutMs: CALL_TIMEOUT_MS }),
-  );
-  await io.out(`${options.json ? JSON.stringify({ target }) : printable(target, MAX_TEXT_LENGTH)}\n`);
-  return exitCode.ok;
-}
-
-/** Calls the service. `work` receives the options for a call without a deadline, which an interrupt ends. Throws CommandError. */
-export async function call<T>(
-  { action, io, ...options }: ClientOptions & { action: string; io: Io },
-  work: (
-    client: Client<typeof OffsiteService>,
-    long: { signal: AbortSignal; timeoutMs: number },
-  ) => Promise<T>,
-): Promise<T> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
-  return await work(api.client(OffsiteService), { signal: interrupt.signal, timeoutMs: 0 }).catch((error) => {
-    throw interrupt.error(action, () => apiError(action, api, error));
-  });
-}
-
-export function timeText(ms: bigint): string {
-  return new Date(Number(ms)).toISOString();
+  const { target } = await api.client(OffsiteService).remove({}, { signal: interrupt.signal })
+    .catch(api.failure("Cannot remove the offsite target", interrupt));
+  await io.out(`${options.json ? JSON.stringify({ target }) : printable(target, MAX_TEXT_LENGTH)}\n`);
+  return exitCode.ok;
 }
 
 function statusJson({ target, everySeconds, keep, keepDaily, ...status }: OffsiteStatusResponse) {
@@ -144,15 +128,12 @@ function statusJson({ target, everySeconds, keep, keepDaily, ...status }: Offsit
     everySeconds,
     keep,
     keepDaily,
-    completeAt: status.completeAtMs === 0n ? undefined : timeText(status.completeAtMs),
+    completeAt: status.completeAtMs === 0n ? undefined : formatTime(status.completeAtMs),
     late: status.isLate,
     problem: status.problem || undefined,
-    backups: status.backupsAtMs.map(timeText),
+    backups: status.backupsAtMs.map(formatTime),
   };
 }
-
-/** Maximum length of a printed line. */
-const MAX_LINE_LENGTH = 2_000;
 
 /** Runs `hypercore recover TARGET`. Fails if anything has not come back. */
 export async function recover(
@@ -162,23 +143,26 @@ export async function recover(
 ): Promise<number> {
   const target = await readTarget(url, { keyFile: "-", ...options }, io);
   const request = { target, atMs: BigInt(options.at ?? 0), readOnly: options.readOnly };
-  const outcome = await call({ ...options, action: "Cannot recover", io }, async (client, long) => {
-    let last: RecoverOutcome | undefined;
-    for await (const { event } of client.recover(request, long)) {
-      if (event.case === "step") await io.err(lines([event.value]));
-      if (event.case === "outcome") last = event.value;
+  const api = connectApi(options, io);
+  using interrupt = untilInterrupted(io);
+  let outcome: RecoverOutcome | undefined;
+  try {
+    for await (const { event } of api.client(OffsiteService).recover(request, interrupt.callOptions)) {
+      if (event.case === "step") await io.err(formatLines([event.value]));
+      if (event.case === "outcome") outcome = event.value;
     }
-    return last;
-  });
+  } catch (error) {
+    throw interrupt.error("Cannot recover", () => apiError("Cannot recover", api, error));
+  }
   if (outcome === undefined) throw new CommandError("Cannot recover: the agent's answer has no outcome");
   const { running, urls, warnings, problems } = outcome;
-  const at = timeText(outcome.atMs);
-  const volumes = Object.entries(outcome.volumesAtMs).map(([name, atMs]) => ({ name, at: timeText(atMs) }))
+  const at = formatTime(outcome.atMs);
+  const volumes = Object.entries(outcome.volumesAtMs).map(([name, atMs]) => ({ name, at: formatTime(atMs) }))
     .sort((a, b) => a.name < b.name ? -1 : 1);
   await io.out(
     options.json
       ? `${JSON.stringify({ at, volumes, running, urls, warnings, problems }, null, 2)}\n`
-      : lines([
+      : formatLines([
         `recovered as of ${at}; later changes are missing`,
         ...volumes.map(({ name, at }) => `volume ${name} is as of ${at}`),
         ...running.map((name) => `${name} runs`),
@@ -186,17 +170,16 @@ export async function recover(
       ]),
   );
   await io.err(
-    lines([...warnings.map((text) => `warning: ${text}`), ...problems.map((text) => `hypercore: ${text}`)]),
+    formatLines([
+      ...warnings.map((text) => `warning: ${text}`),
+      ...problems.map((text) => `hypercore: ${text}`),
+    ]),
   );
   return problems.length === 0 ? exitCode.ok : exitCode.failed;
 }
 
-function lines(texts: readonly string[]): string {
-  return texts.map((text) => `${printable(text, MAX_LINE_LENGTH)}\n`).join("");
-}
-
 /** Flags that name the files with the secrets of a target. No secret is an argument, because other users can see those. */
-export interface TargetFlags {
+interface TargetFlags {
   credentials?: string;
   sshKey?: string;
   /** "-" for the terminal or standard input. */
@@ -204,7 +187,7 @@ export interface TargetFlags {
 }
 
 /** Reads the secrets of a target. What is not given stays empty. Throws {@linkcode UsageError}, which repeats no secret. */
-export async function readTarget(url: string | undefined, flags: TargetFlags, io: Io): Promise<Target> {
+async function readTarget(url: string | undefined, flags: TargetFlags, io: Io): Promise<Target> {
   try {
     if (url !== undefined) parseTargetAddress(url);
   } catch (error) {

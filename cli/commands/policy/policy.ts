@@ -1,12 +1,18 @@
 import { PolicyParser } from "../../../agent/policy/parse.ts";
 import { PolicyError, problemText } from "../../../agent/policy/policy.ts";
-import { type ExplainResponse, type NetworkGrant, type NodeVerdict, PolicyService, type PolicyViolation } from "../../../proto/gen/hypercore/v1/policy_pb.ts";
+import {
+  type ExplainResponse,
+  type NetworkGrant,
+  type NodeVerdict,
+  PolicyService,
+  type PolicyViolation,
+} from "../../../proto/gen/hypercore/v1/policy_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatTable, printable } from "../../output/mod.ts";
+import { formatTable, formatTime, printable } from "../../output/mod.ts";
 import type { PortTarget } from "../../parse/values.ts";
 import { spawnRequest } from "../workloads/spawn_options.ts";
 import { readPolicy } from "./policy_file.ts";
@@ -35,12 +41,10 @@ export async function policyShow(options: ClientOptions & { json?: true }, io: I
   const api = connectApi(options, io);
   const { policyId, name, mode, description, source, loadedAtMs, reloadError, policyJson } = await api.client(
     PolicyService,
-  ).get({}, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
-    throw apiError("Cannot show the policy", api, error);
-  });
+  ).get({}).catch(api.failure("Cannot show the policy"));
   if (options.json) {
     const policy = policyId === "" ? null : JSON.parse(policyJson);
-    const loadedAt = policyId === "" ? null : new Date(Number(loadedAtMs)).toISOString();
+    const loadedAt = policyId === "" ? null : formatTime(loadedAtMs);
     await io.out(
       `${JSON.stringify({ id: policyId, name, mode, source, loadedAt, reloadError, policy }, null, 2)}\n`,
     );
@@ -52,7 +56,7 @@ export async function policyShow(options: ClientOptions & { json?: true }, io: I
   }
   await io.out(`${name} (${mode}) ${policyId}\n`);
   if (description !== "") await io.out(`${printable(description, MAX_LINE)}\n`);
-  await io.out(`${source}, read ${new Date(Number(loadedAtMs)).toISOString()}\n`);
+  await io.out(`${source}, read ${formatTime(loadedAtMs)}\n`);
   if (reloadError !== "") {
     await io.err(`hypercore: the file is not in force as it is now: ${printable(reloadError, MAX_LINE)}\n`);
   }
@@ -93,10 +97,7 @@ export async function policyExplain(
   const request = { ...spawnRequest([], options, {}), env, ...policy };
   const answer = await api.client(PolicyService).explain(
     { request, alone: options.alone === true },
-    { timeoutMs: CALL_TIMEOUT_MS },
-  ).catch((error) => {
-    throw apiError(`Cannot explain "${request.imageRef}"`, api, error);
-  });
+  ).catch(api.failure(`Cannot explain "${request.imageRef}"`));
   await io.out(options.json ? `${JSON.stringify(explainJson(answer), null, 2)}\n` : explainText(answer));
   return answer.nodes.some(({ admitted }) => admitted) ? exitCode.ok : exitCode.failed;
 }

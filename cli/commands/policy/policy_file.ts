@@ -20,7 +20,7 @@ export async function readPolicy(given: string | undefined, io: Io): Promise<Req
 }
 
 /** Parses a policy file. Throws {@linkcode UsageError} with line and key. */
-export async function parsePolicyFile(path: string, io: Io): Promise<ParsedPolicy> {
+async function parsePolicyFile(path: string, io: Io): Promise<ParsedPolicy> {
   const { PolicyParser } = await import("../../../agent/policy/parse.ts");
   let text: string;
   try {

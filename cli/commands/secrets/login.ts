@@ -1,10 +1,10 @@
 import { SecretService } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import { readAll, readHidden, readLine } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatAge, formatTable } from "../../output/mod.ts";
+import { formatAge, formatTable, formatTime } from "../../output/mod.ts";
 
 /** Maximum size of a password from standard input, bytes. */
 const MAX_PASSWORD_BYTES = 16_384;
@@ -18,12 +18,8 @@ type LoginOptions = ClientOptions & { username?: string; passwordStdin?: true; j
 export async function login(registry = "", options: LoginOptions, io: Io): Promise<number> {
   const credentials = await readCredentials(options, io);
   const api = connectApi(options, io);
-  const answer = await api.client(SecretService).login({ registry, ...credentials }, {
-    timeoutMs: CALL_TIMEOUT_MS,
-  })
-    .catch((error) => {
-      throw apiError(`Cannot log in to registry "${registry || "docker.io"}"`, api, error);
-    });
+  const answer = await api.client(SecretService).login({ registry, ...credentials })
+    .catch(api.failure(`Cannot log in to registry "${registry || "docker.io"}"`));
   await io.out(options.json ? `${JSON.stringify({ registry: answer.registry })}\n` : `${answer.registry}\n`);
   return exitCode.ok;
 }
@@ -31,16 +27,13 @@ export async function login(registry = "", options: LoginOptions, io: Io): Promi
 /** Runs `hypercore login --list`. Prints the image registries with stored credentials. */
 export async function loginList(options: LoginOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const { registries } = await api.client(SecretService).list({}, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError("Cannot list registries", api, error);
-    },
-  );
+  const { registries } = await api.client(SecretService).list({})
+    .catch(api.failure("Cannot list registries"));
   if (options.json) {
     const list = registries.map(({ registry, username, changedAtMs }) => ({
       registry,
       username,
-      changedAt: new Date(Number(changedAtMs)).toISOString(),
+      changedAt: formatTime(changedAtMs),
     }));
     await io.out(`${JSON.stringify(list, null, 2)}\n`);
   } else {
@@ -59,11 +52,8 @@ export async function loginList(options: LoginOptions, io: Io): Promise<number> 
 /** Runs `hypercore logout [REGISTRY]`. Removes the credentials for an image registry. */
 export async function logout(registry = "", options: LoginOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const answer = await api.client(SecretService).logout({ registry }, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError(`Cannot log out of registry "${registry || "docker.io"}"`, api, error);
-    },
-  );
+  const answer = await api.client(SecretService).logout({ registry })
+    .catch(api.failure(`Cannot log out of registry "${registry || "docker.io"}"`));
   await io.out(options.json ? `${JSON.stringify({ registry: answer.registry })}\n` : `${answer.registry}\n`);
   return exitCode.ok;
 }

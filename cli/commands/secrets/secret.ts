@@ -1,11 +1,11 @@
 import { SecretService } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
 import { isSecretName, MAX_SECRET_BYTES, SECRET_NAME_RULE } from "../../../agent/secrets/secret_records.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import { readAll, readHidden } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatAge, formatTable, printable } from "../../output/mod.ts";
+import { formatAge, formatTable, formatTime, printable } from "../../output/mod.ts";
 
 /** Matches a single line of text that ends with a line feed, as printed by `echo`. */
 const LINE = /^[^\p{Cc}\ufffd]+\r?\n$/u;
@@ -29,9 +29,7 @@ export async function secretSet(
     : await readFile(options.fromFile, name);
   if (value.length === 0) throw new UsageError(`the value of "${name}" is empty`);
   const api = connectApi(options, io);
-  await api.client(SecretService).set({ name, value }, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
-    throw apiError(`Cannot set secret "${name}"`, api, error);
-  });
+  await api.client(SecretService).set({ name, value }).catch(api.failure(`Cannot set secret "${name}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
   return exitCode.ok;
 }
@@ -39,15 +37,11 @@ export async function secretSet(
 /** Runs `hypercore secret list`. */
 export async function secretList(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const { secrets } = await api.client(SecretService).list({}, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError("Cannot list secrets", api, error);
-    },
-  );
+  const { secrets } = await api.client(SecretService).list({}).catch(api.failure("Cannot list secrets"));
   if (options.json) {
     const list = secrets.map(({ name, changedAtMs, usedBy }) => ({
       name,
-      changedAt: new Date(Number(changedAtMs)).toISOString(),
+      changedAt: formatTime(changedAtMs),
       usedBy,
     }));
     await io.out(`${JSON.stringify(list, null, 2)}\n`);
@@ -71,9 +65,8 @@ export async function secretRemove(
   io: Io,
 ): Promise<number> {
   const api = connectApi(options, io);
-  await api.client(SecretService).remove({ name }, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
-    throw apiError(`Cannot remove secret "${printable(name)}"`, api, error);
-  });
+  await api.client(SecretService).remove({ name })
+    .catch(api.failure(`Cannot remove secret "${printable(name)}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
   return exitCode.ok;
 }

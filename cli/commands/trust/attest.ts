@@ -1,5 +1,5 @@
 import { type AttestResponse, BeaconService } from "../../../proto/gen/hypercore/v1/beacon_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -25,10 +25,8 @@ export async function attest(node: string | undefined, options: AttestOptions, i
   const api = connectApi(options, io);
   const answer = await api.client(BeaconService).attest(
     { node: node ?? "", type: wireType(type), workload: workload ?? "" },
-    { timeoutMs: CALL_TIMEOUT_MS },
-  ).catch((error) => {
-    throw apiError(`Cannot ask "${node ?? workload}" for an attestation`, api, error);
-  });
+  )
+    .catch(api.failure(`Cannot ask "${node ?? workload}" for an attestation`));
   await io.out(options.json ? `${JSON.stringify(answerJson(answer), null, 2)}\n` : answerText(answer));
   return answer.verified ? exitCode.ok : exitCode.failed;
 }

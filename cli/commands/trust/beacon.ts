@@ -1,5 +1,5 @@
 import { BeaconService, type BeaconView } from "../../../proto/gen/hypercore/v1/beacon_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -22,12 +22,8 @@ const HEADER = [
 /** Runs `hypercore beacon`. Prints measurements, prices and reputation of the nodes. */
 export async function beacon(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const { beacons, registry, registryReason } = await api.client(BeaconService).list({}, {
-    timeoutMs: CALL_TIMEOUT_MS,
-  })
-    .catch((error) => {
-      throw apiError("Cannot list beacons", api, error);
-    });
+  const { beacons, registry, registryReason } = await api.client(BeaconService).list({})
+    .catch(api.failure("Cannot list beacons"));
   beacons.sort((a, b) => a.nodeName < b.nodeName ? -1 : 1);
   if (options.json) {
     const shown = {
@@ -43,13 +39,13 @@ export async function beacon(options: ClientOptions & { json?: true }, io: Io): 
     beacons.map((view) => [
       view.isSelf ? `${view.nodeName}*` : view.nodeName,
       view.verified ? "yes" : "no",
-      figure(view.latencyMs, " ms", 1),
-      figure(view.jitterMs, " ms", 1),
-      figure(view.packetLoss, " %", 1),
+      formatNumber(view.latencyMs, " ms", 1),
+      formatNumber(view.jitterMs, " ms", 1),
+      formatNumber(view.packetLoss, " %", 1),
       String(view.queueDepth),
       String(view.pricePerGb),
-      figure(view.reputation, "", 2),
-      figure(view.ownScore, ` of ${view.ownWeight.toFixed(0)}`, 2),
+      formatNumber(view.reputation, "", 2),
+      formatNumber(view.ownScore, ` of ${view.ownWeight.toFixed(0)}`, 2),
       String(view.observers),
       view.capabilities.join(","),
     ]),
@@ -64,6 +60,6 @@ function viewJson(view: BeaconView) {
   return { node, ...rest, beaconAtMs: Number(beaconAtMs) };
 }
 
-function figure(value: number | undefined, unit: string, digits: number): string {
+function formatNumber(value: number | undefined, unit: string, digits: number): string {
   return value === undefined ? "" : `${value.toFixed(digits)}${unit}`;
 }

@@ -1,5 +1,5 @@
 import { type Identity, IdentityService } from "../../../proto/gen/hypercore/v1/identity_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -36,7 +36,7 @@ export async function identityRotate(options: IdentityOptions, io: Io): Promise<
 async function ask(options: IdentityOptions, io: Io, call: "show" | "rotate"): Promise<Shown> {
   const api = connectApi(options, io);
   try {
-    return await api.client(IdentityService)[call]({}, { timeoutMs: CALL_TIMEOUT_MS });
+    return await api.client(IdentityService)[call]({});
   } catch (error) {
     throw apiError(`Cannot ${call} the identity`, api, error);
   }

@@ -1,19 +1,11 @@
+// The commands for what nodes sign: their `identity`, attestations, the `proof` of a workload's resource use, and beacons.
+// `identity --offline` and `proof verify --file` need no agent,
+// and import the agent's code for keys and proofs only then.
+
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import {
-  apiCaOption,
-  apiOption,
-  apiPinOption,
-  clientCommand,
-  configOption,
-  dataDirOption,
-  grpcBindAddrOption,
-  jsonOption,
-  parsed,
-  tokenOption,
-  workloadCommand,
-} from "../../options/mod.ts";
+import { addLocalOptions, clientCommand, jsonOption, parsed, workloadCommand } from "../../options/mod.ts";
 import { parseInteger, parseWorkloadId } from "../../parse/values.ts";
 
 /** Maximum value of `--last` in `hypercore proof show`. */
@@ -57,16 +49,12 @@ function addIdentityCommands(program: Command, io: Io, finish: Finish): void {
 
 function addAttestCommand(program: Command, io: Io, finish: Finish): void {
   const types = ["node-identity", "state-hash", "workload"] as const;
-  program.command("attest").description("request a signed statement from a node and verify it")
+  addLocalOptions(program.command("attest")).description(
+    "request a signed statement from a node and verify it",
+  )
     .argument("[node]", "name or id; where the workload runs, when one is given")
     .addOption(new Option("--type <type>", "kind of statement (default: node-identity)").choices(types))
     .addOption(parsed("--workload <id>", "workload to attest, by id or name", parseWorkloadId))
-    .addOption(configOption())
-    .addOption(grpcBindAddrOption())
-    .addOption(apiOption())
-    .addOption(apiCaOption()).addOption(apiPinOption())
-    .addOption(tokenOption())
-    .addOption(dataDirOption())
     .addOption(jsonOption())
     .action(async (node, options) => {
       const { attest } = await import("./attest.ts");

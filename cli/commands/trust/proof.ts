@@ -1,9 +1,9 @@
 import { ProofService } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
-import { formatTable, printable } from "../../output/mod.ts";
+import { formatTable, formatTime, printable } from "../../output/mod.ts";
 import type { ShownVerdict } from "./proof_file.ts";
 
 export interface ProofOptions extends ClientOptions {
@@ -25,12 +25,8 @@ export async function proofShow(
 ): Promise<number> {
   const id = requireId(given ?? options.id);
   const api = connectApi(options, io);
-  const answer = await api.client(ProofService).show({ id, count: options.last ?? 1 }, {
-    timeoutMs: CALL_TIMEOUT_MS,
-  })
-    .catch((error) => {
-      throw apiError(`Cannot show the proofs of "${id}"`, api, error);
-    });
+  const answer = await api.client(ProofService).show({ id, count: options.last ?? 1 })
+    .catch(api.failure(`Cannot show the proofs of "${id}"`));
   const entries = answer.entries.map((line) => readEntry(line, id));
   if (options.json) {
     await io.out(
@@ -73,19 +69,15 @@ export async function proofVerify(
   if (options.file !== undefined) {
     if ((given ?? options.id) !== undefined) throw new UsageError("give an id or --file, not both");
     const { verifyFile } = await import("./proof_file.ts");
-    return await printVerdict(await verifyFile({ ...options, file: options.file }, io), options, io);
+    return await printVerdict(await verifyFile(options.file, options, io), options, io);
   }
   for (const [flag, value] of [["--public-key", options.publicKey], ["--node-id", options.nodeId]]) {
     if (value !== undefined) throw new UsageError(`${flag} goes with --file only`);
   }
   const id = requireId(given ?? options.id);
   const api = connectApi(options, io);
-  const answer = await api.client(ProofService).verify({ id, proofHash: options.hash ?? "" }, {
-    timeoutMs: CALL_TIMEOUT_MS,
-  })
-    .catch((error) => {
-      throw apiError(`Cannot verify the proofs of "${id}"`, api, error);
-    });
+  const answer = await api.client(ProofService).verify({ id, proofHash: options.hash ?? "" })
+    .catch(api.failure(`Cannot verify the proofs of "${id}"`));
   return await printVerdict(answer, options, io);
 }
 
@@ -97,11 +89,8 @@ export async function proofExport(
 ): Promise<number> {
   const id = requireId(given ?? options.id);
   const api = connectApi(options, io);
-  const { file } = await api.client(ProofService).export({ id }, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError(`Cannot export the proofs of "${id}"`, api, error);
-    },
-  );
+  const { file } = await api.client(ProofService).export({ id })
+    .catch(api.failure(`Cannot export the proofs of "${id}"`));
   if (options.output === undefined) {
     await io.out(file);
     return exitCode.ok;
@@ -128,8 +117,8 @@ async function printVerdict(verdict: ShownVerdict, options: { json?: true }, io:
         proofs: Number(summary.count),
         dropped: Number(summary.dropped),
         lastHash: summary.lastHash,
-        firstAt: new Date(Number(summary.firstAtMs)).toISOString(),
-        lastAt: new Date(Number(summary.lastAtMs)).toISOString(),
+        firstAt: formatTime(summary.firstAtMs),
+        lastAt: formatTime(summary.lastAtMs),
         generation: Number(summary.generation),
         cpuUs: Number(summary.cpuUs),
         wallMs: Number(summary.wallMs),

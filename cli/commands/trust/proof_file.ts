@@ -21,18 +21,19 @@ export type ShownVerdict = Omit<VerifyProofResponse, "$typeName" | "$unknown" | 
 
 /** Verifies a file with exported proofs, without an agent. */
 export async function verifyFile(
-  options: { file: string; publicKey?: string; nodeId?: string; hash?: string },
+  file: string,
+  options: { publicKey?: string; nodeId?: string; hash?: string },
   io: Io,
 ): Promise<ShownVerdict> {
   const key = options.publicKey === undefined ? undefined : readKey(options.publicKey, io);
-  const read = parseExport(await readFile(options.file));
-  const facts = {
+  const read = parseExport(await readFile(file));
+  const subject = {
     workloadId: "workload" in read ? read.workload : "",
     nodeId: "claim" in read ? read.claim.nodeId : "",
     verifiedBy: "",
   };
   const verdict = judge();
-  const message = verdictMessage(verdict, facts) as unknown as ShownVerdict;
+  const message = verdictMessage(verdict, subject) as unknown as ShownVerdict;
   const isAnchored = key !== undefined || options.nodeId !== undefined;
   return {
     ...message,
@@ -40,7 +41,7 @@ export async function verifyFile(
     badSeq: message.badSeq ?? 0n,
     ...(!isAnchored && {
       note:
-        `that ${facts.nodeId} is the node you mean is for you to know: see "hypercore identity show" on it, and --node-id`,
+        `that ${subject.nodeId} is the node you mean is for you to know: see "hypercore identity show" on it, and --node-id`,
     }),
   };
 

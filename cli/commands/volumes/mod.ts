@@ -1,3 +1,7 @@
+// `hypercore volume`: lists, inspects and removes the volumes of all nodes,
+// backs them up and restores them, and exports and imports them as tar archives.
+// Backups of a whole application are in apps/, those of the cluster in offsite/.
+
 import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -55,12 +59,8 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     .option("--backups", "delete its backups, and not the volume")
     .addOption(jsonOption())
     .action(async (name, options) => {
-      if (options.backups) {
-        const { removeBackups } = await import("./volume.ts");
-        return finish(await removeBackups(name, options, io));
-      }
-      const { volumeRemove } = await import("./volume.ts");
-      finish(await volumeRemove(name, options, io));
+      const { removeBackups, volumeRemove } = await import("./volume.ts");
+      finish(await (options.backups ? removeBackups : volumeRemove)(name, options, io));
     });
   clientCommand(volume, "export").description(
     "write the files of a volume to standard output, as a tar archive",

@@ -1,11 +1,16 @@
 import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { type Volume, VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatAge, formatTable, printable, terminalWidth } from "../../output/mod.ts";
+import { formatAge, formatTable, formatTime, printable, terminalWidth } from "../../output/mod.ts";
+
+/** Timeout for removing a volume, milliseconds. Long, because a volume can have millions of files. */
+const REMOVE_TIMEOUT_MS = 10 * 60_000;
+/** Maximum size of an archive chunk in an upload, bytes. */
+const CHUNK_BYTES = 262_144;
 
 /** Runs `hypercore volume list`. Prints the volumes of all nodes. */
 export async function volumeList(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
@@ -44,9 +49,8 @@ export async function volumeRemove(
 ): Promise<number> {
   const api = connectApi(options, io);
   const request = { name, node: options.node, lost: options.lost };
-  await api.client(VolumeService).remove(request, { timeoutMs: REMOVE_TIMEOUT_MS }).catch((error) => {
-    throw apiError(`Cannot remove volume "${name}"`, api, error);
-  });
+  await api.client(VolumeService).remove(request, { timeoutMs: REMOVE_TIMEOUT_MS })
+    .catch(api.failure(`Cannot remove volume "${name}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
   return exitCode.ok;
 }
@@ -58,57 +62,10 @@ export async function volumeAcknowledge(
   io: Io,
 ): Promise<number> {
   const api = connectApi(options, io);
-  await api.client(VolumeService).acknowledge({ name }, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
-    throw apiError(`Cannot acknowledge the restore of volume "${printable(name)}"`, api, error);
-  });
+  await api.client(VolumeService).acknowledge({ name })
+    .catch(api.failure(`Cannot acknowledge the restore of volume "${printable(name)}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
   return exitCode.ok;
-}
-
-/** Timeout for removing a volume, milliseconds. Long, because a volume can have millions of files. */
-const REMOVE_TIMEOUT_MS = 10 * 60_000;
-
-async function read(api: Api, request: { name: string; sizes: boolean }, io: Io) {
-  const answer = await api.client(VolumeService).list(request, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError("Cannot list volumes", api, error);
-    },
-  );
-  const missing = Object.entries(answer.missing);
-  for (const [node, reason] of missing) {
-    await io.err(`hypercore: the volumes of ${printable(node)} are missing: ${printable(reason)}\n`);
-  }
-  return { volumes: answer.volumes, isComplete: missing.length === 0 };
-}
-
-function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "restoredAtMs">): string {
-  const { id, node, usedBy, problem } = volume;
-  // The name of a removed volume may belong to another one.
-  if (node === "") return `${problem}, id ${id}`;
-  const status = problem || (usedBy === "" ? "free" : "in use");
-  return volume.restoredAtMs === 0n ? status : `${status}, restored as of ${restoreTime(volume)}`;
-}
-
-function restoreTime({ restoredAtMs }: Pick<Volume, "restoredAtMs">): string | undefined {
-  return restoredAtMs === 0n ? undefined : new Date(Number(restoredAtMs)).toISOString();
-}
-
-function volumeJson({ id, name, node, anonymous, createdAtMs, sizeBytes, ...rest }: Volume) {
-  return {
-    id,
-    name,
-    node,
-    anonymous,
-    createdAt: new Date(Number(createdAtMs)).toISOString(),
-    workload: rest.workload || undefined,
-    target: rest.target || undefined,
-    usedBy: rest.usedBy || undefined,
-    path: rest.path || undefined,
-    sizeBytes: sizeBytes === undefined ? undefined : Number(sizeBytes),
-    problem: rest.problem || undefined,
-    restoredAt: restoreTime(rest),
-    backups: rest.backups.map(({ atMs, nodes }) => ({ at: new Date(Number(atMs)).toISOString(), nodes })),
-  };
 }
 
 /** Runs `hypercore volume backup NAME`. */
@@ -119,14 +76,12 @@ export async function volumeBackup(
 ): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
-  const call = { signal: interrupt.signal, timeoutMs: 0 };
-  const { atMs, nodes } = await api.client(BackupService).create({ volume, node: options.node }, call).catch(
-    (error) => {
-      const action = `Cannot back up volume "${printable(volume)}"`;
-      throw interrupt.error(action, () => apiError(action, api, error));
-    },
-  );
-  const at = timeText(atMs);
+  const { atMs, nodes } = await api.client(BackupService).create(
+    { volume, node: options.node },
+    interrupt.callOptions,
+  )
+    .catch(api.failure(`Cannot back up volume "${printable(volume)}"`, interrupt));
+  const at = formatTime(atMs);
   await io.out(
     options.json ? `${JSON.stringify({ volume, at, nodes })}\n` : `${at} on ${nodes.join(", ")}\n`,
   );
@@ -142,13 +97,10 @@ export async function volumeRestore(
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   const request = { volume, atMs: BigInt(options.at ?? 0), newName: options.as, node: options.node };
-  const call = { signal: interrupt.signal, timeoutMs: 0 };
-  const restored = await api.client(BackupService).restore(request, call).catch((error) => {
-    const action = `Cannot restore volume "${printable(volume)}"`;
-    throw interrupt.error(action, () => apiError(action, api, error));
-  });
+  const restored = await api.client(BackupService).restore(request, interrupt.callOptions)
+    .catch(api.failure(`Cannot restore volume "${printable(volume)}"`, interrupt));
   const { volume: name, node } = restored;
-  const at = timeText(restored.atMs);
+  const at = formatTime(restored.atMs);
   await io.out(options.json ? `${JSON.stringify({ name, node, at })}\n` : `${name}\n`);
   if (!options.json) await io.err(`as of ${at}, on ${node}\n`);
   return exitCode.ok;
@@ -161,19 +113,11 @@ export async function removeBackups(
   io: Io,
 ): Promise<number> {
   const api = connectApi(options, io);
-  await api.client(BackupService).removeAll({ volume }, { timeoutMs: 0 }).catch((error) => {
-    throw apiError(`Cannot delete the backups of volume "${printable(volume)}"`, api, error);
-  });
+  await api.client(BackupService).removeAll({ volume }, { timeoutMs: 0 })
+    .catch(api.failure(`Cannot delete the backups of volume "${printable(volume)}"`));
   await io.out(options.json ? `${JSON.stringify({ name: volume })}\n` : `${volume}\n`);
   return exitCode.ok;
 }
-
-function timeText(ms: bigint): string {
-  return new Date(Number(ms)).toISOString();
-}
-
-/** Maximum size of an archive chunk in an upload, bytes. */
-const CHUNK_BYTES = 262_144;
 
 /** Runs `hypercore volume export NAME > FILE`. Writes the volume's files to standard output, as a tar archive. */
 export async function volumeExport(
@@ -220,11 +164,8 @@ export async function importVolume(
   { api, interrupt }: { api: Api; interrupt: Interrupt },
 ): Promise<string> {
   const requests = messages({ name, node: node ?? "" }, archive as AsyncIterable<Uint8Array<ArrayBuffer>>);
-  const call = { signal: interrupt.signal, timeoutMs: 0 };
-  const answer = await api.client(VolumeService).import(requests, call).catch((error) => {
-    const action = `Cannot import volume "${name}"`;
-    throw interrupt.error(action, () => apiError(action, api, error));
-  });
+  const answer = await api.client(VolumeService).import(requests, interrupt.callOptions)
+    .catch(api.failure(`Cannot import volume "${name}"`, interrupt));
   return answer.node;
 }
 
@@ -239,4 +180,43 @@ async function* messages(
     }
   }
   yield { request: { case: "end" as const, value: true } };
+}
+
+async function read(api: Api, request: { name: string; sizes: boolean }, io: Io) {
+  const answer = await api.client(VolumeService).list(request).catch(api.failure("Cannot list volumes"));
+  const missing = Object.entries(answer.missing);
+  for (const [node, reason] of missing) {
+    await io.err(`hypercore: the volumes of ${printable(node)} are missing: ${printable(reason)}\n`);
+  }
+  return { volumes: answer.volumes, isComplete: missing.length === 0 };
+}
+
+function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "restoredAtMs">): string {
+  const { id, node, usedBy, problem } = volume;
+  // The name of a removed volume may belong to another one.
+  if (node === "") return `${problem}, id ${id}`;
+  const status = problem || (usedBy === "" ? "free" : "in use");
+  return volume.restoredAtMs === 0n ? status : `${status}, restored as of ${restoreTime(volume)}`;
+}
+
+function restoreTime({ restoredAtMs }: Pick<Volume, "restoredAtMs">): string | undefined {
+  return restoredAtMs === 0n ? undefined : formatTime(restoredAtMs);
+}
+
+function volumeJson({ id, name, node, anonymous, createdAtMs, sizeBytes, ...rest }: Volume) {
+  return {
+    id,
+    name,
+    node,
+    anonymous,
+    createdAt: formatTime(createdAtMs),
+    workload: rest.workload || undefined,
+    target: rest.target || undefined,
+    usedBy: rest.usedBy || undefined,
+    path: rest.path || undefined,
+    sizeBytes: sizeBytes === undefined ? undefined : Number(sizeBytes),
+    problem: rest.problem || undefined,
+    restoredAt: restoreTime(rest),
+    backups: rest.backups.map(({ atMs, nodes }) => ({ at: formatTime(atMs), nodes })),
+  };
 }

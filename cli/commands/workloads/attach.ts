@@ -4,12 +4,11 @@ import {
   type AttachStartSchema,
   WorkloadService,
 } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
-import { runSession, type SessionInput } from "./session.ts";
-import { detachKeysOf } from "./exec.ts";
+import { detachKeysOf, runSession, type SessionInput } from "./session.ts";
 
 /** Options of `hypercore attach`. */
 export interface AttachCommandOptions extends ClientOptions {
@@ -33,7 +32,7 @@ export async function attach(
   const api = connectApi(options, io);
   try {
     // The terminal mode must be known before the session starts.
-    const { workload } = await api.client(WorkloadService).inspect({ id }, { timeoutMs: CALL_TIMEOUT_MS });
+    const { workload } = await api.client(WorkloadService).inspect({ id });
     const tty = workload?.sourceRequest?.tty === true;
     const stdin = options.stdin && workload?.sourceRequest?.stdin === true;
     const window = tty ? io.windowSize() : undefined;

@@ -1,7 +1,7 @@
 import { parseServiceName } from "../../../agent/spec/replica_name.ts";
 import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
 import { ignoreMissing } from "../../../runtime/lib/files.ts";
-import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { fileProblem } from "../../compose/local_files.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -102,7 +102,7 @@ async function upload(
   }
   // A symbolic link is copied as a link, unless the path ends with a slash.
   const { isDirectory } = await local(source.endsWith("/") ? Deno.stat(source) : Deno.lstat(source));
-  const { type } = await api.client(FileService).stat({ id, path }, { signal, timeoutMs: CALL_TIMEOUT_MS });
+  const { type } = await api.client(FileService).stat({ id, path }, { signal });
   if (type === "file" && isDirectory) throw new LocalError("the target is a file");
   if (type === "" && !isDirectory && path.endsWith("/")) {
     throw new LocalError(`there is no directory "${path}"`);
@@ -151,7 +151,7 @@ async function local<T>(work: Promise<T>): Promise<T> {
 }
 
 /** Local target of copied files, by the rules of `docker cp`. */
-export interface LocalTarget {
+interface LocalTarget {
   /** If the target is a symbolic link to a file, the path of that file. */
   path: string;
   /** Type of the existing file at `path`. */
@@ -167,7 +167,7 @@ export interface LocalTarget {
  * Returns the target for files that are copied to a local path. Throws an Error if the parent directory does not exist, or if the
  * target is a special file: a copied file would replace a device such as `/dev/null`.
  */
-export async function localTarget(given: string): Promise<LocalTarget> {
+async function localTarget(given: string): Promise<LocalTarget> {
   const type = await typeOf(given);
   if (type === "directory") return { path: given, type, directory: given };
   const path = type === "file" ? await Deno.realPath(given) : given;
@@ -194,7 +194,7 @@ export async function makeWritable(directory: string): Promise<void> {
  *
  * Merges directories that already exist at the target, but does not follow symbolic links in them. Throws an Error with the reason.
  */
-export async function placeFiles(draft: string, name: string, { path, type }: LocalTarget): Promise<void> {
+async function placeFiles(draft: string, name: string, { path, type }: LocalTarget): Promise<void> {
   const source = name === "." ? draft : `${draft}/${name}`;
   const { isDirectory } = await Deno.lstat(source);
   if (type === "directory") {

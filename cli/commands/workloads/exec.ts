@@ -6,7 +6,7 @@ import {
   WorkloadService,
 } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
-import { parseDetachKeys, runSession, type SessionInput } from "./session.ts";
+import { detachKeysOf, runSession, type SessionInput } from "./session.ts";
 import { readEnvironment } from "./environment.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -66,15 +66,6 @@ export async function exec(words: readonly string[], options: ExecCommandOptions
     return end.type === "exited" ? end.code : exitCode.ok;
   } catch (error) {
     throw apiError(`Cannot run "${args[0]}" in "${id}"`, api, error, failureCode(error));
-  }
-}
-
-/** Parses `--detach-keys`. Throws {@linkcode UsageError}. */
-export function detachKeysOf(text: string): number[] {
-  try {
-    return parseDetachKeys(text);
-  } catch (error) {
-    throw new UsageError(`--detach-keys: ${(error as Error).message}`, { cause: error });
   }
 }
 

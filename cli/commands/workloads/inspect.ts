@@ -1,15 +1,15 @@
 import { type InspectResponse, WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type WorkloadJson, workloadJson } from "../../output/json.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
-import { formatAge, formatFacts, printable } from "../../output/mod.ts";
+import { formatAge, formatAttributes, printable } from "../../output/mod.ts";
 import { portsText, restartsText, statusText } from "./list.ts";
 
 /** Maximum length of a value in the output without `--json`. */
-const MAX_FACT_LENGTH = 2_000;
+const MAX_VALUE_LENGTH = 2_000;
 
 /** Runs `hypercore inspect ID`. With `--json`, prints all data about the workload. */
 export async function inspect(
@@ -19,17 +19,14 @@ export async function inspect(
 ): Promise<number> {
   const id = requireId(given);
   const api = connectApi(options, io);
-  const answer = await api.client(WorkloadService).inspect({ id }, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError(`Cannot inspect "${id}"`, api, error);
-    },
-  );
+  const answer = await api.client(WorkloadService).inspect({ id })
+    .catch(api.failure(`Cannot inspect "${id}"`));
   if (answer.workload === undefined) {
     throw new CommandError(`Cannot inspect "${id}": the agent's answer is empty`);
   }
   const workload = workloadJson(answer.workload, answer.node?.name || answer.node?.id || "");
   if (!options.json) {
-    await io.out(formatFacts(factsOf(workload, answer)));
+    await io.out(formatAttributes(attributesOf(workload, answer)));
     return exitCode.ok;
   }
   const { address, pid, imageDigest, runtime, logPath } = answer;
@@ -41,10 +38,10 @@ export async function inspect(
 }
 
 /** Returns the label and value of each row that is printed without `--json`. Missing values are empty strings. */
-function factsOf(workload: WorkloadJson, { address, imageDigest }: InspectResponse): [string, string][] {
+function attributesOf(workload: WorkloadJson, { address, imageDigest }: InspectResponse): [string, string][] {
   const { createdAt, startedAt, backupAt, reason } = workload;
   const age = (time: string | undefined) => time && `${formatAge(Date.now() - Date.parse(time))} ago`;
-  const facts: [string, string | undefined][] = [
+  const attributes: [string, string | undefined][] = [
     ["id", workload.id],
     ["name", workload.name],
     ["status", statusText(workload)],
@@ -64,7 +61,7 @@ function factsOf(workload: WorkloadJson, { address, imageDigest }: InspectRespon
     ["labels", Object.entries(workload.labels).map(([key, value]) => `${key}=${value}`).join(", ")],
     ["backup", workload.backupProblem ?? age(backupAt)],
   ];
-  return facts.map(([name, value = ""]) => [name, printable(value, MAX_FACT_LENGTH)]);
+  return attributes.map(([name, value = ""]) => [name, printable(value, MAX_VALUE_LENGTH)]);
 }
 
 /** Returns the limits that `inspect --json` prints in addition to the fields of `list --json`. Unset limits are null. */

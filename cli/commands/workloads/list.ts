@@ -1,5 +1,5 @@
 import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -9,11 +9,7 @@ import { formatAge, formatTable, terminalWidth } from "../../output/mod.ts";
 /** Runs `hypercore list`. Prints the workloads of all nodes. */
 export async function list(options: ClientOptions & { json?: true; quiet?: true }, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const { states } = await api.client(ClusterService).list({}, { timeoutMs: CALL_TIMEOUT_MS }).catch(
-    (error) => {
-      throw apiError("Cannot list workloads", api, error);
-    },
-  );
+  const { states } = await api.client(ClusterService).list({}).catch(api.failure("Cannot list workloads"));
   const workloads = workloadsJson(states);
   if (options.json) {
     await io.out(`${JSON.stringify(workloads, null, 2)}\n`);

@@ -1,3 +1,4 @@
+import { Buffer } from "node:buffer";
 import { setTimeout as delay } from "node:timers/promises";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { type LogChunk, WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
@@ -199,7 +200,7 @@ async function followNew(
 }
 
 /** Timeout for reconnecting to an agent while logs are followed, in milliseconds. Longer than a restart of the agent takes. */
-export const RECONNECT_MS = 60_000;
+const RECONNECT_MS = 60_000;
 const RECONNECT_DELAY_MS = 500;
 
 /** gRPC codes of non-retryable errors. */
@@ -213,7 +214,7 @@ const FINAL = new Set([
 ]);
 
 /** Selects a workload's log, and the part of it to read; see `StreamLogsRequest`. */
-export interface LogRequest {
+interface LogRequest {
   id: string;
   follow: boolean;
   tail?: number;
@@ -227,7 +228,7 @@ export interface LogRequest {
  * Streams the log of a workload. With `follow`, reconnects if the connection to the agent breaks, such as during a
  * restart of the agent, and resumes after the last received line.
  */
-export async function* streamLog(
+async function* streamLog(
   api: Api,
   request: LogRequest,
   signal: AbortSignal,
@@ -265,13 +266,13 @@ const NEWLINE = 10;
 const COLORS = [36, 33, 32, 35, 34, 31];
 
 /** Lines of a log, with the time at which they were written, milliseconds since the epoch. */
-export interface PrintedLines {
+interface PrintedLines {
   data: Uint8Array;
   writtenMs?: number;
 }
 
 /** Options of {@linkcode LogPrinter}. */
-export interface LogPrinterOptions {
+interface LogPrinterOptions {
   /** Whether to print one JSON object per line. */
   json: boolean;
   hasTimes: boolean;
@@ -280,7 +281,7 @@ export interface LogPrinterOptions {
 }
 
 /** Prints the lines of one or several logs. Their text remains unchanged, except in JSON output. */
-export class LogPrinter {
+class LogPrinter {
   readonly #io: Io;
   readonly #names: string[] = [];
   readonly #options: LogPrinterOptions;
@@ -350,7 +351,7 @@ export class LogPrinter {
       from = to;
     }
     this.#open = isInLine ? index : undefined;
-    return joined(parts);
+    return Buffer.concat(parts);
   }
 }
 
@@ -375,14 +376,4 @@ export class LineSplitter {
     this.#rest = "";
     return rest === "" ? [] : [rest];
   }
-}
-
-function joined(parts: readonly Uint8Array[]): Uint8Array {
-  const all = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
-  let at = 0;
-  for (const part of parts) {
-    all.set(part, at);
-    at += part.length;
-  }
-  return all;
 }

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { type FakeApi } from "../../testing/fake_api.ts";
 import { against } from "../../testing/against.ts";
+import { LineSplitter, MAX_LINE_LENGTH } from "./logs.ts";
 
 Deno.test("logs prints bytes unchanged, or with --json one object per line", async () => {
   const data = ["on", "e\ntw", "o"].map((text) => new TextEncoder().encode(text));
@@ -35,4 +36,13 @@ Deno.test("several logs are printed in the order of time, with their names", asy
   assert.equal(colored.out.slice(0, start.length), start);
   const json = (await logs(["--json", "-t"])).out.trim().split("\n").map((line) => JSON.parse(line));
   assert.deepEqual(json.at(-1), { id: "db", at: "1970-01-01T00:00:04.000Z", line: "no end" });
+});
+
+Deno.test("log lines are cut at line ends, across chunks and in the middle of a character", () => {
+  const splitter = new LineSplitter();
+  const bytes = new TextEncoder().encode("é\nx");
+  assert.deepEqual(splitter.push(bytes.subarray(0, 1)), []);
+  assert.deepEqual(splitter.push(bytes.subarray(1)), ["é"]);
+  assert.deepEqual(splitter.end(), ["x"]);
+  assert.equal(new LineSplitter().push(new Uint8Array(MAX_LINE_LENGTH + 1).fill(65)).length, 1);
 });

@@ -2,7 +2,7 @@ import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts"
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { MAX_GRACE_MS } from "../../../agent/spec/limits.ts";
 import { parseServiceName } from "../../../agent/spec/replica_name.ts";
-import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { findApplication } from "../../client/names.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -34,9 +34,8 @@ export async function restart(given: string | undefined, options: Options, io: I
     }
   }
   const timeoutMs = CALL_TIMEOUT_MS + (options.grace ?? MAX_GRACE_MS);
-  await api.client(WorkloadService).restart({ id, graceMs: options.grace }, { timeoutMs }).catch((error) => {
-    throw apiError(`Cannot restart "${id}"`, api, error);
-  });
+  await api.client(WorkloadService).restart({ id, graceMs: options.grace }, { timeoutMs })
+    .catch(api.failure(`Cannot restart "${id}"`));
   await io.out(options.json ? `${JSON.stringify({ id })}\n` : `${id}\n`);
   return exitCode.ok;
 }

@@ -7,8 +7,8 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { readPolicy } from "../policy/policy_file.ts";
 import { attachCall } from "./attach.ts";
 import { readEnvironment } from "./environment.ts";
-import { detachKeysOf, failureCode } from "./exec.ts";
-import { runSession, type SessionEnd } from "./session.ts";
+import { failureCode } from "./exec.ts";
+import { detachKeysOf, runSession, type SessionEnd } from "./session.ts";
 import { imageArgument, startWorkload } from "./spawn.ts";
 import { type RunOptions, securityRequest, spawnRequest } from "./spawn_options.ts";
 

@@ -1,4 +1,4 @@
-import { CommandError, exitCode } from "../../exit.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 
 /** Message from the client of an exec or attach session, after the initial one. */
@@ -199,6 +199,15 @@ export class InputQueue<T> implements AsyncIterable<T> {
 
 /** Maximum number of keys in the detach sequence, which ends an exec or attach session but leaves its process running. */
 export const MAX_DETACH_KEYS = 8;
+
+/** Parses `--detach-keys`. Throws {@linkcode UsageError}. */
+export function detachKeysOf(text: string): number[] {
+  try {
+    return parseDetachKeys(text);
+  } catch (error) {
+    throw new UsageError(`--detach-keys: ${(error as Error).message}`, { cause: error });
+  }
+}
 
 /**
  * Parses a detach sequence, such as `ctrl-p,ctrl-q` or `q`, into the bytes that a terminal sends. An empty text

@@ -4,6 +4,7 @@ import { ExecStartFailureSchema } from "../../../proto/gen/hypercore/v1/workload
 import { type FakeApi } from "../../testing/fake_api.ts";
 import { against } from "../../testing/against.ts";
 import { runCli } from "../../testing/run_cli.ts";
+import { DetachScanner, InputQueue, MAX_DETACH_KEYS, MAX_QUEUED_INPUTS, parseDetachKeys } from "./session.ts";
 
 Deno.test("exec passes input, output and exit code", async () => {
   const workloads: FakeApi["workloads"] = {
@@ -138,4 +139,49 @@ Deno.test("a repeated signal ends a session that cannot forward it", async () =>
   } finally {
     clearInterval(repeat);
   }
+});
+
+Deno.test("detach keys are found across chunks, partial matches are forwarded", () => {
+  const keys = parseDetachKeys("ctrl-p,ctrl-q");
+  assert.deepEqual(keys, [16, 17]);
+  const scanner = new DetachScanner(keys);
+  assert.deepEqual([...scanner.scan(Uint8Array.of(1, 16)).pass], [1]);
+  assert.deepEqual([...scanner.scan(Uint8Array.of(2, 16, 16)).pass], [16, 2, 16]);
+  assert.equal(scanner.scan(Uint8Array.of(17, 3)).detached, true);
+  const repeated = new DetachScanner(parseDetachKeys("a,a,b"));
+  const { pass, detached } = repeated.scan(new TextEncoder().encode("aaab"));
+  assert.deepEqual([new TextDecoder().decode(pass), detached], ["a", true]);
+  assert.deepEqual([...new DetachScanner([]).scan(Uint8Array.of(16, 17)).pass], [16, 17]);
+  assert.throws(() => parseDetachKeys(Array(MAX_DETACH_KEYS + 1).fill("a").join(",")), /more than/);
+});
+
+Deno.test("the input queue applies backpressure", async () => {
+  const queue = new InputQueue<number>();
+  for (let item = 0; item < MAX_QUEUED_INPUTS; item++) assert.equal(await queue.push(item), true);
+  let through = false;
+  const waiting = queue.push(MAX_QUEUED_INPUTS).then((taken) => through = taken);
+  await Promise.resolve();
+  assert.equal(through, false);
+  const iterator = queue[Symbol.asyncIterator]();
+  assert.equal((await iterator.next()).value, 0);
+  await waiting;
+  assert.equal(through, true);
+  queue.close();
+  assert.equal(await queue.push(1), false);
+  const rest: number[] = [];
+  for await (const item of { [Symbol.asyncIterator]: () => iterator }) rest.push(item);
+  assert.deepEqual(rest, Array.from({ length: MAX_QUEUED_INPUTS }, (_, index) => index + 1));
+});
+
+Deno.test("signals and window sizes pass a full input queue", async () => {
+  const queue = new InputQueue<string>();
+  for (let item = 0; item < MAX_QUEUED_INPUTS; item++) await queue.push("stdin");
+  assert.equal(queue.urge("resize", "80x24"), false);
+  assert.equal(queue.urge("SIGINT", "SIGINT"), false);
+  assert.equal(queue.urge("resize", "100x30"), true);
+  queue.close();
+  assert.equal(queue.urge("SIGTERM", "SIGTERM"), false);
+  const items = await Array.fromAsync(queue);
+  assert.deepEqual(items.slice(0, 3), ["100x30", "SIGINT", "stdin"]);
+  assert.equal(items.length, MAX_QUEUED_INPUTS + 2);
 });

@@ -1,5 +1,8 @@
 import { create } from "@bufbuild/protobuf";
-import { VmSpawnRequestSchema, type VmSpawnResponse } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  VmSpawnRequestSchema,
+  type VmSpawnResponse,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ScheduleService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
@@ -13,7 +16,6 @@ import { parseImageRef, type PortTarget } from "../../parse/values.ts";
 import { readPolicy } from "../policy/policy_file.ts";
 import { readEnvironment } from "./environment.ts";
 import { type HacFile, parseHac } from "./hac.ts";
-import { otherProtocolWarnings } from "./other_protocols.ts";
 import { securityRequest, type SpawnMessage, type SpawnOptions, spawnRequest } from "./spawn_options.ts";
 
 /** Default file for the workload description, read if neither `--hac` nor an image is given. */

@@ -1,11 +1,14 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { type Command, Option } from "@commander-js/extra-typings";
 import { MAX_HEALTH_RETRIES } from "../../../agent/spec/limits.ts";
-import type { HealthCheckSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type {
+  HealthCheckSchema,
+  VmSpawnRequestSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { accumulated, collected, jsonOption, type OptionsOf, parsed } from "../../options/mod.ts";
-import { printable } from "../../output/printable.ts";
+import { printable } from "../../output/mod.ts";
 import { parseBackupPolicy } from "../../parse/backup.ts";
 import { parseMount, parseVolume } from "../../parse/mounts.ts";
 import { parseSecret, secretFields } from "../../parse/secrets.ts";
@@ -30,7 +33,6 @@ import {
   parseStopTimeout,
   type PortTarget,
 } from "../../parse/values.ts";
-import type { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { HacFile } from "./hac.ts";
 
 /** Name of the containerd runtime that the original Go implementation uses for VMs. */

@@ -4,7 +4,7 @@ import {
   StatsService,
   type WorkloadStats,
 } from "../../../proto/gen/hypercore/v1/stats_pb.ts";
-import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { expandNames } from "../../client/names.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -76,7 +76,7 @@ async function read(api: Api, given: readonly string[], signal: AbortSignal): Pr
   if (ids.length === 0 && given.length > 0) {
     throw new CommandError(`Cannot measure "${given.join('", "')}": it has no replicas`);
   }
-  return await api.client(StatsService).read({ ids }, { signal, timeoutMs: CALL_TIMEOUT_MS });
+  return await api.client(StatsService).read({ ids }, { signal });
 }
 
 /**

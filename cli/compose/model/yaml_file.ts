@@ -220,7 +220,7 @@ const FLOAT = /^[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?$/;
  * Parses a plain YAML scalar as Docker Compose does: by YAML 1.2, but with the octal numbers of YAML 1.1 (`0440`). Dates remain
  * text.
  */
-export function plainScalar(text: string): string | number | boolean | null {
+function plainScalar(text: string): string | number | boolean | null {
   if (["", "~", "null", "Null", "NULL"].includes(text)) return null;
   if (["true", "True", "TRUE"].includes(text)) return true;
   if (["false", "False", "FALSE"].includes(text)) return false;

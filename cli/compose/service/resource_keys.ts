@@ -3,7 +3,17 @@ import { MIN_MEMORY_MIB } from "../../../agent/spec/limits.ts";
 import { logLimits } from "../../commands/workloads/spawn_options.ts";
 import { printable } from "../../output/mod.ts";
 import { parseBytes, parseInteger, parseMilliCpus } from "../../parse/values.ts";
-import { entriesOf, entryOf, invalid, isNull, itemsOf, parsedBy, requiredEntry, textOf, type Value } from "../value.ts";
+import {
+  entriesOf,
+  entryOf,
+  invalid,
+  isNull,
+  itemsOf,
+  parsedBy,
+  requiredEntry,
+  textOf,
+  type Value,
+} from "../value.ts";
 import { gpusOf } from "./security_keys.ts";
 import { type KeyReaders, type ServiceDraft, setLimit } from "./service_draft.ts";
 

@@ -1,12 +1,28 @@
 import { resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { parseSecurity } from "../../../agent/spec/container_options.ts";
-import { RuntimeSelectionSchema, UlimitSchema, VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  RuntimeSelectionSchema,
+  UlimitSchema,
+  VmSpawnRequestSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseSecurityOpt, parseUlimit, securityRequest } from "../../commands/workloads/spawn_options.ts";
 import { printable } from "../../output/mod.ts";
 import { MAX_FILE_BYTES } from "../limits.ts";
 import { readText } from "../local_files.ts";
-import { booleanOf, entriesOf, entryOf, invalid, isNull, itemsOf, parsedBy, requiredEntry, textOf, textsOf, type Value } from "../value.ts";
+import {
+  booleanOf,
+  entriesOf,
+  entryOf,
+  invalid,
+  isNull,
+  itemsOf,
+  parsedBy,
+  requiredEntry,
+  textOf,
+  textsOf,
+  type Value,
+} from "../value.ts";
 import type { KeyReaders } from "./service_draft.ts";
 
 /** Device name in the Container Device Interface (CDI) that stands for all NVIDIA GPUs of a node. */

@@ -122,7 +122,7 @@ const SHARING_OPTIONS = [
 ];
 
 /** Parses an item of a service's `volumes`, in its short or long form. */
-export function volumeEntry(item: Value): VolumeEntry {
+function volumeEntry(item: Value): VolumeEntry {
   return item.kind === "mapping" ? longForm(item) : shortForm(item);
 }
 
@@ -160,7 +160,7 @@ function longForm(item: Value): VolumeEntry {
  * Returns the host folder of a volume that is defined as a bind mount: `driver_opts: {type: none, o: bind, device: /path}`. Returns
  * undefined for other volumes.
  */
-export function boundFolder(definition: Value | undefined): string | undefined {
+function boundFolder(definition: Value | undefined): string | undefined {
   const options = entryOf(definition, "driver_opts");
   const mode = entryOf(options, "o");
   const device = entryOf(options, "device");
@@ -171,7 +171,7 @@ export function boundFolder(definition: Value | undefined): string | undefined {
 }
 
 /** An entry of `volumes` in its long form. */
-export interface VolumeEntry {
+interface VolumeEntry {
   /** Item of the Compose file that defines the mount. */
   item: Value;
   type: string;
@@ -184,7 +184,7 @@ export interface VolumeEntry {
 }
 
 /** Adds a mount to the spawn request. */
-export function addMount(
+function addMount(
   { template }: ServiceDraft,
   { target, isReadOnly: readOnly, sizeBytes }: VolumeEntry,
   mount: { type: string; source: string },
@@ -204,7 +204,7 @@ const TIME_ZONE_FILES = ["/etc/localtime", "/etc/timezone"];
  * - Other local folders become volumes, initialized with the folder's files.
  * - Paths that are not local are bind-mounted from the service's node.
  */
-export async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void> {
+async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void> {
   const { item } = entry;
   const source = entry.source ?? requiredEntry(item, "source").path;
   const { folder } = item.source;
@@ -281,7 +281,7 @@ function useDevice(path: string, { entry, draft }: { entry: VolumeEntry; draft: 
 }
 
 /** Bind-mounts a folder of the service's node. */
-export function mountFolder(entry: VolumeEntry & { source: string }, draft: ServiceDraft): void {
+function mountFolder(entry: VolumeEntry & { source: string }, draft: ServiceDraft): void {
   draft.project.notes.add(
     entry.item,
     `it is the folder ${entry.source} of the service's node, whose agent must allow it by --allow-mount`,

@@ -1,0 +1,53 @@
+// `hypercore image`: pulls, loads, pushes, lists and removes images.
+// send_images.ts uploads archives, and exports images from docker, podman or buildah.
+// `deploy` uses it for the images that it has built.
+
+import { Argument, type Command } from "@commander-js/extra-typings";
+import type { Finish } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { clientCommand, jsonOption } from "../../options/mod.ts";
+
+/** Adds the commands for images. */
+export function addImageCommands(program: Command, io: Io, finish: Finish): void {
+  const image = program.command("image").description("pull, load, push, list and remove images");
+  clientCommand(image, "pull").description("pull an image from its registry")
+    .addArgument(new Argument("<ref>", "image").argParser((text: string) => text))
+    .addOption(jsonOption())
+    .action(async (ref, options) => {
+      const { imagePull } = await import("./image.ts");
+      finish(await imagePull(ref, options, io));
+    });
+  clientCommand(image, "load").description("load a docker-archive or OCI-layout tar")
+    .argument("[file]", "the archive; standard input without it")
+    .option("--name <ref>", "name of the image, or repository of several, which keep their tags")
+    .addOption(jsonOption())
+    .action(async (file, options) => {
+      const { imageLoad } = await import("./image.ts");
+      finish(await imageLoad(file, options, io));
+    });
+  clientCommand(image, "push").description(
+    "load an image of docker or podman, without layers that a node has",
+  )
+    .argument("<ref>", "image")
+    .option("--archive <file>", "OCI archive with the image, instead of docker and podman")
+    .addOption(jsonOption())
+    .action(async (ref, options) => {
+      const { imagePush } = await import("./image.ts");
+      finish(await imagePush(ref, options, io));
+    });
+  for (const list of [clientCommand(image, "list").alias("ls"), clientCommand(program, "images")]) {
+    list.description("list the node's images")
+      .addOption(jsonOption())
+      .action(async (options) => {
+        const { imageList } = await import("./image.ts");
+        finish(await imageList(options, io));
+      });
+  }
+  clientCommand(image, "rm").description("remove an image")
+    .argument("<ref>", "image")
+    .addOption(jsonOption())
+    .action(async (ref, options) => {
+      const { imageRemove } = await import("./image.ts");
+      finish(await imageRemove(ref, options, io));
+    });
+}
