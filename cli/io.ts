@@ -1,4 +1,5 @@
 import { dirname } from "node:path";
+import { setTimeout as delay } from "node:timers/promises";
 import { makeDirectory, writeAtomically } from "../runtime/lib/files.ts";
 
 /**
@@ -22,6 +23,8 @@ export interface Io {
   environment(): Record<string, string>;
   /** Calls `listener` on a signal. Returns a function that removes it. */
   onSignal(signal: Deno.Signal, listener: () => void): () => void;
+  /** Waits for `ms` milliseconds. Rejects when the signal aborts. */
+  sleep(ms: number, signal: AbortSignal): Promise<void>;
   readTextFile(path: string): string;
   /** Reports whether another open file has an exclusive lock on a file, see flock(2). */
   isLocked(path: string): boolean;
@@ -60,6 +63,7 @@ export function denoIo(): Io {
       Deno.addSignalListener(signal, listener);
       return () => Deno.removeSignalListener(signal, listener);
     },
+    sleep: (ms, signal) => delay(ms, undefined, { signal }),
     readTextFile: (path) => new TextDecoder("utf-8", { fatal: true }).decode(Deno.readFileSync(path)),
     isLocked(path) {
       using file = Deno.openSync(path);

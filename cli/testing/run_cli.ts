@@ -1,3 +1,4 @@
+import { setImmediate } from "node:timers/promises";
 import type { Io } from "../io.ts";
 import { run } from "../mod.ts";
 
@@ -20,7 +21,7 @@ export interface CliWorld {
   onOut?: (text: string) => void;
 }
 
-/** Runs a command line in this process with a fake {@linkcode Io}. */
+/** Runs a command line in this process with a fake {@linkcode Io}, whose `sleep` does not wait. */
 export async function runCli(args: readonly string[], world: CliWorld = {}): Promise<CliResult> {
   const decoder = new TextDecoder();
   const text = (data: string | Uint8Array) => typeof data === "string" ? data : decoder.decode(data);
@@ -48,6 +49,7 @@ export async function runCli(args: readonly string[], world: CliWorld = {}): Pro
       world.onListen?.(signal, listener);
       return () => {};
     },
+    sleep: (_ms, signal) => setImmediate(undefined, { signal }),
     readTextFile(path) {
       const file = world.files?.[path];
       if (file === undefined) throw new Deno.errors.NotFound(`no such file: ${path}`);

@@ -10,7 +10,7 @@ import { hideSecretArguments } from "../../process_arguments.ts";
 import { versionInfo } from "../../version.ts";
 import { SHUTDOWN_TIMEOUT_SECONDS } from "../install/layout.ts";
 import { agentConfig } from "./config.ts";
-import type { AgentOptions } from "./mod.ts";
+import type { AgentOptions } from "./options.ts";
 
 /**
  * Runs `hypercore agent`. The first SIGINT or SIGTERM stops it gracefully, the second immediately; SIGHUP reloads the policy.

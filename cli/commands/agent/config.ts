@@ -3,7 +3,7 @@ import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../../../agent/cl
 import type { AcmeConfig, AgentConfig, ClusterConfig } from "../../../agent/config.ts";
 import { MAX_DNS_SERVERS } from "../../../agent/spec/container_options.ts";
 import { UsageError } from "../../exit.ts";
-import { type AgentOptions, DEFAULT_BASE_URL } from "./mod.ts";
+import { type AgentOptions, DEFAULT_BASE_URL } from "./options.ts";
 
 /** Directories of CNI plugins: Debian's, then the upstream default. */
 const DEFAULT_CNI_PATH = ["/usr/lib/cni", "/opt/cni/bin"];

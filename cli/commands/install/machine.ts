@@ -15,7 +15,7 @@ import {
   DEFAULT_CONTAINERD_NS,
   DEFAULT_STATE_DIR,
   DEFAULT_SUBNET,
-} from "../agent/mod.ts";
+} from "../agent/options.ts";
 import { SERVICE } from "./layout.ts";
 import type { ServiceState, Step } from "./plan.ts";
 

@@ -177,7 +177,7 @@ async function followNew(
   const printed: Promise<void>[] = [];
   let foundMs = performance.now();
   do {
-    await delay(SEARCH_INTERVAL_MS, undefined, { signal: output.signal });
+    await output.io.sleep(SEARCH_INTERVAL_MS, output.signal);
     const found = await expandNames(output.api, ids, output.signal).catch((error) => {
       if (output.signal.aborted || performance.now() - foundMs > RECONNECT_MS) throw error;
     });

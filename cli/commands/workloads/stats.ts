@@ -1,4 +1,3 @@
-import { setTimeout as delay } from "node:timers/promises";
 import {
   type ReadStatsResponse,
   StatsService,
@@ -33,7 +32,7 @@ export async function stats(
   try {
     let before = await read(api, ids, signal);
     for (;;) {
-      await delay(INTERVAL_MS, undefined, { signal });
+      await io.sleep(INTERVAL_MS, signal);
       const now = await read(api, ids, signal);
       const measured = compare(before, now);
       const missing = Object.entries(now.missing).map(([node, reason]) =>

@@ -1,0 +1,426 @@
+import { type Command, Option } from "@commander-js/extra-typings";
+import { parseRegistryEndpoint } from "../../../agent/beacon/registry_endpoint.ts";
+import { parseJoin } from "../../../agent/cluster/join_address.ts";
+import { parseNetwork } from "../../../agent/proxy/routing/forwarded.ts";
+import {
+  collected,
+  configOption,
+  DEFAULT_API,
+  DEFAULT_DATA_DIR,
+  type OptionsOf,
+  parsed,
+} from "../../options/mod.ts";
+import { parseDuration } from "../../parse/duration.ts";
+import { isHostName, isIpv4, isIpv6, parseHostPort } from "../../parse/host_port.ts";
+import {
+  parseBytes,
+  parseDecimal,
+  parseInteger,
+  parseIpv4Address,
+  parsePair,
+  parseSubnet,
+} from "../../parse/values.ts";
+
+/** Default bind address of gossip. */
+export const DEFAULT_CLUSTER_BIND = ":7946";
+export const DEFAULT_STATE_DIR = "/run/hypercore";
+export const DEFAULT_CONTAINERD_NS = "vistara";
+export const DEFAULT_SUBNET = "192.168.127.0/24";
+
+/** Default of `--cluster-base-url`: a reserved domain (RFC 2606), which no cluster can own. */
+export const DEFAULT_BASE_URL = "example.com";
+
+/** Maximum price per GB in `--beacon-price`. */
+const MAX_PRICE = 1_000_000;
+
+/** Parsed options of `hypercore agent`. */
+export type AgentOptions =
+  & OptionsOf<typeof addApiOptions>
+  & OptionsOf<typeof addNodeOptions>
+  & OptionsOf<typeof addContainerOptions>
+  & OptionsOf<typeof addCapacityOptions>
+  & OptionsOf<typeof addProxyOptions>
+  & OptionsOf<typeof addCertificateOptions>
+  & OptionsOf<typeof addMembershipOptions>;
+
+/** Adds the options of `hypercore agent`. Returns a function that reads their values after parsing. */
+export function addAgentOptions(command: Command): () => AgentOptions {
+  const api = addApiOptions(command);
+  const node = addNodeOptions(command);
+  const container = addContainerOptions(command);
+  const capacity = addCapacityOptions(command);
+  const proxy = addProxyOptions(command);
+  const certificates = addCertificateOptions(command);
+  const membership = addMembershipOptions(command);
+  return () => ({
+    ...api.opts(),
+    ...node.opts(),
+    ...container.opts(),
+    ...capacity.opts(),
+    ...proxy.opts(),
+    ...certificates.opts(),
+    ...membership.opts(),
+  });
+}
+
+/** Adds the options for the API, its certificate and its token. */
+function addApiOptions(command: Command) {
+  return command
+    .addOption(configOption())
+    .addOption(
+      parsed("--grpc-bind-addr <host:port>", "API: gRPC, gRPC-Web, Connect", parseHostPort)
+        .default(parseHostPort(DEFAULT_API), DEFAULT_API),
+    )
+    .addOption(
+      parsed("--http-bind-addr <host:port>", "plain HTTP API, health, metrics", parseHostPort)
+        .default(parseHostPort("127.0.0.1:8001"), "127.0.0.1:8001"),
+    )
+    .addOption(
+      new Option("--api-tls-cert <file>", "certificate of both APIs (default off loopback: the agent's own)"),
+    )
+    .addOption(new Option("--api-tls-key <file>", "its key"))
+    .addOption(
+      new Option("--token <token>", "API token (default: made at first start, kept in the data dir)"),
+    )
+    .addOption(new Option("--insecure", "API without token"));
+}
+
+/** Adds the options for this node: its identity, data and log. */
+function addNodeOptions(command: Command) {
+  return command
+    .addOption(new Option("--data-dir <dir>", "persistent data").default(DEFAULT_DATA_DIR))
+    .addOption(new Option("--state-dir <dir>", "data that a reboot may delete").default(DEFAULT_STATE_DIR))
+    .addOption(
+      new Option(
+        "--identity-key <file>",
+        "the node's Ed25519 key, made at first start (default: identity.key in the data dir)",
+      ),
+    )
+    .addOption(parsed("--node-name <name>", "name of this node (default: host name)", parseNodeName))
+    .addOption(collected("--tag <K=V>", "tag of this node", parsePair))
+    .addOption(
+      new Option("--log-level <level>", "of the agent's own log").choices(
+        ["debug", "info", "warn", "error"] as const,
+      ).default("info" as const),
+    )
+    .addOption(
+      new Option("--log-format <format>", "of the agent's own log").choices(["text", "json"] as const)
+        .default("text" as const),
+    )
+    .addOption(
+      new Option("--provider <name>", "accepted for the original's command lines; has no effect here")
+        .hideHelp(),
+    )
+    .addOption(
+      new Option("--hac <file>", "accepted for the original's command lines; has no effect here").hideHelp(),
+    );
+}
+
+/** Adds the options for containers and their network. */
+function addContainerOptions(command: Command) {
+  return command
+    .addOption(
+      new Option(
+        "--containerd-socket <path>",
+        "containerd; one is started if none answers at the first start (default: in the data dir)",
+      ),
+    )
+    .addOption(new Option("--containerd-ns <name>", "containerd namespace").default(DEFAULT_CONTAINERD_NS))
+    .addOption(
+      collected(
+        "--cni-path <dir>",
+        "directories with CNI plugins (default: /usr/lib/cni, /opt/cni/bin)",
+        parseAbsolute,
+      ),
+    )
+    .addOption(parsed("--subnet <cidr>", "network of the workloads", parseSubnet).default(DEFAULT_SUBNET))
+    .addOption(
+      collected(
+        "--dns <address>",
+        "name server of workloads that have none of their own (default: this machine's)",
+        parseIpv4Address,
+      ),
+    )
+    .addOption(
+      collected(
+        "--allow-mount <dir>",
+        "directory of this machine that workloads can mount, with everything in it",
+        parseAbsolute,
+      ),
+    )
+    .addOption(
+      collected(
+        "--allow-device <device>",
+        "device that workloads can use: path, directory of devices, or CDI name, e.g. nvidia.com/gpu",
+        (text) => text,
+      ),
+    )
+    .addOption(
+      collected("--cdi-dir <dir>", "CDI specifications (default: /etc/cdi, /var/run/cdi)", parseAbsolute),
+    )
+    .addOption(
+      new Option(
+        "--userns <mode>",
+        "auto: workloads have user namespaces if this machine supports them; host: their root is this machine's",
+      ).choices(["auto", "host"] as const).default("auto" as const),
+    )
+    .addOption(collected("--registry-mirror <host=url>", "mirror tried before a registry", parseMirror))
+    .addOption(collected("--insecure-registry <host>", "registry reached by plain HTTP", (text) => text))
+    .addOption(
+      parsed("--log-max-bytes <bytes>", "size at which a workload's log is rotated", parseBytes).default(
+        16_777_216,
+        "16m",
+      ),
+    )
+    .addOption(
+      parsed("--log-max-files <count>", "rotated log files kept", (text) => parseInteger(text, 1, 100))
+        .default(2),
+    );
+}
+
+/** Adds the options for capacity, proofs of resource use, policies and the beacon. */
+function addCapacityOptions(command: Command) {
+  return command
+    .addOption(
+      parsed(
+        "--vcpu-limit <count>",
+        "maximum number of allocated vCPUs (default: max(CPUs, 225))",
+        (text) => parseInteger(text, 1, 1_000_000),
+      ),
+    )
+    .addOption(
+      parsed(
+        "--disk-reserve <percent>",
+        "share of the disk that is kept free: a workload about to fill it is stopped; 0 for no check",
+        (text) => parseInteger(text, 0, 50),
+      ).default(5),
+    )
+    .addOption(
+      parsed(
+        "--image-disk-limit <percent>",
+        "use of the disk above which unused images are deleted; 100 to keep them",
+        (text) => parseInteger(text, 1, 100),
+      ).default(85),
+    )
+    .addOption(
+      parsed(
+        "--proof-interval <duration>",
+        "time between two proofs of what a workload uses, e.g. 30s or 5m",
+        (text) => parseDuration(text, { minMs: 100, maxMs: 86_400_000 }),
+      ).default(60_000, "60s"),
+    )
+    .addOption(
+      new Option(
+        "--cluster-policy <file>",
+        "policy of the cluster, read again when it changes and on SIGHUP",
+      ),
+    )
+    .addOption(
+      new Option(
+        "--policy-dir <dir>",
+        "folder with the policies spawns may name (default: policies in the data dir)",
+      ),
+    )
+    .addOption(parsed(
+      "--beacon-endpoint <url>",
+      "external registry of beacons, http://, https:// or tcp://host:port; optional for operation",
+      parseRegistryEndpoint,
+    ))
+    .addOption(
+      parsed(
+        "--beacon-price <price>",
+        "price per GB on this node, in any currency",
+        (text) => parseDecimal(text, 0, MAX_PRICE),
+      ).default(0),
+    )
+    .addOption(
+      parsed(
+        "--beacon-reputation <score>",
+        "initial reputation of this node, 0 to 1",
+        (text) => parseDecimal(text, 0, 1),
+      ).default(0.5),
+    );
+}
+
+/** Adds the options for the proxy. */
+function addProxyOptions(command: Command) {
+  return command
+    .addOption(
+      parsed("--cluster-base-url <domain>", "workloads answer at <name>.<domain>", parseDomain).default(
+        DEFAULT_BASE_URL,
+      ),
+    )
+    .addOption(
+      new Option("--cluster-tls-cert <file>", "certificate of the workload proxy (port 80 stays plain)"),
+    )
+    .addOption(new Option("--cluster-tls-key <file>", "its key"))
+    .addOption(
+      collected(
+        "--proxy-bind-addr <host>",
+        "address the proxy's host ports are opened on (default: all)",
+        parseHost,
+      ),
+    )
+    .addOption(
+      collected(
+        "--trusted-proxy <cidr>",
+        "load balancer whose X-Forwarded-* and Forwarded fields are trusted",
+        checkNetwork,
+      ),
+    )
+    .option("--access-log <file>", "log the requests to workloads, in Apache's format vhost_combined")
+    .option("--access-log-queries", "also log query strings, which can contain secrets")
+    .addOption(
+      parsed(
+        "--proxy-workers <count>",
+        "proxy threads, 0 for one per CPU",
+        (text) => parseInteger(text, 0, 256),
+      ).default(0),
+    );
+}
+
+/** Adds the options for the TLS certificates of workloads' domains. */
+function addCertificateOptions(command: Command) {
+  return command
+    .addOption(
+      parsed(
+        "--acme <authority>",
+        "HTTPS for the domains of workloads, with certificates of letsencrypt, letsencrypt-staging, or the authority with this directory URL, whose terms you accept",
+        parseAuthority,
+      ),
+    )
+    .addOption(parsed("--acme-email <address>", "contact for the authority", parseEmail))
+    .addOption(
+      parsed(
+        "--acme-eab <kid:key>",
+        "account with the authority (external account binding), or @file",
+        (text) => text,
+      ),
+    )
+    .addOption(new Option("--acme-ca <file>", "root certificates of a private authority"))
+    .addOption(
+      parsed(
+        "--acme-dns-command <file>",
+        "program that creates DNS records, for wildcards and clusters that the authority cannot reach",
+        parseAbsolute,
+      ),
+    )
+    .addOption(
+      parsed(
+        "--hsts <duration>",
+        "browsers use only HTTPS for domains with a certificate, for this time after each visit, e.g. 365d",
+        (text) => parseDuration(text, { minMs: 0, maxMs: MAX_HSTS_MS }),
+      ),
+    );
+}
+
+/** Adds the options for membership and rescheduling. */
+function addMembershipOptions(command: Command) {
+  return command
+    .addOption(
+      collected(
+        "--join <[token@]host[:port]>",
+        "member to join; see `join-token create`",
+        parseJoin,
+      ),
+    )
+    .addOption(
+      parsed("--cluster-bind-addr <host:port>", "gossip and calls between nodes, UDP and TCP", parseHostPort)
+        .default(parseHostPort(DEFAULT_CLUSTER_BIND), DEFAULT_CLUSTER_BIND),
+    )
+    .addOption(
+      parsed(
+        "--advertise-addr <host:port>",
+        "address by which other members reach this node",
+        parseHostPort,
+      ),
+    )
+    .addOption(
+      new Option("--profile <name>", "gossip timing").choices(["hypercore", "lan", "wan", "local"] as const)
+        .default("hypercore" as const),
+    )
+    .addOption(new Option("--encrypt <key>", "gossip key in base64, or @file (default: made at first start)"))
+    .addOption(
+      new Option(
+        "--respawn-on-node-failure",
+        "also reschedule a dead node's workloads of spawn, not only replicas",
+      ),
+    )
+    .addOption(
+      new Option(
+        "--respawn-quorum <rule>",
+        "reschedule only while more than half of the members can be reached, or on any side of a partition",
+      )
+        .choices(["majority", "any"] as const).default("majority" as const),
+    )
+    .addOption(
+      new Option(
+        "--allow-original-nodes",
+        "everyone with the gossip key can start and stop workloads, as agents of the Go original do",
+      ),
+    )
+    .addOption(
+      new Option("--require-signed", "ignore states without a valid signature"),
+    );
+}
+
+/** Maximum of `--hsts`: two years. */
+const MAX_HSTS_MS = 2 * 366 * 86_400_000;
+
+/** ACME directory URLs of well-known certificate authorities, by name. */
+const AUTHORITIES: Readonly<Record<string, string>> = {
+  "letsencrypt": "https://acme-v02.api.letsencrypt.org/directory",
+  "letsencrypt-staging": "https://acme-staging-v02.api.letsencrypt.org/directory",
+};
+
+function parseAuthority(text: string): string {
+  const url = Object.hasOwn(AUTHORITIES, text) ? AUTHORITIES[text] : text;
+  if (!URL.canParse(url) || new URL(url).protocol !== "https:") {
+    throw new Error(
+      `"${text}" is neither ${Object.keys(AUTHORITIES).join(", ")} nor the https:// URL of a directory`,
+    );
+  }
+  return url;
+}
+
+function parseEmail(text: string): string {
+  if (!/^[^\s@,]+@[^\s@,]+$/.test(text)) throw new Error(`"${text}" is not an e-mail address`);
+  return text;
+}
+
+function parseDomain(text: string): string {
+  const domain = text.toLowerCase();
+  if (!isHostName(domain)) throw new Error(`"${text}" is not a domain name`);
+  return domain;
+}
+
+function parseNodeName(text: string): string {
+  if (!/^[a-zA-Z0-9]([a-zA-Z0-9._-]{0,126}[a-zA-Z0-9])?$/.test(text)) {
+    throw new Error(`"${text}" is not a node name (1 to 128 of a-z, 0-9, ., _ and -)`);
+  }
+  return text;
+}
+
+function parseHost(text: string): string {
+  const host = text.replace(/^\[(.*)\]$/, "$1");
+  if (!isIpv4(host) && !isIpv6(host)) throw new Error(`"${text}" is not an IP address`);
+  return host;
+}
+
+function checkNetwork(text: string): string {
+  parseNetwork(text);
+  return text;
+}
+
+function parseAbsolute(text: string): string {
+  if (!text.startsWith("/")) throw new Error(`"${text}" is not an absolute path`);
+  return text;
+}
+
+function parseMirror(text: string): [string, string] {
+  const [host, url] = parsePair(text);
+  if (!URL.canParse(url) || !/^https?:$/.test(new URL(url).protocol)) {
+    throw new Error(`"${url}" is not an http(s) URL`);
+  }
+  return [host, url];
+}
