@@ -14,7 +14,7 @@ import { readHealthCheck } from "./health.ts";
 import { completeNetworks, NETWORK_KEYS } from "./network_keys.ts";
 import { OTHER_KEYS } from "./other_keys.ts";
 import { completeFolders } from "./pinned_folders.ts";
-import { PROCESS_KEYS } from "./process_keys.ts";
+import { PROCESS_KEYS } from "./keys.ts";
 import { RESOURCE_KEYS } from "./resource_keys.ts";
 import { SECURITY_KEYS } from "./security_keys.ts";
 import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
