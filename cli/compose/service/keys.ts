@@ -1,16 +1,34 @@
 import { resolve } from "node:path";
-import { MAX_GRACE_MS } from "../../../agent/spec/limits.ts";
+import { create } from "@bufbuild/protobuf";
+import { MAX_PIDS, parseSecurity } from "../../../agent/spec/container_options.ts";
+import { MAX_GRACE_MS, MIN_MEMORY_MIB } from "../../../agent/spec/limits.ts";
 import { parseLabels } from "../../../agent/spec/mod.ts";
+import {
+  RuntimeSelectionSchema,
+  UlimitSchema,
+  VmSpawnRequestSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  logLimits,
+  parseSecurityOpt,
+  parseUlimit,
+  securityRequest,
+} from "../../commands/workloads/spawn_options.ts";
 import { UsageError } from "../../exit.ts";
-import { parseDuration } from "../../parse/duration.ts";
 import { printable } from "../../output/mod.ts";
-import { parseEnvEntry, parseImageRef, parseRestart } from "../../parse/values.ts";
-import { type Lookup, parseRawVariableFile, parseVariableFile } from "../model/variables.ts";
+import { parseDuration } from "../../parse/duration.ts";
+import {
+  parseBytes,
+  parseEnvEntry,
+  parseImageRef,
+  parseInteger,
+  parseMilliCpus,
+  parseRestart,
+} from "../../parse/values.ts";
 import { MAX_FILE_BYTES } from "../limits.ts";
 import { readText, statOf } from "../local_files.ts";
+import { type Lookup, parseRawVariableFile, parseVariableFile } from "../model/variables.ts";
 import type { Reaches } from "../reaches.ts";
-import type { KeyReaders, ServiceDraft } from "./service_draft.ts";
-import { shellWords } from "./shell_words.ts";
 import {
   booleanOf,
   entriesOf,
@@ -19,9 +37,31 @@ import {
   isNull,
   itemsOf,
   parsedBy,
+  requiredEntry,
   textOf,
+  textsOf,
   type Value,
 } from "../value.ts";
+import { type KeyReaders, type ServiceDraft, setLimit } from "./service_draft.ts";
+import { shellWords } from "./shell_words.ts";
+
+const MEBIBYTE = 1_048_576;
+
+/** Maximum number of replicas of a service. */
+const MAX_REPLICAS = 1_000;
+
+/** Device name in the Container Device Interface (CDI) that stands for all NVIDIA GPUs of a node. */
+const ALL_GPUS = "nvidia.com/gpu=all";
+
+/** Restart policies by the value of `restart` or of `condition` in `deploy.restart_policy`. */
+const RESTART_POLICIES: Readonly<Record<string, string>> = {
+  any: "always",
+  always: "always",
+  "unless-stopped": "always",
+  "on-failure": "on-failure",
+  none: "no",
+  no: "no",
+};
 
 /** Readers for the Compose keys that configure a service's image and main process. */
 export const PROCESS_KEYS: KeyReaders = {
@@ -92,6 +132,274 @@ export const PROCESS_KEYS: KeyReaders = {
     if (text === "never") project.notes.add(value, "an image that no node has is pulled nevertheless");
   },
   labels: readLabels,
+};
+
+/** Readers for the Compose keys that configure a service's privileges, kernel limits and devices. */
+export const SECURITY_KEYS: KeyReaders = {
+  cap_add(value, { project, section, template }) {
+    const userns = entryOf(section, "userns_mode") === undefined ? "" : "host";
+    for (const item of itemsOf(value)) {
+      try {
+        parseSecurity(create(VmSpawnRequestSchema, { capAdd: [textOf(item)], userns }));
+        template.capAdd.push(textOf(item));
+      } catch (error) {
+        project.notes.add(item, `the service does not get it: ${(error as Error).message}`);
+      }
+    }
+  },
+  cap_drop(value, { template }) {
+    template.capDrop = textsOf(value);
+  },
+  read_only(value, { template }) {
+    template.readOnly = booleanOf(value);
+  },
+  privileged(value) {
+    if (!booleanOf(value)) return;
+    throw invalid(
+      value,
+      "it would give the service control of its node; give what it needs by cap_add and devices",
+    );
+  },
+  userns_mode(value, { template }) {
+    if (textOf(value) !== "host") throw invalid(value, 'it can only be "host"');
+    template.userns = "host";
+  },
+  security_opt(value, { project, template }) {
+    const options = itemsOf(value).filter((item) => {
+      const isLabel = /^label[:=]/.test(textOf(item));
+      if (isLabel) project.notes.add(item, "labels of SELinux have no effect");
+      return !isLabel;
+    });
+    const readTextFile = (path: string) =>
+      readText(project.reaches.file(resolve(value.source.folder, path), value.path), {
+        shown: path,
+        maxBytes: MAX_FILE_BYTES,
+      });
+    try {
+      Object.assign(
+        template,
+        securityRequest(options.map((item) => parsedBy(item, parseSecurityOpt)), { readTextFile }),
+      );
+    } catch (error) {
+      throw invalid(value, (error as Error).message.replace(/^--security-opt: /, ""), { cause: error });
+    }
+  },
+  ulimits(value, { template }) {
+    for (const [name, limit] of entriesOf(value)) {
+      const [soft, hard] = limit.kind === "mapping"
+        ? ["soft", "hard"].map((key) => requiredEntry(limit, key))
+        : [limit, limit];
+      const text = `${name}=${textOf(soft)}:${textOf(hard)}`;
+      template.ulimits.push(
+        create(UlimitSchema, parsedBy({ ...limit, kind: "scalar", value: text }, parseUlimit)),
+      );
+    }
+  },
+  sysctls(value, { template }) {
+    for (const [name, entry] of entriesOf(value)) template.sysctls[name] = isNull(entry) ? "" : textOf(entry);
+  },
+  devices(value, { template }) {
+    for (const item of itemsOf(value)) {
+      if (item.kind !== "mapping") template.devices.push(textOf(item));
+      else {
+        const source = textOf(requiredEntry(item, "source"));
+        const target = entryOf(item, "target");
+        const permissions = entryOf(item, "permissions");
+        template.devices.push(
+          [
+            source,
+            target === undefined ? source : textOf(target),
+            ...permissions ? [textOf(permissions)] : [],
+          ].join(":"),
+        );
+      }
+    }
+  },
+  gpus(value, { template }) {
+    if (value.kind === "scalar") {
+      if (textOf(value) !== "all") throw invalid(value, 'it must be "all" or a list');
+      template.devices.push(ALL_GPUS);
+    } else template.devices.push(...itemsOf(value).flatMap(gpusOf));
+  },
+  runtime(value, { template }) {
+    const name = textOf(value);
+    // NVIDIA's runtime is not needed, because CDI passes the GPUs to the container.
+    if (name === "nvidia") template.devices.push(ALL_GPUS);
+    else template.runtime = create(RuntimeSelectionSchema, { name });
+  },
+};
+
+/** Readers for the Compose keys that configure a service's limits, log and replicas. */
+export const RESOURCE_KEYS: KeyReaders = {
+  mem_limit: readMemory,
+  mem_reservation: readReservation,
+  cpus: readCpus,
+  pids_limit: readPids,
+  shm_size(value, { template }) {
+    template.shmSizeBytes = BigInt(sizeOf(value));
+  },
+  scale: readReplicas,
+  logging(value, { project, template }) {
+    const driver = entryOf(value, "driver");
+    const options = entriesOf(entryOf(value, "options"));
+    const isFile = driver === undefined || ["json-file", "local"].includes(textOf(driver));
+    if (!isFile) {
+      project.notes.add(
+        value,
+        `the nodes keep the log instead of ${textOf(driver!)}; \`hypercore logs\` prints it`,
+      );
+    }
+    const limits = [...options].filter(([key]) => ["max-size", "max-file"].includes(key));
+    const others = [...options.keys()].filter((key) => !["max-size", "max-file"].includes(key));
+    if (isFile && others.length > 0) project.notes.add(value, `${others.join(" and ")} have no effect`);
+    // Without max-size Docker ignores max-file.
+    if (!options.has("max-size")) return;
+    try {
+      Object.assign(template, logLimits(limits.map(([key, entry]) => [key, textOf(entry)])));
+    } catch (error) {
+      throw invalid(value, (error as Error).message.replace(/^--log-opt: /, ""), { cause: error });
+    }
+  },
+  deploy(value, draft) {
+    for (const [key, entry] of entriesOf(value)) {
+      if (isNull(entry) || key.startsWith("x-")) continue;
+      const read = Object.hasOwn(DEPLOY_KEYS, key) ? DEPLOY_KEYS[key] : undefined;
+      if (read === undefined) throw invalid(entry, "there is no such key in Compose");
+      read(entry, draft);
+    }
+  },
+};
+
+/** Readers for the keys of `deploy`. */
+export const DEPLOY_KEYS: KeyReaders = {
+  replicas: readReplicas,
+  mode(value) {
+    if (textOf(value) !== "replicated") {
+      throw invalid(value, "only services with a number of replicas are supported, not one per node");
+    }
+  },
+  endpoint_mode() {},
+  labels(value, { project }) {
+    project.notes.add(value, "they have no effect; policies select by the service's own labels");
+  },
+  resources(value, draft) {
+    for (const [key, entry] of entriesOf(entryOf(value, "limits"))) {
+      if (key === "memory") readMemory(entry, draft);
+      else if (key === "cpus") readCpus(entry, draft);
+      else if (key === "pids") readPids(entry, draft);
+      else throw invalid(entry, "there is no such limit");
+    }
+    for (const [key, entry] of entriesOf(entryOf(value, "reservations"))) {
+      if (key === "memory") readReservation(entry, draft);
+      else if (key === "devices") draft.template.devices.push(...itemsOf(entry).flatMap(gpusOf));
+      else draft.project.notes.add(entry, "only memory and devices can be reserved");
+    }
+  },
+  restart_policy(value, { project, template }) {
+    const condition = entryOf(value, "condition");
+    const attempts = entryOf(value, "max_attempts");
+    const text = condition === undefined ? "any" : textOf(condition);
+    if (!Object.hasOwn(RESTART_POLICIES, text)) {
+      throw invalid(condition!, `"${printable(text)}" is none of none, on-failure and any`);
+    }
+    const policy = RESTART_POLICIES[text];
+    template.restart = policy;
+    if (policy === "on-failure" && attempts !== undefined) {
+      template.restart += `:${parsedBy(attempts, (count) => parseInteger(count, 1, 1_000_000))}`;
+    }
+    for (const key of ["delay", "window"]) {
+      const entry = entryOf(value, key);
+      if (entry !== undefined) project.notes.add(entry, "the time between restarts grows from 1 s to 5 min");
+    }
+  },
+  placement(value, { project, template }) {
+    for (const item of itemsOf(entryOf(value, "constraints"))) {
+      const constraint = constraintOf(item);
+      if (constraint === undefined) project.notes.add(item, "it has no effect, because all nodes are equal");
+      else template.constraints.push(constraint);
+    }
+    for (const item of itemsOf(entryOf(value, "preferences"))) {
+      const spread = requiredEntry(item, "spread");
+      template.spread = textOf(spread).replace(/^node\.labels\.|^engine\.labels\./, "");
+    }
+  },
+  update_config(value, { project, service }) {
+    for (const [key, entry] of entriesOf(value)) {
+      if (key === "order") service.stopFirst = textOf(entry) === "stop-first";
+      else {project.notes.add(
+          entry,
+          "updates start all new replicas, and switch to them when all are healthy",
+        );}
+    }
+  },
+  rollback_config(value, { project }) {
+    project.notes.add(value, "a failed update leaves the earlier version running");
+  },
+};
+
+/** Ignored keys, each with a note for the user. Services work without them. */
+const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
+  annotations: "they have no effect",
+  attach: "it has no effect; `hypercore logs -f` follows the output",
+  blkio_config: "it has no effect",
+  cgroup: "a service always has its own cgroup",
+  cgroup_parent: "it has no effect",
+  cpu_count: "it has no effect; cpus limits the CPU time",
+  cpu_percent: "it has no effect; cpus limits the CPU time",
+  cpu_period: "it has no effect; cpus limits the CPU time",
+  cpu_quota: "it has no effect; cpus limits the CPU time",
+  cpu_rt_period: "it has no effect",
+  cpu_rt_runtime: "it has no effect",
+  cpu_shares: "it has no effect; cpus limits the CPU time",
+  cpuset: "it has no effect; cpus limits the CPU time",
+  develop: "it has no effect",
+  device_cgroup_rules: "they have no effect; devices gives access to devices",
+  dns_opt: "they have no effect",
+  dns_search: "it has no effect",
+  domainname: "it has no effect",
+  external_links: "they have no effect; services reach others by name in a common network",
+  group_add: "it has no effect; user sets the group",
+  label_file: "it has no effect; labels sets labels",
+  mac_address: "it has no effect",
+  mem_swappiness: "services do not swap",
+  memswap_limit: "services do not swap",
+  oom_kill_disable: "it has no effect",
+  oom_score_adj: "it has no effect; mem_reservation keeps memory for a service",
+  pull_refresh_after: "it has no effect",
+  storage_opt: "it has no effect",
+};
+
+/** Rejected keys, each with the reason. If they were ignored, the service would not work as its author expects. */
+const REFUSED: Readonly<Record<string, string>> = {
+  credential_spec: "only services for Linux are supported",
+  isolation: "only services for Linux are supported",
+  models: "language models are not supported",
+  pid: "a service cannot see the processes of its node or of other services",
+  post_start: "commands after the start are not supported",
+  pre_start: "commands before the start are not supported",
+  pre_stop: "commands before the stop are not supported",
+  provider: "only services with an image are supported",
+  use_api_socket: "a service cannot control its node",
+  uts: "a service always has its own host name",
+  volumes_from: "name the volumes of the other service in volumes",
+};
+
+/** Readers for unsupported keys of Compose: they ignore the key with a note, or reject it. */
+export const OTHER_KEYS: KeyReaders = {
+  ...Object.fromEntries(
+    Object.entries(WITHOUT_EFFECT).map((
+      [key, text],
+    ): [string, KeyReaders[string]] => [key, (value, { project }) => project.notes.add(value, text)]),
+  ),
+  ...Object.fromEntries(
+    Object.entries(REFUSED).map(([key, reason]): [string, KeyReaders[string]] => [key, (value) => {
+      throw invalid(value, reason);
+    }]),
+  ),
+  ipc(value) {
+    if (["private", "shareable", "none"].includes(textOf(value))) return;
+    throw invalid(value, "a service cannot share memory with its node or with other services");
+  },
 };
 
 /** Returns the words of a command. A string is split as a shell does; a list is used unchanged. */
@@ -171,4 +479,89 @@ function readLabels(value: Value, { project, template }: ServiceDraft): void {
       "labels of a reverse proxy have no effect; x-hypercore: {domains: […]} gives a service its domains",
     );
   }
+}
+
+/**
+ * Returns the CDI device names (Container Device Interface) of the GPUs that a device request selects. Device requests are items of
+ * `gpus` or `deploy.resources.reservations.devices`.
+ */
+function gpusOf(request: Value): string[] {
+  const driver = entryOf(request, "driver");
+  const capabilities = entryOf(request, "capabilities");
+  const isGpu = capabilities === undefined || textsOf(capabilities).includes("gpu");
+  if (driver !== undefined && textOf(driver) === "cdi") return textsOf(requiredEntry(request, "device_ids"));
+  if (!isGpu || (driver !== undefined && textOf(driver) !== "nvidia")) {
+    throw invalid(
+      request,
+      "only GPUs with the driver nvidia, and devices with the driver cdi, can be reserved",
+    );
+  }
+  const ids = entryOf(request, "device_ids");
+  if (ids !== undefined) return textsOf(ids).map((id) => `nvidia.com/gpu=${printable(id)}`);
+  const count = entryOf(request, "count");
+  const text = count === undefined ? "all" : textOf(count);
+  if (text === "all" || text === "-1") return [ALL_GPUS];
+  if (!/^[1-9][0-9]?$/.test(text)) throw invalid(count!, "it must be a number or all");
+  return Array.from({ length: Number(text) }, (_, index) => `nvidia.com/gpu=${index}`);
+}
+
+function readMemory(value: Value, draft: ServiceDraft): void {
+  const bytes = textOf(value) === "-1" ? 0 : sizeOf(value);
+  if (bytes === 0) return;
+  setLimit(draft, "memory", { value, limit: Math.max(MIN_MEMORY_MIB, Math.ceil(bytes / MEBIBYTE)) });
+}
+
+function readReservation(value: Value, { template }: ServiceDraft): void {
+  template.memoryReservationBytes = BigInt(sizeOf(value));
+}
+
+/** Parses a size in bytes. Zero selects the default, as in Docker. */
+function sizeOf(value: Value): number {
+  return /^0[kmgt]?b?$/i.test(textOf(value)) ? 0 : parsedBy(value, parseBytes);
+}
+
+function readCpus(value: Value, draft: ServiceDraft): void {
+  const text = textOf(value);
+  if (/^0(\.0*)?$/.test(text)) return;
+  const milliCpus = parsedBy(
+    { ...value, kind: "scalar", value: text.replace(/(\.\d{3})\d+$/, "$1") },
+    parseMilliCpus,
+  );
+  setLimit(draft, "cores", { value, limit: Math.ceil(milliCpus / 1000) });
+  if (milliCpus % 1000 !== 0) setLimit(draft, "milliCpus", { value, limit: milliCpus });
+}
+
+function readPids(value: Value, draft: ServiceDraft): void {
+  const text = textOf(value);
+  const limit = text === "-1" || text === "0"
+    ? MAX_PIDS
+    : parsedBy(value, (count) => parseInteger(count, 1, MAX_PIDS));
+  setLimit(draft, "pidsLimit", { value, limit });
+}
+
+function readReplicas(value: Value, { service }: ServiceDraft): void {
+  const count = parsedBy(value, (text) => parseInteger(text, 0, MAX_REPLICAS));
+  if (service.replicas !== 0 && service.replicas !== count) {
+    throw invalid(value, "scale and deploy.replicas have different values");
+  }
+  service.replicas = count;
+  service.isDisabled = count === 0;
+}
+
+/**
+ * Converts a placement constraint of Docker Swarm to this cluster's syntax. Returns undefined for `node.role`, because nodes have
+ * no roles.
+ */
+function constraintOf(value: Value): string | undefined {
+  const [, key, operator, expected] = /^([\w.-]+)\s*(==|!=)\s*(.*)$/.exec(textOf(value).trim()) ?? [];
+  if (key === undefined) throw invalid(value, "it must be KEY==VALUE or KEY!=VALUE");
+  if (key === "node.role") return undefined;
+  const names: Record<string, string> = {
+    "node.hostname": "node.name",
+    "node.id": "node.id",
+    "node.platform.arch": "node.arch",
+  };
+  const name = names[key] ?? /^(?:node|engine)\.labels\.(.+)$/.exec(key)?.[1];
+  if (name === undefined) throw invalid(value, `nodes have no ${key}`);
+  return `${name}${operator === "==" ? "=" : "!="}${expected === "x86_64" ? "amd64" : expected}`;
 }
