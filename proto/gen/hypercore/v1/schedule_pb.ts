@@ -219,7 +219,7 @@ export const ScheduleService: GenService<{
   serviceDesc(file_hypercore_v1_schedule, 0);
 
 /**
- * Offered by nodes to each other. Implemented in agent/schedules/run_votes.ts.
+ * Offered by nodes to each other. Implemented in agent/schedules/electors.ts.
  *
  * @generated from service hypercore.v1.RunVoteService
  */

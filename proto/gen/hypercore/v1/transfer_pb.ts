@@ -123,7 +123,7 @@ export type ReadVolumeRequest = Message<"hypercore.v1.ReadVolumeRequest"> & {
   volume: string;
 
   /**
-   * The stream begins with a list of the files that have changed since this time (runtime/volumes/changed_files.ts), in
+   * The stream begins with a list of the files that have changed since this time (runtime/volumes/rsync.ts), in
    * milliseconds since the epoch by the callee's clock. Zero in the first pass.
    *
    * @generated from field: int64 since_ms = 3;
