@@ -252,7 +252,7 @@ export class ClusterMoves {
     return { id: placedOn, name: response.node, tookVolumes: response.tookVolumes };
   }
 
-  /** Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. */
+  /** Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. The `companions` that run beside it stop with it. */
   async putBack(
     request: VmSpawnRequest,
     { workload: { id, nodeId: to }, companions, signal, by }: PutBack,
@@ -260,8 +260,10 @@ export class ClusterMoves {
     for (let attempt = 1;; attempt++) {
       const { nodeId: dataFrom, generation, createdAtMs, restarts } = this.find(id);
       const start = { id, to, dataFrom, generation: generation + 1, createdAtMs, restarts, signal, by };
+      // Their application can start members of the group there at any time.
+      const there = companions?.filter(({ id }) => this.on(dataFrom).some((each) => each.id === id));
       try {
-        await this.#options.placer.putBack(request, { ...start, companions: companionsOf(companions) });
+        await this.#options.placer.putBack(request, { ...start, companions: companionsOf(there) });
         return await this.#catchUp(to);
       } catch (error) {
         const isRefused = error instanceof RuntimeError && error.code === "precondition";

@@ -1,7 +1,11 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import { WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { ClusterMoves, type ClusterMovesOptions, type Member } from "./cluster_moves.ts";
+import {
+  VmSpawnRequestSchema,
+  WorkloadStateSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { ClusterMoves, type ClusterMovesOptions, type Member, type Moved } from "./cluster_moves.ts";
 
 type State = MessageInitShape<typeof WorkloadStateSchema> | "gone" | "unreachable";
 
@@ -55,4 +59,27 @@ Deno.test("a workload of a moved group may be restarted twice before it is healt
       .groupHealthFailure([web], WATCH);
   assert.equal(await after(2), undefined);
   assert.equal(await after(3), "shop/web.1: it ended with exit code 1");
+});
+
+Deno.test("a group that moves back takes along a member that has started meanwhile", async () => {
+  const started = ["db"], attempts: string[][] = [];
+  const request = create(VmSpawnRequestSchema);
+  const copyOf = (id: string) => ({
+    nodeId: "b",
+    isLive: true,
+    workload: create(WorkloadStateSchema, { id, status: "running", sourceRequest: request }),
+  });
+  const [core, view] = [{ list: () => started.map(copyOf) }, { find: copyOf }];
+  const putBack = (_request: unknown, { companions }: { companions: { id: string }[] }) => {
+    attempts.push(companions.map(({ id }) => id));
+    if (attempts.length > 1) return Promise.reject(new Error("seen enough"));
+    started.push("backup");
+    return Promise.reject(new RuntimeError("precondition", "backup is running with its volumes"));
+  };
+  const moves = new ClusterMoves({ core, view, placer: { putBack } } as unknown as ClusterMovesOptions);
+  const [workload, ...companions] = ["db", "app", "backup"].map((id) =>
+    ({ id, nodeId: "a", request }) as Moved
+  );
+  await assert.rejects(moves.putBack(request, { workload, companions, signal: WATCH.signal }), /seen enough/);
+  assert.deepEqual(attempts, [[], ["backup"]]);
 });

@@ -326,13 +326,13 @@ class GroupMove {
     const { workload: { nodeId }, by } = this.#options;
     const { signal } = new AbortController();
     const there = new Set(this.#cluster.on(node.id).map(({ id }) => id));
-    const [first, ...companions] = all.filter(({ id }) => there.has(id));
+    const first = all.find(({ id }) => there.has(id));
     if (first === undefined) {
       throw new Error(`none of its workloads can be reached on node "${node.name}", which has its data`);
     }
-    await this.#cluster.putBack(first.request, { workload: first, companions, signal, by });
-    this.nodeId = nodeId;
     const others = all.filter((each) => each !== first);
+    await this.#cluster.putBack(first.request, { workload: first, companions: others, signal, by });
+    this.nodeId = nodeId;
     // A copy that has failed for good is still there, and would count as the replica.
     await Promise.all(others.map((each) => this.#evict(each, node.id)));
     const failure = await this.#follow(others, nodeId);
