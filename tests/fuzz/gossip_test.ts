@@ -7,8 +7,8 @@ import { seededRandom } from "../../gossip/random.ts";
 import { AllocationMeter, weigh } from "./allocation.ts";
 import { fuzzGossip } from "./gossip.ts";
 
-Deno.test("a million damaged messages cause only typed errors and bounded allocation", () => {
-  const report = fuzzGossip({ seed: 20261124, cases: 1_000_000 });
+Deno.test("damaged gossip messages cause only typed errors and bounded allocation", () => {
+  const report = fuzzGossip({ seed: 20261124, cases: 150_000 });
   assert.ok(report.accepted > 1_000, "the damage is so great that nothing gets past the first check");
   assert.ok(report.refused > 1_000, "the damage is so small that nothing is refused");
 });

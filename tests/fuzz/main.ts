@@ -6,11 +6,13 @@
 import { fuzzGossip } from "./gossip.ts";
 import { fuzzHpack } from "./hpack.ts";
 import { fuzzHttp1 } from "./http1.ts";
+import { fuzzPolicy } from "./policy.ts";
 
 const FUZZERS = {
   gossip: { fuzz: fuzzGossip, cases: 20_000_000 },
   http1: { fuzz: fuzzHttp1, cases: 2_000_000 },
   hpack: { fuzz: fuzzHpack, cases: 2_000_000 },
+  policy: { fuzz: fuzzPolicy, cases: 1_000_000 },
 };
 
 const [wanted, count, seed = Math.floor(Math.random() * 0x7fff_ffff)] = Deno.args;

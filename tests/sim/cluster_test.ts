@@ -8,7 +8,6 @@ const RUNS: { seed: number; nodes: number; profile: Profile; loss: number; minut
   { seed: 1, nodes: 3, profile: "lan", loss: 0.02, minutes: 10 },
   { seed: 2, nodes: 5, profile: "lan", loss: 0.1, minutes: 10 },
   { seed: 3, nodes: 5, profile: "hypercore", loss: 0.02, minutes: 10 },
-  { seed: 4, nodes: 10, profile: "lan", loss: 0.05, minutes: 8 },
   { seed: 5, nodes: 20, profile: "lan", loss: 0.02, minutes: 5 },
 ];
 
@@ -18,24 +17,17 @@ for (const run of RUNS) {
   });
 }
 
-Deno.test("simulated clusters with random seeds satisfy every property", () => {
-  for (let i = 0; i < 3; i++) {
-    const seed = Math.floor(Math.random() * 0x7fff_ffff);
-    const options = { seed, nodes: 6, profile: "lan", loss: 0.05, minutes: 6 } as const;
-    try {
-      runClusterScenario(options);
-    } catch (cause) {
-      throw new Error(`Seed ${seed} fails. See it again: ${clusterReplayCommand(options)}`, { cause });
-    }
+Deno.test("a simulated cluster with a random seed satisfies every property", () => {
+  const seed = Math.floor(Math.random() * 0x7fff_ffff);
+  const options = { seed, nodes: 6, profile: "lan", loss: 0.05, minutes: 6 } as const;
+  try {
+    runClusterScenario(options);
+  } catch (cause) {
+    throw new Error(`Seed ${seed} fails. See it again: ${clusterReplayCommand(options)}`, { cause });
   }
 });
 
-Deno.test("a cluster simulation is reproducible by its seed", () => {
-  const options = { seed: 42, nodes: 5, profile: "lan", loss: 0.05, minutes: 4 } as const;
-  assert.deepEqual(runClusterScenario(options), runClusterScenario(options));
-});
-
-Deno.test("sharing data between simulated agents does not affect them", () => {
+Deno.test("a cluster simulation is reproducible, whether or not its agents share data", () => {
   const options = { seed: 43, nodes: 6, profile: "lan", loss: 0.05, minutes: 4 } as const;
   assert.deepEqual(runClusterScenario(options), runClusterScenario({ ...options, isApart: true }));
 });

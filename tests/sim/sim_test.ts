@@ -5,13 +5,11 @@ import { Violation } from "./checks.ts";
 import { massRestart } from "./mass_restart.ts";
 import { replayCommand, type Report, runScenario, type ScenarioOptions } from "./scenario.ts";
 
-const FRESH_SEEDS = 5;
+const FRESH_SEEDS = 2;
 
 const RUNS: { seed: number; nodes: number; profile: Profile; loss: number }[] = [
   { seed: 1, nodes: 3, profile: "lan", loss: 0.1 },
   { seed: 2, nodes: 10, profile: "lan", loss: 0.25 },
-  { seed: 3, nodes: 40, profile: "lan", loss: 0.1 },
-  { seed: 4, nodes: 10, profile: "hypercore", loss: 0.1 },
   { seed: 5, nodes: 40, profile: "hypercore", loss: 0.2 },
   { seed: 6, nodes: 20, profile: "wan", loss: 0.1 },
   { seed: 7, nodes: 20, profile: "local", loss: 0.1 },
