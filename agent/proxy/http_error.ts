@@ -28,14 +28,9 @@ export type OwnStatus = keyof typeof REASON_PHRASES;
 export type HopRefusal = "not-here" | "unreachable" | "closed" | "asleep";
 
 export interface HttpErrorOptions extends ErrorOptions {
-  /**
-   * Whether the request had no effect, for example because it was never sent. It can then be retried on another upstream,
-   * regardless of its method.
-   */
-  unsent?: boolean;
   /** Value of Retry-After for status 503, seconds; 1 by default. */
   retryAfterSeconds?: number;
-  /** Reason that is reported to the node that forwarded the request. */
+  /** Reason that is reported to the node that forwarded the request. It allows that node to try another upstream. */
   hop?: HopRefusal;
   /** Value of Location for a redirect. */
   location?: string;
@@ -47,7 +42,6 @@ export interface HttpErrorOptions extends ErrorOptions {
  */
 export class HttpError extends Error {
   override readonly name = "HttpError";
-  readonly unsent: boolean;
   readonly hop?: HopRefusal;
   readonly retryAfterSeconds: number;
   readonly location?: string;
@@ -55,9 +49,15 @@ export class HttpError extends Error {
   constructor(readonly status: OwnStatus, reason: string, options: HttpErrorOptions = {}) {
     super(reason, options);
     this.retryAfterSeconds = options.retryAfterSeconds ?? 1;
-    this.unsent = options.unsent ?? false;
     this.location = options.location;
-    this.hop = options.hop ?? (this.unsent ? "unreachable" : undefined);
+    this.hop = options.hop;
+  }
+}
+
+/** Thrown if the workload has certainly not got a request. Another upstream may then be tried, regardless of the method. */
+export class Undelivered extends HttpError {
+  constructor(status: OwnStatus, reason: string, options: HttpErrorOptions = {}) {
+    super(status, reason, { hop: "unreachable", ...options });
   }
 }
 

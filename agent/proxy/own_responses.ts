@@ -1,51 +1,67 @@
-import { latin1, latin1Bytes } from "./http1/bytes.ts";
-import { type HttpError, type OwnStatus, REASON_PHRASES } from "./http_error.ts";
+import type { Hono } from "hono/tiny";
+import { type HttpError, REASON_PHRASES } from "./http_error.ts";
+import { joinBytes, latin1Bytes } from "./http1/bytes.ts";
 
-/** Body and media type of an error response of the proxy itself. */
-export interface ErrorPage {
-  contentType: string;
-  body: string;
+/** Length of the Accept field that is considered, characters. It bounds the work that a refused request can cause. */
+const MAX_ACCEPT_CHARS = 256;
+
+/** A response that the proxy itself generates. */
+export interface OwnResponse {
+  status: HttpError["status"];
+  headers: Headers;
+  body: Uint8Array<ArrayBuffer>;
 }
+
+type App = Hono<{ Bindings: HttpError }>;
+
+/** Created for a worker's first own response, so that workers start without Hono. */
+let app: Promise<App> | undefined;
 
 /**
- * Renders the body of an error response: HTML for clients that accept it, such as browsers, and JSON for others. The caller must
- * have validated any external text in `reason`, such as a host name.
+ * Renders an error page, a redirect or the response to an ACME challenge. `accept` is the request's Accept field: browsers get
+ * HTML, other clients JSON.
  */
-export function errorPage(status: OwnStatus, reason: string, accept: string): ErrorPage {
-  if (status === 200) return { contentType: "text/plain", body: reason };
-  const title = REASON_PHRASES[status];
-  if (!/\btext\/html\b/i.test(accept)) {
-    return { contentType: "application/json", body: JSON.stringify({ error: reason, status, title }) + "\n" };
-  }
-  const text = escapeHtml(`${status} ${title}`);
-  return {
-    contentType: "text/html; charset=utf-8",
-    body: `<!doctype html><html lang="en"><title>${text}</title><h1>${text}</h1><p>${
-      escapeHtml(reason)
-    }</p></html>\n`,
-  };
+export async function ownResponse(reason: HttpError, accept: string): Promise<OwnResponse> {
+  // The client's request may be malformed, so it cannot be converted to a `Request`.
+  const request = new Request("http://proxy/", { headers: { accept: accept.slice(0, MAX_ACCEPT_CHARS) } });
+  const response = await (await (app ??= createApp())).fetch(request, reason);
+  const body = await response.bytes();
+  response.headers.set("Content-Length", String(body.length));
+  return { status: reason.status, headers: response.headers, body };
 }
 
-/** Encodes an error as a complete HTTP/1.1 response with an {@linkcode errorPage}. */
-export function errorAnswer(
-  { status, message, hop, retryAfterSeconds, location }: HttpError,
-  options: { accept: string; isHop: boolean; isHead: boolean; close: boolean },
+async function createApp(): Promise<App> {
+  const [{ Hono }, { accepts }, { html }] = await Promise.all([
+    import("hono/tiny"),
+    import("hono/accepts"),
+    import("hono/html"),
+  ]);
+  return new Hono<{ Bindings: HttpError }>().get("/", (c) => {
+    const { status, message, location, retryAfterSeconds } = c.env;
+    c.status(status);
+    c.header("Cache-Control", "no-store");
+    if (status === 200) return c.text(message);
+    if (status === 503) c.header("Retry-After", String(retryAfterSeconds));
+    if (location !== undefined) c.header("Location", location);
+    const title = REASON_PHRASES[status], json = "application/json";
+    if (accepts(c, { header: "Accept", supports: [json, "text/html"], default: json }) === json) {
+      return c.json({ error: message, status, title });
+    }
+    const heading = `${status} ${title}`;
+    // deno-fmt-ignore
+    return c.html(html`<!doctype html><html lang="en"><title>${heading}</title><h1>${heading}</h1><p>${message}</p></html>\n`);
+  });
+}
+
+/** Encodes a response for HTTP/1.1. Field names are capitalized, as is usual there. */
+export function encodeResponse(
+  { status, headers, body }: OwnResponse,
+  { isHead }: { isHead: boolean },
 ): Uint8Array {
-  const { contentType, body } = errorPage(status, message, options.accept);
-  const head = `HTTP/1.1 ${status} ${REASON_PHRASES[status]}\r\nContent-Type: ${contentType}\r\n` +
-    `Content-Length: ${body.length}\r\nCache-Control: no-store\r\n` +
-    (options.isHop && hop ? `Hypercore-Hop: ${hop}\r\n` : "") +
-    (status === 503 ? `Retry-After: ${retryAfterSeconds}\r\n` : "") +
-    (location === undefined ? "" : `Location: ${location}\r\n`) +
-    (options.close ? "Connection: close\r\n\r\n" : "\r\n");
-  return latin1Bytes(options.isHead ? head : head + body);
-}
-
-function escapeHtml(text: string): string {
-  return text.replace(/[&<>"']/g, (char) => `&#${char.charCodeAt(0)};`);
-}
-
-/** Returns the value of the Accept field in a request head that ends at `end`; empty if absent. */
-export function acceptField(buffer: Uint8Array, end: number, start = 0): string {
-  return /\r\naccept:[ \t]*([^\r]*)/i.exec(latin1(buffer, start, end))?.[1] ?? "";
+  let head = `HTTP/1.1 ${status} ${REASON_PHRASES[status]}\r\n`;
+  for (const [name, value] of headers) {
+    head += `${name.replace(/\b[a-z]/g, (letter) => letter.toUpperCase())}: ${value}\r\n`;
+  }
+  const bytes = latin1Bytes(`${head}\r\n`);
+  return isHead ? bytes : joinBytes([bytes, body]);
 }

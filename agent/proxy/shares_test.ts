@@ -2,13 +2,13 @@ import assert from "node:assert/strict";
 import { freePort } from "../../tests/support/free_port.ts";
 import { until } from "../../tests/support/until.ts";
 import { local, TestNode } from "./hop/test_node.ts";
+import { joinBytes } from "./http1/bytes.ts";
 import {
   encodeFrame,
   encodeHeaders,
   encodeSettings,
   Flag,
   FrameType,
-  joinBytes,
   PREFACE,
   Setting,
 } from "./http2/frames.ts";

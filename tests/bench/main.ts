@@ -13,7 +13,7 @@ import { joinBench } from "./join.ts";
 import { loadBench } from "./load.ts";
 import { moveBench } from "./move.ts";
 import { peerBench } from "./peer.ts";
-import { proxyBench } from "./proxy.ts";
+import { honoBench, proxyBench } from "./proxy.ts";
 import { proxyMemoryBench } from "./proxy_memory.ts";
 import { pullsBench } from "./pulls.ts";
 import { relayBench } from "./relay.ts";
@@ -35,6 +35,7 @@ const BENCHES = {
   deploy: { title: "Deployments", run: () => deployBench() },
   policy: { title: "Policy", run: () => Promise.resolve(policyBench()) },
   proxy: { title: "Proxy", run: () => proxyBench() },
+  hono: { title: "Proxy, compared with one on Hono", run: () => honoBench() },
   memory: { title: "Memory of the proxy", run: () => proxyMemoryBench() },
   certificates: { title: "Certificates", run: certificatesBench },
   peer: { title: "Calls between nodes", run: () => peerBench() },

@@ -71,11 +71,7 @@ export async function proxyBench(options: ProxyBenchOptions = {}): Promise<strin
   const dir = await Deno.makeTempDir();
   const rows: string[][] = [HEADER, HEADER.map(() => "---")];
   try {
-    await Deno.chmod(dir, 0o755); // readable for nginx's workers
-    for (const [name, bytes] of Object.entries(FILES)) {
-      await Deno.writeFile(`${dir}/${name}`, new Uint8Array(bytes).fill(120));
-    }
-    await using upstream = await startUpstream({ dir, port: freePort(), root: dir });
+    await using upstream = await serveFiles(dir);
     {
       await using peers = await startAll(dir, upstream.port, effort);
       await using bare = await startBareRelay(upstream.port);
@@ -98,13 +94,47 @@ export async function proxyBench(options: ProxyBenchOptions = {}): Promise<strin
     rows.map((cells) => `| ${cells.join(" | ")} |`).join("\n") + "\n";
 }
 
-/** Measures the maximum throughput with wrk. */
+/**
+ * Compares the proxy with one that is built on Hono and `fetch`, each on one thread in front of one static nginx, alternating. Returns a
+ * Markdown table of medians.
+ */
+export async function honoBench({ rounds = 5, seconds = 2 }: ProxyBenchOptions = {}): Promise<string> {
+  const effort: Effort = { rounds, seconds, caddy: "", onProgress: () => {} };
+  const header = [...HEADER.slice(0, 4), "÷ nginx", "÷ Hono", ...HEADER.slice(6)];
+  const rows = [header, header.map(() => "---")];
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const { port: upstreamPort } = stack.use(await serveFiles(dir));
+  const peers = [
+    stack.use(await startOurs({ upstreamPort, workers: 1 })),
+    stack.use(await startHono(upstreamPort)),
+    stack.use(await startNginxProxy({ dir, port: freePort(), upstreamPort })),
+  ];
+  for (const [title, path] of [["100 B", "/small"], ["20 KB", "/medium"], ["1 MiB", "/large"]]) {
+    rows.push(...await throughput(title, peers, "http", path, effort, "Hono"));
+  }
+  const load = Deno.loadavg()[0].toFixed(1);
+  return `${CONNECTIONS} kept connections; medians of ${rounds} turns of ${seconds} s; load average ${load} after.\n\n` +
+    rows.map((cells) => `| ${cells.join(" | ")} |`).join("\n") + "\n";
+}
+
+/** Writes {@linkcode FILES} to a directory, and starts the upstream that serves them. */
+async function serveFiles(dir: string): Promise<Peer> {
+  await Deno.chmod(dir, 0o755); // readable for nginx's workers
+  for (const [name, bytes] of Object.entries(FILES)) {
+    await Deno.writeFile(`${dir}/${name}`, new Uint8Array(bytes).fill(120));
+  }
+  return await startUpstream({ dir, port: freePort(), root: dir });
+}
+
+/** Measures the maximum throughput with wrk. The rates are also given as ratios to those of nginx and of `rival`. */
 async function throughput(
   title: string,
   peers: Peer[],
   scheme: string,
   path: string,
   effort: Effort,
+  rival = "Caddy",
 ): Promise<string[][]> {
   const all = await takeTurns(title, peers, effort, async (peer) => {
     const url = `${scheme}://127.0.0.1:${peer.port}${path}`;
@@ -125,7 +155,7 @@ async function throughput(
     };
     const own = rates(series);
     const span = `${Math.min(...own).toFixed(0)}–${Math.max(...own).toFixed(0)}`;
-    return row(title, series, [median(own).toFixed(0), span, over("nginx"), over("Caddy")], "");
+    return row(title, series, [median(own).toFixed(0), span, over("nginx"), over(rival)], "");
   });
 }
 
@@ -232,6 +262,12 @@ async function startOurs(
     [Deno.execPath(), "run", "-A", "--unstable-net", ...args],
     port,
   );
+}
+
+async function startHono(upstreamPort: number): Promise<Peer> {
+  const port = freePort();
+  const script = new URL("./support/hono_process.ts", import.meta.url).pathname;
+  return await start("Hono", [Deno.execPath(), "run", "-A", script, `${port}`, `${upstreamPort}`], port);
 }
 
 /** Starts the lower bound for small responses: a relay in Deno that parses nothing. */

@@ -1,4 +1,4 @@
-import { joinBytes } from "../../agent/proxy/http2/frames.ts";
+import { joinBytes } from "../../agent/proxy/http1/bytes.ts";
 import type { Random } from "../../gossip/random.ts";
 
 /** Returns a random element. */

@@ -87,3 +87,15 @@ export function splice(message: Uint8Array, at: number, old: Uint8Array, piece: 
 function table(member: (code: number) => boolean): Uint8Array {
   return Uint8Array.from({ length: 256 }, (_, code) => member(code) ? 1 : 0);
 }
+
+/** Concatenates byte arrays. A single one is returned without a copy. */
+export function joinBytes(parts: readonly Uint8Array[]): Uint8Array {
+  if (parts.length === 1) return parts[0];
+  const whole = new Uint8Array(parts.reduce((sum, { length }) => sum + length, 0));
+  let at = 0;
+  for (const part of parts) {
+    whole.set(part, at);
+    at += part.length;
+  }
+  return whole;
+}

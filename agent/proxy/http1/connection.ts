@@ -7,7 +7,7 @@ import { ChunkingSink, ConnectionSink, type ContentSink } from "../io/sink.ts";
 import type { Source } from "../io/source.ts";
 import { tunnel } from "../io/tunnel.ts";
 import { lingerBound } from "../io/closer.ts";
-import { acceptField, errorAnswer } from "../own_responses.ts";
+import { encodeResponse, ownResponse } from "../own_responses.ts";
 import { loggedRequest } from "../telemetry/access_log.ts";
 import { RequestTally } from "../telemetry/request_tally.ts";
 import { Exchange } from "../upstream/exchange.ts";
@@ -16,6 +16,7 @@ import { moveContent } from "./content.ts";
 import { RequestHead, ResponseHead } from "./head.ts";
 import { REWRITE_SLACK_BYTES, rewriteRequest, rewriteResponse } from "./rewrite.ts";
 import { Http1Router } from "./router.ts";
+import { latin1 } from "./bytes.ts";
 
 const CONSUMED = -1;
 
@@ -199,7 +200,7 @@ export class Http1Connection implements Watched {
         return other === forwarding ? first : splice(first, request.forwardingAt, forwarding, other);
       },
       isHead: request.isHead,
-      canRetry: request.isSafe && !request.hasBody,
+      isSafe: request.isSafe && !request.hasBody,
       upgrade,
       sendBody: hasBody ? (sink) => this.#sendBody(sink) : undefined,
       onInterim: this.#passInterim,
@@ -405,14 +406,13 @@ export class Http1Connection implements Watched {
     const next = isParsed ? this.#nextRequest() : CONSUMED;
     const goesOn = next !== CONSUMED && !request.close && request.minor === 1 && !this.#draining;
     if (goesOn) this.source.start = next;
-    const bytes = errorAnswer(failure, {
-      accept: this.#accept,
-      isHop: this.#client.hop !== undefined,
-      isHead: isParsed && request.isHead,
-      close: !goesOn,
-    });
     this.#tally.status = status;
     this.#phase = goesOn ? "body" : "linger";
+    this.deadlineMs = Infinity; // the client is not to blame for the time of rendering
+    const response = await ownResponse(failure, this.#accept);
+    if (this.#client.hop && failure.hop) response.headers.set("Hypercore-Hop", failure.hop);
+    if (!goesOn) response.headers.set("Connection", "close");
+    const bytes = encodeResponse(response, { isHead: isParsed && request.isHead });
     this.#touch();
     try {
       this.#tally.sent(bytes.length);
@@ -447,4 +447,9 @@ export class Http1Connection implements Watched {
       // The client has disconnected.
     }
   }
+}
+
+/** Returns the value of the Accept field in a request head that ends at `end`; empty if absent. */
+function acceptField(buffer: Uint8Array, end: number, start = 0): string {
+  return /\r\naccept:[ \t]*([^\r]*)/i.exec(latin1(buffer, start, end))?.[1] ?? "";
 }

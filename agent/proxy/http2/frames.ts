@@ -1,4 +1,4 @@
-import { latin1Bytes } from "../http1/bytes.ts";
+import { joinBytes, latin1Bytes } from "../http1/bytes.ts";
 
 /** Connection preface: the first bytes that an HTTP/2 client sends (RFC 9113 §3.4). */
 export const PREFACE: Readonly<Uint8Array> = latin1Bytes("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
@@ -152,17 +152,6 @@ export function readSettings(payload: Uint8Array): [id: number, value: number][]
     if (payload[at] === 0) settings.push([payload[at + 1], readUint32(payload, at + 2)]);
   }
   return settings;
-}
-
-export function joinBytes(parts: readonly Uint8Array[]): Uint8Array {
-  if (parts.length === 1) return parts[0];
-  const whole = new Uint8Array(parts.reduce((sum, { length }) => sum + length, 0));
-  let at = 0;
-  for (const part of parts) {
-    whole.set(part, at);
-    at += part.length;
-  }
-  return whole;
 }
 
 export function readUint32(bytes: Uint8Array, at: number): number {

@@ -97,22 +97,26 @@ export class Http2Front implements Connection, Watched {
   }
 
   async #select(host: string): Promise<Http2Connection | Http2Passthrough> {
-    const { conn, source, options } = this;
+    const { conn, source, options: { context, client } } = this;
     const route = this.#route(host);
-    if (route) options.client.place?.assign(options.client.address, workloadOf(route));
-    if (!route?.isHttp2) return new Http2Connection(conn, source, { ...options, isGreeted: true });
+    if (route) client.place?.assign(client.address, workloadOf(route));
+    if (!route?.isHttp2) return new Http2Connection(conn, source, { context, client, isGreeted: true });
     try {
-      const { connection, ...reached } = await this.#dialer.dial(route, () => this.#route(host));
-      const router = new PassthroughRouter({ ...options, ...reached });
+      const { connection, upstream, route: reached } = await this.#dialer.dial(
+        route,
+        () => this.#route(host),
+      );
+      const router = new PassthroughRouter({ context, client, route: reached, upstream });
       return new Http2Passthrough(conn, source, {
-        ...options,
+        context,
+        client,
         upstream: connection,
         router,
-        workload: reached.route.id,
+        workload: reached.id,
       });
     } catch (refusal) {
       if (!(refusal instanceof HttpError)) throw refusal;
-      return new Http2Connection(conn, source, { ...options, isGreeted: true, refusal });
+      return new Http2Connection(conn, source, { context, client, isGreeted: true, refusal });
     }
   }
 
@@ -162,14 +166,12 @@ export class WorkloadDialer implements Watched {
   async dial(route: ChosenRoute, currentRoute: () => ChosenRoute | undefined): Promise<WorkloadConnection> {
     const { context, client: { address, hostPort, secure } } = this.options;
     const response = new ResponseHead();
-    let reached = { upstream: route.upstream, route };
     const exchange = this.#exchange = new Exchange({
       context,
       route: { ...route, isTunnel: true },
       client: address,
       currentRoute,
-      requestHead: (upstream, to) => {
-        reached = { upstream, route: to };
+      requestHead: (_upstream, to) => {
         const scheme = secure ? "https" : "http";
         const origin = { hostPort, clientAddress: address, scheme, port: hostPort } as const;
         return latin1Bytes(
@@ -178,9 +180,8 @@ export class WorkloadDialer implements Watched {
         );
       },
       isHead: false,
-      canRetry: true,
+      isSafe: true,
       upgrade: true,
-      onInterim: () => Promise.resolve(),
       owner: this,
       response,
     });
@@ -193,7 +194,7 @@ export class WorkloadDialer implements Watched {
         throw new HttpError(502, "the workload's node does not relay HTTP/2");
       }
       connection.source.start = headEnd;
-      return { connection, ...reached };
+      return { connection, upstream: exchange.upstream, route: exchange.route };
     } finally {
       context.deadlines.remove(this);
     }

@@ -1,4 +1,5 @@
-import { ErrorCode, Flag, type Frame, FrameType, Http2Error, joinBytes } from "./frames.ts";
+import { joinBytes } from "../http1/bytes.ts";
+import { ErrorCode, Flag, type Frame, FrameType, Http2Error } from "./frames.ts";
 import { type HeaderField, type HeaderLimits, HpackDecoder } from "./hpack.ts";
 
 /** Length of the priority in a HEADERS frame, bytes. */

@@ -1,3 +1,4 @@
+import { joinBytes } from "../http1/bytes.ts";
 import { writeAll, type WriteHalf } from "../io/conn.ts";
 import type { Source } from "../io/source.ts";
 import type { ProxyLimits } from "../limits.ts";
@@ -11,7 +12,6 @@ import {
   HEADER_BYTES,
   Http2Error,
   isWellFormed,
-  joinBytes,
   PREFACE,
   readFrame,
   Setting,

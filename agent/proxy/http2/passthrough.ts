@@ -1,4 +1,5 @@
 import type { ClientInfo, WorkerContext } from "../context.ts";
+import { joinBytes } from "../http1/bytes.ts";
 import { HttpError } from "../http_error.ts";
 import type { Connection } from "../io/accepting.ts";
 import { LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "../io/buffers.ts";
@@ -6,7 +7,7 @@ import { writeAll, type WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
 import type { Source } from "../io/source.ts";
 import type { UpstreamConnection } from "../upstream/pool.ts";
-import { type Frame, HEADER_BYTES, Http2Error, joinBytes, PREFACE, readFrame } from "./frames.ts";
+import { type Frame, HEADER_BYTES, Http2Error, PREFACE, readFrame } from "./frames.ts";
 import { PassthroughCore, type PassthroughStream, type RequestRouter } from "./passthrough_core.ts";
 import { loggedFields } from "./passthrough_router.ts";
 import { StreamPlaces } from "./stream_places.ts";

@@ -1,3 +1,4 @@
+import { joinBytes } from "../http1/bytes.ts";
 import { HttpError } from "../http_error.ts";
 import {
   encodeHeaders,
@@ -8,7 +9,6 @@ import {
   type Frame,
   FrameType,
   Http2Error,
-  joinBytes,
   readSettings,
   readUint32,
   Setting,

@@ -6,7 +6,7 @@ import { HttpError } from "../http_error.ts";
 import { lingerBound } from "../io/closer.ts";
 import type { Watched } from "../io/deadlines.ts";
 import { ChunkingSink, type ContentSink } from "../io/sink.ts";
-import { errorPage } from "../own_responses.ts";
+import { ownResponse } from "../own_responses.ts";
 import { newCookie } from "../routing/replica_set.ts";
 import { RequestTally } from "../telemetry/request_tally.ts";
 import { Exchange } from "../upstream/exchange.ts";
@@ -72,7 +72,7 @@ export class Http2Stream implements Watched {
       return await this.#relay();
     } catch (error) {
       this.#exchange?.abort();
-      if (error instanceof HttpError) return this.#answer(error);
+      if (error instanceof HttpError) return await this.#answer(error);
       if (!this.#aborted && !this.#requestBody?.ended) this.#context.notices.fault(error);
       this.#end();
       return new Response(null, { status: 500 }); // the client has disconnected
@@ -119,10 +119,9 @@ export class Http2Stream implements Watched {
       currentRoute: routed.currentRoute,
       requestHead: (upstream, route) => routed.head(upstream, route, length),
       isHead: request.method === "HEAD",
-      canRetry: !hasBody && ["GET", "HEAD", "OPTIONS"].includes(request.method),
+      isSafe: !hasBody && ["GET", "HEAD", "OPTIONS"].includes(request.method),
       upgrade: false,
       sendBody: hasBody ? (sink) => this.#sendBody(sink, routed.contentLength) : undefined,
-      onInterim: () => Promise.resolve(),
       owner: this,
       response: this.#response,
     });
@@ -236,35 +235,22 @@ export class Http2Stream implements Watched {
   }
 
   /** Returns a response that the proxy itself generates. */
-  #answer(error: HttpError): Response {
-    const { status, message, retryAfterSeconds, location } = error;
+  async #answer(error: HttpError): Promise<Response> {
     const { headers, method } = this.request;
+    this.#tally.status = error.status;
     if (isGrpc(headers.get("content-type") ?? "")) {
-      this.#tally.status = status;
       this.#end();
       return new Response(null, { status: 200, headers: Object.fromEntries(grpcFailure(error)) });
     }
-    const { contentType, body } = errorPage(status, message, headers.get("accept") ?? "");
-    const bytes = new TextEncoder().encode(body);
-    const init = {
-      status,
-      headers: {
-        "content-type": contentType,
-        "content-length": String(bytes.length),
-        "cache-control": "no-store",
-        ...(status === 503 && { "retry-after": String(retryAfterSeconds) }),
-        ...(location !== undefined && { location }),
-      },
-    };
-    this.#tally.status = status;
-    this.#tally.sent(bytes.length);
-    if (!this.#requestBody || this.#requestBody.ended || method === "HEAD") {
+    const { body, ...head } = await ownResponse(error, headers.get("accept") ?? "");
+    this.#tally.sent(body.length);
+    if (!this.#requestBody || this.#requestBody.ended || this.#aborted || method === "HEAD") {
       this.#end();
-      return new Response(method === "HEAD" ? null : bytes, init);
+      return new Response(method === "HEAD" ? null : body, head);
     }
     const responseBody = this.#responseBody = new ResponseBody(this.#onReset);
-    this.#finishAnswer(responseBody, bytes);
-    return new Response(responseBody.stream, init);
+    this.#finishAnswer(responseBody, body);
+    return new Response(responseBody.stream, head);
   }
 
   /**

@@ -1,5 +1,5 @@
 import { untilAborted } from "../../../runtime/lib/async.ts";
-import { HttpError } from "../http_error.ts";
+import { Undelivered } from "../http_error.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { Shares } from "../shares.ts";
 import type { LocalUpstream, WorkloadActivity } from "../types.ts";
@@ -144,7 +144,6 @@ export class LocalWorkloads {
   }
 
   #checkDrains(): void {
-    if (this.#drains.size === 0) return; // avoids an iterator for every request
     for (const check of this.#drains) check();
   }
 
@@ -212,7 +211,7 @@ export class LocalWorkloads {
   }
 
   /**
-   * Returns the workload's address. If the workload is asleep, wakes it first. Throws {@linkcode HttpError} 503 if it cannot be
+   * Returns the workload's address. If the workload is asleep, wakes it first. Throws {@linkcode Undelivered} 503 if it cannot be
    * woken or too many requests are waiting.
    */
   async awake(address: string, attempt: Attempt): Promise<string> {
@@ -227,7 +226,7 @@ export class LocalWorkloads {
   }
 
   /**
-   * Calls `start`, and counts the request as waiting until the returned promise settles. Throws {@linkcode HttpError} 503 if the
+   * Calls `start`, and counts the request as waiting until the returned promise settles. Throws {@linkcode Undelivered} 503 if the
    * request gets no place, or is evicted.
    */
   async #wait<T>(
@@ -286,8 +285,8 @@ export class LocalWorkloads {
   }
 }
 
-function refusal(reason: string): HttpError {
-  return new HttpError(503, reason, { unsent: true, hop: "asleep", retryAfterSeconds: RETRY_AFTER_SECONDS });
+function refusal(reason: string): Undelivered {
+  return new Undelivered(503, reason, { hop: "asleep", retryAfterSeconds: RETRY_AFTER_SECONDS });
 }
 
 function newHeld(): Held {

@@ -2,7 +2,7 @@ import { MembershipRefused } from "../hop/dialer.ts";
 import { MuxStream, SessionLost } from "../hop/mux/stream.ts";
 import { type HopSessions, keyOfPeer } from "../hop/sessions.ts";
 import { Http2WorkloadConn } from "../http2/workload_conn.ts";
-import { HttpError } from "../http_error.ts";
+import { Undelivered } from "../http_error.ts";
 import type { BufferPool } from "../io/buffers.ts";
 import type { Conn, WriteHalf } from "../io/conn.ts";
 import type { Deadlines, Watched } from "../io/deadlines.ts";
@@ -20,10 +20,13 @@ export interface UpstreamPoolOptions {
   workloads: LocalWorkloads;
 }
 
-/** Thrown if a request gets no connection to an upstream, or loses it, because its client or workload has the largest share. */
-export class UpstreamFull extends HttpError {
-  constructor(options: { unsent: boolean }) {
-    super(503, "the workload has as many connections as it may", options);
+/** Reason why a request gets no connection to an upstream, or loses it: its client or workload has the largest share. */
+export const UPSTREAM_FULL = "the workload has as many connections as it may";
+
+/** Thrown if a request gets no place among the connections to an upstream. */
+export class UpstreamFull extends Undelivered {
+  constructor() {
+    super(503, UPSTREAM_FULL);
   }
 }
 
@@ -123,7 +126,7 @@ class UpstreamOccupant {
   }
 
   evict(): void {
-    if (this.state instanceof AbortController) return this.state.abort(new UpstreamFull({ unsent: true }));
+    if (this.state instanceof AbortController) return this.state.abort(new UpstreamFull());
     this.state.isEvicted = true;
     this.state.close();
   }
@@ -168,7 +171,7 @@ export class UpstreamPool {
 
   /**
    * Opens a connection to an upstream. If `isHttp2` is set, drains wait for the connection only while requests are in progress.
-   * Rejects with the reason of `signal` if it aborts first. Other failures throw {@linkcode HttpError}, marked `unsent`:
+   * Rejects with the reason of `signal` if it aborts first. Other failures throw {@linkcode Undelivered}:
    *
    * - 502: the workload is unreachable, or its node does not accept this node as a member
    * - 503: the workload's node is unreachable, or the connection limit is reached
@@ -184,7 +187,7 @@ export class UpstreamPool {
     const opening = new UpstreamOccupant(timeout);
     if (target.places.size >= target.places.max) target.idle[0]?.close();
     const place = target.places.take(holder, opening);
-    if (place === undefined) throw new UpstreamFull({ unsent: true });
+    if (place === undefined) throw new UpstreamFull();
     target.workload.inUse++;
     const timeoutMs = upstream.kind === "tcp"
       ? workloads.timeoutMs(target.workload, upstream.port)
@@ -207,21 +210,21 @@ export class UpstreamPool {
       workloads.leave(target.workload);
       signal?.throwIfAborted();
       if (timeout.signal.reason instanceof UpstreamFull) throw timeout.signal.reason;
-      if (error instanceof HttpError) throw error;
-      const options = { unsent: true, cause: error };
+      if (error instanceof Undelivered) throw error;
+      const options = { cause: error };
       const isPeer = upstream.kind === "peer";
       if (timeout.signal.aborted) {
         const who = isPeer ? "the workload's node" : "the workload";
-        throw new HttpError(504, `${who} did not accept the connection in time`, options);
+        throw new Undelivered(504, `${who} did not accept the connection in time`, options);
       }
       if (error instanceof MembershipRefused) {
-        throw new HttpError(502, "the workload's node refuses this one", options);
+        throw new Undelivered(502, "the workload's node refuses this one", options);
       }
-      if (isPeer) throw new HttpError(503, "the workload's node cannot be reached", options);
+      if (isPeer) throw new Undelivered(503, "the workload's node cannot be reached", options);
       if (!(error instanceof Deno.errors.ConnectionRefused)) {
-        throw new HttpError(502, "the workload cannot be reached", options);
+        throw new Undelivered(502, "the workload cannot be reached", options);
       }
-      throw new HttpError(502, "the workload does not accept connections", { ...options, hop: "closed" });
+      throw new Undelivered(502, "the workload does not accept connections", { cause: error, hop: "closed" });
     } finally {
       clearTimeout(timer);
       signal?.removeEventListener("abort", stop);
