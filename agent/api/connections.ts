@@ -1,6 +1,6 @@
 import type net from "node:net";
 import { endpointsOf } from "../../runtime/lib/text.ts";
-import { type Place, Shares } from "../proxy/shares.ts";
+import { type Place, Shares } from "../proxy/io/shares.ts";
 import { UnauthenticatedConnections } from "../../gossip/mod.ts";
 
 /** Fraction of the connections that authorized clients leave to new ones, which have yet to show their tokens. */

@@ -5,7 +5,7 @@ import type { ProxyLimits } from "./limits.ts";
 import type { TrustedProxies } from "./routing/forwarded.ts";
 import type { RouteTable } from "./routing/route_table.ts";
 import type { StaleRoutes } from "./routing/stale_routes.ts";
-import type { Place, Shares } from "./shares.ts";
+import type { Place, Shares } from "./io/shares.ts";
 import type { LocalWorkloads } from "./sleep/local_workloads.ts";
 import type { AccessLog } from "./telemetry/access_log.ts";
 import type { Counters } from "./telemetry/counters.ts";

@@ -37,7 +37,7 @@ export interface HttpErrorOptions extends ErrorOptions {
 }
 
 /**
- * Response that the proxy itself generates instead of relaying one, usually because the request is invalid or cannot be relayed.
+ * Response that the proxy itself generates instead of forwarding one, usually because the request is invalid or cannot be forwarded.
  * The message is the reason shown to the client; with status 200, it is the response body.
  */
 export class HttpError extends Error {

@@ -117,7 +117,7 @@ export interface ProxyLimits {
    */
   elsewhereGraceMs: number;
   /**
-   * Maximum number of concurrent HTTP/2 streams per connection. Further ones get 503, or RST_STREAM if the connection is relayed to
+   * Maximum number of concurrent HTTP/2 streams per connection. Further ones get 503, or RST_STREAM if the connection is passed through to
    * a workload that speaks HTTP/2.
    *
    * Deno's HTTP server has fixed limits of its own: it announces 200 streams, and responds with 431 if the header fields of an

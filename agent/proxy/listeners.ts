@@ -20,14 +20,13 @@ import { addressOf, closeQuietly, isSecure, type WriteHalf } from "./io/conn.ts"
 import { Source } from "./io/source.ts";
 import { OwnPortConnection } from "./own_port_connection.ts";
 import type { Destination, Relays } from "./relay/relays.ts";
-import { type Place, Shares } from "./shares.ts";
+import { type Place, Shares } from "./io/shares.ts";
 import type { Sites } from "./tls/sites.ts";
 import type { PortFailure } from "./types.ts";
 
 export interface ListenersOptions {
   context: WorkerContext;
   bindHosts: readonly string[];
-  http2: boolean;
   /** Number of workers that share the ports. */
   workers: number;
   /** Called when a TLS listener reaches {@linkcode ProxyLimits.maxServerNames}, and for each further server name. */
@@ -139,10 +138,10 @@ export class Listeners {
 
   async #listen(port: number): Promise<Accepting[]> {
     const listeners: Deno.Listener[] = [];
-    const { bindHosts, http2, workers, context: { sites } } = this.options;
+    const { bindHosts, workers, context: { sites } } = this.options;
     const tls = this.#tlsOf(port);
     const options = [preferNewest(workers)];
-    const alpnProtocols = http2 ? ["h2", "http/1.1"] : ["http/1.1"];
+    const alpnProtocols = ["h2", "http/1.1"];
     try {
       for (const hostname of bindHosts) {
         const address = { hostname, port, reusePort: true };
@@ -187,7 +186,7 @@ export class Listeners {
     const opening = occupant.connection = new Opening(conn, context);
     this.#connections.set(opening, hostPort);
     try {
-      connection = occupant.connection = await this.#front(conn, { hostPort, opening, place });
+      connection = occupant.connection = await this.#detect(conn, { hostPort, opening, place });
       this.#connections.delete(opening);
       this.#connections.set(connection, hostPort);
       opening.done();
@@ -205,7 +204,8 @@ export class Listeners {
     }
   }
 
-  async #front(
+  /** Detects the protocol of an accepted connection, and returns the object that serves it. */
+  async #detect(
     conn: Deno.Conn,
     { hostPort, opening, place }: { hostPort: number; opening: Opening; place: Place },
   ): Promise<Connection> {
@@ -249,9 +249,9 @@ export class Listeners {
     source: Source,
     { client, isAgreed }: { client: ClientInfo; isAgreed: boolean },
   ): Promise<Connection> {
-    const { context, http2 } = this.options;
+    const { context } = this.options;
     const { hostPort, secure } = client;
-    const mayBeHttp2 = isAgreed || (!secure && http2);
+    const mayBeHttp2 = isAgreed || !secure;
     const detect = () => source.buffered === 0 ? undefined : mayBeHttp2 && isHttp2Preface(source);
     let isHttp2 = detect();
     while (isHttp2 === undefined && await source.fill() > 0) isHttp2 = detect();
@@ -259,12 +259,9 @@ export class Listeners {
       throw new Deno.errors.InvalidData("the client does not speak HTTP/2 as agreed");
     }
     if (!isHttp2 && source.buffered > 0) this.#checkProtocol(source, hostPort);
-    const Front = !isHttp2
-      ? Http1Connection
-      : context.routes.hasHttp2(hostPort)
-      ? Http2Front
-      : Http2Connection;
-    return new Front(conn, source, { context, client });
+    if (!isHttp2) return new Http1Connection(conn, source, { context, client });
+    if (context.routes.hasHttp2(hostPort)) return new Http2Front(conn, source, { context, client });
+    return new Http2Connection(conn, source, { context, client });
   }
 
   async #handshake(conn: Deno.TlsConn, hostPort: number): Promise<Deno.TlsHandshakeInfo> {

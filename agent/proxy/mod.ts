@@ -1,5 +1,5 @@
 // The node's proxy: forwards HTTP requests, and relays TCP and UDP, to workloads on this node or, in one hop, on another.
-// This file is its main thread, which supervises the workers (`workers/worker.ts`) and sends them the routes. A request goes from
+// This file is its main thread, which supervises the workers (`workers/`) and sends them the routes. A request goes from
 // `listeners.ts` through `http1/connection.ts` or `http2/stream.ts` to `upstream/exchange.ts`, and arrives from another node in `hop/listener.ts`.
 
 import { moduleUrl } from "../../runtime/deno/modules.ts";
@@ -57,6 +57,9 @@ export async function openProxy(options: ProxyOptions): Promise<Proxy> {
   return supervisor;
 }
 
+/** Result of sending settings to a worker: the ports that it could not open; undefined if it has crashed. */
+type Sent = Promise<PortFailure[] | undefined>;
+
 interface Slot {
   handle?: WorkerHandle;
   startedMs: number;
@@ -66,7 +69,7 @@ interface Slot {
 
 /**
  * The main thread's part of the proxy: distributes the route table, sums counters and restarts crashed
- * workers. It relays no traffic itself.
+ * workers. It forwards no traffic itself.
  */
 class Supervisor implements Proxy {
   readonly #slots: Slot[];
@@ -107,7 +110,7 @@ class Supervisor implements Proxy {
       openMs: limits.replacedListenerMs,
       serially: (action) => this.#serially(action),
       open: () => this.#replaceListeners(),
-      close: () => this.#toRunning((handle) => handle.closeReplaced()),
+      close: () => Promise.all(this.#running().map(({ remote }) => remote.closeReplaced())),
       log: options.log,
     });
   }
@@ -116,7 +119,8 @@ class Supervisor implements Proxy {
     const { tls, log } = this.options;
     if (tls) {
       this.#certificate = await CertificateFiles.open({
-        ...tls,
+        certFile: tls.certFile,
+        keyFile: tls.keyFile,
         pollMs: this.options.tlsPollMs ?? TLS_POLL_MS,
         onChange: () => {
           this.#handOvers.request().then(
@@ -220,15 +224,15 @@ class Supervisor implements Proxy {
   }
 
   /** Sends the relay table to a worker. Only the first worker receives the UDP ports, because workers cannot share them. */
-  #sendRelays(handle: WorkerHandle): Promise<PortFailure[]> {
+  #sendRelays(handle: WorkerHandle): Sent {
     const { published } = this.#relays;
     const isFirst = handle === this.#slots[0].handle;
     const own = { redirected: undefined, published: published.filter(({ protocol }) => protocol === "tcp") };
-    return handle.relay({ table: isFirst ? this.#relays : { ...this.#relays, ...own } });
+    return handle.remote.applyRelays(isFirst ? this.#relays : { ...this.#relays, ...own });
   }
 
   async drain(address: string, timeoutMs: number): Promise<void> {
-    await this.#toRunning((handle) => handle.drain({ address, timeoutMs }));
+    await Promise.all(this.#running().map((handle) => handle.drain(address, timeoutMs)));
   }
 
   setCertificates(certificates: readonly DomainCertificate[]): Promise<void> {
@@ -239,7 +243,7 @@ class Supervisor implements Proxy {
   setChallenges(challenges: ReadonlyMap<string, string>): Promise<PortFailure[]> {
     this.#challenges = challenges;
     return this.#serially(async () => {
-      await this.#toAll((handle) => handle.setChallenges({ challenges }));
+      await Promise.all(this.#slots.map(({ handle }) => handle?.remote.setChallenges(challenges)));
       return this.#challengePorts().every((port) => this.#ports.has(port)) ? [] : await this.#distribute();
     });
   }
@@ -262,7 +266,8 @@ class Supervisor implements Proxy {
   }
 
   async requests(): Promise<WorkloadRequests[]> {
-    return (await Promise.all(this.#running().map((handle) => handle.requests()))).flat();
+    const counters = await Promise.all(this.#running().map(({ remote }) => remote.requests()));
+    return counters.flatMap((workloads) => workloads ?? []);
   }
 
   /**
@@ -313,15 +318,15 @@ class Supervisor implements Proxy {
   }
 
   #sendHop(identity: HopIdentity): Promise<PortFailure[]> {
-    return this.#toAll((handle) => handle.hop({ identity }));
+    return this.#toAll((handle) => handle.setHop(identity));
   }
 
   #send(): Promise<PortFailure[]> {
     return this.#toAll((handle) => this.#sendRoutes(handle));
   }
 
-  #sendRoutes(handle: WorkerHandle): Promise<PortFailure[]> {
-    return handle.apply({
+  #sendRoutes({ remote }: WorkerHandle): Sent {
+    return remote.apply({
       routes: this.#routes,
       outages: this.#outages,
       services: this.#services,
@@ -329,18 +334,18 @@ class Supervisor implements Proxy {
     });
   }
 
-  #sendCertificates(handle: WorkerHandle): Promise<PortFailure[]> {
-    const certificates = { version: this.#version, files: this.#certificate?.pair, domains: this.#domains };
-    return handle.setCertificates({ certificates });
+  #sendCertificates({ remote }: WorkerHandle): Sent {
+    return remote.setCertificates({
+      version: this.#version,
+      files: this.#certificate?.pair,
+      domains: this.#domains,
+    });
   }
 
-  async #toAll(send: (handle: WorkerHandle) => Promise<PortFailure[]>): Promise<PortFailure[]> {
-    const results = await Promise.all(this.#slots.map(({ handle }) => handle ? toOne(handle, send) : []));
-    return results.flat();
-  }
-
-  async #toRunning(send: (handle: WorkerHandle) => Promise<unknown>): Promise<void> {
-    await Promise.all(this.#running().map((handle) => toOne(handle, send)));
+  /** Sends settings to all workers, and returns the ports that they could not open. */
+  async #toAll(send: (handle: WorkerHandle) => Sent): Promise<PortFailure[]> {
+    const results = await Promise.all(this.#slots.map(({ handle }) => handle && send(handle)));
+    return results.flatMap((failures) => failures ?? []);
   }
 
   /** Opens new TLS listeners with the current certificates. */
@@ -352,8 +357,7 @@ class Supervisor implements Proxy {
   }
 
   async #startWorker(slot: Slot): Promise<void> {
-    const { bindHosts, baseDomain, createWorker, http2 = true, plainPorts = [PLAIN_HTTP_PORT] } =
-      this.options;
+    const { bindHosts, baseDomain, createWorker, plainPorts = [PLAIN_HTTP_PORT] } = this.options;
     const { trustedProxies = [], httpsPort = HTTPS_PORT, hstsSeconds, accessLog } = this.options;
     slot.startedMs = performance.now();
     const handle = new WorkerHandle({
@@ -372,7 +376,6 @@ class Supervisor implements Proxy {
     slot.handle = handle;
     await handle.start({
       limits: this.#limits,
-      http2,
       sites: { plainPorts, httpsPort, hstsSeconds },
       bindHosts,
       baseDomain,
@@ -381,10 +384,9 @@ class Supervisor implements Proxy {
       workers: this.#slots.length,
     });
     await this.sleeping.restore(handle);
-    await toOne(handle, () => this.#sendCertificates(handle));
-    await toOne(handle, () => handle.setChallenges({ challenges: this.#challenges }));
-    const identity = this.#hop;
-    for (const failure of identity ? await toOne(handle, () => handle.hop({ identity })) : []) {
+    await this.#sendCertificates(handle);
+    await handle.remote.setChallenges(this.#challenges);
+    for (const failure of (this.#hop && await handle.setHop(this.#hop)) ?? []) {
       this.options.log.error("proxy worker cannot open the hop port", { ...failure });
     }
   }
@@ -407,8 +409,8 @@ class Supervisor implements Proxy {
       const { handle } = slot;
       if (!handle) return;
       const failures = [
-        ...await toOne(handle, () => this.#sendRoutes(handle)),
-        ...await toOne(handle, () => this.#sendRelays(handle)),
+        ...await this.#sendRoutes(handle) ?? [],
+        ...await this.#sendRelays(handle) ?? [],
       ];
       for (const failure of failures) {
         this.options.log.error("proxy worker cannot open a port", { ...failure });
@@ -426,22 +428,6 @@ class Supervisor implements Proxy {
     const result = this.#queue.then(action);
     this.#queue = result.catch(() => {});
     return result;
-  }
-}
-
-/**
- * Sends settings to a worker and returns the ports that it could not open. A crash during the call is not an error, because the
- * worker gets the settings after its restart.
- */
-async function toOne<T = PortFailure[]>(
-  handle: WorkerHandle,
-  send: (handle: WorkerHandle) => Promise<T>,
-): Promise<T | never[]> {
-  try {
-    return await send(handle);
-  } catch (error) {
-    if (!handle.isDead) throw error;
-    return [];
   }
 }
 

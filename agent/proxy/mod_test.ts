@@ -14,7 +14,7 @@ import {
 import { writeCertificate } from "./testing/certificate.ts";
 import { DEADLINE_MS, until } from "../../tests/support/until.ts";
 import type { PortFailure } from "./types.ts";
-import type { WorkerNews, WorkerReply, WorkerRequest } from "./workers/messages.ts";
+import type { WorkerCall, WorkerMessage, WorkerRoutes } from "./workers/proxy_worker.ts";
 
 const LAST_GET = "GET / HTTP/1.1\r\nHost: app.test\r\nConnection: close\r\n\r\n";
 const SHORT = { shutdownGraceMs: 200 };
@@ -41,17 +41,17 @@ class StubWorker extends EventTarget {
   readonly requests: string[] = [];
 
   /** `respond` returns the failures to reply with; undefined for no reply. */
-  constructor(private readonly respond: (request: WorkerRequest) => PortFailure[] | undefined) {
+  constructor(private readonly respond: (request: WorkerCall) => PortFailure[] | undefined) {
     super();
   }
 
-  postMessage(request: WorkerRequest): void {
+  postMessage(request: WorkerCall): void {
     this.requests.push(request.type);
     const failures = this.respond(request);
-    if (failures) this.send({ type: "done", id: request.id, failures });
+    if (failures) this.send({ type: "result", id: request.id, result: failures });
   }
 
-  send(data: WorkerReply | WorkerNews): void {
+  send(data: WorkerMessage): void {
     this.dispatchEvent(new MessageEvent("message", { data }));
   }
 
@@ -86,21 +86,22 @@ Deno.test("ports open and close with the route table; requests in flight finish"
 Deno.test("closing a port drains new connections and closes idle ones", async () => {
   await using upstream = new TestUpstream(echo);
   const get = "GET / HTTP/1.1\r\nHost: app.test\r\n\r\n";
-  // With and without the detection of HTTP/2.
-  for (const http2 of [true, false]) {
-    const limits = { shutdownGraceMs: 60_000, firstRequestGraceMs: 60_000, lingerTimeoutMs: 50 };
-    await using proxied = await proxyTo(upstream, { limits, http2 });
-    using served = await RawConnection.open(proxied.port);
-    await served.send(get);
-    await served.until(/\r\n\r\nGET [^]*\r\n\r\n/);
-    using fresh = await RawConnection.open(proxied.port);
-    while ((await proxied.proxy.stats()).openConnections < 2);
-    const ended = proxied.proxy[Symbol.asyncDispose]();
-    assert.equal(await served.rest(), "");
-    await fresh.send(get);
-    assert.match(await fresh.rest(), /^HTTP\/1\.1 200 OK\r\n[^]*Connection: close\r\n\r\nGET \/ /);
-    await ended;
-  }
+  const limits = { shutdownGraceMs: 60_000, firstRequestGraceMs: 60_000, lingerTimeoutMs: 50 };
+  await using proxied = await proxyTo(upstream, { limits });
+  using served = await RawConnection.open(proxied.port);
+  await served.send(get);
+  await served.until(/\r\n\r\nGET [^]*\r\n\r\n/);
+  using fresh = await RawConnection.open(proxied.port);
+  while ((await proxied.proxy.stats()).openConnections < 2);
+  const ended = proxied.proxy[Symbol.asyncDispose]();
+  assert.equal(await served.rest(), "");
+  await fresh.send(get);
+  assert.match(await fresh.rest(), /^HTTP\/1\.1 200 OK\r\n[^]*Connection: close\r\n\r\nGET \/ /);
+  await ended;
+});
+
+Deno.test("closing a port ends new connections that stay silent", async () => {
+  await using upstream = new TestUpstream(echo);
   const limits = { shutdownGraceMs: 60_000, firstRequestGraceMs: 10 };
   await using proxied = await proxyTo(upstream, { limits });
   using silent = await RawConnection.open(proxied.port);
@@ -142,7 +143,7 @@ Deno.test("a port stays open if its listener cannot be replaced", async () => {
   const createWorker = () =>
     new StubWorker((request) => {
       if (request.type !== "apply") return [];
-      opened.push(request.ports);
+      opened.push((request.args[0] as WorkerRoutes).ports);
       return failures;
     }) as unknown as Worker;
   await using proxied = await proxyTo(undefined, { createWorker });
@@ -173,7 +174,7 @@ Deno.test("a worker that is still starting receives no other request", async () 
 
 Deno.test("a failed replacement of crowded listeners is logged", async () => {
   let reply: PortFailure[] = [];
-  const worker = new StubWorker(({ type }) => type === "certificates" ? reply : []);
+  const worker = new StubWorker(({ type }) => type === "setCertificates" ? reply : []);
   await using proxied = await proxyTo(undefined, { createWorker: () => worker as unknown as Worker });
   reply = [undefined!]; // an unexpected error
   worker.send({ type: "crowded" });
@@ -230,7 +231,7 @@ Deno.test("a crashed worker is restarted with its route table, and its counters 
   });
   assert.match(await exchangeRaw(proxied.port, LAST_GET), /^HTTP\/1\.1 200 /);
   await until("the request is counted", async () => (await proxied.proxy.stats()).requests["2xx"] === 1);
-  workers[0].postMessage({ type: "stats", id: -1, crash: true });
+  workers[0].postMessage({ type: "stats", id: -1, args: [], crash: true });
   await until("a new worker starts", () => workers.length === 2);
   await until("the new worker serves", async () => {
     try {
@@ -258,7 +259,7 @@ Deno.test("an unhandled exception is logged and counted, and ends only one conne
   const request = "GET / HTTP/1.1\r\nHost: app.test\r\n\r\n";
   await client.send(request);
   await client.until(/\r\n\r\n.*\r\n\r\n/s);
-  worker!.postMessage({ type: "stats", id: -1, fault: true });
+  worker!.postMessage({ type: "stats", id: -1, args: [], fault: true });
   await until("the fault is counted", async () => (await proxied.proxy.stats()).faults === 1);
   await client.send(request);
   await client.until(/^HTTP\/1\.1 200 /);

@@ -31,8 +31,6 @@ export interface ProxyOptions {
   trustedProxies?: readonly string[];
   /** Access log; absent if requests are not logged. `write` receives complete lines. */
   accessLog?: AccessLogOptions & { write(lines: string): void };
-  /** Whether to offer HTTP/2, by ALPN with TLS and by prior knowledge on plain ports. True by default. */
-  http2?: boolean;
   limits?: Partial<ProxyLimits>;
   /** Number of files that the process may open, which bounds {@linkcode ProxyLimits.maxTotal}; unlimited by default. */
   openFiles?: number;
@@ -77,7 +75,7 @@ export interface Route extends Destination {
    */
   startedAtMs?: number;
   /**
-   * Whether the workload speaks HTTP/2 without TLS (h2c). If so, HTTP/2 requests are relayed as HTTP/2, as gRPC requires; otherwise
+   * Whether the workload speaks HTTP/2 without TLS (h2c). If so, HTTP/2 connections are passed through, as gRPC requires; otherwise
    * they are converted to HTTP/1.1. HTTP/1.1 requests are never converted.
    */
   isHttp2?: boolean;
@@ -228,7 +226,7 @@ export interface SleepingWorkloads {
  * Proxy of a node, for HTTP and for relayed connections of other protocols. The agent supplies the routes; the proxy itself does
  * not depend on gossip or containerd.
  */
-export interface Proxy extends HopEnd, AsyncDisposable {
+export interface Proxy extends AsyncDisposable {
   readonly sleeping: SleepingWorkloads;
   /**
    * Replaces the route table. Resolves once every worker serves the new table, and the listeners were opened and closed to match
@@ -265,6 +263,11 @@ export interface Proxy extends HopEnd, AsyncDisposable {
    * are challenges. Resolves once all workers use the new responses. Returns the ports that could not be opened.
    */
   setChallenges(challenges: ReadonlyMap<string, string>): Promise<PortFailure[]>;
+  /**
+   * Sets or replaces this node's identity for connections between nodes. If the port cannot be opened, throws an Error that
+   * names it, and the previous identity stays in use.
+   */
+  setHop(identity: HopIdentity): Promise<void>;
   /** Returns the proxy's counters, summed over all workers since the start. */
   stats(): Promise<ProxyStats>;
   /**
@@ -390,15 +393,6 @@ export interface StaleRoute {
   reason: "not-here" | "unreachable" | "refused";
   /** Detail for the log. */
   detail: string;
-}
-
-/** Part of the `Proxy` interface for connections to the proxies of other nodes. */
-export interface HopEnd {
-  /**
-   * Sets or replaces this node's identity for connections between nodes. If the port cannot be opened, throws an Error that
-   * names it, and the previous identity stays in use.
-   */
-  setHop(identity: HopIdentity): Promise<void>;
 }
 
 /** Counters of the client requests that this node's proxy has served for a workload. */

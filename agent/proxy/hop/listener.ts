@@ -19,7 +19,7 @@ import type { Watched } from "../io/deadlines.ts";
 import { Source } from "../io/source.ts";
 import type { Relays } from "../relay/relays.ts";
 import { isRelayRequest } from "../relay/request.ts";
-import { Shares } from "../shares.ts";
+import { Shares } from "../io/shares.ts";
 import type { HopSettings } from "../types.ts";
 import { type BeginHandshake, shakeHands } from "./handshake.ts";
 import { MuxSession } from "./mux/session.ts";

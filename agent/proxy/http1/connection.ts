@@ -17,16 +17,17 @@ import { RequestHead, ResponseHead } from "./head.ts";
 import { REWRITE_SLACK_BYTES, rewriteRequest, rewriteResponse } from "./rewrite.ts";
 import { Http1Router } from "./router.ts";
 import { latin1 } from "./bytes.ts";
+import type { Connection } from "../io/accepting.ts";
 
 const CONSUMED = -1;
 
 type Phase = "idle" | "head" | "exchange" | "body" | "answered" | "linger";
 
 /**
- * An HTTP/1.x client connection. Relays its requests sequentially and streams their bodies. A read is always pending, so that a
+ * An HTTP/1.x client connection. Forwards its requests sequentially and streams their bodies. A read is always pending, so that a
  * disconnect is detected while a request is served.
  */
-export class Http1Connection implements Watched {
+export class Http1Connection implements Connection, Watched {
   deadlineMs = Infinity;
   readonly #context: WorkerContext;
   readonly #client: ClientInfo;
@@ -72,7 +73,7 @@ export class Http1Connection implements Watched {
       for (let goesOn = true; goesOn;) {
         this.#begin();
         try {
-          goesOn = await this.#relayOne();
+          goesOn = await this.#forwardOne();
         } catch (error) {
           goesOn = await this.#fail(error);
         } finally {
@@ -156,8 +157,8 @@ export class Http1Connection implements Watched {
     return await this.#answer(error);
   }
 
-  /** Relays one request. Reports whether the connection can serve another one. */
-  async #relayOne(): Promise<boolean> {
+  /** Forwards one request. Reports whether the connection can serve another one. */
+  async #forwardOne(): Promise<boolean> {
     const { limits, counters, buffers, accessLog } = this.#context;
     const { source } = this, request = this.#request;
     const headEnd = await this.#readHead();
@@ -211,7 +212,7 @@ export class Http1Connection implements Watched {
     try {
       const responseEnd = await exchange.respond();
       if (this.#closed) return false;
-      return await this.#relayResponse(exchange, responseEnd);
+      return await this.#forwardResponse(exchange, responseEnd);
     } catch (error) {
       if (this.#tally.status === 0) this.#accept = acceptField(out, headLength);
       throw error;
@@ -296,10 +297,10 @@ export class Http1Connection implements Watched {
     }
   }
 
-  /** Relays the response. Reports whether the client connection can be reused. */
-  async #relayResponse(exchange: Exchange, headEnd: number): Promise<boolean> {
+  /** Forwards the response. Reports whether the client connection can be reused. */
+  async #forwardResponse(exchange: Exchange, headEnd: number): Promise<boolean> {
     const { source } = exchange.connection!, response = this.#response, request = this.#request;
-    if (response.status === 101) return await this.#relayUpgrade(exchange, headEnd);
+    if (response.status === 101) return await this.#forwardUpgrade(exchange, headEnd);
     const framing = exchange.framing();
     const isOld = request.minor === 0;
     const rechunk = framing.kind === "until-close" && !isOld;
@@ -363,7 +364,7 @@ export class Http1Connection implements Watched {
     return false;
   }
 
-  async #relayUpgrade(exchange: Exchange, headEnd: number): Promise<boolean> {
+  async #forwardUpgrade(exchange: Exchange, headEnd: number): Promise<boolean> {
     const { conn, source } = exchange.connection!;
     this.#tally.status = 101;
     this.#phase = "body";

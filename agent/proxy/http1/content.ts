@@ -35,7 +35,7 @@ export interface ContentOptions {
    * caller enforces the limit.
    */
   maxBytes: number;
-  /** Called after each relayed part of the body, with its size in bytes. */
+  /** Called after each forwarded part of the body, with its size in bytes. */
   onProgress(bytes: number): void;
 }
 
@@ -161,7 +161,6 @@ async function moveTrailers(source: Source, sink: ContentSink, options: ContentO
   source.start = end;
   options.onProgress(bytes);
   if (raw) await sink.write(encodeTrailers(fields));
-  else if (fields.length > 0) sink.trailers?.(fields);
 }
 
 function encodeTrailers(fields: [string, string][]): Uint8Array {

@@ -10,6 +10,7 @@ import { passSettings } from "./opening.ts";
 import { Http2Stream } from "./stream.ts";
 import { StreamPlaces } from "./stream_places.ts";
 import { Http2WorkloadConn } from "./workload_conn.ts";
+import type { Connection } from "../io/accepting.ts";
 
 const RESET_WINDOW_MS = 10_000;
 
@@ -36,10 +37,10 @@ export interface Http2ConnectionOptions {
 
 /**
  * An HTTP/2 client connection. Its bytes are passed to a dedicated HTTP server of Deno that serves only this
- * connection, and {@linkcode Http2Stream} relays each stream. `Deno.serve` cannot take over accepted
+ * connection, and {@linkcode Http2Stream} forwards each stream. `Deno.serve` cannot take over accepted
  * connections, and node:http2 of Deno 2.9 is not robust enough for a server.
  */
-export class Http2Connection implements Watched {
+export class Http2Connection implements Connection, Watched {
   deadlineMs: number;
   readonly #context: WorkerContext;
   readonly #client: ClientInfo;
@@ -162,7 +163,7 @@ export class Http2Connection implements Watched {
       return this.#server = await openHttp2Server((request) => this.#serve(request), signal);
     } catch (error) {
       if (!signal.aborted) {
-        console.error(`proxy: Cannot serve HTTP/2 to "${this.#client.address}": ${describe(error)}`);
+        console.error(`proxy: Cannot serve HTTP/2 to "${this.#client.address}": ${reasonOf(error)}`);
       }
       return undefined;
     }
@@ -222,12 +223,8 @@ export class Http2Connection implements Watched {
   }
 }
 
-function describe(error: unknown): string {
-  return reasonOf(error);
-}
-
 /** Deno's HTTP server for a single HTTP/2 connection, and the proxy's end of that connection. */
-export interface Http2Server {
+interface Http2Server {
   conn: Deno.Conn;
   /** Shuts down gracefully: sends GOAWAY, completes the open streams, then closes the connection. */
   shutdown(): Promise<void>;
@@ -240,7 +237,7 @@ export interface Http2Server {
  * before the function returns, so that no other process can reach the handler. Throws if no socket can be created, for example
  * without free file descriptors.
  */
-export async function openHttp2Server(
+async function openHttp2Server(
   handler: (request: Request) => Promise<Response>,
   signal: AbortSignal,
 ): Promise<Http2Server> {

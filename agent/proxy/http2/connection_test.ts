@@ -256,9 +256,3 @@ Deno.test("HTTP/2 over TLS works with curl, a renewed certificate and mismatched
     await Deno.remove(dir, { recursive: true });
   }
 });
-
-Deno.test("HTTP/2 can be disabled", async () => {
-  await using upstream = new TestUpstream(echo);
-  await using proxied = await proxyTo(upstream, { limits: SHORT, http2: false });
-  assert.doesNotMatch(await curl(proxied.port, "/"), /^0/);
-});

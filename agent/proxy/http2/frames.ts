@@ -39,7 +39,7 @@ export const Setting = {
 } as const;
 
 export const HEADER_BYTES = 9;
-/** Maximum payload of a frame, bytes. This is the default of HTTP/2, and the relay prevents both sides from raising it. */
+/** Maximum payload of a frame, bytes. This is the default of HTTP/2, and the proxy prevents both sides from raising it. */
 export const MAX_PAYLOAD_BYTES = 16 * 1024;
 
 const SETTING_BYTES = 6;

@@ -21,7 +21,7 @@ import { PassthroughRouter } from "./passthrough_router.ts";
 
 /**
  * An HTTP/2 client connection on a port with HTTP/2 workloads. If the first request is for such a workload, the whole connection is
- * relayed to it ({@linkcode Http2Passthrough}). Otherwise the proxy serves the requests individually ({@linkcode Http2Connection}).
+ * passed through to it ({@linkcode Http2Passthrough}). Otherwise the proxy serves the requests individually ({@linkcode Http2Connection}).
  */
 export class Http2Front implements Connection, Watched {
   deadlineMs: number;
@@ -145,15 +145,15 @@ export class Http2Front implements Connection, Watched {
 }
 
 /** A connection to a workload, directly or through the proxy of its node. */
-export interface WorkloadConnection {
+interface WorkloadConnection {
   connection: UpstreamConnection;
   upstream: Upstream;
   /** Route to the workload: the requested route, or that of another replica of the service. */
   route: ChosenRoute;
 }
 
-/** Opens the tunnel through which one HTTP/2 client connection is relayed to a workload. */
-export class WorkloadDialer implements Watched {
+/** Opens the tunnel through which one HTTP/2 client connection is passed through to a workload. */
+class WorkloadDialer implements Watched {
   deadlineMs = Infinity;
   #exchange?: Exchange;
 
@@ -191,7 +191,7 @@ export class WorkloadDialer implements Watched {
       const { connection } = exchange;
       if (response.status !== 101 || !connection) {
         exchange.drop();
-        throw new HttpError(502, "the workload's node does not relay HTTP/2");
+        throw new HttpError(502, "the workload's node does not forward HTTP/2");
       }
       connection.source.start = headEnd;
       return { connection, upstream: exchange.upstream, route: exchange.route };

@@ -114,7 +114,7 @@ export function routeRequest(
 
 /**
  * Returns the end-to-end fields of a parsed response whose head is in `buffer`. Omits the Trailer field, because trailers are not
- * relayed.
+ * forwarded.
  */
 export function responseHeaders(response: ResponseHead, buffer: Uint8Array): Headers {
   const headers = new Headers();
@@ -122,7 +122,7 @@ export function responseHeaders(response: ResponseHead, buffer: Uint8Array): Hea
     const kind = response.kind(i);
     if (kind !== Field.Other && kind !== Field.Forwarding) continue;
     const name = latin1(buffer, response.nameStart(i), response.nameEnd(i), true);
-    if (name === "trailer") continue; // trailers are not relayed
+    if (name === "trailer") continue; // trailers are not forwarded
     headers.append(name, latin1(buffer, response.valueStart(i), response.valueEnd(i)));
   }
   if (response.contentLength >= 0 && response.status !== 204) {

@@ -10,7 +10,7 @@ export interface HeaderLimits {
   maxHeadBytes: number;
 }
 
-/** Maximum size of the dynamic table, bytes. This is the default of HTTP/2; the relay does not announce another size. */
+/** Maximum size of the dynamic table, bytes. This is the default of HTTP/2; the proxy does not announce another size. */
 const TABLE_BYTES = 4096;
 /** Overhead of an entry in the size of the dynamic table (RFC 7541 §4.1), bytes. */
 const ENTRY_BYTES = 32;
@@ -219,7 +219,7 @@ function buildCode(): Uint16Array {
 }
 
 /** Decodes a Huffman-encoded HPACK string to Latin-1; undefined if it is malformed. */
-export function decodeHuffman(bytes: Uint8Array): string | undefined {
+function decodeHuffman(bytes: Uint8Array): string | undefined {
   let text = "", code = 0, bits = 0;
   for (const byte of bytes) {
     for (let bit = 7; bit >= 0; bit--) {

@@ -33,7 +33,7 @@ const ACKNOWLEDGEMENT = encodeFrame({
  * Exchanges settings with an HTTP/2 client and reads its first request head. Many clients send requests only after the exchange.
  * Returns the requested host; an empty string if the client violates the protocol, undefined if it disconnects.
  *
- * Afterwards `source` contains the received data again, so that it can be relayed: the preface, all settings merged into one frame,
+ * Afterwards `source` contains the received data again, so that it can be passed through: the preface, all settings merged into one frame,
  * and the other frames except pings.
  */
 export async function readOpening(

@@ -25,13 +25,13 @@ export interface Http2PassthroughOptions {
   workload: string;
 }
 
-/** An HTTP/2 client connection that is relayed to a workload that speaks HTTP/2 itself. */
+/** An HTTP/2 client connection that is passed through to a workload that speaks HTTP/2 itself. */
 export class Http2Passthrough implements Connection, Watched {
   deadlineMs = Infinity;
   readonly #core: PassthroughCore;
   readonly #places: StreamPlaces;
   /**
-   * Last queued write to the client. Writes are queued, because forwarded frames and the relay's own frames must not be
+   * Last queued write to the client. Writes are queued, because forwarded frames and the proxy's own frames must not be
    * interleaved.
    */
   #writing: Promise<void> = Promise.resolve();
@@ -55,11 +55,11 @@ export class Http2Passthrough implements Connection, Watched {
     return this.#core.openStreams === 0;
   }
 
-  /** Relays until either side closes the connection. */
+  /** Forwards until either side closes the connection. */
   async run(): Promise<void> {
     this.options.context.deadlines.add(this);
     try {
-      await Promise.all([this.#relayRequests(), this.#relayResponses()]);
+      await Promise.all([this.#forwardRequests(), this.#forwardResponses()]);
       // Not released after a failure, because a write from the buffers may still be pending.
       this.source.release();
       this.options.upstream.source.release();
@@ -109,7 +109,7 @@ export class Http2Passthrough implements Connection, Watched {
     return true;
   }
 
-  async #relayRequests(): Promise<void> {
+  async #forwardRequests(): Promise<void> {
     const { upstream: { conn }, context: { counters } } = this.options;
     await this.#toWorkload(PREFACE);
     this.source.start += PREFACE.length;
@@ -129,7 +129,7 @@ export class Http2Passthrough implements Connection, Watched {
     await conn.closeWrite().catch(() => {}); // the pending read reports a lost workload
   }
 
-  async #relayResponses(): Promise<void> {
+  async #forwardResponses(): Promise<void> {
     const { upstream, context: { counters } } = this.options;
     let cause: unknown;
     try {
@@ -180,7 +180,7 @@ export class Http2Passthrough implements Connection, Watched {
     }
   }
 
-  /** Sends the relay's own frames to the client. */
+  /** Sends the proxy's own frames to the client. */
   async #reply(): Promise<void> {
     const frames = this.#core.takeReplies();
     if (frames.length > 0) await this.#toClient(frames);

@@ -19,7 +19,7 @@ import { encodeFields, type HeaderField, type HeaderLimits } from "./hpack.ts";
 
 const NOTHING = new Uint8Array(0);
 
-/** Routes the requests of a relayed HTTP/2 connection. */
+/** Routes the requests of an HTTP/2 connection that is passed through. */
 export interface RequestRouter {
   /**
    * Returns the rewritten request head for the workload. Returns undefined if this connection's upstream no longer serves the
@@ -37,7 +37,7 @@ export interface PassthroughCoreOptions {
   onResponse: (stream: PassthroughStream) => void;
 }
 
-/** A relayed request and the state of its response. */
+/** A request and the state of its response. */
 export interface PassthroughStream {
   readonly startedMs: number;
   /** Head of the request. */
@@ -52,8 +52,8 @@ export interface PassthroughStream {
 }
 
 /**
- * Relays the frames between an HTTP/2 client and one workload. Streams, flow control and pings are
- * end-to-end; the relay rewrites the heads, and refuses requests for other workloads.
+ * Forwards the frames between an HTTP/2 client and one workload. Streams, flow control and pings are
+ * end-to-end; the proxy rewrites the heads, and refuses requests for other workloads.
  */
 export class PassthroughCore {
   readonly #streams = new Map<number, PassthroughStream>();
@@ -63,7 +63,7 @@ export class PassthroughCore {
   #lastStream = 0;
   #isGoingAway = false;
   /**
-   * Whether the workload has acknowledged the client's first settings. The relay drops this acknowledgement, because the proxy has
+   * Whether the workload has acknowledged the client's first settings. The proxy drops this acknowledgement, because the proxy has
    * already sent one to the client.
    */
   #isAcknowledged = false;
@@ -79,7 +79,7 @@ export class PassthroughCore {
     return this.#streams.size;
   }
 
-  /** Removes and returns the relay's own pending frames for the client. */
+  /** Removes and returns the proxy's own pending frames for the client. */
   takeReplies(): Uint8Array {
     const replies = joinBytes(this.#replies);
     this.#replies = [];
@@ -130,7 +130,7 @@ export class PassthroughCore {
         return id === 0 || stream ? undefined : NOTHING;
       case FrameType.Settings:
         if ((flags & Flag.Ack) !== 0) return undefined;
-        return encodeSettings([...relayed(payload), [Setting.EnablePush, 0]]);
+        return encodeSettings([...forwardedSettings(payload), [Setting.EnablePush, 0]]);
       case FrameType.Ping:
       case FrameType.GoAway:
         return undefined;
@@ -262,7 +262,7 @@ export class PassthroughCore {
   /** Returns the workload's settings to forward to the client. The number of concurrent streams is capped at the proxy's limit. */
   #offered(payload: Uint8Array): [id: number, value: number][] {
     const { maxStreams } = this.options.limits;
-    return relayed(payload).map(([id, value]) =>
+    return forwardedSettings(payload).map(([id, value]) =>
       id === Setting.MaxConcurrentStreams ? [id, Math.min(value, maxStreams)] : [id, value]
     );
   }
@@ -291,7 +291,7 @@ export class PassthroughCore {
  * Returns the settings to forward from a SETTINGS frame. Omits those for header compression, server push and frame size, which the
  * proxy itself determines.
  */
-function relayed(payload: Uint8Array): [id: number, value: number][] {
+function forwardedSettings(payload: Uint8Array): [id: number, value: number][] {
   const own: readonly number[] = [Setting.HeaderTableSize, Setting.EnablePush, Setting.MaxFrameSize];
   return readSettings(payload).filter(([id]) => !own.includes(id));
 }

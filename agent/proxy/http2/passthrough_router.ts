@@ -13,7 +13,7 @@ import { keyOf } from "../upstream/pool.ts";
 import type { HeaderField } from "./hpack.ts";
 import type { RequestRouter } from "./passthrough_core.ts";
 
-/** Fields that are not relayed: hop-by-hop fields, and those that the proxy sets itself. */
+/** Fields that are not forwarded: hop-by-hop fields, and those that the proxy sets itself. */
 const DROPPED = new Set([
   ...["connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade", "proxy-authorization"],
   ...["host", HOP_FIELD],
@@ -25,12 +25,12 @@ export interface PassthroughRouterOptions {
   client: ClientInfo;
   /** Route of the first request. */
   route: Pick<ChosenRoute, "id" | "replica">;
-  /** Upstream to which the connection is relayed. */
+  /** Upstream to which the connection is passed through. */
   upstream: Upstream;
 }
 
 /**
- * Routes the requests of a connection that is relayed to one workload: refuses requests for other workloads,
+ * Routes the requests of a connection that is passed through to one workload: refuses requests for other workloads,
  * and adds the forwarding fields that identify the client.
  */
 export class PassthroughRouter implements RequestRouter {
@@ -123,7 +123,7 @@ export function authorityOf(fields: readonly HeaderField[]): string {
 
 /**
  * Reports whether a field can be converted to HTTP/1.1 without header injection. Its name must be in lower case (RFC 9113 §8.2.1),
- * because the fields that are not relayed are compared in that form.
+ * because the fields that are not forwarded are compared in that form.
  */
 function isWellFormed([name, value]: HeaderField): boolean {
   const start = name.startsWith(":") ? 1 : 0;

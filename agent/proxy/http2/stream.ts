@@ -39,8 +39,8 @@ export interface Http2StreamOptions {
 }
 
 /**
- * An HTTP/2 request, relayed to its upstream as HTTP/1.1. Trailers and interim responses are dropped, because
- * Request and Response cannot carry them. gRPC needs trailers: `http2/relay.ts` serves it.
+ * An HTTP/2 request, forwarded to its upstream as HTTP/1.1. Trailers and interim responses are dropped, because
+ * Request and Response cannot carry them. gRPC needs trailers: `passthrough.ts` serves it.
  */
 export class Http2Stream implements Watched {
   deadlineMs = Infinity;
@@ -69,7 +69,7 @@ export class Http2Stream implements Watched {
     this.#context.deadlines.add(this);
     this.request.signal.addEventListener("abort", this.#onReset);
     try {
-      return await this.#relay();
+      return await this.#forward();
     } catch (error) {
       this.#exchange?.abort();
       if (error instanceof HttpError) return await this.#answer(error);
@@ -101,7 +101,7 @@ export class Http2Stream implements Watched {
     this.abort();
   };
 
-  async #relay(): Promise<Response> {
+  async #forward(): Promise<Response> {
     const { request, options: { isCrowded } } = this;
     if (isCrowded) throw new HttpError(503, "the connection has as many streams as it may");
     if (request.body) this.#requestBody = new RequestBody(request.body);
@@ -127,7 +127,7 @@ export class Http2Stream implements Watched {
     });
     const headEnd = await exchange.respond();
     this.#throwIfAborted();
-    return await this.#relayResponse(exchange, headEnd, routed);
+    return await this.#forwardResponse(exchange, headEnd, routed);
   }
 
   /** Returns the length of the request body for the HTTP/1.1 head, or `chunked`; undefined for no body. */
@@ -140,7 +140,7 @@ export class Http2Stream implements Watched {
     return ["POST", "PUT", "PATCH"].includes(this.request.method) ? 0 : undefined;
   }
 
-  async #relayResponse(
+  async #forwardResponse(
     exchange: Exchange,
     headEnd: number,
     { transportSecurity }: Pick<RoutedRequest, "transportSecurity">,
@@ -175,12 +175,12 @@ export class Http2Stream implements Watched {
       return new Response(content, { status, headers });
     }
     const body = this.#responseBody = new ResponseBody(this.#onReset);
-    this.#relayBody(exchange, body);
+    this.#forwardBody(exchange, body);
     return new Response(body.stream, { status, headers });
   }
 
-  /** Relays the response body. Never rejects. */
-  async #relayBody(exchange: Exchange, body: ResponseBody): Promise<void> {
+  /** Forwards the response body. Never rejects. */
+  async #forwardBody(exchange: Exchange, body: ResponseBody): Promise<void> {
     const { limits } = this.#context;
     try {
       await moveContent(exchange.connection!.source, exchange.framing(), body, {
@@ -321,7 +321,7 @@ export class Http2Stream implements Watched {
 }
 
 /** Body of an HTTP/2 response, with backpressure: each write waits for the client's flow-control window. */
-export class ResponseBody implements ContentSink {
+class ResponseBody implements ContentSink {
   readonly stream: ReadableStream<Uint8Array<ArrayBuffer>>;
   #controller!: ReadableStreamDefaultController<Uint8Array<ArrayBuffer>>;
   #wanted = Promise.withResolvers<void>();

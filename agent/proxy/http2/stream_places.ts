@@ -1,5 +1,5 @@
 import type { ClientInfo, WorkerContext } from "../context.ts";
-import type { Occupant, Place } from "../shares.ts";
+import type { Occupant, Place } from "../io/shares.ts";
 
 /** The places that the streams of one HTTP/2 connection have in the pool of a worker's streams. */
 export class StreamPlaces implements Occupant {

@@ -1,6 +1,6 @@
 import type { WorkerContext } from "../context.ts";
 import type { MuxStream } from "../hop/mux/stream.ts";
-import type { Occupant, Place } from "../shares.ts";
+import type { Occupant, Place } from "./shares.ts";
 import type { Counters } from "../telemetry/counters.ts";
 import { closeQuietly } from "./conn.ts";
 

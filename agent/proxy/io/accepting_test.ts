@@ -39,7 +39,7 @@ Deno.test("binding is retried for a port in use, and fails immediately for other
 
 Deno.test("workers retry host ports and hop ports that are briefly in use", async () => {
   const port = freePort();
-  const listeners = new Listeners({ ...UNUSED, http2: true, bindHosts: [HOST] });
+  const listeners = new Listeners({ ...UNUSED, bindHosts: [HOST] });
   assert.deepEqual(await whileInUse(port, () => listeners.apply([port])), []);
   await listeners.stop(0);
   const hops = new HopListener({

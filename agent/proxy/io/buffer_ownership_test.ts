@@ -7,7 +7,7 @@ import { Http1Connection } from "../http1/connection.ts";
 import { DEFAULT_LIMITS } from "../limits.ts";
 import { RouteTable } from "../routing/route_table.ts";
 import { StaleRoutes } from "../routing/stale_routes.ts";
-import { Shares } from "../shares.ts";
+import { Shares } from "./shares.ts";
 import { LocalWorkloads } from "../sleep/local_workloads.ts";
 import { Counters } from "../telemetry/counters.ts";
 import { Notices } from "../telemetry/notices.ts";

@@ -11,8 +11,6 @@ export interface ContentSink {
   write(bytes: Uint8Array, spare?: number): Promise<void> | undefined;
   /** Flushes buffered data. Callers do this before they wait for more input, and at the end of the body. */
   flush(): Promise<void> | undefined;
-  /** Receives the trailers of a decoded chunked body; not called if there are none. */
-  trailers?(fields: [name: string, value: string][]): void;
 }
 
 /** Maximum size of a buffered write, in bytes. Larger writes are sent directly. */
@@ -85,7 +83,7 @@ export class ConnectionSink implements ContentSink {
   }
 }
 
-/** Encodes each write as a chunk (RFC 9112 §7.1); `end` writes the last chunk and the trailers. */
+/** Encodes each write as a chunk (RFC 9112 §7.1); `end` writes the last chunk. */
 export class ChunkingSink implements ContentSink {
   constructor(private readonly inner: ContentSink) {}
 
@@ -100,10 +98,8 @@ export class ChunkingSink implements ContentSink {
     return this.inner.flush();
   }
 
-  async end(trailers: [name: string, value: string][] = []): Promise<void> {
-    await this.inner.write(
-      latin1Bytes(`0\r\n${trailers.map(([name, value]) => `${name}: ${value}\r\n`).join("")}\r\n`),
-    );
+  async end(): Promise<void> {
+    await this.inner.write(latin1Bytes("0\r\n\r\n"));
     await this.inner.flush();
   }
 }

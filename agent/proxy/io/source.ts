@@ -112,7 +112,7 @@ export class Source {
   };
 
   /**
-   * Reads further TLS records that are already available, so that a body is not relayed one record at a time. Call it after
+   * Reads further TLS records that are already available, so that a body is not forwarded one record at a time. Call it after
    * {@linkcode Source.fill}. Has no effect without TLS. A read may be pending afterwards.
    */
   fillReady(): Promise<void> | undefined {

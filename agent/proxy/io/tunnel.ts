@@ -8,7 +8,7 @@ export interface TunnelEnd {
 }
 
 /**
- * Relays bytes between two connections and forwards half-closes. Resolves once both directions have ended; rejects if one fails.
+ * Forwards bytes between two connections and forwards half-closes. Resolves once both directions have ended; rejects if one fails.
  * Closing either connection ends the tunnel. `onBytes` is called with the size and direction of each write.
  *
  * If the upstream has closed its connection, the client still receives everything that the upstream sent before. Data that the client
@@ -31,7 +31,7 @@ export async function tunnel(
   ]);
 }
 
-/** Relays one direction. `onClosed` is called if `to` accepts no more data; without it, the function rejects. */
+/** Forwards one direction. `onClosed` is called if `to` accepts no more data; without it, the function rejects. */
 async function pump(
   source: Source,
   to: WriteHalf,

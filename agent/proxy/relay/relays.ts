@@ -6,7 +6,7 @@ import { closeQuietly, type Conn, writeAll } from "../io/conn.ts";
 import { isWithin } from "../io/deadlines.ts";
 import type { Source } from "../io/source.ts";
 import { type Balancer, type Load, readmit } from "../routing/balancer.ts";
-import { type Holder, type Occupant, Shares } from "../shares.ts";
+import { type Holder, type Occupant, Shares } from "../io/shares.ts";
 import type { Attempt, LocalWorkload } from "../sleep/local_workloads.ts";
 import type { RelayTable, RelayTarget } from "../types.ts";
 import { type Datagrams, exchangeDatagrams, StreamDatagrams } from "./datagrams.ts";
@@ -377,7 +377,7 @@ const WAITING_BYTES = 512;
  */
 const MAX_LARGE_WAITING = 64;
 
-export interface PumpOptions {
+interface PumpOptions {
   /** Called with the size of each write and its direction: `in` is towards the workload, `out` towards the client. */
   onBytes: (bytes: number, direction: "in" | "out") => void;
   /** Called when one connection has failed; must close both. */
@@ -385,7 +385,7 @@ export interface PumpOptions {
 }
 
 /** Forwards the bytes of all relayed TCP connections of a worker. */
-export class Pump {
+class Pump {
   /** Number of large buffers that the worker's relays use. */
   #large = 0;
 

@@ -2,7 +2,7 @@ import { shareUdpPort } from "../../../runtime/deno/listeners.ts";
 import { OriginalDestinations } from "../../../runtime/deno/original_destination.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { addressOf, closeQuietly } from "../io/conn.ts";
-import { type Place, Shares } from "../shares.ts";
+import { type Place, Shares } from "../io/shares.ts";
 import { DATAGRAM_BYTES, type Datagrams, DatagramSender } from "./datagrams.ts";
 
 /**

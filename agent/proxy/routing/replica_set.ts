@@ -6,11 +6,11 @@ export interface ChosenRoute extends Route {
   /** Whether the request opens a tunnel to the workload. */
   isTunnel?: boolean;
   /** The chosen replica of a service; absent if the request is for a single workload. */
-  replica?: Replica;
+  replica?: RoutedReplica;
 }
 
 /** A replica of a service in a worker's route table. */
-export interface Replica {
+export interface RoutedReplica {
   /** Route to the replica's workload. */
   readonly route: ChosenRoute;
   readonly load: Load;
@@ -28,7 +28,7 @@ export class ReplicaSet implements Destination {
   readonly hostPort: number;
   readonly ownsPort?: boolean;
   readonly isSticky: boolean;
-  readonly replicas: readonly Replica[];
+  readonly replicas: readonly RoutedReplica[];
   /** Outage of the service; absent if any replica can receive requests. */
   readonly outage?: Outage;
 
@@ -64,7 +64,7 @@ export class ReplicaSet implements Destination {
   }
 
   /** Counts a request that is about to be sent to a replica, see {@linkcode Balancer.use}. Returns the load of the replica. */
-  use({ load }: Replica): Load {
+  use({ load }: RoutedReplica): Load {
     this.balancer.use(load);
     load.inFlight++;
     return load;
@@ -74,7 +74,7 @@ export class ReplicaSet implements Destination {
    * Ejects an unreachable replica from load balancing and adds it to `tried`. Returns the route to a replica that is not in
    * `tried`; undefined if there is none.
    */
-  instead(failed: Replica, tried: Set<string>): ChosenRoute | undefined {
+  instead(failed: RoutedReplica, tried: Set<string>): ChosenRoute | undefined {
     this.balancer.failed(failed.load);
     tried.add(failed.route.id);
     const others = this.replicas.filter(({ route }) => !tried.has(route.id));

@@ -80,11 +80,6 @@ export class RouteTable {
     }
   }
 
-  /** Returns all host ports of workloads and services, including those that are unavailable. */
-  ports(): number[] {
-    return [...this.#ports.keys()];
-  }
-
   /** Reports whether a workload on the host port speaks HTTP/2. */
   hasHttp2(hostPort: number): boolean {
     return this.#ports.get(hostPort)?.hasHttp2 ?? false;

@@ -1,4 +1,4 @@
-import { Shares } from "../shares.ts";
+import { Shares } from "../io/shares.ts";
 import type { StaleRoute } from "../types.ts";
 import type { ChosenRoute } from "./replica_set.ts";
 import { candidates, workloadOf } from "./route_table.ts";

@@ -1,7 +1,7 @@
 import { untilAborted } from "../../../runtime/lib/async.ts";
 import { Undelivered } from "../http_error.ts";
 import type { ProxyLimits } from "../limits.ts";
-import { Shares } from "../shares.ts";
+import { Shares } from "../io/shares.ts";
 import type { LocalUpstream, WorkloadActivity } from "../types.ts";
 
 /** Maximum retry delay while a starting workload refuses connections, in milliseconds. */

@@ -105,7 +105,7 @@ export class Sites {
   }
 
   /**
-   * Returns the proxy's own response to a request; undefined if the request must be relayed. Answers ACME HTTP-01 challenges. If
+   * Returns the proxy's own response to a request; undefined if the request must be forwarded. Answers ACME HTTP-01 challenges. If
    * the host has a certificate, redirects to HTTPS or to {@linkcode DomainCertificate.redirectTo}.
    */
   answer({ scheme, host: { hostname }, path }: SiteRequest): HttpError | undefined {

@@ -8,9 +8,10 @@ import type { Conn, WriteHalf } from "../io/conn.ts";
 import type { Deadlines, Watched } from "../io/deadlines.ts";
 import { Source } from "../io/source.ts";
 import type { ProxyLimits } from "../limits.ts";
-import { type Holder, type Place, Shares } from "../shares.ts";
+import { type Holder, type Place, Shares } from "../io/shares.ts";
 import { type Attempt, LocalWorkload, type LocalWorkloads } from "../sleep/local_workloads.ts";
 import type { PeerUpstream, Upstream } from "../types.ts";
+import { closeQuietly } from "../io/conn.ts";
 
 export interface UpstreamPoolOptions {
   limits: ProxyLimits;
@@ -98,11 +99,7 @@ export class UpstreamConnection implements Watched {
     this.closed = true;
     const isIdle = this.deadlineMs !== Infinity;
     this.pool.forget(this);
-    try {
-      this.conn.close();
-    } catch (error) {
-      if (!(error instanceof Deno.errors.BadResource)) throw error;
-    }
+    closeQuietly(this.conn);
     if (isIdle) this.source.release();
   }
 
@@ -297,6 +294,7 @@ export class UpstreamPool {
     }
   }
 
+  /** Connects to a workload of this node, or opens a stream to another node, where `HopConnection` serves it. */
   async #dial(upstream: Upstream, attempt: Attempt): Promise<Conn> {
     if (upstream.kind === "peer") return await this.options.hops.open(upstream, attempt.signal);
     const conn = await this.options.workloads.connect(upstream, attempt);

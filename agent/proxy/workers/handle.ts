@@ -1,15 +1,8 @@
-import { type HandshakeQuestion, MainHandshakes } from "../hop/handshake.ts";
+import { MainHandshakes } from "../hop/handshake.ts";
 import { fingerprintOf } from "../hop/protocol.ts";
 import type { Notice } from "../telemetry/notices.ts";
-import type {
-  HopIdentity,
-  PortFailure,
-  ProxyStats,
-  StaleRoute,
-  WorkloadActivity,
-  WorkloadRequests,
-} from "../types.ts";
-import type { WorkerNews, WorkerReply, WorkerRequest } from "./messages.ts";
+import type { HopIdentity, PortFailure, ProxyStats, StaleRoute } from "../types.ts";
+import type { ProxyWorker, WorkerCall, WorkerMessage, WorkerSettings } from "./proxy_worker.ts";
 
 /** Timeout for a worker's reply, in milliseconds. After that, the worker counts as crashed. */
 const REPLY_TIMEOUT_MS = 15_000;
@@ -32,102 +25,66 @@ export interface WorkerHandleOptions {
   onCrowded(): void;
 }
 
-type FromWorker = WorkerReply | WorkerNews | HandshakeQuestion;
-type Body<Type extends WorkerRequest["type"]> = Omit<Extract<WorkerRequest, { type: Type }>, "type" | "id">;
+/** The methods of an object in another thread. A call resolves with undefined if the thread crashes. */
+type Remote<T> = {
+  [Name in keyof T]: T[Name] extends (...args: infer Args) => infer Result
+    ? (...args: Args) => Promise<Awaited<Result> | undefined>
+    : never;
+};
 
-/** The supervisor's handle to a worker thread, with request-reply messages and crash detection. */
+/** The supervisor's handle to a worker thread: calls its methods, and detects crashes. */
 export class WorkerHandle {
+  /** The worker's methods. A crash during a call is not an error, because the next worker gets all settings. */
+  readonly remote = this.#remote(REPLY_TIMEOUT_MS);
   readonly #worker: Worker;
-  readonly #waiting = new Map<number, PromiseWithResolvers<WorkerReply>>();
+  /** Functions that end the pending calls, by id. */
+  readonly #waiting = new Map<number, (result: unknown) => void>();
   readonly #sampler: ReturnType<typeof setInterval>;
-  readonly #handshakes = new MainHandshakes((answer) => this.#dead || this.#worker.postMessage(answer));
+  readonly #handshakes = new MainHandshakes((answer) => this.#ended ?? this.#worker.postMessage(answer));
   #nextId = 1;
-  #dead = false;
+  /** Reason why the thread has ended; undefined while it runs. */
+  #ended?: string;
   #started = false;
   #last?: ProxyStats;
 
   constructor(private readonly options: WorkerHandleOptions) {
     this.#worker = options.createWorker();
-    this.#worker.addEventListener("message", ({ data }: MessageEvent<FromWorker>) => {
+    this.#worker.addEventListener("message", ({ data }: MessageEvent<WorkerMessage>) => {
       if (data.type === "stale") options.onStale?.(data.route);
       else if (data.type === "notice") options.onNotice(data.notice);
       else if (data.type === "crowded") options.onCrowded();
       else if (data.type === "wanted") options.onWanted(data.address);
       else if (data.type === "access") options.onAccess?.(data.lines);
-      else if (data.type === "handshake" || data.type === "handshakeEnded") this.#handshakes.receive(data);
-      else this.#settle(data);
+      else if (data.type === "result") this.#waiting.get(data.id)?.(data.result);
+      else this.#handshakes.receive(data);
     });
     this.#worker.addEventListener("error", (event) => {
       event.preventDefault();
       this.#die(event.message);
     });
     this.#worker.addEventListener("messageerror", () => this.#die("a message could not be read"));
-    this.#sampler = setInterval(() => {
-      // The call fails only if the worker crashes, which is reported separately.
-      if (this.#started) this.stats().catch(() => {});
-    }, SAMPLE_MS);
-  }
-
-  get isDead(): boolean {
-    return this.#dead;
+    this.#sampler = setInterval(() => this.#started && this.stats(), SAMPLE_MS);
   }
 
   get isStarted(): boolean {
-    return this.#started && !this.#dead;
+    return this.#started && this.#ended === undefined;
   }
 
-  async start(body: Body<"start">): Promise<void> {
-    await this.#ask({ type: "start", ...body }, START_TIMEOUT_MS);
+  /** Throws an Error if the worker crashes during its start. */
+  async start(settings: WorkerSettings): Promise<void> {
+    await this.#call("start", [settings], START_TIMEOUT_MS);
+    if (this.#ended !== undefined) throw new Error(`the worker died: ${this.#ended}`);
     this.#started = true;
   }
 
-  async apply(body: Body<"apply">): Promise<PortFailure[]> {
-    const reply = await this.#ask({ type: "apply", ...body });
-    return reply.type === "done" ? reply.failures : [];
-  }
-
-  async setCertificates(body: Body<"certificates">): Promise<PortFailure[]> {
-    const reply = await this.#ask({ type: "certificates", ...body });
-    return reply.type === "done" ? reply.failures : [];
-  }
-
-  async closeReplaced(): Promise<void> {
-    await this.#ask({ type: "closeReplaced" });
-  }
-
-  async setChallenges(body: Body<"challenges">): Promise<PortFailure[]> {
-    const reply = await this.#ask({ type: "challenges", ...body });
-    return reply.type === "done" ? reply.failures : [];
-  }
-
-  async hop({ identity: { prover, ...identity } }: { identity: HopIdentity }): Promise<PortFailure[]> {
+  /** Sends an identity to the worker. Its prover stays in this thread. */
+  setHop({ prover, ...identity }: HopIdentity): Promise<PortFailure[] | undefined> {
     this.#handshakes.prover = prover;
-    const fingerprint = fingerprintOf(identity.certificate.cert);
-    const reply = await this.#ask({ type: "hop", identity, fingerprint });
-    return reply.type === "done" ? reply.failures : [];
+    return this.remote.setHop(identity, fingerprintOf(identity.certificate.cert));
   }
 
-  async relay(body: Body<"relay">): Promise<PortFailure[]> {
-    const reply = await this.#ask({ type: "relay", ...body });
-    return reply.type === "done" ? reply.failures : [];
-  }
-
-  /**
-   * Holds, forwards or rejects the requests for a workload of this node, or only queries its activity. Returns the number of
-   * requests in progress and the idle time; undefined if the worker crashes.
-   */
-  async changeSleep(body: Body<"sleep">): Promise<WorkloadActivity | undefined> {
-    try {
-      const reply = await this.#ask({ type: "sleep", ...body });
-      return reply.type === "use" ? reply.use : undefined;
-    } catch (error) {
-      if (!this.#dead) throw error;
-    }
-  }
-
-  async drain(body: Body<"drain">): Promise<PortFailure[]> {
-    const reply = await this.#ask({ type: "drain", ...body }, body.timeoutMs + REPLY_TIMEOUT_MS);
-    return reply.type === "done" ? reply.failures : [];
+  drain(address: string, timeoutMs: number): Promise<void> {
+    return this.#remote(timeoutMs + REPLY_TIMEOUT_MS).drain(address, timeoutMs);
   }
 
   /**
@@ -135,65 +92,46 @@ export class WorkerHandle {
    * has then received them.
    */
   async stats(): Promise<ProxyStats | undefined> {
-    try {
-      const reply = await this.#ask({ type: "stats" });
-      if (reply.type === "stats") this.#last = reply.stats;
-      return this.#last;
-    } catch (error) {
-      if (!this.#dead) throw error;
-    }
-  }
-
-  /** Returns the worker's request counters for each workload; empty if the worker crashes during the call. */
-  async requests(): Promise<WorkloadRequests[]> {
-    try {
-      const reply = await this.#ask({ type: "requests" });
-      return reply.type === "requests" ? reply.workloads : [];
-    } catch (error) {
-      if (!this.#dead) throw error;
-      return [];
-    }
+    return this.#last = await this.remote.stats();
   }
 
   /** Waits up to `graceMs` for requests in flight, then terminates the thread. */
   async stop(graceMs: number): Promise<void> {
+    await this.#remote(graceMs + REPLY_TIMEOUT_MS).stop();
+    this.#end("it has been stopped");
+  }
+
+  #remote(timeoutMs: number): Remote<ProxyWorker> {
+    return new Proxy({} as Remote<ProxyWorker>, {
+      get: (_target, name: keyof ProxyWorker) => (...args: unknown[]) => this.#call(name, args, timeoutMs),
+    });
+  }
+
+  async #call(type: WorkerCall["type"], args: unknown[], timeoutMs: number): Promise<unknown> {
+    if (this.#ended !== undefined) return undefined;
+    const id = this.#nextId++;
+    const { promise, resolve } = Promise.withResolvers();
+    this.#waiting.set(id, resolve);
+    const timer = setTimeout(() => this.#die(`no reply to "${type}" in ${timeoutMs} ms`), timeoutMs);
     try {
-      if (!this.#dead) await this.#ask({ type: "stop" }, graceMs + REPLY_TIMEOUT_MS);
-    } catch (error) {
-      if (!this.#dead) throw error;
+      this.#worker.postMessage({ type, id, args });
+      return await promise;
     } finally {
-      this.#end(new Error("the worker has been stopped"));
+      clearTimeout(timer);
+      this.#waiting.delete(id);
     }
   }
 
-  #ask(request: DistributiveOmit<WorkerRequest, "id">, timeoutMs = REPLY_TIMEOUT_MS): Promise<WorkerReply> {
-    if (this.#dead) return Promise.reject(new Error("the worker is dead"));
-    const id = this.#nextId++;
-    const waiting = Promise.withResolvers<WorkerReply>();
-    this.#waiting.set(id, waiting);
-    const timer = setTimeout(() => this.#die(`no reply to "${request.type}" in ${timeoutMs} ms`), timeoutMs);
-    this.#worker.postMessage({ ...request, id });
-    return waiting.promise.finally(() => clearTimeout(timer));
-  }
-
-  #settle(reply: WorkerReply): void {
-    this.#waiting.get(reply.id)?.resolve(reply);
-    this.#waiting.delete(reply.id);
-  }
-
   #die(reason: string): void {
-    if (this.#dead) return;
-    this.#end(new Error(`the worker died: ${reason}`));
+    if (this.#ended !== undefined) return;
+    this.#end(reason);
     this.options.onDeath(reason, this.#last);
   }
 
-  #end(error: Error): void {
-    this.#dead = true;
+  #end(reason: string): void {
+    this.#ended = reason;
     clearInterval(this.#sampler);
     this.#worker.terminate();
-    for (const waiting of this.#waiting.values()) waiting.reject(error);
-    this.#waiting.clear();
+    for (const resolve of this.#waiting.values()) resolve(undefined);
   }
 }
-
-type DistributiveOmit<T, K extends PropertyKey> = T extends unknown ? Omit<T, K> : never;

@@ -3,16 +3,17 @@ import { Counters } from "../telemetry/counters.ts";
 import { DEFAULT_LIMITS } from "../limits.ts";
 import type { ProxyStats } from "../types.ts";
 import { WorkerHandle } from "./handle.ts";
-import type { WorkerRequest } from "./messages.ts";
+import type { WorkerCall } from "./proxy_worker.ts";
 
 /** A worker that reports its counters once and then crashes. */
 class CrashingWorker extends EventTarget {
   #reports = 0;
 
-  postMessage({ type, id }: WorkerRequest): void {
-    const reply = (data: unknown) => this.dispatchEvent(new MessageEvent("message", { data }));
-    if (type !== "stats") reply({ type: "done", id, failures: [] });
-    else if (this.#reports++ === 0) reply({ type, id, stats: new Counters().snapshot() });
+  postMessage({ type, id }: WorkerCall): void {
+    const reply = (result?: ProxyStats) =>
+      this.dispatchEvent(new MessageEvent("message", { data: { type: "result", id, result } }));
+    if (type !== "stats") reply();
+    else if (this.#reports++ === 0) reply(new Counters().snapshot());
     else this.dispatchEvent(new ErrorEvent("error", { message: "crash" }));
   }
 
@@ -30,7 +31,6 @@ Deno.test("the counters of a worker that crashes while they are fetched are repo
   });
   await handle.start({
     limits: DEFAULT_LIMITS,
-    http2: true,
     sites: { plainPorts: [], httpsPort: 443 },
     bindHosts: [],
     trustedProxies: [],

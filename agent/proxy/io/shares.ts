@@ -1,4 +1,4 @@
-import { networkOf } from "../../gossip/net/unauthenticated_connections.ts";
+import { networkOf } from "../../../gossip/net/unauthenticated_connections.ts";
 
 /** Who uses a place of a pool. */
 export interface Holder {

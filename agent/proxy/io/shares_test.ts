@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { seededRandom } from "../../gossip/random.ts";
+import { seededRandom } from "../../../gossip/random.ts";
 import { type Place, Shares } from "./shares.ts";
 
 /** Returns a pool, a function that takes `count` places and returns those that it got, and the evicted places. */

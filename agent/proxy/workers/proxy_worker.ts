@@ -1,0 +1,331 @@
+import { TimeSlices } from "../../../runtime/deno/time_slices.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { WorkerContext } from "../context.ts";
+import { HopDialer } from "../hop/dialer.ts";
+import { type BeginHandshake, type HandshakeQuestion } from "../hop/handshake.ts";
+import { HopListener } from "../hop/listener.ts";
+import { WindowBudget } from "../hop/mux/windows.ts";
+import { HopSessions } from "../hop/sessions.ts";
+import { BufferPool } from "../io/buffers.ts";
+import { Closer } from "../io/closer.ts";
+import { Deadlines } from "../io/deadlines.ts";
+import type { ProxyLimits } from "../limits.ts";
+import { Listeners } from "../listeners.ts";
+import { RelayDialer } from "../relay/dialer.ts";
+import { RelayListeners } from "../relay/listeners.ts";
+import { Relays } from "../relay/relays.ts";
+import { Balancer } from "../routing/balancer.ts";
+import { trustedProxies } from "../routing/forwarded.ts";
+import { candidates, RouteTable } from "../routing/route_table.ts";
+import { StaleRoutes } from "../routing/stale_routes.ts";
+import { Shares } from "../io/shares.ts";
+import { LocalWorkloads } from "../sleep/local_workloads.ts";
+import { AccessLog, type AccessLogOptions } from "../telemetry/access_log.ts";
+import { Counters } from "../telemetry/counters.ts";
+import { type Notice, Notices } from "../telemetry/notices.ts";
+import { type SiteOptions, Sites, type TlsCertificates } from "../tls/sites.ts";
+import type {
+  HopSettings,
+  Outage,
+  PortFailure,
+  ProxyStats,
+  RelayTable,
+  Route,
+  Service,
+  StaleRoute,
+  Upstream,
+  WorkloadActivity,
+  WorkloadRequests,
+} from "../types.ts";
+import { UpstreamPool } from "../upstream/pool.ts";
+
+/**
+ * Number of checks for expired timeouts during the shortest timeout. The resulting interval between checks is clamped to the limits
+ * below.
+ */
+const SWEEPS_PER_DEADLINE = 4;
+const MAX_SWEEP_MS = 500;
+const MIN_SWEEP_MS = 10;
+
+/** The settings of a worker, which never change. */
+export interface WorkerSettings {
+  limits: ProxyLimits;
+  sites: SiteOptions;
+  bindHosts: readonly string[];
+  baseDomain?: string;
+  trustedProxies: readonly string[];
+  /** Number of workers that share the ports. */
+  workers: number;
+  accessLog?: AccessLogOptions;
+}
+
+/** Routes for HTTP, and the host ports to listen on. */
+export interface WorkerRoutes {
+  routes: readonly Route[];
+  outages: readonly Outage[];
+  services: readonly Service[];
+  ports: readonly number[];
+}
+
+/** Message to a worker: `start`, or a call of one of its methods. The worker answers with a `result` of the same `id`. */
+export type WorkerCall =
+  | { type: "start"; id: number; args: [WorkerSettings] }
+  | { type: keyof ProxyWorker; id: number; args: unknown[] };
+
+/** Message from a worker to the main thread. */
+export type WorkerMessage =
+  | { type: "result"; id: number; result: unknown }
+  | { type: "stale"; route: StaleRoute }
+  | { type: "notice"; notice: Notice }
+  /** Complete lines of the access log. */
+  | { type: "access"; lines: string }
+  /** A TLS listener has reached {@linkcode ProxyLimits.maxServerNames}. */
+  | { type: "crowded" }
+  /** A request has arrived for the sleeping workload with this address, so the agent must wake the workload. */
+  | { type: "wanted"; address: string }
+  | HandshakeQuestion;
+
+/**
+ * A proxy thread with its own event loop, listeners, upstream connections and counters. The main thread calls its methods through
+ * `WorkerHandle.remote`; see `Proxy` and `SleepingWorkloads` for their effects.
+ */
+export class ProxyWorker {
+  readonly #baseDomain?: string;
+  readonly #beginHandshake: BeginHandshake;
+  readonly #context: WorkerContext;
+  readonly #listeners: Listeners;
+  readonly #hopListener: HopListener;
+  readonly #dialer: HopDialer;
+  readonly #sessions: HopSessions;
+  readonly #relays: Relays;
+  readonly #relayListeners: RelayListeners;
+  readonly #balancer = new Balancer({ now: () => performance.now(), random: Math.random });
+  /**
+   * Upstreams whose pooled connections are kept: `routes` are all upstreams in the route table, `relays` are the other nodes in the
+   * relay table.
+   */
+  readonly #upstreams: { routes: Upstream[]; relays: Upstream[] } = { routes: [], relays: [] };
+  /** Addresses of this node's workloads that accept relayed connections. */
+  #relayedAddresses: string[] = [];
+
+  constructor(
+    settings: WorkerSettings,
+    { post, beginHandshake }: { post: (message: WorkerMessage) => void; beginHandshake: BeginHandshake },
+  ) {
+    using slices = new TimeSlices();
+    slices.shorten();
+    const { limits, bindHosts, baseDomain } = settings;
+    this.#baseDomain = baseDomain;
+    this.#beginHandshake = beginHandshake;
+    const now = () => performance.now();
+    const buffers = new BufferPool();
+    const counters = new Counters();
+    const notices = new Notices({ counters, now, post: (notice) => post({ type: "notice", notice }) });
+    const deadlines = new Deadlines({
+      sweepMs: sweepMs(limits),
+      now,
+      onFault: (error) => notices.fault(error),
+    });
+    // By default, an unhandled rejection terminates the thread and all its connections. Since it concerns only one connection, it
+    // is reported instead.
+    addEventListener("unhandledrejection", (event) => {
+      event.preventDefault();
+      notices.fault(event.reason);
+    });
+    const closer = new Closer({ deadlines, limits, counters });
+    const dialer = this.#dialer = new HopDialer(closer);
+    const budget = new WindowBudget();
+    const hops = this.#sessions = new HopSessions({
+      dialer,
+      limits,
+      buffers,
+      deadlines,
+      closer,
+      budget,
+      now,
+    });
+    const workloads = new LocalWorkloads({
+      limits,
+      now,
+      onRequest: (address) => post({ type: "wanted", address }),
+    });
+    const total = new Shares(limits.maxTotal);
+    const context = this.#context = {
+      limits,
+      buffers,
+      deadlines,
+      closer,
+      counters,
+      accessLog: settings.accessLog &&
+        new AccessLog(settings.accessLog, (lines) => post({ type: "access", lines })),
+      notices,
+      upstreams: new UpstreamPool({ limits, buffers, deadlines, hops, workloads }),
+      workloads,
+      stale: new StaleRoutes({
+        waitMs: limits.staleRouteWaitMs,
+        maxWaits: limits.maxStaleWaits,
+        now,
+        report: (route) => post({ type: "stale", route }),
+      }),
+      total,
+      streams: new Shares(limits.maxOpenStreams, total),
+      routes: new RouteTable([], { baseDomain }),
+      sites: new Sites({ domains: [] }, settings.sites),
+      now,
+      isTrustedProxy: trustedProxies(settings.trustedProxies),
+    };
+    const relays = this.#relays = new Relays({
+      context,
+      dialer: new RelayDialer({ limits, hops, workloads }),
+      balancer: new Balancer({ now, random: Math.random }),
+    });
+    this.#relayListeners = new RelayListeners({ relays, bindHosts });
+    this.#listeners = new Listeners({
+      context,
+      onCrowded: () => post({ type: "crowded" }),
+      bindHosts,
+      workers: settings.workers,
+      maxConnections: limits.maxConnections,
+      relays,
+      relayed: (hostPort) => this.#relayListeners.destination(hostPort),
+    });
+    this.#hopListener = new HopListener({
+      context,
+      relays,
+      beginHandshake,
+      maxConnections: limits.maxHopConnections,
+      maxOpenings: limits.maxHopOpenings,
+      budget,
+    });
+  }
+
+  apply({ routes, outages, services, ports }: WorkerRoutes): Promise<PortFailure[]> {
+    const context = this.#context, balancer = this.#balancer;
+    context.routes = new RouteTable(routes, {
+      baseDomain: this.#baseDomain,
+      outages,
+      services: { list: services, balancer },
+    });
+    const ids = new Set(routes.map(({ id }) => id));
+    balancer.retain(ids);
+    context.counters.workloads.retain(ids);
+    this.#upstreams.routes = routes.flatMap(candidates);
+    this.#retainUpstreams();
+    for (const { upstream, startedAtMs } of routes) {
+      if (upstream.kind !== "tcp" || startedAtMs === undefined) continue;
+      context.workloads.started(upstream.hostname, { startedAtMs, nowMs: Date.now() });
+    }
+    context.stale.changed();
+    return this.#listeners.apply(ports);
+  }
+
+  applyRelays(table: RelayTable): Promise<PortFailure[]> {
+    const targets = [...table.services, ...table.published].flatMap(({ targets }) => targets);
+    this.#relayedAddresses = table.workloads.map(({ address }) => address);
+    this.#upstreams.relays = targets.map(({ upstream }) => upstream).filter((one) => one.kind === "peer");
+    this.#retainUpstreams();
+    const failures = this.#relayListeners.apply(table);
+    this.#relays.apply(table); // notifies connections that wait for a new table
+    return failures;
+  }
+
+  #retainUpstreams(): void {
+    const { routes, relays } = this.#upstreams;
+    const { upstreams, workloads } = this.#context;
+    const used = [...routes, ...relays];
+    const addresses = routes.flatMap((upstream) => upstream.kind === "tcp" ? [upstream.hostname] : []);
+    // First, because it detects addresses that have a new workload.
+    workloads.retain(new Set([...addresses, ...this.#relayedAddresses]));
+    upstreams.retain(used);
+    if (used.some(({ kind }) => kind === "peer")) this.#dialer.prepare();
+  }
+
+  /**
+   * Sets this node's identity for connections to other nodes, and opens the hop port for connections from them. If the port cannot
+   * be opened, the previous identity stays in use.
+   */
+  async setHop(identity: HopSettings, fingerprint: string): Promise<PortFailure[]> {
+    try {
+      await this.#hopListener.setIdentity(identity, fingerprint);
+      this.#dialer.beginHandshake = this.#beginHandshake;
+      this.#sessions.setRevoked(identity.revoked ?? []);
+      if (identity.lostAddress !== undefined) this.#sessions.closeFrom(identity.lostAddress);
+      return [];
+    } catch (error) {
+      return [{ hostPort: identity.port, reason: reasonOf(error) }];
+    }
+  }
+
+  /** Replaces the TLS listeners. The replaced ones stay open until {@linkcode closeReplaced}. */
+  setCertificates(certificates: TlsCertificates): Promise<PortFailure[]> {
+    this.#context.sites = this.#context.sites.with(certificates);
+    return this.#listeners.renew(certificates.version);
+  }
+
+  closeReplaced(): Promise<void> {
+    return this.#listeners.closeReplaced();
+  }
+
+  setChallenges(challenges: ReadonlyMap<string, string>): void {
+    this.#context.sites.challenges = challenges;
+  }
+
+  use(address: string): WorkloadActivity {
+    return this.#context.workloads.use(address);
+  }
+
+  hold(address: string): WorkloadActivity {
+    const { workloads, upstreams } = this.#context;
+    const activity = workloads.use(address);
+    workloads.hold(address);
+    upstreams.closeIdle(workloads.of(address));
+    return activity;
+  }
+
+  release(address: string, to: string): void {
+    this.#context.workloads.release(address, to);
+  }
+
+  refuse(address: string, reason: string): void {
+    this.#context.workloads.refuse(address, reason);
+  }
+
+  drain(address: string, timeoutMs: number): Promise<void> {
+    return this.#context.workloads.drain(address, timeoutMs);
+  }
+
+  stats(): ProxyStats {
+    return this.#context.counters.snapshot();
+  }
+
+  requests(): WorkloadRequests[] {
+    return this.#context.counters.workloads.snapshot();
+  }
+
+  /** Closes the listeners, waits up to the grace period for requests in flight, then closes all connections. */
+  async stop(): Promise<void> {
+    const { limits, accessLog, closer, deadlines } = this.#context;
+    this.#relays.stop();
+    await Promise.all([
+      this.#relayListeners.stop(),
+      this.#listeners.stop(limits.shutdownGraceMs),
+      this.#hopListener.stop(limits.shutdownGraceMs),
+    ]);
+    accessLog?.flush();
+    closer.stop();
+    deadlines.stop();
+  }
+}
+
+function sweepMs(limits: ProxyLimits): number {
+  const shortest = Math.min(
+    limits.handshakeTimeoutMs,
+    limits.headTimeoutMs,
+    limits.keepAliveTimeoutMs,
+    limits.idleTimeoutMs,
+    limits.responseTimeoutMs,
+    limits.lingerTimeoutMs,
+    limits.upstreamIdleTimeoutMs,
+  );
+  return Math.max(MIN_SWEEP_MS, Math.min(MAX_SWEEP_MS, shortest / SWEEPS_PER_DEADLINE));
+}
