@@ -4,7 +4,7 @@ import type { HostPort } from "../config.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
 import { hopProver, type PeerCertificate, PeerKeys } from "../peer/mod.ts";
-import type { HopProver, HopSettings, Proxy } from "../proxy/mod.ts";
+import type { HopEnd, HopProver, HopSettings } from "../proxy/mod.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Number of random ports to try if the default port is in use. */
@@ -13,7 +13,7 @@ const OTHER_PORTS = 4;
 /** Options of {@linkcode HopPort}. */
 export interface HopPortOptions {
   nodeId: string;
-  proxy: Pick<Proxy, "setHop">;
+  proxy: HopEnd;
   /** Gossip address of this node. */
   gossip: HostPort;
   certificate: PeerCertificate;

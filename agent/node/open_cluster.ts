@@ -12,7 +12,7 @@ import { DurableState } from "../cluster/durable.ts";
 import { loadPeerCertificate, PeerMetrics, PeerNetwork } from "../peer/mod.ts";
 import { RequestRecords } from "../cluster/request_records.ts";
 import { HopPort } from "../cluster/hop_port.ts";
-import type { Proxy } from "../proxy/mod.ts";
+import type { HopEnd } from "../proxy/mod.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { AddressedCluster, NodeAddresses } from "./node_addresses.ts";
 import { NodeEnrolment } from "./node_enrolment.ts";
@@ -68,7 +68,7 @@ export interface MemberOptions extends
   NodeKeys {
   addresses: Pick<NodeAddresses, "automatic" | "follow">;
   ballast?: Pick<Ballast, "makeRoom">;
-  proxy: Pick<Proxy, "setHop"> & ClusterParts["proxy"];
+  proxy: HopEnd & ClusterParts["proxy"];
   /** Registry for the metrics of connections between nodes. */
   registry: Registry;
 }

@@ -45,7 +45,10 @@ async function createApp(): Promise<App> {
     if (location !== undefined) c.header("Location", location);
     const title = REASON_PHRASES[status], json = "application/json";
     if (accepts(c, { header: "Accept", supports: [json, "text/html"], default: json }) === json) {
-      return c.json({ error: message, status, title });
+      // With a line break at the end, for terminals.
+      return c.body(`${JSON.stringify({ error: message, status, title })}\n`, {
+        headers: { "Content-Type": json },
+      });
     }
     const heading = `${status} ${title}`;
     // deno-fmt-ignore

@@ -404,3 +404,6 @@ export interface WorkloadRequests {
   /** Histogram of request durations, see `percentileMs`. */
   durations: Uint32Array;
 }
+
+/** Part of {@linkcode Proxy} for connections to the proxies of other nodes. */
+export type HopEnd = Pick<Proxy, "setHop">;

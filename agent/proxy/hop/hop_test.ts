@@ -218,7 +218,7 @@ Deno.test("an unresponsive node is skipped after a timeout, or the client gets 5
   for (const request of [LAST_GET, POST]) {
     await nodes.a.serve(hung);
     const answer = await exchangeRaw(nodes.port, request);
-    assert.match(answer, /^HTTP\/1\.1 504 Gateway Timeout\r\nContent-Type: application\/json\r\n/);
+    assert.match(answer, /^HTTP\/1\.1 504 Gateway Timeout\r\n(.+\r\n)*Content-Type: application\/json\r\n/);
     assert.match(
       answer,
       /\{"error":"the workload's node did not accept the connection in time","status":504,.*\}\n$/,
