@@ -14,10 +14,10 @@ import type { Images } from "./images/images.ts";
 import { IDENTITY_FILE, LiveIdentity } from "./beacon/identity_file.ts";
 import type { AgentConfig } from "./config.ts";
 import { collectPeriodically } from "./node/garbage.ts";
-import { type RunningNode, startNode } from "./node/node.ts";
+import { type RunningNode, startNode } from "./node/mod.ts";
 import { AccessLogFile, openProxy } from "./proxy/mod.ts";
-import { GuestAccess } from "./node/guest_access.ts";
-import { openKeys } from "./node/node_keys.ts";
+import { GuestAccess } from "./node/firewall_ports.ts";
+import { openKeys } from "./node/keys.ts";
 import { loadToken, TOKEN_FILE } from "./api/token.ts";
 import { shutDownUnattended } from "./workloads/shutdown.ts";
 

@@ -1,5 +1,5 @@
 import type { OpenCalls } from "./open_calls.ts";
-import { ANYONE, LOCAL, type Principal } from "./principal.ts";
+import { ANYONE, LOCAL, type Principal } from "../rpc/principal.ts";
 
 /** Number of calls that a token can make at once on a node. */
 export const MAX_CALL_BURST = 2_000;

@@ -8,7 +8,7 @@ import {
   MAX_RECORDED_RATE,
 } from "./call_limits.ts";
 import { OpenCalls } from "./open_calls.ts";
-import { LOCAL } from "./principal.ts";
+import { LOCAL } from "../rpc/principal.ts";
 
 const TRIES = 5_000;
 

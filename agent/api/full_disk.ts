@@ -1,6 +1,6 @@
 import type { Interceptor } from "@connectrpc/connect";
 import type { Ballast } from "../../runtime/ballast.ts";
-import { callName } from "./access_table.ts";
+import { callName } from "../rpc/access.ts";
 
 /** Calls that add data to the node that receives them, with their actions for error messages. */
 const STORING_CALLS: Readonly<Record<string, string>> = {

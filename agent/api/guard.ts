@@ -1,14 +1,14 @@
 import { isSameToken } from "./token.ts";
-import type { AccessRule } from "./access_table.ts";
+import type { AccessRule } from "../rpc/access.ts";
 import type { CallLimits } from "./call_limits.ts";
 import type { OpenCall, OpenCalls } from "./open_calls.ts";
-import { ANYONE, hasRole, LOCAL, type Principal } from "./principal.ts";
+import { ANYONE, hasRole, LOCAL, type Principal } from "../rpc/principal.ts";
 
 /** Configuration of the API's authorization. */
 export interface GuardPolicy {
   /**
    * Authenticates a bearer token. Returns its owner, or undefined if the token is invalid. The function is absent if no token is
-   * required. `agent/node/node_ports.ts` implements it with {@linkcode localToken} and `tokens/api_tokens.ts`.
+   * required. `agent/api/mod.ts` implements it with {@linkcode localToken} and `tokens/api_tokens.ts`.
    */
   principalOf?: (token: string) => Principal | undefined;
   /** Reports whether a token is refused only because a revoked node created it. */

@@ -14,7 +14,7 @@ import {
   universalResponseToNodeResponse,
 } from "@connectrpc/connect-node";
 import type { Log } from "../../runtime/lib/log.ts";
-import { ACCESS, callName } from "./access_table.ts";
+import { ACCESS, callName } from "../rpc/access.ts";
 import type { Audit } from "./audit/audit_log.ts";
 import { recordClientCalls } from "./audit/record_calls.ts";
 import { recordRefusal } from "./audit/record_refusal.ts";
@@ -29,7 +29,7 @@ import {
 } from "./guard.ts";
 import { ACCESS_ENDED, accessLost, stopAtLostAccess } from "./lost_access.ts";
 import type { OpenCall } from "./open_calls.ts";
-import { CLIENT } from "./principal.ts";
+import { CLIENT } from "../rpc/principal.ts";
 import { type CallOutcome, codeName, countCalls } from "../rpc/count_calls.ts";
 import { encodeGrpcMessage } from "../rpc/grpc_message.ts";
 import { translateErrors } from "../rpc/errors.ts";

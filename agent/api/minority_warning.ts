@@ -1,7 +1,7 @@
 import type { Interceptor } from "@connectrpc/connect";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { WARNING_HEADER } from "../rpc/warning_header.ts";
-import { callName, OVERRIDABLE } from "./access_table.ts";
+import { callName, OVERRIDABLE } from "../rpc/access.ts";
 
 /** Returns an interceptor that adds a warning to the responses of {@linkcode OVERRIDABLE} calls while this node has no majority. */
 export function warnOfMinority(core: Pick<ClusterCore, "hasMajority" | "headcount">): Interceptor {

@@ -9,7 +9,7 @@ import { ownerOfImage } from "../images/built_images.ts";
 import { publishedDomains } from "../spec/domain.ts";
 import { isWebPort } from "../spec/ports.ts";
 import { type Grants, grantsDomain, grantsImage, grantsPort } from "./grants.ts";
-import type { Principal } from "./principal.ts";
+import type { Principal } from "../rpc/principal.ts";
 
 /** Matches names that could be mistaken for the prefix of a workload id. */
 const LIKE_ID = /^[0-9a-f]+$/;

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { acceptedHosts, authorize, localToken, type RequestFacts } from "./guard.ts";
-import { ANYONE, LOCAL, type Role } from "./principal.ts";
+import { ANYONE, LOCAL, type Role } from "../rpc/principal.ts";
 import { isSameToken, loadToken, TOKEN_FILE } from "./token.ts";
 
 const token = "0123456789abcdef";

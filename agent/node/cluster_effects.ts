@@ -1,6 +1,6 @@
 import type { Log } from "../../runtime/lib/log.ts";
 import type { Audit } from "../api/audit/audit_log.ts";
-import { GOSSIP } from "../api/audit/entry.ts";
+import { GOSSIP } from "../rpc/audit_entry.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ClusterEffect, RequestPlan } from "../cluster/core/contract.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
@@ -20,7 +20,7 @@ import { requestedVolumes } from "../spec/mounts.ts";
 import type { StopOptions } from "../workloads/stopper.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClusterConfig } from "../config.ts";
-import type { ClusterBeacon } from "./cluster_beacon.ts";
+import type { ClusterBeacon } from "../beacon/mod.ts";
 
 /** Dependencies of {@linkcode ClusterEffects}. */
 export interface ClusterEffectsParts {

@@ -1,5 +1,5 @@
-import type { LogSearch } from "../api/log_search.ts";
-import type { QueryAnswers } from "../api/query_answers.ts";
+import type { LogSearch } from "../forwarding/log_search.ts";
+import type { QueryAnswers } from "../forwarding/query_answers.ts";
 import type { ClusterRoutes } from "../cluster/cluster_routes.ts";
 import { GOSSIP } from "../cluster/core/tags.ts";
 import type { RecordSync } from "../records/record_sync.ts";

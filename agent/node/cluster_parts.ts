@@ -3,7 +3,7 @@ import type { PolicyContext } from "../../proto/gen/cluster/services/api/cluster
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { AuditLog } from "../api/audit/audit_log.ts";
-import type { LocalMetrics } from "../api/dashboard/local_metrics.ts";
+import type { LocalMetrics } from "../monitoring/local_metrics.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import type { ImageRecords } from "../images/image_records.ts";
 import type { Images } from "../images/images.ts";

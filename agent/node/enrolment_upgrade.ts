@@ -1,5 +1,5 @@
 import type { Log } from "../../runtime/lib/log.ts";
-import { distributeKeys } from "../api/key_distribution.ts";
+import { distributeKeys } from "../admin/key_distribution.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { ClusterKeyring } from "../members/cluster_keyring.ts";

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
-import { buildImage, ociLayoutTar, type TestImage } from "../../tests/support/images.ts";
-import { startRegistry } from "../../tests/support/registry.ts";
 import { KEPT_IMAGE_MS } from "../../runtime/image/records.ts";
 import { ImageBench } from "../../runtime/image/testing.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
+import { buildImage, ociLayoutTar, type TestImage } from "../../tests/support/images.ts";
+import { startRegistry } from "../../tests/support/registry.ts";
 import { ImageGarbage, type ImageGarbageOptions } from "../images/image_garbage.ts";
-import { requiredImages } from "./cluster_images.ts";
+import { requiredImages } from "./in_use.ts";
 
 Deno.test("a nearly full node keeps only images of workloads, schedules, rollbacks and archives", async () => {
   await using registry = await startRegistry();

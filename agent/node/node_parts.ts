@@ -10,7 +10,7 @@ import type { NameServer } from "../discovery/name_server.ts";
 import type { Images } from "../images/images.ts";
 import type { RotatableIdentity } from "../beacon/identity_file.ts";
 import type { Proxy } from "../proxy/mod.ts";
-import type { NodeKeys } from "./node_keys.ts";
+import type { NodeKeys } from "./keys.ts";
 
 /** Dependencies of a node; replaced in tests. */
 export interface NodeParts extends NodeKeys {

@@ -5,12 +5,12 @@ import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import type { AgentConfig } from "../config.ts";
-import { ProofMetrics } from "./metrics/proof_metrics.ts";
-import { type ProofObservation, ProofRecorder } from "../proof/recorder.ts";
 import { ProofLogs, PROOFS_DIR } from "../proof/log.ts";
-import { proofService } from "../api/proof_service.ts";
+import { proofService } from "../proof/proof_service.ts";
 import { ProofQueries, type ProofQueriesOptions } from "../proof/query.ts";
+import { type ProofObservation, ProofRecorder } from "../proof/recorder.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
+import { ProofMetrics } from "./metrics/proof_metrics.ts";
 
 /** Components for the proofs of a running node. A proof is a signed record of a workload's resource use. */
 export interface NodeProofs extends AsyncDisposable {

@@ -121,7 +121,7 @@ export class PeerNetwork implements AsyncDisposable {
   }
 
   /**
-   * Returns a client for another node's {@linkcode PeerService}, which `agent/api/peer_service.ts`
+   * Returns a client for another node's {@linkcode PeerService}, which `agent/placement/peer_service.ts`
    * implements.
    */
   peer(nodeId: string): Client<typeof PeerService> {

@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { weakerContainment } from "../../agent/api/weaker_containment.ts";
+import { weakerContainment } from "../../agent/forwarding/weaker_containment.ts";
 import { requestedSecrets } from "../../agent/secrets/requested_secrets.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ReadService } from "./dependencies.ts";

@@ -3,6 +3,24 @@ import { once } from "node:events";
 import tls from "node:tls";
 import { create, toBinary } from "@bufbuild/protobuf";
 import { createAsyncIterable } from "@connectrpc/connect/protocol";
+import type { Revoked } from "../../agent/admin/revocation.ts";
+import { AUDIT_FILE } from "../../agent/api/audit/audit_log.ts";
+import { PINS_FILE } from "../../agent/beacon/pinned_identities.ts";
+import { recordAuthor } from "../../agent/beacon/signatures.ts";
+import { COMMAND_HEADER, isSignedCommand, signCommand } from "../../agent/beacon/signed_command.ts";
+import { memoryHandshakeIdentity, memoryIdentity } from "../../agent/beacon/testing.ts";
+import { ClusterSecrets } from "../../agent/members/cluster_secrets.ts";
+import { EnrolError, requestEnrolment } from "../../agent/members/enrol_client.ts";
+import { MAX_REQUEST_BYTES } from "../../agent/members/enrol_protocol.ts";
+import { KEYRING_FILE } from "../../agent/members/gossip_keys.ts";
+import { joinTokenText, newJoinToken as createJoinToken, parseJoinToken } from "../../agent/members/join_token.ts";
+import { openKeys } from "../../agent/node/keys.ts";
+import { PROTOCOL } from "../../agent/peer/handshake/dial.ts";
+import type { SignedRecord } from "../../agent/records/core/record.ts";
+import { openRecords } from "../../agent/records/mod.ts";
+import type { RecordStore } from "../../agent/records/records.ts";
+import { memoryStore } from "../../agent/records/testing.ts";
+import { toWire } from "../../agent/records/wire.ts";
 import { publicOf } from "../../gossip/codec/sealed_ring.ts";
 import { createSerf } from "../../gossip/mod.ts";
 import { readKeyringExtras, writeKeyring } from "../../gossip/net/keyring_file.ts";
@@ -13,31 +31,9 @@ import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { RecordSchema, RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { AUDIT_FILE } from "../../agent/api/audit/audit_log.ts";
-import type { Revoked } from "../../agent/api/revocation.ts";
-import { PINS_FILE } from "../../agent/beacon/pinned_identities.ts";
-import { recordAuthor } from "../../agent/beacon/signatures.ts";
-import { COMMAND_HEADER, isSignedCommand, signCommand } from "../../agent/beacon/signed_command.ts";
-import { memoryHandshakeIdentity, memoryIdentity } from "../../agent/beacon/testing.ts";
-import { KEYRING_FILE } from "../../agent/cluster/gossip_keys.ts";
-import { ClusterSecrets } from "../../agent/members/cluster_secrets.ts";
-import {
-  joinTokenText,
-  newJoinToken as createJoinToken,
-  parseJoinToken,
-} from "../../agent/members/join_token.ts";
-import { EnrolError, requestEnrolment } from "../../agent/members/enrol_client.ts";
-import { MAX_REQUEST_BYTES } from "../../agent/members/enrol_protocol.ts";
-import { PROTOCOL } from "../../agent/peer/handshake/dial.ts";
-import type { SignedRecord } from "../../agent/records/core/record.ts";
-import type { RecordStore } from "../../agent/records/records.ts";
-import { memoryStore } from "../../agent/records/testing.ts";
-import { toWire } from "../../agent/records/wire.ts";
-import { openKeys } from "../../agent/node/node_keys.ts";
-import { openRecords } from "../../agent/node/node_records.ts";
+import { DEADLINE_MS, until } from "../support/until.ts";
 import { callWith, clientsWith, hopsWith, locate, realProxy } from "./intruder.ts";
 import { newJoinToken, startNodes, TEST_CONFIG, type TestNode, type TestNodeOptions } from "./nodes.ts";
-import { DEADLINE_MS, until } from "../support/until.ts";
 
 const KEY = new Uint8Array(32).fill(1);
 

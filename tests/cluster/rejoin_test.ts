@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
 import type { RotatableIdentity } from "../../agent/beacon/identity_file.ts";
-import { KEYRING_FILE } from "../../agent/cluster/gossip_keys.ts";
+import { memoryIdentity } from "../../agent/beacon/testing.ts";
+import { KEYRING_FILE } from "../../agent/members/gossip_keys.ts";
+import { openKeys } from "../../agent/node/keys.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { openKeys } from "../../agent/node/node_keys.ts";
-import { newJoinToken, startNodes, TEST_CONFIG, type TestNode, type TestNodeOptions } from "./nodes.ts";
 import { until } from "../support/until.ts";
+import { newJoinToken, startNodes, TEST_CONFIG, type TestNode, type TestNodeOptions } from "./nodes.ts";
 
 const KEY = new Uint8Array(32).fill(1);
 

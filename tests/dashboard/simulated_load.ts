@@ -1,5 +1,5 @@
-import { HISTORY_MINUTES, MetricsHistory } from "../../agent/api/dashboard/metrics_history.ts";
-import { LocalMetrics } from "../../agent/api/dashboard/local_metrics.ts";
+import { HISTORY_MINUTES, MetricsHistory } from "../../agent/monitoring/metrics_history.ts";
+import { LocalMetrics } from "../../agent/monitoring/local_metrics.ts";
 import type { TestNode } from "../cluster/nodes.ts";
 import { FakeProxy } from "../../agent/workloads/testing.ts";
 

@@ -1,5 +1,5 @@
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
-import { startNode } from "../../agent/node/node.ts";
+import { startNode } from "../../agent/node/mod.ts";
 import { TEST_CONFIG } from "../cluster/nodes.ts";
 import { MemoryFence } from "../../agent/volumes/testing.ts";
 import { FakeProxy } from "../../agent/workloads/testing.ts";

@@ -11,7 +11,7 @@ import {
   NOBODY,
   parseEntry,
   truncated,
-} from "./entry.ts";
+} from "../../rpc/audit_entry.ts";
 import { fairShare, type PartyLine, sizeOf } from "./fair_share.ts";
 import { REFUSAL_PERIOD_MS, Refusals } from "./refusals.ts";
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { AUDIT_FILE, AuditLog, type AuditLogOptions, MAX_QUEUED_AUDIT_BYTES } from "./audit_log.ts";
-import { MAX_AUDIT_TEXT } from "./entry.ts";
+import { MAX_AUDIT_TEXT } from "../../rpc/audit_entry.ts";
 import { fairShare } from "./fair_share.ts";
 import { MAX_REFUSAL_KINDS, REFUSAL_PERIOD_MS, Refusals } from "./refusals.ts";
 

@@ -6,10 +6,10 @@ import { fieldsOf, seeFirst } from "../../rpc/first_message.ts";
 import { CALLER } from "../../peer/mod.ts";
 import { clientOfCall } from "../../peer/on_behalf.ts";
 import { codeName } from "../../rpc/count_calls.ts";
-import { ACCESS, callName, type Recorded, RECORDED_PEER_CALLS } from "../access_table.ts";
-import { CLIENT } from "../principal.ts";
+import { ACCESS, callName, type Recorded, RECORDED_PEER_CALLS } from "../../rpc/access.ts";
+import { CLIENT } from "../../rpc/principal.ts";
 import type { Audit } from "./audit_log.ts";
-import { type AuditEntry, type NewEntry, REFUSED, STARTED } from "./entry.ts";
+import { type AuditEntry, type NewEntry, REFUSED, STARTED } from "../../rpc/audit_entry.ts";
 
 /**
  * Time after which a stream without an entry gets one with the result `started`, milliseconds. A client can keep a stream from ending,

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { Code, ConnectError, createContextValues } from "@connectrpc/connect";
 import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
-import { CLIENT, LOCAL } from "../principal.ts";
-import type { NewEntry } from "./entry.ts";
+import { CLIENT, LOCAL } from "../../rpc/principal.ts";
+import type { NewEntry } from "../../rpc/audit_entry.ts";
 import { MAX_UNRECORDED_MS, recordClientCalls } from "./record_calls.ts";
 
 Deno.test("a stream that its client keeps from ending has an audit entry", async () => {

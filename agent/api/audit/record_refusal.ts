@@ -1,6 +1,6 @@
 import type { Access } from "../guard.ts";
 import type { Audit } from "./audit_log.ts";
-import { NOBODY, REFUSED } from "./entry.ts";
+import { NOBODY, REFUSED } from "../../rpc/audit_entry.ts";
 
 /** Records in the audit log that a request was refused because of its token, the client's role or its limits. */
 export function recordRefusal(

@@ -1,4 +1,4 @@
-import type { NewEntry } from "./entry.ts";
+import type { NewEntry } from "../../rpc/audit_entry.ts";
 
 /** Minimum time between two audit log entries for equal refusals, milliseconds. */
 export const REFUSAL_PERIOD_MS = 60_000;

@@ -5,27 +5,19 @@
 import { Buffer } from "node:buffer";
 import { type DescService, fromJson, type JsonObject, toJson } from "@bufbuild/protobuf";
 import { type Context, Hono } from "hono";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import {
-  NodeSchema,
-  type NodesStateResponse,
-  NodesStateResponseSchema,
-  type VmSpawnRequest,
-  VmSpawnRequestSchema,
-  VmSpawnResponseSchema,
-} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { NodeSchema, type NodesStateResponse, NodesStateResponseSchema, type VmSpawnRequest, VmSpawnRequestSchema, VmSpawnResponseSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { parseStrictJson } from "../../../runtime/lib/json.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterView } from "../../cluster/cluster_view.ts";
+import type { ClusterCalls } from "../../forwarding/cluster_calls.ts";
+import { limitRequest } from "../../forwarding/spawn_scope.ts";
+import type { Principal } from "../../rpc/principal.ts";
 import type { AccessRule } from "../access_table.ts";
 import type { Audit } from "../audit/audit_log.ts";
 import { recordRefusal } from "../audit/record_refusal.ts";
-import type { ClusterCalls } from "../cluster_calls.ts";
 import { ACCESS_LOST, authorize, type GuardPolicy, holdCall, isLoopbackName } from "../guard.ts";
-import type { Principal } from "../principal.ts";
 import { Scope } from "../scope.ts";
-import { limitRequest } from "../scope_fields.ts";
 import { DASHBOARD_ACCESS, dashboardFacts, dashboardRoutes, type Logins, loginToken } from "./dashboard.ts";
 import { NUMBER_FIELDS, openApiDocument, type Operation, type QueryParameter } from "./openapi.ts";
 

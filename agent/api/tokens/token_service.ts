@@ -1,8 +1,8 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { TokenService } from "../../../proto/gen/hypercore/v1/token_pb.ts";
-import { clientName } from "../principal.ts";
+import { clientName } from "../../rpc/principal.ts";
 import type { ApiKey } from "../tls/api_key.ts";
-import type { ApiTokens } from "./api_tokens.ts";
+import type { ApiTokens } from "./mod.ts";
 
 /** Returns the service that creates, lists and removes API tokens. */
 export function tokenService(

@@ -1,5 +1,5 @@
 import { Counter, Gauge, type Registry } from "prom-client";
-import type { ClusterCertificates } from "../cluster_certificates.ts";
+import type { ClusterCertificates } from "../../certificates/mod.ts";
 
 /** Registers the metrics about the certificates of domains. */
 export function addCertificateMetrics(

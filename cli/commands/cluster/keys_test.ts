@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { type AdminParts, adminService } from "../../../agent/api/admin_service.ts";
+import { type AdminParts, adminService } from "../../../agent/admin/admin_service.ts";
 import { SerfMember } from "../../../agent/cluster/serf_member.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";

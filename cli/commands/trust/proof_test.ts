@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { publicKeyPem } from "../../../agent/beacon/identity.ts";
 import { memoryIdentity } from "../../../agent/beacon/testing.ts";
 import { exportText } from "../../../agent/proof/export.ts";
-import { verdictMessage } from "../../../agent/api/proof_service.ts";
+import { verdictMessage } from "../../../agent/proof/proof_service.ts";
 import { testLog } from "../../../agent/proof/testing.ts";
 import { verifyLines } from "../../../agent/proof/verifier.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";

@@ -1,0 +1,95 @@
+import { create } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import {
+  type AuditEntry,
+  AuditEntrySchema,
+  AuditService,
+  type ReadAuditRequest,
+  type ReadAuditResponse,
+  ReadAuditResponseSchema,
+} from "../../../proto/gen/hypercore/v1/audit_pb.ts";
+import type { ClusterView } from "../../cluster/cluster_view.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import type { PeerNetwork } from "../../peer/mod.ts";
+import { askNodes } from "../../rpc/ask_nodes.ts";
+import type { AuditLog } from "./audit_log.ts";
+
+/** Maximum number of audit log entries in a response. */
+export const MAX_AUDIT_ENTRIES = 5_000;
+/** Number of entries in a response if the client sets no limit. */
+const DEFAULT_ENTRIES = 1_000;
+
+type Audits = ServiceImpl<typeof AuditService>;
+
+/** Dependencies of {@linkcode localAudit}. */
+export interface LocalAuditParts {
+  nodeName: string;
+  audit: Pick<AuditLog, "read">;
+}
+
+/** Returns the audit service for calls from other nodes. It reads only this node's entries. */
+export function localAudit({ nodeName, audit }: LocalAuditParts): Audits {
+  return {
+    async read({ sinceMs, limit }) {
+      // One more than requested, to detect whether the response is truncated.
+      const found = await audit.read({ sinceMs: Number(sinceMs), limit: limitOf(limit) + 1 });
+      const entries = found.slice(-limitOf(limit)).map(({ atMs, ...entry }) =>
+        create(AuditEntrySchema, { ...entry, atMs: BigInt(atMs), node: nodeName, count: entry.count ?? 1 })
+      );
+      return create(ReadAuditResponseSchema, { entries, truncated: found.length > entries.length });
+    },
+  };
+}
+
+/** Dependencies of {@linkcode clusterAudit}. */
+export interface ClusterAuditParts extends LocalAuditParts {
+  core: Pick<ClusterCore, "nodes">;
+  view: Pick<ClusterView, "node" | "nodeName">;
+  network: Pick<PeerNetwork, "client">;
+}
+
+/** Returns the audit service for clients. It merges the entries of all nodes. */
+export function clusterAudit(parts: ClusterAuditParts): Audits {
+  const { core, view, network } = parts;
+  const local = localAudit(parts);
+  return {
+    async read(request, context) {
+      const nodes = request.node === "" ? core.nodes() : [view.node(request.node)];
+      const response = create(ReadAuditResponseSchema);
+      const { $typeName: _, node: _node, ...same } = request;
+      response.missing = await askNodes(core, {
+        isWanted: ({ id }) => nodes.some((node) => node.id === id),
+        async ask({ id, isSelf }) {
+          const answer = isSelf
+            ? await local.read(request, context)
+            : await network.client(AuditService, id).read(same, { signal: context.signal });
+          merge(response, answer as ReadAuditResponse, request);
+        },
+        signal: context.signal,
+      });
+      for (const { name, life, kind } of nodes) {
+        if (kind === "hypercore" && life === "failed") response.missing[name] = "it is unreachable";
+        else if (request.node !== "" && kind !== "hypercore") response.missing[name] = "it has no audit log";
+      }
+      return { ...response, entries: response.entries.map((entry) => withNames(entry, view)) };
+    },
+  };
+}
+
+function limitOf(limit: number): number {
+  return Math.min(limit || DEFAULT_ENTRIES, MAX_AUDIT_ENTRIES);
+}
+
+/** Merges the entries of a node into `all` in chronological order, and keeps the newest up to the limit. */
+function merge(all: ReadAuditResponse, more: ReadAuditResponse, { limit }: ReadAuditRequest): void {
+  const entries = [...all.entries, ...more.entries].sort((a, b) => Number(a.atMs - b.atMs));
+  all.entries = entries.slice(-limitOf(limit));
+  all.truncated ||= more.truncated || entries.length > all.entries.length;
+}
+
+/** Replaces the node ids in an entry by node names, if they are known. */
+function withNames(entry: AuditEntry, view: Pick<ClusterView, "nodeName">): AuditEntry {
+  const own = /^node\/(.+)$/.exec(entry.who)?.[1];
+  const who = own === undefined ? entry.who : `node/${view.nodeName(own)}`;
+  return { ...entry, who, via: entry.via === "" ? "" : view.nodeName(entry.via) };
+}

@@ -1,0 +1,178 @@
+import assert from "node:assert/strict";
+import { create, type DescMessage, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
+import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { DeployRequestSchema, UpdateImageRequestSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { ExecRequestSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { ListedCopy } from "../cluster/core/reads.ts";
+import { ACCESS, callName } from "../rpc/access.ts";
+import { Scope } from "./scope.ts";
+import { limitRequest, SCOPE_FIELDS } from "../forwarding/spawn_scope.ts";
+import { allMethods } from "./testing/methods.ts";
+
+type Fields = MessageInitShape<typeof VmSpawnRequestSchema>;
+
+const DIGEST = `sha256:${"a".repeat(64)}`;
+const GRANTS = {
+  domains: ["shop.example", "*.shop.example.org"],
+  ports: ["400-500", "9000"],
+  images: ["web", "ghcr.example/shop/*"],
+};
+
+/** Returns a scope in a cluster whose only workload is "shop". */
+function scopeOf(name: string): Scope {
+  const find = (text: string) => {
+    if (text !== "shop") throw new RuntimeError("not-found", "Cannot find it");
+    return { workload: { id: "0123456789ab", sourceRequest: { name: text } } } as ListedCopy;
+  };
+  return new Scope({ name: "ci", role: "operate", scope: name, grants: GRANTS }, { find });
+}
+
+function limited<S extends DescMessage>(schema: S, fields: MessageInitShape<S>, scope = "shop") {
+  const message = create(schema, fields);
+  limitRequest(message, { schema, scope: scopeOf(scope) });
+  return message;
+}
+
+const spawn = (fields: Fields, scope = "shop") =>
+  limited(VmSpawnRequestSchema, Object.assign({ name: scope, imageRef: "web:1" }, fields), scope);
+const deploy = (fields: Fields) => {
+  const services = [{ name: "web", template: Object.assign({ imageRef: "web:1" }, fields) }];
+  return limited(DeployRequestSchema, { application: { name: "shop", services } });
+};
+const volume = (source: string) => ({ mounts: [{ type: "volume", source }] });
+
+Deno.test("each field that a token with a scope can send has a rule", async () => {
+  const reached = new Set<string>();
+  /** Returns whether a function checks any field. */
+  const visit = ({ typeName, fields }: DescMessage): boolean => {
+    const rules = SCOPE_FIELDS.get(typeName) ?? {};
+    reached.add(typeName);
+    assert.deepEqual(Object.keys(rules).sort(), fields.map(({ localName }) => localName).sort(), typeName);
+    return fields.map(({ localName, message }) => {
+      const rule = rules[localName];
+      if (typeof rule === "string" && rule !== "refused") {
+        assert.equal(rule, message === undefined ? "free" : "nested", `${typeName}.${localName}`);
+      }
+      return message !== undefined && rule !== "refused" && visit(message) || typeof rule === "function";
+    }).includes(true);
+  };
+  for (const { parent, name, input } of await allMethods()) {
+    const kind = ACCESS[callName(`${parent.typeName}/${name}`)]?.scope;
+    if (kind !== undefined) assert(visit(input) || kind === "any" || kind === "list", `${name} has no check`);
+  }
+  assert.deepEqual([...SCOPE_FIELDS.keys()].filter((name) => !reached.has(name)), []);
+});
+
+/** Fields that the scope permits, similar ones that it refuses, and the error. */
+const CASES: [Fields, Fields[], RegExp][] = [
+  [{ domains: ["Shop.Example.", "www.shop.example"] }, [{ domains: ["blog.example"] }], /use domain "blog/],
+  [
+    { domains: ["*.shop.example.org", "a.shop.example.org"] },
+    ["*.example.org", "*.shop.example", "a.b.shop.example.org", "ashop.example"].map((d) => ({
+      domains: [d],
+    })),
+    /domains are limited to shop.example, \*.shop.example.org; see/,
+  ],
+  [{ ports: { 80: 1, 443: 1, 9000: 1 }, ownPorts: [9000] }, [{ ports: { 8080: 1 } }], /use host port "8080"/],
+  [
+    { publish: [{ hostPort: 400 }, { hostPort: 500 }] },
+    [{ publish: [{ hostPort: 501 }] }],
+    /limited to 400-500/,
+  ],
+  [
+    { ports: { 443: 1 } },
+    [{ ownPorts: [443] }, { ownPorts: [80] }, { publish: [{ hostPort: 443, protocol: "udp" }] }],
+    /can only be shared/,
+  ],
+  [
+    { imageRef: `ghcr.example/shop/api@${DIGEST}` },
+    ["ghcr.example/blog/api", "ghcr.example/shop/a/b", "ghcr.example:1/shop/a", "127.0.0.1:8001/web", "nginx"]
+      .map((imageRef) => ({ imageRef })),
+    /images are limited to web, ghcr.example\/shop\/\*/,
+  ],
+  [
+    { imageRef: "hypercore.internal/shop-eu/web" },
+    [{ imageRef: "hypercore.internal/blog/shop" }, { imageRef: "hypercore.internal/shops/web" }],
+    /Cannot use image/,
+  ],
+  [
+    volume("shop.data"),
+    [volume("blog.shop"), volume("blog_shop"), volume("bank-shop_data")],
+    /a volume must/,
+  ],
+  [{ mounts: [{ type: "tmpfs" }] }, [{ mounts: [{ type: "bind", source: "shop" }] }], /no directories/],
+  [{ networks: ["shop-eu_a"] }, [{ networks: ["shop", "bank-shop_default"] }], /a network must/],
+  [
+    { secretEnv: { A: "shop_key" }, files: [{ record: "content/shop/0" }] },
+    [{ secretEnv: { A: "bank-shop" } }, { files: [{ record: "content/blog/0" }] }, {
+      files: [{ record: "shop" }],
+    }],
+    /a secret must/,
+  ],
+  [
+    { dns: ["203.0.113.53"] },
+    ["127.0.0.53", "0.0.0.0", "169.254.169.253", "10.0.0.2"].map((server) => ({ dns: [server] })),
+    /Cannot use private name server/,
+  ],
+  [
+    { policyJson: '{"rules": {"nodes": ["n1"]}, "permissions": {"max_cores": 1}}' },
+    [
+      ...["beside", "not_beside", "prefer_beside", "prefer_not_beside", "spread"]
+        .map((key) => `{"rules": {"${key}": []}}`),
+      '{"permissions": {"quot\\u0061s": []}}',
+    ].map((policyJson) => ({ policyJson })),
+    /no rules about other workloads/,
+  ],
+  [
+    { runtime: { name: "runsc" }, job: { attached: true } },
+    [
+      { runtime: { name: "runsc", options: { network: "host" } } },
+      { runtime: { microVm: {} } },
+      { job: { scheduleId: "0123456789ab" } },
+      { workloadId: "0123456789ab" },
+      { imageDigest: DIGEST },
+      { replica: { application: "blog" } },
+    ],
+    /Cannot set field "\w+": with this token it must be empty/,
+  ],
+];
+
+Deno.test("a scope limits the fields of a spawn and of a service in the same way", () => {
+  for (const send of [(fields: Fields) => spawn(fields), deploy]) {
+    for (const [permitted, refused, message] of CASES) {
+      send(permitted);
+      for (const each of refused) {
+        assert.throws(() => send(each), { code: "denied", message }, JSON.stringify(each));
+      }
+    }
+  }
+});
+
+Deno.test("no scope includes the volumes of all slots", () => {
+  spawn(volume("slot-data"), "slot");
+  for (const name of ["slot-0123456789ab-01234567", "slot-0123456789ab-01234567.copy"]) {
+    assert.throws(() => spawn(volume(name), "slot"), { code: "denied" });
+  }
+});
+
+Deno.test("an update is limited to the workloads and images of the scope", () => {
+  const update = (id: string, imageRef: string) => limited(UpdateImageRequestSchema, { id, imageRef });
+  assert.equal(update("shop", "web:2").id, "0123456789ab");
+  assert.throws(() => update("blog", "web:2"), { code: "not-found" });
+  assert.throws(() => update("shop", "nginx"), { code: "denied" });
+});
+
+Deno.test("a scope applies to the start of a session, and to request ids", () => {
+  const exec = (id: string) => limited(ExecRequestSchema, { request: { case: "start", value: { id } } });
+  exec("shop");
+  assert.throws(() => exec("blog"), { code: "not-found" });
+  assert.equal(spawn({ requestId: "a" }, "schedule").requestId, "scope/schedule/a");
+});
+
+Deno.test("a token with a scope cannot send fields that the agent does not know", () => {
+  const schema = VmSpawnRequestSchema;
+  // Field 99 with the value 1.
+  const message = fromBinary(schema, new Uint8Array([...toBinary(schema, spawn({})), 0x98, 0x06, 1]));
+  assert.throws(() => limitRequest(message, { schema, scope: scopeOf("shop") }), /"VmSpawnRequest.99"/);
+});

@@ -1,0 +1,158 @@
+import { createHash, randomBytes, timingSafeEqual } from "node:crypto";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import {
+  type ApiToken,
+  ApiTokenSchema,
+  type TokenRecord,
+  TokenRecordSchema,
+} from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { NO_VERSION, type RecordStore } from "../../records/records.ts";
+import { isWorkloadName } from "../../spec/mod.ts";
+import { type Grants, parseGrants } from "../grants.ts";
+import { isRole, type Principal } from "../../rpc/principal.ts";
+import { formatToken, parseToken } from "./token_text.ts";
+
+const PREFIX = "api-token/";
+const SECRET_BYTES = 32;
+const NAME = /^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}$/;
+/** Reserved token names. The audit log uses them for clients without a named token. */
+const RESERVED = ["local", "anyone"];
+/** Maximum lifetime of a token, in milliseconds. */
+export const MAX_TOKEN_TTL_MS = 10 * 365 * 86_400_000;
+
+export interface NewToken extends Partial<Grants> {
+  name: string;
+  role: string;
+  /** Name or name prefix of the workloads that the token gives access to, see `Scope`; empty for all workloads. */
+  scope: string;
+  /** Lifetime of the token, in milliseconds; 0 if it never expires. */
+  ttlMs: number;
+  createdBy: string;
+  /** Pin of the agents' self-signed certificates, see `pinOf`. */
+  pin: string;
+}
+
+/** API tokens of the cluster. Their records contain only a hash of the secret. */
+export class ApiTokens {
+  readonly #records: Pick<RecordStore, "table" | "get" | "list" | "put" | "remove" | "listen">;
+  readonly #nowMs: () => number;
+
+  constructor(
+    records: Pick<RecordStore, "table" | "get" | "list" | "put" | "remove" | "listen">,
+    nowMs = Date.now,
+  ) {
+    this.#records = records;
+    this.#nowMs = nowMs;
+  }
+
+  /** Returns the principal that a token authenticates; undefined if the token is unknown, removed or expired. */
+  readonly principalOf = (text: string): Principal | undefined => {
+    const given = parseToken(text);
+    const known = given && this.#read(given.name);
+    if (known?.token === undefined || known.secretHash.length !== HASH_BYTES) return undefined;
+    const { name, role, scope, domains, ports, images } = known.token;
+    // A modified agent could otherwise make one token pass for another, such as the one that a revocation keeps.
+    if (name !== given!.name || RESERVED.includes(name)) return undefined;
+    const isSame = timingSafeEqual(hashOf(given!.secret), known.secretHash);
+    if (!isSame || this.#isExpired(known.token) || !isRole(role)) return undefined;
+    return scope === "" ? { name, role } : { name, role, scope, grants: { domains, ports, images } };
+  };
+
+  /** Calls `changed` whenever a token is created, replaced or removed. Returns a function that removes the listener. */
+  listen(changed: () => void): () => void {
+    return this.#records.listen(PREFIX, changed);
+  }
+
+  /** Reports whether a token would be valid if a revoked node had not created it. */
+  readonly isSuspended = (text: string): boolean => {
+    const given = parseToken(text);
+    if (given === undefined || this.#records.get(PREFIX + given.name) !== undefined) return false;
+    const value = this.#records.table.get(PREFIX + given.name)?.value;
+    const { secretHash } = fromBinary(TokenRecordSchema, value ?? new Uint8Array());
+    return secretHash.length === HASH_BYTES && timingSafeEqual(hashOf(given.secret), secretHash);
+  };
+
+  /**
+   * Creates a token and returns its text. Throws `invalid` for invalid properties, and `already-exists` if an unexpired token has
+   * the same name.
+   */
+  async create(options: NewToken): Promise<string> {
+    checkNewToken(options);
+    const grants = grantsOf(options);
+    const { name, role, scope, ttlMs, createdBy, pin } = options;
+    const before = this.#read(name)?.token;
+    const isTaken = before !== undefined && !this.#isExpired(before);
+    if (isTaken) throw new RuntimeError("already-exists", `Cannot create token "${name}": it exists already`);
+    const secret = randomBytes(SECRET_BYTES).toString("base64url");
+    const nowMs = this.#nowMs();
+    const record = create(TokenRecordSchema, {
+      token: create(ApiTokenSchema, {
+        name,
+        role,
+        scope,
+        ...grants,
+        createdBy,
+        createdAtMs: BigInt(nowMs),
+        expiresAtMs: BigInt(ttlMs === 0 ? 0 : nowMs + ttlMs),
+      }),
+      secretHash: hashOf(secret),
+    });
+    const replaces = this.#records.get(PREFIX + name)?.version ?? NO_VERSION;
+    await this.#records.put(PREFIX + name, toBinary(TokenRecordSchema, record), { replaces });
+    return formatToken({ name, secret, pin });
+  }
+
+  /** Returns all tokens without their secrets, ordered by name. */
+  list(): ApiToken[] {
+    return this.#records.list(PREFIX).flatMap(({ key }) => this.#read(key.slice(PREFIX.length))?.token ?? []);
+  }
+
+  /** Removes a token, also a suspended one. Throws `not-found`. */
+  async remove(name: string): Promise<void> {
+    if (!NAME.test(name) || this.#records.table.get(PREFIX + name)?.value === undefined) {
+      throw new RuntimeError("not-found", `Cannot remove token "${name.slice(0, 64)}": there is none`);
+    }
+    await this.#records.remove(PREFIX + name);
+  }
+
+  #read(name: string): TokenRecord | undefined {
+    const value = this.#records.get(PREFIX + name)?.value;
+    return value === undefined ? undefined : fromBinary(TokenRecordSchema, value);
+  }
+
+  #isExpired({ expiresAtMs }: ApiToken): boolean {
+    return expiresAtMs !== 0n && Number(expiresAtMs) <= this.#nowMs();
+  }
+}
+
+const HASH_BYTES = 32;
+
+function hashOf(secret: string): Uint8Array<ArrayBuffer> {
+  return new Uint8Array(createHash("sha256").update(secret).digest());
+}
+
+function checkNewToken({ name, role, scope, ttlMs }: NewToken): void {
+  const refuse = (reason: string) => {
+    throw new RuntimeError("invalid", `Cannot create token "${name.slice(0, 64)}": ${reason}`);
+  };
+  if (!NAME.test(name)) {
+    refuse("a name has 1 to 64 letters, digits and . _ @ -, and starts with one of the first two");
+  }
+  if (RESERVED.includes(name)) refuse("this name is reserved");
+  if (!isRole(role)) refuse(`"${role.slice(0, 40)}" is none of the roles read, operate and admin`);
+  if (scope !== "" && !isWorkloadName(scope)) refuse(`"${scope.slice(0, 64)}" is no name of a workload`);
+  if (scope !== "" && role === "admin") refuse("an admin cannot be limited to workloads");
+  if (ttlMs > MAX_TOKEN_TTL_MS) refuse(`it must expire within ${MAX_TOKEN_TTL_MS / 86_400_000} days`);
+}
+
+/** Returns the domains, ports and images of a new token. Throws `invalid`. */
+function grantsOf(token: NewToken): Grants {
+  try {
+    const grants = parseGrants(token);
+    if (token.scope !== "" || Object.values(grants).flat().length === 0) return grants;
+    throw new Error("only a token with a scope is limited to domains, ports and images");
+  } catch (cause) {
+    throw new RuntimeError("invalid", `Cannot create token "${token.name}": ${reasonOf(cause)}`, { cause });
+  }
+}

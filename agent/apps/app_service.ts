@@ -1,0 +1,96 @@
+import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import type { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { Scope } from "../api/scope.ts";
+import type { RolloutSources } from "../apps/rollout_stream.ts";
+import type { ClusterView } from "../cluster/cluster_view.ts";
+import { limitRollback } from "../forwarding/spawn_scope.ts";
+import { CLIENT, clientName } from "../rpc/principal.ts";
+import type { Adoption } from "./adoption.ts";
+import type { AppBackups } from "./app_backups.ts";
+import type { AppChanges, Change } from "./app_changes.ts";
+import type { AppStates } from "./app_states.ts";
+import { followRemoval, followRollout, type RolloutMessage } from "./rollout_stream.ts";
+
+/** Dependencies of {@linkcode appService}. */
+export interface AppServiceParts {
+  changes: Pick<AppChanges, "deploy" | "rollback" | "scale" | "restart" | "setImage" | "remove">;
+  adoption: Pick<Adoption, "serviceOf">;
+  states: Pick<AppStates, "list">;
+  backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge">;
+  rollouts: RolloutSources;
+  view: Pick<ClusterView, "find">;
+}
+
+/**
+ * Returns the API service for applications. Every node can handle its calls, because records and states are replicated to all
+ * nodes.
+ */
+export function appService(parts: AppServiceParts): ServiceImpl<typeof AppService> {
+  const { changes, adoption, states, backups, rollouts, view } = parts;
+  const follow = (name: string, change: Change, { signal }: HandlerContext) =>
+    followRollout(name, change, { sources: rollouts, signal });
+  return {
+    async *deploy({ application, dryRun, backup }, context) {
+      if (application === undefined) {
+        throw new RuntimeError("invalid", "Cannot deploy: there is no application");
+      }
+      const change = await changes.deploy(application, { ...optionsOf(context), isDryRun: dryRun, backup });
+      if (dryRun) yield { event: { case: "plan", value: change.plan } } satisfies RolloutMessage;
+      else yield* follow(application.name, change, context);
+    },
+    async *rollback({ application, revision }, context) {
+      const scope = new Scope(context.values.get(CLIENT)?.principal, view);
+      const change = await changes.rollback(application, Number(revision), {
+        ...optionsOf(context),
+        check: (restored, present) => limitRollback(restored, { present, scope }),
+      });
+      yield* follow(application, change, context);
+    },
+    async *scale({ application, replicas }, context) {
+      yield* follow(application, await changes.scale(application, replicas, optionsOf(context)), context);
+    },
+    async *restart({ application, service }, context) {
+      yield* follow(application, await changes.restart(application, service, optionsOf(context)), context);
+    },
+    async *update({ id, imageRef }, context) {
+      const options = optionsOf(context);
+      const { application, service } = await adoption.serviceOf(id, { ...options, imageRef });
+      yield* follow(
+        application,
+        await changes.setImage(application, { service, imageRef }, options),
+        context,
+      );
+    },
+    async *remove({ application, removeVolumes: removesVolumes }, context) {
+      const removal = await changes.remove(application, { ...optionsOf(context), removesVolumes });
+      yield* followRemoval(application, removal, { sources: rollouts, signal: context.signal });
+    },
+    async backup({ application }, { signal }) {
+      const { folders, ...moment } = await backups.backUp(application, signal);
+      return { moment: { ...moment, atMs: BigInt(moment.atMs) }, folders };
+    },
+    async listBackups({ application }, { signal }) {
+      const { moments, unreachable } = await backups.list(application, signal);
+      return { moments: moments.map((moment) => ({ ...moment, atMs: BigInt(moment.atMs) })), unreachable };
+    },
+    async restore({ application, atMs }, context) {
+      const restored = await backups.restore(application, {
+        ...optionsOf(context),
+        atMs: Number(atMs) || undefined,
+      });
+      return { ...restored, atMs: BigInt(restored.atMs) };
+    },
+    acknowledge: async ({ application }) => ({ volumes: await backups.acknowledge(application) }),
+    list({ application }) {
+      const applications = states.list(application);
+      if (application === "" || applications.length > 0) return { applications };
+      const name = application.slice(0, 64);
+      throw new RuntimeError("not-found", `Cannot find application "${name}": none has this name`);
+    },
+  };
+}
+
+function optionsOf(context: HandlerContext) {
+  return { by: clientName(context), signal: context.signal };
+}

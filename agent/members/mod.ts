@@ -1,0 +1,331 @@
+import type { Log } from "../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { HostPort } from "../config.ts";
+import { type GossipKeys, writeGossipKeys } from "./gossip_keys.ts";
+import { catchUp, type CaughtUp } from "./catch_up.ts";
+import { ClusterKeyring, isLater } from "./cluster_keyring.ts";
+import { EnrolServer } from "./enrol_server.ts";
+import { EnrolledNodes } from "./enrolled_nodes.ts";
+import { Enrollers } from "./enrollers.ts";
+import { formerWriters } from "./former_writers.ts";
+import { KnownAddresses } from "./known_addresses.ts";
+import { memberDigest } from "./member_records.ts";
+import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
+import { DENIED_PREFIX, isMemberKey, MEMBER_PREFIX } from "../records/core/record.ts";
+import type { RecordStore } from "../records/records.ts";
+import { takeOver } from "../records/take_over.ts";
+import type { PeerNetwork } from "../peer/mod.ts";
+import type { Cluster } from "../cluster/mod.ts";
+import { introduceEnrolment } from "../node/enrolment_upgrade.ts";
+import type { NodeKeys } from "../node/keys.ts";
+
+/** File with the last known addresses of the other members. */
+const ADDRESSES_FILE = "addresses.json";
+/** File with the nodes that enrolled each member. */
+const ENROLLERS_FILE = "enrollers.json";
+/**
+ * Delay between the revocation of a node and the removal of the records that it signed, milliseconds. In the meantime, another
+ * member signs the records again and replicates them to this node.
+ */
+const TAKEN_OVER_MS = 30_000;
+/**
+ * Duration of the lock on one use of a join token, in milliseconds. Until other members have received the record of the use, the
+ * lock prevents them from granting the same use again.
+ */
+const RESERVED_MS = 10_000;
+/** Timeout for fetching missed changes of keys and members, in milliseconds. */
+const START_ANSWER_MS = 2_000;
+/**
+ * Interval of the enrolment check, milliseconds. The check migrates a cluster that was created before enrolment existed, once all
+ * nodes support it.
+ */
+const CHECK_INTERVAL_MS = 2_000;
+/**
+ * Number of enrolment checks per request to the other members. During a partition, this node may have missed a key rotation or a
+ * revocation, and trusts the revoked node until it asks. Before the cluster has enrolment, it may have missed the migration.
+ */
+const CHECKS_PER_QUESTION = { partition: 2, migration: 10 };
+
+/** Options of {@linkcode NodeEnrolment.open}. */
+export interface NodeEnrolmentOptions extends NodeKeys {
+  node: { id: string; name: string };
+  dataDir: string;
+  /** Directory of the cluster's persistent state. */
+  dir: string;
+  identity: IdentityProver;
+  records: RecordStore;
+  allowsOriginals: boolean;
+  /** Addresses of members that this node contacts to join the cluster. */
+  joins: readonly string[];
+  /** Returns the ids of all nodes whose public key is pinned. */
+  pinned: () => readonly string[];
+  /** Ends the processes of all workloads, and starts no more. Their containers and volumes stay. */
+  endWorkloads: () => Promise<void>;
+  log: Log;
+}
+
+/**
+ * This node's enrolment in its cluster. Manages the list of members and the keys that they share, and fetches changes that this
+ * node missed while it was offline.
+ */
+export class NodeEnrolment {
+  readonly enrolled: EnrolledNodes;
+  readonly server: EnrolServer;
+  /** Secrets and gossip keys of the cluster; absent in a cluster without enrolment. */
+  readonly keyring: ClusterKeyring | undefined;
+  readonly #options: NodeEnrolmentOptions;
+  readonly #addresses: KnownAddresses;
+  readonly #enrollers: Enrollers;
+  #ring: GossipKeys;
+  #cluster: Cluster | undefined;
+  #network: PeerNetwork | undefined;
+  #checks = 0;
+  /** Whether a member has reported that this node was revoked. */
+  #isRevoked = false;
+  /** Called after each change of the secrets that enrolled nodes share, and after the records of a revoked node were dropped. */
+  onChange: () => void = () => {};
+
+  private constructor(
+    options: NodeEnrolmentOptions,
+    { addresses, enrollers }: { addresses: KnownAddresses; enrollers: Enrollers },
+  ) {
+    const { node, identity, records, secrets, ring, log } = options;
+    this.#options = options;
+    this.#addresses = addresses;
+    this.#enrollers = enrollers;
+    this.#ring = ring;
+    this.enrolled = new EnrolledNodes({
+      records,
+      secrets,
+      allowsOriginals: options.allowsOriginals,
+      reserve: (key) => this.#reserve(key),
+      isFrom: (memberId, nodeId) => enrollers.isFrom(memberId, nodeId),
+      nowMs: Date.now,
+    });
+    this.keyring = secrets && new ClusterKeyring({
+      secrets,
+      gossip: { keys: () => this.gossipKeys, replace: (keys) => this.#replaceGossipKeys(keys) },
+      changed: async () => {
+        this.onChange();
+        await options.records.reseal();
+      },
+    });
+    this.server = new EnrolServer({
+      nodeId: node.id,
+      identity,
+      enrolled: this.enrolled,
+      keys: () => this.enrolled.isEnforced ? this.keyring?.current : undefined,
+      enrollers,
+      records,
+      onOtherKeys: (nodeId, keys) => {
+        if (!isLater(keys, this.keyring!.id)) return;
+        // Fails if the keys cannot be stored, for example because the disk is full.
+        this.#catchUp([nodeId], START_ANSWER_MS).catch((error) =>
+          log.error("cannot take over the cluster's new keys", { from: nodeId, reason: reasonOf(error) })
+        );
+      },
+      log,
+    });
+  }
+
+  /**
+   * Fetches changes of keys and members that this node missed while it was offline, then adds this node to the list of members.
+   * Throws an Error if this node was revoked, or cannot decide which of the members were.
+   */
+  static async open(options: NodeEnrolmentOptions): Promise<NodeEnrolment> {
+    const { node, dir, records, enrolment, log } = options;
+    const addresses = await KnownAddresses.open(`${dir}/${ADDRESSES_FILE}`, log);
+    const enrollers = await Enrollers.open(`${dir}/${ENROLLERS_FILE}`, { nodeId: node.id, records, log });
+    const own = new NodeEnrolment(options, { addresses, enrollers });
+    if ((enrolment !== undefined || own.enrolled.isEnforced) && records.list(MEMBER_PREFIX).length === 0) {
+      // These records are from a time without enrolment, and no member would accept their writers.
+      await takeOver(records, {
+        isAffected: ({ version }) => version.writer !== node.id,
+        isTrusted: () => true,
+        log,
+      });
+    }
+    if (enrolment !== undefined) {
+      enrollers.adopt(enrolment.members);
+      await records.merge(enrolment.records, { isVouched: true });
+      // The secrets are stored last. If this start fails before, the next one enrols the node again. With secrets, but without the
+      // records of the members, it would ignore all of them.
+      await own.#replaceGossipKeys(enrolment.keys.gossipKeys);
+      await options.secrets!.replace(enrolment.keys);
+    }
+    if (!own.enrolled.isEnforced) return own;
+    for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId);
+    const asked = enrolment === undefined ? addresses.all.keys() : [];
+    const { isRevoked, disputed } = await own.#catchUp(asked, START_ANSWER_MS);
+    if (disputed.length > 0) throw new Error(`Cannot start: ${describeDispute(disputed)}`);
+    for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId, isMemberKey);
+    if (isRevoked || own.enrolled.isDenied(node.id)) {
+      // They would run beside their successors.
+      await options.endWorkloads();
+      throw new Error(
+        "Cannot start: the cluster has revoked this node; to join as a new one, delete all in its data directory " +
+          "except volumes/, whose data is then kept under other names",
+      );
+    }
+    await own.enrolled.enrol(node);
+    return own;
+  }
+
+  /**
+   * Gossip keys with which this node joins the cluster, and the file that stores them. For the keys after later rotations, see
+   * {@linkcode gossipKeys}.
+   */
+  get ring(): GossipKeys {
+    return this.#ring;
+  }
+
+  /**
+   * Last known addresses of the other members. Empty without enrolment, because a machine that has taken over the address of a
+   * former member could then be part of another cluster.
+   */
+  get knownAddresses(): HostPort[] {
+    return this.enrolled.isEnforced ? [...this.#addresses.all.values()] : [];
+  }
+
+  get gossipKeys(): readonly Uint8Array[] {
+    return this.#cluster?.membership.keys ?? this.#ring.keys;
+  }
+
+  /**
+   * Secrets of the cluster, or its gossip keys if it has no secrets; the current key is the first. The keys for calls, hops and
+   * encrypted records are derived from them.
+   */
+  get clusterKeys(): readonly Uint8Array[] {
+    const { secrets } = this.#options;
+    return secrets?.exist ? secrets.all : this.gossipKeys;
+  }
+
+  /** Starts the periodic enrolment check, and tracks the members of the cluster. Disposing of the result stops both. */
+  connect(cluster: Cluster, network: PeerNetwork): AsyncDisposable {
+    this.#cluster = cluster;
+    this.#network = network;
+    const { membership } = cluster;
+    const note = () => {
+      const others = [...membership.members().values()].filter(({ id }) => id !== membership.self.id);
+      const found = new Map(others.map(({ id, address }) => [id, address]));
+      this.#addresses.update(found, this.enrolled);
+    };
+    const dropping = new Set<ReturnType<typeof setTimeout>>();
+    const stopDropping = this.#options.records.listen(DENIED_PREFIX, ({ key }) => {
+      dropping.add(this.#drop(key.slice(DENIED_PREFIX.length)));
+    });
+    // This node may have learned of a revocation at its start.
+    if (this.enrolled.denied.length > 0) dropping.add(this.#dropLater(this.enrolled.denied));
+    const stop = membership.listen({ members: note });
+    note();
+    const check = () =>
+      this.#check().catch((error) => {
+        this.#options.log.warn("cannot check this node's enrolment", { reason: reasonOf(error) });
+      });
+    const timer = setInterval(check, CHECK_INTERVAL_MS);
+    return {
+      [Symbol.asyncDispose]: async () => {
+        stop();
+        stopDropping();
+        dropping.forEach(clearTimeout);
+        clearInterval(timer);
+        await Promise.all([this.#addresses.flush(), this.#enrollers.flush()]);
+      },
+    };
+  }
+
+  /**
+   * Performs the periodic enrolment check. In a cluster that was created before enrolment existed, migrates the cluster. If this
+   * node cannot do that, it asks the other members whether one of them has done so.
+   *
+   * In all other clusters, requests newer keys from members that gossip reports as failed. If they rotated the keys during a
+   * partition, gossip with them fails until this node has the new keys.
+   */
+  async #check(): Promise<void> {
+    const { membership, core } = this.#cluster!;
+    if (this.keyring === undefined) return;
+    const { enrolled, keyring } = this;
+    const isEnforced = enrolled.isEnforced;
+    const parts = { ...this.#options, core, membership, enrolled, keyring, network: this.#network! };
+    if (!isEnforced && await introduceEnrolment(parts)) return;
+    if (++this.#checks % CHECKS_PER_QUESTION[isEnforced ? "partition" : "migration"] !== 0) return;
+    const known = [...this.#addresses.all.keys()];
+    const statusOf = (id: string) => membership.members().get(id)?.status ?? "failed";
+    const asked = known.filter((id) => statusOf(id) === (isEnforced ? "failed" : "alive"));
+    // During a partition, a node requests newer keys only if it sees at least half of the other members as failed.
+    if (asked.length === 0 || asked.length * 2 < known.length) return;
+    const { isRevoked, disputed } = await this.#catchUp(asked, START_ANSWER_MS);
+    if (disputed.length > 0) throw new Error(describeDispute(disputed));
+    if (isRevoked && !this.#isRevoked) {
+      this.#isRevoked = true;
+      this.#options.log.error("the cluster has revoked this node: its members refuse it from now on");
+      await this.#options.endWorkloads();
+    }
+  }
+
+  /** Fetches missed changes of keys and members. */
+  async #catchUp(nodeIds: Iterable<string>, timeoutMs: number): Promise<Omit<CaughtUp, "answers">> {
+    const { records, log } = this.#options;
+    const addresses = [...nodeIds].flatMap((id) => this.#addresses.all.get(id) ?? []);
+    if (addresses.length === 0) return { isRevoked: false, disputed: [] };
+    const { answers, ...outcome } = await catchUp(addresses, {
+      ...this.#options,
+      keysId: this.keyring!.id,
+      recordsDigest: memberDigest(records),
+      // If this node has lost its records, it still knows the addresses of the members, and fetches the records from them.
+      isMember: (nodeId) =>
+        this.enrolled.isMember(nodeId) ||
+        (this.#addresses.all.has(nodeId) && !this.enrolled.isDenied(nodeId)),
+      isDenied: (nodeId) => this.enrolled.isDenied(nodeId),
+      merge: (received) => records.merge(received, { isVouched: true }),
+      signal: AbortSignal.timeout(timeoutMs),
+    });
+    for (const { keys, nodeId, address: { host, port } } of answers) {
+      if (!await this.keyring!.install(keys)) continue;
+      log.info("received the keys that the cluster changed while this node was away", { from: nodeId });
+      this.#cluster?.membership.keepJoining([host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`]);
+    }
+    return outcome;
+  }
+
+  /**
+   * Drops the records that a revoked node has signed. Records about members are dropped immediately, all others after
+   * {@linkcode TAKEN_OVER_MS}. By then, another member should have signed and replicated them again.
+   */
+  #drop(nodeId: string): ReturnType<typeof setTimeout> {
+    this.#dropOf(nodeId, isMemberKey);
+    return this.#dropLater([nodeId]);
+  }
+
+  #dropLater(revoked: readonly string[]): ReturnType<typeof setTimeout> {
+    const parts = { records: this.#options.records, enrollers: this.#enrollers };
+    return setTimeout(() => formerWriters(revoked, parts).forEach((id) => this.#dropOf(id)), TAKEN_OVER_MS);
+  }
+
+  #dropOf(nodeId: string, isAffected?: (key: string) => boolean): void {
+    const { records, log } = this.#options;
+    records.dropOf(nodeId, isAffected).then(() => this.onChange(), (error) => {
+      log.error("cannot drop the records of a revoked node", { node: nodeId, reason: reasonOf(error) });
+    });
+  }
+
+  async #replaceGossipKeys(keys: readonly Uint8Array[]): Promise<void> {
+    // Gossip writes the same file, but continues if that fails. The node could then not rejoin after a restart.
+    this.#ring = await writeGossipKeys(this.#options.dataDir, [...keys]);
+    this.#cluster?.membership.serf.replaceKeys(keys);
+  }
+
+  async #reserve(key: string): Promise<boolean> {
+    const lock = await this.#cluster?.locks.take(key, this.#options.node.name);
+    if (lock?.kind === "held") return false;
+    const timer = setTimeout(() => void lock?.release(), RESERVED_MS);
+    Deno.unrefTimer(timer);
+    return true;
+  }
+}
+
+function describeDispute(nodeIds: readonly string[]): string {
+  // The ids come from a node that may be hostile.
+  const named = nodeIds.slice(0, 8).map((id) => JSON.stringify(id.slice(0, 40))).join(", ");
+  return `the nodes ${named} have revoked each other; stop or block the wrong one, and all members that accept its revocation`;
+}

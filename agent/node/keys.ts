@@ -1,0 +1,124 @@
+import { setTimeout } from "node:timers/promises";
+import { resolveEndpoints, type Resolver, systemResolver } from "../../gossip/net/resolve.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { isLoopbackName } from "../api/guard.ts";
+import { HandshakeIdentity } from "../beacon/pinned_identities.ts";
+import type { NodeIdentity } from "../beacon/identity.ts";
+import { PinnedPeers } from "../beacon/identity_pins.ts";
+import { type GossipKeys, gossipKeys, hasGossipKeys, KEYRING_FILE } from "../members/gossip_keys.ts";
+import type { AgentConfig } from "../config.ts";
+import { ClusterSecrets, newSecret } from "../members/cluster_secrets.ts";
+import { EnrolError, type Enrolment, requestEnrolment } from "../members/enrol_client.ts";
+import { parseJoinToken } from "../members/join_token.ts";
+
+/** Default gossip port of members. */
+const DEFAULT_PORT = 7_946;
+/** First and maximum delay of the exponential backoff between attempts to join, milliseconds. */
+const [FIRST_RETRY_MS, LAST_RETRY_MS] = [200, 10_000];
+
+/** Keys that a node needs to take part in its cluster. */
+export interface NodeKeys {
+  ring: GossipKeys;
+  /**
+   * Secrets that all enrolled nodes share. Absent in a cluster without enrolment, where every node that takes part in gossip is a
+   * member. Empty in a cluster that was created before enrolment existed, until all its nodes support it.
+   */
+  secrets?: ClusterSecrets;
+  /**
+   * Response of the member that enrolled this node. Present only if the node was enrolled during the current start of the agent.
+   * `NodeEnrolment.open` stores its content.
+   */
+  enrolment?: Enrolment;
+}
+
+/** Options of {@linkcode openKeys}. */
+export interface NodeKeysOptions {
+  identity: NodeIdentity;
+  log: Log;
+  signal: AbortSignal;
+  /** DNS resolver; the system's by default. */
+  resolver?: Resolver;
+}
+
+/**
+ * Loads the keys of this node's cluster. A new node with a join token is first enrolled by a member. A new node without members to
+ * join creates a cluster. If a new node has members to join but no join token, throws an Error that names the command to create
+ * one.
+ */
+export async function openKeys(config: AgentConfig, options: NodeKeysOptions): Promise<NodeKeys> {
+  const { cluster, dataDir, insecure } = config;
+  const isLocal = isLoopbackName(cluster.bind.host);
+  const loadRing = () => gossipKeys({ dataDir, given: cluster.key, insecure, isLocal });
+  const secrets = await ClusterSecrets.open(dataDir);
+  const isOpen = insecure || (isLocal && !secrets.exist);
+  if (cluster.joinToken === undefined && isOpen) return { ring: await loadRing() };
+  if (secrets.exist) {
+    // The key from the command line may have been rotated since, so a stored one takes precedence.
+    const given = await hasGossipKeys(dataDir) ? undefined : cluster.key;
+    return { ring: await gossipKeys({ dataDir, given, insecure: false, isLocal: false }), secrets };
+  }
+  if (cluster.joinToken !== undefined) return await enrol(config, { ...options, secrets });
+  // A node with gossip keys but no secrets belongs to a cluster that was created before enrolment existed.
+  if (await hasGossipKeys(dataDir)) return { ring: await loadRing(), secrets };
+  if (cluster.joins.length > 0) {
+    throw new Error(
+      `Cannot join "${
+        cluster.joins[0]
+      }": this node is no member yet; run "hypercore join-token create" on a ` +
+        "member, and start this agent with the line it prints; --insecure joins a cluster without keys",
+    );
+  }
+  // First the secrets: after a crash in between, gossip keys alone would look like those of a cluster without enrolment.
+  await secrets.replace({ version: 1n, secrets: [newSecret()] });
+  return { ring: await loadRing(), secrets };
+}
+
+async function enrol(
+  config: AgentConfig,
+  options: NodeKeysOptions & { secrets: ClusterSecrets },
+): Promise<NodeKeys> {
+  const enrolment = await askMembers(config, options);
+  options.log.info("became a member of the cluster", { enrolledBy: enrolment.nodeId });
+  const ring = { keys: enrolment.keys.gossipKeys, file: `${config.dataDir}/${KEYRING_FILE}`, isNew: false };
+  return { ring, secrets: options.secrets, enrolment };
+}
+
+/** Asks the members one after the other until one enrols this node. */
+async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promise<Enrolment> {
+  const { cluster: { joins, joinToken }, nodeName } = config;
+  const { identity, log, signal, resolver = systemResolver() } = options;
+  const request = {
+    node: { id: identity.nodeId, name: nodeName },
+    identity: new HandshakeIdentity({ identity, pins: new PinnedPeers(), nowMs: Date.now, onPinned() {} }),
+    token: parseJoinToken(joinToken!),
+    recordsDigest: 0n,
+    keysId: { version: 0n, digest: 0n },
+    isMember: () => false,
+    signal,
+  };
+  for (let delayMs = FIRST_RETRY_MS;; delayMs = Math.min(2 * delayMs, LAST_RETRY_MS)) {
+    const reasons: string[] = [];
+    const failed = (address: string, error: unknown) => {
+      signal.throwIfAborted();
+      if (error instanceof EnrolError) {
+        throw new Error(`Cannot join "${address}": ${error.message}`, { cause: error });
+      }
+      reasons.push(`${address}: ${reasonOf(error)}`);
+      return [];
+    };
+    for (const address of joins) {
+      const endpoints = await resolveEndpoints(address, { defaultPort: DEFAULT_PORT, resolver, signal })
+        .catch((error) => failed(address, error));
+      for (const { host, port } of endpoints) {
+        try {
+          return await requestEnrolment({ host, port }, request);
+        } catch (error) {
+          failed(address, error);
+        }
+      }
+    }
+    log.warn("cannot join yet, retrying", { reasons });
+    await setTimeout(delayMs, undefined, { signal });
+  }
+}

@@ -1,0 +1,149 @@
+import type { MessageInitShape } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import type { PeerService, PlaceRequest } from "../../proto/gen/hypercore/v1/peer_pb.ts";
+import type { SpawnEventSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { pullProgress } from "../workloads/convert.ts";
+import type { Images } from "../images/images.ts";
+import { parseImage } from "../spec/mod.ts";
+import { streamProgress } from "../rpc/progress.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import type { Locks } from "./locks.ts";
+import type { ClusterKeyring } from "../members/cluster_keyring.ts";
+import { callerOf } from "../peer/mod.ts";
+import type { RecordStore } from "../records/records.ts";
+import type { RecordSync } from "../records/record_sync.ts";
+import type { LocalNode } from "./local_node.ts";
+import { requireSigned, type SignedCallParts } from "../beacon/signed_calls.ts";
+
+const ID = /^[0-9a-f]{12}$/;
+/**
+ * Maximum length of a text field in a distributed lock, characters. Large enough for a key that contains the longest domain
+ * name.
+ */
+const MAX_LOCK_TEXT = 512;
+/** Maximum lease time of a distributed lock, milliseconds. */
+const MAX_LEASE_MS = 60_000;
+
+/** Dependencies of {@linkcode peerService}. */
+export interface PeerServiceParts extends SignedCallParts {
+  core: ClusterCore;
+  local: LocalNode;
+  manager: WorkloadManager;
+  images: Pick<Images, "ensure">;
+  locks: Pick<Locks, "handle">;
+  records: Pick<RecordStore, "merge">;
+  recordSync: Pick<RecordSync, "require">;
+  /** Absent in a cluster without enrolment. */
+  keyring: ClusterKeyring | undefined;
+}
+
+/** Returns the service for calls from authenticated members. It never forwards a call to a third node. */
+export function peerService(parts: PeerServiceParts): ServiceImpl<typeof PeerService> {
+  const { core, local, manager } = parts;
+  return {
+    fetchState: ({ incarnation, version }) =>
+      core.ownUpdate(incarnation === 0n ? undefined : { incarnation, version }),
+    async *fetchStates() {
+      yield* core.updates();
+    },
+    offer({ ...request }) {
+      return local.offer(request);
+    },
+    async *place(request, context) {
+      const { id, generation, records } = request;
+      requireSigned({ call: "PeerService/Place", id, generation: Number(generation) }, { parts, context });
+      await parts.recordSync.require(callerOf(context).nodeId, records, context.signal);
+      yield* place(local, request, context.signal);
+    },
+    async standBy({ request, id, records }, context) {
+      const { signal } = context;
+      requireSigned({ call: "PeerService/StandBy", id, generation: 0 }, { parts, context });
+      if (request === undefined || !ID.test(id)) {
+        throw new RuntimeError("invalid", `Cannot create standby "${id.slice(0, 40)}": no request, or no id`);
+      }
+      await parts.recordSync.require(callerOf(context).nodeId, records, signal);
+      return { created: await local.standBy(request, { id, signal }) };
+    },
+    async fetchImage({ imageRef, imageDigest }, { signal }) {
+      await parts.images.ensure(parseImage(imageRef), { digest: imageDigest || undefined, signal });
+      return {};
+    },
+    async evict({ id, generation, graceMs }, context) {
+      requireSigned({ call: "PeerService/Evict", id, generation: Number(generation) }, { parts, context });
+      const workload = manager.list().find((each) => each.id === id);
+      if (workload !== undefined && BigInt(workload.record.generation) < generation) {
+        await manager.stop(id, { graceMs });
+      }
+      return { stopped: core.isStopped(id) };
+    },
+    async fetchRequest({ id }) {
+      const request = manager.list().find((each) => each.id === id)?.record.request;
+      if (request === undefined) {
+        throw new RuntimeError(
+          "not-found",
+          `Cannot find the request of workload "${id.slice(0, 40)}" on this node`,
+        );
+      }
+      return await Promise.resolve({ request });
+    },
+    async installKeys({ keys, records }) {
+      if (parts.keyring === undefined || keys === undefined) {
+        throw new RuntimeError("precondition", "Cannot install keys: this node runs without enrolment");
+      }
+      await parts.records.merge(records, { isVouched: true });
+      await parts.keyring.install(keys);
+      // A revoked node may know them.
+      if (parts.keyring.supersedes(keys)) {
+        throw new RuntimeError("precondition", "Cannot install keys: this node has later ones");
+      }
+      return {};
+    },
+    checkNodes: ({ nodeIds }) => ({ unreachableNodeIds: core.unreachable(nodeIds) }),
+    async cordon({ cordoned }) {
+      await local.setCordoned(cordoned);
+      return {};
+    },
+    lock({ key, token, holder, leaseMs, nodeId }) {
+      if ([key, token, holder, nodeId].some((text) => text.length > MAX_LOCK_TEXT)) {
+        throw new RuntimeError("invalid", `Cannot grant lock "${key.slice(0, 40)}": a field is too long`);
+      }
+      const request = { key, token, holder, leaseMs: Math.min(leaseMs, MAX_LEASE_MS), nodeId };
+      return parts.locks.handle(request);
+    },
+  };
+}
+
+/** Starts a workload on this node, and yields its progress. */
+async function* place(
+  local: Pick<LocalNode, "start">,
+  { request, id, generation, createdAtMs, restarts, ...options }: PlaceRequest,
+  signal: AbortSignal,
+): AsyncGenerator<MessageInitShape<typeof SpawnEventSchema>> {
+  const { dataFrom, lostNodeId, minUptimeMs, returning, siblings, companions } = options;
+  if (request === undefined || !ID.test(id)) {
+    throw new RuntimeError("invalid", `Cannot place workload "${id.slice(0, 40)}": no request, or no id`);
+  }
+  const placed = streamProgress((report) =>
+    local.start(request, {
+      id,
+      generation: Number(generation),
+      createdAtMs: Number(createdAtMs) || undefined,
+      restarts,
+      dataFrom: dataFrom === "" ? undefined : dataFrom,
+      lostNodeId: lostNodeId || undefined,
+      minUptimeMs,
+      isReturning: returning,
+      siblings,
+      companions,
+      signal,
+      ...report,
+    })
+  );
+  for await (const event of placed) {
+    yield event.case === "pull"
+      ? { event: { case: event.case, value: pullProgress(event.value) } }
+      : { event };
+  }
+}
