@@ -1,24 +1,25 @@
-import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
-import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.ts";
 import { Ballast } from "../runtime/ballast.ts";
-import { HeldSpace } from "../runtime/held_space.ts";
-import { hasContainers } from "../runtime/traces.ts";
 import { WatchdogFence } from "../runtime/container/fence.ts";
 import { shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
+import { HeldSpace } from "../runtime/held_space.ts";
+import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
 import type { Log } from "../runtime/lib/log.ts";
+import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
-import { lockAgent } from "./node/agent_lock.ts";
+import { hasContainers } from "../runtime/traces.ts";
+import { loadToken, TOKEN_FILE } from "./api/token.ts";
+import { IDENTITY_FILE, LiveIdentity } from "./beacon/identity_file.ts";
+import { DOMAIN_NETWORK } from "./certificates/domain_check.ts";
+import type { AgentConfig } from "./config.ts";
 import { NameServer } from "./discovery/name_server.ts";
 import type { Images } from "./images/images.ts";
-import { IDENTITY_FILE, LiveIdentity } from "./beacon/identity_file.ts";
-import type { AgentConfig } from "./config.ts";
+import { lockAgent } from "./node/agent_lock.ts";
+import { FirewallPorts } from "./node/firewall_ports.ts";
 import { collectPeriodically } from "./node/garbage.ts";
+import { openKeys } from "./node/keys.ts";
 import { type RunningNode, startNode } from "./node/mod.ts";
 import { AccessLogFile, openProxy } from "./proxy/mod.ts";
-import { GuestAccess } from "./node/firewall_ports.ts";
-import { openKeys } from "./node/keys.ts";
-import { loadToken, TOKEN_FILE } from "./api/token.ts";
 import { shutDownUnattended } from "./workloads/shutdown.ts";
 
 /** Methods of {@linkcode ImageStore} that the agent uses. */
@@ -82,7 +83,7 @@ export async function runAgent(config: AgentConfig, options: AgentOptions): Prom
 
 /** Starts an agent. Disposing of the returned node stops the agent, but not its containers. */
 export async function openAgent(config: AgentConfig, options: AgentOptions): Promise<RunningNode> {
-  const { signal, log, version, onReload, stop = () => {} } = options;
+  const { signal, log, version, onReload = () => () => {}, stop = () => {} } = options;
   // containerd inherits this umask. With a stricter one, only root could enter the root directories of containers.
   Deno.umask(0o022);
   await using stack = new AsyncDisposableStack();
@@ -94,7 +95,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const token = config.insecure ? undefined : config.token ?? await loadToken(config.dataDir);
   const identity = await LiveIdentity.open(config.identityFile ?? `${config.dataDir}/${IDENTITY_FILE}`);
   const keys = await openKeys(config, { identity, log, signal });
-  const own: { node?: RunningNode; access?: GuestAccess } = {};
+  const own: { node?: RunningNode; access?: FirewallPorts } = {};
   const accessLog = config.accessLog && stack.use(new AccessLogFile(config.accessLog.file, { log }));
   const [proxy, { engine, images, networks, check: runtimeCheck }] = await openTogether(stack, [
     openProxy({
@@ -110,7 +111,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       },
       // Deno raises the soft limit to the hard one.
       openFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
-      onStale: ({ node }) => own.node?.cluster.routeIsStale(node),
+      onStale: ({ node }) => void own.node?.cluster.states.fetch({ nodeId: node }),
       onPorts: (ports) => own.access?.proxyListens(ports),
       log,
     }),
@@ -123,7 +124,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     }, signal),
   ]);
   runtimeCheck.start(options.onRuntimeResult);
-  const access = own.access = new GuestAccess({ networks, log });
+  const access = own.access = new FirewallPorts({ networks, log });
   const cgroup = options.isService ? shimCgroup(config.containerdNamespace) : undefined;
   const fence = new WatchdogFence({ ...config, cgroup });
   const node = stack.use(
@@ -140,7 +141,9 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         ballast,
         heldSpace: new HeldSpace(config.dataDir, log),
         identity,
-        ...keys,
+        keys,
+        scheduleClock: Date.now,
+        domainNetwork: DOMAIN_NETWORK,
         token,
         version,
         stop,
@@ -154,7 +157,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const membersAre = () => access.membersAre(membership.participants().values());
   stack.defer(membership.listen({ members: membersAre }));
   membersAre();
-  stack.use(collectPeriodically(engine, { log }));
+  stack.use(collectPeriodically(engine, log));
   if (config.insecure) log.warn("the API requires no token: every client that reaches it controls this node");
   log.info("ready", {
     node: identity.nodeId,
@@ -163,13 +166,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     ...(!config.insecure && config.token === undefined && { tokenFile: `${config.dataDir}/${TOKEN_FILE}` }),
   });
   const owned = stack.move();
-  return {
-    apiAddress: node.apiAddress,
-    httpAddress: node.httpAddress,
-    cluster: node.cluster,
-    shutDown: () => node.shutDown(),
-    [Symbol.asyncDispose]: () => owned.disposeAsync(),
-  };
+  return { ...node, [Symbol.asyncDispose]: () => owned.disposeAsync() };
 }
 
 /**

@@ -47,9 +47,10 @@ async function valueOf(name: string, file: string): Promise<unknown> {
 /** Returns the names of all registered metrics, from the source files. */
 function metricNames(): Set<string> {
   const names = new Set<string>();
-  for (const folder of ["agent/node/metrics", "agent/peer", "gossip"]) {
+  const features = [...Deno.readDirSync(`${ROOT}agent`)].filter(({ isDirectory }) => isDirectory);
+  for (const folder of [...features.map(({ name }) => `agent/${name}`), "gossip"]) {
     for (const { name } of Deno.readDirSync(`${ROOT}${folder}`)) {
-      if (!name.endsWith("metrics.ts")) continue;
+      if (!name.endsWith("metrics.ts") && name !== "mod.ts") continue;
       const text = Deno.readTextFileSync(`${ROOT}${folder}/${name}`);
       for (const [, found] of text.matchAll(/"((?:hypercore|ibrl)_\w+)"/g)) names.add(found);
       if (folder !== "gossip") continue;

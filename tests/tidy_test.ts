@@ -36,9 +36,12 @@ const AGENT_ORDER: readonly string[] = [
   "node",
   "dashboard",
   "api",
+  "monitoring",
   "loss",
+  "admin",
   "offsite",
   "apps",
+  "forwarding",
   "certificates",
   "moves",
   "placement",
@@ -174,7 +177,7 @@ Deno.test("the cores of gossip have no side effects", () => {
 });
 
 Deno.test("the policy engine has no side effects", () => {
-  const cores = code.filter(({ path }) => /^agent\/policy\/(?!store|gate)/.test(path));
+  const cores = code.filter(({ path }) => /^agent\/policy\/(?!store|gate|mod)/.test(path));
   assert.deepEqual(
     cores.filter(({ text }) => IMPURE.test(withoutComments(text))).map(({ path }) => path),
     [],

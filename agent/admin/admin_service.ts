@@ -1,25 +1,27 @@
+import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import type { KeyResult } from "../../gossip/mod.ts";
 import type {
   ClusterAdminService,
   ManageKeysRequest,
+  MemberSchema,
+  QueryEventSchema,
   QueryRequest,
 } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import type { MessageInitShape } from "@bufbuild/protobuf";
-import type { MemberSchema, QueryEventSchema } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import type { KeyResult } from "../../gossip/mod.ts";
+import { Channel } from "../../runtime/lib/channel.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
-import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../cluster/join_address.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
-import { Channel } from "../../runtime/lib/channel.ts";
+import { addressText } from "../config.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
+import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../members/join_address.ts";
+import { joinTokenText } from "../members/join_token.ts";
 import type { Mover } from "../moves/mover.ts";
 import { clientName } from "../rpc/principal.ts";
 import type { Revocation } from "./revocation.ts";
-import { joinTokenMethods } from "./join_token_service.ts";
 
 /** Maximum timeout that a client may set for a Serf query, milliseconds. */
 export const MAX_QUERY_MS = 600_000;
@@ -31,7 +33,7 @@ const NEW_KEY_BYTES = 32;
 const LEAVE_ANSWER_MS = 200;
 
 /** Dependencies of {@linkcode adminService}. */
-export interface AdminParts {
+export interface AdminServiceOptions {
   membership: SerfMember;
   core: Pick<ClusterCore, "nodes">;
   mover: Pick<Mover, "cordon" | "drain" | "move">;
@@ -43,8 +45,8 @@ export interface AdminParts {
 }
 
 /** Returns the service for cluster administration: members, events, queries, gossip keys, cordon, drain and move. */
-export function adminService(parts: AdminParts): ServiceImpl<typeof ClusterAdminService> {
-  const { membership, core, mover, events } = parts;
+export function adminService(options: AdminServiceOptions): ServiceImpl<typeof ClusterAdminService> {
+  const { membership, core, mover, events } = options;
   return {
     members() {
       const nodes = new Map(core.nodes().map((node) => [node.id, node]));
@@ -60,7 +62,7 @@ export function adminService(parts: AdminParts): ServiceImpl<typeof ClusterAdmin
     },
     async leave() {
       await membership.leave();
-      setTimeout(parts.stop, LEAVE_ANSWER_MS);
+      setTimeout(options.stop, LEAVE_ANSWER_MS);
       return {};
     },
     async forceLeave({ node, prune }) {
@@ -78,17 +80,17 @@ export function adminService(parts: AdminParts): ServiceImpl<typeof ClusterAdmin
       membership.broadcast(name, payload, { coalesce });
       return {};
     },
-    ...joinTokenMethods(parts),
-    revoke: ({ node }, context) => parts.revocation.revoke(node, { by: clientName(context) }),
-    review: ({ node }) => ({ unconfirmed: parts.revocation.unconfirmed.list(node || undefined) }),
+    ...joinTokenMethods(options),
+    revoke: ({ node }, context) => options.revocation.revoke(node, { by: clientName(context) }),
+    review: ({ node }) => ({ unconfirmed: options.revocation.unconfirmed.list(node || undefined) }),
     confirm: async ({ node, subjects }) => ({
-      unconfirmed: await parts.revocation.unconfirmed.confirm(node, subjects),
+      unconfirmed: await options.revocation.unconfirmed.confirm(node, subjects),
     }),
     discard: async ({ node, subjects }) => ({
-      unconfirmed: await parts.revocation.unconfirmed.discard(node, subjects),
+      unconfirmed: await options.revocation.unconfirmed.discard(node, subjects),
     }),
     query: (request, context) => query(membership, request, context),
-    manageKeys: (request) => manageKeys(parts, request),
+    manageKeys: (request) => manageKeys(options, request),
     rtt({ from, to }) {
       const pair = [from, to === "" ? membership.self.name : to].map((name) => known(membership, name));
       const rttMs = membership.rttMs(pair[0].name, pair[1].name);
@@ -117,14 +119,14 @@ function memberMessage(
   member: ClusterMember,
   { membership, node }: { membership: SerfMember; node: NodeSummary | undefined },
 ): MessageInitShape<typeof MemberSchema> {
-  const { id, name, status, address: { host, port }, tags } = member;
+  const { id, name, status, address, tags } = member;
   const header = node?.header;
   return {
     id,
     name,
     status,
     tags,
-    address: host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`,
+    address: addressText(address),
     kind: node?.kind === "hypercore" ? "hypercore" : header === undefined ? "serf" : "hypercore-go",
     agentVersion: header?.agentVersion ?? "",
     cordoned: header?.cordoned ?? false,
@@ -194,8 +196,8 @@ async function* query(
   yield* events.read(signal);
 }
 
-async function manageKeys(parts: AdminParts, { operation, key }: ManageKeysRequest) {
-  const { membership } = parts;
+async function manageKeys(options: AdminServiceOptions, { operation, key }: ManageKeysRequest) {
+  const { membership } = options;
   if (!membership.isEncrypted) {
     throw new RuntimeError(
       "precondition",
@@ -210,7 +212,7 @@ async function manageKeys(parts: AdminParts, { operation, key }: ManageKeysReque
     }));
     return { members: 1, answers: 1, errors: {}, keys };
   }
-  if (operation === "rotate") return await rotateKeys(parts, key);
+  if (operation === "rotate") return await rotateKeys(options, key);
   if (operation !== "list" && operation !== "install" && operation !== "use" && operation !== "remove") {
     throw new RuntimeError(
       "invalid",
@@ -243,7 +245,7 @@ async function checkHeld(membership: SerfMember, key: string): Promise<void> {
  * Rotates the cluster's gossip key to `given`, or to a random key if `given` is empty. An interrupted rotation does not disconnect
  * live members. In a cluster with enrolment, only enrolled nodes receive the new key.
  */
-async function rotateKeys({ membership, enrolled, revocation }: AdminParts, given: string) {
+async function rotateKeys({ membership, enrolled, revocation }: AdminServiceOptions, given: string) {
   const key = given === ""
     ? crypto.getRandomValues(new Uint8Array(NEW_KEY_BYTES))
     : keyBytes("rotate to", given);
@@ -277,4 +279,43 @@ function known(membership: SerfMember, name: string): ClusterMember {
   const member = membership.named(name);
   if (member !== undefined) return member;
   throw new RuntimeError("not-found", `Cannot find node "${name.slice(0, 100)}": no member has this name`);
+}
+
+/** Maximum validity of a join token, milliseconds. */
+export const MAX_TOKEN_TTL_MS = 30 * 86_400_000;
+/** Maximum number of nodes that can join with one join token. */
+export const MAX_TOKEN_USES = 1_000;
+
+/** Methods of the admin service for join tokens. */
+type JoinTokenMethods = Pick<
+  ServiceImpl<typeof ClusterAdminService>,
+  "createJoinToken" | "listJoinTokens" | "removeJoinToken"
+>;
+
+/** Returns the methods with which operators create, list and remove join tokens. */
+function joinTokenMethods(
+  { enrolled, membership }: { enrolled: EnrolledNodes; membership: Pick<SerfMember, "self"> },
+): JoinTokenMethods {
+  return {
+    async createJoinToken({ ttlMs, uses }) {
+      if (ttlMs < 1n || ttlMs > MAX_TOKEN_TTL_MS || uses < 1 || uses > MAX_TOKEN_USES) {
+        const limits = `${MAX_TOKEN_TTL_MS} ms and ${MAX_TOKEN_USES} uses`;
+        throw new RuntimeError(
+          "invalid",
+          `Cannot create a join token: it is valid for 1 ms and 1 use to ${limits}`,
+        );
+      }
+      const token = await enrolled.createToken({ ttlMs: Number(ttlMs), uses });
+      return {
+        id: token.id,
+        token: joinTokenText(token),
+        address: addressText(membership.self.address),
+      };
+    },
+    listJoinTokens: () => ({ tokens: enrolled.tokens() }),
+    async removeJoinToken({ id }) {
+      await enrolled.removeToken(id);
+      return {};
+    },
+  };
 }

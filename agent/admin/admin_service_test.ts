@@ -3,9 +3,14 @@ import { createClient, createRouterTransport } from "@connectrpc/connect";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { translateErrors } from "../rpc/errors.ts";
-import { MAX_JOIN_ADDRESSES } from "../cluster/join_address.ts";
-import { type AdminParts, adminService, MAX_QUERY_MS } from "./admin_service.ts";
-import { MAX_TOKEN_TTL_MS, MAX_TOKEN_USES } from "./join_token_service.ts";
+import { MAX_JOIN_ADDRESSES } from "../members/join_address.ts";
+import {
+  adminService,
+  type AdminServiceOptions,
+  MAX_QUERY_MS,
+  MAX_TOKEN_TTL_MS,
+  MAX_TOKEN_USES,
+} from "./admin_service.ts";
 
 /** Returns the service with a membership that records its calls. */
 function start() {
@@ -20,9 +25,9 @@ function start() {
       return Promise.resolve();
     },
   };
-  const parts = { membership } as unknown as AdminParts;
+  const options = { membership } as unknown as AdminServiceOptions;
   const transport = createRouterTransport(
-    ({ service }) => void service(ClusterAdminService, adminService(parts)),
+    ({ service }) => void service(ClusterAdminService, adminService(options)),
     { router: { interceptors: [translateErrors(silentLog)] } },
   );
   return { joins, timeouts, client: createClient(ClusterAdminService, transport) };

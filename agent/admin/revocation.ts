@@ -1,27 +1,32 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
-import type { StoredRequests } from "../cluster/core/contract.ts";
+import type { ClusterMember, StoredRequests } from "../cluster/core/contract.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { ClusterKeyring } from "../members/cluster_keyring.ts";
 import { newSecret } from "../members/cluster_secrets.ts";
 import type { EnrolledNodes, Joiner } from "../members/enrolled_nodes.ts";
+import { type KeyRotationParts, rotateKeys } from "../members/key_rotation.ts";
+import { memberRecords } from "../members/member_records.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
-import type { OnBehalf } from "../peer/on_behalf.ts";
 import type { Locks } from "../placement/locks.ts";
 import { isMemberKey, REQUEST_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { takeOver } from "../records/take_over.ts";
-import { ANYONE, LOCAL } from "../rpc/principal.ts";
-import { distributeKeys, distributeMembers } from "./key_distribution.ts";
-import { subjectOf } from "./record_subjects.ts";
-import { type UnconfirmedItem, UnconfirmedRecords } from "./unconfirmed_records.ts";
+import { ANYONE, LOCAL, type OnBehalf } from "../rpc/principal.ts";
+import {
+  subjectOf,
+  type UnconfirmedItem,
+  UnconfirmedRecords,
+  type UnconfirmedRecordsOptions,
+} from "./unconfirmed_records.ts";
 
 /** Name of the distributed lock that serializes rotations of the cluster's keys. */
 const LOCK = "cluster-keys";
 
 /** Dependencies of {@linkcode Revocation}. */
-export interface RevocationParts {
+export interface RevocationOptions extends UnconfirmedRecordsOptions {
   nodeName: string;
   enrolled: EnrolledNodes;
   /** Absent in a cluster without enrolment. */
@@ -53,11 +58,15 @@ export interface Revoked {
 /** Revokes the membership of nodes permanently, and rotates the cluster's keys. */
 export class Revocation {
   readonly unconfirmed: UnconfirmedRecords;
-  readonly #parts: RevocationParts;
+  readonly #options: RevocationOptions;
 
-  constructor(parts: RevocationParts) {
-    this.#parts = parts;
-    this.unconfirmed = new UnconfirmedRecords(parts);
+  constructor(options: RevocationOptions) {
+    this.#options = options;
+    this.unconfirmed = new UnconfirmedRecords({
+      records: options.records,
+      enrolled: options.enrolled,
+      recordKinds: options.recordKinds,
+    });
   }
 
   /**
@@ -68,7 +77,7 @@ export class Revocation {
    * Suspends what the node wrote, by its kind. The API token `by` of the operator who asks stays valid: it could confirm itself.
    */
   async revoke(nameOrId: string, { by }: OnBehalf = {}): Promise<Revoked> {
-    const { enrolled, keyring, records, requestRecords, membership, log } = this.#parts;
+    const { enrolled, keyring, records, requestRecords, membership, log } = this.#options;
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot revoke node "${nameOrId.slice(0, 128)}": ${reason}`);
     if (keyring === undefined || !enrolled.isEnforced) {
@@ -93,14 +102,14 @@ export class Revocation {
       });
       // When members learn of the revocation, they drop the records of members that the node has signed. If they had no others yet,
       // they would ignore these members for a moment, and withdraw the routes to them.
-      await distributeMembers({ ...this.#parts, keyring }, node.id);
+      await distributeMembers(this.#options, { keyring, exceptId: node.id });
       await enrolled.deny(node);
       // What the node has written in the meantime would be dropped, with the revisions that it has replaced.
       await takeOver(records, {
         isAffected: (record) => isAffected(record) && !isMemberKey(record.key),
         log,
       });
-      const missing = await distributeKeys({ ...this.#parts, keyring }, { gossipKey: newSecret() });
+      const missing = await distributeKeys(this.#options, { keyring, gossipKey: newSecret() });
       if (member !== undefined) await membership.serf.forceLeave(member.name, { prune: true });
       const unconfirmed = this.unconfirmed.list(node.id);
       return {
@@ -119,16 +128,16 @@ export class Revocation {
    * of the members that have not received them yet. Throws `precondition` in a cluster without enrolment.
    */
   async rotate(gossipKey: Uint8Array): Promise<string[]> {
-    const { keyring } = this.#parts;
+    const { keyring } = this.#options;
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot rotate the cluster's keys: ${reason}`);
     if (keyring === undefined) throw refuse("it has none");
-    return await this.#alone(refuse, () => distributeKeys({ ...this.#parts, keyring }, { gossipKey }));
+    return await this.#alone(refuse, () => distributeKeys(this.#options, { keyring, gossipKey }));
   }
 
   /** Runs `work` while holding the distributed lock {@linkcode LOCK}, so that no other member changes the keys concurrently. */
   async #alone<T>(refuse: (reason: string) => RuntimeError, work: () => Promise<T>): Promise<T> {
-    const { locks, nodeName } = this.#parts;
+    const { locks, nodeName } = this.#options;
     const lock = await locks.take(LOCK, nodeName);
     if (lock.kind === "held") throw refuse(`node "${lock.holder}" is changing them; try again`);
     try {
@@ -139,11 +148,11 @@ export class Revocation {
   }
 
   #exposed(): Revoked["exposed"] {
-    const { records, core } = this.#parts;
+    const { records, core } = this.#options;
     const remedies = new Map<string, string>();
     for (const record of records.table.records) {
       if (record.value === undefined || record.key.startsWith(REQUEST_PREFIX)) continue;
-      const { subject, remedy } = subjectOf(record, records);
+      const { subject, remedy } = subjectOf(record, this.#options);
       if (remedy !== undefined) remedies.set(subject, remedy);
     }
     for (const { workload: { id, sourceRequest: request } } of core.list()) {
@@ -155,4 +164,68 @@ export class Revocation {
       a.subject < b.subject ? -1 : 1
     );
   }
+}
+
+/** Timeout for installing keys on a member, milliseconds. */
+const INSTALL_MS = 5_000;
+/** Maximum number of members that receive keys at once. Must be lower than the number of connections that a node can have. */
+const MAX_INSTALLS = 32;
+
+/** Dependencies of {@linkcode distributeKeys}. */
+export interface KeyDistributionOptions {
+  records: RecordStore;
+  membership: SerfMember;
+  network: Pick<PeerNetwork, "peer">;
+  log: Log;
+}
+
+/**
+ * Rotates the cluster's secret on all alive members. `gossipKey` replaces their gossip keys. Returns the names of
+ * the members that did not receive all new keys.
+ */
+export async function distributeKeys(
+  options: KeyDistributionOptions,
+  { keyring, gossipKey }: { keyring: ClusterKeyring; gossipKey: Uint8Array },
+): Promise<string[]> {
+  const others = aliveOthers(options);
+  const members = others.map(({ id }) => id);
+  const missing = await rotateKeys({
+    gossipKey,
+    keyring,
+    members,
+    install: installer(options),
+    log: options.log,
+  });
+  return others.filter(({ id }) => missing.includes(id)).map(({ name }) => name);
+}
+
+/**
+ * Sends the records of all members to all alive members except the node `exceptId`, without waiting for gossip. Errors are ignored,
+ * because gossip delivers the records later.
+ */
+async function distributeMembers(
+  options: KeyDistributionOptions,
+  { keyring, exceptId }: { keyring: ClusterKeyring; exceptId: string },
+): Promise<void> {
+  const install = installer(options);
+  const others = aliveOthers(options).filter(({ id }) => id !== exceptId);
+  // The current keys change nothing on a member that has them.
+  await Promise.all(others.map(({ id }) => install(id, keyring.current).catch(() => {})));
+}
+
+function aliveOthers({ membership }: KeyDistributionOptions): ClusterMember[] {
+  return [...membership.members().values()].filter(({ id, status }) =>
+    id !== membership.self.id && status === "alive"
+  );
+}
+
+/** Returns a function that installs keys on another member. */
+function installer({ records, network }: KeyDistributionOptions): KeyRotationParts["install"] {
+  // Sent together with the new keys. Members merge these records first, so that they refuse revoked nodes before they use the keys.
+  const known = memberRecords(records);
+  const places = new Semaphore(MAX_INSTALLS);
+  return (nodeId, keys) =>
+    places.run(async () => {
+      await network.peer(nodeId).installKeys({ keys, records: known }, { timeoutMs: INSTALL_MS });
+    });
 }

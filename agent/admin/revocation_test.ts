@@ -1,15 +1,19 @@
 import assert from "node:assert/strict";
+import { setImmediate } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
 import { RecordSchema } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { member } from "../cluster/core/testing.ts";
+import type { SerfMember } from "../cluster/serf_member.ts";
 import { ClusterKeyring } from "../members/cluster_keyring.ts";
 import { ClusterSecrets, newSecret } from "../members/cluster_secrets.ts";
 import { EnrolledNodes } from "../members/enrolled_nodes.ts";
+import { PEER_LIMITS } from "../peer/limits.ts";
+import type { PeerNetwork } from "../peer/mod.ts";
 import type { SignedRecord } from "../records/core/record.ts";
 import { memoryStore } from "../records/testing.ts";
 import { toWire } from "../records/wire.ts";
-import { Revocation, type RevocationParts } from "./revocation.ts";
+import { distributeKeys, Revocation, type RevocationOptions } from "./revocation.ts";
 
 const wire = (record: unknown) => create(RecordSchema, toWire(record as SignedRecord));
 
@@ -59,6 +63,7 @@ Deno.test("members do not lose sight of those that a revoked node has enrolled",
       changed: () => Promise.resolve(),
     }),
     records,
+    recordKinds: () => [],
     requestRecords: { ofNode: () => undefined },
     membership,
     core: { list: () => [] },
@@ -71,8 +76,35 @@ Deno.test("members do not lose sight of those that a revoked node has enrolled",
       },
     },
     log: silentLog,
-  } as unknown as RevocationParts);
+  } as unknown as RevocationOptions);
   await revocation.revoke(revokedId, { by: "ann" });
   assert.equal(records.get("api-token/ann"), undefined, "a token that replaces the operator's is suspended");
   assert.deepEqual(writers, [records.get("member/other")!.version.writer, "other"]);
+});
+
+Deno.test("new keys reach more members than a node can have connections", async () => {
+  const dataDir = await Deno.makeTempDir({ prefix: "hc-keys-" });
+  await using _ = { [Symbol.asyncDispose]: () => Deno.remove(dataDir, { recursive: true }) };
+  const secrets = await ClusterSecrets.open(dataDir);
+  await secrets.replace({ version: 1n, secrets: [newSecret()] });
+  const gossip = { keys: () => [], replace() {} };
+  const members = Array.from({ length: 2 * PEER_LIMITS.openPeers }, (_, i) => member(`m${i}`));
+  const membership = { self: members[0], members: () => new Map(members.map((each) => [each.id, each])) };
+  let calls = 0;
+  const installKeys = async () => {
+    if (++calls > PEER_LIMITS.openPeers) throw new Error("too many calls are under way");
+    await setImmediate();
+    calls--;
+    return {};
+  };
+  const missing = await distributeKeys({
+    records: await memoryStore(),
+    membership: membership as unknown as SerfMember,
+    network: { peer: () => ({ installKeys }) } as unknown as Pick<PeerNetwork, "peer">,
+    log: silentLog,
+  }, {
+    keyring: new ClusterKeyring({ secrets, gossip, changed: () => Promise.resolve() }),
+    gossipKey: newSecret(),
+  });
+  assert.deepEqual(missing, []);
 });

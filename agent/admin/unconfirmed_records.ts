@@ -1,17 +1,19 @@
 import type { Unconfirmed } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
-import type { SignedRecord } from "../records/core/record.ts";
+import type { SignedRecord, StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
-import { subjectOf } from "./record_subjects.ts";
+import type { RecordKinds, RecordSubject } from "../rpc/mod.ts";
 
 /** Something that a revoked node was the last to write; see the message `Unconfirmed`. */
 export type UnconfirmedItem = Omit<Unconfirmed, "$typeName">;
 
 /** Dependencies of {@linkcode UnconfirmedRecords}. */
-export interface UnconfirmedRecordsParts {
+export interface UnconfirmedRecordsOptions {
   records: Pick<RecordStore, "table" | "writers" | "open" | "signAgain" | "remove">;
   enrolled: Pick<EnrolledNodes, "everyone" | "revoked">;
+  /** Returns the kinds of records of all features. */
+  recordKinds: () => readonly RecordKinds[];
 }
 
 interface Found {
@@ -22,10 +24,10 @@ interface Found {
 
 /** What revoked nodes wrote, until an operator confirms, discards or replaces it. */
 export class UnconfirmedRecords {
-  readonly #parts: UnconfirmedRecordsParts;
+  readonly #options: UnconfirmedRecordsOptions;
 
-  constructor(parts: UnconfirmedRecordsParts) {
-    this.#parts = parts;
+  constructor(options: UnconfirmedRecordsOptions) {
+    this.#options = options;
   }
 
   /** Returns what the revoked node with this name or id wrote, or all of them. Suspended items come first. Throws `not-found`. */
@@ -35,7 +37,7 @@ export class UnconfirmedRecords {
 
   /** Puts these subjects of a node in force, or all. Returns them. Throws `not-found` and `precondition`; nothing has changed then. */
   async confirm(node: string, subjects: readonly string[]): Promise<UnconfirmedItem[]> {
-    const { records } = this.#parts;
+    const { records } = this.#options;
     const chosen = choose(this.#of(node), { action: "confirm", node, subjects });
     const all = chosen.flatMap((found) => found.records);
     for (const record of all) records.open(record); // throws without the sealing key
@@ -53,13 +55,13 @@ export class UnconfirmedRecords {
     }
     const suspended = chosen.filter(({ item }) => item.suspended);
     await Promise.all(
-      suspended.flatMap(({ records }) => records).map(({ key }) => this.#parts.records.remove(key)),
+      suspended.flatMap(({ records }) => records).map(({ key }) => this.#options.records.remove(key)),
     );
     return suspended.map(({ item }) => item);
   }
 
   #of(node: string): Found[] {
-    const { everyone, revoked } = this.#parts.enrolled;
+    const { everyone, revoked } = this.#options.enrolled;
     const refuse = (reason: string) =>
       new RuntimeError("not-found", `Cannot find node "${node.slice(0, 128)}": ${reason}`);
     const named = new Set(everyone.filter(({ name }) => name === node).map(({ id }) => id));
@@ -75,12 +77,12 @@ export class UnconfirmedRecords {
   }
 
   #all(): Found[] {
-    const { records, enrolled } = this.#parts;
+    const { records, enrolled } = this.#options;
     const found = new Map<string, Found>();
     for (const record of records.table.records) {
       const nodeId = records.writers.unconfirmedWriter(record);
       if (nodeId === undefined) continue;
-      const { subject, detail } = subjectOf(record, records);
+      const { subject, detail } = subjectOf(record, this.#options);
       const key = `${nodeId} ${subject}`;
       const item = { node: nodeId, subject, detail, suspended: records.writers.isSuspended(record) };
       if (!found.has(key)) found.set(key, { nodeId, item, records: [] });
@@ -111,4 +113,21 @@ function choose(
   }
   const reason = `"hypercore members review ${node.slice(0, 128)}" does not list it`;
   throw new RuntimeError("not-found", `Cannot ${action} "${unknown.slice(0, 300)}": ${reason}`);
+}
+
+/** Describes a record that has a value. A hostile node may have written anything, so this never throws. */
+export function subjectOf(
+  record: StoredRecord,
+  { records, recordKinds }: UnconfirmedRecordsOptions,
+): RecordSubject {
+  const { key } = record;
+  const kind = key.slice(0, key.indexOf("/"));
+  const find = (name: string) => recordKinds().find((kinds) => Object.hasOwn(kinds, name))?.[name];
+  const describe = find(key) ?? find(kind);
+  try {
+    const described = describe?.({ key, name: key.slice(kind.length + 1), value: records.open(record) });
+    return { subject: key, detail: "", ...described };
+  } catch {
+    return { subject: key, detail: "cannot be read" };
+  }
 }

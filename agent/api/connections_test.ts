@@ -5,10 +5,9 @@ import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { writeCertificate } from "../proxy/testing/certificate.ts";
 import { Connections } from "./connections.ts";
-import { apiHandler } from "./handler.ts";
-import { IDLE_TIMEOUT_MS, listenApi } from "./listener.ts";
-import { NO_AUDIT } from "./testing/no_audit.ts";
 import { localToken } from "./guard.ts";
+import { IDLE_TIMEOUT_MS, listenApi } from "./listener.ts";
+import { testHandler } from "./testing/no_audit.ts";
 import { HEADERS, UnreadClient, type UnreadClientOptions } from "./testing/unread.ts";
 
 const TOKEN = "the-token-of-this-agent";
@@ -177,21 +176,15 @@ async function openPort(gate: Promise<void>, tls?: { certFile: string; keyFile: 
   let count = 0;
   let told = Promise.withResolvers<void>();
   const shutdown = new AbortController();
-  const handler = apiHandler({
-    routes: (router) =>
-      void router.service(WorkloadService, {
-        async *streamLogs(_request, { signal }) {
-          yield { data: new TextEncoder().encode(FIRST) };
-          await gate;
-          yield { data: new TextEncoder().encode(SECOND) };
-          await new Promise((resolve) => signal.addEventListener("abort", resolve));
-        },
-      }),
-    guard: { hosts: new Set(), principalOf: localToken(TOKEN) },
-    audit: NO_AUDIT,
-    log: silentLog,
-    shutdown: shutdown.signal,
-  });
+  const handler = testHandler((serve) =>
+    serve(WorkloadService, {
+      async *streamLogs(_request, { signal }) {
+        yield { data: new TextEncoder().encode(FIRST) };
+        await gate;
+        yield { data: new TextEncoder().encode(SECOND) };
+        await new Promise((resolve) => signal.addEventListener("abort", resolve));
+      },
+    }), { guard: { hosts: new Set(), principalOf: localToken(TOKEN) }, shutdown: shutdown.signal });
   const listener = await listenApi({
     address: { host: "127.0.0.1", port: 0 },
     tls,

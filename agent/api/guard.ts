@@ -8,7 +8,7 @@ import { ANYONE, hasRole, LOCAL, type Principal } from "../rpc/principal.ts";
 export interface GuardPolicy {
   /**
    * Authenticates a bearer token. Returns its owner, or undefined if the token is invalid. The function is absent if no token is
-   * required. `agent/api/mod.ts` implements it with {@linkcode localToken} and `tokens/api_tokens.ts`.
+   * required. `mod.ts` implements it with {@linkcode localToken} and `tokens/api_tokens.ts`.
    */
   principalOf?: (token: string) => Principal | undefined;
   /** Reports whether a token is refused only because a revoked node created it. */
@@ -17,7 +17,7 @@ export interface GuardPolicy {
    * Returns the API token that a request's browser session contains (see `http/browser_sessions.ts`); undefined if the request has
    * no valid session.
    */
-  tokenOfSession?: (facts: RequestFacts) => string | undefined;
+  tokenOfSession?: (auth: AuthHeaders) => string | undefined;
   /** Absent if calls are not limited. */
   limits?: Pick<CallLimits, "admit">;
   /** Absent if clients cannot lose their access. */
@@ -27,7 +27,7 @@ export interface GuardPolicy {
 }
 
 /** Request headers on which the authorization depends. */
-export interface RequestFacts {
+export interface AuthHeaders {
   host: string | null | undefined;
   origin: string | null | undefined;
   /** Value of the `Sec-Fetch-Site` header. Current browsers set it, and scripts cannot change it. */
@@ -39,10 +39,10 @@ export interface RequestFacts {
 }
 
 /** Collects the headers for the authorization of a request. `header` returns a header by its name in lower case. */
-export function requestOrigin(
+export function authHeaders(
   host: string | undefined,
   header: (name: string) => string | string[] | undefined,
-): RequestFacts {
+): AuthHeaders {
   const text = (name: string) => {
     const value = header(name);
     return Array.isArray(value) ? value.join(",") : value;
@@ -77,14 +77,14 @@ export interface Access {
  * their token.
  */
 export function authorize(
-  facts: RequestFacts,
+  auth: AuthHeaders,
   policy: GuardPolicy,
   rule: Pick<AccessRule, "role" | "scope" | "recorded">,
 ): Access {
-  const foreign = foreignReason(facts, policy);
+  const foreign = foreignReason(auth, policy);
   if (foreign !== undefined) return { refusal: { kind: "foreign", reason: foreign } };
   if (rule.role === "none") return {};
-  const principal = policy.principalOf === undefined ? ANYONE : authenticate(facts, policy);
+  const principal = policy.principalOf === undefined ? ANYONE : authenticate(auth, policy);
   if ("kind" in principal) return { refusal: principal };
   const { name, role, scope } = principal;
   if (!hasRole(principal, rule.role)) {
@@ -104,25 +104,25 @@ export const ACCESS_LOST = "Cannot go on: the API token or the login is no longe
 
 /** Adds an authorized request to the open calls. Returns undefined if its client cannot lose its access. */
 export function holdCall(
-  facts: RequestFacts,
+  auth: AuthHeaders,
   policy: GuardPolicy,
   client: Principal | undefined,
 ): OpenCall | undefined {
   if (client === undefined || policy.principalOf === undefined) return undefined;
-  if (client === LOCAL && bearerOf(facts) !== undefined) return undefined;
-  return policy.openCalls?.hold(client.name, () => !("kind" in authenticate(facts, policy)));
+  if (client === LOCAL && bearerOf(auth) !== undefined) return undefined;
+  return policy.openCalls?.hold(client.name, () => !("kind" in authenticate(auth, policy)));
 }
 
 /** Checks a request for signs of CSRF and DNS rebinding. Returns the reason for refusing it, if any. */
-function foreignReason(facts: RequestFacts, policy: GuardPolicy): string | undefined {
-  const host = hostName(facts.host ?? "");
+function foreignReason(auth: AuthHeaders, policy: GuardPolicy): string | undefined {
+  const host = hostName(auth.host ?? "");
   if (host === undefined || !(isLoopbackName(host) || policy.hosts.has(host))) {
     return "Cannot answer: the Host header names no address of this agent";
   }
-  if (facts.origin && !isSameOrigin(facts.origin, facts.host!)) {
+  if (auth.origin && !isSameOrigin(auth.origin, auth.host!)) {
     return "Cannot answer: the request comes from a page of another origin";
   }
-  if (facts.fetchSite && facts.fetchSite !== "same-origin" && facts.fetchSite !== "none") {
+  if (auth.fetchSite && auth.fetchSite !== "same-origin" && auth.fetchSite !== "none") {
     return "Cannot answer: the request comes from a page of another site";
   }
 }
@@ -133,10 +133,10 @@ export function localToken(token: string): NonNullable<GuardPolicy["principalOf"
 }
 
 function authenticate(
-  facts: RequestFacts,
+  auth: AuthHeaders,
   { principalOf, isSuspended, tokenOfSession }: GuardPolicy,
 ): Principal | AccessRefusal {
-  const bearer = bearerOf(facts) ?? tokenOfSession?.(facts);
+  const bearer = bearerOf(auth) ?? tokenOfSession?.(auth);
   if (bearer === undefined) {
     return {
       kind: "no-token",
@@ -156,7 +156,7 @@ function authenticate(
 }
 
 /** Returns the token in a request's `Authorization` header. */
-export function bearerOf({ authorization }: Pick<RequestFacts, "authorization">): string | undefined {
+export function bearerOf({ authorization }: Pick<AuthHeaders, "authorization">): string | undefined {
   return /^Bearer +([\x21-\x7e]{1,512})$/i.exec(authorization ?? "")?.[1];
 }
 

@@ -1,40 +1,45 @@
 import { Buffer } from "node:buffer";
 import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Http2ServerRequest, Http2ServerResponse } from "node:http2";
-import {
-  Code,
-  type ConnectRouter,
-  createConnectRouter,
-  createContextValues,
-  type Interceptor,
-} from "@connectrpc/connect";
+import { Code, createConnectRouter, createContextValues } from "@connectrpc/connect";
 import {
   compressionGzip,
   universalRequestFromNodeRequest,
   universalResponseToNodeResponse,
 } from "@connectrpc/connect-node";
+import type { Ballast } from "../../runtime/ballast.ts";
+import { ConnectionRoom } from "../../runtime/deno/http2_streams.ts";
+import { parseStrictJson } from "../../runtime/lib/json.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { ACCESS, callName } from "../rpc/access.ts";
-import type { Audit } from "./audit/audit_log.ts";
-import { recordClientCalls } from "./audit/record_calls.ts";
-import { recordRefusal } from "./audit/record_refusal.ts";
+import type { ClusterView } from "../cluster/cluster_view.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { callName, type ClientApi } from "../rpc/access.ts";
+import type { Audit } from "../rpc/audit_entry.ts";
+import { type CallOutcome, codeName, countCalls } from "../rpc/count_calls.ts";
+import { encodeGrpcMessage, translateErrors } from "../rpc/errors.ts";
+import { CLIENT } from "../rpc/principal.ts";
+import { recordClientCalls, recordRefusal } from "./audit/record_calls.ts";
 import {
   type AccessRefusal,
+  authHeaders,
   authorize,
   type GuardPolicy,
   holdCall,
   isLoopbackName,
   peerHost,
-  requestOrigin,
 } from "./guard.ts";
-import { ACCESS_ENDED, accessLost, stopAtLostAccess } from "./lost_access.ts";
+import {
+  ACCESS_ENDED,
+  accessLost,
+  type AccessTable,
+  accessTable,
+  guardDisk,
+  limitToScopes,
+  stopAtLostAccess,
+  warnOfMinority,
+} from "./interceptors.ts";
 import type { OpenCall } from "./open_calls.ts";
-import { CLIENT } from "../rpc/principal.ts";
-import { type CallOutcome, codeName, countCalls } from "../rpc/count_calls.ts";
-import { encodeGrpcMessage } from "../rpc/grpc_message.ts";
-import { translateErrors } from "../rpc/errors.ts";
-import { ConnectionRoom } from "../../runtime/deno/http2_streams.ts";
-import { parseStrictJson } from "../../runtime/lib/json.ts";
+import { tokenScope } from "./scope.ts";
 
 /**
  * Maximum size of a request message, bytes. Large enough for an image chunk, and for a spawn request with environment variables of
@@ -63,15 +68,15 @@ type UniversalHandler = ReturnType<typeof createConnectRouter>["handlers"][numbe
 
 /** Options for {@linkcode apiHandler}. */
 export interface ApiHandlerOptions {
-  /** Registers the API services; see `routes` in `services.ts`. */
-  routes: (router: ConnectRouter) => void;
+  apis: readonly ClientApi[];
   guard: GuardPolicy;
   audit: Audit;
-  /** Interceptors for the calls of all methods. */
-  interceptors?: readonly Interceptor[];
+  view: Pick<ClusterView, "find">;
+  core: Pick<ClusterCore, "hasMajority" | "headcount">;
+  ballast: Pick<Ballast, "makeRoom" | "requireRoom">;
   log: Log;
   /** Receives the outcome of each call. */
-  count?: (outcome: CallOutcome) => void;
+  count: (outcome: CallOutcome) => void;
   /** Ends all calls on abort. */
   shutdown: AbortSignal;
 }
@@ -79,9 +84,10 @@ export interface ApiHandlerOptions {
 /** Handles a request of the API port. Calls `accepted` with the name of the token as soon as the client is authorized. */
 export type ApiHandler = (request: Request, response: Response, accepted?: (name?: string) => void) => void;
 
-/** Returns a handler that serves gRPC, gRPC-Web and Connect on node:http and node:http2. */
+/** Returns a handler that serves gRPC, gRPC-Web and Connect on node:http and node:http2. Throws like {@linkcode accessTable}. */
 export function apiHandler(options: ApiHandlerOptions): ApiHandler {
-  const { guard, audit, log, interceptors = [], count = () => {} } = options;
+  const { apis, guard, audit, view, core, ballast, log, count } = options;
+  const table = accessTable(apis);
   const router = createConnectRouter({
     acceptCompression: [compressionGzip],
     compressMinBytes: MIN_COMPRESSED_BYTES,
@@ -90,27 +96,26 @@ export function apiHandler(options: ApiHandlerOptions): ApiHandler {
     jsonOptions: { ignoreUnknownFields: false },
     shutdownSignal: options.shutdown,
     interceptors: [
-      recordClientCalls(audit),
+      recordClientCalls(table, audit),
       countCalls(count),
       stopAtLostAccess(),
       translateErrors(log),
-      ...interceptors,
+      limitToScopes(table),
+      warnOfMinority(table, core),
+      guardDisk(table, ballast),
     ],
   });
-  options.routes(router);
+  for (const { service, methods } of apis) router.service(service, methods);
   const handlers = new Map(router.handlers.map((handler) => [handler.requestPath, handler]));
-  for (const path of handlers.keys()) {
-    if (!(callName(path) in ACCESS)) {
-      throw new Error(`Cannot serve "${path}": the access table has no such method`);
-    }
-  }
   const room = new ConnectionRoom();
   return (request, response, accepted = () => {}) => {
-    answer(request, response, { guard, audit, handlers, room, count, accepted }).catch((error) => {
-      // The client caused this error, for example by disconnecting. Errors of handlers have already been converted to responses.
-      log.debug("a call ended early", { error: String(error) });
-      response.destroy();
-    });
+    answer(request, response, { guard, table, view, audit, handlers, room, count, accepted }).catch(
+      (error) => {
+        // The client caused this error, for example by disconnecting. Errors of handlers have already been converted to responses.
+        log.debug("a call ended early", { error: String(error) });
+        response.destroy();
+      },
+    );
   };
 }
 
@@ -119,6 +124,8 @@ async function answer(
   response: Response,
   options: {
     guard: GuardPolicy;
+    table: AccessTable;
+    view: Pick<ClusterView, "find">;
     audit: Audit;
     handlers: ReadonlyMap<string, UniversalHandler>;
     room: ConnectionRoom;
@@ -132,13 +139,13 @@ async function answer(
   };
   const { headers } = request;
   const handler = options.handlers.get((request.url ?? "").split("?", 1)[0]);
-  const call = handler && callName(handler.requestPath);
+  const call = handler && callName(handler.method);
   const host = peerHost(request.socket.remoteAddress);
-  const facts = requestOrigin(
+  const auth = authHeaders(
     ("authority" in request ? request.authority : undefined) ?? headers.host,
     (name) => headers[name],
   );
-  const access = authorize(facts, options.guard, call === undefined ? UNKNOWN : ACCESS[call]);
+  const access = authorize(auth, options.guard, call === undefined ? UNKNOWN : options.table.get(call)!);
   const { principal, refusal } = access;
   if (refusal !== undefined) {
     recordRefusal(options.audit, access, { host, call });
@@ -158,11 +165,12 @@ async function answer(
       message: `Cannot answer ${request.method}: API methods are called by POST`,
     });
   }
-  const held = holdCall(facts, options.guard, principal);
+  const held = holdCall(auth, options.guard, principal);
   const ended = held && endWith(held, response);
   const { body, refusal: unread } = await readBody(request);
   if (unread !== undefined) return refuse(unread);
-  const values = createContextValues().set(CLIENT, principal && { principal, host }).set(ACCESS_ENDED, ended);
+  const client = principal && { principal, host, scope: tokenScope(principal, options.view) };
+  const values = createContextValues().set(CLIENT, client).set(ACCESS_ENDED, ended);
   const universal = universalRequestFromNodeRequest(request, response, body as never, values);
   // For clients on this machine, compression always takes longer than the transfer.
   if (isLoopbackName(host)) { for (const name of ACCEPTED_COMPRESSION) universal.header.delete(name); }
@@ -308,7 +316,7 @@ function answerRefusal(request: Request, response: Response, error: Refusal): vo
     return;
   }
   const { code, message } = error;
-  const body = JSON.stringify({ code: CODE_NAMES[code], message });
+  const body = JSON.stringify({ code: codeName(code), message });
   const status = error.status ?? HTTP_STATUS[code] ?? 400;
   answer.writeHead(status, {
     "content-type": "application/json",
@@ -319,14 +327,6 @@ function answerRefusal(request: Request, response: Response, error: Refusal): vo
   });
   answer.end(body);
 }
-
-const CODE_NAMES: Partial<Record<Code, string>> = {
-  [Code.InvalidArgument]: "invalid_argument",
-  [Code.Unauthenticated]: "unauthenticated",
-  [Code.PermissionDenied]: "permission_denied",
-  [Code.ResourceExhausted]: "resource_exhausted",
-  [Code.Unimplemented]: "unimplemented",
-};
 
 const HTTP_STATUS: Partial<Record<Code, number>> = {
   [Code.InvalidArgument]: 400,

@@ -1,34 +1,137 @@
 import type { Message } from "@bufbuild/protobuf";
-import type { Interceptor } from "@connectrpc/connect";
-import type { NodesStateResponse } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { ListAppsResponse } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import type { ReadStatsResponse } from "../../proto/gen/hypercore/v1/stats_pb.ts";
-import type { ClusterView } from "../cluster/cluster_view.ts";
+import { Code, ConnectError, createContextKey, type Interceptor } from "@connectrpc/connect";
+import type { Ballast } from "../../runtime/ballast.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { callName, type ClientApi, type MethodRule } from "../rpc/access.ts";
 import { seeEach } from "../rpc/first_message.ts";
-import { ACCESS, callName } from "../rpc/access.ts";
 import { CLIENT } from "../rpc/principal.ts";
-import { Scope } from "./scope.ts";
-import { limitRequest } from "../forwarding/spawn_scope.ts";
+import { type FieldRules, limitRequest } from "../rpc/scope.ts";
+import { WARNING_HEADER } from "../rpc/warning_header.ts";
+import { ACCESS_LOST } from "./guard.ts";
 
-/** Returns an interceptor that checks each request of clients with a scope, and filters responses as the access table says. */
-export function limitToScopes(view: Pick<ClusterView, "find">): Interceptor {
+/** Rules of all methods that the API serves, by `callName`. */
+export type AccessTable = ReadonlyMap<string, MethodRule & { fields: FieldRules }>;
+
+/** Collects the rules of services. Throws an Error if a method has none or is served twice, so that the agent does not start. */
+export function accessTable(apis: readonly ClientApi[]): AccessTable {
+  const table = new Map<string, MethodRule & { fields: FieldRules }>();
+  for (const { service, access, fields } of apis) {
+    for (const method of service.methods) {
+      const call = callName(method);
+      if (!Object.hasOwn(access, method.localName)) {
+        throw new Error(`Cannot serve "${call}": it has no access rule`);
+      }
+      if (table.has(call)) throw new Error(`Cannot serve "${call}": two services have this method`);
+      table.set(call, { ...access[method.localName], fields });
+    }
+  }
+  return table;
+}
+
+/** Returns an interceptor that checks each request of clients with a scope, and filters the responses. */
+export function limitToScopes(table: AccessTable): Interceptor {
   return (next) => async (request) => {
-    const client = request.contextValues.get(CLIENT)?.principal;
-    if (client?.scope === undefined) return await next(request);
-    const scope = new Scope(client, view);
-    const limit = (message: Message) => limitRequest(message, { schema: request.method.input, scope });
+    const scope = request.contextValues.get(CLIENT)?.scope;
+    if (scope === undefined) return await next(request);
+    const { fields, filter } = table.get(callName(request.method))!;
+    const limit = (message: Message) =>
+      limitRequest(message, { schema: request.method.input, fields, scope });
     if (!request.stream) limit(request.message);
     const response = await next(
       request.stream ? { ...request, message: seeEach(request.message, limit) } : request,
     );
-    if (response.stream) return response;
-    const rule = ACCESS[callName(`${request.service.typeName}/${request.method.name}`)].scope;
-    const message: unknown = response.message;
-    if (rule === "list") return { ...response, message: scope.list(message as NodesStateResponse) as never };
-    if (rule === "stats") return { ...response, message: scope.stats(message as ReadStatsResponse) as never };
-    if (rule === "applications") {
-      return { ...response, message: scope.applications(message as ListAppsResponse) as never };
-    }
+    if (response.stream || filter === undefined) return response;
+    return { ...response, message: filter(response.message, scope) };
+  };
+}
+
+/** Returns an interceptor that refuses new data while the node's disk is full, and makes room for the calls that free space. */
+export function guardDisk(
+  table: AccessTable,
+  ballast: Pick<Ballast, "makeRoom" | "requireRoom">,
+): Interceptor {
+  return (next) => async (request) => {
+    const { stores, freesSpace } = table.get(callName(request.method))!;
+    if (stores !== undefined) await ballast.requireRoom(stores);
+    if (freesSpace) await ballast.makeRoom("removal");
+    return await next(request);
+  };
+}
+
+/** Returns an interceptor that adds a warning to the responses of overridable calls while this node has no majority. */
+export function warnOfMinority(
+  table: AccessTable,
+  core: Pick<ClusterCore, "hasMajority" | "headcount">,
+): Interceptor {
+  return (next) => async (request) => {
+    if (core.hasMajority || !table.get(callName(request.method))!.isOverridable) return await next(request);
+    const { alive, known } = core.headcount;
+    const reached = known === 1 ? "no other member since its start" : `only ${alive} of ${known} members`;
+    const response = await next(request);
+    response.header.set(
+      WARNING_HEADER,
+      `this node reaches ${reached}; a change that the others make meanwhile may override this one`,
+    );
     return response;
   };
+}
+
+/** Context key of a signal that aborts when the client of a call has lost its access; see `OpenCalls`. */
+export const ACCESS_ENDED = createContextKey<AbortSignal | undefined>(undefined, {
+  description: "end of the client's access",
+});
+
+/** Returns the error with which a call ends when its client has lost its access. */
+export function accessLost(): ConnectError {
+  return new ConnectError(ACCESS_LOST, Code.Unauthenticated);
+}
+
+/**
+ * Returns an interceptor that passes no message in either direction once the client has lost its access. A client can hold its
+ * request back until then, and not every method heeds its signal.
+ */
+export function stopAtLostAccess(): Interceptor {
+  return (next) => async (request) => {
+    const ended = request.contextValues.get(ACCESS_ENDED);
+    const check = () => {
+      if (ended?.aborted) throw accessLost();
+    };
+    check();
+    try {
+      const response = await next(
+        request.stream ? { ...request, message: checkedRequests(request.message, check) } : request,
+      );
+      return response.stream ? { ...response, message: checkedResponses(response.message, check) } : response;
+    } catch (error) {
+      check();
+      throw error;
+    }
+  };
+}
+
+/** Not a generator, whose `return` would wait for a pending message. */
+function checkedRequests<T>(messages: AsyncIterable<T>, check: () => void): AsyncIterable<T> {
+  return {
+    [Symbol.asyncIterator]() {
+      const inner = messages[Symbol.asyncIterator]();
+      return {
+        next: () => inner.next().finally(check),
+        return: (value) => inner.return?.(value) ?? Promise.resolve({ done: true, value }),
+      };
+    },
+  };
+}
+
+async function* checkedResponses<T>(messages: AsyncIterable<T>, check: () => void): AsyncGenerator<T> {
+  try {
+    for await (const message of messages) {
+      check();
+      yield message;
+    }
+  } catch (error) {
+    check();
+    throw error;
+  }
+  // Streams of events end without an error when their signal aborts.
+  check();
 }

@@ -1,57 +1,72 @@
-import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+/**
+ * The two ports of the API, and who may call what: TLS, tokens, roles, scopes, limits and the audit log.
+ * A call passes listener.ts, handler.ts (which asks guard.ts) and interceptors.ts, and then reaches the service of a feature.
+ * The features declare their services and rules themselves, see agent/rpc/access.ts; http/ has the plain HTTP API.
+ */
+
+import type { HandlerContext } from "@connectrpc/connect";
+import { Counter, type Registry } from "prom-client";
+import type { Ballast } from "../../runtime/ballast.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { BrowserSessions, LoginCodes, SessionList } from "../api/http/logins.ts";
 import { httpApp } from "../api/http/mod.ts";
 import type { Cluster } from "../cluster/mod.ts";
 import type { AgentConfig, HostPort } from "../config.ts";
-import { ImageRecords } from "../images/image_records.ts";
-import { routes, type ServiceOptions } from "../images/image_service.ts";
-import { SharedImages } from "../images/shared_images.ts";
-import type { NodeAddresses } from "../node/addresses.ts";
-import type { AgentMetrics } from "../node/metrics.ts";
-import { ApiMetrics } from "../node/metrics/api_metrics.ts";
-import type { NodeParts } from "../node/node_parts.ts";
+import type { ClusterCalls } from "../forwarding/cluster_calls.ts";
+import type { ClientApi } from "../rpc/access.ts";
+import type { Audit } from "../rpc/audit_entry.ts";
+import type { CallOutcome } from "../rpc/count_calls.ts";
 import { clientName } from "../rpc/principal.ts";
-import { parseSpawn } from "../spec/mod.ts";
-import { type NodeWorkloads, parseContext } from "../workloads/mod.ts";
-import type { Audit } from "./audit/audit_log.ts";
 import { CallLimits } from "./call_limits.ts";
-import { guardDisk } from "./full_disk.ts";
 import { acceptedHosts, bearerOf, type GuardPolicy, localToken } from "./guard.ts";
 import { apiHandler } from "./handler.ts";
 import { listenHttp } from "./http/server.ts";
-import { limitToScopes } from "./interceptors.ts";
-import { type ApiListener, listenApi } from "./listener.ts";
-import { warnOfMinority } from "./minority_warning.ts";
+import { listenApi } from "./listener.ts";
 import { OpenCalls } from "./open_calls.ts";
-import { ApiKey } from "./tls/api_key.ts";
-import { type ApiCertificate, apiCertificate } from "./tls/own_certificate.ts";
+import { type ApiCertificate, apiCertificate, ApiKey } from "./tls/own_certificate.ts";
 import { lockToken } from "./token.ts";
-import { ApiTokens } from "./tokens/mod.ts";
-import { tokenService } from "./tokens/token_service.ts";
+import { ApiTokens, type Tokens } from "./tokens/mod.ts";
 
-/** Options of {@linkcode openPorts}. */
-export interface NodePortsOptions {
-  parts: NodeParts;
-  metrics: AgentMetrics;
-  workloads: NodeWorkloads;
+/** Options of {@linkcode openApi}. */
+export interface ApiOptions {
+  config: AgentConfig;
+  version: string;
+  apis: readonly ClientApi[];
+  /** Token of the data directory; undefined if the API requires no authentication. */
+  token: string | undefined;
+  tokens: Tokens;
   cluster: Cluster;
+  /** Answers the plain HTTP API. */
+  calls: ClusterCalls;
   audit: Audit;
-  addresses: Pick<NodeAddresses, "assertPresent" | "listen">;
-  /** Signal that aborts at shutdown, to end open streams before the ports close. */
-  shutdown: AbortSignal;
-  /** Stack that disposes the listeners. */
-  stack: AsyncDisposableStack;
+  ballast: Pick<Ballast, "makeRoom" | "requireRoom">;
+  /** Calls `listener` whenever the machine's addresses may have changed. Returns a function that removes it. */
+  onAddresses: (listener: () => void) => () => void;
+  /** Throws the reason if this node cannot accept workloads. */
+  ready: () => Promise<void>;
+  metrics: { registry: Registry; text(): Promise<{ contentType: string; body: string }> };
+  log: Log;
+}
+
+/** The open ports of the API. Disposal ends all calls. */
+export interface Api extends AsyncDisposable {
+  apiAddress: HostPort;
+  httpAddress: HostPort;
+  /** Returns the pin of the self-signed certificate; undefined if the operator provides the certificate or there is no TLS. */
+  pin(): Promise<string> | undefined;
+  /** Returns a one-time code with which a browser logs in as the calling client, and where it does. */
+  createLogin(context: HandlerContext): { code?: string; port: number; hasTls: boolean };
 }
 
 /** Opens the two ports of the API: one for gRPC and Connect, one for plain HTTP. Throws an Error if an address is in use. */
-export async function openPorts(
-  config: AgentConfig,
-  options: NodePortsOptions,
-): Promise<{ apiAddress: HostPort; httpAddress: HostPort }> {
-  const { parts: { log, version, ballast }, metrics, cluster, audit, stack } = options;
-  const apiMetrics = new ApiMetrics(metrics.registry);
-  const tokens = new ApiTokens(cluster.records);
-  const { token } = options.parts;
+export async function openApi(options: ApiOptions): Promise<Api> {
+  const { config, version, apis, token, cluster, calls, audit, ballast, onAddresses, ready, metrics, log } =
+    options;
+  const { tokens, key } = options.tokens;
+  const { view, core, membership } = cluster;
+  await using stack = new AsyncDisposableStack();
+  const counters = new ApiMetrics(metrics.registry);
   const logins = token === undefined ? undefined : {
     sessions: new BrowserSessions(token, await SessionList.open(config.dataDir, log)),
     codes: new LoginCodes(),
@@ -59,59 +74,54 @@ export async function openPorts(
   const openCalls = new OpenCalls();
   stack.defer(tokens.listen(() => openCalls.check()));
   const guard = guardPolicy(config, { tokens, token, sessions: logins?.sessions, openCalls });
-  stack.defer(options.addresses.listen(() => guard.hosts = hostsOf(config)));
-  const key = new ApiKey(cluster.records);
-  const tls = await openCertificate(config, { key, options });
-  const common = { tls, log, onRefused: apiMetrics.refusedConnection };
-  const own: { http?: ApiListener } = {};
-  const createLogin: NonNullable<ServiceOptions["createLogin"]> = (_request, context) => {
-    const given = bearerOf({ authorization: context.requestHeader.get("authorization") });
-    const code = given && logins?.codes.create(given, clientName(context) ?? "");
-    return { code, port: own.http?.address.port, hasTls: tls !== undefined };
-  };
-  const hasOwnCertificate = tls?.isOwn === true;
+  stack.defer(onAddresses(() => guard.hosts = hostsOf(config)));
+  const address = () => membership.self.address.host;
+  const tls = await openCertificate(config, { key, address, onAddresses, stack, log });
+  const shutdown = new AbortController();
   const handler = apiHandler({
-    routes: apiRoutes(config, { ...options, tokens, key, hasOwnCertificate, createLogin }),
+    apis,
     guard,
     audit,
-    interceptors: [
-      limitToScopes(cluster.view),
-      warnOfMinority(cluster.core),
-      ...ballast === undefined ? [] : [guardDisk(ballast)],
-    ],
+    view,
+    core,
+    ballast,
     log,
-    count: apiMetrics.call,
-    shutdown: options.shutdown,
+    count: counters.call,
+    shutdown: shutdown.signal,
   });
-  const api = stack.use(await listenApi({ ...common, address: config.grpcBindAddr, handler }));
+  const onRefused = counters.refusedConnection;
+  const grpc = stack.use(await listenApi({ address: config.grpcBindAddr, handler, tls, onRefused, log }));
   stack.use(await lockToken(config.dataDir));
   const app = httpApp({
-    api: cluster.calls,
-    view: cluster.view,
+    api: calls,
+    view,
     guard,
     logins,
     audit,
     log,
     version,
-    services: [ClusterService],
+    services: apis.map(({ service }) => service),
     metrics: () => metrics.text(),
-    async ready() {
-      options.addresses.assertPresent();
-      await checkEngine(options.parts);
-    },
-    count: apiMetrics.httpRequest,
+    ready,
+    count: counters.httpRequest,
   });
-  const http = own.http = stack.use(
-    await listenHttp(app, { ...common, address: config.httpBindAddr, calls: handler }),
+  const http = stack.use(
+    await listenHttp(app, { address: config.httpBindAddr, calls: handler, tls, onRefused, log }),
   );
-  return { apiAddress: api.address, httpAddress: http.address };
-}
-
-/** Throws the reason if this node cannot start containers. */
-async function checkEngine({ engine, runtimeCheck }: NodeParts): Promise<void> {
-  if (runtimeCheck?.hasResult === false) throw new Error("the first container has not started yet");
-  if (runtimeCheck?.failure !== undefined) throw new Error(runtimeCheck.failure);
-  await engine.health();
+  // Deferred last and thus executed first, so that streams end before the ports close.
+  stack.defer(() => shutdown.abort(new RuntimeError("unavailable", "Cannot go on: the agent is stopping")));
+  const owned = stack.move();
+  return {
+    apiAddress: grpc.address,
+    httpAddress: http.address,
+    pin: () => tls?.isOwn ? key.pin() : undefined,
+    createLogin(context) {
+      const given = bearerOf({ authorization: context.requestHeader.get("authorization") });
+      const code = given && logins?.codes.create(given, clientName(context) ?? "");
+      return { code, port: http.address.port, hasTls: tls !== undefined };
+    },
+    [Symbol.asyncDispose]: () => owned.disposeAsync(),
+  };
 }
 
 /**
@@ -120,10 +130,12 @@ async function checkEngine({ engine, runtimeCheck }: NodeParts): Promise<void> {
  */
 async function openCertificate(
   config: AgentConfig,
-  { key, options }: { key: ApiKey; options: NodePortsOptions },
+  { key, address, onAddresses, stack, log }: Pick<ApiOptions, "onAddresses" | "log"> & {
+    key: ApiKey;
+    address: () => string;
+    stack: AsyncDisposableStack;
+  },
 ): Promise<ApiCertificate | undefined> {
-  const { parts: { log }, cluster, stack } = options;
-  const address = () => cluster.membership.self.address.host;
   let named = address();
   const prepare = () => apiCertificate(config, { address: named = address(), key, nowMs: Date.now() });
   const tls = await prepare();
@@ -135,7 +147,7 @@ async function openCertificate(
     );
   };
   stack.defer(key.listen(replace));
-  stack.defer(options.addresses.listen(() => address() !== named && replace()));
+  stack.defer(onAddresses(() => address() !== named && replace()));
   // The address may have changed while the first certificate was created.
   if (address() !== named) replace();
   return tls;
@@ -173,40 +185,41 @@ function hostsOf(config: AgentConfig): Set<string> {
   });
 }
 
-function apiRoutes(
-  config: AgentConfig,
-  options: NodePortsOptions & Pick<ServiceOptions, "createLogin"> & {
-    tokens: ApiTokens;
-    key: ApiKey;
-    hasOwnCertificate: boolean;
-  },
-) {
-  const { parts, workloads, cluster, tokens, key, hasOwnCertificate, createLogin } = options;
-  const { nodeName, containerdNamespace, insecure, baseUrl } = config;
-  const { engine, runtimeCheck, images, identity, version } = parts;
-  const { manager, policies, candidates } = workloads;
-  return routes({
-    cluster,
-    manager,
-    engine,
-    runtimeCheck,
-    images: new SharedImages({
-      images,
-      imageRecords: new ImageRecords(cluster.records),
-      node: { id: identity.nodeId, name: nodeName },
-      usersOf: (digest) => cluster.view.usersOf(digest),
-    }),
-    identity,
-    proofs: cluster.proofs,
-    tokens: tokenService(tokens, key),
-    apiKey: hasOwnCertificate ? key : undefined,
-    createLogin,
-    facts: { nodeName, nodeId: identity.nodeId, version, containerdNamespace, insecure, baseUrl },
-    policy: {
-      ...policies,
-      candidates,
-      // The policies determine the node, so the requested one is ignored.
-      parse: (request) => parseSpawn({ ...request, node: "" }, parseContext(config)),
-    },
-  });
+/** Metrics of the API: gRPC, Connect and plain HTTP. */
+class ApiMetrics {
+  readonly #calls: Counter;
+  readonly #http: Counter;
+  readonly #refused: Counter;
+
+  constructor(registry: Registry) {
+    const registers = [registry];
+    this.#calls = new Counter({
+      name: "hypercore_api_calls_total",
+      help:
+        "API calls by method and outcome; calls beyond a limit end with resource_exhausted or invalid_argument",
+      labelNames: ["method", "code"],
+      registers,
+    });
+    this.#http = new Counter({
+      name: "hypercore_http_requests_total",
+      help: "HTTP API requests by status",
+      labelNames: ["code"],
+      registers,
+    });
+    this.#refused = new Counter({
+      name: "hypercore_api_refused_connections_total",
+      help:
+        "API connections, gRPC or HTTP, closed at the connection limit: evicted ones without an accepted call, and refused new ones",
+      registers,
+    });
+  }
+
+  /** Counts a gRPC or Connect call. */
+  readonly call = (outcome: CallOutcome): void => this.#calls.inc({ ...outcome });
+
+  /** Counts a response of the plain HTTP API. */
+  readonly httpRequest = (code: number): void => this.#http.inc({ code });
+
+  /** Counts a connection that was rejected because the connection limit was reached. */
+  readonly refusedConnection = (): void => this.#refused.inc();
 }

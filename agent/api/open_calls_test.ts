@@ -5,10 +5,9 @@ import { silentLog } from "../../runtime/lib/log.ts";
 import { until } from "../../tests/support/until.ts";
 import { writeCertificate } from "../proxy/testing/certificate.ts";
 import { ACCESS_LOST } from "./guard.ts";
-import { apiHandler } from "./handler.ts";
 import { listenApi } from "./listener.ts";
 import { OpenCalls } from "./open_calls.ts";
-import { NO_AUDIT } from "./testing/no_audit.ts";
+import { testHandler } from "./testing/no_audit.ts";
 
 Deno.test("a stream is open until its client disconnects or loses its access", async () => {
   const dir = await Deno.makeTempDir();
@@ -17,17 +16,13 @@ Deno.test("a stream is open until its client disconnects or loses its access", a
   await Deno.writeTextFile(`${dir}/request`, "\0\0\0\0\x02{}");
   const openCalls = new OpenCalls();
   let principalOf = () => ({ name: "ann", role: "read" } as const);
-  const handler = apiHandler({
-    routes: (router) =>
-      router.rpc(WorkloadService.method.watchEvents, async function* (_request, { signal }) {
+  const handler = testHandler((serve) =>
+    serve(WorkloadService, {
+      async *watchEvents(_request, { signal }) {
         yield {};
         if (!signal.aborted) await once(signal, "abort");
-      }),
-    guard: { hosts: new Set(), principalOf: () => principalOf(), openCalls },
-    audit: NO_AUDIT,
-    log: silentLog,
-    shutdown: new AbortController().signal,
-  });
+      },
+    }), { guard: { hosts: new Set(), principalOf: () => principalOf(), openCalls } });
   const options = { address: { host: "127.0.0.1", port: 0 }, handler, log: silentLog };
   await using plain = await listenApi(options);
   await using secure = await listenApi({ ...options, tls: await writeCertificate(dir, "localhost") });

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
-import { acceptedHosts, authorize, localToken, type RequestFacts } from "./guard.ts";
+import { acceptedHosts, type AuthHeaders, authorize, localToken } from "./guard.ts";
 import { ANYONE, LOCAL, type Role } from "../rpc/principal.ts";
 import { isSameToken, loadToken, TOKEN_FILE } from "./token.ts";
 
 const token = "0123456789abcdef";
 const policy = { principalOf: localToken(token), hosts: new Set(["n1", "example.com"]) };
-const good: RequestFacts = {
+const good: AuthHeaders = {
   host: "127.0.0.1:8000",
   origin: undefined,
   fetchSite: undefined,
@@ -26,7 +26,7 @@ Deno.test("the guard accepts the token with a known host name", () => {
 });
 
 Deno.test("the guard refuses foreign hosts, origins and sites, also on public paths", () => {
-  const bad: Partial<RequestFacts>[] = [
+  const bad: Partial<AuthHeaders>[] = [
     ...[
       "",
       undefined,
@@ -51,11 +51,11 @@ Deno.test("the guard refuses foreign hosts, origins and sites, also on public pa
       .map((origin) => ({ origin })),
     ...["cross-site", "same-site", "x"].map((fetchSite) => ({ fetchSite })),
   ];
-  for (const facts of bad) {
+  for (const auth of bad) {
     assert.equal(
-      authorize({ ...good, ...facts }, policy, { role: "none" }).refusal?.kind,
+      authorize({ ...good, ...auth }, policy, { role: "none" }).refusal?.kind,
       "foreign",
-      JSON.stringify(facts),
+      JSON.stringify(auth),
     );
   }
 });

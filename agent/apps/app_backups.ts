@@ -4,7 +4,7 @@ import type { InPlaceRestores } from "../backups/in_place_restores.ts";
 import { type Moment, momentsOf } from "../backups/catalog.ts";
 import type { VolumeRepositories } from "../backups/volume_repositories.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
-import type { OnBehalf } from "../peer/on_behalf.ts";
+import type { OnBehalf } from "../rpc/principal.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { writtenFolders } from "../spec/folders.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";

@@ -1,6 +1,6 @@
-import type { OnBehalf } from "../peer/on_behalf.ts";
 import { type Lock, type Locks, takeWithin } from "../placement/locks.ts";
 import type { RecordSync } from "../records/record_sync.ts";
+import type { OnBehalf } from "../rpc/principal.ts";
 import type { AppStore } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
 

@@ -1,33 +1,34 @@
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
-import type { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { AppService, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { Scope } from "../api/scope.ts";
-import type { RolloutSources } from "../apps/rollout_stream.ts";
-import type { ClusterView } from "../cluster/cluster_view.ts";
-import { limitRollback } from "../forwarding/spawn_scope.ts";
-import { CLIENT, clientName } from "../rpc/principal.ts";
+import { SPAWN_FIELDS } from "../forwarding/spawn_scope.ts";
+import { clientName, scopeOf } from "../rpc/principal.ts";
+import { limitRequest, Scope } from "../rpc/scope.ts";
 import type { Adoption } from "./adoption.ts";
 import type { AppBackups } from "./app_backups.ts";
 import type { AppChanges, Change } from "./app_changes.ts";
 import type { AppStates } from "./app_states.ts";
-import { followRemoval, followRollout, type RolloutMessage } from "./rollout_stream.ts";
+import { followRemoval, followRollout, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
 
 /** Dependencies of {@linkcode appService}. */
-export interface AppServiceParts {
+export interface AppServiceOptions {
   changes: Pick<AppChanges, "deploy" | "rollback" | "scale" | "restart" | "setImage" | "remove">;
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
   backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge">;
   rollouts: RolloutSources;
-  view: Pick<ClusterView, "find">;
 }
 
 /**
  * Returns the API service for applications. Every node can handle its calls, because records and states are replicated to all
  * nodes.
  */
-export function appService(parts: AppServiceParts): ServiceImpl<typeof AppService> {
-  const { changes, adoption, states, backups, rollouts, view } = parts;
+export function appService(options: AppServiceOptions): ServiceImpl<typeof AppService> {
+  const { changes, adoption, states, backups, rollouts } = options;
   const follow = (name: string, change: Change, { signal }: HandlerContext) =>
     followRollout(name, change, { sources: rollouts, signal });
   return {
@@ -40,10 +41,10 @@ export function appService(parts: AppServiceParts): ServiceImpl<typeof AppServic
       else yield* follow(application.name, change, context);
     },
     async *rollback({ application, revision }, context) {
-      const scope = new Scope(context.values.get(CLIENT)?.principal, view);
+      const scope = scopeOf(context);
       const change = await changes.rollback(application, Number(revision), {
         ...optionsOf(context),
-        check: (restored, present) => limitRollback(restored, { present, scope }),
+        check: (restored, present) => scope && limitRollback(restored, { present, scope }),
       });
       yield* follow(application, change, context);
     },
@@ -93,4 +94,26 @@ export function appService(parts: AppServiceParts): ServiceImpl<typeof AppServic
 
 function optionsOf(context: HandlerContext) {
   return { by: clientName(context), signal: context.signal };
+}
+
+/**
+ * Throws `denied` if a rollback would give a service a setting that exceeds the scope and that it does not have at present. Another
+ * token may have deployed it, and withdrawn it since.
+ */
+function limitRollback(
+  restored: readonly Service[],
+  { present, scope }: { present: readonly Service[]; scope: Scope },
+): void {
+  for (const { name, template } of restored) {
+    // The digest was set by nodes, or after a build.
+    const request: VmSpawnRequest = { ...template!, imageDigest: "" };
+    const kept = present.find((each) => each.name === name)?.template;
+    limitRequest(request, {
+      schema: VmSpawnRequestSchema,
+      fields: SPAWN_FIELDS,
+      scope,
+      isNested: true,
+      present: kept,
+    });
+  }
 }

@@ -1,19 +1,55 @@
+/**
+ * Applications: which replicas of which services should exist, and how they get there.
+ * A deploy writes a record (app_changes.ts); app_watcher.ts then wakes app_controller.ts, which compares it with the cluster.
+ * core/ makes the controller's decisions, without I/O.
+ */
+
 import type { ServiceImpl } from "@connectrpc/connect";
-import type { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  ApplicationSchema,
+  AppService,
+  ContentSchema,
+  DependencySchema,
+  DeployRequestSchema,
+  ListAppsRequestSchema,
+  RemoveAppRequestSchema,
+  RestartAppRequestSchema,
+  RollbackRequestSchema,
+  ScaleRequestSchema,
+  ServiceSchema,
+  UpdateImageRequestSchema,
+} from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { AppGarbage, LiveAppsView } from "../apps/app_controller.ts";
 import { AppUrls } from "../apps/app_states.ts";
-import { AppWatcher } from "../apps/app_watcher.ts";
 import type { NodeBackups } from "../backups/mod.ts";
+import type { NodeIdentity } from "../beacon/identity.ts";
+import type { CoreDriver } from "../cluster/core_driver.ts";
+import type { Cluster } from "../cluster/mod.ts";
+import type { AgentConfig } from "../config.ts";
 import type { ClusterCalls } from "../forwarding/cluster_calls.ts";
-import type { SharedParts } from "../node/cluster_parts.ts";
-import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
-import type { ClusterPlacement } from "../placement/mod.ts";
-import { RequestFinder } from "../placement/request_finder.ts";
+import { SPAWN_FIELDS } from "../forwarding/spawn_scope.ts";
+import type { ImageRecords } from "../images/image_records.ts";
+import type { Images } from "../images/images.ts";
+import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
+import type { ClusterMoves } from "../moves/cluster_moves.ts";
+import { NO_TIMEOUT } from "../peer/client.ts";
+import type { PeerNetwork } from "../peer/network.ts";
+import type { Placement } from "../placement/mod.ts";
 import { StandbyPlacer } from "../placement/standby_placer.ts";
-import type { RecordSync } from "../records/record_sync.ts";
+import type { RecordStore } from "../records/records.ts";
+import { changes, type ClientApi, clientApi, READ } from "../rpc/access.ts";
+import type { Feature, RecordKinds } from "../rpc/mod.ts";
+import { onBehalfOf } from "../rpc/principal.ts";
+import { all, ownApplication, ownWorkload, rules } from "../rpc/scope.ts";
+import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { parseImage } from "../spec/mod.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import type { Registers } from "../volumes/registers.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import { newId } from "../workloads/mod.ts";
 import { Adoption } from "./adoption.ts";
 import { AppBackups } from "./app_backups.ts";
 import { AppChanges } from "./app_changes.ts";
@@ -21,97 +57,240 @@ import { AppController, type WorkloadCalls } from "./app_controller.ts";
 import { AppLocks } from "./app_locks.ts";
 import { appService } from "./app_service.ts";
 import { AppStates } from "./app_states.ts";
+import type { AppStore } from "./app_store.ts";
 import { AppVolumes } from "./app_volumes.ts";
+import { AppWatcher } from "./app_watcher.ts";
+import { ReplicaBackups } from "./replica_backups.ts";
 
-/** Applications of a cluster: the API service for clients, and this node's controller. */
-export interface ClusterApps {
-  service: ServiceImpl<typeof AppService>;
-  controller: AppController;
-  watcher: AppWatcher;
+const CHANGE = {
+  role: "operate",
+  scope: "request",
+  recorded: { fields: ["application"], isSession: true },
+  isOverridable: true,
+} as const;
+
+/** Options of {@linkcode openApps}. */
+export interface AppsOptions {
+  config: AgentConfig;
+  identity: NodeIdentity;
+  store: AppStore;
+  cluster: Cluster;
+  network: PeerNetwork;
+  enrolled: EnrolledNodes;
+  manager: WorkloadManager;
+  images: Images;
+  imageRecords: ImageRecords;
+  workloadSecrets: WorkloadSecrets;
+  volumes: NodeVolumes;
+  registers: Registers;
+  records: RecordStore;
+  backups: NodeBackups;
+  placement: Placement;
+  moves: ClusterMoves;
+  calls: ClusterCalls;
+  log: Log;
 }
 
-/** Starts this node's application controller. */
-export function startApps(
-  shared: SharedParts,
-  { placement, calls, recordSync, backups }: {
-    placement: ClusterPlacement;
-    calls: ClusterCalls;
-    recordSync: RecordSync;
-    backups: NodeBackups;
-  },
-): ClusterApps {
-  const store = shared.apps;
-  const appVolumes = new AppVolumes({ ...shared, store });
-  const parts = { ...shared, ...placement, store, appVolumes, recordSync };
-  const locks = new AppLocks(parts);
-  const changes = new AppChanges({ ...parts, locks, nowMs: Date.now });
-  const urls = new AppUrls(parts);
-  const controller = new AppController({
-    ...parts,
-    view: new LiveAppsView(parts),
-    placer: new StandbyPlacer(parts),
-    changes,
-    garbage: new AppGarbage(parts),
-    calls: new ReplicaCalls(shared, calls),
+/** The applications of the cluster, as this node takes part in them. */
+export interface Apps extends Feature {
+  store: AppStore;
+  /** Wakes the controller when records or replicas change. Start it once the effects of the cluster are performed. */
+  watcher: AppWatcher;
+  replicaBackups: ReplicaBackups;
+  volumes: AppVolumes;
+  urls: AppUrls;
+}
+
+/** Starts this node's application controller, and opens the service for applications. */
+export function openApps(options: AppsOptions): Apps {
+  const {
+    config,
+    identity,
+    store,
+    cluster,
+    network,
+    enrolled,
+    manager,
+    images,
+    imageRecords,
+    workloadSecrets,
+  } = options;
+  const { volumes, registers, records, moves, calls, log } = options;
+  const { core, view, driver, states, events, recordSync, signal } = cluster;
+  const { local, placer, locks, uniqueness, folders, requests } = options.placement;
+  const { backups, inPlace, repositories, backupRecords } = options.backups;
+  const { nodeId } = identity, { nodeName } = config, volumeRecords = registers.records, nowMs = Date.now;
+  const appVolumes = new AppVolumes({ store, volumeRecords, view });
+  const appLocks = new AppLocks({ store, locks, recordSync });
+  const urls = new AppUrls({ store, manager });
+  const changes = new AppChanges({
+    store,
+    locks: appLocks,
+    core,
+    appVolumes,
+    folders,
+    volumeRecords,
+    uniqueness,
+    workloadSecrets,
+    imageRecords,
+    nodeId,
+    newId,
+    nowMs,
   });
-  const states = new AppStates({ ...parts, urls });
-  const adoption = new Adoption({ ...parts, locks, requests: new RequestFinder(shared), nowMs: Date.now });
-  const { core, driver } = shared;
-  const { replicaBackups } = backups;
-  const watcher = new AppWatcher({ store, controller, replicaBackups, core, driver, local: placement.local });
-  const appBackups = new AppBackups({ ...parts, ...backups, locks });
+  const controller = cluster.afterLeave.use(
+    new AppController({
+      nodeId,
+      nodeName,
+      store,
+      view: new LiveAppsView({
+        nodeId,
+        config: config.cluster,
+        store,
+        core,
+        enrolled,
+        volumeRecords,
+        recordSync,
+      }),
+      changes,
+      garbage: new AppGarbage({ store, locks }),
+      appVolumes,
+      placer: new StandbyPlacer({ nodeId, placer, local, network, identity, records, log }),
+      moves,
+      states,
+      calls: replicaCalls({ nodeId, calls, driver, manager, images, network, signal }),
+      events,
+      signal,
+      log,
+    }),
+  );
+  const replicaBackups = new ReplicaBackups({ nodeId, store, appVolumes, manager, core, signal, log });
+  const watcher = new AppWatcher({ store, controller, replicaBackups, core, driver, local });
   const service = appService({
     changes,
-    adoption,
-    states,
-    backups: appBackups,
+    adoption: new Adoption({
+      store,
+      core,
+      view,
+      requests,
+      locks: appLocks,
+      volumeRecords,
+      nodeId,
+      newId,
+      nowMs,
+    }),
+    states: new AppStates({ store, core, volumeRecords, urls }),
+    backups: new AppBackups({
+      nodeId,
+      recordSync,
+      store,
+      appVolumes,
+      locks: appLocks,
+      core,
+      backups,
+      inPlace,
+      repositories,
+      backupRecords,
+      registers,
+      volumes,
+    }),
     rollouts: { store, core, watcher, urls },
-    view: shared.view,
   });
-  return { controller, watcher, service };
+  const describe: RecordKinds[string] = ({ name }) => ({
+    subject: `app/${name.split("/")[0]}`,
+    remedy: "change its secrets and variables, and deploy it",
+  });
+  return {
+    store,
+    watcher,
+    replicaBackups,
+    volumes: appVolumes,
+    urls,
+    clientApis: [appApi(service)],
+    recordKinds: { "app": describe, "app-revision": describe, "content": describe },
+  };
 }
 
-/** Performs the application controller's operations on replicas, images and volumes by calling the nodes that have them. */
-class ReplicaCalls implements WorkloadCalls {
-  readonly #parts: SharedParts;
-  readonly #calls: ClusterCalls;
+function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
+  return clientApi(AppService, {
+    methods,
+    access: {
+      deploy: { ...CHANGE, stores: "deploy" },
+      rollback: CHANGE,
+      scale: CHANGE,
+      restart: CHANGE,
+      update: { ...CHANGE, recorded: { fields: ["id", "imageRef"], isSession: true } },
+      remove: { ...CHANGE, freesSpace: true },
+      backup: changes("operate", "application"),
+      listBackups: READ,
+      restore: changes("operate", "application"),
+      acknowledge: changes("operate", "application"),
+      list: {
+        role: "read",
+        scope: "request",
+        filter: (all, scope) => ({
+          ...all,
+          applications: all.applications.filter(({ name }) => scope.covers(name)),
+        }),
+      },
+    },
+    fields: [
+      ...SPAWN_FIELDS,
+      rules(DeployRequestSchema, { ...all("nested", "application backup"), dryRun: "free" }),
+      rules(ApplicationSchema, {
+        name: ({ name }, scope) => scope.requireName("use application", name),
+        ...all("nested", "services contents"),
+      }),
+      rules(ServiceSchema, {
+        ...all("nested", "template dependsOn declaredBackup"),
+        ...all("free", "name replicas isDisabled stopFirst sticky externalVolumes"),
+      }),
+      rules(DependencySchema, all("free", "service condition restart optional")),
+      rules(ContentSchema, all("free", "digest data")),
+      rules(RollbackRequestSchema, { application: ownApplication, revision: "free" }),
+      rules(ScaleRequestSchema, { application: ownApplication, replicas: "free" }),
+      rules(RestartAppRequestSchema, { application: ownApplication, service: "free" }),
+      rules(RemoveAppRequestSchema, { application: ownApplication, removeVolumes: "free" }),
+      rules(UpdateImageRequestSchema, {
+        id: ownWorkload,
+        imageRef: ({ imageRef }, scope) => scope.requireImage(imageRef),
+      }),
+      rules(ListAppsRequestSchema, {
+        application(request, scope) {
+          if (request.application !== "") ownApplication(request, scope);
+        },
+      }),
+    ],
+  });
+}
 
-  constructor(parts: SharedParts, calls: ClusterCalls) {
-    this.#parts = parts;
-    this.#calls = calls;
-  }
-
-  async stopReplica(id: string, options: OnBehalf): Promise<void> {
-    try {
-      await this.#calls.stop(id, { ...options, isController: true });
-    } catch (error) {
-      if (!(error instanceof RuntimeError) || error.code !== "not-found") throw error;
-      // An unreachable node may still run the workload. The tombstone stops it when that node returns.
-      this.#parts.driver.tombstone({ id, generation: 0n });
-    }
-  }
-
-  async pullImage(
-    nodeId: string,
-    { imageRef, imageDigest }: { imageRef: string; imageDigest: string },
-    { by }: OnBehalf,
-  ): Promise<void> {
-    const { nodeId: selfId, images, network, signal } = this.#parts;
-    if (nodeId === selfId) {
-      await images.ensure(parseImage(imageRef), { digest: imageDigest || undefined, signal });
-      return;
-    }
-    const options = { signal, timeoutMs: 0, headers: onBehalfOf(by) };
-    await network.peer(nodeId).fetchImage({ imageRef, imageDigest }, options);
-  }
-
-  logs(id: string, options: { tail: number; signal: AbortSignal }): Promise<string> {
-    return this.#calls.logs(id, options);
-  }
-
-  async removeVolume({ name, nodeId }: { name: string; nodeId: string }, { by }: OnBehalf): Promise<void> {
-    const { nodeId: selfId, manager, network, signal } = this.#parts;
-    if (nodeId === selfId) await manager.removeVolume(name);
-    else await network.client(VolumeService, nodeId).remove({ name }, { signal, headers: onBehalfOf(by) });
-  }
+/** Returns the controller's operations on replicas, images and volumes, which call the nodes that have them. */
+function replicaCalls(
+  { nodeId: selfId, calls, driver, manager, images, network, signal }:
+    & Pick<AppsOptions, "calls" | "manager" | "images" | "network">
+    & { nodeId: string; driver: CoreDriver; signal: AbortSignal },
+): WorkloadCalls {
+  return {
+    async stopReplica(id, { by }) {
+      try {
+        await calls.stop(id, { by, isController: true });
+      } catch (error) {
+        if (!(error instanceof RuntimeError) || error.code !== "not-found") throw error;
+        // An unreachable node may still run the workload. The tombstone stops it when that node returns.
+        driver.tombstone({ id, generation: 0n });
+      }
+    },
+    async pullImage(nodeId, { imageRef, imageDigest }, { by }) {
+      if (nodeId === selfId) {
+        await images.ensure(parseImage(imageRef), { digest: imageDigest || undefined, signal });
+      } else {
+        const options = { signal, timeoutMs: NO_TIMEOUT, headers: onBehalfOf(by) };
+        await network.peer(nodeId).fetchImage({ imageRef, imageDigest }, options);
+      }
+    },
+    logs: (id, options) => calls.logs(id, options),
+    async removeVolume({ name, nodeId }, { by }) {
+      if (nodeId === selfId) await manager.removeVolume(name);
+      else await network.client(VolumeService, nodeId).remove({ name }, { signal, headers: onBehalfOf(by) });
+    },
+  };
 }

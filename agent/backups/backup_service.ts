@@ -4,16 +4,16 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { findBackedUp } from "../backups/backup_records.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
-import { onBehalfOf } from "../peer/on_behalf.ts";
-import { clientName } from "../rpc/principal.ts";
+import { forwarded } from "../rpc/principal.ts";
 import type { Registers } from "../volumes/registers.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import type { Backups } from "./backups.ts";
 import type { Restorer } from "./restorer.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
 
 /** Dependencies of {@linkcode localBackups}. */
-export interface LocalBackupsParts {
+export interface LocalBackupsOptions {
   nodeName: string;
   backups: Pick<Backups, "backUp">;
   restorer: Pick<Restorer, "restore">;
@@ -24,7 +24,7 @@ export interface LocalBackupsParts {
 
 /** Returns the backup service for calls from other nodes. It covers only this node's volumes. */
 export function localBackups(
-  { nodeName, backups, restorer, repositories, backupRecords, registers }: LocalBackupsParts,
+  { nodeName, backups, restorer, repositories, backupRecords, registers }: LocalBackupsOptions,
 ): ServiceImpl<typeof BackupService> {
   return {
     async create({ volume }, { signal }) {
@@ -47,20 +47,22 @@ export function localBackups(
 }
 
 /** Dependencies of {@linkcode clusterBackups}. */
-export interface ClusterBackupsParts extends LocalBackupsParts {
+export interface ClusterBackupsOptions {
+  local: ServiceImpl<typeof BackupService>;
+  volumeRecords: Pick<VolumeRecords, "holders">;
   nodeId: string;
   view: Pick<ClusterView, "nodeId">;
   network: Pick<PeerNetwork, "client">;
 }
 
 /** Returns the backup service for clients. It forwards each call to the volume's node. */
-export function clusterBackups(parts: ClusterBackupsParts): ServiceImpl<typeof BackupService> {
-  const { nodeId: selfId, view, network, registers } = parts;
-  const local = localBackups(parts);
+export function clusterBackups(
+  { local, nodeId: selfId, volumeRecords, view, network }: ClusterBackupsOptions,
+): ServiceImpl<typeof BackupService> {
   return {
     async create(request, context) {
       const { volume, node } = request;
-      const holders = registers.records.holders(volume);
+      const holders = volumeRecords.holders(volume);
       if (holders.length > 1 && node === "") {
         const names = holders.map(({ nodeName }) => nodeName).join(" and ");
         throw refusal("precondition", volume, `${names} have one each; choose with --node`);
@@ -68,16 +70,12 @@ export function clusterBackups(parts: ClusterBackupsParts): ServiceImpl<typeof B
       const nodeId = node === "" ? holders.at(0)?.nodeId : view.nodeId(node);
       if (nodeId === undefined) throw refusal("not-found", volume, "no node has it");
       if (nodeId === selfId) return await local.create(request, context);
-      const headers = onBehalfOf(clientName(context));
-      const options = { signal: context.signal, timeoutMs: 0, headers };
-      return await network.client(BackupService, nodeId).create(request, options);
+      return await network.client(BackupService, nodeId).create(request, forwarded(context));
     },
     async restore(request, context) {
       const nodeId = request.node === "" ? selfId : view.nodeId(request.node);
       if (nodeId === selfId) return await local.restore(request, context);
-      const headers = onBehalfOf(clientName(context));
-      const options = { signal: context.signal, timeoutMs: 0, headers };
-      return await network.client(BackupService, nodeId).restore(request, options);
+      return await network.client(BackupService, nodeId).restore(request, forwarded(context));
     },
     removeAll: local.removeAll,
   };

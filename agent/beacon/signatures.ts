@@ -1,6 +1,5 @@
 import type { NodeStateResponse } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SignatureStatus, StateClaim, StateSigner, StateVerifier } from "../cluster/core/contract.ts";
-import { HANDSHAKE_VERSION } from "../peer/handshake/messages.ts";
 import type { RecordAuthor, VerifyRecord } from "../records/signing.ts";
 import {
   fromBase64,
@@ -16,7 +15,6 @@ import type { PinnedPeers } from "./identity_pins.ts";
 
 /** Signs the published state of this node, in the context `hypercore/state/1`. */
 export class IdentitySigner implements StateSigner {
-  readonly handshakeVersion = HANDSHAKE_VERSION;
   readonly #identity: NodeIdentity;
 
   constructor(identity: NodeIdentity) {

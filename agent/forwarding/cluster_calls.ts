@@ -6,29 +6,30 @@ import {
   type NodesStateResponse,
   type VmSpawnRequest,
   type VmSpawnResponse,
+  VolumeOutcomeSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { CreateOptions } from "../../runtime/engine.ts";
+import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { ClusterView } from "../cluster/cluster_view.ts";
 import { isForeign } from "../cluster/core/tags.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
-import type { PeerNetwork } from "../peer/mod.ts";
 import { NO_TIMEOUT } from "../peer/client.ts";
-import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
 import { PEER_LIMITS } from "../peer/limits.ts";
-import { DEFAULT_GRACE_MS } from "../spec/limits.ts";
-import { requestedVolumes } from "../spec/mounts.ts";
-import type { ClusterView } from "../cluster/cluster_view.ts";
-import type { ScheduleRecords } from "../schedules/schedule_records.ts";
-import type { ScheduleStates } from "../schedules/schedule_states.ts";
-import type { LocalCalls, StopCall } from "./local_calls.ts";
-import type { LogSearch } from "./log_search.ts";
+import type { PeerNetwork } from "../peer/mod.ts";
+import { type OnBehalf, onBehalfOf } from "../rpc/principal.ts";
 import { OriginalNodes } from "../placement/original_nodes.ts";
 import type { Placer } from "../placement/placer.ts";
+import type { ScheduleRecords } from "../schedules/schedule_records.ts";
+import type { ScheduleStates } from "../schedules/schedule_states.ts";
+import { DEFAULT_GRACE_MS } from "../spec/limits.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
+import { logOwner, type WorkloadManager } from "../workloads/manager.ts";
+import type { LogSearch } from "./log_search.ts";
 
 /** Dependencies of {@linkcode ClusterCalls}. */
-export interface ClusterCallsParts {
+export interface ClusterCallsOptions {
   localCalls: LocalCalls;
   view: Pick<ClusterView, "find" | "list">;
   membership: Pick<SerfMember, "ask" | "members">;
@@ -46,17 +47,17 @@ export interface ClusterCallsParts {
  * original Go implementation. They throw `RuntimeError`.
  */
 export class ClusterCalls {
-  readonly #parts: ClusterCallsParts;
+  readonly #options: ClusterCallsOptions;
   readonly #originals: OriginalNodes;
 
-  constructor(parts: ClusterCallsParts) {
-    this.#parts = parts;
-    this.#originals = new OriginalNodes(parts.membership);
+  constructor(options: ClusterCallsOptions) {
+    this.#options = options;
+    this.#originals = new OriginalNodes(options.membership);
   }
 
   /** Spawns a workload. With `dry_run`, only selects a node for it, and returns that node with an empty workload id. */
   spawn(request: VmSpawnRequest, options: CreateOptions & OnBehalf = {}): Promise<VmSpawnResponse> {
-    return this.#parts.placer.spawn(request, options);
+    return this.#options.placer.spawn(request, options);
   }
 
   /**
@@ -72,7 +73,7 @@ export class ClusterCalls {
     idOrName: string,
     options: StopCall & OnBehalf & { isController?: boolean } = {},
   ): Promise<Node> {
-    const { localCalls, view, membership, network, driver, states, schedules } = this.#parts;
+    const { localCalls, view, membership, network, driver, states, schedules } = this.#options;
     const schedule = schedules.find(idOrName);
     if (schedule !== undefined) {
       await schedules.remove(schedule.id);
@@ -136,12 +137,12 @@ export class ClusterCalls {
   }
 
   list(): NodesStateResponse {
-    return this.#parts.scheduleStates.addTo(this.#parts.view.list());
+    return this.#options.scheduleStates.addTo(this.#options.view.list());
   }
 
   /** Returns the newest lines of a workload's log, as many as fit into one response. */
   async logs(idOrName: string, options: { tail?: number; signal?: AbortSignal } = {}): Promise<string> {
-    const { localCalls, logs, network } = this.#parts;
+    const { localCalls, logs, network } = this.#options;
     const { id, nodeId } = await logs.locate(idOrName);
     if (nodeId === undefined) return await localCalls.logs(id, options);
     const { tail = 0, signal } = options;
@@ -152,4 +153,85 @@ export class ClusterCalls {
 /** Reports whether a node did not answer a call; the node may nevertheless have processed it. */
 function isUnreachable(error: unknown): boolean {
   return error instanceof RuntimeError && (error.code === "unavailable" || error.code === "timeout");
+}
+
+/**
+ * Maximum size of a log in a response, in bytes. Beyond it, the oldest lines are omitted. Stock gRPC clients accept messages of up
+ * to 4 MiB.
+ */
+export const MAX_LOG_RESPONSE_BYTES = 3 << 20;
+
+const NEWLINE = 0x0a;
+
+/** Dependencies of {@linkcode LocalCalls}. */
+export interface LocalCallsOptions {
+  manager: Pick<WorkloadManager, "get" | "stop" | "volumes" | "volumesOf" | "removeVolume">;
+  engine: Pick<ContainerEngine, "logs" | "findLog">;
+  membership: Pick<SerfMember, "self">;
+  driver: Pick<CoreDriver, "tombstone">;
+}
+
+/** Options for stopping a workload. */
+export interface StopCall {
+  graceMs?: number;
+  removeVolumes?: boolean;
+}
+
+/** Implements the API calls `stop` and `logs` for the workloads of this node. The methods throw `RuntimeError`. */
+export class LocalCalls {
+  readonly #options: LocalCallsOptions;
+
+  constructor(options: LocalCallsOptions) {
+    this.#options = options;
+  }
+
+  get node(): Node {
+    const { id, name, address } = this.#options.membership.self;
+    return create(NodeSchema, { id, name, ip: address.host });
+  }
+
+  /** Stops a workload permanently. Returns this node, with what became of the workload's volumes. */
+  async stop(idOrName: string, options: StopCall = {}): Promise<Node> {
+    const { manager, driver } = this.#options;
+    const workload = manager.get(idOrName);
+    const { id, record } = workload;
+    driver.tombstone({ id, generation: BigInt(record.generation) });
+    await manager.stop(id, { graceMs: options.graceMs });
+    const volumes = await manager.volumesOf(workload);
+    const { node } = this;
+    for (const { name, usedBy } of volumes.length > 0 ? await manager.volumes() : []) {
+      if (!volumes.includes(name)) continue;
+      const deleted = options.removeVolumes === true && usedBy === undefined;
+      if (deleted) await manager.removeVolume(name);
+      const reason = options.removeVolumes && !deleted ? `workload ${usedBy} uses it` : "";
+      node.volumes.push(create(VolumeOutcomeSchema, { name, node: node.name, deleted, reason }));
+    }
+    return node;
+  }
+
+  /** Returns the newest lines of a workload's log that fit {@linkcode MAX_LOG_RESPONSE_BYTES}. */
+  async logs(id: string, options: { tail?: number; signal?: AbortSignal } = {}): Promise<string> {
+    const owner = await logOwner(id, this.#options);
+    const chunks: Uint8Array[] = [];
+    let length = 0;
+    for await (const { data: chunk } of this.#options.engine.logs(owner, options)) {
+      chunks.push(chunk);
+      length += chunk.length;
+      while (length - chunks[0].length >= MAX_LOG_RESPONSE_BYTES) length -= chunks.shift()!.length;
+    }
+    return new TextDecoder().decode(newest(chunks, length));
+  }
+}
+
+/** Joins the chunks of a log. If they exceed {@linkcode MAX_LOG_RESPONSE_BYTES}, omits the oldest lines. */
+function newest(chunks: readonly Uint8Array[], length: number): Uint8Array {
+  const all = new Uint8Array(length);
+  let at = 0;
+  for (const chunk of chunks) {
+    all.set(chunk, at);
+    at += chunk.length;
+  }
+  if (length <= MAX_LOG_RESPONSE_BYTES) return all;
+  const cut = all.subarray(length - MAX_LOG_RESPONSE_BYTES);
+  return cut.subarray(cut.indexOf(NEWLINE) + 1);
 }

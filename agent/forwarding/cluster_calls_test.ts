@@ -4,7 +4,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import { member, workload } from "../cluster/core/testing.ts";
 import { NO_TIMEOUT } from "../peer/client.ts";
-import { ClusterCalls, type ClusterCallsParts } from "./cluster_calls.ts";
+import { ClusterCalls, type ClusterCallsOptions } from "./cluster_calls.ts";
 
 Deno.test("a workload is stopped for good even if its node does not answer the call", async () => {
   for (const code of ["unavailable", "timeout"] as const) {
@@ -16,7 +16,7 @@ Deno.test("a workload is stopped for good even if its node does not answer the c
       network: { client: () => ({ stop: () => Promise.reject(new RuntimeError(code, "Cannot stop it")) }) },
       driver: { tombstone: ({ id }: { id: string }) => stopped.push(id) },
       schedules: { find: () => undefined },
-    } as unknown as ClusterCallsParts);
+    } as unknown as ClusterCallsOptions);
     await assert.rejects(calls.stop("w"), {
       code: "unavailable",
       message: /ends as soon as it can be reached$/,
@@ -38,7 +38,7 @@ Deno.test("a stop that removes volumes on another node takes as long as it needs
     network: { client: () => ({ stop }) },
     states: { catchUp: () => Promise.resolve() },
     schedules: { find: () => undefined },
-  } as unknown as ClusterCallsParts);
+  } as unknown as ClusterCallsOptions);
   await calls.stop("w", { removeVolumes: true });
   assert.deepEqual(timeouts, [NO_TIMEOUT]);
 });

@@ -1,5 +1,5 @@
 import { create } from "@bufbuild/protobuf";
-import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import type { ServiceImpl } from "@connectrpc/connect";
 import {
   FileChunkSchema,
   FileService,
@@ -10,11 +10,10 @@ import {
 } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import type { ClusterView } from "../cluster/cluster_view.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
+import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
-import { onBehalfOf } from "../peer/on_behalf.ts";
-import { clientName, slotHolder } from "../rpc/principal.ts";
+import { forwarded, slotHolder } from "../rpc/principal.ts";
 
 /** Maximum number of concurrent file transfers from and to the workloads of a node. */
 export const MAX_FILE_COPIES = 16;
@@ -22,12 +21,12 @@ export const MAX_FILE_COPIES = 16;
 type Files = ServiceImpl<typeof FileService>;
 
 /** Dependencies of {@linkcode localFiles}. */
-export interface LocalFilesParts {
+export interface LocalFilesOptions {
   engine: Pick<ContainerEngine, "files">;
 }
 
 /** Returns the file service for calls from other nodes. It covers only this node's workloads. */
-export function localFiles({ engine: { files } }: LocalFilesParts): Files {
+export function localFiles({ engine: { files } }: LocalFilesOptions): Files {
   const copies = new Slots("copies of files", MAX_FILE_COPIES);
   return {
     async stat({ id, path }) {
@@ -49,19 +48,14 @@ export function localFiles({ engine: { files } }: LocalFilesParts): Files {
 }
 
 /** Dependencies of {@linkcode clusterFiles}. */
-export interface ClusterFilesParts {
+export interface ClusterFilesOptions {
   local: Files;
   view: Pick<ClusterView, "locate">;
   network: Pick<PeerNetwork, "client">;
 }
 
 /** Returns the file service for clients. It forwards each call to the workload's node. */
-export function clusterFiles({ local, view, network }: ClusterFilesParts): Files {
-  const optionsOf = (context: HandlerContext) => ({
-    signal: context.signal,
-    timeoutMs: 0,
-    headers: onBehalfOf(clientName(context)),
-  });
+export function clusterFiles({ local, view, network }: ClusterFilesOptions): Files {
   return {
     stat(request, context) {
       const { id, nodeId } = view.locate(request.id);
@@ -73,14 +67,14 @@ export function clusterFiles({ local, view, network }: ClusterFilesParts): Files
       const { id, nodeId } = view.locate(request.id);
       const wanted = { ...request, id };
       if (nodeId === undefined) yield* local.read(wanted, context);
-      else yield* network.client(FileService, nodeId).read(wanted, optionsOf(context));
+      else yield* network.client(FileService, nodeId).read(wanted, forwarded(context));
     },
     async write(requests, context) {
       const { start, rest } = await begin(requests);
       const { id, nodeId } = view.locate(start.id);
       const sent = withStart({ ...start, id }, rest);
       if (nodeId === undefined) return await local.write(sent, context);
-      return await network.client(FileService, nodeId).write(sent, optionsOf(context));
+      return await network.client(FileService, nodeId).write(sent, forwarded(context));
     },
   };
 }

@@ -8,20 +8,12 @@ import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { ProcessSession } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { request, startManager } from "../workloads/testing.ts";
-import { memoryIdentity } from "../beacon/testing.ts";
-import { LocalCalls, type LocalCallsParts, MAX_LOG_RESPONSE_BYTES } from "./local_calls.ts";
-import { localFiles, MAX_FILE_COPIES } from "./file_service.ts";
-import { apiHandler } from "../api/handler.ts";
 import { listenApi } from "../api/listener.ts";
-import {
-  type ClientImages,
-  type ClusterFacts,
-  type ClusterServices,
-  MAX_IMAGE_TRANSFERS,
-  routes,
-} from "../images/image_service.ts";
-import { NO_AUDIT } from "../api/testing/no_audit.ts";
+import { testHandler } from "../api/testing/no_audit.ts";
+import { type ClientImages, imageService, MAX_IMAGE_TRANSFERS } from "../images/image_service.ts";
+import { request, startManager } from "../workloads/testing.ts";
+import { LocalCalls, type LocalCallsOptions, MAX_LOG_RESPONSE_BYTES } from "./cluster_calls.ts";
+import { localFiles, MAX_FILE_COPIES } from "./file_service.ts";
 import { MAX_LOG_STREAMS, MAX_SESSIONS, WorkloadApi } from "./workload_service.ts";
 
 const CONNECTIONS = 4;
@@ -101,41 +93,14 @@ async function start() {
     list: () => Promise.resolve([]),
     remove: () => Promise.resolve(),
   };
-  const localCalls = new LocalCalls({ manager, engine } as unknown as LocalCallsParts);
-  const cluster = {
-    calls: { logs: localCalls.logs.bind(localCalls) } as ClusterServices["calls"],
-    workloads: new WorkloadApi({ localCalls, manager, engine }).service() as ClusterServices["workloads"],
-    admin: {} as ClusterServices["admin"],
-    facts: () => ({}) as ClusterFacts,
-    files: localFiles({ engine }),
-    audits: {} as never,
-    localChanged() {},
-  };
-  const facts = {
-    nodeName: "n1",
-    nodeId: "i1",
-    version: "1",
-    containerdNamespace: "x",
-    insecure: false,
-    baseUrl: "x.io",
-  };
+  const localCalls = new LocalCalls({ manager, engine } as unknown as LocalCallsOptions);
   const undo = new AsyncDisposableStack();
   undo.use(manager);
-  const handler = apiHandler({
-    routes: routes({
-      cluster,
-      manager,
-      engine,
-      images,
-      identity: memoryIdentity(),
-      proofs: {} as never,
-      tokens: {} as never,
-      facts,
-    }),
-    guard: { hosts: new Set() },
-    audit: NO_AUDIT,
-    log: silentLog,
-    shutdown: new AbortController().signal,
+  const handler = testHandler((serve) => {
+    serve(ClusterService, { logs: async ({ id }) => ({ logs: await localCalls.logs(id) }) });
+    serve(WorkloadService, new WorkloadApi({ localCalls, manager, engine }).service());
+    serve(FileService, localFiles({ engine }));
+    serve(ImageService, imageService(images));
   });
   const { address: { port } } = undo.use(
     await listenApi({ address: { host: "127.0.0.1", port: 0 }, handler, log: silentLog }),

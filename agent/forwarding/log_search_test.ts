@@ -3,7 +3,7 @@ import type { AskOptions, Query } from "../../gossip/mod.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { FakeTime } from "../../tests/support/fake_time.ts";
 import { member } from "../cluster/core/testing.ts";
-import { LOG_SEARCH_MS, LogSearch, type LogSearchParts } from "./log_search.ts";
+import { LOG_SEARCH_MS, LogSearch, type LogSearchOptions } from "./log_search.ts";
 
 const [OLDER, NEWER] = ["0000000000aa", "0000000000bb"];
 
@@ -37,7 +37,7 @@ function scene() {
           asked.resolve(options);
         }),
     },
-  } as unknown as LogSearchParts);
+  } as unknown as LogSearchOptions);
   const respond = async (from: string, text: string) =>
     (await asked.promise).onResponse?.(from, new TextEncoder().encode(text));
   return { search, respond, answers };

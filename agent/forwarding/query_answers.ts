@@ -11,6 +11,7 @@ import {
   VmSpawnResponseSchema,
   VmStopRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { GOSSIP } from "../cluster/core/tags.ts";
@@ -18,17 +19,15 @@ import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { LocalNode } from "../placement/local_node.ts";
-import type { WorkloadManager } from "../workloads/manager.ts";
-import type { Audit } from "../api/audit/audit_log.ts";
-import { GOSSIP as BY_GOSSIP } from "../rpc/audit_entry.ts";
-import type { LocalCalls } from "./local_calls.ts";
+import { type Audit, GOSSIP as BY_GOSSIP } from "../rpc/audit_entry.ts";
 import {
   decodeClusterMessage,
   encodeClusterMessage,
   encodeRefusal,
   unwrap,
 } from "../rpc/cluster_messages.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import type { LocalCalls } from "./cluster_calls.ts";
 
 /** Maximum number of gossip queries that are answered concurrently. Further queries are dropped. */
 export const MAX_QUERIES_IN_WORK = 64;
@@ -39,7 +38,7 @@ export interface QueryAnswerer {
 }
 
 /** Dependencies of {@linkcode QueryAnswers}. */
-export interface QueryAnswerParts {
+export interface QueryAnswersOptions {
   nodeName: string;
   local: Pick<LocalNode, "offer" | "start">;
   localCalls: Pick<LocalCalls, "stop">;
@@ -58,33 +57,33 @@ export interface QueryAnswerParts {
 
 /** Answers gossip queries named `hypercore_query`, which are requests from nodes that run the original Go implementation. */
 export class QueryAnswers {
-  readonly #parts: QueryAnswerParts;
+  readonly #options: QueryAnswersOptions;
   /** Number of queries in progress. */
   inWork = 0;
   /** Number of queries dropped because of {@linkcode MAX_QUERIES_IN_WORK}. */
   dropped = 0;
 
-  constructor(parts: QueryAnswerParts) {
-    this.#parts = parts;
+  constructor(options: QueryAnswersOptions) {
+    this.#options = options;
   }
 
   /**
    * Handles a gossip query. Ignores this node's own queries and those not named `hypercore_query`. At the limit, drops the query.
    */
   handle(query: Query): void {
-    const { nodeName } = this.#parts;
+    const { nodeName } = this.#options;
     if (query.name !== GOSSIP.query || query.sourceNode === nodeName) return;
     if (this.inWork >= MAX_QUERIES_IN_WORK) return void this.dropped++;
     this.inWork++;
     this.#work(query).catch((error) => {
-      this.#parts.log.error("cannot answer a query", {
+      this.#options.log.error("cannot answer a query", {
         error: error instanceof Error ? error.stack : String(error),
       });
     }).finally(() => this.inWork--);
   }
 
   async #work(query: Query): Promise<void> {
-    const { nodeName, membership } = this.#parts;
+    const { nodeName, membership } = this.#options;
     const message = decodeClusterMessage(query.payload);
     if (message instanceof Error) return membership.answer(query, encodeRefusal(message.message, nodeName));
     try {
@@ -103,13 +102,13 @@ export class QueryAnswers {
         return this.#stop(message, query);
       case ClusterEvent.BEACON_ATTEST:
         required(unwrap(message, BeaconAttestationSchema));
-        return this.#parts.attestations.answer(message);
+        return this.#options.attestations.answer(message);
       case ClusterEvent.POLICY_QUERY:
         required(unwrap(message, PolicyQuerySchema));
-        return this.#parts.policies.answer(message);
+        return this.#options.policies.answer(message);
       case ClusterEvent.PROOF_VERIFY:
         required(unwrap(message, ProofVerificationSchema));
-        return this.#parts.proofs.answer(message);
+        return this.#options.proofs.answer(message);
       case ClusterEvent.ERROR:
         return Promise.resolve(undefined);
       default:
@@ -118,7 +117,7 @@ export class QueryAnswers {
   }
 
   async #spawn(request: VmSpawnRequest, query: Query): Promise<Uint8Array> {
-    const { local, newId } = this.#parts;
+    const { local, newId } = this.#options;
     if (!request.dryRun) this.#checkOpen("start a workload");
     const id = newId();
     const response =
@@ -133,14 +132,14 @@ export class QueryAnswers {
    * authenticated.
    */
   #checkOpen(action: string): void {
-    if (this.#parts.enrolled.isOpen) return;
+    if (this.#options.enrolled.isOpen) return;
     throw new Error(`Cannot ${action} for a gossip query: this node runs without --allow-original-nodes`);
   }
 
   async #stop(message: ClusterMessage, query: Query): Promise<Uint8Array | undefined> {
     this.#checkOpen("stop a workload");
     const { id, graceMs } = required(unwrap(message, VmStopRequestSchema));
-    const { localCalls, manager, core, driver } = this.#parts;
+    const { localCalls, manager, core, driver } = this.#options;
     if (!manager.list().some((each) => each.id === id || each.spec.name === id)) {
       return void driver.input((nowMs) => core.stopAsked(nowMs, id));
     }
@@ -159,10 +158,10 @@ export class QueryAnswers {
     const source = { who: `node/${sourceNode}`, from: BY_GOSSIP };
     try {
       const result = await work();
-      this.#parts.audit.record({ ...source, ...change, result: "ok" });
+      this.#options.audit.record({ ...source, ...change, result: "ok" });
       return result;
     } catch (error) {
-      this.#parts.audit.record({ ...source, ...change, result: "failed" });
+      this.#options.audit.record({ ...source, ...change, result: "failed" });
       throw error;
     }
   }

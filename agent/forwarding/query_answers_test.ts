@@ -10,7 +10,7 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { decodeClusterMessage, encodeClusterMessage } from "../rpc/cluster_messages.ts";
-import { MAX_QUERIES_IN_WORK, type QueryAnswerParts, QueryAnswers } from "./query_answers.ts";
+import { MAX_QUERIES_IN_WORK, QueryAnswers, type QueryAnswersOptions } from "./query_answers.ts";
 
 const SPAWN = encodeClusterMessage(
   ClusterEvent.SPAWN,
@@ -22,7 +22,7 @@ function query(payload: Uint8Array, rest: Partial<Query> = {}): Query {
   return { kind: "query", name: "hypercore_query", sourceNode: "other", payload, ...rest } as Query;
 }
 
-function start(parts: Partial<QueryAnswerParts> = {}) {
+function start(options: Partial<QueryAnswersOptions> = {}) {
   const answered: ClusterEvent[] = [];
   const none = () => Promise.reject(new Error("Cannot do it: not here"));
   const answerer = { answer: none };
@@ -47,7 +47,7 @@ function start(parts: Partial<QueryAnswerParts> = {}) {
     audit: { record() {} },
     newId: () => "0123456789ab",
     log: silentLog,
-    ...parts,
+    ...options,
   });
   return { answers, answered };
 }

@@ -18,14 +18,14 @@ import { askNodes } from "../rpc/ask_nodes.ts";
 type Stats = ServiceImpl<typeof StatsService>;
 
 /** Dependencies of {@linkcode localStats}. */
-export interface LocalStatsParts {
+export interface LocalStatsOptions {
   nodeName: string;
   manager: Pick<WorkloadManager, "list" | "capacity">;
   engine: Pick<ContainerEngine, "usage">;
 }
 
 /** Returns the stats service for calls from other nodes. Each call measures this node's running workloads. */
-export function localStats({ nodeName, manager, engine }: LocalStatsParts): Stats {
+export function localStats({ nodeName, manager, engine }: LocalStatsOptions): Stats {
   return {
     async read({ ids }) {
       const running = manager.list().flatMap(({ id, spec, phase, container }) =>
@@ -58,7 +58,8 @@ export function localStats({ nodeName, manager, engine }: LocalStatsParts): Stat
 }
 
 /** Dependencies of {@linkcode clusterStats}. */
-export interface ClusterStatsParts extends LocalStatsParts {
+export interface ClusterStatsOptions {
+  local: Stats;
   core: Pick<ClusterCore, "nodes">;
   view: Pick<ClusterView, "find">;
   network: Pick<PeerNetwork, "client">;
@@ -67,9 +68,7 @@ export interface ClusterStatsParts extends LocalStatsParts {
 /**
  * Returns the stats service for clients. It sends one call to each node that runs requested workloads, and merges the responses.
  */
-export function clusterStats(parts: ClusterStatsParts): Stats {
-  const { core, view, network } = parts;
-  const local = localStats(parts);
+export function clusterStats({ local, core, view, network }: ClusterStatsOptions): Stats {
   return {
     async read(request, context) {
       const { signal } = context;

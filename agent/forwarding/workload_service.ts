@@ -1,24 +1,31 @@
-import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
-import type {
-  AttachRequest,
-  ExecRequest,
-  InspectRequest,
-  StreamLogsRequest,
-  WatchEventsRequest,
+import { Code, ConnectError, type HandlerContext, type ServiceImpl } from "@connectrpc/connect";
+import {
+  type AttachRequest,
+  type ExecRequest,
+  type InspectRequest,
+  type StreamLogsRequest,
+  type WatchEventsRequest,
   WorkloadService,
 } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { logOwner, type WorkloadManager } from "../workloads/manager.ts";
-import { MAX_GRACE_MS } from "../spec/limits.ts";
-import { parseArgs, parseEnv } from "../spec/container_options.ts";
-import type { Workload } from "../workloads/workload.ts";
-import type { LocalCalls } from "./local_calls.ts";
-import { redactSpec, workloadState } from "../workloads/convert.ts";
-import { bridge, takeStart, windowSize } from "./session.ts";
 import { MAX_EVENT_READERS } from "../../runtime/lib/channel.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
-import { slotHolder } from "../rpc/principal.ts";
+import type { ClusterView } from "../cluster/cluster_view.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import type { PeerNetwork } from "../peer/mod.ts";
+import type { Placer } from "../placement/placer.ts";
+import { clientName, forwarded, slotHolder } from "../rpc/principal.ts";
+import { streamProgress } from "../rpc/progress.ts";
+import type { ScheduleStates } from "../schedules/schedule_states.ts";
+import { parseArgs, parseEnv } from "../spec/container_options.ts";
+import { MAX_GRACE_MS } from "../spec/limits.ts";
+import { pullProgress, redactSpec, workloadState } from "../workloads/convert.ts";
+import { logOwner, type WorkloadManager } from "../workloads/manager.ts";
+import type { Workload } from "../workloads/workload.ts";
+import type { LocalCalls } from "./cluster_calls.ts";
+import { clusterLogs, type LogSearch } from "./log_search.ts";
+import { bridge, takeStart, windowSize } from "./session.ts";
 
 /** Maximum number of concurrent exec and attach sessions. */
 export const MAX_SESSIONS = 128;
@@ -87,7 +94,7 @@ export class WorkloadApi {
     // Sends an empty chunk to confirm that the stream is open. The client can then distinguish a connection that is lost later from
     // a failed connection attempt.
     if (follow) yield { data: new Uint8Array(), position: after };
-    const parts = engine.logs(owner, {
+    const chunks = engine.logs(owner, {
       follow,
       tail,
       after: after === "" ? undefined : positionOf(after),
@@ -97,7 +104,7 @@ export class WorkloadApi {
       signal,
       writerEnded: manager.find(owner)?.ended.signal,
     });
-    for await (const { data, end, writtenMs } of parts) {
+    for await (const { data, end, writtenMs } of chunks) {
       yield {
         data,
         position: String(end),
@@ -205,4 +212,99 @@ function textField(field: string, text: string): string | undefined {
     throw new RuntimeError("invalid", `Cannot accept ${field}: it is too long, or it holds a NUL`);
   }
   return text === "" ? undefined : text;
+}
+
+/** Dependencies of {@linkcode clusterWorkloads}. */
+export interface ClusterWorkloadsOptions {
+  view: Pick<ClusterView, "locate" | "unreachable">;
+  logs: Pick<LogSearch, "locate" | "locateNext">;
+  core: Pick<ClusterCore, "nodes">;
+  network: Pick<PeerNetwork, "client">;
+  placer: Pick<Placer, "spawn">;
+  scheduleStates: Pick<ScheduleStates, "find">;
+}
+
+type Workloads = ServiceImpl<typeof WorkloadService>;
+
+/** Returns the workload service of the whole cluster, which forwards each call to the workload's node. */
+export function clusterWorkloads(
+  local: LocalWorkloads,
+  { view, logs, core, network, placer, scheduleStates }: ClusterWorkloadsOptions,
+): Workloads {
+  const remote = (nodeId: string) => network.client(WorkloadService, nodeId);
+  return {
+    async *spawn(request, context) {
+      const options = { signal: context.signal, by: clientName(context) };
+      for await (
+        const event of streamProgress((report) => placer.spawn(request, { ...options, ...report }))
+      ) {
+        yield event.case === "pull"
+          ? { event: { case: event.case, value: pullProgress(event.value) } }
+          : { event };
+      }
+    },
+    inspect(request, context) {
+      const schedule = scheduleStates.find(request.id);
+      if (schedule !== undefined) return { workload: schedule };
+      const known = view.unreachable(request.id);
+      if (known !== undefined) return known;
+      const { id, nodeId } = view.locate(request.id);
+      if (nodeId === undefined) return local.inspect({ ...request, id }, context);
+      return remote(nodeId).inspect({ id }, { signal: context.signal });
+    },
+    restart(request, context) {
+      const { id, nodeId } = view.locate(request.id);
+      if (nodeId === undefined) return local.restart({ ...request, id }, context);
+      return remote(nodeId).restart({ ...request, id }, forwarded(context));
+    },
+    streamLogs: (request, context) => clusterLogs(request, context, { logs, core, network, local }),
+    async *exec(requests, context) {
+      yield* session(requests, context, {
+        view,
+        local: local.exec,
+        remote: (nodeId, sent) => remote(nodeId).exec(sent, forwarded(context)),
+      });
+    },
+    async *attach(requests, context) {
+      yield* session(requests, context, {
+        view,
+        local: local.attach,
+        remote: (nodeId, sent) => remote(nodeId).attach(sent, forwarded(context)),
+      });
+    },
+    async *watchEvents(request, context) {
+      const { id, nodeId } = request.id === "" ? { id: "", nodeId: undefined } : view.locate(request.id);
+      if (nodeId === undefined) yield* local.watchEvents({ ...request, id }, context);
+      else yield* remote(nodeId).watchEvents({ ...request, id }, forwarded(context));
+    },
+  };
+}
+
+/** Forwards an exec or attach session to the workload's node. The first message names the workload. */
+async function* session<R extends ExecRequest | AttachRequest, A>(
+  requests: AsyncIterable<R>,
+  context: HandlerContext,
+  to: {
+    view: ClusterWorkloadsOptions["view"];
+    local: (requests: AsyncIterable<R>, context: HandlerContext) => AsyncIterable<A>;
+    remote: (nodeId: string, requests: AsyncIterable<R>) => AsyncIterable<A>;
+  },
+): AsyncGenerator<A> {
+  const iterator = requests[Symbol.asyncIterator]();
+  const first = await iterator.next();
+  if (first.done || first.value.request.case !== "start") {
+    throw new ConnectError(
+      "Cannot open the session: the first message must be its start",
+      Code.InvalidArgument,
+    );
+  }
+  const { id, nodeId } = to.view.locate(first.value.request.value.id);
+  first.value.request.value.id = id;
+  const sent = chain(first.value, iterator);
+  yield* nodeId === undefined ? to.local(sent, context) : to.remote(nodeId, sent);
+}
+
+async function* chain<T>(first: T, rest: AsyncIterator<T>): AsyncGenerator<T> {
+  yield first;
+  for (let next = await rest.next(); !next.done; next = await rest.next()) yield next.value;
 }

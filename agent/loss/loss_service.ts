@@ -2,7 +2,13 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { LossPeerService, LossPlanSchema, LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { probeNode, type ProbeOptions } from "../loss/cluster_check.ts";
-import { type AbandonedVolumesOptions, endMove, listMoves, type ReceivedMovesOptions, restoreAbandoned } from "../loss/node_loss.ts";
+import {
+  type AbandonedVolumesOptions,
+  endMove,
+  listMoves,
+  type ReceivedMovesOptions,
+  restoreAbandoned,
+} from "../loss/node_loss.ts";
 import { callerOf } from "../peer/mod.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { clientName } from "../rpc/principal.ts";
@@ -39,22 +45,22 @@ export function lossService(
 
 /** Returns the service through which other nodes probe this one, and have it continue volumes of lost nodes. */
 export function lossPeerService(
-  parts: ProbeOptions & AbandonedVolumesOptions & ReceivedMovesOptions & {
+  options: ProbeOptions & AbandonedVolumesOptions & ReceivedMovesOptions & {
     recordSync: Pick<RecordSync, "catchUpAll">;
   },
 ): ServiceImpl<typeof LossPeerService> {
   return {
-    probe: (request) => probeNode(parts, request),
+    probe: (request) => probeNode(options, request),
     async restoreAbandoned(request, context) {
       // Only the records lead to the voters of a new generation.
-      await parts.recordSync.catchUpAll(callerOf(context).nodeId);
-      await restoreAbandoned(parts, request, context.signal);
+      await options.recordSync.catchUpAll(callerOf(context).nodeId);
+      await restoreAbandoned(options, request, context.signal);
       return {};
     },
-    listMoves: async ({ nodeIds }, { signal }) => ({ moves: await listMoves(parts, nodeIds, signal) }),
+    listMoves: async ({ nodeIds }, { signal }) => ({ moves: await listMoves(options, nodeIds, signal) }),
     async endMove(request, context) {
-      await parts.recordSync.catchUpAll(callerOf(context).nodeId);
-      await endMove(parts, request);
+      await options.recordSync.catchUpAll(callerOf(context).nodeId);
+      await endMove(options, request);
       return {};
     },
   };

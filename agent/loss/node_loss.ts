@@ -21,7 +21,7 @@ import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { Offsite } from "../offsite/offsite.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
-import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
+import { type OnBehalf, onBehalfOf } from "../rpc/principal.ts";
 import type { Locks } from "../placement/locks.ts";
 import type { Placer } from "../placement/placer.ts";
 import { withoutVolumes } from "../placement/volume_nodes.ts";

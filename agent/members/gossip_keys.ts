@@ -1,6 +1,6 @@
 import { removeKeyringExtras } from "../../gossip/net/keyring_file.ts";
 import { equalBytes } from "../../gossip/codec/text.ts";
-import { parseGossipKey } from "../cluster/join_address.ts";
+import { parseGossipKey } from "./join_address.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { makeDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 

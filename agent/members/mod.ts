@@ -1,23 +1,28 @@
-import type { Log } from "../../runtime/lib/log.ts";
+/**
+ * Who is a member of the cluster: enrolment with join tokens, revocation, and the keys that members share.
+ * enrol_client.ts and enrol_server.ts speak the protocol, and enrolled_nodes.ts reads the members from the records.
+ * This file keeps a node up to date, also with what it has missed while it was away.
+ */
+
+import type { Serf } from "../../gossip/serf.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import type { HostPort } from "../config.ts";
-import { type GossipKeys, writeGossipKeys } from "./gossip_keys.ts";
-import { catchUp, type CaughtUp } from "./catch_up.ts";
-import { ClusterKeyring, isLater } from "./cluster_keyring.ts";
-import { EnrolServer } from "./enrol_server.ts";
-import { EnrolledNodes } from "./enrolled_nodes.ts";
-import { Enrollers } from "./enrollers.ts";
-import { formerWriters } from "./former_writers.ts";
-import { KnownAddresses } from "./known_addresses.ts";
-import { memberDigest } from "./member_records.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { addressText, type HostPort } from "../config.ts";
 import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
 import { DENIED_PREFIX, isMemberKey, MEMBER_PREFIX } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { takeOver } from "../records/take_over.ts";
-import type { PeerNetwork } from "../peer/mod.ts";
-import type { Cluster } from "../cluster/mod.ts";
-import { introduceEnrolment } from "../node/enrolment_upgrade.ts";
-import type { NodeKeys } from "../node/keys.ts";
+import { catchUp, type CaughtUp } from "./catch_up.ts";
+import { ClusterKeyring, isLater } from "./cluster_keyring.ts";
+import type { ClusterSecrets } from "./cluster_secrets.ts";
+import type { Enrolment } from "./enrol_client.ts";
+import { EnrolServer } from "./enrol_server.ts";
+import { EnrolledNodes } from "./enrolled_nodes.ts";
+import { Enrollers } from "./enrollers.ts";
+import { formerWriters } from "./former_writers.ts";
+import { type GossipKeys, writeGossipKeys } from "./gossip_keys.ts";
+import { KnownAddresses } from "./known_addresses.ts";
+import { memberDigest } from "./member_records.ts";
 
 /** File with the last known addresses of the other members. */
 const ADDRESSES_FILE = "addresses.json";
@@ -36,18 +41,45 @@ const RESERVED_MS = 10_000;
 /** Timeout for fetching missed changes of keys and members, in milliseconds. */
 const START_ANSWER_MS = 2_000;
 /**
- * Interval of the enrolment check, milliseconds. The check migrates a cluster that was created before enrolment existed, once all
- * nodes support it.
+ * Interval of the requests to failed members, milliseconds. During a partition, this node may have missed a key rotation or a
+ * revocation, and trusts the revoked node until it asks.
  */
-const CHECK_INTERVAL_MS = 2_000;
-/**
- * Number of enrolment checks per request to the other members. During a partition, this node may have missed a key rotation or a
- * revocation, and trusts the revoked node until it asks. Before the cluster has enrolment, it may have missed the migration.
- */
-const CHECKS_PER_QUESTION = { partition: 2, migration: 10 };
+const CHECK_INTERVAL_MS = 4_000;
 
-/** Options of {@linkcode NodeEnrolment.open}. */
-export interface NodeEnrolmentOptions extends NodeKeys {
+/** Keys that a node needs to take part in its cluster. */
+export interface NodeKeys {
+  ring: GossipKeys;
+  /**
+   * Secrets that all enrolled nodes share. Absent in a cluster without enrolment, where every node that takes part in gossip is a
+   * member.
+   */
+  secrets?: ClusterSecrets;
+  /**
+   * Response of the member that enrolled this node. Present only if the node was enrolled during the current start of the agent.
+   * `Members.open` stores its content.
+   */
+  enrolment?: Enrolment;
+}
+
+/** Gossip, as {@linkcode Members} uses it; see `SerfMember`. */
+export interface MemberGossip {
+  readonly self: { id: string };
+  readonly keys: readonly Uint8Array[];
+  readonly serf: Pick<Serf, "replaceKeys">;
+  members(): ReadonlyMap<string, { id: string; address: HostPort; status: string }>;
+  listen(listener: { members(): void }): () => void;
+  keepJoining(addresses: readonly string[]): void;
+}
+
+/** Takes a distributed lock; see `Locks.take`. */
+type TakeLock = (
+  key: string,
+  holder: string,
+) => Promise<{ kind: "held" } | { kind: "granted"; release(): Promise<void> }>;
+
+/** Options of {@linkcode Members.open}. */
+export interface MembersOptions {
+  keys: NodeKeys;
   node: { id: string; name: string };
   dataDir: string;
   /** Directory of the cluster's persistent state. */
@@ -55,10 +87,6 @@ export interface NodeEnrolmentOptions extends NodeKeys {
   identity: IdentityProver;
   records: RecordStore;
   allowsOriginals: boolean;
-  /** Addresses of members that this node contacts to join the cluster. */
-  joins: readonly string[];
-  /** Returns the ids of all nodes whose public key is pinned. */
-  pinned: () => readonly string[];
   /** Ends the processes of all workloads, and starts no more. Their containers and volumes stay. */
   endWorkloads: () => Promise<void>;
   log: Log;
@@ -68,28 +96,27 @@ export interface NodeEnrolmentOptions extends NodeKeys {
  * This node's enrolment in its cluster. Manages the list of members and the keys that they share, and fetches changes that this
  * node missed while it was offline.
  */
-export class NodeEnrolment {
+export class Members implements AsyncDisposable {
   readonly enrolled: EnrolledNodes;
   readonly server: EnrolServer;
   /** Secrets and gossip keys of the cluster; absent in a cluster without enrolment. */
   readonly keyring: ClusterKeyring | undefined;
-  readonly #options: NodeEnrolmentOptions;
+  readonly #options: MembersOptions;
   readonly #addresses: KnownAddresses;
   readonly #enrollers: Enrollers;
   #ring: GossipKeys;
-  #cluster: Cluster | undefined;
-  #network: PeerNetwork | undefined;
-  #checks = 0;
+  #membership: MemberGossip | undefined;
+  #takeLock: TakeLock | undefined;
   /** Whether a member has reported that this node was revoked. */
   #isRevoked = false;
   /** Called after each change of the secrets that enrolled nodes share, and after the records of a revoked node were dropped. */
   onChange: () => void = () => {};
 
   private constructor(
-    options: NodeEnrolmentOptions,
+    options: MembersOptions,
     { addresses, enrollers }: { addresses: KnownAddresses; enrollers: Enrollers },
   ) {
-    const { node, identity, records, secrets, ring, log } = options;
+    const { node, identity, records, keys: { secrets, ring }, log } = options;
     this.#options = options;
     this.#addresses = addresses;
     this.#enrollers = enrollers;
@@ -132,11 +159,11 @@ export class NodeEnrolment {
    * Fetches changes of keys and members that this node missed while it was offline, then adds this node to the list of members.
    * Throws an Error if this node was revoked, or cannot decide which of the members were.
    */
-  static async open(options: NodeEnrolmentOptions): Promise<NodeEnrolment> {
-    const { node, dir, records, enrolment, log } = options;
+  static async open(options: MembersOptions): Promise<Members> {
+    const { node, dir, records, keys: { secrets, enrolment }, log } = options;
     const addresses = await KnownAddresses.open(`${dir}/${ADDRESSES_FILE}`, log);
     const enrollers = await Enrollers.open(`${dir}/${ENROLLERS_FILE}`, { nodeId: node.id, records, log });
-    const own = new NodeEnrolment(options, { addresses, enrollers });
+    const own = new Members(options, { addresses, enrollers });
     if ((enrolment !== undefined || own.enrolled.isEnforced) && records.list(MEMBER_PREFIX).length === 0) {
       // These records are from a time without enrolment, and no member would accept their writers.
       await takeOver(records, {
@@ -151,7 +178,7 @@ export class NodeEnrolment {
       // The secrets are stored last. If this start fails before, the next one enrols the node again. With secrets, but without the
       // records of the members, it would ignore all of them.
       await own.#replaceGossipKeys(enrolment.keys.gossipKeys);
-      await options.secrets!.replace(enrolment.keys);
+      await secrets!.replace(enrolment.keys);
     }
     if (!own.enrolled.isEnforced) return own;
     for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId);
@@ -172,14 +199,6 @@ export class NodeEnrolment {
   }
 
   /**
-   * Gossip keys with which this node joins the cluster, and the file that stores them. For the keys after later rotations, see
-   * {@linkcode gossipKeys}.
-   */
-  get ring(): GossipKeys {
-    return this.#ring;
-  }
-
-  /**
    * Last known addresses of the other members. Empty without enrolment, because a machine that has taken over the address of a
    * former member could then be part of another cluster.
    */
@@ -187,8 +206,12 @@ export class NodeEnrolment {
     return this.enrolled.isEnforced ? [...this.#addresses.all.values()] : [];
   }
 
+  get keyringFile(): string | undefined {
+    return this.#options.keys.ring.file;
+  }
+
   get gossipKeys(): readonly Uint8Array[] {
-    return this.#cluster?.membership.keys ?? this.#ring.keys;
+    return this.#membership?.keys ?? this.#ring.keys;
   }
 
   /**
@@ -196,15 +219,14 @@ export class NodeEnrolment {
    * encrypted records are derived from them.
    */
   get clusterKeys(): readonly Uint8Array[] {
-    const { secrets } = this.#options;
+    const { secrets } = this.#options.keys;
     return secrets?.exist ? secrets.all : this.gossipKeys;
   }
 
-  /** Starts the periodic enrolment check, and tracks the members of the cluster. Disposing of the result stops both. */
-  connect(cluster: Cluster, network: PeerNetwork): AsyncDisposable {
-    this.#cluster = cluster;
-    this.#network = network;
-    const { membership } = cluster;
+  /** Starts the periodic requests to failed members, and tracks the members of the cluster. Disposing of the result stops both. */
+  connect(membership: MemberGossip, takeLock: TakeLock): Disposable {
+    this.#membership = membership;
+    this.#takeLock = takeLock;
     const note = () => {
       const others = [...membership.members().values()].filter(({ id }) => id !== membership.self.id);
       const found = new Map(others.map(({ id, address }) => [id, address]));
@@ -219,39 +241,33 @@ export class NodeEnrolment {
     const stop = membership.listen({ members: note });
     note();
     const check = () =>
-      this.#check().catch((error) => {
+      this.#check(membership).catch((error) => {
         this.#options.log.warn("cannot check this node's enrolment", { reason: reasonOf(error) });
       });
     const timer = setInterval(check, CHECK_INTERVAL_MS);
     return {
-      [Symbol.asyncDispose]: async () => {
+      [Symbol.dispose]() {
         stop();
         stopDropping();
         dropping.forEach(clearTimeout);
         clearInterval(timer);
-        await Promise.all([this.#addresses.flush(), this.#enrollers.flush()]);
       },
     };
   }
 
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.all([this.#addresses.flush(), this.#enrollers.flush()]);
+  }
+
   /**
-   * Performs the periodic enrolment check. In a cluster that was created before enrolment existed, migrates the cluster. If this
-   * node cannot do that, it asks the other members whether one of them has done so.
-   *
-   * In all other clusters, requests newer keys from members that gossip reports as failed. If they rotated the keys during a
-   * partition, gossip with them fails until this node has the new keys.
+   * Requests newer keys from members that gossip reports as failed. If they rotated the keys during a partition, gossip with them
+   * fails until this node has the new keys.
    */
-  async #check(): Promise<void> {
-    const { membership, core } = this.#cluster!;
+  async #check(membership: MemberGossip): Promise<void> {
     if (this.keyring === undefined) return;
-    const { enrolled, keyring } = this;
-    const isEnforced = enrolled.isEnforced;
-    const parts = { ...this.#options, core, membership, enrolled, keyring, network: this.#network! };
-    if (!isEnforced && await introduceEnrolment(parts)) return;
-    if (++this.#checks % CHECKS_PER_QUESTION[isEnforced ? "partition" : "migration"] !== 0) return;
     const known = [...this.#addresses.all.keys()];
     const statusOf = (id: string) => membership.members().get(id)?.status ?? "failed";
-    const asked = known.filter((id) => statusOf(id) === (isEnforced ? "failed" : "alive"));
+    const asked = known.filter((id) => statusOf(id) === "failed");
     // During a partition, a node requests newer keys only if it sees at least half of the other members as failed.
     if (asked.length === 0 || asked.length * 2 < known.length) return;
     const { isRevoked, disputed } = await this.#catchUp(asked, START_ANSWER_MS);
@@ -265,11 +281,13 @@ export class NodeEnrolment {
 
   /** Fetches missed changes of keys and members. */
   async #catchUp(nodeIds: Iterable<string>, timeoutMs: number): Promise<Omit<CaughtUp, "answers">> {
-    const { records, log } = this.#options;
+    const { node, identity, records, log } = this.#options;
     const addresses = [...nodeIds].flatMap((id) => this.#addresses.all.get(id) ?? []);
     if (addresses.length === 0) return { isRevoked: false, disputed: [] };
     const { answers, ...outcome } = await catchUp(addresses, {
-      ...this.#options,
+      node,
+      identity,
+      log,
       keysId: this.keyring!.id,
       recordsDigest: memberDigest(records),
       // If this node has lost its records, it still knows the addresses of the members, and fetches the records from them.
@@ -280,10 +298,10 @@ export class NodeEnrolment {
       merge: (received) => records.merge(received, { isVouched: true }),
       signal: AbortSignal.timeout(timeoutMs),
     });
-    for (const { keys, nodeId, address: { host, port } } of answers) {
+    for (const { keys, nodeId, address } of answers) {
       if (!await this.keyring!.install(keys)) continue;
       log.info("received the keys that the cluster changed while this node was away", { from: nodeId });
-      this.#cluster?.membership.keepJoining([host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`]);
+      this.#membership?.keepJoining([addressText(address)]);
     }
     return outcome;
   }
@@ -312,11 +330,11 @@ export class NodeEnrolment {
   async #replaceGossipKeys(keys: readonly Uint8Array[]): Promise<void> {
     // Gossip writes the same file, but continues if that fails. The node could then not rejoin after a restart.
     this.#ring = await writeGossipKeys(this.#options.dataDir, [...keys]);
-    this.#cluster?.membership.serf.replaceKeys(keys);
+    this.#membership?.serf.replaceKeys(keys);
   }
 
   async #reserve(key: string): Promise<boolean> {
-    const lock = await this.#cluster?.locks.take(key, this.#options.node.name);
+    const lock = await this.#takeLock?.(key, this.#options.node.name);
     if (lock?.kind === "held") return false;
     const timer = setTimeout(() => void lock?.release(), RESERVED_MS);
     Deno.unrefTimer(timer);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { ClusterSecrets, newSecret } from "./cluster_secrets.ts";
 import { TestMember } from "./test_member.ts";
-import { NodeEnrolment } from "./mod.ts";
+import { Members } from "./mod.ts";
 
 Deno.test("a node does not start while it cannot tell which member was revoked", async () => {
   await using stack = new AsyncDisposableStack();
@@ -16,17 +16,14 @@ Deno.test("a node does not start while it cannot tell which member was revoked",
   await Deno.writeTextFile(`${dir}/addresses.json`, JSON.stringify(addresses));
   const secrets = await ClusterSecrets.open(dir);
   await secrets.replace({ version: 1n, secrets: [newSecret()] });
-  const opening = NodeEnrolment.open({
+  const opening = Members.open({
     node: { id: away.id, name: "away" },
     dataDir: dir,
     dir,
     identity: away.identity,
     records: away.records,
-    ring: { keys: [], isNew: false },
-    secrets,
+    keys: { ring: { keys: [], isNew: false }, secrets },
     allowsOriginals: false,
-    joins: [],
-    pinned: () => [],
     endWorkloads: () => Promise.resolve(),
     log: silentLog,
   });

@@ -22,7 +22,7 @@ const MAX_LINKED_NODES = 32;
 const LINK_ROUNDS = 6;
 
 /** Dependencies of {@linkcode ClusterMetrics}. */
-export interface ClusterMetricsParts {
+export interface ClusterMetricsOptions {
   core: Pick<ClusterCore, "nodes">;
   network: Pick<PeerNetwork, "client">;
   membership: Pick<SerfMember, "rttMs">;
@@ -31,15 +31,15 @@ export interface ClusterMetricsParts {
 
 /** Collects the CPU usage, memory usage and request rates of all nodes and workloads while dashboards are open. */
 export class ClusterMetrics {
-  readonly #parts: ClusterMetricsParts;
+  readonly #options: ClusterMetricsOptions;
   readonly #latest = new Map<string, NodeMetrics>();
   #links: Link[] = [];
   #changed: { metrics: NodeMetrics[]; links: Link[] } = { metrics: [], links: [] };
   #running: AbortController | undefined;
   #timer: ReturnType<typeof setTimeout> | undefined;
 
-  constructor(parts: ClusterMetricsParts) {
-    this.#parts = parts;
+  constructor(options: ClusterMetricsOptions) {
+    this.#options = options;
   }
 
   /** Starts periodic measurements. Does nothing if they are already running. */
@@ -74,7 +74,7 @@ export class ClusterMetrics {
    * proxy of any node can serve a workload's requests.
    */
   async readHistory(ids: readonly string[], signal: AbortSignal): Promise<Series[]> {
-    const { core, network, metrics } = this.#parts;
+    const { core, network, metrics } = this.#options;
     const sums = new Map<string, Series>();
     await askNodes(core, {
       async ask({ id, isSelf }) {
@@ -89,7 +89,7 @@ export class ClusterMetrics {
   }
 
   async #collect(round: number, signal: AbortSignal): Promise<void> {
-    const { core, network, metrics } = this.#parts;
+    const { core, network, metrics } = this.#options;
     const startMs = performance.now();
     let count = 0;
     try {
@@ -116,7 +116,7 @@ export class ClusterMetrics {
   }
 
   #measureLinks(): void {
-    const { core, membership } = this.#parts;
+    const { core, membership } = this.#options;
     const nodes = core.nodes().filter(({ life }) => life === "live");
     if (nodes.length > MAX_LINKED_NODES) return;
     this.#links = this.#changed.links = nodes.flatMap((from, index) =>

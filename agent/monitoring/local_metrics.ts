@@ -1,13 +1,16 @@
+import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
-import type { MetricsService } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
-import type { ContainerEngine } from "../../runtime/engine.ts";
-import type { Log } from "../../runtime/lib/log.ts";
+import type {
+  MetricsService,
+  NodeMetricsSchema,
+  WorkloadMetricsSchema,
+} from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import type { ContainerEngine, ContainerUsage } from "../../runtime/engine.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
-import type { Proxy, WorkloadRequests } from "../proxy/mod.ts";
+import { percentileMs, type Proxy, type WorkloadRequests } from "../proxy/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { MetricsHistory } from "./metrics_history.ts";
-import { type MeasuredMetrics, type Measurement, metricsBetween } from "./measurement.ts";
 
 const MINUTE_MS = 60_000;
 /** Interval between measurements while dashboards are open, milliseconds. */
@@ -16,7 +19,7 @@ export const LIVE_MS = 5_000;
 const TICK_MS = 10;
 
 /** Dependencies of {@linkcode LocalMetrics}. */
-export interface LocalMetricsParts {
+export interface LocalMetricsOptions {
   nodeId: string;
   manager: Pick<WorkloadManager, "list">;
   engine: Pick<ContainerEngine, "usage">;
@@ -30,7 +33,7 @@ export interface LocalMetricsParts {
  * open. All dashboards share these measurements.
  */
 export class LocalMetrics implements Disposable {
-  readonly #parts: LocalMetricsParts;
+  readonly #options: LocalMetricsOptions;
   readonly #history = new MetricsHistory();
   readonly #timer: ReturnType<typeof setInterval>;
   /** Latest history measurement, taken once per minute. */
@@ -41,11 +44,11 @@ export class LocalMetrics implements Disposable {
   #live: { measurement: Measurement; metrics: MeasuredMetrics } | undefined;
   #measuring: Promise<MeasuredMetrics> | undefined;
 
-  constructor(parts: LocalMetricsParts) {
-    this.#parts = parts;
+  constructor(options: LocalMetricsOptions) {
+    this.#options = options;
     this.#timer = setInterval(() => {
       this.#record().catch((error) => {
-        parts.log.warn("cannot measure the workloads", { reason: reasonOf(error) });
+        options.log.warn("cannot measure the workloads", { reason: reasonOf(error) });
       });
     }, MINUTE_MS);
   }
@@ -61,7 +64,7 @@ export class LocalMetrics implements Disposable {
    * measurement.
    */
   async read(): Promise<MeasuredMetrics> {
-    const { core, nodeId } = this.#parts;
+    const { core, nodeId } = this.#options;
     this.#measuring ??= this.#measureLive().finally(() => this.#measuring = undefined);
     const unreachable = core.nodes().filter(({ kind, life }) => {
       return kind === "hypercore" && (life === "failed" || life === "stale");
@@ -102,7 +105,7 @@ export class LocalMetrics implements Disposable {
     }
     if (before === undefined) return;
     const { busyCpus = 0, workloads } = metricsBetween(before, now);
-    this.#history.add(this.#parts.nodeId, minute, {
+    this.#history.add(this.#options.nodeId, minute, {
       cpus: busyCpus,
       memoryMib: now.machine.usedMemoryBytes / 2 ** 20,
       requests: workloads.reduce((sum, { requests }) => sum + requests, 0),
@@ -116,7 +119,7 @@ export class LocalMetrics implements Disposable {
   }
 
   async #measure(): Promise<Measurement> {
-    const { manager, engine, proxy } = this.#parts;
+    const { manager, engine, proxy } = this.#options;
     const running = manager.list().flatMap(({ id, phase, container }) =>
       phase === "running" && container !== undefined ? [{ id, pid: container.pid }] : []
     );
@@ -150,4 +153,150 @@ function measureMachine(): Measurement["machine"] {
     memoryBytes: total,
     usedMemoryBytes: total - available,
   };
+}
+
+/** Load counters of a node and its workloads at one point in time. */
+export interface Measurement {
+  /** Time of the measurement on a monotonic clock, milliseconds. */
+  atMs: number;
+  machine: { cpus: number; busyMs: number; memoryBytes: number; usedMemoryBytes: number };
+  /** CPU time and memory usage by workload id. */
+  usage: ReadonlyMap<string, Pick<ContainerUsage, "clockUs" | "cpuUs" | "memoryBytes">>;
+  requests: ReadonlyMap<string, Omit<WorkloadRequests, "id">>;
+}
+
+/** Average load of a node and its workloads between two measurements. */
+export type MeasuredMetrics =
+  & Omit<MessageInitShape<typeof NodeMetricsSchema>, "$typeName" | "$unknown" | "workloads">
+  & { workloads: MeasuredWorkload[] };
+type MeasuredWorkload =
+  & { id: string }
+  & Required<Omit<MessageInitShape<typeof WorkloadMetricsSchema>, "$typeName" | "$unknown">>;
+
+/** Returns the average load between two measurements. */
+export function metricsBetween(before: Measurement, now: Measurement): MeasuredMetrics {
+  const seconds = Math.max(1, now.atMs - before.atMs) / 1000;
+  const { cpus, busyMs, memoryBytes, usedMemoryBytes } = now.machine;
+  const ids = new Set([...now.usage.keys(), ...now.requests.keys()]);
+  return {
+    cpus,
+    busyCpus: Math.max(0, busyMs - before.machine.busyMs) / 1000 / seconds,
+    memoryBytes: BigInt(memoryBytes),
+    usedMemoryBytes: BigInt(usedMemoryBytes),
+    workloads: Array.from(ids, (id) => ({
+      id,
+      cpus: cpusBetween(before.usage.get(id), now.usage.get(id)),
+      memoryBytes: BigInt(now.usage.get(id)?.memoryBytes ?? 0),
+      ...requestsBetween(before.requests.get(id), now.requests.get(id), seconds),
+    })).filter(({ id, requests }) => now.usage.has(id) || requests > 0),
+  };
+}
+
+/**
+ * Returns a container's average CPU usage between two measurements, in CPUs. A restart resets the CPU time to zero, so CPU time
+ * from before the restart is not counted.
+ */
+function cpusBetween(
+  before: Pick<ContainerUsage, "clockUs" | "cpuUs"> | undefined,
+  now: Pick<ContainerUsage, "clockUs" | "cpuUs"> | undefined,
+): number {
+  if (before === undefined || now === undefined || now.clockUs <= before.clockUs) return 0;
+  const usedUs = now.cpuUs - (before.cpuUs <= now.cpuUs ? before.cpuUs : 0);
+  return usedUs / (now.clockUs - before.clockUs);
+}
+
+function requestsBetween(
+  before: Omit<WorkloadRequests, "id"> | undefined,
+  now: Omit<WorkloadRequests, "id"> | undefined,
+  seconds: number,
+) {
+  // A proxy thread restarts its counters at zero after a crash, so a difference can be negative.
+  const durations = now === undefined
+    ? []
+    : now.durations.map((count, i) => Math.max(0, count - (before?.durations[i] ?? 0)));
+  return {
+    requests: Math.max(0, (now?.count ?? 0) - (before?.count ?? 0)) / seconds,
+    errors: Math.max(0, (now?.errors ?? 0) - (before?.errors ?? 0)) / seconds,
+    p50Ms: percentileMs(durations, 0.5),
+    p95Ms: percentileMs(durations, 0.95),
+    p99Ms: percentileMs(durations, 0.99),
+  };
+}
+
+/** Length of the load history of workloads and nodes, minutes. */
+export const HISTORY_MINUTES = 60;
+/** Maximum number of workloads and nodes with a history. Beyond it, the least recently measured one is evicted. */
+export const MAX_SERIES = 8_192;
+
+/**
+ * Load of a workload or node: CPU and memory usage, requests and errors per second, and the 95th percentile of the response times.
+ */
+export interface Load {
+  cpus: number;
+  memoryMib: number;
+  requests: number;
+  errors: number;
+  p95Ms: number;
+}
+
+const FIELDS = ["cpus", "memoryMib", "requests", "errors", "p95Ms"] as const;
+
+interface Series {
+  /**
+   * One ring buffer of {@linkcode HISTORY_MINUTES} values per field, concatenated. The value of minute `m` since the epoch is at
+   * index `m % HISTORY_MINUTES` of its buffer.
+   */
+  values: Float32Array;
+  /** Time of the last measurement, in minutes since the epoch. */
+  lastMinute: number;
+}
+
+/** Load of each workload and node in the last hour, stored in ring buffers of fixed size. */
+export class MetricsHistory {
+  readonly #series = new Map<string, Series>();
+
+  add(id: string, minute: number, metrics: Load): void {
+    const known = this.#series.get(id);
+    // After the clock was set back, a new history starts.
+    const series = known !== undefined && known.lastMinute <= minute ? known : {
+      values: new Float32Array(HISTORY_MINUTES * FIELDS.length),
+      lastMinute: minute - 1,
+    };
+    for (let each = Math.max(series.lastMinute, minute - HISTORY_MINUTES) + 1; each <= minute; each++) {
+      FIELDS.forEach((field, row) => {
+        series.values[row * HISTORY_MINUTES + each % HISTORY_MINUTES] = each === minute ? metrics[field] : 0;
+      });
+    }
+    series.lastMinute = minute;
+    // Reinsertion keeps the map ordered by the time of the last measurement.
+    this.#series.delete(id);
+    this.#series.set(id, series);
+    if (this.#series.size > MAX_SERIES) this.#series.delete(this.#series.keys().next().value!);
+  }
+
+  /** Removes workloads and nodes without a measurement in the hour before `minute`. */
+  prune(minute: number): void {
+    for (const [id, { lastMinute }] of this.#series) {
+      if (lastMinute > minute - HISTORY_MINUTES) return;
+      this.#series.delete(id);
+    }
+  }
+
+  /**
+   * Returns the values of each field for the hour up to `minute`, oldest first, with 0 for minutes without a measurement. Returns
+   * undefined for an unknown id.
+   */
+  read(id: string, minute: number): Record<keyof Load, number[]> | undefined {
+    const series = this.#series.get(id);
+    if (series === undefined) return undefined;
+    const rows = FIELDS.map((field, row) => {
+      const values = Array.from({ length: HISTORY_MINUTES }, (_, age) => {
+        const each = minute - HISTORY_MINUTES + 1 + age;
+        const isKnown = each <= series.lastMinute && each > series.lastMinute - HISTORY_MINUTES;
+        return isKnown ? series.values[row * HISTORY_MINUTES + each % HISTORY_MINUTES] : 0;
+      });
+      return [field, values];
+    });
+    return Object.fromEntries(rows);
+  }
 }

@@ -1,6 +1,11 @@
 import assert from "node:assert/strict";
-import { HISTORY_MINUTES, MAX_SERIES, MetricsHistory } from "./metrics_history.ts";
-import { type Measurement, metricsBetween } from "./measurement.ts";
+import {
+  HISTORY_MINUTES,
+  MAX_SERIES,
+  type Measurement,
+  metricsBetween,
+  MetricsHistory,
+} from "./local_metrics.ts";
 
 const NONE = { cpus: 0, memoryMib: 0, requests: 0, errors: 0, p95Ms: 0 };
 

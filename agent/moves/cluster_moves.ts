@@ -10,7 +10,7 @@ import { hasEnded, isServing } from "../cluster/core/copies.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
-import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
+import { type OnBehalf, onBehalfOf } from "../rpc/principal.ts";
 import type { Companion, LocalNode } from "../placement/local_node.ts";
 import type { Lock, LockConflict, Locks } from "../placement/locks.ts";
 import type { Placer } from "../placement/placer.ts";

@@ -1,8 +1,8 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { MoveEventSchema } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import type { OnBehalf } from "../peer/on_behalf.ts";
 import { type Lock, patiently } from "../placement/locks.ts";
+import type { OnBehalf } from "../rpc/principal.ts";
 import { streamProgress } from "../rpc/progress.ts";
 import { MIN_UPTIME_MS } from "../spec/limits.ts";
 import {

@@ -5,7 +5,7 @@ import { isDirectory } from "../../runtime/lib/files.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
 import { volumeSize } from "../../runtime/volumes/file_tools.ts";
 import { requireRsync, sendFiles } from "../../runtime/volumes/rsync.ts";
-import { requireSigned, type SignedCallParts } from "../beacon/signed_calls.ts";
+import type { SignedCalls } from "../beacon/signed_calls.ts";
 import type { Command } from "../beacon/signed_command.ts";
 import { callerOf, type PeerNetwork } from "../peer/mod.ts";
 import { listedName } from "../spec/replica_name.ts";
@@ -23,7 +23,8 @@ export const MAX_SENT_VOLUMES = 16;
 const MAX_LEASE_MS = 60_000;
 
 /** Dependencies of {@linkcode transferService}. */
-export interface TransferServiceParts extends SignedCallParts {
+export interface TransferServiceOptions {
+  signedCalls: Pick<SignedCalls, "require">;
   manager: Pick<
     WorkloadManager,
     "get" | "find" | "volumes" | "volumesOf" | "usersOf" | "hold" | "renewHold" | "give"
@@ -34,12 +35,12 @@ export interface TransferServiceParts extends SignedCallParts {
 }
 
 /** Returns the service from which other nodes fetch the volumes of workloads that move to them. */
-export function transferService(parts: TransferServiceParts): ServiceImpl<typeof TransferService> {
-  const { manager, volumes, network } = parts;
+export function transferService(options: TransferServiceOptions): ServiceImpl<typeof TransferService> {
+  const { manager, volumes, network, signedCalls } = options;
   const slots = new Slots("volume transfers", MAX_SENT_VOLUMES);
   return {
     async describe({ id, companionIds }, { signal }) {
-      const names = await movedVolumes(parts, { id, companionIds });
+      const names = await movedVolumes(options, { id, companionIds });
       if (names.length === 0) return {};
       const other = names.flatMap((name) => manager.usersOf(name)).find((each) =>
         each.id !== id && !companionIds.includes(each.id)
@@ -59,7 +60,7 @@ export function transferService(parts: TransferServiceParts): ServiceImpl<typeof
     },
     async *read({ id, companionIds, volume, sinceMs }, { signal }) {
       using _slot = slots.take();
-      const names = await movedVolumes(parts, { id, companionIds });
+      const names = await movedVolumes(options, { id, companionIds });
       if (!names.includes(volume)) throw refusal(volume, `workload "${id}" does not have it`);
       const [{ path }] = await pathsOf(manager, [volume]);
       const startedAtMs = BigInt(Date.now());
@@ -71,9 +72,12 @@ export function transferService(parts: TransferServiceParts): ServiceImpl<typeof
       await stream.end();
     },
     async hold({ id, generation, leaseMs, companionIds, volumes: copied }, context) {
-      const successor = successorOf({ call: "TransferService/Hold", id, generation }, { parts, context });
+      const successor = successorOf({ call: "TransferService/Hold", id, generation }, {
+        signedCalls,
+        context,
+      });
       const lease = { ...successor, leaseMs: Math.min(leaseMs, MAX_LEASE_MS) };
-      const names = await movedVolumes(parts, { id, companionIds });
+      const names = await movedVolumes(options, { id, companionIds });
       if (new Set(names).symmetricDifference(new Set(copied)).size > 0) {
         throw groupChanged(id, "its group has other volumes now");
       }
@@ -85,7 +89,10 @@ export function transferService(parts: TransferServiceParts): ServiceImpl<typeof
       return {};
     },
     async give({ id, generation }, context) {
-      const successor = successorOf({ call: "TransferService/Give", id, generation }, { parts, context });
+      const successor = successorOf({ call: "TransferService/Give", id, generation }, {
+        signedCalls,
+        context,
+      });
       return { given: await manager.give(id, successor) };
     },
     async accept({ names }, context) {
@@ -100,15 +107,15 @@ export function transferService(parts: TransferServiceParts): ServiceImpl<typeof
  */
 function successorOf(
   { generation, ...command }: { call: Command["call"]; id: string; generation: bigint },
-  options: { parts: SignedCallParts; context: HandlerContext },
+  { signedCalls, context }: Pick<TransferServiceOptions, "signedCalls"> & { context: HandlerContext },
 ): Successor {
-  requireSigned({ ...command, generation: Number(generation) }, options);
-  return { nodeId: callerOf(options.context).nodeId, generation: Number(generation) };
+  signedCalls.require({ ...command, generation: Number(generation) }, context);
+  return { nodeId: callerOf(context).nodeId, generation: Number(generation) };
 }
 
 /** Returns the names of the volumes that leave this node with a workload: also those of services of its group that do not run. */
 async function movedVolumes(
-  { manager, apps }: TransferServiceParts,
+  { manager, apps }: TransferServiceOptions,
   { id, companionIds }: { id: string; companionIds: readonly string[] },
 ): Promise<string[]> {
   // The caller may not know yet that a companion has ended.

@@ -26,7 +26,7 @@ const ORPHANED_LOCK_MS = 10_000;
 const RETRY_MS = 20;
 
 /** Directories and containerd namespace that an agent locks for exclusive use. */
-export type LockedParts = Pick<
+export type LockedPaths = Pick<
   AgentConfig,
   "dataDir" | "stateDir" | "containerdSocket" | "containerdNamespace"
 >;
@@ -36,7 +36,7 @@ export type LockedParts = Pick<
  * of a containerd. The kernel releases the locks when the process ends. Throws an Error with the pid of the
  * agent that holds a lock.
  */
-export async function lockAgent(config: LockedParts): Promise<Disposable> {
+export async function lockAgent(config: LockedPaths): Promise<Disposable> {
   const { dataDir, stateDir, containerdSocket, containerdNamespace } = config;
   using stack = new DisposableStack();
   await makeDirectory(dataDir);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { LOCK_FILE, lockAgent, type LockedParts, runningAgent } from "./agent_lock.ts";
+import { LOCK_FILE, lockAgent, type LockedPaths, runningAgent } from "./agent_lock.ts";
 
 const HOLDER = `
 import { lockAgent } from "${new URL("./agent_lock.ts", import.meta.url)}";
@@ -11,29 +11,29 @@ setInterval(() => {}, 1e6);
 Deno.test("two agents share no data directory, state directory or containerd namespace", async () => {
   const dir = await Deno.makeTempDir();
   try {
-    const parts = (change: Partial<LockedParts> = {}): LockedParts => ({
+    const paths = (change: Partial<LockedPaths> = {}): LockedPaths => ({
       dataDir: `${dir}/data`,
       stateDir: `${dir}/state`,
       containerdSocket: `${dir}/containerd.sock`,
       containerdNamespace: "a",
       ...change,
     });
-    const holder = await hold(parts());
+    const holder = await hold(paths());
     const other = { dataDir: `${dir}/data2`, stateDir: `${dir}/state2`, containerdNamespace: "b" };
     const running = new RegExp(`^Cannot use .*an agent is already running \\(pid ${holder.pid}\\)$`);
     for (const shared of ["dataDir", "stateDir", "containerdNamespace"] as const) {
-      const tried = parts({ ...other, [shared]: parts()[shared] });
+      const tried = paths({ ...other, [shared]: paths()[shared] });
       await assert.rejects(() => lockAgent(tried), { message: running }, shared);
     }
-    (await lockAgent(parts(other)))[Symbol.dispose]();
+    (await lockAgent(paths(other)))[Symbol.dispose]();
     assert.equal(runningAgent(`${dir}/state`), holder.pid);
     holder.kill("SIGKILL");
     await holder.status;
     // Another process has got the pid.
     await Deno.writeTextFile(`${dir}/state/${LOCK_FILE}`, "1\n");
     assert.equal(runningAgent(`${dir}/state`), undefined);
-    using _lock = await lockAgent(parts());
-    await assert.rejects(() => lockAgent(parts()), { message: new RegExp(`pid ${Deno.pid}`) });
+    using _lock = await lockAgent(paths());
+    await assert.rejects(() => lockAgent(paths()), { message: new RegExp(`pid ${Deno.pid}`) });
   } finally {
     await Deno.remove(dir, { recursive: true });
   }
@@ -60,9 +60,9 @@ Deno.test("an agent waits for the lock that a child of a killed agent still hold
 });
 
 /** Starts a process that holds the locks. */
-async function hold(parts: LockedParts): Promise<Deno.ChildProcess> {
+async function hold(paths: LockedPaths): Promise<Deno.ChildProcess> {
   const child = new Deno.Command(Deno.execPath(), {
-    args: ["eval", HOLDER, JSON.stringify(parts)],
+    args: ["eval", HOLDER, JSON.stringify(paths)],
     stdout: "piped",
   }).spawn();
   const reader = child.stdout.getReader();

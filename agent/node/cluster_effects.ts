@@ -1,29 +1,30 @@
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { Audit } from "../api/audit/audit_log.ts";
-import { GOSSIP } from "../rpc/audit_entry.ts";
+import type { AppWatcher } from "../apps/app_watcher.ts";
+import type { Beacon } from "../beacon/mod.ts";
+import type { ClusterEvents } from "../cluster/cluster_events.ts";
+import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ClusterEffect, RequestPlan } from "../cluster/core/contract.ts";
-import type { SerfMember } from "../cluster/serf_member.ts";
-import type { WorkloadManager } from "../workloads/manager.ts";
-import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { DurableState } from "../cluster/durable.ts";
-import type { ClusterView } from "../cluster/cluster_view.ts";
 import { isMachineSilent } from "../cluster/machine_probe.ts";
 import type { RequestRecords } from "../cluster/request_records.ts";
+import type { SerfMember } from "../cluster/serf_member.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
+import type { ClusterConfig } from "../config.ts";
+import type { PrivateNetworks } from "../discovery/private_networks.ts";
 import { type Lock, type Locks, patiently } from "../placement/locks.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { RecordSync } from "../records/record_sync.ts";
-import { groupKey, type ServiceGroups } from "../volumes/service_groups.ts";
+import { type Audit, GOSSIP } from "../rpc/audit_entry.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
+import { groupKey, type ServiceGroups } from "../volumes/service_groups.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
 import type { StopOptions } from "../workloads/stopper.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
-import type { ClusterConfig } from "../config.ts";
-import type { ClusterBeacon } from "../beacon/mod.ts";
 
 /** Dependencies of {@linkcode ClusterEffects}. */
-export interface ClusterEffectsParts {
+export interface ClusterEffectsOptions {
   config: Pick<ClusterConfig, "profile">;
   core: ClusterCore;
   driver: CoreDriver;
@@ -38,27 +39,25 @@ export interface ClusterEffectsParts {
   events: ClusterEvents;
   audit: Pick<Audit, "record">;
   view: Pick<ClusterView, "nodeName">;
-  beacon: Pick<ClusterBeacon, "refused">;
+  beacon: Pick<Beacon, "refused">;
   recordSync: Pick<RecordSync, "heard">;
-  /** Called after a change of the replicas of an application, or of their nodes. */
-  replicasChanged: (application: string) => void;
-  /** Called after a change of the workloads in private networks. */
-  networksChanged: () => void;
+  watcher: Pick<AppWatcher, "replicasChanged">;
+  discovery: Pick<PrivateNetworks, "changed">;
   signal: AbortSignal;
   log: Log;
 }
 
 /** Performs the effects that the cluster core requests, and passes their results to the core. Makes no decisions. */
 export class ClusterEffects {
-  readonly #parts: ClusterEffectsParts;
+  readonly #options: ClusterEffectsOptions;
   #areRequestsStored = true;
 
-  constructor(parts: ClusterEffectsParts) {
-    this.#parts = parts;
+  constructor(options: ClusterEffectsOptions) {
+    this.#options = options;
   }
 
   readonly perform = (effect: ClusterEffect): void => {
-    const { membership, manager, durable, core, events, view, log } = this.#parts;
+    const { membership, manager, durable, core, events, view, log } = this.#options;
     switch (effect.kind) {
       case "event":
         try {
@@ -68,13 +67,13 @@ export class ClusterEffects {
           return log.error("cannot tell the cluster", { event: effect.name, error: reasonOf(error) });
         }
       case "fetch":
-        return this.#background(() => this.#parts.states.fetch(effect));
+        return this.#background(() => this.#options.states.fetch(effect));
       case "fetch-all":
-        return this.#background(() => this.#parts.states.fetchAll(effect));
+        return this.#background(() => this.#options.states.fetchAll(effect));
       case "probe-machine":
         return this.#background(() => this.#probeMachine(effect.nodeId));
       case "ask-witness":
-        return this.#background(() => this.#parts.states.askWitness(effect));
+        return this.#background(() => this.#options.states.askWitness(effect));
       case "end-duplicate":
         return this.#endDuplicate(effect);
       case "lose-name":
@@ -87,21 +86,21 @@ export class ClusterEffects {
       case "store-requests":
         return this.#background(() => this.#storeRequests(effect));
       case "remove-requests":
-        return this.#background(() => this.#parts.requestRecords.remove(effect.nodeId, effect.ids));
+        return this.#background(() => this.#options.requestRecords.remove(effect.nodeId, effect.ids));
       case "compare-records":
-        return this.#parts.recordSync.heard(effect.nodeId, effect.digest);
+        return this.#options.recordSync.heard(effect.nodeId, effect.digest);
       case "save-tombstones":
         return durable.saveTombstones(() => core.tombstones());
       case "routes":
         return this.#background(() => manager.syncRoutes());
       case "application":
-        return this.#parts.replicasChanged(effect.name);
+        return this.#options.watcher.replicasChanged(effect.name);
       case "networks":
-        return this.#parts.networksChanged();
+        return this.#options.discovery.changed();
       case "workload":
         return events.emitChange(view.nodeName(effect.nodeId), effect.id, effect.change);
       case "refused":
-        return this.#parts.beacon.refused(effect);
+        return this.#options.beacon.refused(effect);
       case "note":
         log.info("cluster", { node: view.nodeName(effect.nodeId), note: effect.text });
         return events.emit(view.nodeName(effect.nodeId), { case: "note", value: effect.text });
@@ -109,7 +108,7 @@ export class ClusterEffects {
   };
 
   async #probeMachine(nodeId: string): Promise<void> {
-    const { config, core, membership, signal } = this.#parts;
+    const { config, core, membership, signal } = this.#options;
     // Between sites, interruptions of a few seconds are normal.
     const address = config.profile === "wan" ? undefined : membership.locate(nodeId);
     if (address === undefined || !await isMachineSilent(address, signal)) return;
@@ -117,7 +116,7 @@ export class ClusterEffects {
   }
 
   #endDuplicate(effect: ClusterEffect & { kind: "end-duplicate" }): void {
-    const { log, view } = this.#parts;
+    const { log, view } = this.#options;
     const { id, reason } = effect;
     const winner = view.nodeName(effect.winner);
     log.info("ending a copy that runs elsewhere", { id, winner, reason });
@@ -134,7 +133,7 @@ export class ClusterEffects {
     by: string | undefined,
     options: StopOptions = {},
   ): Promise<void> {
-    const { manager, audit } = this.#parts;
+    const { manager, audit } = this.#options;
     const workload = manager.list().find((each) => each.id === id);
     if (workload !== undefined && BigInt(workload.record.generation) <= generation) {
       await manager.stop(id, options);
@@ -144,7 +143,7 @@ export class ClusterEffects {
   }
 
   async #loseName({ id, winner }: { id: string; winner: string }): Promise<void> {
-    const { manager, membership, log, events } = this.#parts;
+    const { manager, membership, log, events } = this.#options;
     const name = await manager.loseName(id);
     if (name === undefined) return;
     const text = `workload ${id} runs on without the name "${name}": workload ${winner} had it first`;
@@ -153,7 +152,7 @@ export class ClusterEffects {
   }
 
   async #reschedule(effect: ClusterEffect & { kind: "reschedule" }): Promise<void> {
-    const { core, placer, locks, apps, signal, log, events, view } = this.#parts;
+    const { core, placer, locks, apps, signal, log, events, view } = this.#options;
     const { id, generation, from, request, createdAtMs, restarts } = effect;
     const hasVolumes = requestedVolumes(request).length > 0;
     let error: Error | undefined;
@@ -195,7 +194,7 @@ export class ClusterEffects {
 
   /** The core repeats the effect, so only the first of consecutive failures is reported. */
   async #storeRequests(plan: RequestPlan): Promise<void> {
-    const { requestRecords, membership, events } = this.#parts;
+    const { requestRecords, membership, events } = this.#options;
     try {
       await requestRecords.store(plan);
       this.#areRequestsStored = true;
@@ -209,13 +208,13 @@ export class ClusterEffects {
   }
 
   #report(give: (nowMs: number) => ClusterEffect[]): void {
-    this.#parts.driver.input(give);
+    this.#options.driver.input(give);
   }
 
   #background(work: () => Promise<void>): void {
     work().catch((error) => {
-      if (!this.#parts.signal.aborted) {
-        this.#parts.log.warn("cluster work failed", { error: reasonOf(error) });
+      if (!this.#options.signal.aborted) {
+        this.#options.log.warn("cluster work failed", { error: reasonOf(error) });
       }
     });
   }

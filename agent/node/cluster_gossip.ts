@@ -1,24 +1,27 @@
-import type { LogSearch } from "../forwarding/log_search.ts";
-import type { QueryAnswers } from "../forwarding/query_answers.ts";
-import type { ClusterRoutes } from "../cluster/cluster_routes.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { GOSSIP } from "../cluster/core/tags.ts";
-import type { RecordSync } from "../records/record_sync.ts";
-import type { SharedParts } from "./cluster_parts.ts";
+import type { DurableState } from "../cluster/durable.ts";
+import type { Cluster } from "../cluster/mod.ts";
+import type { Forwarding } from "../forwarding/mod.ts";
+import type { PeerNetwork } from "../peer/network.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
 
-/** Receivers of gossip messages, in addition to the cluster core. */
+/** Receivers of gossip messages, in addition to the cluster. */
 export interface GossipReceivers {
-  routes: Pick<ClusterRoutes, "haveMoved">;
-  answers: Pick<QueryAnswers, "handle">;
-  logs: Pick<LogSearch, "answer">;
-  recordSync: Pick<RecordSync, "received">;
+  network: Pick<PeerNetwork, "changed">;
+  durable: Pick<DurableState, "notePeers">;
+  manager: Pick<WorkloadManager, "syncRoutes">;
+  forwarding: Pick<Forwarding, "answers" | "logs">;
+  /** Stops the agent, because another node has its name. */
+  stop: () => void;
+  log: Log;
 }
 
 /** Passes membership changes, user events and queries from gossip to the cluster core and the other receivers. */
 export function receiveGossip(
-  parts: SharedParts,
-  { routes, answers, logs, recordSync }: GossipReceivers,
+  { membership, core, driver, routes, events, recordSync }: Cluster,
+  { network, durable, manager, forwarding: { answers, logs }, stop, log }: GossipReceivers,
 ): void {
-  const { membership, core, driver, durable, events, manager, network, log } = parts;
   const membersChanged = () => {
     network.changed();
     if (routes.haveMoved()) void manager.syncRoutes();
@@ -48,18 +51,20 @@ export function receiveGossip(
           return answers.handle(query);
       }
     },
-    nameLost: () => parts.stop(),
+    nameLost: stop,
     memberEvent: (member, what) => events.emit(member.name, { case: "member", value: what }),
   });
   membersChanged();
 }
 
 /** Forwards this node's workload events to the cluster's event stream until the node leaves. */
-export async function forwardWorkloadEvents(parts: SharedParts): Promise<void> {
-  const { manager, nodeName, events, signal, log } = parts;
+export async function forwardWorkloadEvents(
+  { membership, events, signal }: Cluster,
+  { manager, log }: { manager: WorkloadManager; log: Log },
+): Promise<void> {
   try {
     for await (const event of manager.watch(signal)) {
-      events.emit(nodeName, { case: "workload", value: { ...event, atMs: BigInt(event.atMs) } });
+      events.emit(membership.self.name, { case: "workload", value: { ...event, atMs: BigInt(event.atMs) } });
     }
   } catch (error) {
     if (!signal.aborted) log.error("cannot follow this node's events", { error: String(error) });

@@ -3,40 +3,40 @@ import type { Network } from "../../runtime/network/mod.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import { TAG } from "../cluster/core/tags.ts";
 
-/** Maximum number of ports that the firewall blocks for guests (containers). Further ports remain reachable. */
+/** Maximum number of ports that the firewall blocks for containers. Further ports remain reachable. */
 export const MAX_NODE_PORTS = 256;
 /**
- * Lowest port that the firewall can block for guests. The ports to block are announced by members. Without this limit, a member
- * could block web or DNS ports for all guests.
+ * Lowest port that the firewall can block for containers. The ports to block are announced by members. Without this limit, a member
+ * could block web or DNS ports for all containers.
  */
 const FIRST_UNPRIVILEGED_PORT = 1_024;
 
-/** Options of {@linkcode GuestAccess}. */
-export interface GuestAccessOptions {
+/** Options of {@linkcode FirewallPorts}. */
+export interface FirewallPortsOptions {
   networks: Pick<Network, "setHostAccess">;
   log: Log;
 }
 
 /**
- * Maintains the firewall rules for guests (containers). Guests can reach the proxy of their own node, which serves workload URLs.
+ * Maintains the firewall rules for containers. Containers can reach the proxy of their own node, which serves workload URLs.
  * The ports for gossip and calls between nodes are blocked on all nodes.
  */
-export class GuestAccess {
-  readonly #options: GuestAccessOptions;
+export class FirewallPorts {
+  readonly #options: FirewallPortsOptions;
   #proxyPorts: readonly number[] = [];
   #nodePorts: readonly number[] = [];
 
-  constructor(options: GuestAccessOptions) {
+  constructor(options: FirewallPortsOptions) {
     this.#options = options;
   }
 
-  /** Sets the ports of this node's proxy, which guests can reach. */
+  /** Sets the ports of this node's proxy, which containers can reach. */
   proxyListens(ports: readonly number[]): void {
     this.#proxyPorts = ports;
     this.#update();
   }
 
-  /** Sets the members, including this node. Guests cannot connect to the members' ports for gossip and calls between nodes. */
+  /** Sets the members, including this node. Containers cannot connect to the members' ports for gossip and calls between nodes. */
   membersAre(members: Iterable<Pick<ClusterMember, "address" | "tags">>): void {
     this.#nodePorts = nodePorts(members);
     this.#update();
@@ -47,9 +47,12 @@ export class GuestAccess {
     // Proxy ports stay open: they are the same on all nodes, and closing one would block workload URLs.
     const closedPorts = this.#nodePorts.filter((port) => !openPorts.includes(port));
     this.#options.networks.setHostAccess({ openPorts, closedPorts }).catch((error) => {
-      this.#options.log.warn("the ports that guests reach are updated with the next check of the firewall", {
-        error: String(error),
-      });
+      this.#options.log.warn(
+        "the ports that containers reach are updated with the next check of the firewall",
+        {
+          error: String(error),
+        },
+      );
     });
   }
 }

@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { GuestAccess, MAX_NODE_PORTS, nodePorts } from "./firewall_ports.ts";
+import { FirewallPorts, MAX_NODE_PORTS, nodePorts } from "./firewall_ports.ts";
 
 const member = (port: number, hopPort?: number) => ({
   address: { host: "10.0.0.1", port },
   tags: { hp: String(hopPort) },
 });
 
-Deno.test("the proxy's ports are open to guests, those between nodes are closed", async () => {
+Deno.test("the proxy's ports are open to containers, those between nodes are closed", async () => {
   const set: unknown[] = [];
   const networks = { setHostAccess: (access: unknown) => Promise.resolve(void set.push(access)) };
-  const access = new GuestAccess({ networks, log: silentLog });
+  const access = new FirewallPorts({ networks, log: silentLog });
   access.proxyListens([443]);
   access.membersAre([member(7946, 7947), member(7946, 8443)]);
   access.proxyListens([443, 8443]);

@@ -8,9 +8,8 @@ export const GARBAGE_INTERVAL_MS = 600_000;
 /** Periodically removes orphaned resources, such as snapshots without a container, until disposal. Collections never overlap. */
 export function collectPeriodically(
   engine: Pick<ContainerEngine, "collectGarbage">,
-  options: { log: Log; intervalMs?: number },
+  log: Log,
 ): AsyncDisposable {
-  const { log } = options;
   let running: Promise<void> | undefined;
   const collect = () => {
     running ??= engine.collectGarbage().then((report) => {
@@ -20,7 +19,7 @@ export function collectPeriodically(
     }).finally(() => running = undefined);
   };
   collect();
-  const timer = setInterval(collect, options.intervalMs ?? GARBAGE_INTERVAL_MS);
+  const timer = setInterval(collect, GARBAGE_INTERVAL_MS);
   return {
     async [Symbol.asyncDispose]() {
       clearInterval(timer);

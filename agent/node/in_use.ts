@@ -1,35 +1,23 @@
-import type { ConnectRouter } from "@connectrpc/connect";
-import { BlobService } from "../../proto/gen/hypercore/v1/blob_pb.ts";
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { AppStore } from "../apps/app_store.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { hasEnded } from "../cluster/core/copies.ts";
-import { blobService, Fetchers } from "../images/blob_service.ts";
 import { imageKey, type RequiredImages } from "../images/image_garbage.ts";
-import { MemberImages } from "../images/member_images.ts";
-import { SPARE_INTERVAL_MS, SpareImages } from "../images/spare_images.ts";
-import type { SharedParts } from "./cluster_parts.ts";
+import type { ScheduleRecords } from "../schedules/schedule_records.ts";
+import { requestedSecrets } from "../secrets/requested_secrets.ts";
 
 /** Number of versions of a service's image that each node keeps, so that a rollback needs no download. */
 const KEPT_VERSIONS = 2;
 
-/**
- * Shares images and registry credentials among members. This node serves its images to the other members, and can pull images from
- * them. It also keeps its share of the spare copies of loaded images.
- */
-export function shareImages(parts: SharedParts, router: ConnectRouter): void {
-  const { images, registryLogins } = parts;
-  images.shareLogins?.((registry) => registryLogins.find(registry));
-  if (images.blobs === undefined) return;
-  const fetchers = new Fetchers();
-  router.service(BlobService, blobService({ ...parts, blobs: images.blobs, fetchers }));
-  images.joinMembers?.(new MemberImages({ ...parts, fetchers }));
-  const spares = new SpareImages({ ...parts, steadyMs: () => performance.now() });
-  const timer = setInterval(() => void spares.fetch(), SPARE_INTERVAL_MS);
-  parts.signal.addEventListener("abort", () => clearInterval(timer));
+/** Everything that uses images and secrets. */
+interface Users {
+  core: Pick<ClusterCore, "list">;
+  schedules: Pick<ScheduleRecords, "list">;
+  apps: AppStore;
 }
 
 /** Returns the images that workloads, schedules and applications of the cluster need. */
-export function requiredImages(
-  { core, schedules, apps }: Pick<SharedParts, "core" | "schedules" | "apps">,
-): RequiredImages {
+export function requiredImages({ core, schedules, apps }: Users): RequiredImages {
   const current = new Set(schedules.list().map(({ request }) => imageKey(request)));
   const history = new Set<string>();
   // If the node of a workload fails, this node may have the only other copy of its image, even if it has pulled that from the member.
@@ -51,4 +39,31 @@ export function requiredImages(
     for (const image of [...versions.values()].flatMap((latest) => [...latest])) current.add(image);
   }
   return { current, history };
+}
+
+/** Returns the names of the workloads, services and schedules that use each secret. */
+export function secretUsers({ core, schedules, apps }: Users): Map<string, string[]> {
+  const users = new Map<string, Set<string>>();
+  const add = (user: string, request: VmSpawnRequest | undefined) => {
+    for (const secret of request === undefined ? [] : requestedSecrets(request)) {
+      users.set(secret, (users.get(secret) ?? new Set()).add(user));
+    }
+  };
+  for (const { workload } of core.list()) {
+    const { id, sourceRequest } = workload;
+    const { name, replica } = sourceRequest ?? {};
+    if (!hasEnded(workload)) {
+      add(replica === undefined ? name || id : `${replica.application}/${replica.service}`, sourceRequest);
+    }
+  }
+  for (const { id, request } of schedules.list()) add(`schedule ${request.name || id}`, request);
+  for (const application of apps.names) {
+    // Services use their secrets even while none of their replicas runs.
+    for (const revision of [apps.record(application)?.revision, apps.rollout(application)?.value.serving]) {
+      for (const { service } of apps.revision(application, revision ?? "")?.services ?? []) {
+        add(`${application}/${service!.name}`, service!.template);
+      }
+    }
+  }
+  return new Map([...users].map(([secret, names]) => [secret, [...names].sort()]));
 }

@@ -1,36 +1,22 @@
 import { setTimeout } from "node:timers/promises";
 import { resolveEndpoints, type Resolver, systemResolver } from "../../gossip/net/resolve.ts";
-import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { isLoopbackName } from "../api/guard.ts";
-import { HandshakeIdentity } from "../beacon/pinned_identities.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { PinnedPeers } from "../beacon/identity_pins.ts";
-import { type GossipKeys, gossipKeys, hasGossipKeys, KEYRING_FILE } from "../members/gossip_keys.ts";
+import { HandshakeIdentity } from "../beacon/pinned_identities.ts";
 import type { AgentConfig } from "../config.ts";
 import { ClusterSecrets, newSecret } from "../members/cluster_secrets.ts";
 import { EnrolError, type Enrolment, requestEnrolment } from "../members/enrol_client.ts";
+import { gossipKeys, hasGossipKeys, KEYRING_FILE } from "../members/gossip_keys.ts";
 import { parseJoinToken } from "../members/join_token.ts";
+import type { NodeKeys } from "../members/mod.ts";
 
 /** Default gossip port of members. */
 const DEFAULT_PORT = 7_946;
 /** First and maximum delay of the exponential backoff between attempts to join, milliseconds. */
 const [FIRST_RETRY_MS, LAST_RETRY_MS] = [200, 10_000];
-
-/** Keys that a node needs to take part in its cluster. */
-export interface NodeKeys {
-  ring: GossipKeys;
-  /**
-   * Secrets that all enrolled nodes share. Absent in a cluster without enrolment, where every node that takes part in gossip is a
-   * member. Empty in a cluster that was created before enrolment existed, until all its nodes support it.
-   */
-  secrets?: ClusterSecrets;
-  /**
-   * Response of the member that enrolled this node. Present only if the node was enrolled during the current start of the agent.
-   * `NodeEnrolment.open` stores its content.
-   */
-  enrolment?: Enrolment;
-}
 
 /** Options of {@linkcode openKeys}. */
 export interface NodeKeysOptions {
@@ -59,8 +45,6 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
     return { ring: await gossipKeys({ dataDir, given, insecure: false, isLocal: false }), secrets };
   }
   if (cluster.joinToken !== undefined) return await enrol(config, { ...options, secrets });
-  // A node with gossip keys but no secrets belongs to a cluster that was created before enrolment existed.
-  if (await hasGossipKeys(dataDir)) return { ring: await loadRing(), secrets };
   if (cluster.joins.length > 0) {
     throw new Error(
       `Cannot join "${
@@ -69,7 +53,6 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
         "member, and start this agent with the line it prints; --insecure joins a cluster without keys",
     );
   }
-  // First the secrets: after a crash in between, gossip keys alone would look like those of a cluster without enrolment.
   await secrets.replace({ version: 1n, secrets: [newSecret()] });
   return { ring: await loadRing(), secrets };
 }

@@ -1,305 +1,82 @@
-import { Counter, Gauge, Histogram, Registry } from "prom-client";
+import { Counter, Gauge, Registry } from "prom-client";
 import { EventLoopLag } from "../../runtime/deno/event_loop_lag.ts";
-import type { MetricsRegistry } from "../../gossip/mod.ts";
-import type { ClusterCore } from "../cluster/core/cluster_core.ts";
-import type { SerfMember } from "../cluster/serf_member.ts";
 import type { Proxy, ProxyStats } from "../proxy/mod.ts";
-import type { Observation } from "../workloads/context.ts";
-import type { Workload } from "../workloads/workload.ts";
-import type { AdmissionLedger } from "../workloads/admission.ts";
-import type { PolicyObservation } from "../policy/observation.ts";
-import { PolicyMetrics } from "./metrics/policy_metrics.ts";
-import { addRequestMetrics } from "./metrics/request_metrics.ts";
+import { polledMetrics } from "../rpc/metrics.ts";
 
-/** Sources of the metrics that are read at each scrape. */
-export interface MetricsSources {
-  workloads: () => readonly Workload[];
-  ledger: () => Pick<AdmissionLedger, "capacity" | "usage">;
-  proxy: Pick<Proxy, "requests" | "stats">;
-  /** Returns how many readers of workload events were evicted because they were too slow. */
-  readersCutOff: () => number;
-}
-
-/** Sources of cluster metrics. */
-export interface ClusterFigures {
-  membership: Pick<SerfMember, "members" | "serf">;
-  core: Pick<ClusterCore, "sizes" | "counters">;
-  /**
-   * Readers of cluster events: `readers` is the number of connected readers, `cutOff` the number that were evicted because they
-   * were too slow.
-   */
-  events: { readers: number; cutOff: number };
-  /**
-   * Queries from nodes that run the original Go implementation: `inWork` is the number in progress, `dropped` the number rejected
-   * because too many were in progress.
-   */
-  queries: { inWork: number; dropped: number };
-}
-
-const SPAWN_BUCKETS = [0.05, 0.1, 0.15, 0.2, 0.3, 0.5, 1, 2, 5, 10, 30, 60, 300];
 const LAG_QUANTILES = [0.5, 0.99, 1];
 
-/** Prometheus metrics of an agent. Each agent has its own registry, so that several agents can run in one process. */
+/**
+ * Prometheus metrics of an agent: those of its process and its proxy, and the registry to which the features add theirs. Each agent
+ * has its own registry, so that several agents can run in one process.
+ */
 export class AgentMetrics implements Disposable {
-  readonly #registry = new Registry();
+  readonly registry = new Registry();
   readonly #lag = new EventLoopLag();
-  readonly #spawn: Histogram;
-  readonly #restarts: Counter;
-  readonly #changes: Counter;
-  readonly #policy: PolicyMetrics;
+  readonly #proxy: Pick<Proxy, "stats">;
 
-  constructor(options: { version: string; nodeName: string }) {
-    const registers = [this.#registry];
-    this.#spawn = new Histogram({
-      name: "hypercore_spawn_duration_seconds",
-      help: "Time from a spawn request to a running container with a route, seconds",
-      labelNames: ["outcome"],
-      buckets: SPAWN_BUCKETS,
-      registers,
-    });
-    this.#restarts = new Counter({
-      name: "hypercore_workload_restarts_total",
-      help: "Restarts of workloads after an exit",
-      registers,
-    });
-    this.#changes = new Counter({
-      name: "hypercore_state_changes_total",
-      help: "State changes of all workloads",
-      registers,
-    });
-    this.#policy = new PolicyMetrics(this.#registry);
+  constructor(
+    { version, nodeName, proxy }: {
+      version: string;
+      nodeName: string;
+      proxy: Pick<Proxy, "requests" | "stats">;
+    },
+  ) {
+    const registers = [this.registry], lag = this.#lag;
+    const { gauge } = polledMetrics(this.registry);
+    this.#proxy = proxy;
     new Gauge({
       name: "hypercore_build_info",
       help: "Version of this agent, Deno and the node's name",
       labelNames: ["version", "node", "deno"],
       registers,
-    }).set({ version: options.version, node: options.nodeName, deno: Deno.version.deno }, 1);
-    this.#addProcess();
-  }
-
-  /** Registry to which other components add their metrics. */
-  get registry(): Registry {
-    return this.#registry;
-  }
-
-  /** Updates the metrics after an event. */
-  observe(observation: Observation): void {
-    switch (observation.kind) {
-      case "spawn":
-        return this.#spawn.observe({ outcome: observation.outcome }, observation.durationMs / 1000);
-      case "restart":
-        return this.#restarts.inc();
-      case "change":
-        return this.#changes.inc();
-    }
-  }
-
-  /** Updates the metrics after a policy event. */
-  observePolicy(observation: PolicyObservation): void {
-    this.#policy.observe(observation);
-  }
-
-  /** Adapter through which gossip registers its metrics, so that the gossip code does not depend on prom-client. */
-  get gossip(): MetricsRegistry {
-    return {
-      gauge: (name, help, read) => this.#gauge(name, help, read),
-      counter: (name, help, read) => {
-        new Counter({
-          name,
-          help,
-          registers: [this.#registry],
-          collect() {
-            this.reset();
-            this.inc(read());
-          },
-        });
-      },
-    };
-  }
-
-  /** Registers the metrics that are read at each scrape. */
-  connect(sources: MetricsSources): void {
-    const registers = [this.#registry];
-    this.#gauge("hypercore_workload_count", "Workloads on this node", () => sources.workloads().length);
-    new Gauge({
-      name: "hypercore_workloads",
-      help: "Workloads on this node by status",
-      labelNames: ["status"],
-      registers,
-      collect() {
-        for (
-          const status of [
-            "starting",
-            "running",
-            "sleeping",
-            "backing-off",
-            "stopping",
-            "completed",
-            "failed",
-          ]
-        ) {
-          this.set({ status }, sources.workloads().filter((each) => each.phase === status).length);
-        }
-      },
-    });
-    this.#gauge(
-      "hypercore_unhealthy_workloads",
-      "Workloads on this node that get no requests because their health checks fail",
-      () => sources.workloads().filter(({ health }) => health?.status === "unhealthy").length,
-    );
-    this.#gauge(
-      "hypercore_vcpus_total",
-      "vCPUs available to workloads",
-      () => sources.ledger().capacity.milliCpus / 1000,
-    );
-    this.#gauge(
-      "hypercore_vcpus_used",
-      "vCPUs allocated to workloads",
-      () => sources.ledger().usage.milliCpus / 1000,
-    );
-    this.#gauge(
-      "hypercore_memory_total_bytes",
-      "Memory available to workloads",
-      () => sources.ledger().capacity.memoryBytes,
-    );
-    this.#gauge(
-      "hypercore_memory_used_bytes",
-      "Memory allocated to workloads",
-      () => sources.ledger().usage.memoryBytes,
-    );
-    this.gossip.counter(
-      "hypercore_workload_event_readers_cut_off_total",
-      "Readers of workload events disconnected for being slow",
-      sources.readersCutOff,
-    );
-    this.#proxy = sources.proxy;
-    addRequestMetrics(this.#registry, sources.proxy);
-  }
-
-  /** Registers the metrics of the cluster. */
-  connectCluster(cluster: ClusterFigures): void {
-    const registers = [this.#registry];
-    new Gauge({
-      name: "hypercore_members",
-      help: "Members of the cluster by status",
-      labelNames: ["status"],
-      registers,
-      collect() {
-        const members = [...cluster.membership.members().values()];
-        for (const status of ["alive", "leaving", "left", "failed"]) {
-          this.set({ status }, members.filter((member) => member.status === status).length);
-        }
-      },
-    });
-    this.#gauge(
-      "hypercore_serf_queue_depth",
-      "Queued gossip messages",
-      () => cluster.membership.serf.queueDepth.total,
-    );
-    const { counter } = this.gossip;
-    const counters = () => cluster.core.counters;
-    counter(
-      "hypercore_broadcast_skipped_total",
-      "Heartbeats sent instead of an unchanged state",
-      () => counters().broadcastsSkipped,
-    );
-    counter(
-      "hypercore_states_fetched_total",
-      "States fetched from other nodes after missed updates",
-      () => counters().statesFetched,
-    );
-    counter(
-      "hypercore_reschedules_total",
-      "Workloads of failed nodes that this node started to reschedule",
-      () => counters().reschedules,
-    );
-    counter(
-      "hypercore_copies_ended_total",
-      "Local copies ended because another copy won or the workload was stopped",
-      () => counters().copiesEnded,
-    );
-    this.#gauge(
-      "hypercore_event_readers",
-      "Readers of cluster events",
-      () => cluster.events.readers,
-    );
-    counter(
-      "hypercore_event_readers_cut_off_total",
-      "Readers of cluster events disconnected for being slow",
-      () => cluster.events.cutOff,
-    );
-    this.#gauge(
-      "hypercore_queries_in_work",
-      "Queries of other nodes in progress",
-      () => cluster.queries.inWork,
-    );
-    counter(
-      "hypercore_queries_dropped_total",
-      "Queries of other nodes dropped at the limit",
-      () => cluster.queries.dropped,
-    );
-    new Gauge({
-      name: "hypercore_cluster_size",
-      help: "Number of cluster records in memory, by kind",
-      labelNames: ["kind"],
-      registers,
-      collect() {
-        for (const [kind, size] of Object.entries(cluster.core.sizes)) this.set({ kind }, size);
-      },
-    });
-  }
-
-  #proxy?: Pick<Proxy, "stats">;
-
-  /** Returns all metrics in Prometheus text format. */
-  async text(): Promise<{ contentType: string; body: string }> {
-    const own = await this.#registry.metrics();
-    const proxy = this.#proxy === undefined ? "" : proxyText(await this.#proxy.stats());
-    return { contentType: this.#registry.contentType, body: own + proxy };
-  }
-
-  [Symbol.dispose](): void {
-    this.#lag[Symbol.dispose]();
-    this.#registry.clear();
-  }
-
-  #addProcess(): void {
+    }).set({ version, node: nodeName, deno: Deno.version.deno }, 1);
     const startedSeconds = (Date.now() - performance.now()) / 1000;
-    this.#gauge(
-      "process_resident_memory_bytes",
-      "Resident memory of this process",
-      () => Deno.memoryUsage().rss,
-    );
-    this.#gauge("process_start_time_seconds", "When this process started", () => startedSeconds);
-    this.#gauge(
-      "process_open_fds",
-      "Open file descriptors",
-      () => [...Deno.readDirSync("/proc/self/fd")].length,
-    );
-    const lag = this.#lag;
+    gauge("process_resident_memory_bytes", "Resident memory of this process", () => Deno.memoryUsage().rss);
+    gauge("process_start_time_seconds", "When this process started", () => startedSeconds);
+    gauge("process_open_fds", "Open file descriptors", () => [...Deno.readDirSync("/proc/self/fd")].length);
     new Gauge({
       name: "hypercore_event_loop_lag_seconds",
       help: "Delay of the event loop since the last reading",
       labelNames: ["quantile"],
-      registers: [this.#registry],
+      registers,
       collect() {
         for (const [i, lagMs] of lag.take(LAG_QUANTILES).entries()) {
           this.set({ quantile: `${LAG_QUANTILES[i]}` }, lagMs / 1000);
         }
       },
     });
+    addRequestMetrics(this.registry, proxy);
   }
 
-  #gauge(name: string, help: string, read: () => number): void {
-    new Gauge({
-      name,
-      help,
-      registers: [this.#registry],
-      collect() {
-        this.set(read());
-      },
-    });
+  /** Returns all metrics in Prometheus text format. */
+  async text(): Promise<{ contentType: string; body: string }> {
+    const own = await this.registry.metrics();
+    return { contentType: this.registry.contentType, body: own + proxyText(await this.#proxy.stats()) };
   }
+
+  [Symbol.dispose](): void {
+    this.#lag[Symbol.dispose]();
+    this.registry.clear();
+  }
+}
+
+/** Registers a counter of the client requests that this node's proxy has answered, by workload. */
+export function addRequestMetrics(registry: Registry, proxy: Pick<Proxy, "requests">): void {
+  new Counter({
+    name: "hypercore_workload_requests_total",
+    help: "Requests of clients by workload; those with a status from 500 have failed",
+    labelNames: ["workload", "outcome"],
+    registers: [registry],
+    async collect() {
+      const workloads = await proxy.requests();
+      this.reset();
+      // The list has an entry per proxy thread and workload, so the counts of a workload are summed.
+      for (const { id: workload, count, errors } of workloads) {
+        this.inc({ workload, outcome: "ok" }, count - errors);
+        this.inc({ workload, outcome: "failed" }, errors);
+      }
+    },
+  });
 }
 
 /** Formats the proxy's metrics as Prometheus text. The values are sums over all proxy workers. */

@@ -1,27 +1,111 @@
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+/**
+ * A node is a list of features: this file opens them one after the other, and gives each what it needs from those before it.
+ * To add a feature, add one `add(openX({ … }))` below; its services, access rules and metrics come with it.
+ * cluster_gossip.ts passes what gossip hears to the features, and cluster_effects.ts what the cluster's core decides.
+ */
+
+import type { Ballast } from "../../runtime/ballast.ts";
+import type { Fence } from "../../runtime/container/fence.ts";
+import type { RuntimeCheck } from "../../runtime/container/runtime_check.ts";
+import type { ContainerEngine } from "../../runtime/engine.ts";
+import type { HeldSpace } from "../../runtime/held_space.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import type { ContainerNetworks } from "../../runtime/network/mod.ts";
+import { openAdmin } from "../admin/mod.ts";
 import { AuditLog } from "../api/audit/audit_log.ts";
+import { serveAudit } from "../api/audit/mod.ts";
+import { recordPeerCalls } from "../api/audit/record_calls.ts";
+import { type Api, openApi } from "../api/mod.ts";
+import { openTokens } from "../api/tokens/mod.ts";
+import { Certificates } from "../certificates/mod.ts";
+import { AppStore } from "../apps/app_store.ts";
+import { openApps } from "../apps/mod.ts";
+import { BackupRecords } from "../backups/backup_records.ts";
+import { type NodeBackups, openBackups, openBackupStorage } from "../backups/mod.ts";
+import type { RotatableIdentity } from "../beacon/identity_file.ts";
+import { openBeacon } from "../beacon/mod.ts";
+import { IdentitySigner } from "../beacon/signatures.ts";
+import { SignedCalls } from "../beacon/signed_calls.ts";
+import type { DomainNetwork } from "../certificates/domain_check.ts";
+import { type Cluster, openCluster } from "../cluster/mod.ts";
+import { RequestRecords } from "../cluster/request_records.ts";
 import type { AgentConfig, HostPort } from "../config.ts";
-import { DOMAIN_NETWORK } from "../certificates/domain_check.ts";
-import { policyContext } from "../policy/candidates.ts";
-import { PrivateNetworks } from "../discovery/private_networks.ts";
-import type { Cluster } from "../cluster/mod.ts";
-import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
-import { openMember } from "./open_cluster.ts";
-import { addBackupMetrics } from "./metrics/backup_metrics.ts";
-import { addCertificateMetrics } from "./metrics/certificate_metrics.ts";
-import { AgentMetrics } from "./metrics.ts";
-import { addRecordMetrics } from "./metrics/record_metrics.ts";
+import { openDiscovery } from "../discovery/mod.ts";
+import type { NameServer } from "../discovery/name_server.ts";
+import { openForwarding } from "../forwarding/mod.ts";
+import { ImageRecords } from "../images/image_records.ts";
+import type { Images } from "../images/images.ts";
+import { shareImages } from "../images/mod.ts";
+import { openLoss } from "../loss/mod.ts";
+import type { NodeKeys } from "../members/mod.ts";
+import { openMonitoring } from "../monitoring/mod.ts";
+import { openMoves, openTransfers } from "../moves/mod.ts";
+import { openOffsite } from "../offsite/mod.ts";
+import { openPlacement, ownCandidate } from "../placement/mod.ts";
+import { VolumeMembers } from "../placement/volume_members.ts";
+import type { Candidate } from "../policy/candidates.ts";
+import { openPolicies } from "../policy/mod.ts";
+import { openProofs } from "../proof/mod.ts";
+import type { Proxy } from "../proxy/types.ts";
+import { serveRecords } from "../records/mod.ts";
+import type { RecordStore } from "../records/records.ts";
+import type { Feature } from "../rpc/mod.ts";
+import { openRunVotes, openSchedules } from "../schedules/mod.ts";
+import { ScheduleRecords } from "../schedules/schedule_records.ts";
+import { openSecrets } from "../secrets/mod.ts";
+import { WorkloadSecrets } from "../secrets/workload_secrets.ts";
+import { openRegisters, openVolumes, serveVolumes } from "../volumes/mod.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import { openWorkloads } from "../workloads/mod.ts";
 import { NodeAddresses } from "./addresses.ts";
-import type { NodeParts } from "./node_parts.ts";
-import { openPorts } from "../api/mod.ts";
-import { type ClusterLink, type NodeWorkloads, openWorkloads } from "../workloads/mod.ts";
+import { ClusterEffects } from "./cluster_effects.ts";
+import { forwardWorkloadEvents, receiveGossip } from "./cluster_gossip.ts";
+import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
+import { requiredImages, secretUsers } from "./in_use.ts";
+import { CLUSTER_DIR, followGossip, openMember, sayHowToJoin } from "./member.ts";
+import { AgentMetrics } from "./metrics.ts";
+
+/** What a node needs from its machine. agent.ts passes the real ones, tests pass fakes. */
+export interface NodeOptions {
+  engine: ContainerEngine;
+  /** Result of the check whether the engine can start containers. */
+  runtimeCheck: Readonly<Pick<RuntimeCheck, "failure" | "hasResult">>;
+  images: Images;
+  /** Ends workloads whose volumes have lost their lease. */
+  fence: Fence;
+  proxy: Proxy;
+  /** Container network, on which the private networks of workloads are based. */
+  networks: Pick<ContainerNetworks, "gateway" | "setVirtualAddresses">;
+  nameServer: Pick<NameServer, "resolveBy">;
+  /** Disk space for the time when the disk is full. */
+  ballast: Pick<Ballast, "isFull" | "makeRoom" | "requireRoom">;
+  /** Holds a part of the disk's reserve. */
+  heldSpace: Pick<HeldSpace, "hold" | "release">;
+  identity: RotatableIdentity;
+  keys: NodeKeys;
+  /** Token that API clients must send; undefined if the API requires no authentication. */
+  token: string | undefined;
+  version: string;
+  /** Clock for schedules, certificates and offsite backups, milliseconds since the epoch. */
+  scheduleClock: () => number;
+  /** Network access for the check of domains. */
+  domainNetwork: DomainNetwork;
+  /** Registers a listener for reload requests (SIGHUP). Returns a function that removes the listener. */
+  onReload: (listener: () => void) => () => void;
+  /** Stops the agent, for example after `hypercore leave`. */
+  stop: () => void;
+  log: Log;
+}
 
 /** A running node. Disposal stops the node and closes its ports, but its containers keep running. */
 export interface RunningNode extends AsyncDisposable {
   readonly apiAddress: HostPort;
   readonly httpAddress: HostPort;
-  /** This node as a member of its cluster. */
   readonly cluster: Cluster;
+  readonly records: RecordStore;
+  /** All features, in the order of their opening. */
+  readonly features: readonly Feature[];
   /**
    * Prepares the shutdown of the machine: moves the workloads that can run elsewhere, and stops the processes of the others. The next
    * agent starts these again. Never throws.
@@ -29,154 +113,477 @@ export interface RunningNode extends AsyncDisposable {
   shutDown(): Promise<void>;
 }
 
-/** Starts a node. Adopts the workloads that a previous agent process started and restores their routes, then opens the API. */
+/**
+ * Starts a node. Adopts the workloads that a previous agent process started and restores their routes, joins the cluster, and then
+ * opens the API. Everything is disposed in the reverse order.
+ */
 export async function startNode(
   config: AgentConfig,
-  parts: NodeParts,
+  options: NodeOptions,
   signal: AbortSignal,
 ): Promise<RunningNode> {
+  const { engine, runtimeCheck, images, fence, proxy, networks, nameServer, ballast, heldSpace } = options;
+  const { identity, keys, token, version, scheduleClock, domainNetwork, onReload, stop, log } = options;
+  const { nodeId } = identity, { nodeName, dataDir } = config;
+  const dir = `${dataDir}/${CLUSTER_DIR}`;
+  const makeRoom = () => ballast.makeRoom("routine");
   await using stack = new AsyncDisposableStack();
-  const metrics = stack.use(new AgentMetrics({ version: parts.version, nodeName: config.nodeName }));
-  const audit = stack.use(await AuditLog.open(config.dataDir, { log: parts.log }));
-  const link: ClusterLink = {};
-  const workloads = await openWorkloads(config, { parts, metrics, link, stack });
-  const { manager, policies, proofs } = workloads;
-  metrics.connect({
-    workloads: () => manager.list(),
-    ledger: () => manager,
-    proxy: parts.proxy,
-    readersCutOff: () => manager.readersCutOff,
+  const features: Feature[] = [];
+  const add = <F extends Feature>(feature: F): F => {
+    features.push(feature);
+    stack.defer(() => feature[Symbol.asyncDispose]?.());
+    return feature;
+  };
+  const metrics = stack.use(new AgentMetrics({ version, nodeName, proxy })), { registry } = metrics;
+  const audit = stack.use(await AuditLog.open(dataDir, { log }));
+
+  // 1. This machine. Its workloads run before the cluster is there, so their functions use later features only once `isMember` is set.
+  let isMember = false;
+  /** Whether the proxy serves clients. During startup its routes are incomplete, so it serves only other nodes. */
+  let isServing = false;
+  const onChange = (): void => isMember ? placement.local.changed() : undefined;
+  const beacons = add(await openBeacon({ config, version, identity, engine, onChange, registry, log }));
+  const { beacon } = beacons;
+  const candidates = (): readonly Candidate[] =>
+    isMember
+      ? placement.policies.candidates()
+      : [ownCandidate({ config, nodeId, manager, beacon, isCordoned: false })];
+  const policies = add(await openPolicies({ config, nodeId, candidates, onReload, registry, log }));
+  const volumes = openVolumes({
+    config,
+    nodeId,
+    fence,
+    users: () => manager.volumeUsers(),
+    interrupt: (id, options) => manager.interrupt(id, options),
+    evict: (name, reason) => manager.evict(name, reason),
+    log,
   });
+  const storage = await openBackupStorage(config), { restic } = storage;
+  const workloadSecrets = new WorkloadSecrets();
+  const manager: WorkloadManager = stack.use(
+    await openWorkloads({
+      config,
+      engine,
+      proxy,
+      policies: policies.gate,
+      volumes,
+      secrets: workloadSecrets,
+      backupProgram: restic,
+      runtimeCheck,
+      ballast,
+      transfers: () => isMember ? transfers.calls : undefined,
+      dependenciesOf: (replica) => isMember ? appStore.dependenciesOf(replica) : undefined,
+      groupOf: (replica) => isMember ? appStore.groupOf(replica) : undefined,
+      routes(own) {
+        if (!isMember) return { ...own, isInternal: true };
+        const all = certificates.complete(cluster.routes.table(own));
+        return { ...all, relays: { ...all.relays, ...discovery.relays() }, isInternal: !isServing };
+      },
+      onChange,
+      registry,
+      log,
+    }),
+  );
+  const proofs = add(openProofs({ config, identity, manager, engine, onProofs: onChange, registry, log }));
   proofs.recorder.start();
   await manager.start(signal);
-  stack.use(manager.watchDisk({ reserve: config.diskReserve, heldSpace: parts.heldSpace }));
-  const networks = link.networks = await openNetworks(config, { parts, manager, stack });
+  stack.use(manager.watchDisk({ reserve: config.diskReserve, heldSpace }));
+  const discovery = stack.use(await openDiscovery({ config, networks, nameServer, manager, log }));
   manager.applyNetworkPolicies();
   stack.defer(policies.store.onChange(() => manager.applyNetworkPolicies()));
   await proofs.recorder.resume();
 
-  const addresses = stack.use(
-    new NodeAddresses(config, { gateway: parts.networks?.gateway, log: parts.log }),
+  // 2. Membership, the records and what they hold, and gossip.
+  const addresses = stack.use(new NodeAddresses(config, { gateway: networks.gateway, log }));
+  const endWorkloads = () => manager.shutDown();
+  const member = stack.use(
+    await openMember({
+      config,
+      identity,
+      keys,
+      proxy,
+      workloadSecrets,
+      makeRoom,
+      endWorkloads,
+      registry,
+      log,
+    }),
   );
-  const cluster = link.cluster = stack.use(
-    await joinCluster(config, { parts, metrics, workloads, networks, audit, addresses }),
+  const { pins, durable, records, members, network, hop } = member, { enrolled, keyring } = members;
+  add(serveRecords(records));
+  const appStore = new AppStore(records);
+  const imageRecords = new ImageRecords(records);
+  const scheduleRecords = new ScheduleRecords(records);
+  const backupRecords = new BackupRecords(records);
+  const hasBackups = (id: string) => backupRecords.hasKey(id);
+  const { registers } = add(
+    await openRegisters({ nodeId, dir, records, network, hasBackups, makeRoom, log }),
   );
-  metrics.connectCluster(cluster);
-  addBackupMetrics(metrics.gossip, cluster.backups);
-  addCertificateMetrics(metrics.registry, cluster.certificates);
-  addRecordMetrics(metrics.gossip, cluster.records, cluster.recordSync);
-  const continueRestores = await cluster.inPlaceRestores.load();
+  const volumeRecords = registers.records;
+  const requestRecords = new RequestRecords({
+    nodeId,
+    nodeName,
+    records,
+    enrolled,
+    apps: appStore,
+    isBackedUp: (volume) => volumeRecords.holders(volume).some(({ id }) => hasBackups(id)),
+    ownRequests: () => new Map(manager.list().map(({ id, record }) => [id, record.request])),
+    log,
+  });
+  const runVotes = await openRunVotes(dir);
+  const cluster = add(
+    await openCluster({
+      config,
+      nodeId,
+      version,
+      dir,
+      automaticHost: addresses.automatic,
+      hopPort: hop.port,
+      voterId: registers.voter.id,
+      members,
+      network,
+      records,
+      requestRecords,
+      durable,
+      signer: new IdentitySigner(identity),
+      verifier: pins.verifier,
+      manager,
+      registry,
+      log,
+    }),
+  );
+  const { membership, core, driver, view, states, events, recordSync } = cluster;
+  // Disposed after the backups, which use them, and before the node leaves.
+  stack.use(volumes);
+
+  // 3. The features of the cluster. None is awaited: their timers must not fire before step 4 has connected them.
+  const signedCalls = new SignedCalls({ nodeId, enrolled, publicKeyOf: (id) => pins.publicKeyOf(id) });
+  const users = { core, schedules: scheduleRecords, apps: appStore };
+  const clusterProofs = add(proofs.join({ cluster, network, beacon }));
+  const { attestations } = add(beacons.join({ cluster, manager, sampleProof: clusterProofs.sample }));
+  const { registryLogins } = add(openSecrets({
+    records,
+    checkLogin: (host, credentials, signal) => images.checkLogin?.(host, credentials, signal),
+    users: () => secretUsers(users),
+  }));
+  const sharedImages = add(shareImages({
+    config,
+    nodeId,
+    images,
+    imageRecords,
+    registryLogins,
+    cluster,
+    network,
+    engine,
+    manager,
+    schedules: scheduleRecords,
+    required: () => requiredImages(users),
+    log,
+  }));
+  const backups: NodeBackups = add(openBackups({
+    nodeId,
+    nodeName,
+    storage,
+    backupRecords,
+    cluster,
+    network,
+    enrolled,
+    manager,
+    volumes,
+    registers,
+    apps: appStore,
+    scopesOf: (workload) => apps.replicaBackups.scopesOf(workload),
+    registry,
+    log,
+  }));
+  const transfers = add(
+    openTransfers({
+      core,
+      network,
+      identity,
+      manager,
+      images,
+      volumes,
+      restic,
+      custody: backups.custody,
+      apps: appStore,
+      signedCalls,
+      log,
+    }),
+  );
+  const placement = add(openPlacement({
+    config,
+    identity,
+    cluster,
+    durable,
+    network,
+    keyring,
+    signedCalls,
+    records,
+    imageRecords,
+    volumeRecords,
+    schedules: scheduleRecords,
+    apps: appStore,
+    manager,
+    images,
+    workloadSecrets,
+    beacon,
+    policies,
+    receiver: transfers.receiver,
+    lostVolumes: backups.lostVolumes,
+    log,
+  }));
+  const { placer, locks } = placement;
+  const moves = openMoves({ identity, cluster, network, manager, placement, apps: appStore, log });
+  add(
+    serveVolumes({ nodeId, nodeName, manager, volumes, volumeRecords, core, view, network, locks, backups }),
+  );
+  const forwarding = add(openForwarding({
+    nodeName,
+    cluster,
+    network,
+    enrolled,
+    manager,
+    engine,
+    placement,
+    scheduleRecords,
+    scheduleClock,
+    attestations,
+    proofs: clusterProofs.queries,
+    audit,
+    registry,
+    log,
+  }));
+  const { calls } = forwarding;
+  add(openSchedules({
+    config,
+    nodeId,
+    schedules: scheduleRecords,
+    runVotes,
+    cluster,
+    network,
+    spawn: (request, options) => placer.spawn(request, options),
+    stop: (id) => calls.stop(id),
+    lockName: (name, id, signal) => placement.uniqueness.lock({ kind: "name", value: name }, id, signal),
+    workloadSecrets,
+    scheduleClock,
+    log,
+  }));
+  const apps = add(openApps({
+    config,
+    identity,
+    store: appStore,
+    cluster,
+    network,
+    enrolled,
+    manager,
+    images,
+    imageRecords,
+    workloadSecrets,
+    volumes,
+    registers,
+    records,
+    backups,
+    placement,
+    moves: moves.operations,
+    calls,
+    log,
+  }));
+  const { offsite } = add(openOffsite({
+    config,
+    nodeId,
+    cluster,
+    network,
+    records,
+    manager,
+    volumes,
+    volumeRecords,
+    images,
+    imageRecords,
+    schedules: scheduleRecords,
+    apps,
+    placer,
+    scheduleClock,
+    log,
+  }));
+  const certificates = add(
+    new Certificates({
+      config,
+      nodeId,
+      cluster,
+      network,
+      records,
+      proxy,
+      syncRoutes: () => manager.syncRoutes(),
+      locks,
+      domainNetwork,
+      nowMs: scheduleClock,
+      registry,
+      log,
+    }),
+  );
+  const { revocation } = add(openAdmin({
+    config,
+    nodeId,
+    version,
+    cluster,
+    network,
+    members,
+    records,
+    requestRecords,
+    recordKinds: () => features.map(({ recordKinds = {} }) => recordKinds),
+    engine,
+    runtimeCheck,
+    manager,
+    placement,
+    mover: moves.mover,
+    apiPin: async () => await (await api).pin(),
+    stop,
+    log,
+  }));
+  add(openLoss({
+    config,
+    nodeId,
+    cluster,
+    network,
+    enrolled,
+    records,
+    requestRecords,
+    imageRecords,
+    apps: appStore,
+    engine,
+    images,
+    manager,
+    volumes,
+    registers,
+    restic,
+    backups,
+    offsite,
+    placement,
+    revocation,
+    log,
+  }));
+  add(openMonitoring({
+    nodeId,
+    cluster,
+    network,
+    manager,
+    engine,
+    proxy,
+    createLogin: async (_request, context) => (await api).createLogin(context),
+    log,
+  }));
+  add(serveAudit({ nodeName, audit, core, view, network }));
+  const tokens = add(openTokens(records));
+
+  // 4. Connect the features with the cluster, and join it.
+  const effects = new ClusterEffects({
+    config: config.cluster,
+    core,
+    driver,
+    states,
+    membership,
+    manager,
+    placer,
+    locks,
+    apps: appStore,
+    requestRecords,
+    durable,
+    events,
+    audit,
+    view,
+    beacon: beacons,
+    recordSync,
+    watcher: apps.watcher,
+    discovery,
+    signal: cluster.signal,
+    log,
+  });
+  driver.performWith(effects.perform);
+  const peerApis = features.flatMap(({ peerApis = [] }) => peerApis);
+  network.serve((router) => peerApis.forEach(({ service, methods }) => router.service(service, methods)), {
+    interceptors: [recordPeerCalls(peerApis, audit)],
+    enrolment: members.server,
+  });
+  receiveGossip(cluster, { network, durable, manager, forwarding, stop, log });
+  void forwardWorkloadEvents(cluster, { manager, log });
+  apps.watcher.start();
+  // The state of a workload tells whether its volumes were restored.
+  cluster.afterLeave.defer(volumeRecords.listen(({ holder }) => holder === nodeId && onChange()));
+  cluster.afterLeave.use(followGossip(member, { cluster, placement, addresses, log }));
+  isMember = true;
+  onChange();
+  membership.keepJoining(config.cluster.joins);
+  sayHowToJoin(membership, { isNew: keys.ring.isNew, log });
+  const continueRestores = await backups.inPlace.load();
   // Waits for the routes of other nodes. Without them, requests for their workloads would get 404.
   await cluster.joined(signal);
-  await workloads.volumes.join(cluster.volumes);
+  await volumes.join(
+    new VolumeMembers({
+      nodeId,
+      nodeName,
+      config: config.cluster,
+      core,
+      network,
+      recordSync,
+      enrolled,
+      events,
+      registers,
+    }),
+  );
   continueRestores();
-  cluster.localChanged();
-  const cleaning = setInterval(() => {
-    workloads.volumes.removeAbandonedCopies().catch((error) =>
-      parts.log.warn("cannot delete copies of failed moves", { reason: reasonOf(error) })
-    );
-    void Promise.resolve(parts.ballast?.makeRoom("routine")).then(() => cluster.imageGarbage.collect());
-  }, GARBAGE_INTERVAL_MS);
-  stack.defer(() => clearInterval(cleaning));
-  networks?.follow({
-    selfId: parts.identity.nodeId,
-    members: () => cluster.core.networkMembers(),
-    peer: (nodeId) => cluster.peer(nodeId),
-  });
-  link.isServing = true;
-  cluster.backups.start();
-  cluster.backupCustody.start();
-  await cluster.offsite.start();
-  await cluster.certificates.proxy.start();
-  await manager.syncRoutes();
+  onChange();
 
-  const shutdown = new AbortController();
-  const ports = await openPorts(config, {
-    parts,
-    metrics,
-    workloads,
-    cluster,
-    audit,
-    addresses,
-    shutdown: shutdown.signal,
-    stack,
+  // 5. Start the background work, and serve clients.
+  stack.adopt(
+    setInterval(() => {
+      volumes.removeAbandonedCopies().catch((error) =>
+        log.warn("cannot delete copies of failed moves", { reason: reasonOf(error) })
+      );
+      void makeRoom().then(() => sharedImages.garbage.collect());
+    }, GARBAGE_INTERVAL_MS),
+    clearInterval,
+  );
+  discovery.follow({
+    selfId: nodeId,
+    members: () => core.networkMembers(),
+    peer: (id) => cluster.routes.peer(id),
   });
-  // Deferred last and thus executed first, so that streams end before the ports close.
-  stack.defer(() => shutdown.abort(new RuntimeError("unavailable", "Cannot go on: the agent is stopping")));
+  isServing = true;
+  for (const feature of features) await feature.start?.();
+  await manager.syncRoutes();
+  const api: Promise<Api> = openApi({
+    config,
+    version,
+    apis: features.flatMap(({ clientApis = [] }) => clientApis),
+    token,
+    tokens,
+    cluster,
+    calls,
+    audit,
+    ballast,
+    onAddresses: (listener) => addresses.listen(listener),
+    async ready() {
+      addresses.assertPresent();
+      if (!runtimeCheck.hasResult) throw new Error("the first container has not started yet");
+      if (runtimeCheck.failure !== undefined) throw new Error(runtimeCheck.failure);
+      await engine.health();
+    },
+    metrics,
+    log,
+  });
+  const { apiAddress, httpAddress } = stack.use(await api);
   const owned = stack.move();
   return {
-    ...ports,
+    apiAddress,
+    httpAddress,
     cluster,
+    records,
+    features,
     async shutDown() {
-      await cluster.handOver();
+      await moves.handOver();
       await manager.shutDown();
     },
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
   };
-}
-
-/**
- * Opens the private networks of workloads and enables name resolution in them. Returns undefined if private networks are not
- * supported.
- */
-async function openNetworks(
-  { dataDir, stateDir, dns }: AgentConfig,
-  { parts, manager, stack }: {
-    parts: NodeParts;
-    manager: NodeWorkloads["manager"];
-    stack: AsyncDisposableStack;
-  },
-): Promise<PrivateNetworks | undefined> {
-  const { networks, log } = parts;
-  if (networks === undefined) return undefined;
-  const opened = stack.use(await PrivateNetworks.open({ dataDir, stateDir, dns, networks, manager, log }));
-  parts.nameServer?.resolveBy(opened);
-  return opened;
-}
-
-function joinCluster(
-  config: AgentConfig,
-  { parts, metrics, workloads, networks, audit, addresses }: {
-    parts: NodeParts;
-    metrics: AgentMetrics;
-    workloads: NodeWorkloads;
-    networks: PrivateNetworks | undefined;
-    audit: AuditLog;
-    addresses: NodeAddresses;
-  },
-): Promise<Cluster> {
-  const { identity, engine, images, proxy, ring, secrets, enrolment, version, log } = parts;
-  const { policies, proofs } = workloads;
-  return openMember({
-    ...workloads,
-    config: config.cluster,
-    dataDir: config.dataDir,
-    ballast: parts.ballast,
-    ring,
-    secrets,
-    enrolment,
-    identity,
-    nodeId: identity.nodeId,
-    nodeName: config.nodeName,
-    version,
-    scheduleClock: parts.scheduleClock ?? Date.now,
-    acme: config.acme,
-    baseUrl: config.baseUrl,
-    domainNetwork: parts.domainNetwork ?? DOMAIN_NETWORK,
-    policyGate: policies.gate,
-    policyContext: () => policyContext(policies.store.current?.policy, config.cluster.tags),
-    engine,
-    images,
-    diskReserve: config.diskReserve,
-    imageDiskLimit: config.imageDiskLimit,
-    nodeProofs: proofs,
-    audit,
-    addresses,
-    proxy,
-    gossipMetrics: metrics.gossip,
-    registry: metrics.registry,
-    networksChanged: () => networks?.changed(),
-    stop: parts.stop ?? (() => {}),
-    log,
-  });
 }

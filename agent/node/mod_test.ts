@@ -14,16 +14,13 @@ import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
 import { PolicyService } from "../../proto/gen/hypercore/v1/policy_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
+import { fakeMachine, TEST_CONFIG } from "../../tests/cluster/nodes.ts";
+import { memoryIdentity, verifyBeacon } from "../beacon/testing.ts";
 import type { AgentConfig } from "../config.ts";
-import { verifyBeacon } from "../beacon/testing.ts";
-import { memoryIdentity } from "../beacon/testing.ts";
 import type { Images } from "../images/images.ts";
-import { startNode } from "./mod.ts";
-import { TEST_CONFIG } from "../../tests/cluster/nodes.ts";
-import { MemoryFence } from "../volumes/testing.ts";
 import { FakeProxy } from "../workloads/testing.ts";
+import { startNode } from "./mod.ts";
 
 const TOKEN = "test-token-0123456789";
 const JSON_HEADERS = { "content-type": "application/json", authorization: `Bearer ${TOKEN}` };
@@ -58,23 +55,16 @@ async function start(overrides: Partial<AgentConfig> = {}, token: string | undef
   const engine = new MemoryEngine();
   const proxy = new FakeProxy();
   const identity = memoryIdentity();
-  const ring = { keys: [], isNew: false };
-  const parts = {
-    engine,
-    images,
-    fence: new MemoryFence(),
-    proxy,
-    identity,
-    ring,
-    token,
-    version: "1.2.3",
-    log: silentLog,
-  };
+  const options = { ...fakeMachine(), engine, images, proxy, identity, token, version: "1.2.3" };
   const dataDir = await Deno.makeTempDir({ prefix: "hc-node-" });
   await using undo = new AsyncDisposableStack();
   undo.defer(() => Deno.remove(dataDir, { recursive: true }));
   const node = undo.use(
-    await startNode({ ...config, dataDir, ...overrides }, parts, new AbortController().signal),
+    await startNode(
+      { ...config, dataDir, stateDir: `${dataDir}/state`, ...overrides },
+      options,
+      new AbortController().signal,
+    ),
   );
   const owned = undo.move();
   return {

@@ -6,26 +6,23 @@ import {
   OffsiteTargetSchema,
   type SavedCluster,
 } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { callerOf, type PeerNetwork } from "../peer/mod.ts";
+import type { RecordSync } from "../records/record_sync.ts";
+import { forwarded } from "../rpc/principal.ts";
 import { streamProgress } from "../rpc/progress.ts";
 import type { Coordinator } from "./coordinator.ts";
 import type { Offsite } from "./offsite.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import type { Recovery } from "./recovery.ts";
 import type { Uploader } from "./uploader.ts";
-import { NO_TIMEOUT } from "../peer/client.ts";
-import { callerOf, type PeerNetwork } from "../peer/mod.ts";
-import { onBehalfOf } from "../peer/on_behalf.ts";
-import type { RecordSync } from "../records/record_sync.ts";
-import { clientName } from "../rpc/principal.ts";
 
-/** Dependencies of {@linkcode offsiteService} and {@linkcode offsiteNodeService}. */
-export interface OffsiteServiceParts {
+/** Dependencies of {@linkcode offsiteService}. */
+export interface OffsiteServiceOptions {
   nodeId: string;
   nodeName: string;
   offsite: Offsite;
   offsiteRecords: OffsiteRecords;
   coordinator: Pick<Coordinator, "nodeId" | "backUp">;
-  uploader: Pick<Uploader, "stage" | "upload">;
   recovery: Pick<Recovery, "run">;
   network: Pick<PeerNetwork, "client">;
   recordSync: Pick<RecordSync, "catchUpAll">;
@@ -36,7 +33,9 @@ export interface OffsiteServiceParts {
  * caller, because a client may have changed the target, or anything else, just before.
  */
 export function offsiteNodeService(
-  { coordinator, uploader, recordSync }: OffsiteServiceParts,
+  { coordinator, uploader, recordSync }: Pick<OffsiteServiceOptions, "coordinator" | "recordSync"> & {
+    uploader: Pick<Uploader, "stage" | "upload">;
+  },
 ): ServiceImpl<typeof OffsiteNodeService> {
   return {
     async coordinate(_request, context) {
@@ -55,8 +54,8 @@ export function offsiteNodeService(
 }
 
 /** Returns the service for clients. No answer has the credentials of the target. */
-export function offsiteService(parts: OffsiteServiceParts): ServiceImpl<typeof OffsiteService> {
-  const { nodeId, nodeName, offsite, offsiteRecords, coordinator, recovery, network, recordSync } = parts;
+export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<typeof OffsiteService> {
+  const { nodeId, nodeName, offsite, offsiteRecords, coordinator, recovery, network, recordSync } = options;
   const status = () => {
     const [settings, state] = [offsiteRecords.settings(), offsite.state()];
     if (settings === undefined || state === undefined) return {};
@@ -81,9 +80,8 @@ export function offsiteService(parts: OffsiteServiceParts): ServiceImpl<typeof O
       const { signal } = context;
       const other = coordinator.nodeId;
       if (other === nodeId) return summaryOf(await coordinator.backUp(signal));
-      const options = { signal, timeoutMs: NO_TIMEOUT, headers: onBehalfOf(clientName(context)) };
       // So that the status on this node has the result.
-      return await network.client(OffsiteNodeService, other).coordinate(request, options)
+      return await network.client(OffsiteNodeService, other).coordinate(request, forwarded(context))
         .finally(() => recordSync.catchUpAll(other));
     },
     async restore({ volume, atMs, newName }, { signal }) {

@@ -1,61 +1,182 @@
-import type { NodeBackups } from "../backups/mod.ts";
-import { ClusterMoves } from "../moves/cluster_moves.ts";
-import { Mover } from "../moves/mover.ts";
-import { TransferCalls, VolumeReceiver } from "../moves/volume_receiver.ts";
-import type { SharedParts } from "../node/cluster_parts.ts";
+/**
+ * On which node does a workload run? placer.ts locks its name, evaluates the policies, collects offers, and asks the best node.
+ * That node starts it in local_node.ts, which other nodes call through peer_service.ts.
+ * locks.ts has the distributed lock that other features use too.
+ */
+
+import { systemRandom } from "../../gossip/random.ts";
+import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import type { LostVolumes } from "../backups/lost_volumes.ts";
+import type { NodeIdentity } from "../beacon/identity.ts";
+import type { NodeBeacon } from "../beacon/node_beacon.ts";
+import type { SignedCalls } from "../beacon/signed_calls.ts";
+import type { DurableState } from "../cluster/durable.ts";
+import type { Cluster } from "../cluster/mod.ts";
+import type { AgentConfig } from "../config.ts";
+import type { ImageRecords } from "../images/image_records.ts";
+import type { Images } from "../images/images.ts";
+import type { ClusterKeyring } from "../members/cluster_keyring.ts";
+import type { PeerNetwork } from "../peer/network.ts";
 import { PolicyNodes } from "../placement/cluster_policies.ts";
-import type { RecordSync } from "../records/record_sync.ts";
+import { type Candidate, localCandidate } from "../policy/candidates.ts";
+import type { Policies } from "../policy/mod.ts";
+import type { RecordStore } from "../records/records.ts";
+import { peerApi } from "../rpc/access.ts";
+import type { Feature } from "../rpc/mod.ts";
+import type { ScheduleRecords } from "../schedules/schedule_records.ts";
+import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
+import type { ServiceGroups } from "../volumes/service_groups.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import { newId } from "../workloads/mod.ts";
 import { ClusterPolicies } from "./cluster_policies.ts";
 import { FolderRecords } from "./folder_records.ts";
-import { LocalNode } from "./local_node.ts";
+import { type Adopters, LocalNode, type LocalNodeOptions } from "./local_node.ts";
 import { Locks } from "./locks.ts";
+import { peerService } from "./peer_service.ts";
 import { Placer } from "./placer.ts";
 import { RequestFinder } from "./request_finder.ts";
-import { Spreading } from "./spreading.ts";
-import { Uniqueness } from "./uniqueness.ts";
+import { Spreading, type SpreadingOptions } from "./spreading.ts";
+import { type AddressOwners, Uniqueness } from "./uniqueness.ts";
 import { VolumeNodes } from "./volume_nodes.ts";
 
-/** Components that select nodes for workloads, start the workloads there, and move them. */
-export interface ClusterPlacement {
+/** Options of {@linkcode openPlacement}. */
+export interface PlacementOptions {
+  config: AgentConfig;
+  identity: NodeIdentity;
+  cluster: Cluster;
+  durable: DurableState;
+  network: PeerNetwork;
+  keyring: ClusterKeyring | undefined;
+  signedCalls: SignedCalls;
+  records: RecordStore;
+  imageRecords: ImageRecords;
+  volumeRecords: VolumeRecords;
+  schedules: ScheduleRecords;
+  apps: ServiceGroups & Adopters & AddressOwners & SpreadingOptions["apps"] & { names: ReadonlySet<string> };
+  manager: WorkloadManager;
+  images: Images;
+  workloadSecrets: WorkloadSecrets;
+  beacon: NodeBeacon;
+  policies: Policies;
+  receiver: LocalNodeOptions["receiver"];
+  lostVolumes: LostVolumes;
+  log: Log;
+}
+
+/** Selects nodes for workloads, and starts the workloads there. */
+export interface Placement extends Feature {
   local: LocalNode;
+  placer: Placer;
   locks: Locks;
   uniqueness: Uniqueness;
   policies: ClusterPolicies;
   folders: FolderRecords;
-  placer: Placer;
-  mover: Mover;
-  moves: ClusterMoves;
-  transfers: TransferCalls;
+  requests: RequestFinder;
 }
 
-/** Creates the components for the placement of workloads. */
-export function clusterPlacement(
-  parts: SharedParts,
-  { backups: { lostVolumes, custody }, recordSync }: { backups: NodeBackups; recordSync: RecordSync },
-): ClusterPlacement {
-  const local = new LocalNode({ ...parts, lostVolumes, receiver: new VolumeReceiver({ ...parts, custody }) });
-  const locks = new Locks(parts);
-  const policies = new ClusterPolicies({
-    ...parts,
-    gate: parts.policyGate,
-    nodes: new PolicyNodes(parts),
-    requests: new RequestFinder(parts),
-  });
-  const uniqueness = new Uniqueness({ ...parts, locks });
-  const volumes = new VolumeNodes(parts);
-  const { nodeId, records, apps, core, schedules } = parts;
-  const folders = new FolderRecords({
+/** Opens the placement of workloads, and the service through which other nodes place them here. */
+export function openPlacement(options: PlacementOptions): Placement {
+  const { config, identity, durable, network, keyring, signedCalls, records, imageRecords, volumeRecords } =
+    options;
+  const { schedules, apps, manager, images, workloadSecrets, beacon, receiver, lostVolumes, log } = options;
+  const { membership, core, driver, view, states, events, recordSync } = options.cluster;
+  const { gate, context: policyContext } = options.policies;
+  const { nodeId } = identity, { nodeName, baseUrl } = config;
+  const local = new LocalNode({
     nodeId,
-    records,
-    recordSync,
-    locks,
-    exists: (owner) =>
-      owner !== "" && (apps.names.has(owner) || (core.named(owner) ?? schedules.find(owner)) !== undefined),
+    nodeName,
+    manager,
+    images,
+    config: config.cluster,
+    core,
+    driver,
+    durable,
+    events,
+    policyContext,
+    beacon,
+    receiver,
+    lostVolumes,
+    apps,
   });
-  const spreading = new Spreading(parts);
-  const placer = new Placer({ ...parts, local, spreading, policies, uniqueness, volumes, folders });
-  const moves = new ClusterMoves({ ...parts, local, locks, placer });
-  const mover = new Mover(moves);
-  const transfers = new TransferCalls(parts);
-  return { local, locks, uniqueness, policies, folders, placer, mover, moves, transfers };
+  const locks = new Locks({ nodeId, core, network, states });
+  const requests = new RequestFinder({ manager, view, network });
+  const selfCandidate = () => ownCandidate({ config, nodeId, manager, beacon, isCordoned: local.isCordoned });
+  const nodes = new PolicyNodes({ core, selfCandidate, beacon });
+  const policies = new ClusterPolicies({ nodeId, nodeName, gate, nodes, requests, log });
+  const uniqueness = new Uniqueness({ locks, core, view, states, schedules, apps, baseUrl });
+  const exists = (owner: string) =>
+    owner !== "" && (apps.names.has(owner) || (core.named(owner) ?? schedules.find(owner)) !== undefined);
+  const folders = new FolderRecords({ nodeId, records, recordSync, locks, exists });
+  const placer = new Placer({
+    nodeId,
+    identity,
+    local,
+    core,
+    membership,
+    network,
+    states,
+    uniqueness,
+    policies,
+    imageRecords,
+    records,
+    workloadSecrets,
+    spreading: new Spreading({ core, apps }),
+    volumes: new VolumeNodes({ volumeRecords, view, apps }),
+    apps,
+    folders,
+    beacon,
+    random: systemRandom(),
+    newId,
+  });
+  return {
+    local,
+    placer,
+    locks,
+    uniqueness,
+    policies,
+    folders,
+    requests,
+    peerApis: [peerApi(PeerService, {
+      methods: peerService({
+        core,
+        local,
+        manager,
+        images,
+        locks,
+        records,
+        recordSync,
+        keyring,
+        signedCalls,
+      }),
+      recorded: {
+        place: { fields: ["id"] },
+        standBy: { fields: ["id"] },
+        fetchImage: { fields: ["imageRef"] },
+        evict: { fields: ["id"] },
+        fetchRequest: { fields: ["id"] },
+        cordon: { fields: ["cordoned"] },
+        installKeys: { fields: [] },
+      },
+    })],
+  };
+}
+
+/** Returns this node as a placement candidate, with the properties that policies evaluate. */
+export function ownCandidate(
+  { config, nodeId, manager, beacon, isCordoned }:
+    & Pick<PlacementOptions, "config" | "manager" | "beacon">
+    & { nodeId: string; isCordoned: boolean },
+): Candidate {
+  return localCandidate({
+    id: nodeId,
+    name: config.nodeName,
+    tags: config.cluster.tags,
+    workloads: manager.list().filter(({ record }) => record.outcome === undefined),
+    capacity: manager.capacity,
+    usage: manager.usage,
+    cordoned: isCordoned,
+    info: beacon.localNodeInfo(),
+  });
 }

@@ -3,19 +3,19 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import type { PeerService, PlaceRequest } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { SpawnEventSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { pullProgress } from "../workloads/convert.ts";
-import type { Images } from "../images/images.ts";
-import { parseImage } from "../spec/mod.ts";
-import { streamProgress } from "../rpc/progress.ts";
+import type { SignedCalls } from "../beacon/signed_calls.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
-import type { WorkloadManager } from "../workloads/manager.ts";
-import type { Locks } from "./locks.ts";
+import type { Images } from "../images/images.ts";
 import type { ClusterKeyring } from "../members/cluster_keyring.ts";
 import { callerOf } from "../peer/mod.ts";
-import type { RecordStore } from "../records/records.ts";
 import type { RecordSync } from "../records/record_sync.ts";
+import type { RecordStore } from "../records/records.ts";
+import { streamProgress } from "../rpc/progress.ts";
+import { parseImage } from "../spec/mod.ts";
+import { pullProgress } from "../workloads/convert.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
 import type { LocalNode } from "./local_node.ts";
-import { requireSigned, type SignedCallParts } from "../beacon/signed_calls.ts";
+import type { Locks } from "./locks.ts";
 
 const ID = /^[0-9a-f]{12}$/;
 /**
@@ -27,7 +27,8 @@ const MAX_LOCK_TEXT = 512;
 const MAX_LEASE_MS = 60_000;
 
 /** Dependencies of {@linkcode peerService}. */
-export interface PeerServiceParts extends SignedCallParts {
+export interface PeerServiceOptions {
+  signedCalls: Pick<SignedCalls, "require">;
   core: ClusterCore;
   local: LocalNode;
   manager: WorkloadManager;
@@ -40,38 +41,36 @@ export interface PeerServiceParts extends SignedCallParts {
 }
 
 /** Returns the service for calls from authenticated members. It never forwards a call to a third node. */
-export function peerService(parts: PeerServiceParts): ServiceImpl<typeof PeerService> {
-  const { core, local, manager } = parts;
+export function peerService(options: PeerServiceOptions): ServiceImpl<typeof PeerService> {
+  const { core, local, manager, signedCalls } = options;
   return {
     fetchState: ({ incarnation, version }) =>
       core.ownUpdate(incarnation === 0n ? undefined : { incarnation, version }),
     async *fetchStates() {
       yield* core.updates();
     },
-    offer({ ...request }) {
-      return local.offer(request);
-    },
+    offer: (request) => local.offer(request),
     async *place(request, context) {
       const { id, generation, records } = request;
-      requireSigned({ call: "PeerService/Place", id, generation: Number(generation) }, { parts, context });
-      await parts.recordSync.require(callerOf(context).nodeId, records, context.signal);
+      signedCalls.require({ call: "PeerService/Place", id, generation: Number(generation) }, context);
+      await options.recordSync.require(callerOf(context).nodeId, records, context.signal);
       yield* place(local, request, context.signal);
     },
     async standBy({ request, id, records }, context) {
       const { signal } = context;
-      requireSigned({ call: "PeerService/StandBy", id, generation: 0 }, { parts, context });
+      signedCalls.require({ call: "PeerService/StandBy", id, generation: 0 }, context);
       if (request === undefined || !ID.test(id)) {
         throw new RuntimeError("invalid", `Cannot create standby "${id.slice(0, 40)}": no request, or no id`);
       }
-      await parts.recordSync.require(callerOf(context).nodeId, records, signal);
+      await options.recordSync.require(callerOf(context).nodeId, records, signal);
       return { created: await local.standBy(request, { id, signal }) };
     },
     async fetchImage({ imageRef, imageDigest }, { signal }) {
-      await parts.images.ensure(parseImage(imageRef), { digest: imageDigest || undefined, signal });
+      await options.images.ensure(parseImage(imageRef), { digest: imageDigest || undefined, signal });
       return {};
     },
     async evict({ id, generation, graceMs }, context) {
-      requireSigned({ call: "PeerService/Evict", id, generation: Number(generation) }, { parts, context });
+      signedCalls.require({ call: "PeerService/Evict", id, generation: Number(generation) }, context);
       const workload = manager.list().find((each) => each.id === id);
       if (workload !== undefined && BigInt(workload.record.generation) < generation) {
         await manager.stop(id, { graceMs });
@@ -89,13 +88,13 @@ export function peerService(parts: PeerServiceParts): ServiceImpl<typeof PeerSer
       return await Promise.resolve({ request });
     },
     async installKeys({ keys, records }) {
-      if (parts.keyring === undefined || keys === undefined) {
+      if (options.keyring === undefined || keys === undefined) {
         throw new RuntimeError("precondition", "Cannot install keys: this node runs without enrolment");
       }
-      await parts.records.merge(records, { isVouched: true });
-      await parts.keyring.install(keys);
+      await options.records.merge(records, { isVouched: true });
+      await options.keyring.install(keys);
       // A revoked node may know them.
-      if (parts.keyring.supersedes(keys)) {
+      if (options.keyring.supersedes(keys)) {
         throw new RuntimeError("precondition", "Cannot install keys: this node has later ones");
       }
       return {};
@@ -110,7 +109,7 @@ export function peerService(parts: PeerServiceParts): ServiceImpl<typeof PeerSer
         throw new RuntimeError("invalid", `Cannot grant lock "${key.slice(0, 40)}": a field is too long`);
       }
       const request = { key, token, holder, leaseMs: Math.min(leaseMs, MAX_LEASE_MS), nodeId };
-      return parts.locks.handle(request);
+      return options.locks.handle(request);
     },
   };
 }

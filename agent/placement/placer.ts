@@ -21,7 +21,7 @@ import type { SerfMember } from "../cluster/serf_member.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { ImageRecords } from "../images/image_records.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
-import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
+import { type OnBehalf, onBehalfOf } from "../rpc/principal.ts";
 import type { Records } from "../records/records.ts";
 import { requiredRecords } from "../secrets/requested_secrets.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";

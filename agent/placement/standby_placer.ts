@@ -2,7 +2,7 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { signCommand } from "../beacon/signed_command.ts";
-import { type OnBehalf, onBehalfOf } from "../peer/on_behalf.ts";
+import { type OnBehalf, onBehalfOf } from "../rpc/principal.ts";
 import { requiredRecords } from "../secrets/requested_secrets.ts";
 import { STANDBY_MS } from "../spec/limits.ts";
 import type { LocalNode } from "./local_node.ts";

@@ -1,17 +1,19 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import { Registry } from "prom-client";
 import {
   ClusterEvent,
   type ClusterMessage,
   PolicyQuerySchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
+import { TEST_CONFIG } from "../../tests/cluster/nodes.ts";
 import { ClusterPolicies } from "../placement/cluster_policies.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../rpc/cluster_messages.ts";
-import { openPolicies } from "./mod.ts";
-import { candidate } from "./testing.ts";
 import { parseSpawn } from "../spec/mod.ts";
 import { request } from "../workloads/testing.ts";
+import { openPolicies } from "./mod.ts";
+import { candidate } from "./testing.ts";
 
 Deno.test("policy queries use the current policy", async () => {
   const dir = await Deno.makeTempDir({ prefix: "hc-policies-" });
@@ -24,18 +26,18 @@ Deno.test("policy queries use the current policy", async () => {
   let reload = () => {};
   const changed = Promise.withResolvers<void>();
   const candidates = () => [candidate(), candidate({ name: "n2" })];
-  const policies = stack.use(
-    await openPolicies({ clusterPolicyFile: file, dataDir: dir }, {
-      nodeId: "id-n1",
-      candidates,
-      log: silentLog,
-      observe: () => {},
-      onReload: (listener) => {
-        reload = listener;
-        return () => {};
-      },
-    }),
-  );
+  const policies = await openPolicies({
+    config: { ...TEST_CONFIG, clusterPolicyFile: file, dataDir: dir },
+    nodeId: "id-n1",
+    candidates,
+    log: silentLog,
+    registry: new Registry(),
+    onReload: (listener) => {
+      reload = listener;
+      return () => {};
+    },
+  });
+  stack.defer(() => policies[Symbol.asyncDispose]!());
   const cluster = new ClusterPolicies({
     nodeId: "id-n1",
     nodeName: "n1",

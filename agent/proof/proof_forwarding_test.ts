@@ -7,8 +7,7 @@ import { memoryIdentity } from "../beacon/testing.ts";
 import type { IdentityClaim } from "../beacon/identity.ts";
 import { peekLine } from "./entry.ts";
 import { exportText } from "./export.ts";
-import { clusterProofs } from "./proof_forwarding.ts";
-import { verdictMessage } from "./proof_service.ts";
+import { clusterProofs, verdictMessage } from "./proof_service.ts";
 import { testLog } from "./testing.ts";
 
 const owner = memoryIdentity();
@@ -65,6 +64,7 @@ function asker(
           },
         },
         nodeName: "n1",
+        onVerdict() {},
         claimOf: () => options.claimOf,
         announcedHash: () => options.announcedHash,
         observe: (observation) => observed.push(observation.kind === "verified" ? observation.result : ""),

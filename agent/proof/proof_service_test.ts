@@ -25,7 +25,7 @@ function serve(lines: string[], hold: () => Promise<void> = () => Promise.resolv
     if (id === "web") return { id: stopped } as Workload;
     throw new RuntimeError("not-found", `Cannot find workload "${id}"`);
   };
-  const service = proofService({ recorder, identity, nodeName: "n1", get });
+  const service = proofService({ recorder, identity, nodeName: "n1", get, observe() {} });
   return createClient(
     ProofService,
     createRouterTransport((router) => router.service(ProofService, service), {

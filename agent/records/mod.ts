@@ -1,15 +1,21 @@
-import { performance } from "node:perf_hooks";
+/**
+ * Records: signed, versioned values that all members store, such as applications, secrets and tokens.
+ * records.ts reads and writes this node's copy, and record_sync.ts replicates it.
+ * core/ decides without I/O which revision wins, and whose records count.
+ */
+
+import type { Registry } from "prom-client";
 import { RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
-import type { Ballast } from "../../runtime/ballast.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { lostRevision } from "../apps/app_store.ts";
-import type { NodeIdentity } from "../beacon/identity.ts";
-import { recordAuthor, verifyRecord } from "../beacon/signatures.ts";
-import type { SharedParts } from "../node/cluster_parts.ts";
+import { peerApi } from "../rpc/access.ts";
+import { polledMetrics } from "../rpc/metrics.ts";
+import type { Feature } from "../rpc/mod.ts";
 import { RecordFile } from "./record_file.ts";
-import { RecordSync } from "./record_sync.ts";
+import { recordService, RecordSync } from "./record_sync.ts";
 import { RecordStore } from "./records.ts";
 import { derivedKeys } from "./sealing.ts";
+import type { RecordAuthor, VerifyRecord } from "./signing.ts";
 
 const RECORD_FILE = "records";
 
@@ -17,55 +23,69 @@ const RECORD_FILE = "records";
 export interface NodeRecordsOptions {
   /** Directory with the cluster's persistent state. */
   dir: string;
-  identity: NodeIdentity;
+  author: RecordAuthor;
+  verify: VerifyRecord;
   /** Returns the secrets that all members share, the current one first. */
   secrets: () => readonly Uint8Array[];
   /** Reports whether the cluster has enrolment. */
   isEnforced: () => boolean;
-  ballast?: Pick<Ballast, "makeRoom">;
+  /** Called before the file is written to a full disk. */
+  makeRoom: () => Promise<void>;
+  registry: Registry;
   log: Log;
 }
 
 /** Opens this node's copy of the cluster's records. Throws an Error if its file cannot be read or written. */
-export async function openRecords(
-  { dir, identity, secrets, isEnforced, ballast, log }: NodeRecordsOptions,
-): Promise<RecordStore> {
-  const file = new RecordFile(`${dir}/${RECORD_FILE}`, () => ballast?.makeRoom("routine"));
-  try {
-    return await RecordStore.open({
-      disk: file,
-      author: recordAuthor(identity),
-      verify: verifyRecord,
-      keys: derivedKeys(secrets),
-      isEnforced,
-      nowMs: Date.now,
-      log,
+export async function openRecords(options: NodeRecordsOptions): Promise<RecordStore> {
+  const { dir, author, verify, secrets, isEnforced, makeRoom, registry, log } = options;
+  const disk = new RecordFile(`${dir}/${RECORD_FILE}`, makeRoom);
+  const keys = derivedKeys(secrets);
+  const records = await RecordStore.open({ disk, author, verify, keys, isEnforced, nowMs: Date.now, log })
+    .catch((cause) => {
+      throw new Error(`Cannot open the cluster's records "${disk.path}": ${reasonOf(cause)}`, { cause });
     });
-  } catch (cause) {
-    const reason = cause instanceof Error ? cause.message : cause;
-    throw new Error(`Cannot open the cluster's records "${file.path}": ${reason}`, { cause });
-  }
+  addMetrics(registry, records);
+  return records;
 }
 
-/** Starts the replication of records between this node and the other members. */
-export function joinRecords(parts: SharedParts): RecordSync {
-  const { records, core, driver, network, events, nodeName, view } = parts;
-  records.onLost = ({ record, reason }) => {
-    const writer = view.nodeName(record.version.writer);
-    const text = lostRevision(record, writer) ??
-      `record "${record.key}" of node "${writer}" was replaced and is kept in the history: ${reason}`;
-    parts.log.warn("a record was replaced", { key: record.key, writer: record.version.writer, reason });
-    if (text !== "") events.emit(nodeName, { case: "note", value: text });
-  };
-  const sync = new RecordSync({
-    ...parts,
-    store: records,
-    client: (nodeId) => network.client(RecordService, nodeId),
-    nodes: () => core.headcount.alive,
-    send: (message) => driver.input((nowMs) => core.recordWritten(nowMs, message)),
-    nowMs: Date.now,
-    steadyMs: () => performance.now(),
-  });
-  sync.start();
-  return sync;
+/** Serves this node's records to the other members. */
+export function serveRecords(records: RecordStore): Feature {
+  return { peerApis: [peerApi(RecordService, { methods: recordService(records, Date.now) })] };
+}
+
+function addMetrics(registry: Registry, { table }: RecordStore): void {
+  const { gauge } = polledMetrics(registry);
+  const { general, requests } = table.usage;
+  gauge(
+    "hypercore_records",
+    "Records on this node except requests, including tombstones",
+    () => general.size,
+  );
+  gauge("hypercore_record_bytes", "Size of all records except requests", () => general.bytes);
+  gauge(
+    "hypercore_request_records",
+    "Stored requests for failover, including tombstones",
+    () => requests.size,
+  );
+  gauge("hypercore_request_record_bytes", "Size of all stored requests", () => requests.bytes);
+  gauge("hypercore_record_history", "Lost revisions in the history", () => table.history.length);
+}
+
+/** Registers the metrics of the replication. */
+export function addSyncMetrics(registry: Registry, sync: RecordSync): void {
+  const { gauge, counter } = polledMetrics(registry);
+  gauge("hypercore_record_members_differing", "Members with other records", () => sync.differing);
+  const { counters } = sync;
+  counter("hypercore_record_pulls_total", "Comparisons with other members", () => counters.pulls);
+  counter(
+    "hypercore_record_pulls_failed_total",
+    "Failed comparisons with other members",
+    () => counters.failed,
+  );
+  counter("hypercore_records_taken_total", "Records taken from other members", () => counters.taken);
+  counter(
+    "hypercore_records_refused_total",
+    "Records of other members that were refused",
+    () => counters.refused,
+  );
 }

@@ -1,20 +1,27 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
-import type { ClusterCore } from "../cluster/core/cluster_core.ts";
-import type { NodeSummary } from "../cluster/core/reads.ts";
 
 /** Maximum number of concurrent calls to nodes. */
 const MAX_ASKED = 16;
+
+/** A node as the cluster's core lists it, see `NodeSummary`. */
+export interface KnownNode {
+  id: string;
+  name: string;
+  isSelf: boolean;
+  life: string;
+  kind: string;
+}
 
 /**
  * Calls `ask` concurrently for all live nodes that match `isWanted`. This node is included; nodes that run the original Go
  * implementation are skipped. Returns the error messages of failed calls by node name. Rejects only if `signal` aborts.
  */
-export async function askNodes(
-  core: Pick<ClusterCore, "nodes">,
+export async function askNodes<Node extends KnownNode>(
+  core: { nodes(): readonly Node[] },
   options: {
-    ask: (node: NodeSummary) => Promise<void>;
-    isWanted?: (node: NodeSummary) => boolean;
+    ask: (node: Node) => Promise<void>;
+    isWanted?: (node: Node) => boolean;
     signal: AbortSignal;
   },
 ): Promise<Record<string, string>> {

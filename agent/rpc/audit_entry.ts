@@ -1,5 +1,12 @@
 import { Buffer } from "node:buffer";
 
+/** Sink for audit log entries. */
+export interface Audit {
+  record(entry: NewEntry): void;
+  /** Records a refused call. Equal ones are aggregated. */
+  refused(entry: NewEntry): void;
+}
+
 /** Entry of the audit log for a call. */
 export interface AuditEntry {
   atMs: number;
@@ -9,7 +16,7 @@ export interface AuditEntry {
   via?: string;
   /** IP address of the caller; `gossip` for a gossip query from a node that runs the original Go implementation. */
   from: string;
-  /** Method or HTTP path, see `ACCESS`. */
+  /** Method, see `callName`, or HTTP path. */
   call: string;
   /** Id or name of the workload, volume or other object of the call. */
   object?: string;

@@ -1,4 +1,5 @@
 import { Code, ConnectError, type Interceptor } from "@connectrpc/connect";
+import { callName } from "./access.ts";
 
 /** Outcome of an RPC, for metrics. */
 export interface CallOutcome {
@@ -14,7 +15,7 @@ export interface CallOutcome {
  */
 export function countCalls(count: (outcome: CallOutcome) => void): Interceptor {
   return (next) => async (request) => {
-    const method = `${request.service.typeName.split(".").at(-1)}/${request.method.name}`;
+    const method = callName(request.method);
     const ended = (code: string) => count({ method, code });
     try {
       const response = await next(request);

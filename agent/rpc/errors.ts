@@ -1,7 +1,7 @@
 import { Code, ConnectError, type Interceptor } from "@connectrpc/connect";
 import { ExecStartFailureSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { diskFull, isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
+import { diskFull, isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 
 const CODES: Readonly<Record<RuntimeErrorCode, Code>> = {
@@ -63,4 +63,23 @@ async function* translated<T>(messages: AsyncIterable<T>, log: Log): AsyncGenera
   } catch (error) {
     throw toConnectError(error, log);
   }
+}
+
+/**
+ * Encodes an error message for the `grpc-message` trailer. Percent-encodes only `%` and characters outside printable
+ * ASCII, because clients that decode with `decodeURI` leave the encoded forms of `/`, `:` and `,` unchanged.
+ *
+ * @example
+ * ```ts
+ * import { encodeGrpcMessage } from "./errors.ts";
+ * console.assert(encodeGrpcMessage("Cannot accept id \"../é%\"") === "Cannot accept id \"../%C3%A9%25\"");
+ * ```
+ */
+export function encodeGrpcMessage(text: string): string {
+  return text.replace(/[^\x20-\x24\x26-\x7e]+/gu, (part) => {
+    return [...new TextEncoder().encode(part)].map((byte) =>
+      `%${byte.toString(16).toUpperCase().padStart(2, "0")}`
+    )
+      .join("");
+  });
 }

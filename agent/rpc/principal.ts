@@ -1,6 +1,5 @@
-import { createContextKey, type HandlerContext } from "@connectrpc/connect";
-import { clientOfCall } from "../peer/on_behalf.ts";
-import type { Grants } from "../api/grants.ts";
+import { type CallOptions, createContextKey, type HandlerContext } from "@connectrpc/connect";
+import type { Scope } from "./scope.ts";
 
 /** Permissions of a client, in ascending order: each role includes the permissions of the previous one. */
 export type Role = "read" | "operate" | "admin";
@@ -15,6 +14,13 @@ export interface Principal {
   scope?: string;
   /** Domains, ports and images that the workloads of the scope may have; none if absent. */
   grants?: Grants;
+}
+
+/** What the workloads of a token with a scope may use besides the names in it. See `ApiToken` in token.proto. */
+export interface Grants {
+  domains: string[];
+  ports: string[];
+  images: string[];
 }
 
 /** Principal of clients that use the token in the data directory. */
@@ -36,6 +42,8 @@ export interface ApiClient {
   principal: Principal;
   /** IP address. */
   host: string;
+  /** Absent if the client may use all workloads. */
+  scope?: Scope;
 }
 
 /** Context key of {@linkcode ApiClient}; set on calls from clients, not on those from other nodes. */
@@ -46,6 +54,16 @@ export function clientName(context: Pick<HandlerContext, "values">): string | un
   return context.values.get(CLIENT)?.principal.name;
 }
 
+/** Returns the scope of a call's client; undefined if the client may use all workloads. */
+export function scopeOf(context: Pick<HandlerContext, "values">): Scope | undefined {
+  return context.values.get(CLIENT)?.scope;
+}
+
+/** Returns the options with which a client's call is forwarded to another node. It takes as long as the client waits. */
+export function forwarded(context: Pick<HandlerContext, "values" | "signal">): CallOptions {
+  return { signal: context.signal, timeoutMs: 0, headers: onBehalfOf(clientName(context)) };
+}
+
 /**
  * Returns the name of the token for whose share of `Slots` a call counts, also if another node has forwarded it. Undefined for
  * the token in a data directory and for a node's own calls, which may take all slots.
@@ -53,4 +71,30 @@ export function clientName(context: Pick<HandlerContext, "values">): string | un
 export function slotHolder(context: Pick<HandlerContext, "values" | "requestHeader">): string | undefined {
   const name = clientName(context) ?? clientOfCall(context.requestHeader);
   return name === LOCAL.name || name === ANYONE.name ? undefined : name;
+}
+
+/**
+ * Identifies the client that requested an operation. Nodes that are called during the operation record the client in their audit
+ * logs.
+ */
+export interface OnBehalf {
+  /** Name of the client that requested the operation; absent if this node acts on its own behalf. */
+  by?: string;
+}
+
+const HEADER = "hypercore-client";
+const NAME = /^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}$/;
+
+/** Returns the request headers that tell another node which client requested the operation. */
+export function onBehalfOf(by: string | undefined): Record<string, string> {
+  return by === undefined ? {} : { [HEADER]: by };
+}
+
+/**
+ * Returns the name of the client on whose behalf another node makes a call; undefined if there is none. The name is not verified:
+ * the calling node sends it in a header.
+ */
+export function clientOfCall(headers: Headers): string | undefined {
+  const name = headers.get(HEADER);
+  return name !== null && NAME.test(name) ? name : undefined;
 }

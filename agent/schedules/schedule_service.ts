@@ -6,7 +6,6 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CreateScheduleRequest, ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import type { Uniqueness } from "../placement/uniqueness.ts";
 import { CronTimes } from "./cron_times.ts";
 import type { ScheduleRecords } from "./schedule_records.ts";
 import { runRequest } from "./scheduler.ts";
@@ -19,21 +18,22 @@ import { clientName } from "../rpc/principal.ts";
 export const MAX_SCHEDULES = 256;
 
 /** Dependencies of {@linkcode scheduleService}. */
-export interface ScheduleServiceParts {
+export interface ScheduleServiceOptions {
   schedules: Pick<ScheduleRecords, "list" | "add">;
-  uniqueness: Pick<Uniqueness, "lock">;
+  /** Reserves a name for a schedule until its record is stored. Throws if it is taken; see `Uniqueness.lock`. */
+  lockName: (name: string, id: string, signal: AbortSignal) => Promise<{ release(): Promise<void> }>;
   /** Returns the current time, milliseconds since the epoch. */
   scheduleClock: () => number;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   newId: () => string;
 }
 
-export function scheduleService(parts: ScheduleServiceParts): ServiceImpl<typeof ScheduleService> {
-  return { create: (request, context) => createSchedule(parts, request, context) };
+export function scheduleService(options: ScheduleServiceOptions): ServiceImpl<typeof ScheduleService> {
+  return { create: (request, context) => createSchedule(options, request, context) };
 }
 
 async function createSchedule(
-  { schedules, uniqueness, scheduleClock, workloadSecrets, newId }: ScheduleServiceParts,
+  { schedules, lockName, scheduleClock, workloadSecrets, newId }: ScheduleServiceOptions,
   { cron, timeZone, request: given = create(VmSpawnRequestSchema) }: CreateScheduleRequest,
   context: HandlerContext,
 ): Promise<{ id: string; nextRunMs: bigint }> {
@@ -53,9 +53,7 @@ async function createSchedule(
   if (schedules.list().length >= MAX_SCHEDULES) {
     throw new RuntimeError("exhausted", `Cannot create the schedule: there are ${MAX_SCHEDULES}, the limit`);
   }
-  const lock = request.name === ""
-    ? undefined
-    : await uniqueness.lock({ kind: "name", value: request.name }, schedule.id, context.signal);
+  const lock = request.name === "" ? undefined : await lockName(request.name, schedule.id, context.signal);
   try {
     await schedules.add(schedule);
   } finally {

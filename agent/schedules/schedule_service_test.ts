@@ -10,7 +10,7 @@ Deno.test("rule 8: the number of schedules is limited, and requests that cannot 
   const stored: Schedule[] = [];
   const service = scheduleService({
     schedules: { list: () => stored, add: (schedule) => Promise.resolve(void stored.push(schedule)) },
-    uniqueness: { lock: () => Promise.reject(new Error("not needed without a name")) },
+    lockName: () => Promise.reject(new Error("not needed without a name")),
     scheduleClock: () => 0,
     workloadSecrets: { check: () => Promise.resolve() },
     newId: () => "0123456789ab",

@@ -10,7 +10,7 @@ import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { hasEnded } from "../cluster/core/copies.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
-import type { OnBehalf } from "../peer/on_behalf.ts";
+import type { OnBehalf } from "../rpc/principal.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { CronTimes } from "./cron_times.ts";
 import { type Electors, MAX_CLOCK_AHEAD_MS } from "./electors.ts";

@@ -1,13 +1,20 @@
 import assert from "node:assert/strict";
-import type { CallOptions, HandlerContext } from "@connectrpc/connect";
 import { create } from "@bufbuild/protobuf";
+import { type CallOptions, createContextValues, type HandlerContext } from "@connectrpc/connect";
 import {
   ListVolumesRequestSchema,
   RemoveVolumeRequestSchema,
 } from "../../proto/gen/hypercore/v1/volume_pb.ts";
+import { listBackups } from "../backups/repository_nodes.ts";
 import { NO_TIMEOUT } from "../peer/client.ts";
 import { PEER_LIMITS } from "../peer/limits.ts";
-import { clusterVolumes, type ClusterVolumesParts } from "./volume_service.ts";
+import {
+  clusterVolumes,
+  type ClusterVolumesOptions,
+  localVolumes,
+  type LocalVolumesOptions,
+  MAX_ARCHIVES,
+} from "./volume_service.ts";
 
 const context = { signal: new AbortController().signal, values: { get() {} } } as unknown as HandlerContext;
 
@@ -16,8 +23,21 @@ function scene(nodes: number) {
   const names = Array.from({ length: nodes }, (_, i) => `n${i}`);
   const deadlines: (number | undefined)[] = [];
   let calls = 0;
-  const volumes = clusterVolumes({
-    core: { nodes: () => names.map((id) => ({ id, name: id, life: "live", kind: "hypercore" })) },
+  const core = { nodes: () => names.map((id) => ({ id, name: id, life: "live", kind: "hypercore" })) };
+  const stored = {
+    core,
+    backupRecords: { places: () => names.map((nodeId) => ({ nodeId, volume: `v-${nodeId}` })) },
+    repositoryNodes: {
+      async catalogs(id: string) {
+        if (++calls > PEER_LIMITS.openPeers) throw new Error("calls to too many nodes are under way");
+        await Promise.resolve();
+        calls--;
+        return [{ repository: `v-${id}@1`, backups: [{ atMs: 1n }] }];
+      },
+    },
+  } as unknown as Parameters<typeof listBackups>[0];
+  const volumes = clusterVolumes({} as never, {
+    core,
     network: {
       client: (_service: unknown, id: string) => ({
         list: () => Promise.resolve({ volumes: [{ id: `v-${id}`, name: `v-${id}`, node: id, nodeId: id }] }),
@@ -28,16 +48,8 @@ function scene(nodes: number) {
       }),
     },
     volumeRecords: { holders: () => [], registers: () => [] },
-    backupRecords: { places: () => names.map((nodeId) => ({ nodeId, volume: `v-${nodeId}` })) },
-    repositoryNodes: {
-      async catalogs(id: string) {
-        if (++calls > PEER_LIMITS.openPeers) throw new Error("calls to too many nodes are under way");
-        await Promise.resolve();
-        calls--;
-        return [{ repository: `v-${id}@1`, backups: [{ atMs: 1n }] }];
-      },
-    },
-  } as unknown as ClusterVolumesParts);
+    backups: { list: (wanted: { signal: AbortSignal }) => listBackups(stored, wanted) },
+  } as unknown as ClusterVolumesOptions);
   return { volumes, deadlines };
 }
 
@@ -51,4 +63,18 @@ Deno.test("the removal of a volume on another node takes as long as it needs", a
   const { volumes, deadlines } = scene(1);
   await volumes.remove(create(RemoveVolumeRequestSchema, { name: "v-n0" }), context);
   assert.deepEqual(deadlines, [NO_TIMEOUT]);
+});
+
+Deno.test("a node exports and imports a limited number of volumes at the same time", async () => {
+  const archives = localVolumes({} as LocalVolumesOptions);
+  const ended = Promise.withResolvers<IteratorResult<never>>();
+  const requests = { [Symbol.asyncIterator]: () => ({ next: () => ended.promise }) };
+  const { signal } = new AbortController();
+  const context = { signal, values: createContextValues(), requestHeader: new Headers() } as HandlerContext;
+  const open = async () => void await archives.import(requests, context);
+  const waiting = Array.from({ length: MAX_ARCHIVES }, open);
+  await assert.rejects(open(), { code: "exhausted" });
+  ended.resolve({ done: true, value: undefined });
+  for (const each of waiting) await assert.rejects(each, /no name was given/);
+  await assert.rejects(open(), /no name was given/);
 });

@@ -1,207 +1,76 @@
+/**
+ * What runs on this node: admission, starts, restarts, health checks, sleep, and the reconciliation with containerd.
+ * manager.ts is the face of all that; the other features call only it.
+ * It knows nothing of the cluster: what it needs from there arrives as the functions in its options.
+ */
+
+import { Counter, Gauge, Histogram, type Registry } from "prom-client";
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import { VOLUMES_DIR, VolumeStore } from "../../runtime/volumes/mod.ts";
-import { BACKUPS_DIR, RepositoryStore } from "../backups/repository_store.ts";
-import { Restic } from "../backups/restic.ts";
-import { NodeBeacon } from "../beacon/node_beacon.ts";
-import type { BeaconObservation } from "../beacon/observation.ts";
-import type { Cluster } from "../cluster/mod.ts";
+import { setTimer } from "../../runtime/lib/async.ts";
 import type { AgentConfig } from "../config.ts";
-import type { PrivateNetworks } from "../discovery/private_networks.ts";
-import type { AgentMetrics } from "../node/metrics.ts";
-import { BeaconMetrics } from "../node/metrics/beacon_metrics.ts";
-import { nodeCapacity, parseMeminfo } from "../node/node_facts.ts";
-import type { NodeParts } from "../node/node_parts.ts";
-import { type NodeProofs, openProofs } from "../node/proofs.ts";
-import { type Candidate, localCandidate } from "../policy/candidates.ts";
-import { type NodePolicies, openPolicies } from "../policy/mod.ts";
-import { WorkloadSecrets } from "../secrets/workload_secrets.ts";
+import { polledMetrics } from "../rpc/metrics.ts";
 import { reservedMemoryMib } from "../spec/memory_limit.ts";
-import { LEASE_MS } from "../volumes/leases.ts";
-import { NodeVolumes } from "../volumes/node_volumes.ts";
 import { NodeDevices } from "../workloads/admission.ts";
+import type { Capacity } from "./admission.ts";
+import type { Observation, WorkloadManagerOptions } from "./context.ts";
 import { decodeLabels } from "./labels.ts";
 import { WorkloadManager } from "./manager.ts";
 import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
 
-/** Name of the directory with restic's cache, in the data directory. */
-const BACKUP_CACHE_DIR = "backup-cache";
 /**
  * Delay between removing a workload's routes in private networks and stopping its container, in milliseconds. Until the firewall is
  * updated, other workloads may still connect to the container directly.
  */
 const DRAIN_MS = 200;
 const MEBIBYTE = 1_048_576;
-
-/** Late-bound references to the components that are created last, for use by components that are created earlier. */
-export interface ClusterLink {
-  cluster?: Cluster;
-  networks?: PrivateNetworks;
-  /** Whether the proxy serves clients. During startup its routes are incomplete, so it serves only other nodes. */
-  isServing?: boolean;
-}
-
-/** Workload manager of this node, and the components that are created with it. */
-export interface NodeWorkloads {
-  manager: WorkloadManager;
-  volumes: NodeVolumes;
-  restic: Restic;
-  workloadSecrets: WorkloadSecrets;
-  /** Repositories on this node with backups of other nodes' volumes. */
-  repositoryStore: RepositoryStore;
-  beacon: NodeBeacon;
-  policies: NodePolicies;
-  proofs: NodeProofs;
-  observeBeacon: (observation: BeaconObservation) => void;
-  newId: () => string;
-  /** Returns this node as a placement candidate, with the properties that policies evaluate. */
-  selfCandidate: () => Candidate;
-  /** Returns all known nodes as placement candidates, this one first. */
-  candidates: () => readonly Candidate[];
-}
+/** Default vCPU limit of a node that has fewer CPUs than this. The original Go implementation has the same default. */
+export const DEFAULT_VCPU_LIMIT = 225;
+const SPAWN_BUCKETS = [0.05, 0.1, 0.15, 0.2, 0.3, 0.5, 1, 2, 5, 10, 30, 60, 300];
+const PHASES = ["starting", "running", "sleeping", "backing-off", "stopping", "completed", "failed"];
 
 /** Options of {@linkcode openWorkloads}. */
-export interface NodeWorkloadsOptions {
-  parts: NodeParts;
-  metrics: AgentMetrics;
-  link: ClusterLink;
-  /** Stack that disposes the opened parts. */
-  stack: AsyncDisposableStack;
+export interface WorkloadsOptions extends
+  Required<
+    Pick<
+      WorkloadManagerOptions,
+      | "engine"
+      | "proxy"
+      | "policies"
+      | "volumes"
+      | "secrets"
+      | "backupProgram"
+      | "runtimeCheck"
+      | "ballast"
+      | "transfers"
+      | "dependenciesOf"
+      | "groupOf"
+      | "routes"
+      | "onChange"
+      | "log"
+    >
+  > {
+  config: AgentConfig;
+  registry: Registry;
 }
 
-/**
- * Opens the beacon, policies, workload manager and proofs of a node. Running containers are adopted later, by
- * `WorkloadManager.start`.
- */
-export async function openWorkloads(
-  config: AgentConfig,
-  { parts, metrics, link, stack }: NodeWorkloadsOptions,
-): Promise<NodeWorkloads> {
-  const { engine, identity, log } = parts;
-  const beaconMetrics = new BeaconMetrics(metrics.registry);
-  const observeBeacon = (observation: BeaconObservation) => beaconMetrics.observe(observation);
-  const localChanged = () => link.cluster?.localChanged();
-  const beacon = stack.use(
-    await NodeBeacon.open({
-      identity,
-      nodeName: config.nodeName,
-      version: parts.version,
-      observe: observeBeacon,
-      engine,
-      config: config.beacon,
-      onChange: localChanged,
-      log,
-    }),
-  );
-  const selfCandidate = (): Candidate =>
-    localCandidate({
-      id: identity.nodeId,
-      name: config.nodeName,
-      tags: config.cluster.tags,
-      workloads: manager.list().filter(({ record }) => record.outcome === undefined),
-      capacity: manager.capacity,
-      usage: manager.usage,
-      cordoned: link.cluster?.isCordoned,
-      info: beacon.localNodeInfo(),
-    });
-  const candidates = () => link.cluster?.policies.candidates() ?? [selfCandidate()];
-  const policies = stack.use(
-    await openPolicies(config, {
-      nodeId: identity.nodeId,
-      candidates,
-      log,
-      observe: (observation) => metrics.observePolicy(observation),
-      onReload: parts.onReload,
-    }),
-  );
-  const newId = () => crypto.getRandomValues(new Uint8Array(6)).toHex();
-  const volumes = openVolumes(config, parts, () => manager);
-  const restic = new Restic(`${config.dataDir}/${BACKUP_CACHE_DIR}`);
-  const repositoryStore = new RepositoryStore(`${config.dataDir}/${BACKUPS_DIR}`, {
-    reserve: config.diskReserve,
-  });
-  await repositoryStore.clean();
-  const workloadSecrets = new WorkloadSecrets();
-  const manager: WorkloadManager = stack.use(
-    await openManager(config, { parts, metrics, link, policies, volumes, restic, workloadSecrets, newId }),
-  );
-  const proofs = stack.use(
-    openProofs(config, {
-      manager,
-      engine,
-      identity,
-      registry: metrics.registry,
-      onProofs: localChanged,
-      log,
-    }),
-  );
-  return {
-    manager,
-    volumes,
-    restic,
-    workloadSecrets,
-    repositoryStore,
-    beacon,
-    policies,
-    proofs,
-    observeBeacon,
-    newId,
-    selfCandidate,
-    candidates,
-  };
-}
-
-function openVolumes(
-  config: AgentConfig,
-  { identity, fence, log }: NodeParts,
-  manager: () => WorkloadManager,
-): NodeVolumes {
-  return new NodeVolumes({
-    store: new VolumeStore(`${config.dataDir}/${VOLUMES_DIR}`),
-    nodeId: identity.nodeId,
-    nodeName: config.nodeName,
-    allowedDirs: config.allowedMounts ?? [],
-    diskReserve: config.diskReserve,
-    fence,
-    leaseMs: LEASE_MS,
-    users: () => manager().volumeUsers(),
-    interrupt: (id, options) => manager().interrupt(id, options),
-    evict: (name, reason) => manager().evict(name, reason),
-    nowMs: Date.now,
-    log,
-  });
-}
-
-/** Returns the properties of this node against which spawn requests are validated. */
-export function parseContext({ nodeName, grpcBindAddr, httpBindAddr, cluster: { bind } }: AgentConfig) {
-  // The port after that of gossip is the proxy's, for requests from other nodes.
-  const ofCluster = bind.port === 0 ? [] : [bind.port, bind.port + 1];
-  return { nodeName, reservedPorts: new Set([grpcBindAddr.port, httpBindAddr.port, ...ofCluster]) };
-}
-
-async function openManager(
-  config: AgentConfig,
-  options: Omit<NodeWorkloadsOptions, "stack"> & {
-    policies: NodePolicies;
-    volumes: NodeVolumes;
-    restic: Restic;
-    workloadSecrets: WorkloadSecrets;
-    newId: () => string;
-  },
-): Promise<WorkloadManager> {
-  const { parts: { engine, proxy, log }, metrics, link, policies, volumes, restic, newId } = options;
-  return new WorkloadManager({
+/** Opens the workload manager. Running containers are adopted later, by `WorkloadManager.start`. */
+export async function openWorkloads(options: WorkloadsOptions): Promise<WorkloadManager> {
+  const { config, engine, proxy, policies, volumes, secrets, backupProgram, runtimeCheck, ballast } = options;
+  const { transfers, dependenciesOf, groupOf, routes, onChange, registry, log } = options;
+  const manager = new WorkloadManager({
     engine,
     proxy,
-    log,
-    policies: policies.gate,
+    policies,
     volumes,
-    secrets: options.workloadSecrets,
-    transfers: () => link.cluster?.transfers,
-    dependenciesOf: (replica) => link.cluster?.dependenciesOf(replica),
-    groupOf: (replica) => link.cluster?.groupOf(replica),
-    backupProgram: restic,
-    runtimeCheck: options.parts.runtimeCheck,
-    ballast: options.parts.ballast,
+    secrets,
+    backupProgram,
+    runtimeCheck,
+    ballast,
+    transfers,
+    dependenciesOf,
+    groupOf,
+    routes,
+    onChange,
     devices: new NodeDevices({ allowed: config.allowedDevices ?? [], cdiDirs: config.cdiDirs }),
     node: {
       ...parseContext(config),
@@ -218,20 +87,59 @@ async function openManager(
     nowMs: Date.now,
     steadyMs: () => performance.now(),
     random: Math.random,
-    setTimer(callback, delayMs) {
-      const timer = setTimeout(callback, delayMs);
-      return () => clearTimeout(timer);
-    },
+    setTimer,
     newId,
     drainMs: DRAIN_MS,
-    observe: (observation) => metrics.observe(observation),
-    onChange: () => link.cluster?.localChanged(),
-    routes: (own) => {
-      const tables = link.cluster?.routes(own) ?? own;
-      const relays = { ...tables.relays, ...link.networks?.relays() };
-      return { ...tables, relays, isInternal: !link.isServing };
-    },
+    observe: observer(registry),
+    log,
   });
+  addMetrics(registry, manager);
+  return manager;
+}
+
+/** Returns a random id for a workload, schedule or revision: 12 hexadecimal digits. */
+export function newId(): string {
+  return crypto.getRandomValues(new Uint8Array(6)).toHex();
+}
+
+/** Returns the properties of this node against which spawn requests are validated. */
+export function parseContext({ nodeName, grpcBindAddr, httpBindAddr, cluster: { bind } }: AgentConfig) {
+  // The port after that of gossip is the proxy's, for requests from other nodes.
+  const ofCluster = bind.port === 0 ? [] : [bind.port, bind.port + 1];
+  return { nodeName, reservedPorts: new Set([grpcBindAddr.port, httpBindAddr.port, ...ofCluster]) };
+}
+
+/**
+ * Returns the capacity of this node. The vCPU limit is `vcpuLimit`; by default, it is the number of CPUs, but at least 225. The
+ * memory limit is the available memory plus the memory that is allocated to adopted workloads, but at most the total memory.
+ */
+export function nodeCapacity(node: {
+  cpus: number;
+  memory: MemoryInfo;
+  grantedBytes: number;
+  vcpuLimit?: number;
+}): Capacity {
+  const { cpus, memory, grantedBytes, vcpuLimit } = node;
+  return {
+    milliCpus: (vcpuLimit ?? Math.max(cpus, DEFAULT_VCPU_LIMIT)) * 1000,
+    memoryBytes: Math.min(memory.totalBytes, memory.availableBytes + grantedBytes),
+  };
+}
+
+/** Values of /proc/meminfo, bytes. */
+export interface MemoryInfo {
+  totalBytes: number;
+  availableBytes: number;
+}
+
+/** Parses /proc/meminfo. Throws an Error if it is invalid. */
+export function parseMeminfo(text: string): MemoryInfo {
+  const field = (name: string) => {
+    const kibibytes = new RegExp(`^${name}:\\s+(\\d+) kB$`, "m").exec(text)?.[1];
+    if (kibibytes === undefined) throw new Error(`Cannot read "/proc/meminfo": it has no ${name}`);
+    return Number(kibibytes) * 1024;
+  };
+  return { totalBytes: field("MemTotal"), availableBytes: field("MemAvailable") };
 }
 
 /** Returns the memory allocated to workloads that a previous agent process started, bytes. */
@@ -243,4 +151,67 @@ async function grantedBytes(engine: ContainerEngine): Promise<number> {
     sum += record.isAsleep ? SLEEPING_BYTES : reservedMemoryMib(record.request) * MEBIBYTE;
   }
   return sum;
+}
+
+/** Returns the function that counts the manager's events. */
+function observer(registry: Registry): (observation: Observation) => void {
+  const registers = [registry];
+  const spawn = new Histogram({
+    name: "hypercore_spawn_duration_seconds",
+    help: "Time from a spawn request to a running container with a route, seconds",
+    labelNames: ["outcome"],
+    buckets: SPAWN_BUCKETS,
+    registers,
+  });
+  const restarts = new Counter({
+    name: "hypercore_workload_restarts_total",
+    help: "Restarts of workloads after an exit",
+    registers,
+  });
+  const changes = new Counter({
+    name: "hypercore_state_changes_total",
+    help: "State changes of all workloads",
+    registers,
+  });
+  return (observation) => {
+    switch (observation.kind) {
+      case "spawn":
+        return spawn.observe({ outcome: observation.outcome }, observation.durationMs / 1000);
+      case "restart":
+        return restarts.inc();
+      case "change":
+        return changes.inc();
+    }
+  };
+}
+
+function addMetrics(registry: Registry, manager: WorkloadManager): void {
+  const registers = [registry];
+  const { gauge, counter } = polledMetrics(registry);
+  gauge("hypercore_workload_count", "Workloads on this node", () => manager.list().length);
+  new Gauge({
+    name: "hypercore_workloads",
+    help: "Workloads on this node by status",
+    labelNames: ["status"],
+    registers,
+    collect() {
+      for (const status of PHASES) {
+        this.set({ status }, manager.list().filter((each) => each.phase === status).length);
+      }
+    },
+  });
+  gauge(
+    "hypercore_unhealthy_workloads",
+    "Workloads on this node that get no requests because their health checks fail",
+    () => manager.list().filter(({ health }) => health?.status === "unhealthy").length,
+  );
+  gauge("hypercore_vcpus_total", "vCPUs available to workloads", () => manager.capacity.milliCpus / 1000);
+  gauge("hypercore_vcpus_used", "vCPUs allocated to workloads", () => manager.usage.milliCpus / 1000);
+  gauge("hypercore_memory_total_bytes", "Memory available to workloads", () => manager.capacity.memoryBytes);
+  gauge("hypercore_memory_used_bytes", "Memory allocated to workloads", () => manager.usage.memoryBytes);
+  counter(
+    "hypercore_workload_event_readers_cut_off_total",
+    "Readers of workload events disconnected for being slow",
+    () => manager.readersCutOff,
+  );
 }

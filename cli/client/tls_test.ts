@@ -2,10 +2,11 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import net, { type Socket } from "node:net";
 import tls from "node:tls";
-import { startNodes } from "../../tests/cluster/nodes.ts";
+import { API_CERT_FILE } from "../../agent/api/tls/key_pin.ts";
 import { pem } from "../../agent/peer/certificate.ts";
 import { makeCertificate, makeKey } from "../../agent/peer/make_certificate.ts";
-import { API_CERT_FILE } from "../../agent/api/tls/key_pin.ts";
+import { AuditService } from "../../proto/gen/hypercore/v1/audit_pb.ts";
+import { startNodes } from "../../tests/cluster/nodes.ts";
 import { until } from "../../tests/support/until.ts";
 import { runCli } from "../testing/run_cli.ts";
 
@@ -116,7 +117,7 @@ Deno.test("an API beyond loopback is reached by TLS without any set-up", async (
     }
   });
 
-  const { entries } = await other.running.cluster.audits.read(
+  const { entries } = await other.running.methods(AuditService).read(
     { node: "", sinceMs: 0n, limit: 0 } as never,
     { signal: new AbortController().signal } as never,
   );

@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
-import { weakerContainment } from "../../agent/forwarding/weaker_containment.ts";
 import { requestedSecrets } from "../../agent/secrets/requested_secrets.ts";
+import { weakerContainment } from "../../agent/spec/weaker_containment.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ReadService } from "./dependencies.ts";
 import type { Reaches } from "./reaches.ts";

@@ -169,3 +169,9 @@ export class SingleFlight<T, P> {
     return flight;
   }
 }
+
+/** Calls `callback` after `delayMs`. Returns a function that cancels it. For components that take their timer as an option. */
+export function setTimer(callback: () => void, delayMs: number): () => void {
+  const timer = setTimeout(callback, delayMs);
+  return () => clearTimeout(timer);
+}

@@ -83,7 +83,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
   await write("one");
   await until(
     "n3 knows the volumes",
-    () => n3.running.cluster.volumes.registers.records.holders().length === 2,
+    () => n3.running.volumeRecords.holders().length === 2,
   );
   const started = await containersOn(nodes);
   const hasSameProcesses = async (...services: string[]) => {
@@ -116,7 +116,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
     await haveIntervals("3600,3600,3600");
     await until(
       "the volumes are leased",
-      () => n3.running.cluster.volumes.registers.records.registers().every(({ leaseMs }) => leaseMs > 0),
+      () => n3.running.volumeRecords.registers().every(({ leaseMs }) => leaseMs > 0),
     );
     const worker = { backup: { everySeconds: 7_200 } };
     assert.equal(await deploy({ application: shop({ worker }) }), "keep,configure,configure,keep");
@@ -177,8 +177,8 @@ Deno.test("an application is backed up as of one moment, and restored in place",
   });
 
   await t.step("the list of backups names the nodes that cannot be reached", async () => {
-    const backupRecords = new BackupRecords(n3.running.cluster.records);
-    const [{ id: volume }] = n3.running.cluster.volumes.registers.records.holders(FILES);
+    const backupRecords = new BackupRecords(n3.running.records);
+    const [{ id: volume }] = n3.running.volumeRecords.holders(FILES);
     // As if n1 had been chosen for its backups, which depends on random ids.
     await backupRecords.removePlace({ volume, nodeId: n3.identity.nodeId });
     await backupRecords.addPlace({ volume, nodeId: n1.identity.nodeId, nodeName: "n1" });
@@ -199,5 +199,5 @@ Deno.test("an application without volumes, or without a second node, is not back
   n1.engine.declared.set("db:1", ["/data"]);
   await Array.fromAsync(apps.restart({ application: "shop" }));
   await assert.rejects(apps.backup({ application: "shop" }), /no other node can be reached; .*offsite/);
-  assert.deepEqual(n1.running.cluster.records.list("backup"), []);
+  assert.deepEqual(n1.running.records.list("backup"), []);
 });

@@ -276,7 +276,7 @@ Deno.test("of two revisions deployed on both sides of a partition, one runs ever
     events.emit = (_node, event) => void (event?.case === "note" && notes.push(event.value!));
   }
   await until("all have the same records", () => {
-    return new Set(nodes.map(({ running }) => running.cluster.records.table.digest)).size === 1;
+    return new Set(nodes.map(({ running }) => running.records.table.digest)).size === 1;
   });
   const heal = isolate(n3, [n1, n2]);
   await until("they miss each other", () => nodes.map(alive).join() === "2,2,1");

@@ -75,12 +75,12 @@ Deno.test("a volume is backed up to other nodes and restored on any, without cha
 
   await n1.call(STOP, { id });
   await n1.call(`${VOLUMES}/Remove`, { name: "pg" });
-  await until("n3 knows that", () => n3.running.cluster.volumes.registers.records.holders("pg").length === 0);
+  await until("n3 knows that", () => n3.running.volumeRecords.holders("pg").length === 0);
   // A new volume with the name does not get the backups.
   const other = await spawnWithData(n2, "pg");
   await until(
     "n3 knows the new volume",
-    () => n3.running.cluster.volumes.registers.records.holders("pg").length,
+    () => n3.running.volumeRecords.holders("pg").length,
   );
   const refusal = await restore(n3, {}).then(() => "", String);
   const [, removedId] = /it has no backups; for those of a removed volume .* give its id (\w+)$/.exec(
@@ -91,7 +91,7 @@ Deno.test("a volume is backed up to other nodes and restored on any, without cha
     "three",
   );
   await n2.call(STOP, { id: other.id, removeVolumes: true });
-  await until("n3 knows that", () => n3.running.cluster.volumes.registers.records.holders("pg").length === 0);
+  await until("n3 knows that", () => n3.running.volumeRecords.holders("pg").length === 0);
   assert.equal((await restore(n3, {})).volume, "pg");
   assert.equal(await textOf(n3, "pg"), "three");
   const restoredAt = async () => {
@@ -136,7 +136,7 @@ Deno.test("a volume that moves to the node with its backups is backed up to anot
   // Without periodic backups, and by a restore.
   await n2.call(STOP, { id });
   await n2.call(`${VOLUMES}/Remove`, { name: "pg" });
-  await until("n1 knows that", () => n1.running.cluster.volumes.registers.records.holders("pg").length === 0);
+  await until("n1 knows that", () => n1.running.volumeRecords.holders("pg").length === 0);
   await n1.call(`${BACKUPS}/Restore`, { volume: "pg", node: "n1" });
   await until("n2 has the backups", async () => (await backupsOf(n1, "pg"))[1].nodes.includes("n2"));
 });

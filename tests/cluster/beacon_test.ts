@@ -71,7 +71,7 @@ Deno.test("nodes exchange signed beacons and attestations", async (t) => {
         return isMeasured && Number(ownWeight) > 0 && Number(reputation) > 0.7 && verified === true;
       });
     });
-    const candidates = n1.running.cluster.policies.candidates();
+    const candidates = n1.running.placement.policies.candidates();
     assert.ok(candidates.every(({ latencyMs, reputation }) => latencyMs! >= 0 && reputation! >= 0.7));
   });
 
@@ -88,7 +88,7 @@ Deno.test("nodes exchange signed beacons and attestations", async (t) => {
       return state.remark === "the same state is known here";
     });
     const request = create(VmSpawnRequestSchema, { imageRef: "web:1", node: "n3" });
-    const { id } = await n1.running.cluster.calls.spawn(request);
+    const { id } = await n1.running.calls.spawn(request);
     await until("it is known where it runs", () => n1.running.cluster.core.find(id).kind === "found");
     await until("it attests the newest proof", async () => {
       const workload = await ask(n1, { workload: id });

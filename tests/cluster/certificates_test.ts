@@ -31,12 +31,12 @@ Deno.test("keys of certificates reach the proxies of all nodes, but neither file
   const key = makeKey();
   const [notBefore, notAfter] = [-DAY_MS, DAY_MS].map((ms) => new Date(Date.now() + ms));
   const chain = pem("CERTIFICATE", makeCertificate({ key, names: ["a.test"], notBefore, notAfter }));
-  const records = new CertificateRecords(n1.running.cluster.records);
+  const records = new CertificateRecords(n1.running.records);
   await records.putCertificate("a.test", { chain, key });
   await records.putOrder("b.test", { key: new Uint8Array(key), problem: "no response for b.test" });
   await until("both proxies have it", () => proxies.every(({ certificates }) => certificates.length === 1));
   assert.ok(proxies[1].certificates[0].key.includes("PRIVATE KEY"));
-  await until("n2 has the order", () => n2.running.cluster.records.list("certificate-order/").length === 1);
+  await until("n2 has the order", () => n2.running.records.list("certificate-order/").length === 1);
 
   const answer = await n2.call("hypercore.v1.CertificateService/List", {});
   assert.match(JSON.stringify(answer), /"name":"a.test"/);

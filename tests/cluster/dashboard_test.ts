@@ -50,7 +50,7 @@ Deno.test("a logged-in browser follows the cluster, a foreign page does not", as
   await using cluster = await startNodes(["n1", "n2"], () => ({ config: { insecure: false }, parts }));
   const [n1, n2] = cluster.nodes;
   const headers = await logIn(n1);
-  const { calls } = n1.running.cluster;
+  const { calls } = n1.running;
   const spawn = (name: string) => calls.spawn(create(VmSpawnRequestSchema, { name, imageRef: "web:1" }));
   const before = await spawn("before");
 

@@ -3,17 +3,22 @@ import { once } from "node:events";
 import tls from "node:tls";
 import { create, toBinary } from "@bufbuild/protobuf";
 import { createAsyncIterable } from "@connectrpc/connect/protocol";
+import { Registry } from "prom-client";
 import type { Revoked } from "../../agent/admin/revocation.ts";
 import { AUDIT_FILE } from "../../agent/api/audit/audit_log.ts";
 import { PINS_FILE } from "../../agent/beacon/pinned_identities.ts";
-import { recordAuthor } from "../../agent/beacon/signatures.ts";
+import { recordAuthor, verifyRecord } from "../../agent/beacon/signatures.ts";
 import { COMMAND_HEADER, isSignedCommand, signCommand } from "../../agent/beacon/signed_command.ts";
 import { memoryHandshakeIdentity, memoryIdentity } from "../../agent/beacon/testing.ts";
 import { ClusterSecrets } from "../../agent/members/cluster_secrets.ts";
 import { EnrolError, requestEnrolment } from "../../agent/members/enrol_client.ts";
 import { MAX_REQUEST_BYTES } from "../../agent/members/enrol_protocol.ts";
 import { KEYRING_FILE } from "../../agent/members/gossip_keys.ts";
-import { joinTokenText, newJoinToken as createJoinToken, parseJoinToken } from "../../agent/members/join_token.ts";
+import {
+  joinTokenText,
+  newJoinToken as createJoinToken,
+  parseJoinToken,
+} from "../../agent/members/join_token.ts";
 import { openKeys } from "../../agent/node/keys.ts";
 import { PROTOCOL } from "../../agent/peer/handshake/dial.ts";
 import type { SignedRecord } from "../../agent/records/core/record.ts";
@@ -61,7 +66,10 @@ async function join(
 
 Deno.test("the gossip key alone opens no node of a cluster with enrolment", async (t) => {
   await t.step("in a cluster without a secret it does", async () => {
-    await using open = await startNodes(["n1"], () => ({ parts: { ring: { keys: [KEY], isNew: false } } }));
+    await using open = await startNodes(
+      ["n1"],
+      () => ({ parts: { keys: { ring: { keys: [KEY], isNew: false } } } }),
+    );
     assert.equal(await callWith([KEY], open.nodes[0]), "accepted");
   });
 
@@ -149,9 +157,7 @@ Deno.test("the gossip key alone opens no node of a cluster with enrolment", asyn
     await until(
       "all members know the token",
       () =>
-        cluster.nodes.every(({ running }) =>
-          running.cluster.records.get(`join-token/${parseJoinToken(token).id}`)
-        ),
+        cluster.nodes.every(({ running }) => running.records.get(`join-token/${parseJoinToken(token).id}`)),
     );
     const results = await Promise.all([n1, n2, n3, n1, n2].map((node) => join(node, token)));
     assert.equal(results.filter((result) => result === "joined").length, 2, results.join("\n"));
@@ -194,7 +200,7 @@ async function hideMembers(records: RecordStore, other: TestNode): Promise<void>
   }));
   await records.merge([await put(itself, hidden[0].nodeId, "enrolled-by-itself")], { isVouched: true });
   await put(records, hidden[1].nodeId, "signed-again");
-  await until("it is enrolled", () => other.running.cluster.records.get(`member/${hidden[1].nodeId}`));
+  await until("it is enrolled", () => other.running.records.get(`member/${hidden[1].nodeId}`));
   again.table.apply({ kind: "progress", syncedAtMs: 0, counter: records.table.counter });
   await records.merge([await put(again, hidden[1].nodeId, "signed-again")]);
 }
@@ -225,12 +231,12 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
     });
   });
   await n1.call("hypercore.v1.TokenService/Create", { name: "ann", role: "admin" });
-  await n1.running.cluster.records.put("secret/x", Uint8Array.of(1), { isSecret: true });
-  await until("n4 has the secret", () => n4.running.cluster.records.get("secret/x"));
+  await n1.running.records.put("secret/x", Uint8Array.of(1), { isSecret: true });
+  await until("n4 has the secret", () => n4.running.records.get("secret/x"));
   await n4.running[Symbol.asyncDispose]();
   const token = await newJoinToken(n1);
-  await n3.running.cluster.records.put("app/x", Uint8Array.of(1));
-  await until("n1 has the record", () => n1.running.cluster.records.get("app/x"));
+  await n3.running.records.put("app/x", Uint8Array.of(1));
+  await until("n1 has the record", () => n1.running.records.get("app/x"));
 
   const secretsOf = async ({ name }: TestNode) =>
     (await ClusterSecrets.open(kept.get(name)!.config!.dataDir!)).all;
@@ -272,11 +278,11 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
 
   await t.step("members revoke lists the members that it enrolled", async () => {
     const own = await newJoinToken(n3);
-    const { records } = n1.running.cluster;
+    const { records } = n1.running;
     await until("n1 has its token", () => records.get(`join-token/${parseJoinToken(own).id}`));
     assert.equal(await join(n1, own, { nodeName: "with-its-token" }), "joined");
     const foreign = await newJoinToken(n1);
-    const { records: its } = n3.running.cluster;
+    const { records: its } = n3.running;
     await until("it has n1's token", () => its.get(`join-token/${parseJoinToken(foreign).id}`));
     assert.equal(await join(n3, foreign, { nodeName: "through-it" }), "joined");
     await until("n1 knows all members", () => records.list("member/").length === names.length + 2);
@@ -310,7 +316,7 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
     await until("its open call has ended", () => watched.hasEnded);
     assert.equal(watched.events, events, "its open call gets no further events");
     await assert.rejects(listRecords(), /different cluster keys/);
-    const stores = [n1, n2].map(({ running }) => running.cluster.records);
+    const stores = [n1, n2].map(({ running }) => running.records);
     await until(
       "n1 has taken over its records",
       () => stores.every((records) => records.get("app/x")?.version.writer === idOf(n1)),
@@ -321,7 +327,7 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
       assert.equal(await callWith(oldSecrets, node, n3.identity), "proof");
       assert.equal(await callWith(newSecrets, node, n3.identity), "not-enrolled");
     }
-    await until("n2 has no tokens", () => n2.running.cluster.records.list("join-token/").length === 0);
+    await until("n2 has no tokens", () => n2.running.records.list("join-token/").length === 0);
     assert.match(await join(n2, token), /unknown, has expired or is used up/);
   });
 
@@ -345,7 +351,7 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
   await t.step("the revocation of a former node does not affect the one that has its name now", async () => {
     const former = "00000000-0000-8000-8000-000000000001";
     const record = toBinary(MemberRecordSchema, create(MemberRecordSchema, { name: "n2" }));
-    await n1.running.cluster.records.put(`member/${former}`, record);
+    await n1.running.records.put(`member/${former}`, record);
     // A running node refutes a forced leave, but one that is unreachable for a moment would be removed.
     const { serf } = n1.running.cluster.membership;
     const left: string[] = [];
@@ -365,7 +371,10 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
     const dir = `${kept.get("n4")!.config!.dataDir}/cluster`;
     const stored = await openRecords({
       dir,
-      identity: n3.identity,
+      author: recordAuthor(n3.identity),
+      verify: verifyRecord,
+      makeRoom: () => Promise.resolve(),
+      registry: new Registry(),
       secrets: () => oldSecrets,
       isEnforced: () => true,
       log: silentLog,
@@ -386,50 +395,18 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
     });
     await ghost.join([`127.0.0.1:${locate(again).port}`]).catch(() => {}); // refused
     assert.deepEqual(ghost.keys(), [removed]);
-    assert.equal(again.running.cluster.records.get("member/smuggled"), undefined);
+    assert.equal(again.running.records.get("member/smuggled"), undefined);
     await until("they see each other", () => [n1, n2, again].every((node) => alive(node) === "n1,n2,n4"));
-    assert(again.running.cluster.records.get(`denied/${idOf(n3)}`) !== undefined);
+    assert(again.running.records.get(`denied/${idOf(n3)}`) !== undefined);
     await n2.call("cluster.services.api.ClusterService/Spawn", { imageRef: "web:1", node: "n4" });
-    const { records } = again.running.cluster;
+    const { records } = again.running;
     assert.deepEqual(records.open(records.get("secret/x")!), Uint8Array.of(1), "it still reads the secrets");
   });
 });
 
-Deno.test("a cluster from before enrolment gets it once all nodes support it", async () => {
-  await using undo = new AsyncDisposableStack();
-  const secrets = new Map<string, ClusterSecrets>();
-  for (const name of ["n1", "n2", "n3"]) {
-    const dir = await Deno.makeTempDir({ prefix: "hc-kept-" });
-    undo.defer(() => Deno.remove(dir, { recursive: true }));
-    secrets.set(name, await ClusterSecrets.open(dir));
-  }
-  const cluster = undo.use(
-    await startNodes(["n1", "n2", "n3"], (name) => ({
-      parts: { ring: { keys: [KEY], isNew: false }, secrets: secrets.get(name) },
-    })),
-  );
-  const [n1, n2, n3] = cluster.nodes;
-  const areEnrolled = () => [...secrets.values()].map(({ exist }) => exist).join();
-  const failures: unknown[] = [];
-  let calls = 0;
-  const spawning = (async () => {
-    while (areEnrolled() !== "true,true,true" || calls % 5 !== 0) {
-      calls++;
-      const request = { imageRef: "web:1", node: ["n2", "n3"][calls % 2] };
-      await n1.call("cluster.services.api.ClusterService/Spawn", request).then(
-        ({ id }) => n1.call("cluster.services.api.ClusterService/Stop", { id }),
-      ).catch((error) => failures.push(error));
-    }
-  })();
-  await until("all are enrolled", () => areEnrolled() === "true,true,true");
-  await spawning;
-  assert.deepEqual(failures, []);
-  // The gossip key remains among the secrets until all nodes have the new one, but opens no node.
-  await until("the gossip key proves nothing", async () => {
-    const results = await Promise.all([n1, n2, n3].map((node) => callWith([KEY], node)));
-    assert.ok(!results.includes("accepted"));
-    return results.every((result) => result === "proof");
-  });
+Deno.test("a node joins through a name with several addresses", async () => {
+  await using cluster = await startNodes(["n3"], () => ({ isEnrolled: true, cluster: { key: KEY } }));
+  const [n3] = cluster.nodes;
   const resolver: Resolver = {
     host: () => Promise.resolve(["127.0.0.9", n3.running.cluster.membership.self.address.host]),
     service: () => Promise.resolve([]),

@@ -20,12 +20,12 @@ async function runsOnOneOf(nodes: readonly TestNode[], id: string): Promise<Test
 }
 
 function untilRecordsAgree(nodes: readonly TestNode[]): Promise<unknown> {
-  const digests = () => new Set(nodes.map(({ running }) => running.cluster.records.table.digest));
+  const digests = () => new Set(nodes.map(({ running }) => running.records.table.digest));
   return until("all have the same records", () => digests().size === 1);
 }
 
 function storedOn({ running }: TestNode): string[] {
-  return running.cluster.records.list("request/").map(({ key }) => key);
+  return running.records.list("request/").map(({ key }) => key);
 }
 
 Deno.test("by default a failed node's replica starts elsewhere, with its environment", async () => {

@@ -1,5 +1,13 @@
 import assert from "node:assert/strict";
 import { create, toBinary } from "@bufbuild/protobuf";
+import { IdentitySigner } from "../../agent/beacon/signatures.ts";
+import { memoryIdentity } from "../../agent/beacon/testing.ts";
+import { encodeFragments } from "../../agent/cluster/core/original_states.ts";
+import { OwnState } from "../../agent/cluster/core/own_state.ts";
+import { GOSSIP, PROTOCOL_VERSION, TAG } from "../../agent/cluster/core/tags.ts";
+import { local, workload } from "../../agent/cluster/core/testing.ts";
+import { NAME_DISPUTE_MS, USER_EVENT_LIMIT } from "../../agent/cluster/serf_member.ts";
+import { decodeClusterMessage, encodeClusterMessage } from "../../agent/rpc/cluster_messages.ts";
 import { createSerf, type Serf } from "../../gossip/mod.ts";
 import {
   ClusterEvent,
@@ -9,18 +17,11 @@ import {
   VmStopRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MemberRecordSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
+import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
 import { PeerService, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import { IdentitySigner } from "../../agent/beacon/signatures.ts";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
-import { encodeFragments } from "../../agent/cluster/core/original_states.ts";
-import { OwnState } from "../../agent/cluster/core/own_state.ts";
-import { GOSSIP, PROTOCOL_VERSION, TAG } from "../../agent/cluster/core/tags.ts";
-import { local, workload } from "../../agent/cluster/core/testing.ts";
-import { NAME_DISPUTE_MS, USER_EVENT_LIMIT } from "../../agent/cluster/serf_member.ts";
-import { decodeClusterMessage, encodeClusterMessage } from "../../agent/rpc/cluster_messages.ts";
-import { clientsWith, hopsWith, realProxy } from "./intruder.ts";
-import { startNodes, type TestNode, type TestNodeOptions } from "./nodes.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
+import { clientsWith, hopsWith, realProxy } from "./intruder.ts";
+import { clientOf, startNodes, type TestNode, type TestNodeOptions } from "./nodes.ts";
 
 const KEY = new Uint8Array(32).fill(1);
 const SPAWN = "cluster.services.api.ClusterService/Spawn";
@@ -165,7 +166,7 @@ Deno.test("rule 9c: gossip of nodes that are not enrolled has no effect unless a
   const commands = ["start", "stop", "publish"];
   const asMember = ["read the environment", "use the hop port", "send a tombstone", "learn the new key"];
   const cases: [TestNodeOptions, string[]][] = [
-    [{ parts: { ring: { keys: [KEY], isNew: false } } }, [...commands, ...asMember]],
+    [{ parts: { keys: { ring: { keys: [KEY], isNew: false } } } }, [...commands, ...asMember]],
     [{ isEnrolled: true, cluster: { key: KEY, allowsOriginals: true } }, commands],
     [{ isEnrolled: true, cluster: { key: KEY } }, []],
   ];
@@ -177,14 +178,14 @@ Deno.test("rule 9c: gossip of nodes that are not enrolled has no effect unless a
     );
     const [n1] = cluster.nodes;
     assert.deepEqual(await intrude(n1), expected);
-    assert.equal(n1.running.cluster.facts().allowsOriginals, expected.length > 0);
+    assert.equal((await clientOf(n1, NodeService).info({})).allowsOriginals, expected.length > 0);
   }));
 });
 
 Deno.test("the gossip key does not make a node that runs the original out of a member", async () => {
   await using cluster = await startNodes(["n1"], () => ({ isEnrolled: true, cluster: { key: KEY } }));
   const [n1] = cluster.nodes;
-  const { membership, records } = n1.running.cluster;
+  const { cluster: { membership }, records } = n1.running;
   const { nodeId } = memoryIdentity();
   await records.put(`member/${nodeId}`, new Uint8Array());
   await using poser = await joinWithKey(n1, "poser", { [TAG.id]: nodeId });
@@ -207,7 +208,7 @@ Deno.test("the gossip key does not make a node that runs the original out of a m
 Deno.test("the gossip key cannot stop a running member by a vote on its name", async (t) => {
   await using cluster = await startNodes(["n1"], () => ({ isEnrolled: true, cluster: { key: KEY } }));
   const [n1] = cluster.nodes;
-  const { membership, records } = n1.running.cluster;
+  const { cluster: { membership }, records } = n1.running;
   await using stack = new AsyncDisposableStack();
   const open = async (name: string) =>
     stack.use(

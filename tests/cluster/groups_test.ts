@@ -208,7 +208,7 @@ Deno.test("services that share volumes are placed, moved and drained together", 
     await deploy(apart);
     await until(
       "n1 knows the volume",
-      () => n1.running.cluster.volumes.registers.records.holders("shop_wiki").length,
+      () => n1.running.volumeRecords.holders("shop_wiki").length,
     );
     await assert.rejects(
       deploy({ ...apart, backup: { volumes: [...BACKUP.volumes, "wiki"] } }),
@@ -248,14 +248,14 @@ Deno.test("a group fails over to one node, with all its volumes as of one moment
   await until(
     "the others know the backups and the leases",
     () =>
-      nodes.every(({ running: { cluster } }) =>
+      nodes.every(({ running: { cluster, volumeRecords } }) =>
         cluster.core.list().every(({ workload }) => workload.backupAtMs > 0n) &&
-        cluster.volumes.registers.records.registers().every(({ leaseMs }) => leaseMs > 0)
+        volumeRecords.registers().every(({ leaseMs }) => leaseMs > 0)
       ),
   );
 
   await until("all have the same records, with the requests", () => {
-    const stores = nodes.map(({ running }) => running.cluster.records);
+    const stores = nodes.map(({ running }) => running.records);
     return stores[2].list("request/").length >= 2 &&
       new Set(stores.map(({ table }) => table.digest)).size === 1;
   });
@@ -263,15 +263,14 @@ Deno.test("a group fails over to one node, with all its volumes as of one moment
   const heal = isolate(n3, [n1, n2]);
   const { holder } = await until(
     "a node has taken over",
-    () =>
-      n1.running.cluster.volumes.registers.records.registers().find(({ restoredAtMs }) => restoredAtMs > 0),
+    () => n1.running.volumeRecords.registers().find(({ restoredAtMs }) => restoredAtMs > 0),
     180_000,
   );
   const successor = nodes.find(({ identity }) => identity.nodeId === holder)!;
   await has(successor, WITHOUT_BACKUP, { among: [n1, n2], deadlineMs: 180_000 });
   assert.deepEqual((await engines.get("n3")!.list()).filter(({ status }) => status === "running"), []);
   for (const volume of volumes) assert.equal(await Deno.readTextFile(file(successor, volume)), "backed up");
-  const { records } = successor.running.cluster.volumes.registers;
+  const records = successor.running.volumeRecords;
   assert.equal(new Set(records.holders().map(({ restoredAtMs }) => restoredAtMs)).size, 1);
   heal();
 });
@@ -317,7 +316,7 @@ Deno.test("node lost ends undecided moves with the newest data, and creates no e
   assert.deepEqual(plan.volumes.filter(({ movedTo }) => movedTo !== "n2").map(({ name }) => name), [
     "shop_wiki",
   ]);
-  const holders = n1.running.cluster.volumes.registers.records.holders();
+  const holders = n1.running.volumeRecords.holders();
   const wiki = [n1, n2].find(({ name }) =>
     name === holders.find(({ name }) => name === "shop_wiki")!.nodeName
   )!;

@@ -18,10 +18,10 @@ Deno.test("every node routes only to healthy workloads, and a move waits for the
   }
   const health = { intervalMs: 1_000, startIntervalMs: 1_000, retries: 1 };
   const request = { imageRef: "web:1", memory: 64, node: "n2", ports: { 80: 8080 }, health };
-  const { id } = await n1.running.cluster.calls.spawn(create(VmSpawnRequestSchema, request));
+  const { id } = await n1.running.calls.spawn(create(VmSpawnRequestSchema, request));
   const own = { routes: [], relays: { services: [], published: [], workloads: [] } };
   const seen = () => {
-    const { routes, outages = [] } = n1.running.cluster.routes(own);
+    const { routes, outages = [] } = n1.running.cluster.routes.table(own);
     return routes.length > 0 ? "served" : outages[0]?.reason;
   };
   assert.equal(seen(), "has not passed its health check yet");
@@ -31,7 +31,10 @@ Deno.test("every node routes only to healthy workloads, and a move waits for the
 
   const move = () =>
     Array.fromAsync(
-      n1.running.cluster.admin.move({ id, to: "n3" } as never, callContext(signal)) as AsyncIterable<unknown>,
+      n1.running.methods(ClusterAdminService).move(
+        { id, to: "n3" } as never,
+        callContext(signal),
+      ) as AsyncIterable<unknown>,
     );
   await assert.rejects(move(), /it is unhealthy on node "n3": exit code 1/);
   assert.deepEqual([(await n2.engine.list()).length, (await n3.engine.list()).length], [1, 0]);
@@ -48,7 +51,7 @@ Deno.test("a workload without a health check has moved only once it keeps runnin
   const admin = clientOf(n1, ClusterAdminService);
   const spawn = async (fields: object) => {
     const request = { imageRef: "web:1", memory: 64, node: "n1", ports: { 80: 8080 }, ...fields };
-    return (await n1.running.cluster.calls.spawn(create(VmSpawnRequestSchema, request))).id;
+    return (await n1.running.calls.spawn(create(VmSpawnRequestSchema, request))).id;
   };
   const pidOn = async ({ engine }: TestNode, id: string) =>
     (await engine.list()).find((each) => each.id === id && each.status === "running")?.pid;
@@ -93,6 +96,6 @@ Deno.test("a workload without a health check has moved only once it keeps runnin
     assert.match(last, /^failed: .*unhealthy on node "n2": .*exit code 3.*; it runs on node "n1" again$/);
     assert(await pidOn(n1, id));
     assert.equal(await Deno.readTextFile(`${data(n1)}/row`), "confirmed");
-    assert(n1.running.cluster.isCordoned);
+    assert(n1.running.placement.local.isCordoned);
   });
 });

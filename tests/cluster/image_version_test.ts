@@ -11,15 +11,13 @@ const [OLD, NEW] = ["a", "b"].map((digit) => `sha256:${digit.repeat(64)}`);
 const REQUEST = create(VmSpawnRequestSchema, { imageRef: "web:1", memory: 64 });
 
 const listed = ({ running }: TestNode) =>
-  running.cluster.calls.list().states.flatMap(({ workloads }) =>
-    workloads.map((each) => each.sourceRequest!)
-  );
+  running.calls.list().states.flatMap(({ workloads }) => workloads.map((each) => each.sourceRequest!));
 
 Deno.test("a moved workload keeps its image version, which clients give only in the image's name", async () => {
   await using cluster = await startNodes(["n1", "n2"]);
   const [n1, n2] = cluster.nodes;
   for (const { engine } of cluster.nodes) engine.digests.set("web:1", OLD);
-  const { id } = await n1.running.cluster.calls.spawn({ ...REQUEST, node: "n1" });
+  const { id } = await n1.running.calls.spawn({ ...REQUEST, node: "n1" });
   assert.deepEqual(listed(n1).map(({ imageDigest }) => imageDigest), [OLD]);
   for (const { engine } of cluster.nodes) engine.digests.set("web:1", NEW);
   await until("n2 knows it", () => listed(n2).length === 1);
@@ -34,7 +32,7 @@ Deno.test("a moved workload keeps its image version, which clients give only in 
   assert.match(await move.text(), /"moved"/);
   assert.equal((await n2.engine.get(id)).imageDigest, OLD);
   assert.deepEqual(listed(n2).map(({ imageRef, imageDigest }) => [imageRef, imageDigest]), [["web:1", OLD]]);
-  const fresh = await n1.running.cluster.calls.spawn({ ...REQUEST, node: "n2" });
+  const fresh = await n1.running.calls.spawn({ ...REQUEST, node: "n2" });
   assert.equal(
     (await n2.engine.get(fresh.id)).imageDigest,
     NEW,
@@ -44,7 +42,7 @@ Deno.test("a moved workload keeps its image version, which clients give only in 
   // Policies would see only the tag.
   const request = { ...REQUEST, imageDigest: OLD };
   const refusal = /image_digest .*: give it in image_ref/;
-  await assert.rejects(n1.running.cluster.calls.spawn(request), refusal);
+  await assert.rejects(n1.running.calls.spawn(request), refusal);
   await assert.rejects(clientOf(n1, ScheduleService).create({ cron: "0 3 * * *", request }), refusal);
   const deploy = (template: typeof request) => {
     const application = { name: "shop", services: [{ name: "web", template }] };
@@ -72,17 +70,17 @@ Deno.test("a spawn falls back to a node that has the image, also if its offer is
   const [n1, n2, n3] = cluster.nodes;
   for (const { engine } of [n1, n2]) engine.images = new Set();
   // With a workload of the same image, n3 is the last candidate for spreading.
-  await n3.running.cluster.calls.spawn({ ...REQUEST, node: "n3" });
+  await n3.running.calls.spawn({ ...REQUEST, node: "n3" });
   delay = new Promise((resolve) => {
     for (const { engine } of [n1, n2]) {
       const create = engine.create.bind(engine);
       engine.create = (...args) => create(...args).finally(resolve);
     }
   });
-  const { node } = await n1.running.cluster.calls.spawn({ ...REQUEST, spread: "node" });
+  const { node } = await n1.running.calls.spawn({ ...REQUEST, spread: "node" });
   assert.equal(node, "n3");
   n3.engine.images = new Set();
-  await assert.rejects(n1.running.cluster.calls.spawn(REQUEST), /Cannot pull image "web:1": not found/);
+  await assert.rejects(n1.running.calls.spawn(REQUEST), /Cannot pull image "web:1": not found/);
 });
 
 /** Encodes a message of a Connect stream. */

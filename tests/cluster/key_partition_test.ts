@@ -15,7 +15,7 @@ Deno.test("two sides of a partition that both changed their keys find each other
     () => ({ isEnrolled: true, cluster: { key: KEY } }),
   );
   const [n1, , n3] = cluster.nodes;
-  const stores = cluster.nodes.map(({ running }) => running.cluster.records);
+  const stores = cluster.nodes.map(({ running }) => running.records);
   await stores[0].put("secret/x", Uint8Array.of(1), { isSecret: true });
   await until("all have the secret", () => stores.every((records) => records.get("secret/x")));
   n3.running.cluster.membership.serf.replaceKeys([OTHER_KEY]);

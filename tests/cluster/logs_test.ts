@@ -1,17 +1,22 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
-import { type LogChunk, StreamLogsRequestSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { callContext, startNodes, type TestNode } from "./nodes.ts";
+import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import {
+  type LogChunk,
+  StreamLogsRequestSchema,
+  WorkloadService,
+} from "../../proto/gen/hypercore/v1/workload_pb.ts";
+import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
+import { callContext, startNodes, type TestNode } from "./nodes.ts";
 
 const { signal } = new AbortController();
 
 function spawn({ running }: TestNode, node: string) {
   const request = create(VmSpawnRequestSchema, { imageRef: "web:1", memory: 64, name: "web", node });
-  return running.cluster.calls.spawn(request);
+  return running.calls.spawn(request);
 }
 
 /** Reads a log; `lines` contains what was received so far. */
@@ -19,7 +24,7 @@ function read({ running }: TestNode, request: { id: string; follow: boolean; tai
   const lines: string[] = [];
   const read = async () => {
     const message = create(StreamLogsRequestSchema, request);
-    const answers = running.cluster.workloads.streamLogs(message, callContext(signal));
+    const answers = running.methods(WorkloadService).streamLogs(message, callContext(signal));
     for await (const { data } of answers as AsyncIterable<LogChunk>) {
       if (data.length > 0) lines.push(new TextDecoder().decode(data));
     }
@@ -31,7 +36,7 @@ function read({ running }: TestNode, request: { id: string; follow: boolean; tai
 Deno.test("logs outlive their workloads and follow them to other nodes", async (t) => {
   await using cluster = await startNodes(["n1", "n2", "n3"]);
   const { nodes: [n1, n2, n3] } = cluster;
-  const { calls } = n1.running.cluster;
+  const { calls } = n1.running;
 
   await t.step("the log of a stopped workload is found by its name, the newest first", async () => {
     for (const node of [n2, n1, n3]) {
@@ -40,7 +45,7 @@ Deno.test("logs outlive their workloads and follow them to other nodes", async (
       await calls.stop("web");
       for (const asked of [n1, n2]) {
         assert.equal(await read(asked, { id: "web", follow: true }).ended, `${node.name}\n`);
-        assert.equal(await asked.running.cluster.calls.logs("web"), `${node.name}\n`);
+        assert.equal(await asked.running.calls.logs("web"), `${node.name}\n`);
       }
     }
     await assert.rejects(calls.logs("other"), { code: "not-found" });
@@ -55,7 +60,7 @@ Deno.test("logs outlive their workloads and follow them to other nodes", async (
       await until("the reader follows", () => reader.lines.length === 1);
       for (const to of [n3, n1]) {
         for await (
-          const _ of n2.running.cluster.admin.move(
+          const _ of n2.running.methods(ClusterAdminService).move(
             { id, to: to.name, minUptimeMs: 0 } as never,
             callContext(signal),
           ) as AsyncIterable<unknown>
@@ -96,6 +101,6 @@ Deno.test("a followed log continues after a restart of the agent on its node", a
   await until("the missed line is read", () => reader.lines.length === 2);
   parts.engine.writeLog(id, "c\n");
   await until("the log is followed again", () => reader.lines.length === 3);
-  await n1.running.cluster.calls.stop(id);
+  await n1.running.calls.stop(id);
   assert.equal(await reader.ended, "b\nwhile the agent was down\nc\n");
 });

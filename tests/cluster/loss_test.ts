@@ -76,7 +76,7 @@ async function outcomes(via: TestNode): Promise<string> {
 }
 
 function untilRecordsAgree(nodes: readonly TestNode[], requests: number): Promise<unknown> {
-  const stores = nodes.map(({ running }) => running.cluster.records);
+  const stores = nodes.map(({ running }) => running.records);
   return until(
     "all have the same records",
     () =>
@@ -213,8 +213,7 @@ Deno.test("node lost continues without two of three nodes, as check has predicte
     );
     const { name } = await until(
       "its volume has another name",
-      () =>
-        n1.running.cluster.volumes.registers.records.holders().find(({ name }) => name.startsWith("wiki-")),
+      () => n1.running.volumeRecords.holders().find(({ name }) => name.startsWith("wiki-")),
     );
     assert.deepEqual([await read({ ...again, dataDir }, name), await read(n1, "wiki")], ["newer", "saved"]);
   });
@@ -259,7 +258,7 @@ Deno.test("node lost restores the volume of one of two nodes after the other has
   const { nodes: [alone] } = stack.use(await startNodes(["n1"], () => machine));
   alone.engine.onExec = withoutShell();
   assert.equal(await outcomes(alone), "shop down");
-  const owner = () => new OffsiteRecords(alone.running.cluster.records).settings()!.owner;
+  const owner = () => new OffsiteRecords(alone.running.records).settings()!.owner;
   const before = owner();
   await Deno.rename(`${target}/config`, `${target}/hidden`);
   const steps = await Array.fromAsync(clientOf(alone, LossService).declareLost({ nodes: ["n2"] }));

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import { memoryIdentity } from "../../agent/beacon/testing.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { MoveEvent } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { ClusterAdminService, type MoveEvent } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
 import { callContext, startNodes, type TestNode } from "./nodes.ts";
 
 const STOP = "cluster.services.api.ClusterService/Stop";
@@ -85,7 +85,7 @@ async function startScene() {
     running,
     holders,
     async move(id: string, to: Name, signal = new AbortController().signal): Promise<MoveEvent[]> {
-      const { admin } = nodes.get("n1")!.running.cluster;
+      const admin = nodes.get("n1")!.running.methods(ClusterAdminService);
       return await Array.fromAsync(
         admin.move({ id, to, minUptimeMs: 0 } as never, callContext(signal)) as AsyncIterable<MoveEvent>,
       );
@@ -130,7 +130,7 @@ const DB = { imageRef: "db:1", mounts: [{ type: "volume", source: "pg", target: 
 Deno.test("a move takes all volumes of a workload along, whatever fails on the way", async (test) => {
   await using at = await startScene();
   const { engines, nodes, dirs } = at;
-  const spawned = await nodes.get("n1")!.running.cluster.calls.spawn(
+  const spawned = await nodes.get("n1")!.running.calls.spawn(
     create(VmSpawnRequestSchema, { ...DB, node: "n2" } as never),
   );
   const { id } = spawned;

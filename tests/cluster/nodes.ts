@@ -1,21 +1,35 @@
 import type { DescService } from "@bufbuild/protobuf";
-import { type Client, createClient, createContextValues, type HandlerContext } from "@connectrpc/connect";
+import {
+  type Client,
+  createClient,
+  createContextValues,
+  type HandlerContext,
+  type ServiceImpl,
+} from "@connectrpc/connect";
 import { createConnectTransport } from "@connectrpc/connect-node";
+import type { RotatableIdentity } from "../../agent/beacon/identity_file.ts";
+import { memoryIdentity } from "../../agent/beacon/testing.ts";
+import { DOMAIN_NETWORK } from "../../agent/certificates/domain_check.ts";
+import { USER_EVENT_LIMIT } from "../../agent/cluster/serf_member.ts";
+import type { AgentConfig, ClusterConfig } from "../../agent/config.ts";
+import type { ClusterCalls } from "../../agent/forwarding/cluster_calls.ts";
+import type { Images } from "../../agent/images/images.ts";
+import { ClusterSecrets, newSecret } from "../../agent/members/cluster_secrets.ts";
+import { openKeys } from "../../agent/node/keys.ts";
+import { type RunningNode, startNode } from "../../agent/node/mod.ts";
+import type { Offsite } from "../../agent/offsite/offsite.ts";
+import type { OffsiteRecords } from "../../agent/offsite/offsite_records.ts";
+import type { Placement } from "../../agent/placement/mod.ts";
+import type { Scheduler } from "../../agent/schedules/scheduler.ts";
+import type { Registers } from "../../agent/volumes/registers.ts";
+import { MemoryFence } from "../../agent/volumes/testing.ts";
+import type { VolumeRecords } from "../../agent/volumes/volume_records.ts";
+import { FakeProxy } from "../../agent/workloads/testing.ts";
 import { createSerf, type Serf } from "../../gossip/mod.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
-import type { Images } from "../../agent/images/images.ts";
-import type { RotatableIdentity } from "../../agent/beacon/identity_file.ts";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
-import type { AgentConfig, ClusterConfig } from "../../agent/config.ts";
-import { USER_EVENT_LIMIT } from "../../agent/cluster/serf_member.ts";
-import { ClusterSecrets, newSecret } from "../../agent/members/cluster_secrets.ts";
-import { type RunningNode, startNode } from "../../agent/node/mod.ts";
-import { openKeys } from "../../agent/node/keys.ts";
-import type { NodeParts } from "../../agent/node/node_parts.ts";
-import { MemoryFence } from "../../agent/volumes/testing.ts";
-import { FakeProxy } from "../../agent/workloads/testing.ts";
+import type { NodeOptions } from "../../agent/node/mod.ts";
 import { until } from "../support/until.ts";
 
 const POLL_MS = 20;
@@ -24,7 +38,7 @@ const POLL_MS = 20;
 export interface TestNodeOptions {
   config?: Partial<Omit<AgentConfig, "cluster">>;
   cluster?: Partial<ClusterConfig>;
-  parts?: Partial<NodeParts>;
+  parts?: Partial<NodeOptions>;
   /** Whether the cluster uses enrolment: it has a gossip key and a secret, and nodes join with tokens. */
   isEnrolled?: boolean;
 }
@@ -34,13 +48,25 @@ export interface TestNode extends AsyncDisposable {
   readonly name: string;
   readonly engine: MemoryEngine;
   readonly identity: RotatableIdentity;
-  readonly running: RunningNode;
+  readonly running: RunningNode & Handles;
   readonly dataDir: string;
   /**
    * Calls the API method `Service/Method` of the node with a JSON body. Throws an Error with the code and message if the call
    * fails.
    */
   call(method: string, body: unknown): Promise<Record<string, unknown>>;
+}
+
+/** The components of a node's features that tests reach into. */
+interface Handles {
+  calls: ClusterCalls;
+  placement: Placement;
+  volumeRecords: VolumeRecords;
+  scheduler: Scheduler;
+  offsite: Offsite;
+  offsiteRecords: OffsiteRecords;
+  /** Returns the methods of an API service, to call them without a connection; see {@linkcode callContext}. */
+  methods<S extends DescService>(service: S): ServiceImpl<S>;
 }
 
 /** Starts a cluster of test nodes on loopback. Resolves once each node has received the states of all others. */
@@ -142,6 +168,7 @@ async function startTestNode(
     ...TEST_CONFIG,
     nodeName: name,
     dataDir,
+    stateDir: `${dataDir}/state`,
     insecure: options.isEnrolled !== true,
     ...options.config,
     cluster: { ...TEST_CONFIG.cluster, joins: [...joins], ...options.cluster },
@@ -156,18 +183,15 @@ async function startTestNode(
     : { ring: { keys: [], isNew: false } };
   const running = stack.use(
     await startNode(config, {
+      ...fakeMachine(),
       engine,
       images: {
         ...NO_IMAGES,
         ensure: (ref) =>
           engine.images?.has(ref) === false ? Promise.reject(notFound(ref)) : Promise.resolve(),
       },
-      proxy: new FakeProxy(),
-      fence: new MemoryFence(),
       identity,
-      ...keys,
-      version: "test",
-      log: silentLog,
+      keys,
       ...options.parts,
     }, signal),
   );
@@ -176,7 +200,7 @@ async function startTestNode(
     name,
     engine,
     identity,
-    running,
+    running: { ...running, ...handlesOf(running) },
     dataDir,
     async call(method, body) {
       const response = await fetch(`http://127.0.0.1:${running.apiAddress.port}/${method}`, {
@@ -189,6 +213,47 @@ async function startTestNode(
       return answer;
     },
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
+  };
+}
+
+function handlesOf({ features }: RunningNode): Handles {
+  const having = <T>(key: string) => features.find((feature) => key in feature) as T;
+  const { offsite, offsiteRecords } = having<Handles>("offsite");
+  return {
+    calls: having<Handles>("answers").calls,
+    placement: having("placer"),
+    volumeRecords: having<{ registers: Registers }>("registers").registers.records,
+    scheduler: having<Handles>("scheduler").scheduler,
+    offsite,
+    offsiteRecords,
+    methods: (service) =>
+      features.flatMap(({ clientApis = [] }) => clientApis).find((api) => api.service === service)!
+        .methods as never,
+  };
+}
+
+/** Returns the options of a node that needs no token and no keys, on a machine of fakes whose disk is never full. */
+export function fakeMachine(): NodeOptions {
+  const done = () => Promise.resolve();
+  return {
+    engine: new MemoryEngine(),
+    runtimeCheck: { failure: undefined, hasResult: true },
+    images: NO_IMAGES,
+    fence: new MemoryFence(),
+    proxy: new FakeProxy(),
+    networks: { gateway: "192.168.127.1", setVirtualAddresses: done },
+    nameServer: { resolveBy() {} },
+    ballast: { isFull: () => Promise.resolve(false), makeRoom: done, requireRoom: done },
+    heldSpace: { hold: done, release: done },
+    identity: memoryIdentity(),
+    keys: { ring: { keys: [], isNew: false } },
+    token: undefined,
+    version: "test",
+    scheduleClock: Date.now,
+    domainNetwork: DOMAIN_NETWORK,
+    onReload: () => () => {},
+    stop() {},
+    log: silentLog,
   };
 }
 

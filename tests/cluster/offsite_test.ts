@@ -85,7 +85,7 @@ async function addCertificate({ running }: TestNode): Promise<void> {
   const key = makeKey();
   const [notBefore, notAfter] = [0, Date.now() + 86_400_000].map((ms) => new Date(ms));
   const chain = pem("CERTIFICATE", makeCertificate({ key, names: ["a.test"], notBefore, notAfter }));
-  await new CertificateRecords(running.cluster.records).putCertificate("a.test", { chain, key });
+  await new CertificateRecords(running.records).putCertificate("a.test", { chain, key });
 }
 
 async function write({ dataDir }: TestNode, volume: string, text: string): Promise<void> {
@@ -111,8 +111,8 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
   await write(n1, "shop_db", "row 1");
   await write(n2, "shop_web", "upload");
   await write(n2, "texts", "text");
-  for (const { running: { cluster } } of [n1, n2]) {
-    const knowsAll = () => cluster.core.list().length === 3 && cluster.records.list("volume/").length === 3;
+  for (const { running: { cluster, records } } of [n1, n2]) {
+    const knowsAll = () => cluster.core.list().length === 3 && records.list("volume/").length === 3;
     await until("it knows all workloads and volumes", knowsAll);
   }
   let key = "", first = "", moment = "";
@@ -132,7 +132,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     assert.deepEqual([mostPaused, n1.engine.paused.size, n2.engine.paused.size], [2, 0, 0]);
     const { completeAt, backups } = await lab.json(n2, "offsite status");
     assert.deepEqual([completeAt, backups], [first, [first]]);
-    const { offsite } = n2.running.cluster.offsite;
+    const { offsite } = n2.running;
     const [[id, atMs], [, sameMs], [, laterMs]] = [...offsite.state()!.volumes].sort((a, b) => a[1] - b[1]);
     assert.deepEqual([sameMs, laterMs, atMs < laterMs], [atMs, Date.parse(first), true]);
     const { signal } = new AbortController();
@@ -148,7 +148,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
   });
 
   await step("a backup without a node keeps the earlier data of that node, and says so", async () => {
-    await until("n1 has the target", () => n1.running.cluster.offsite.offsite.state()?.completeAtMs);
+    await until("n1 has the target", () => n1.running.offsite.state()?.completeAtMs);
     await n2[Symbol.asyncDispose]();
     await until("n2 is gone", () => n1.running.cluster.core.unreachable([n2.identity.nodeId]).length > 0);
     await write(n1, "shop_db", "row 2");
@@ -182,7 +182,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
   });
 
   await step("a recovery that fails halfway continues, and brings everything back", async () => {
-    const { records } = fresh.running.cluster;
+    const { records } = fresh.running;
     const put = records.put.bind(records);
     records.put = (key, ...rest) =>
       key === "app/shop" ? Promise.reject(new Error("disk error")) : put(key, ...rest);
@@ -211,15 +211,14 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
   await step("the old cluster stops writing, also after it has declared nodes lost", async () => {
     const { signal } = new AbortController();
     await lab.refuses(n1, "offsite backup", /it was taken over by "recover"/);
-    assert.match(await n1.running.cluster.offsite.offsite.markTarget(signal) ?? "", /it was taken over/);
+    assert.match(await n1.running.offsite.markTarget(signal) ?? "", /it was taken over/);
   });
 
   await step("one node alone goes on with the backups, and restores a volume from them", async () => {
     await write(fresh, "shop_db", "row 3");
     await n1[Symbol.asyncDispose]();
     lab.clockMs += FIRST_BACKUP_MS;
-    const isDone = () =>
-      fresh.running.cluster.offsite.offsiteRecords.progress(lab.target).backupsAtMs.length === 1;
+    const isDone = () => fresh.running.offsiteRecords.progress(lab.target).backupsAtMs.length === 1;
     await until("a new backup has replaced the old ones", isDone, 5 * DEADLINE_MS);
     assert.equal((await lab.json(fresh, "offsite status")).late, false);
     await lab.refuses(fresh, `offsite restore shop_db --at ${first}`, /all its offsite backups are younger/);
@@ -235,7 +234,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     await lab.refuses(fresh, "offsite backup", /it was taken over/);
     assert.equal((await lab.json(drill, "offsite set --every 5m")).everySeconds, 300);
     if (KIND !== "sftp") return;
-    const { offsiteRecords } = drill.running.cluster.offsite;
+    const { offsiteRecords } = drill.running;
     const settings = offsiteRecords.settings()!;
     const [host] = settings.target.hostKey.split(" ");
     const hostKey = `${host} ${await Deno.readTextFile(`${lab.target.dir}/key.pub`)}`;

@@ -4,7 +4,7 @@ import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/clust
 import { startNodes, type TestNode } from "./nodes.ts";
 
 const names = ({ running }: TestNode) =>
-  running.cluster.calls.list().states.flatMap(({ workloads }) =>
+  running.calls.list().states.flatMap(({ workloads }) =>
     workloads.map(({ sourceRequest }) => sourceRequest?.name)
   );
 
@@ -13,7 +13,7 @@ Deno.test("a node sees its own changes on other nodes immediately", async () => 
   const [n1, n2] = cluster.nodes;
   // Prevents n2 from announcing its state by gossip.
   n2.running.cluster.membership.broadcast = () => {};
-  const { calls, core } = n1.running.cluster;
+  const { calls, cluster: { core } } = n1.running;
   const request = create(VmSpawnRequestSchema, {
     imageRef: "web:1",
     memory: 64,

@@ -1,5 +1,8 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import { encodeFragments } from "../../agent/cluster/core/original_states.ts";
+import { GOSSIP } from "../../agent/cluster/core/tags.ts";
+import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../agent/rpc/cluster_messages.ts";
 import {
   BeaconMetadataSchema,
   ClusterEvent,
@@ -9,19 +12,17 @@ import {
   VmSpawnRequestSchema,
   VmSpawnResponseSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../agent/rpc/cluster_messages.ts";
-import { encodeFragments } from "../../agent/cluster/core/original_states.ts";
-import { GOSSIP } from "../../agent/cluster/core/tags.ts";
-import { callContext, joinAs, startNodes, type TestNode } from "./nodes.ts";
+import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { newSigner } from "../support/signatures.ts";
 import { until } from "../support/until.ts";
+import { callContext, joinAs, startNodes, type TestNode } from "./nodes.ts";
 
 const EXPLAIN = "hypercore.v1.PolicyService/Explain";
 const ZONES: Record<string, string> = { n1: "eu-1", n2: "eu-2", n3: "us-1" };
 
 function spawn(node: TestNode, init: Omit<Partial<VmSpawnRequest>, "$typeName"> = {}) {
   const request = create(VmSpawnRequestSchema, { imageRef: "web:1", memory: 64, ...init });
-  return node.running.cluster.calls.spawn(request);
+  return node.running.calls.spawn(request);
 }
 
 /** Returns the other nodes' answers to a POLICY_QUERY, by name. */
@@ -98,7 +99,9 @@ Deno.test("a cluster places workloads by policy", async (t) => {
     await n2.call("hypercore.v1.ClusterAdminService/Cordon", { node: "n2", cordoned: true });
     await until("it is known", () =>
       [n1, n3].every(({ running }) => {
-        return running.cluster.policies.candidates().some(({ name, cordoned }) => name === "n2" && cordoned);
+        return running.placement.policies.candidates().some(({ name, cordoned }) =>
+          name === "n2" && cordoned
+        );
       }));
     await assert.rejects(spawn(n1, { policy: "far" }), {
       code: "exhausted",
@@ -112,7 +115,7 @@ Deno.test("a cluster places workloads by policy", async (t) => {
     await n2.call("hypercore.v1.ClusterAdminService/Cordon", { node: "n2", cordoned: false });
     await until("it is known", () =>
       [n1, n3].every(({ running }) => {
-        return running.cluster.policies.candidates().every(({ cordoned }) => !cordoned);
+        return running.placement.policies.candidates().every(({ cordoned }) => !cordoned);
       }));
   });
 
@@ -147,7 +150,7 @@ Deno.test("a cluster places workloads by policy", async (t) => {
   const move = async (id: string, to: string) => {
     const context = callContext(new AbortController().signal);
     for await (
-      const _ of n1.running.cluster.admin.move({ id, to, minUptimeMs: 0 } as never, context)
+      const _ of n1.running.methods(ClusterAdminService).move({ id, to, minUptimeMs: 0 } as never, context)
     ) { /* steps */ }
   };
 
@@ -223,7 +226,7 @@ Deno.test("an original node gets only workloads that the policies allow", async 
   const fragments = encodeFragments({ name: "go", uuid: crypto.randomUUID(), workloads: [], beacon });
   for (const fragment of fragments) go.userEvent(GOSSIP.stateBroadcast, fragment);
   await until("its price is known", () => {
-    return n1.running.cluster.policies.candidates().some(({ name, pricePerGb }) =>
+    return n1.running.placement.policies.candidates().some(({ name, pricePerGb }) =>
       name === "go" && pricePerGb
     );
   });

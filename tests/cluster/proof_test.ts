@@ -39,7 +39,7 @@ Deno.test("any node verifies another's chain of proofs", async (t) => {
   await using cluster = await startNodes(["n1", "n2", "n3"], () => ({ config: { proofIntervalMs: 100 } }));
   const [n1, n2, n3] = cluster.nodes;
   const request = create(VmSpawnRequestSchema, { imageRef: "web:1", node: "n1" });
-  const { id } = await n1.running.cluster.calls.spawn(request);
+  const { id } = await n1.running.calls.spawn(request);
   const file = `${n1.dataDir}/${PROOFS_DIR}/${id}.jsonl`;
   const lines = async () => (await Deno.readTextFile(file)).trimEnd().split("\n");
   // The workload may be known to other nodes before its first proof is stored.

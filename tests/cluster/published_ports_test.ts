@@ -9,7 +9,7 @@ import { startNodes, type TestNode } from "./nodes.ts";
 
 function spawn({ running }: TestNode, fields: MessageInitShape<typeof VmSpawnRequestSchema>) {
   const request = create(VmSpawnRequestSchema, { imageRef: "db:1", memory: 64, ...fields });
-  return running.cluster.calls.spawn(request);
+  return running.calls.spawn(request);
 }
 
 Deno.test("a published port leads to its workload on every node, and to no other one", async () => {
@@ -53,7 +53,7 @@ Deno.test("a published port leads to its workload on every node, and to no other
     new RegExp(`the host port "${httpPort}" belongs to ${web.id}$`),
   );
 
-  await n1.running.cluster.calls.stop(id);
+  await n1.running.calls.stop(id);
   for (const host of hosts.values()) {
     await until(`the port on ${host} is closed`, () => ask(host).then(() => false, () => true));
   }

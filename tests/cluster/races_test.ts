@@ -1,15 +1,15 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { MoveEvent } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { callContext, startNodes, type TestNode } from "./nodes.ts";
+import { ClusterAdminService, type MoveEvent } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { until } from "../support/until.ts";
+import { callContext, startNodes, type TestNode } from "./nodes.ts";
 
 const { signal } = new AbortController();
 
 function spawn({ running }: TestNode, fields: MessageInitShape<typeof VmSpawnRequestSchema>) {
   const request = create(VmSpawnRequestSchema, { imageRef: "web:1", memory: 64, ...fields });
-  return running.cluster.calls.spawn(request);
+  return running.calls.spawn(request);
 }
 
 /** Formats the steps of a move or a drain. */
@@ -22,7 +22,9 @@ async function steps(events: unknown): Promise<string[]> {
 }
 
 function move({ running }: TestNode, id: string, to: string): Promise<string[]> {
-  return steps(running.cluster.admin.move({ id, to, minUptimeMs: 0 } as never, callContext(signal)));
+  return steps(
+    running.methods(ClusterAdminService).move({ id, to, minUptimeMs: 0 } as never, callContext(signal)),
+  );
 }
 
 /** Blocks all starts on a node until they are released; `begun` resolves with the first. */
@@ -69,7 +71,7 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
         if (result.status === "rejected") assert.match(result.reason.message, refusal);
       }
       await knownOn(made.id, made.node);
-      await n4.running.cluster.calls.stop(made.id);
+      await n4.running.calls.stop(made.id);
     }
     assert.equal(await total(), 0);
   });
@@ -77,7 +79,7 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
   await t.step("a refusal of a name states whether its owner is still being started", async () => {
     const refusal = 'Cannot admit the workload: the name "slow" belongs to';
     // Simulates a spawn that has locked the name, but whose workload is not in the state of any node yet.
-    const lock = await n1.running.cluster.locks.take("name/slow", "0123456789ab");
+    const lock = await n1.running.placement.locks.take("name/slow", "0123456789ab");
     assert(lock.kind === "granted");
     await assert.rejects(spawn(n2, { name: "slow" }), {
       message: `${refusal} 0123456789ab, which is being started`,
@@ -85,7 +87,7 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
     const { id, node } = await spawn(n1, { name: "slow" });
     await knownOn(id, node);
     await assert.rejects(spawn(n2, { name: "slow" }), { message: `${refusal} ${id}` });
-    await n4.running.cluster.calls.stop(id);
+    await n4.running.calls.stop(id);
   });
 
   await t.step("a request id sent concurrently to three nodes starts one workload", async () => {
@@ -96,7 +98,7 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
       for (const answer of answers) assert.deepEqual([answer.id, answer.node], [id, node]);
       assert.deepEqual(await copies(id), [node]);
       await knownOn(id, node);
-      await n4.running.cluster.calls.stop(id);
+      await n4.running.calls.stop(id);
     }
   });
 
@@ -117,7 +119,7 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
     // A node that does not know of the first move yet must not move the old copy.
     assert.equal((await move(n4, id, "n3")).at(-1), "moved n3");
     assert.deepEqual(await copies(id), ["n3"]);
-    await n1.running.cluster.calls.stop(id);
+    await n1.running.calls.stop(id);
   });
 
   await t.step("a drain waits for a move in progress", async () => {
@@ -127,14 +129,17 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
     const first = move(n3, id, "n2");
     await held.begun;
     const drained = steps(
-      n4.running.cluster.admin.drain({ node: "n1", minUptimeMs: 0 } as never, callContext(signal)),
+      n4.running.methods(ClusterAdminService).drain(
+        { node: "n1", minUptimeMs: 0 } as never,
+        callContext(signal),
+      ),
     );
-    await until("n1 is cordoned", () => n1.running.cluster.isCordoned);
+    await until("n1 is cordoned", () => n1.running.placement.local.isCordoned);
     held.release();
     assert.equal((await first).at(-1), "moved n2");
     assert.deepEqual(await drained, []);
     assert.deepEqual(await copies(id), ["n2"]);
-    await n1.running.cluster.calls.stop(id);
+    await n1.running.calls.stop(id);
     await n1.call("hypercore.v1.ClusterAdminService/Cordon", { node: "n1", cordoned: false });
   });
 
@@ -146,7 +151,7 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
       message: `Cannot move workload "${id}": it was stopped meanwhile`,
     });
     await held.begun;
-    await n4.running.cluster.calls.stop(id);
+    await n4.running.calls.stop(id);
     held.release();
     await moved;
     await until("no copy is left", async () => (await copies(id)).length === 0);
@@ -161,20 +166,20 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
       await removing.promise;
       await remove(...args);
     };
-    const stopped = n2.running.cluster.calls.stop("db");
+    const stopped = n2.running.calls.stop("db");
     await until("it is being stopped", () => n3.running.cluster.core.isStopped(id));
     const next = [n3, n4].map((node) => spawn(node, { node: "n1", name: "db" }));
     removing.resolve();
     await stopped;
     const results = await Promise.allSettled(next);
     assert.deepEqual(results.map(({ status }) => status).sort(), ["fulfilled", "rejected"]);
-    await n1.running.cluster.calls.stop("db");
+    await n1.running.calls.stop("db");
     assert.equal(await total(), 0);
   });
 
   await t.step("of two workloads with one name the later one loses it", async () => {
     // Simulates nodes that cannot reach each other's arbiter.
-    for (const { running: { cluster: { locks } } } of [n1, n2]) {
+    for (const { running: { placement: { locks } } } of [n1, n2]) {
       locks.take = () =>
         Promise.resolve({ kind: "granted", describe() {}, release: () => Promise.resolve() });
     }
@@ -192,7 +197,7 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
     for (const node of nodes) assert.deepEqual(names(node), names(n1));
     const [loser] = both.filter((_, i) => names(n1)[i] === "");
     assert.equal((await copies(loser)).length, 1);
-    await n3.running.cluster.calls.stop("cache");
+    await n3.running.calls.stop("cache");
     assert.deepEqual(await copies(loser), [loser === both[0] ? "n1" : "n2"]);
   });
 });

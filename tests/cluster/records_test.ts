@@ -7,7 +7,7 @@ const text = (value: Uint8Array) => new TextDecoder().decode(value);
 
 Deno.test("a record of one node reaches the others, also a secret one and its removal", async () => {
   await using cluster = await startNodes(["n1", "n2", "n3"]);
-  const [n1, n2, n3] = cluster.nodes.map(({ running }) => running.cluster.records);
+  const [n1, n2, n3] = cluster.nodes.map(({ running }) => running.records);
   const seen: (string | undefined)[] = [];
   n3.listen("note/", ({ value }) => seen.push(value && text(value)));
   await n1.put("note/a", bytes("one"));

@@ -47,7 +47,7 @@ Deno.test("a scheduled job runs at most once per due time, also in a partition",
   /** Sets the time and lets all given nodes act at the same time, as if the others had not. */
   const checkAt = async (ms: number, among: readonly TestNode[] = nodes) => {
     nowMs = ms;
-    await Promise.all(among.map(({ running }) => running.cluster.scheduler.check()));
+    await Promise.all(among.map(({ running }) => running.scheduler.check()));
   };
   const runs = async () => {
     const all = await Promise.all(nodes.map(({ engine }) => engine.list()));
@@ -60,7 +60,7 @@ Deno.test("a scheduled job runs at most once per due time, also in a partition",
   const { id } = await n3.call(CREATE, { cron: "@hourly", request });
   await until(
     "all know it",
-    () => nodes.every(({ running }) => running.cluster.records.list("schedule/").length === 1),
+    () => nodes.every(({ running }) => running.records.list("schedule/").length === 1),
   );
   await assert.rejects(
     n1.call(SPAWN, { imageRef: "a:1", name: "backup" }),
@@ -100,7 +100,7 @@ Deno.test("a scheduled job runs at most once per due time, also in a partition",
   await n1.call(STOP, { id: "backup" });
   await until(
     "n2 knows that it was removed",
-    () => n2.running.cluster.records.list("schedule/").length === 0,
+    () => n2.running.records.list("schedule/").length === 0,
   );
   await checkAt(startMs + 4 * HOUR_MS + 30 * SECOND_MS, [n1, n2]);
   assert.equal((await runs()).length, 2);

@@ -48,7 +48,7 @@ Deno.test("secrets reach only the containers that use them, on any node, and cha
 
   await set(n1, "db", "second-value");
   await until("n2 knows it", () => {
-    const { records } = n2.running.cluster;
+    const { records } = n2.running;
     return new TextDecoder().decode(records.open(records.get("secret/db")!)) === "second-value";
   });
   n2.engine.exit(id, 1);

@@ -131,5 +131,5 @@ Deno.test("an update under load fails no request, and each node switches to the 
     memory: 64,
     ports: { [hostPort]: port },
   });
-  await assert.rejects(n2.running.cluster.calls.spawn(request), taken);
+  await assert.rejects(n2.running.calls.spawn(request), taken);
 });

@@ -32,7 +32,7 @@ const GARBAGE = 200;
 
 Deno.test("clients without the key cannot read, change or crash anything", async (t) => {
   await using cluster = await startNodes(["first-node", "second-node"], () => ({
-    parts: { ring: { keys: [KEY], isNew: false }, token: TOKEN },
+    parts: { keys: { ring: { keys: [KEY], isNew: false } }, token: TOKEN },
   }));
   const [n1, n2] = cluster.nodes;
   const { port } = n1.running.cluster.membership.self.address;
@@ -211,7 +211,7 @@ Deno.test("clients without the key cannot read, change or crash anything", async
 });
 
 function ids(node: TestNode): string[] {
-  return node.running.cluster.calls.list().states.flatMap(({ workloads }) => workloads.map(({ id }) => id));
+  return node.running.calls.list().states.flatMap(({ workloads }) => workloads.map(({ id }) => id));
 }
 
 async function authorized(node: TestNode, method: string, body: unknown): Promise<{ id: string }> {

@@ -42,7 +42,7 @@ Deno.test("what a revoked founder wrote waits for an operator, but its applicati
   const tokenOf = async (name: string) =>
     (await clientOf(n1, TokenService).create({ name, role: "admin" })).token;
   const [ann, ci, planted] = [await tokenOf("ann"), await tokenOf("ci"), await tokenOf("planted")];
-  await new ImageRecords(n1.running.cluster.records).put({
+  await new ImageRecords(n1.running.records).put({
     name: IMAGE,
     digest: DIGEST,
     nodeId: n1.identity.nodeId,
@@ -77,7 +77,7 @@ Deno.test("what a revoked founder wrote waits for an operator, but its applicati
   const agree = (nodes: TestNode[]) =>
     until(
       "all have the same records",
-      () => new Set(nodes.map(({ running }) => running.cluster.records.table.digest)).size === 1,
+      () => new Set(nodes.map(({ running }) => running.records.table.digest)).size === 1,
     );
   await agree([n1, n2, n3]);
   await until(
@@ -90,7 +90,7 @@ Deno.test("what a revoked founder wrote waits for an operator, but its applicati
       return false;
     });
   const spawn = () => clientOf(n3, ClusterService).spawn({ imageRef: "shop:1", memory: 64, dryRun: true });
-  const schedules = () => new ScheduleRecords(n3.running.cluster.records).list().map(({ id }) => id);
+  const schedules = () => new ScheduleRecords(n3.running.records).list().map(({ id }) => id);
   const warnings = async () =>
     (await clientOf(n3, LossService).check({})).findings.filter(({ topic }) => topic === "suspended").length;
   const admin = clientOf(n3, ClusterAdminService);
@@ -119,7 +119,7 @@ Deno.test("what a revoked founder wrote waits for an operator, but its applicati
     assert.deepEqual(await Promise.all([ann, ci, planted].map(accepts)), [true, false, false]);
     await assert.rejects(spawn(), /Cannot use image "shop:1": its name is suspended/);
     assert.deepEqual([schedules(), await warnings()], [[], 1]);
-    const saved = savedRecords(n3.running.cluster.records).map(({ key }) => key);
+    const saved = savedRecords(n3.running.records).map(({ key }) => key);
     assert.deepEqual(
       saved.filter((key) => /^(api-token|schedule)\//.test(key)),
       ["api-token/ann"],
@@ -164,11 +164,11 @@ Deno.test("what a node writes during its revocation is signed again, and so not 
   const options = { isEnrolled: true, cluster: { key: new Uint8Array(32) } };
   await using cluster = await startNodes(["n1", "n2"], () => options);
   const [n1, n2] = cluster.nodes;
-  const { records } = n1.running.cluster;
+  const { records } = n1.running;
   const put = records.put.bind(records);
   records.put = async (key, ...rest) => {
     if (key.startsWith("denied/")) {
-      await n2.running.cluster.records.put("secret/late", Uint8Array.of(1), { isSecret: true });
+      await n2.running.records.put("secret/late", Uint8Array.of(1), { isSecret: true });
       await until("n1 has the record", () => records.get("secret/late"));
     }
     return await put(key, ...rest);

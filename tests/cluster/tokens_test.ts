@@ -5,10 +5,9 @@ import net from "node:net";
 import { create as createMessage, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import { type Client, createClient } from "@connectrpc/connect";
 import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node";
-import { ACCESS as API_ACCESS } from "../../agent/api/access_table.ts";
 import { MAX_OPEN_CALLS } from "../../agent/api/call_limits.ts";
 import { HTTP_ACCESS } from "../../agent/api/http/mod.ts";
-import { ACCESS } from "../../agent/rpc/access.ts";
+import { accessTable } from "../../agent/api/interceptors.ts";
 import { ClusterService, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
@@ -18,7 +17,6 @@ import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { until } from "../support/until.ts";
 import { startNodes, type TestNode } from "./nodes.ts";
 
-const ACCESS = { ...API_ACCESS, ...HTTP_ACCESS };
 const LOCAL = "the-token-in-the-data-dir";
 const PACKAGES = ["hypercore.v1", "cluster.services.api"];
 
@@ -143,9 +141,12 @@ Deno.test("each token can do what its role and scope say, on every node", async 
   const shop = await create("ci", "operate", "shop");
   await until("n2 knows the tokens", async () => await statusOf(n2, "NodeService/Info", shop) === 200);
 
+  const apis = n2.running.features.flatMap(({ clientApis = [] }) => clientApis);
+  const access = { ...Object.fromEntries(accessTable(apis)), ...HTTP_ACCESS };
+
   await t.step("roles, for every method and path", async () => {
-    assert.deepEqual([...PUBLIC, ...READ, ...OPERATE].filter((call) => !(call in ACCESS)), []);
-    for (const call of Object.keys(ACCESS)) {
+    assert.deepEqual([...PUBLIC, ...READ, ...OPERATE].filter((call) => !(call in access)), []);
+    for (const call of Object.keys(access)) {
       if (PUBLIC.includes(call)) continue;
       const isRefused = { read: !READ.includes(call), operate: ![...READ, ...OPERATE].includes(call) };
       for (const each of ["read", "operate"] as const) {
@@ -155,7 +156,7 @@ Deno.test("each token can do what its role and scope say, on every node", async 
         assert.notEqual(status, 401, call);
       }
     }
-    assert.deepEqual(Object.keys(ACCESS).filter((call) => ACCESS[call].role === "none").sort(), PUBLIC);
+    assert.deepEqual(Object.keys(access).filter((call) => access[call].role === "none").sort(), PUBLIC);
     using eve = clientsOf(n2, admin);
     assert.deepEqual((await eve.tokens.list({})).tokens.map(({ name, role }) => `${name} ${role}`), [
       "ann read",
@@ -220,7 +221,7 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     }
     assert.equal(await statusOf(n2, "ClusterAdminService/Members", shop), 403);
     for (
-      const call of Object.keys(ACCESS).filter((call) =>
+      const call of Object.keys(access).filter((call) =>
         /^(Backup|Image|Schedule|Secret|Token|Volume)Service/.test(call)
       )
     ) {
@@ -236,7 +237,7 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     using ci = clientsOf(n2, shop);
     const data = new TextEncoder().encode("x");
     const digest = createHash("sha256").update(data).digest("hex").slice(0, 32);
-    await n2.running.cluster.records.put("secret/shop-key", data, { isSecret: true });
+    await n2.running.records.put("secret/shop-key", data, { isSecret: true });
     const deploy = (name: string, fields = {}) => {
       const services = [{ name: "web", template: { imageRef: "web:1", ...fields } }];
       return messages(

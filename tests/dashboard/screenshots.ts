@@ -51,7 +51,7 @@ const { running } = nodes[0];
 for (const proxy of proxies) proxy.ids = () => running.cluster.core.list().map(({ workload }) => workload.id);
 simulateLoad(nodes);
 for (const [name, imageRef] of Object.entries(WORKLOADS)) {
-  await running.cluster.calls.spawn(create(VmSpawnRequestSchema, { name, imageRef, memory: 256 }));
+  await running.calls.spawn(create(VmSpawnRequestSchema, { name, imageRef, memory: 256 }));
 }
 await deploy(nodes[0]);
 

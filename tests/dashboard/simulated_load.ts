@@ -1,5 +1,4 @@
-import { HISTORY_MINUTES, MetricsHistory } from "../../agent/monitoring/metrics_history.ts";
-import { LocalMetrics } from "../../agent/monitoring/local_metrics.ts";
+import { HISTORY_MINUTES, LocalMetrics, MetricsHistory } from "../../agent/monitoring/local_metrics.ts";
 import type { TestNode } from "../cluster/nodes.ts";
 import { FakeProxy } from "../../agent/workloads/testing.ts";
 

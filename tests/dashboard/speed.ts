@@ -40,7 +40,7 @@ async function runAgent(): Promise<void> {
   const { core, events } = running.cluster;
   for (let i = 0; i < WORKLOADS_PER_NODE; i++) {
     const request = { name: `n0-${i}`, imageRef: "ghcr.io/example/web:1", memory: 16 };
-    await running.cluster.calls.spawn(create(VmSpawnRequestSchema, request));
+    await running.calls.spawn(create(VmSpawnRequestSchema, request));
   }
   const [nodes, list] = [core.nodes.bind(core), core.list.bind(core)];
   const others = Array.from({ length: NODES - 1 }, (_, i) => simulatedNode(i + 1));

@@ -1,10 +1,7 @@
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
 import { startNode } from "../../agent/node/mod.ts";
-import { TEST_CONFIG } from "../cluster/nodes.ts";
-import { MemoryFence } from "../../agent/volumes/testing.ts";
-import { FakeProxy } from "../../agent/workloads/testing.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { imageStore, openRuntime } from "../../runtime/mod.ts";
+import { fakeMachine, TEST_CONFIG } from "../cluster/nodes.ts";
 import { sweepContainerd } from "../support/containerd.ts";
 import { TestHost } from "../support/host.ts";
 import { makeStateDir } from "../support/state_dir.ts";
@@ -58,17 +55,7 @@ export async function startNodeUnderTest(): Promise<NodeUnderTest> {
   undo.defer(async () => {
     for (const { id } of await engine.list()) await engine.remove(id, { graceMs: 0 });
   });
-  const parts = {
-    engine,
-    images,
-    fence: new MemoryFence(),
-    identity: memoryIdentity(),
-    proxy: new FakeProxy(),
-    ring: { keys: [], isNew: false },
-    token: TOKEN,
-    version: "test",
-    log: silentLog,
-  };
+  const parts = { ...fakeMachine(), engine, images, token: TOKEN };
   const node = undo.use(await startNode(config, parts, new AbortController().signal));
   const address = `127.0.0.1:${node.apiAddress.port}`;
   const owned = undo.move();

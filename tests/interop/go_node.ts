@@ -138,6 +138,6 @@ function stated({ name, payload }: { name: string; payload: Uint8Array }) {
 
 /** Returns the workloads that a node lists: the name of the owning node by workload id. */
 export function listed(node: TestNode): Map<string, string> {
-  const { states } = node.running.cluster.calls.list();
+  const { states } = node.running.calls.list();
   return new Map(states.flatMap(({ node, workloads }) => workloads.map(({ id }) => [id, node!.name])));
 }

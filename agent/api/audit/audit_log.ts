@@ -1,10 +1,11 @@
 import { Buffer } from "node:buffer";
 import { dirname } from "node:path";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { readIfExists, syncDirectory, syncFile, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { syncDirectory, syncFile, writeAtomically } from "../../../runtime/lib/files.ts";
 import {
   accountOf,
+  type Audit,
   type AuditEntry,
   entryLine,
   type NewEntry,
@@ -12,8 +13,6 @@ import {
   parseEntry,
   truncated,
 } from "../../rpc/audit_entry.ts";
-import { fairShare, type PartyLine, sizeOf } from "./fair_share.ts";
-import { REFUSAL_PERIOD_MS, Refusals } from "./refusals.ts";
 
 /** File name of the audit log in the data directory. */
 export const AUDIT_FILE = "audit.jsonl";
@@ -26,13 +25,6 @@ export const MAX_AUDIT_BYTES = 8 << 20;
 export const MAX_QUEUED_AUDIT_BYTES = 1 << 20;
 /** Size to which a full log or queue is trimmed, as a fraction of its maximum size. */
 const KEPT = 0.75;
-
-/** Sink for audit log entries. */
-export interface Audit {
-  record(entry: NewEntry): void;
-  /** Records a refused call. Equal ones are aggregated. */
-  refused(entry: NewEntry): void;
-}
 
 /** Options of {@linkcode AuditLog.open}. */
 export interface AuditLogOptions {
@@ -97,7 +89,7 @@ export class AuditLog implements Audit, AsyncDisposable {
   async read({ sinceMs, limit }: { sinceMs: number; limit: number }): Promise<AuditEntry[]> {
     await this.#writing;
     const newest: AuditEntry[] = [];
-    for (const line of (await readIfExists(this.#path)).split("\n").reverse()) {
+    for (const line of (await readIfExists(this.#path) ?? "").split("\n").reverse()) {
       const entry = parseEntry(line);
       if (entry !== undefined && entry.atMs >= sinceMs) newest.push(entry);
       if (newest.length >= limit) break;
@@ -172,17 +164,121 @@ export class AuditLog implements Audit, AsyncDisposable {
   }
 }
 
-async function readIfExists(path: string): Promise<string> {
-  try {
-    return await Deno.readTextFile(path);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return "";
-    throw error;
+/** Terminates an incomplete last line, which a crash can leave behind, so that the next entry starts on a new line. */
+async function endLastLine(path: string): Promise<void> {
+  const text = await readIfExists(path) ?? "";
+  if (text !== "" && !text.endsWith("\n")) await Deno.writeTextFile(path, "\n", { append: true });
+}
+
+/** Line of the audit log, and to whom it is attributed (see `accountOf`). */
+export interface PartyLine {
+  party: string;
+  /** Part of the party's lines. */
+  group: string;
+  text: string;
+}
+
+/**
+ * Trims a log to `maxBytes` with max-min fairness. Each party keeps its newest lines up to an equal share, and space that a party
+ * does not need is divided among the others. The groups of a party divide its share in the same way. A party or group with many
+ * lines therefore takes no space that another needs for its share. The order of the lines is kept.
+ */
+export function fairShare<L extends PartyLine>(
+  lines: readonly L[],
+  maxBytes: number,
+): { kept: L[]; removed: L[] } {
+  const parties = [...Map.groupBy(lines, ({ party }) => party).values()];
+  const partyShare = shareOf(parties.map(sizeOf), maxBytes);
+  const kept = new Set<L>();
+  for (const party of parties) {
+    const groups = [...Map.groupBy(party, ({ group }) => group).values()];
+    const share = shareOf(groups.map(sizeOf), partyShare);
+    for (const group of groups) {
+      let size = 0;
+      for (const line of group.toReversed()) {
+        size += sizeOf([line]);
+        if (size > share) break;
+        kept.add(line);
+      }
+    }
+  }
+  return { kept: lines.filter((line) => kept.has(line)), removed: lines.filter((line) => !kept.has(line)) };
+}
+
+/** Returns the size of lines in a file, bytes. */
+export function sizeOf(lines: readonly PartyLine[]): number {
+  return lines.reduce((sum, { text }) => sum + Buffer.byteLength(text) + 1, 0);
+}
+
+/** Returns the max-min fair share: the largest size per party at which the lines of all parties fit into `total`. */
+function shareOf(sizes: number[], total: number): number {
+  let rest = total;
+  for (const [i, size] of sizes.toSorted((a, b) => a - b).entries()) {
+    const share = rest / (sizes.length - i);
+    if (size > share) return share;
+    rest -= size;
+  }
+  return total;
+}
+
+/** Minimum time between two audit log entries for equal refusals, milliseconds. */
+export const REFUSAL_PERIOD_MS = 60_000;
+/** Maximum number of different refusals of one client that are counted separately. All further ones share one entry. */
+export const MAX_REFUSAL_KINDS = 64;
+/** Address and call in the shared entry of the refusals beyond {@linkcode MAX_REFUSAL_KINDS}. */
+const OTHERS = "others";
+
+/** Equal refusals since `sinceMs`, of which `count` are not reported yet. */
+interface Period {
+  entry: NewEntry;
+  sinceMs: number;
+  count: number;
+}
+
+/** Aggregates refused calls for the audit log: the first is reported immediately, equal ones once a minute. */
+export class Refusals {
+  /** Running periods by client, and by the fields of their entry. */
+  readonly #clients = new Map<string, Map<string, Period>>();
+
+  /** Counts a refusal. Returns the entry to record now, if any. */
+  add(nowMs: number, refused: NewEntry): NewEntry | undefined {
+    const periods = this.#clients.get(refused.who) ?? new Map<string, Period>();
+    this.#clients.set(refused.who, periods);
+    const hasRoom = periods.has(keyOf(refused)) || periods.size < MAX_REFUSAL_KINDS;
+    // A call with an object has reached its service, and may have had an effect. The limits of its token bound such entries.
+    if (!hasRoom && refused.object) return refused;
+    const entry = hasRoom ? refused : { ...refused, from: OTHERS, call: OTHERS };
+    const known = periods.get(keyOf(entry));
+    if (known !== undefined) return void known.count++;
+    periods.set(keyOf(entry), { entry, sinceMs: nowMs, count: 0 });
+    return entry;
+  }
+
+  /** Returns the entries to record now, for all periods that have ended. With `isFinal`, for all periods. */
+  due(nowMs: number, { isFinal = false } = {}): NewEntry[] {
+    const due: NewEntry[] = [];
+    for (const [who, periods] of this.#clients) {
+      for (const [key, { entry, sinceMs, count }] of periods) {
+        // After the clock was set back, the duration of the period is unknown, so it ends.
+        const isRunning = nowMs >= sinceMs && nowMs - sinceMs < REFUSAL_PERIOD_MS;
+        if (isRunning && !isFinal) continue;
+        if (count === 0) periods.delete(key);
+        else {
+          due.push(count > 1 ? { ...entry, count } : entry);
+          periods.set(key, { entry, sinceMs: nowMs, count: 0 });
+        }
+      }
+      if (periods.size === 0) this.#clients.delete(who);
+    }
+    return due;
+  }
+
+  /** Whether any period is still running. If so, {@linkcode due} must be called again after a minute. */
+  get isPending(): boolean {
+    return this.#clients.size > 0;
   }
 }
 
-/** Terminates an incomplete last line, which a crash can leave behind, so that the next entry starts on a new line. */
-async function endLastLine(path: string): Promise<void> {
-  const text = await readIfExists(path);
-  if (text !== "" && !text.endsWith("\n")) await Deno.writeTextFile(path, "\n", { append: true });
+function keyOf({ from, call, object, result }: NewEntry): string {
+  return JSON.stringify([from, call, object, result]);
 }

@@ -1,9 +1,16 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { AUDIT_FILE, AuditLog, type AuditLogOptions, MAX_QUEUED_AUDIT_BYTES } from "./audit_log.ts";
+import {
+  AUDIT_FILE,
+  AuditLog,
+  type AuditLogOptions,
+  fairShare,
+  MAX_QUEUED_AUDIT_BYTES,
+  MAX_REFUSAL_KINDS,
+  REFUSAL_PERIOD_MS,
+  Refusals,
+} from "./audit_log.ts";
 import { MAX_AUDIT_TEXT } from "../../rpc/audit_entry.ts";
-import { fairShare } from "./fair_share.ts";
-import { MAX_REFUSAL_KINDS, REFUSAL_PERIOD_MS, Refusals } from "./refusals.ts";
 
 const ALL = { sinceMs: 0, limit: 1_000_000 };
 const CALL = { from: "127.0.0.1", call: "ClusterService/Stop", result: "ok" };

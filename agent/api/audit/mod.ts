@@ -1,3 +1,9 @@
+/**
+ * The audit log: who has changed what, through which node, and who was refused.
+ * Each node records the calls that it receives (record_calls.ts) in its own file (audit_log.ts).
+ * This file has the service that reads the entries of all nodes.
+ */
+
 import { create } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import {
@@ -11,7 +17,9 @@ import {
 import type { ClusterView } from "../../cluster/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../../peer/mod.ts";
+import { clientApi, peerApi } from "../../rpc/access.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";
+import type { Feature } from "../../rpc/mod.ts";
 import type { AuditLog } from "./audit_log.ts";
 
 /** Maximum number of audit log entries in a response. */
@@ -21,14 +29,25 @@ const DEFAULT_ENTRIES = 1_000;
 
 type Audits = ServiceImpl<typeof AuditService>;
 
+/** Serves the audit log to administrators, and to the nodes that merge it for them. */
+export function serveAudit({ nodeName, audit, core, view, network }: ClusterAuditOptions): Feature {
+  return {
+    clientApis: [clientApi(AuditService, {
+      methods: clusterAudit({ nodeName, audit, core, view, network }),
+      access: { read: { role: "admin" } },
+    })],
+    peerApis: [peerApi(AuditService, { methods: localAudit({ nodeName, audit }) })],
+  };
+}
+
 /** Dependencies of {@linkcode localAudit}. */
-export interface LocalAuditParts {
+export interface LocalAuditOptions {
   nodeName: string;
   audit: Pick<AuditLog, "read">;
 }
 
 /** Returns the audit service for calls from other nodes. It reads only this node's entries. */
-export function localAudit({ nodeName, audit }: LocalAuditParts): Audits {
+export function localAudit({ nodeName, audit }: LocalAuditOptions): Audits {
   return {
     async read({ sinceMs, limit }) {
       // One more than requested, to detect whether the response is truncated.
@@ -42,16 +61,16 @@ export function localAudit({ nodeName, audit }: LocalAuditParts): Audits {
 }
 
 /** Dependencies of {@linkcode clusterAudit}. */
-export interface ClusterAuditParts extends LocalAuditParts {
+export interface ClusterAuditOptions extends LocalAuditOptions {
   core: Pick<ClusterCore, "nodes">;
   view: Pick<ClusterView, "node" | "nodeName">;
   network: Pick<PeerNetwork, "client">;
 }
 
 /** Returns the audit service for clients. It merges the entries of all nodes. */
-export function clusterAudit(parts: ClusterAuditParts): Audits {
-  const { core, view, network } = parts;
-  const local = localAudit(parts);
+export function clusterAudit(options: ClusterAuditOptions): Audits {
+  const { nodeName, audit, core, view, network } = options;
+  const local = localAudit({ nodeName, audit });
   return {
     async read(request, context) {
       const nodes = request.node === "" ? core.nodes() : [view.node(request.node)];

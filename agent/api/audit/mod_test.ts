@@ -2,10 +2,10 @@ import assert from "node:assert/strict";
 import { type Client, createClient, createRouterTransport } from "@connectrpc/connect";
 import { AuditService } from "../../../proto/gen/hypercore/v1/audit_pb.ts";
 import type { AuditEntry } from "../../rpc/audit_entry.ts";
-import { clusterAudit, type ClusterAuditParts, localAudit, MAX_AUDIT_ENTRIES } from "./mod.ts";
+import { clusterAudit, type ClusterAuditOptions, localAudit, MAX_AUDIT_ENTRIES } from "./mod.ts";
 
 /** Returns a node's audit log with one entry per time. */
-function logOf(times: readonly number[]): ClusterAuditParts["audit"] {
+function logOf(times: readonly number[]): ClusterAuditOptions["audit"] {
   const entries: AuditEntry[] = times.map((atMs) => ({
     atMs,
     who: "node/i2",
@@ -40,14 +40,14 @@ Deno.test("audit entries of all nodes are merged and limited in number", async (
     node("n3", { life: "failed" }),
     node("n4", { life: "left" }),
   ];
-  const parts = {
+  const options = {
     nodeName: "n1",
     audit: logOf(even),
     core: { nodes: () => nodes },
     view: { node: () => nodes[1], nodeName: (id: string) => `n${id.slice(1)}` },
     network: { client: () => other },
   };
-  const client = clientOf(clusterAudit(parts as unknown as ClusterAuditParts));
+  const client = clientOf(clusterAudit(options as unknown as ClusterAuditOptions));
   const all = await client.read({ limit: 1_000_000 });
   assert.equal(all.entries.length, MAX_AUDIT_ENTRIES);
   assert.deepEqual(all.entries.slice(-3).map(({ atMs, node }) => [Number(atMs), node]), [

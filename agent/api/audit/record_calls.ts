@@ -1,15 +1,22 @@
-import { isMessage } from "@bufbuild/protobuf";
+import { type DescMethod, isMessage } from "@bufbuild/protobuf";
 import { Code, ConnectError, type Interceptor } from "@connectrpc/connect";
 import { VmSpawnResponseSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { COMMAND_HEADER } from "../../beacon/signed_command.ts";
-import { fieldsOf, seeFirst } from "../../rpc/first_message.ts";
 import { CALLER } from "../../peer/mod.ts";
-import { clientOfCall } from "../../peer/on_behalf.ts";
+import { callName, type PeerApi, type Recorded } from "../../rpc/access.ts";
+import {
+  type Audit,
+  type AuditEntry,
+  type NewEntry,
+  NOBODY,
+  REFUSED,
+  STARTED,
+} from "../../rpc/audit_entry.ts";
 import { codeName } from "../../rpc/count_calls.ts";
-import { ACCESS, callName, type Recorded, RECORDED_PEER_CALLS } from "../../rpc/access.ts";
-import { CLIENT } from "../../rpc/principal.ts";
-import type { Audit } from "./audit_log.ts";
-import { type AuditEntry, type NewEntry, REFUSED, STARTED } from "../../rpc/audit_entry.ts";
+import { fieldsOf, seeFirst } from "../../rpc/first_message.ts";
+import { CLIENT, clientOfCall } from "../../rpc/principal.ts";
+import type { Access } from "../guard.ts";
+import type { AccessTable } from "../interceptors.ts";
 
 /**
  * Time after which a stream without an entry gets one with the result `started`, milliseconds. A client can keep a stream from ending,
@@ -21,10 +28,10 @@ type Request = Parameters<ReturnType<Interceptor>>[0];
 type Source = Pick<AuditEntry, "who" | "via" | "from" | "signed">;
 
 /** Returns an interceptor that records calls from clients in the audit log, as defined in the access table. */
-export function recordClientCalls(audit: Audit): Interceptor {
+export function recordClientCalls(table: AccessTable, audit: Audit): Interceptor {
   const write = (entry: NewEntry) =>
     entry.result === REFUSED.role ? audit.refused(entry) : audit.record(entry);
-  return recordCalls(write, (call) => ACCESS[call]?.recorded, ({ contextValues }) => {
+  return recordCalls(write, (method) => table.get(callName(method))!.recorded, ({ contextValues }) => {
     const client = contextValues.get(CLIENT);
     return client && { who: client.principal.name, from: client.host };
   });
@@ -33,9 +40,11 @@ export function recordClientCalls(audit: Audit): Interceptor {
 /**
  * Returns an interceptor that records calls from other nodes in the audit log. The entry of a forwarded call also names the client.
  */
-export function recordPeerCalls(audit: Pick<Audit, "record">): Interceptor {
+export function recordPeerCalls(apis: readonly PeerApi[], audit: Pick<Audit, "record">): Interceptor {
+  const recordedOf = ({ parent, localName }: DescMethod) =>
+    apis.find(({ service }) => service === parent)!.recorded[localName];
   const write = (entry: NewEntry) => audit.record(entry);
-  return recordCalls(write, (call) => RECORDED_PEER_CALLS[call], ({ contextValues, header }) => {
+  return recordCalls(write, recordedOf, ({ contextValues, header }) => {
     const caller = contextValues.get(CALLER);
     if (caller === undefined) return undefined;
     const { nodeId, host: from } = caller;
@@ -47,12 +56,12 @@ export function recordPeerCalls(audit: Pick<Audit, "record">): Interceptor {
 
 function recordCalls(
   write: (entry: NewEntry) => void,
-  recordedOf: (call: string) => Recorded | undefined,
+  recordedOf: (method: DescMethod) => Recorded | undefined,
   sourceOf: (request: Request) => Source | undefined,
 ): Interceptor {
   return (next) => async (request) => {
-    const call = callName(`${request.service.typeName}/${request.method.name}`);
-    const recorded = recordedOf(call);
+    const call = callName(request.method);
+    const recorded = recordedOf(request.method);
     const source = recorded && sourceOf(request);
     if (recorded === undefined || source === undefined) return await next(request);
     let object = "";
@@ -131,5 +140,20 @@ async function* watched<T>(
     throw error;
   } finally {
     record(codeName(Code.Canceled));
+  }
+}
+
+/** Records in the audit log that a request was refused because of its token, the client's role or its limits. */
+export function recordRefusal(
+  audit: Pick<Audit, "refused">,
+  { principal, refusal }: Access,
+  { host: from, call }: { host: string; call: string | undefined },
+): void {
+  if (refusal?.kind === "wrong-token" || refusal?.kind === "suspended") {
+    audit.refused({ who: NOBODY, from, call: "token", result: REFUSED.token });
+  }
+  if (principal === undefined || call === undefined) return;
+  if (refusal?.kind === "role" || refusal?.kind === "limit") {
+    audit.refused({ who: principal.name, from, call, result: REFUSED[refusal.kind] });
   }
 }

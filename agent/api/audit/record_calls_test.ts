@@ -2,8 +2,9 @@ import assert from "node:assert/strict";
 import { Code, ConnectError, createContextValues } from "@connectrpc/connect";
 import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
-import { CLIENT, LOCAL } from "../../rpc/principal.ts";
 import type { NewEntry } from "../../rpc/audit_entry.ts";
+import { CLIENT, LOCAL } from "../../rpc/principal.ts";
+import type { AccessTable } from "../interceptors.ts";
 import { MAX_UNRECORDED_MS, recordClientCalls } from "./record_calls.ts";
 
 Deno.test("a stream that its client keeps from ending has an audit entry", async () => {
@@ -15,7 +16,9 @@ Deno.test("a stream that its client keeps from ending has an audit entry", async
     yield { request: { case: "start", value: { id: "web", path: "/data" } } };
     await rest.promise;
   }
-  const call = recordClientCalls({ record, refused: record })(async ({ message }) => {
+  const recorded = { fields: ["id", "path"], isSession: true } as const;
+  const table: AccessTable = new Map([["FileService/Write", { role: "operate", recorded, fields: [] }]]);
+  const call = recordClientCalls(table, { record, refused: record })(async ({ message }) => {
     await Array.fromAsync(message as AsyncIterable<unknown>);
     throw new ConnectError("the end of the archive is damaged", Code.InvalidArgument);
   })({

@@ -4,9 +4,9 @@ import { promisify } from "node:util";
 import { gzip } from "node:zlib";
 import { type Context, Hono } from "hono";
 import { moduleUrl } from "../../../runtime/deno/modules.ts";
-import type { AccessRule } from "../access_table.ts";
-import { bearerOf, type GuardPolicy, type RequestFacts, requestOrigin } from "../guard.ts";
-import type { Principal } from "../principal.ts";
+import type { AccessRule } from "../../rpc/access.ts";
+import type { Principal } from "../../rpc/principal.ts";
+import { type AuthHeaders, authHeaders, bearerOf, type GuardPolicy } from "../guard.ts";
 import type { BrowserSessions, LoginCodes } from "./logins.ts";
 
 /** Files of the dashboard by URL path. */
@@ -68,18 +68,18 @@ export function dashboardRoutes(logins: Logins | undefined): Hono<Env> {
  * Returns the request headers for `authorize`. For a login, replaces a one-time code in the `Authorization` header with the API
  * token for which the code was created.
  */
-export function dashboardFacts(c: Context, logins: Logins | undefined): RequestFacts {
+export function dashboardHeaders(c: Context, logins: Logins | undefined): AuthHeaders {
   const { path } = c.req;
-  const facts = requestOrigin(hostOf(c), (name) => c.req.header(name));
-  if (path === "/login") return logins?.codes.redeem(facts) ?? facts;
+  const auth = authHeaders(hostOf(c), (name) => c.req.header(name));
+  if (path === "/login") return logins?.codes.redeem(auth) ?? auth;
   // Sec-Fetch-Site is ignored for the dashboard's pages, so that links from other sites work. This is safe, because the pages
   // contain no data until they call the API.
-  return PAGE_PATHS.includes(path) ? { ...facts, fetchSite: undefined } : facts;
+  return PAGE_PATHS.includes(path) ? { ...auth, fetchSite: undefined } : auth;
 }
 
 /** Returns the API token of an authorized login; undefined if no token is required. */
-export function loginToken(facts: RequestFacts, { principalOf }: GuardPolicy): string | undefined {
-  return principalOf && bearerOf(facts);
+export function loginToken(auth: AuthHeaders, { principalOf }: GuardPolicy): string | undefined {
+  return principalOf && bearerOf(auth);
 }
 
 function sessionKeyOf(c: Context): string {

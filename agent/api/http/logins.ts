@@ -2,7 +2,7 @@ import { createCipheriv, createDecipheriv, createHash, createHmac, randomBytes }
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { bearerOf, type RequestFacts } from "../guard.ts";
+import { type AuthHeaders, bearerOf } from "../guard.ts";
 
 /** Lifetime of a browser session, milliseconds. */
 export const MAX_SESSION_MS = 24 * 3_600_000;
@@ -60,7 +60,7 @@ export class BrowserSessions {
   }
 
   /** Returns the API token in a request's session; undefined if the request has no valid session. */
-  readonly tokenOf = ({ host, cookie, sessionKey }: RequestFacts): string | undefined => {
+  readonly tokenOf = ({ host, cookie, sessionKey }: AuthHeaders): string | undefined => {
     if (!sessionKey || !this.#list.has(sessionKey, this.#nowMs())) return undefined;
     const value = readCookie(cookie ?? "", cookieName(host ?? ""));
     if (!value || !/^([0-9a-f]{2})+$/.test(value)) return undefined;
@@ -213,11 +213,11 @@ export class LoginCodes {
    * Replaces a valid login code in the `Authorization` header with the API token for which it was created, and invalidates the
    * code. Without a valid code, returns the headers unchanged.
    */
-  redeem(facts: RequestFacts): RequestFacts {
-    const code = bearerOf(facts) ?? "";
+  redeem(auth: AuthHeaders): AuthHeaders {
+    const code = bearerOf(auth) ?? "";
     const found = this.#codes.get(code);
     this.#codes.delete(code);
-    if (found === undefined || found.expiresAtMs <= this.#nowMs()) return facts;
-    return { ...facts, authorization: `Bearer ${found.token}` };
+    if (found === undefined || found.expiresAtMs <= this.#nowMs()) return auth;
+    return { ...auth, authorization: `Bearer ${found.token}` };
   }
 }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { bearerOf, type RequestFacts } from "../guard.ts";
+import { type AuthHeaders, bearerOf } from "../guard.ts";
 import {
   BrowserSessions,
   LoginCodes,
@@ -15,9 +15,9 @@ import {
 const ANN = { client: "ann", host: "127.0.0.1:8001", isSecure: false };
 
 /** Opens a session. Returns the headers of its requests. */
-async function logIn(sessions: BrowserSessions, client = "ann"): Promise<RequestFacts> {
+async function logIn(sessions: BrowserSessions, client = "ann"): Promise<AuthHeaders> {
   const { cookie, key } = await sessions.open(`token of ${client}`, { ...ANN, client });
-  return { host: ANN.host, cookie: cookie.split(";")[0], sessionKey: key } as RequestFacts;
+  return { host: ANN.host, cookie: cookie.split(";")[0], sessionKey: key } as AuthHeaders;
 }
 
 Deno.test("a session needs its cookie, its key, its port and its agent, and ends", async () => {
@@ -31,10 +31,10 @@ Deno.test("a session needs its cookie, its key, its port and its agent, and ends
   assert.match(await sessions.close("", ANN), /^hypercore-8001=; Max-Age=0; /);
 
   const value = cookie.split(";")[0];
-  const good = { host, cookie: `other=1; ${value}`, sessionKey: key } as RequestFacts;
+  const good = { host, cookie: `other=1; ${value}`, sessionKey: key } as AuthHeaders;
   assert.equal(sessions.tokenOf(good), "the token");
   const second = await sessions.open("another", ANN);
-  const wrong: Partial<RequestFacts>[] = [
+  const wrong: Partial<AuthHeaders>[] = [
     { sessionKey: undefined },
     { sessionKey: second.key },
     { cookie: undefined },
@@ -44,7 +44,7 @@ Deno.test("a session needs its cookie, its key, its port and its agent, and ends
     { cookie: "hypercore-8001=x" },
     { host: "127.0.0.1:8002" },
   ];
-  for (const facts of wrong) assert.equal(sessions.tokenOf({ ...good, ...facts }), undefined);
+  for (const auth of wrong) assert.equal(sessions.tokenOf({ ...good, ...auth }), undefined);
   assert.equal(new BrowserSessions("another secret", list, () => nowMs).tokenOf(good), undefined);
   nowMs += MAX_SESSION_MS;
   assert.equal(sessions.tokenOf(good), undefined);
@@ -56,7 +56,7 @@ Deno.test("a closed session stays closed after a restart, also if its file canno
   const start = async () => new BrowserSessions("secret", await SessionList.open(dir, silentLog));
   const first = await start();
   const logins = [await logIn(first), await logIn(first), await logIn(first)];
-  const valid = (sessions: BrowserSessions) => logins.map((facts) => sessions.tokenOf(facts) !== undefined);
+  const valid = (sessions: BrowserSessions) => logins.map((auth) => sessions.tokenOf(auth) !== undefined);
   assert.deepEqual(valid(await start()), [true, true, true]);
   assert(!Deno.readTextFileSync(`${dir}/${SESSIONS_FILE}`).includes(logins[0].sessionKey!));
   await first.close(logins[0].sessionKey!, ANN);
@@ -80,8 +80,8 @@ Deno.test("rule 8: login codes are valid once, for a limited time, and limited i
   let nowMs = 0;
   const codes = new LoginCodes(() => nowMs);
   const redeemed = (code: string) => {
-    const facts = { authorization: `Bearer ${code}` } as RequestFacts;
-    return bearerOf(codes.redeem(facts));
+    const auth = { authorization: `Bearer ${code}` } as AuthHeaders;
+    return bearerOf(codes.redeem(auth));
   };
   const code = codes.create("token", "ann");
   assert.equal(redeemed(code), "token");

@@ -5,20 +5,28 @@
 import { Buffer } from "node:buffer";
 import { type DescService, fromJson, type JsonObject, toJson } from "@bufbuild/protobuf";
 import { type Context, Hono } from "hono";
-import { NodeSchema, type NodesStateResponse, NodesStateResponseSchema, type VmSpawnRequest, VmSpawnRequestSchema, VmSpawnResponseSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  NodeSchema,
+  type NodesStateResponse,
+  NodesStateResponseSchema,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  VmSpawnResponseSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { parseStrictJson } from "../../../runtime/lib/json.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterView } from "../../cluster/cluster_view.ts";
 import type { ClusterCalls } from "../../forwarding/cluster_calls.ts";
-import { limitRequest } from "../../forwarding/spawn_scope.ts";
+import { SPAWN_FIELDS } from "../../forwarding/spawn_scope.ts";
+import type { AccessRule } from "../../rpc/access.ts";
+import type { Audit } from "../../rpc/audit_entry.ts";
 import type { Principal } from "../../rpc/principal.ts";
-import type { AccessRule } from "../access_table.ts";
-import type { Audit } from "../audit/audit_log.ts";
-import { recordRefusal } from "../audit/record_refusal.ts";
+import { limitRequest, type Scope } from "../../rpc/scope.ts";
+import { recordRefusal } from "../audit/record_calls.ts";
 import { ACCESS_LOST, authorize, type GuardPolicy, holdCall, isLoopbackName } from "../guard.ts";
-import { Scope } from "../scope.ts";
-import { DASHBOARD_ACCESS, dashboardFacts, dashboardRoutes, type Logins, loginToken } from "./dashboard.ts";
+import { tokenScope } from "../scope.ts";
+import { DASHBOARD_ACCESS, dashboardHeaders, dashboardRoutes, type Logins, loginToken } from "./dashboard.ts";
 import { NUMBER_FIELDS, openApiDocument, type Operation, type QueryParameter } from "./openapi.ts";
 
 /** Maximum size of a request body, bytes. */
@@ -60,7 +68,7 @@ interface Env {
     /** The authorized client; absent on paths that need no token. */
     client?: Principal;
     /** The objects that the client may see and change. */
-    scope: Scope;
+    scope: Scope | undefined;
     /** Aborts if the client disconnects or loses its access. */
     signal: AbortSignal;
     /** Aborts if the client loses its access; absent if it cannot. */
@@ -97,12 +105,15 @@ const ROUTES: Readonly<Record<string, Route>> = {
   "/spawn": {
     summary: "Start a workload",
     methods: ["POST"],
-    access: { role: "operate", scope: "spawn", recorded: { fields: ["name"] } },
+    access: { role: "operate", scope: "request", recorded: { fields: ["name"] } },
     request: VmSpawnRequestSchema,
     response: VmSpawnResponseSchema,
     async handle(c, { api }) {
       const request = await readSpawn(c);
-      limitRequest(request, { schema: VmSpawnRequestSchema, scope: c.var.scope });
+      const { scope } = c.var;
+      if (scope !== undefined) {
+        limitRequest(request, { schema: VmSpawnRequestSchema, fields: SPAWN_FIELDS, scope });
+      }
       const response = await api.spawn(request, { signal: c.var.signal, by: c.var.client?.name });
       c.set("object", `${request.name} ${response.id}`.trim());
       return answer(c, toJson(VmSpawnResponseSchema, response, { useProtoFieldName: true }));
@@ -113,11 +124,11 @@ const ROUTES: Readonly<Record<string, Route>> = {
     // GET also stops a workload, as in the Go original. This does not allow CSRF through links and images on other sites: such
     // requests are refused because of their Sec-Fetch-Site header or the missing token.
     methods: ["POST", "GET", "DELETE"],
-    access: { role: "operate", scope: "workload", recorded: { fields: ["id"] } },
+    access: { role: "operate", scope: "request", recorded: { fields: ["id"] } },
     query: [ID],
     response: NodeSchema,
     async handle(c, { api }) {
-      const id = c.var.scope.workload(c.req.query(ID.name) ?? "");
+      const id = workloadOf(c);
       const node = await api.stop(id, { by: c.var.client?.name });
       c.set("object", id);
       return answer(c, toJson(NodeSchema, node, { useProtoFieldName: true }));
@@ -126,19 +137,19 @@ const ROUTES: Readonly<Record<string, Route>> = {
   "/list": {
     summary: "List the workloads, by node",
     methods: ["GET", "POST"],
-    access: { role: "read", scope: "list" },
+    access: { role: "read", scope: "any" },
     response: NodesStateResponseSchema,
-    handle: (c, { api }) => answer(c, listJson(c.var.scope.list(api.list()))),
+    handle: (c, { api }) => answer(c, listJson(c.var.scope?.list(api.list()) ?? api.list())),
   },
   "/logs": {
     summary: "Read the log of a workload",
     methods: ["GET", "POST"],
-    access: { role: "operate", scope: "workload" },
+    access: { role: "operate", scope: "request" },
     query: [ID, TAIL],
     response: "string",
     async handle(c, { api }) {
       const tail = readTail(c.req.query(TAIL.name));
-      const id = c.var.scope.workload(c.req.query(ID.name) ?? "");
+      const id = workloadOf(c);
       return answer(c, await api.logs(id, { tail, signal: c.var.signal }));
     },
   },
@@ -194,9 +205,9 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     const { path } = c.req, { host } = c.env;
     const rule = HTTP_ACCESS[path] as AccessRule | undefined;
     const isLocalScrape = path === "/metrics" && isLoopbackName(host);
-    const facts = dashboardFacts(c, logins);
+    const auth = dashboardHeaders(c, logins);
     const access = authorize(
-      facts,
+      auth,
       guard,
       isLocalScrape ? { role: "none" } : rule ?? { role: "read", scope: "any" },
     );
@@ -208,15 +219,15 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     if (refusal !== undefined) return c.json({ error: refusal.reason }, refusal.kind === "limit" ? 429 : 403);
     if (principal !== undefined) c.env.accepted(principal.name);
     c.set("client", principal);
-    c.set("scope", new Scope(principal, view));
-    if (path === "/login") c.set("token", loginToken(facts, guard));
+    c.set("scope", tokenScope(principal, view));
+    if (path === "/login") c.set("token", loginToken(auth, guard));
     const allowed = ["/login", "/logout"].includes(path) ? ["POST"] : ROUTES[path]?.methods;
     const method = c.req.method === "HEAD" ? "GET" : c.req.method;
     if (allowed !== undefined && !allowed.includes(method)) {
       const error = `Cannot answer ${c.req.method} ${c.req.path}: use ${allowed.join(" or ")}`;
       return c.json({ error }, 405, { allow: allowed.join(", ") });
     }
-    using call = holdCall(facts, guard, principal);
+    using call = holdCall(auth, guard, principal);
     c.set("ended", call?.ended);
     c.set("signal", call === undefined ? c.env.signal : AbortSignal.any([c.env.signal, call.ended]));
     await next();
@@ -237,6 +248,12 @@ class HttpError extends Error {
   constructor(readonly status: 400 | 401 | 413 | 415, message: string) {
     super(message);
   }
+}
+
+/** Returns the id or name of the workload that a request names. Throws `not-found` if it is outside the client's scope. */
+function workloadOf(c: AppContext): string {
+  const given = c.req.query(ID.name) ?? "";
+  return c.var.scope === undefined ? given : c.var.scope.workload(given);
 }
 
 function answer(c: AppContext, response: unknown): Response {

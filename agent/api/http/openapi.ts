@@ -1,5 +1,5 @@
 import { type DescField, type DescMessage, type DescService, ScalarType } from "@bufbuild/protobuf";
-import type { AccessRule } from "../access_table.ts";
+import type { AccessRule } from "../../rpc/access.ts";
 
 /** Names of the 64-bit fields that are strings in protobuf's JSON, but numbers in the HTTP API of the Go original. */
 export const NUMBER_FIELDS: readonly string[] = ["generation", "created_at_ms", "started_at_ms"];

@@ -1,16 +1,27 @@
+/**
+ * Named API tokens, each with a role and optionally a scope.
+ * They are records, so every node accepts them; token_text.ts has their format.
+ * The token in a node's data directory is in ../token.ts.
+ */
+
 import { createHash, randomBytes, timingSafeEqual } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
 import {
   type ApiToken,
   ApiTokenSchema,
   type TokenRecord,
   TokenRecordSchema,
+  TokenService,
 } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { NO_VERSION, type RecordStore } from "../../records/records.ts";
+import { changes, clientApi } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { clientName, type Grants, isRole, type Principal } from "../../rpc/principal.ts";
 import { isWorkloadName } from "../../spec/mod.ts";
-import { type Grants, parseGrants } from "../grants.ts";
-import { isRole, type Principal } from "../../rpc/principal.ts";
+import { parseGrants } from "../scope.ts";
+import { ApiKey } from "../tls/own_certificate.ts";
 import { formatToken, parseToken } from "./token_text.ts";
 
 const PREFIX = "api-token/";
@@ -20,6 +31,43 @@ const NAME = /^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}$/;
 const RESERVED = ["local", "anyone"];
 /** Maximum lifetime of a token, in milliseconds. */
 export const MAX_TOKEN_TTL_MS = 10 * 365 * 86_400_000;
+
+/** The cluster's API tokens, and the key that they pin. */
+export interface Tokens extends Feature {
+  tokens: ApiTokens;
+  key: ApiKey;
+}
+
+/** Opens the API tokens and their service. */
+export function openTokens(records: RecordStore): Tokens {
+  const tokens = new ApiTokens(records), key = new ApiKey(records);
+  return {
+    tokens,
+    key,
+    clientApis: [clientApi(TokenService, {
+      methods: tokenService(tokens, key),
+      access: {
+        create: {
+          ...changes("admin", "name", "role", "scope", "domains", "ports", "images"),
+          isOverridable: true,
+          stores: "create the token",
+        },
+        list: { role: "admin" },
+        remove: { ...changes("admin", "name"), isOverridable: true },
+        replaceKey: changes("admin"),
+      },
+    })],
+    recordKinds: {
+      // Stored as a hash, but the clients of a node send it their tokens.
+      "api-token": ({ name, value }) => {
+        const { role, scope, createdBy } = fromBinary(TokenRecordSchema, value).token!;
+        const detail = `role ${role}${scope && `, scope ${scope}`}, created by ${createdBy}`;
+        return { detail, remedy: `hypercore token remove ${name}, and token create` };
+      },
+      "certificate/api-key": () => ({ remedy: "hypercore token replace-key" }),
+    },
+  };
+}
 
 export interface NewToken extends Partial<Grants> {
   name: string;
@@ -155,4 +203,27 @@ function grantsOf(token: NewToken): Grants {
   } catch (cause) {
     throw new RuntimeError("invalid", `Cannot create token "${token.name}": ${reasonOf(cause)}`, { cause });
   }
+}
+
+/** Returns the service that creates, lists and removes API tokens. */
+function tokenService(
+  tokens: Pick<ApiTokens, "create" | "list" | "remove">,
+  key: Pick<ApiKey, "pin" | "replace">,
+): ServiceImpl<typeof TokenService> {
+  return {
+    async create(request, context) {
+      const createdBy = clientName(context) ?? "";
+      const pin = await key.pin();
+      return { token: await tokens.create({ ...request, ttlMs: Number(request.ttlMs), createdBy, pin }) };
+    },
+    list: () => ({ tokens: tokens.list() }),
+    async remove({ name }) {
+      await tokens.remove(name);
+      return {};
+    },
+    async replaceKey() {
+      await key.replace();
+      return { pin: await key.pin() };
+    },
+  };
 }

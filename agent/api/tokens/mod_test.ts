@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { memoryStore } from "../../records/testing.ts";
-import { MAX_GRANTS } from "../grants.ts";
+import { MAX_GRANTS } from "../scope.ts";
 import { ApiTokens, MAX_TOKEN_TTL_MS, type NewToken } from "./mod.ts";
 import { formatToken, parseToken } from "./token_text.ts";
 

@@ -1,7 +1,7 @@
 const TOKEN = /^hypercore:([A-Za-z0-9][A-Za-z0-9._@-]{0,63}):([A-Za-z0-9_-]{43}):([A-Za-z0-9_-]{43})$/;
 const BASE64URL = { alphabet: "base64url", omitPadding: true } as const;
 
-export interface TokenParts {
+export interface TokenFields {
   name: string;
   /** Random secret in base64url. */
   secret: string;
@@ -10,7 +10,7 @@ export interface TokenParts {
 }
 
 /** Formats a token: `hypercore:NAME:SECRET:PIN`. */
-export function formatToken({ name, secret, pin }: TokenParts): string {
+export function formatToken({ name, secret, pin }: TokenFields): string {
   const digest = Uint8Array.fromBase64(pin.slice(PIN_PREFIX.length)).toBase64(BASE64URL);
   return `hypercore:${name}:${secret}:${digest}`;
 }
@@ -19,7 +19,7 @@ export function formatToken({ name, secret, pin }: TokenParts): string {
  * Parses a token in the format of {@linkcode formatToken}. Returns undefined for any other text, such as the token in a node's data
  * directory.
  */
-export function parseToken(text: string): TokenParts | undefined {
+export function parseToken(text: string): TokenFields | undefined {
   const [, name, secret, digest] = TOKEN.exec(text) ?? [];
   if (name === undefined) return undefined;
   const pin = PIN_PREFIX + Uint8Array.fromBase64(digest, { alphabet: "base64url" }).toBase64();

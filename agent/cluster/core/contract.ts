@@ -107,10 +107,6 @@ export interface StateSigner {
   readonly publicKey: Uint8Array<ArrayBuffer>;
   /** Key rotations from the first to the current key, oldest first, for the state's field `rotations`. */
   readonly rotations: readonly string[];
-  /**
-   * Latest version of the peer handshake that this node supports, for the state's field `handshake_version`.
-   */
-  readonly handshakeVersion?: number;
   /** Signs `bytes`. Returns the signature in base64, for the state's field `state_signature`. */
   sign(bytes: Uint8Array): string;
 }

@@ -416,7 +416,6 @@ export class OwnState {
       rotations: [...signer?.rotations ?? []],
       observations,
       rank,
-      handshakeVersion: signer?.handshakeVersion,
       incarnation: this.#incarnation,
       version: this.#version,
     });

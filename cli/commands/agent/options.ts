@@ -1,6 +1,6 @@
 import { type Command, Option } from "@commander-js/extra-typings";
 import { parseRegistryEndpoint } from "../../../agent/beacon/registry_endpoint.ts";
-import { parseJoin } from "../../../agent/cluster/join_address.ts";
+import { parseJoin } from "../../../agent/members/join_address.ts";
 import { parseNetwork } from "../../../agent/proxy/routing/forwarded.ts";
 import {
   collected,

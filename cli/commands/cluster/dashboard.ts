@@ -3,17 +3,11 @@ import { once } from "node:events";
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { pipeline } from "node:stream/promises";
 import { Hono } from "hono";
-import {
-  authorize,
-  type GuardPolicy,
-  holdCall,
-  localToken,
-  requestOrigin,
-} from "../../../agent/api/guard.ts";
+import { authHeaders, authorize, type GuardPolicy, holdCall, localToken } from "../../../agent/api/guard.ts";
 import type { ApiHandler } from "../../../agent/api/handler.ts";
 import {
   DASHBOARD_ACCESS,
-  dashboardFacts,
+  dashboardHeaders,
   dashboardRoutes,
   loginToken,
 } from "../../../agent/api/http/dashboard.ts";
@@ -21,7 +15,7 @@ import { BrowserSessions, LoginCodes, SessionList } from "../../../agent/api/htt
 import type { Bindings } from "../../../agent/api/http/mod.ts";
 import { listenHttp } from "../../../agent/api/http/server.ts";
 import { OpenCalls } from "../../../agent/api/open_calls.ts";
-import { LOCAL, type Principal } from "../../../agent/api/principal.ts";
+import { LOCAL, type Principal } from "../../../agent/rpc/principal.ts";
 import { DashboardService } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { type Api, apiUrl, connectApi } from "../../client/mod.ts";
@@ -78,9 +72,9 @@ export async function openTunnel(api: Pick<Api, "forward">): Promise<Tunnel> {
   };
   const app = new Hono<{ Bindings: Bindings; Variables: { client?: Principal; token?: string } }>();
   app.use(async (c, next) => {
-    const facts = dashboardFacts(c, logins);
+    const auth = dashboardHeaders(c, logins);
     const { principal, refusal } = authorize(
-      facts,
+      auth,
       guard,
       DASHBOARD_ACCESS[c.req.path] ?? { role: "read", scope: "any" },
     );
@@ -88,7 +82,7 @@ export async function openTunnel(api: Pick<Api, "forward">): Promise<Tunnel> {
       return c.json({ error: refusal.reason }, refusal.kind === "foreign" ? 403 : 401);
     }
     c.set("client", principal);
-    if (c.req.path === "/login") c.set("token", loginToken(facts, guard));
+    if (c.req.path === "/login") c.set("token", loginToken(auth, guard));
     await next();
   });
   app.route("/", dashboardRoutes(logins));
@@ -107,14 +101,14 @@ export async function openTunnel(api: Pick<Api, "forward">): Promise<Tunnel> {
 function forwardTo(api: Pick<Api, "forward">, guard: GuardPolicy): ApiHandler {
   return (request, response, accepted) => {
     const { headers } = request;
-    const facts = requestOrigin(headers.host, (name) => headers[name]);
-    const { principal, refusal } = authorize(facts, guard, { role: "read", scope: "any" });
+    const auth = authHeaders(headers.host, (name) => headers[name]);
+    const { principal, refusal } = authorize(auth, guard, { role: "read", scope: "any" });
     if (refusal !== undefined || request.url === CREATE_LOGIN) {
       response.statusCode = refusal === undefined || refusal.kind === "foreign" ? 403 : 401;
       return void (response as ServerResponse).end();
     }
     accepted?.();
-    const call = holdCall(facts, guard, principal);
+    const call = holdCall(auth, guard, principal);
     call?.ended.addEventListener("abort", () => response.destroy());
     response.once("close", () => call?.[Symbol.dispose]());
     forward(api, request as IncomingMessage, response as ServerResponse).catch(() => response.destroy());

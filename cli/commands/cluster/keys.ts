@@ -1,5 +1,5 @@
+import { parseGossipKey } from "../../../agent/members/join_address.ts";
 import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { parseGossipKey } from "../../../agent/cluster/join_address.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";

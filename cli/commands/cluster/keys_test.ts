@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { type AdminParts, adminService } from "../../../agent/admin/admin_service.ts";
+import { adminService, type AdminServiceOptions } from "../../../agent/admin/admin_service.ts";
 import { SerfMember } from "../../../agent/cluster/serf_member.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";
@@ -25,7 +25,7 @@ async function member(dir: string, name: string, keys: Uint8Array[] = [OLD]): Pr
 
 function admin(membership: SerfMember) {
   return serveFakeApi({
-    admin: adminService({ membership, enrolled: { isEnforced: false } } as AdminParts),
+    admin: adminService({ membership, enrolled: { isEnforced: false } } as AdminServiceOptions),
   });
 }
 

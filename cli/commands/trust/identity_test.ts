@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { identityService } from "../../../agent/beacon/identity_service.ts";
+import { identityService } from "../../../agent/beacon/beacon_service.ts";
 import { loadIdentity } from "../../../agent/beacon/identity_file.ts";
 import { memoryIdentity } from "../../../agent/beacon/testing.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";

@@ -636,7 +636,7 @@ export const BackupPlaceSchema: GenMessage<BackupPlace> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_backup, 26);
 
 /**
- * Backups of volumes, for clients. Implemented in agent/api/backup_service.ts.
+ * Backups of volumes, for clients. Implemented in agent/backups/backup_service.ts.
  *
  * @generated from service hypercore.v1.BackupService
  */

@@ -359,7 +359,7 @@ export const AcmeAccountRecordSchema: GenMessage<AcmeAccountRecord> = /*@__PURE_
   messageDesc(file_hypercore_v1_certificate, 11);
 
 /**
- * Certificates for the domains of workloads. Implemented in agent/api/certificate_service.ts.
+ * Certificates for the domains of workloads. Implemented in agent/certificates/mod.ts.
  *
  * @generated from service hypercore.v1.CertificateService
  */

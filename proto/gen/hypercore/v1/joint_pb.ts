@@ -283,7 +283,7 @@ export const ReadRestoreResponseSchema: GenMessage<ReadRestoreResponse> = /*@__P
   messageDesc(file_hypercore_v1_joint, 7);
 
 /**
- * Backups and restores of volumes on several nodes as of one moment, for nodes only. Implemented in agent/node/cluster_backups.ts.
+ * Backups and restores of volumes on several nodes as of one moment, for nodes only. Implemented in agent/backups/mod.ts.
  *
  * @generated from service hypercore.v1.JointService
  */

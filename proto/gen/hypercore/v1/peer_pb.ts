@@ -713,7 +713,7 @@ export const LockResponseSchema: GenMessage<LockResponse> = /*@__PURE__*/
 /**
  * Calls between nodes, on mutually authenticated connections. Calls are never forwarded to a third node. Nodes also
  * serve WorkloadService and ClusterService to each other, for their own workloads. Implemented in
- * agent/api/peer_service.ts.
+ * agent/placement/peer_service.ts.
  *
  * @generated from service hypercore.v1.PeerService
  */

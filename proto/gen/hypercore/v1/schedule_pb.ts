@@ -202,7 +202,7 @@ export const ScheduleRunRecordSchema: GenMessage<ScheduleRunRecord> = /*@__PURE_
 
 /**
  * Jobs that start at the due times of a cron expression. ClusterService.List shows them, and Stop removes them.
- * Implemented in agent/api/schedule_service.ts.
+ * Implemented in agent/schedules/schedule_service.ts.
  *
  * @generated from service hypercore.v1.ScheduleService
  */

@@ -646,7 +646,7 @@ export const WorkloadEventSchema: GenMessage<WorkloadEvent> = /*@__PURE__*/
 
 /**
  * Workloads, beyond the four calls of the Go original. An id field accepts an id or a name. Implemented in
- * agent/api/workload_forwarding.ts (cluster) and agent/api/workload_service.ts (node).
+ * agent/forwarding/workload_service.ts.
  *
  * @generated from service hypercore.v1.WorkloadService
  */

@@ -1,4 +1,4 @@
-import { JOIN_TOKEN_PREFIX, parseJoinToken } from "../members/join_token.ts";
+import { JOIN_TOKEN_PREFIX, parseJoinToken } from "./join_token.ts";
 
 /** Address of a cluster member to join. */
 export interface JoinAddress {

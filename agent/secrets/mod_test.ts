@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
 import {
   VmSpawnRequestSchema,
   WorkloadStateSchema,
@@ -10,17 +11,19 @@ import {
   type LoginResponse,
   LogoutRequestSchema,
   RemoveSecretRequestSchema,
+  type SecretService,
   SetSecretRequestSchema,
 } from "../../proto/gen/hypercore/v1/secret_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { callContext } from "../../tests/cluster/nodes.ts";
 import { AppStore } from "../apps/app_store.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
-import { callContext } from "../../tests/cluster/nodes.ts";
+import { secretUsers } from "../node/in_use.ts";
 import { memoryStore } from "../records/testing.ts";
 import type { Schedule } from "../schedules/schedule_records.ts";
-import { MAX_REGISTRIES, RegistryLogins } from "./registry_logins.ts";
-import { MAX_SECRET_BYTES, MAX_SECRETS, SecretRecords } from "./secret_records.ts";
-import { secretService } from "./secret_service.ts";
+import { openSecrets } from "./mod.ts";
+import { MAX_REGISTRIES } from "./registry_logins.ts";
+import { MAX_SECRET_BYTES, MAX_SECRETS } from "./secret_records.ts";
 
 const utf8 = new TextEncoder();
 
@@ -28,20 +31,20 @@ async function startService() {
   const records = await memoryStore();
   const workloads: ListedCopy[] = [];
   const schedules: Schedule[] = [];
-  const registryLogins = new RegistryLogins(records);
-  const service = secretService({
-    secrets: new SecretRecords(records),
-    registryLogins,
+  const users = {
     core: { list: () => workloads },
     schedules: { list: () => schedules },
     apps: new AppStore(records),
-    images: {
-      checkLogin(registry, credentials) {
-        if (credentials.kind === "basic" && credentials.password === "right") return Promise.resolve();
-        return Promise.reject(new RuntimeError("unauthenticated", `Cannot log in to registry "${registry}"`));
-      },
+  };
+  const { registryLogins, clientApis } = openSecrets({
+    records,
+    users: () => secretUsers(users),
+    checkLogin(registry, credentials) {
+      if (credentials.kind === "basic" && credentials.password === "right") return Promise.resolve();
+      return Promise.reject(new RuntimeError("unauthenticated", `Cannot log in to registry "${registry}"`));
     },
   });
+  const service = clientApis![0].methods as unknown as ServiceImpl<typeof SecretService>;
   const context = callContext(new AbortController().signal);
   return {
     records,

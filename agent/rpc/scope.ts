@@ -1,0 +1,125 @@
+import { isDeepStrictEqual } from "node:util";
+import {
+  type DescField,
+  type DescMessage,
+  isFieldSet,
+  type Message,
+  type MessageShape,
+} from "@bufbuild/protobuf";
+import type { NodesStateResponse, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+
+/**
+ * Restricts a client to the workloads in its token's scope. The scope "web" includes the names "web" and "web-…". The methods
+ * `require…` throw `denied`. Implemented by `TokenScope` in agent/api/scope.ts.
+ */
+export interface Scope {
+  readonly name: string;
+  /** Reports whether the scope includes the name of an application, or of a workload that belongs to no application. */
+  covers(name: string): boolean;
+  /**
+   * Returns the id of a workload in the scope. The name of a removed workload is returned unchanged, because its log can still be
+   * read by name. Throws `not-found` for a workload outside the scope, as if it did not exist.
+   */
+  workload(idOrName: string): string;
+  /** Reports whether an id belongs to a workload in the scope. */
+  includes(id: string): boolean;
+  /** Filters a list of workloads by the scope. */
+  list(all: NodesStateResponse): NodesStateResponse;
+  /** Checks the name of a workload or application. `action` is a verb phrase for the error, such as "spawn workload". */
+  requireName(action: string, name: string): void;
+  /** Checks the name of a volume, network or secret. Those of an application begin with its name and `_` or `.`. */
+  requireResource(kind: "volume" | "network" | "secret", name: string): void;
+  /** Checks that an image is granted, or was built by an application in the scope. Throws `invalid` if it is malformed. */
+  requireImage(text: string): void;
+  /** Checks the domains of a request. Ignores malformed ones, with which no workload starts. */
+  requireDomains(request: Pick<VmSpawnRequest, "domains">): void;
+  /** Checks a host port. `isShared` is true for an HTTP port that other workloads can have too. */
+  requirePort(port: number, options: { isShared: boolean }): void;
+}
+
+/**
+ * What a field means for a token with a scope:
+ *
+ * - `free`: any value concerns only the caller's own workloads or response. Policies limit resources.
+ * - `nested`: it contains messages, whose fields have rules too.
+ * - `refused`: it must not be set.
+ * - a function, which throws if the field exceeds the scope, and may rewrite it. It is also called if the field is not set.
+ */
+type Rule<M> = "free" | "nested" | "refused" | ((message: M, scope: Scope, isNested: boolean) => void);
+
+/** Rules by the names of fields in TypeScript. */
+export type Rules<M> = Readonly<Record<string, Rule<M>>>;
+
+/** Rules for the fields of several messages, see {@linkcode rules}. tests/cluster/access_test.ts fails for a field without one. */
+export type FieldRules = readonly { typeName: string; rules: Rules<never> }[];
+
+/**
+ * Applies field rules to a request, in which names of workloads become ids. Throws `denied` or `not-found` if it exceeds
+ * the scope. Fields that have the same value in `present` are not checked.
+ */
+export function limitRequest(
+  message: Message,
+  { schema, fields, scope, isNested = false, present }: {
+    schema: DescMessage;
+    fields: FieldRules;
+    scope: Scope;
+    isNested?: boolean;
+    present?: Message;
+  },
+): void {
+  // A node of a later version would act on a field that this one only passes on.
+  const unknown = message.$unknown?.[0];
+  if (unknown !== undefined) {
+    throw denied("set field", `${schema.name}.${unknown.no}`, "it must be known to the agent");
+  }
+  const rules = fields.find(({ typeName }) => typeName === schema.typeName)?.rules;
+  for (const field of schema.fields) {
+    const valueIn = (each: Message) => Reflect.get(each, field.oneof?.localName ?? field.localName);
+    if (present !== undefined && isDeepStrictEqual(valueIn(message), valueIn(present))) continue;
+    const rule = rules?.[field.localName] ?? "refused";
+    if (typeof rule === "function") rule(message as never, scope, isNested);
+    if (rule === "free" || !isFieldSet(message, field)) continue;
+    if (rule === "refused") throw denied("set field", field.name, "it must be empty");
+    for (const inner of messagesIn(message, field)) {
+      limitRequest(inner, { schema: field.message!, fields, scope, isNested: true });
+    }
+  }
+}
+
+/** Declares the rules for the fields of a message. */
+export function rules<S extends DescMessage>(
+  { typeName }: S,
+  rules: Rules<MessageShape<S>>,
+): FieldRules[number] {
+  return { typeName, rules };
+}
+
+/** Returns the same rule for all fields in `names`, which are separated by spaces. */
+export function all(rule: "free" | "nested" | "refused", names: string): Rules<unknown> {
+  return Object.fromEntries(names.split(" ").map((name) => [name, rule]));
+}
+
+/** Rule for a field `id` with the id or name of a workload, which must be in the scope. A name becomes the id. */
+export function ownWorkload(request: { id: string }, scope: Scope): void {
+  request.id = scope.workload(request.id);
+}
+
+/** Rule for a field `application` with the name of an application, which must be in the scope. */
+export function ownApplication(request: { application: string }, scope: Scope): void {
+  scope.requireName("use application", request.application);
+}
+
+/** Returns the error for a request that exceeds a scope: `Cannot ACTION "OBJECT": with this token RULE`. */
+export function denied(action: string, object: string, rule: string): RuntimeError {
+  return new RuntimeError("denied", `Cannot ${action} "${object.slice(0, 128)}": with this token ${rule}`);
+}
+
+/** Returns the messages that a set field contains. */
+function messagesIn(message: Message, field: DescField): Message[] {
+  if (field.message === undefined) return [];
+  const values = message as unknown as Record<string, never>;
+  if (field.oneof !== undefined) return [values[field.oneof.localName]["value"]];
+  const value = values[field.localName];
+  return field.fieldKind === "message" ? [value] : Object.values(value);
+}
