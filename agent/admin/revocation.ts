@@ -7,7 +7,7 @@ import type { SerfMember } from "../cluster/serf_member.ts";
 import type { ClusterKeyring } from "../members/cluster_keyring.ts";
 import { newSecret } from "../members/cluster_secrets.ts";
 import type { EnrolledNodes, Joiner } from "../members/enrolled_nodes.ts";
-import { type KeyRotationParts, rotateKeys } from "../members/key_rotation.ts";
+import { type KeyRotationOptions, rotateKeys } from "../members/key_rotation.ts";
 import { memberRecords } from "../members/member_records.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { Locks } from "../placement/locks.ts";
@@ -220,7 +220,7 @@ function aliveOthers({ membership }: KeyDistributionOptions): ClusterMember[] {
 }
 
 /** Returns a function that installs keys on another member. */
-function installer({ records, network }: KeyDistributionOptions): KeyRotationParts["install"] {
+function installer({ records, network }: KeyDistributionOptions): KeyRotationOptions["install"] {
   // Sent together with the new keys. Members merge these records first, so that they refuse revoked nodes before they use the keys.
   const known = memberRecords(records);
   const places = new Semaphore(MAX_INSTALLS);

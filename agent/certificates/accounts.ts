@@ -19,8 +19,8 @@ const OTHER_NODE_MS = 30_000;
 /** Types of the errors with which authorities refuse a key that is not that of an account. */
 const WRONG_KEY = ["malformed", "unauthorized", "accountDoesNotExist"];
 
-/** Dependencies of {@linkcode Accounts}. */
-export interface AccountsParts {
+/** Options of {@linkcode Accounts}. */
+export interface AccountsOptions {
   config: Pick<AcmeConfig, "directory" | "email" | "external">;
   client: Pick<AcmeClient, "newAccount" | "changeKey">;
   certificateRecords: CertificateRecords;
@@ -35,19 +35,19 @@ export interface AccountsParts {
 /** The cluster's ACME account, shared by all nodes. */
 export class Accounts {
   readonly id: string;
-  readonly #parts: AccountsParts;
+  readonly #options: AccountsOptions;
   #opening?: Promise<Account>;
 
-  constructor(parts: AccountsParts) {
-    this.#parts = parts;
-    this.id = accountId(parts.config.directory, parts.config.external?.kid);
+  constructor(options: AccountsOptions) {
+    this.#options = options;
+    this.id = accountId(options.config.directory, options.config.external?.kid);
   }
 
   /**
    * Time until which a rate limit pauses all certificate orders, in milliseconds since the epoch; zero if they were never paused.
    */
   get pausedUntilMs(): number {
-    return Number(this.#parts.certificateRecords.accounts().get(this.id)?.pausedUntilMs ?? 0);
+    return Number(this.#options.certificateRecords.accounts().get(this.id)?.pausedUntilMs ?? 0);
   }
 
   /** Returns the account. Creates it if there is none. */
@@ -57,7 +57,7 @@ export class Accounts {
 
   /** Registers the ACME account again with the same key, after the certificate authority has deleted it. */
   async restore(): Promise<void> {
-    const known = this.#parts.certificateRecords.accounts().get(this.id);
+    const known = this.#options.certificateRecords.accounts().get(this.id);
     await this.#create(known?.key ?? await newKey());
   }
 
@@ -66,7 +66,7 @@ export class Accounts {
    * has replaced that key, or an earlier call was interrupted. Throws {@linkcode AcmeError}.
    */
   async replaceKey(): Promise<{ account: string; refusal: string }> {
-    const { config: { directory }, client, certificateRecords, replicate } = this.#parts;
+    const { config: { directory }, client, certificateRecords, replicate } = this.#options;
     const [account, der] = [await this.open(), await newKey()];
     try {
       await client.changeKey(account, new AccountKey(der));
@@ -83,7 +83,7 @@ export class Accounts {
 
   /** Pauses all certificate orders after a rate limit, for at most {@linkcode MAX_PAUSE_MS}. */
   async pause(durationMs: number): Promise<void> {
-    const { certificateRecords, nowMs } = this.#parts;
+    const { certificateRecords, nowMs } = this.#options;
     const known = certificateRecords.accounts().get(this.id);
     if (known === undefined) return;
     const untilMs = nowMs() + Math.min(durationMs, MAX_PAUSE_MS);
@@ -91,7 +91,7 @@ export class Accounts {
   }
 
   async #open(): Promise<Account> {
-    const { certificateRecords, locks, nodeName, signal } = this.#parts;
+    const { certificateRecords, locks, nodeName, signal } = this.#options;
     const known = this.#known();
     if (known !== undefined) return known;
     const lock = await locks.take(`acme-account/${this.id}`, nodeName);
@@ -110,12 +110,12 @@ export class Accounts {
   }
 
   #known(): Account | undefined {
-    const known = this.#parts.certificateRecords.accounts().get(this.id);
+    const known = this.#options.certificateRecords.accounts().get(this.id);
     return known && { key: new AccountKey(known.key), url: known.url };
   }
 
   async #create(der: Uint8Array): Promise<Account> {
-    const { config, client, certificateRecords, replicate } = this.#parts;
+    const { config, client, certificateRecords, replicate } = this.#options;
     const key = new AccountKey(der);
     const url = await client.newAccount(key, config);
     const account = { directory: config.directory, key: new Uint8Array(der), url };

@@ -25,8 +25,8 @@ const UNRELATED: ReadonlySet<string> = new Set([
   ...["", "accountDoesNotExist", "badNonce", "rateLimited", "serverInternal"],
 ]);
 
-/** Dependencies of {@linkcode CertificateOrder}. */
-export interface CertificateOrderParts {
+/** Options of {@linkcode CertificateOrder}. */
+export interface CertificateOrderOptions {
   client: Pick<AcmeClient, "newOrder" | "order" | "authorization" | "validate" | "finalize" | "certificate">;
   accounts: Pick<Accounts, "id" | "open" | "restore">;
   certificateRecords: CertificateRecords;
@@ -47,16 +47,16 @@ export interface CertificateOrderParts {
  */
 export class CertificateOrder {
   readonly #name: string;
-  readonly #parts: CertificateOrderParts;
+  readonly #options: CertificateOrderOptions;
   /** URLs of the challenges whose validation was requested. */
   readonly #validated = new Set<string>();
   #account!: Account;
   /** Whether the current record of the order is replicated to the other members. */
   #isReplicated = false;
 
-  constructor(name: string, parts: CertificateOrderParts) {
+  constructor(name: string, options: CertificateOrderOptions) {
     this.#name = name;
-    this.#parts = parts;
+    this.#options = options;
   }
 
   /**
@@ -65,7 +65,7 @@ export class CertificateOrder {
    * reason.
    */
   async complete(replaces?: string): Promise<void> {
-    const { accounts, log } = this.#parts;
+    const { accounts, log } = this.#options;
     this.#account = await accounts.open();
     try {
       await this.#complete(replaces);
@@ -79,7 +79,7 @@ export class CertificateOrder {
   }
 
   async #complete(replaces: string | undefined): Promise<void> {
-    const { client, certificateRecords, replicate, signal } = this.#parts;
+    const { client, certificateRecords, replicate, signal } = this.#options;
     await using stack = new AsyncDisposableStack();
     const { url, key } = await this.#current() ?? await this.#begin(replaces);
     for (let pollMs = 0;; pollMs = Math.min(MAX_POLL_MS, pollMs * 2 || FIRST_POLL_MS)) {
@@ -100,7 +100,7 @@ export class CertificateOrder {
 
   /** Returns the stored order of an earlier attempt; undefined if there is none or it cannot be continued. */
   async #current(): Promise<StoredOrder | undefined> {
-    const { client, accounts, certificateRecords } = this.#parts;
+    const { client, accounts, certificateRecords } = this.#options;
     const known = certificateRecords.order(this.#name);
     if (known === undefined || known.url === "" || known.account !== accounts.id) return undefined;
     try {
@@ -119,7 +119,7 @@ export class CertificateOrder {
   }
 
   async #begin(replaces: string | undefined): Promise<Pick<StoredOrder, "url" | "key">> {
-    const { accounts } = this.#parts;
+    const { accounts } = this.#options;
     const url = await this.#newOrder(replaces);
     // Imported on demand, because most nodes never need the ASN.1 library.
     const { makeKey } = await import("../peer/make_certificate.ts");
@@ -129,7 +129,7 @@ export class CertificateOrder {
   }
 
   async #newOrder(replaces: string | undefined): Promise<string> {
-    const { client, log } = this.#parts;
+    const { client, log } = this.#options;
     const name = this.#name;
     try {
       return (await client.newOrder(this.#account, { name, replaces })).url;
@@ -148,7 +148,7 @@ export class CertificateOrder {
 
   /** Provisions the responses to the order's challenges, and asks the authority to validate them. */
   async #authorize({ authorizations }: Order, stack: AsyncDisposableStack): Promise<void> {
-    const { client, dnsCommand } = this.#parts;
+    const { client, dnsCommand } = this.#options;
     const type = dnsCommand === undefined ? "http-01" : "dns-01";
     for (const url of authorizations) {
       const { body: authorization } = await client.authorization(this.#account, url);
@@ -167,7 +167,7 @@ export class CertificateOrder {
   }
 
   async #prepare(token: string, stack: AsyncDisposableStack): Promise<void> {
-    const { dnsCommand: program, log, signal } = this.#parts;
+    const { dnsCommand: program, log, signal } = this.#options;
     const keyAuthorization = `${token}.${this.#account.key.thumbprint}`;
     if (program === undefined) {
       await this.#store({ challenges: { [token]: keyAuthorization } });
@@ -190,7 +190,7 @@ export class CertificateOrder {
     await this.#replicate();
     const { certificateRequest } = await import("./acme/certificate_request.ts");
     try {
-      await this.#parts.client.finalize(this.#account, finalize, certificateRequest(this.#name, key));
+      await this.#options.client.finalize(this.#account, finalize, certificateRequest(this.#name, key));
     } catch (error) {
       // `orderNotReady` means that another node has already finalized the order during a partition.
       if (!(error instanceof AcmeError) || error.type !== "orderNotReady") throw error;
@@ -198,15 +198,15 @@ export class CertificateOrder {
   }
 
   async #store(changes: Partial<StoredOrder>): Promise<void> {
-    const { certificateRecords } = this.#parts;
+    const { certificateRecords } = this.#options;
     await certificateRecords.putOrder(this.#name, { ...certificateRecords.order(this.#name), ...changes });
     this.#isReplicated = false;
   }
 
   async #replicate(): Promise<void> {
-    const record = this.#parts.certificateRecords.orderRecord(this.#name);
+    const record = this.#options.certificateRecords.orderRecord(this.#name);
     if (this.#isReplicated || record === undefined) return;
-    await this.#parts.replicate(record);
+    await this.#options.replicate(record);
     this.#isReplicated = true;
   }
 
@@ -216,7 +216,7 @@ export class CertificateOrder {
    */
   async #failure({ authorizations, error }: Order): Promise<AcmeError> {
     for (const url of authorizations) {
-      const { body } = await this.#parts.client.authorization(this.#account, url);
+      const { body } = await this.#options.client.authorization(this.#account, url);
       const failed = body.challenges.find((each) => each.error !== undefined);
       if (failed !== undefined) return AcmeError.of(failed.error);
     }

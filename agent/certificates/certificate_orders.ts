@@ -43,8 +43,8 @@ const SETTLE_MS = 2_000;
 /** Maximum number of node addresses that an error message suggests for a domain's DNS records. */
 const SUGGESTED_NODES = 3;
 
-/** Dependencies of {@linkcode CertificateOrders}. */
-export interface CertificateOrdersParts {
+/** Options of {@linkcode CertificateOrders}. */
+export interface CertificateOrdersOptions {
   nodeId: string;
   nodeName: string;
   acme: AcmeConfig;
@@ -73,7 +73,7 @@ export interface CertificateOrdersParts {
  */
 export class CertificateOrders implements Disposable {
   readonly counters = { completed: 0, failed: 0 };
-  readonly #parts: CertificateOrdersParts;
+  readonly #options: CertificateOrdersOptions;
   readonly accounts: Accounts;
   readonly #renewals: RenewalTimes;
   /** Domains that need certificates. */
@@ -90,14 +90,15 @@ export class CertificateOrders implements Disposable {
   /** Timer of the check after a change of the orders. */
   #settling?: ReturnType<typeof setTimeout>;
 
-  constructor(parts: CertificateOrdersParts) {
-    this.#parts = parts;
-    const replicate = (record: StoredRecord) => parts.replicate(record, { needsMajority: false });
-    this.accounts = new Accounts({ ...parts, config: parts.acme, replicate });
-    this.#renewals = new RenewalTimes(parts);
-    parts.certificateRecords.listen({
+  constructor(options: CertificateOrdersOptions) {
+    this.#options = options;
+    const { client, certificateRecords, locks, nodeName, nowMs, signal, log } = options;
+    const replicate = (record: StoredRecord) => options.replicate(record, { needsMajority: false });
+    this.accounts = new Accounts({ config: options.acme, client, certificateRecords, locks, replicate, nodeName, nowMs, signal });
+    this.#renewals = new RenewalTimes({ client, nowMs, log });
+    certificateRecords.listen({
       orders: () => {
-        if (parts.signal.aborted) return;
+        if (signal.aborted) return;
         this.#settling ??= setTimeout(() => {
           this.#settling = undefined;
           this.#arm(0);
@@ -122,13 +123,13 @@ export class CertificateOrders implements Disposable {
    * so the first one is due immediately.
    */
   renewsAtMs(domain: string): number {
-    const certificate = this.#parts.certificateRecords.certificate(domain);
+    const certificate = this.#options.certificateRecords.certificate(domain);
     return certificate === undefined ? 0 : this.#renewals.of(certificate);
   }
 
   /** Begins the due orders for which it is this node's turn. Resolves once all running orders have ended. */
   async check(): Promise<void> {
-    const { signal, recordSync, certificateRecords } = this.#parts;
+    const { signal, recordSync, certificateRecords } = this.#options;
     if (signal.aborted) return;
     const secured = [...this.#siblings].filter(([, domain]) => certificateRecords.certificate(domain));
     const wanted = this.#domains.union(new Map(secured));
@@ -145,10 +146,10 @@ export class CertificateOrders implements Disposable {
 
   #arm(delayMs: number): void {
     clearTimeout(this.#timer);
-    if (this.#parts.signal.aborted) return;
+    if (this.#options.signal.aborted) return;
     this.#timer = setTimeout(() => {
       this.check().catch((error) =>
-        this.#parts.log.error("cannot check certificates", { reason: reasonOf(error) })
+        this.#options.log.error("cannot check certificates", { reason: reasonOf(error) })
       );
     }, delayMs);
   }
@@ -158,7 +159,7 @@ export class CertificateOrders implements Disposable {
    * milliseconds.
    */
   #plan(domain: string): number {
-    const { certificateRecords, core, config, nowMs } = this.#parts;
+    const { certificateRecords, core, config, nowMs } = this.#options;
     if (this.#running.has(domain)) return MAX_SLEEP_MS;
     const now = nowMs();
     const order = certificateRecords.order(domain), certificate = certificateRecords.certificate(domain);
@@ -198,13 +199,13 @@ export class CertificateOrders implements Disposable {
    * Reports whether a failed order is no longer needed. This happens if the certificate was renewed on the other side of a partition.
    */
   #isObsolete(order: StoredOrder, certificate: StoredCertificate): boolean {
-    const nowMs = this.#parts.nowMs();
+    const nowMs = this.#options.nowMs();
     return order.problem !== "" && Number(order.nextAttemptMs) + ORDER_MS < nowMs &&
       !isRequested(order, certificate) && this.#renewals.of(certificate) > nowMs;
   }
 
   #forget(domain: string, { requestedMs }: StoredOrder): void {
-    const { certificateRecords, log } = this.#parts;
+    const { certificateRecords, log } = this.#options;
     certificateRecords.removeOrder(domain, requestedMs).catch((error) =>
       log.warn("cannot remove an obsolete order", { domain, reason: reasonOf(error) })
     );
@@ -215,13 +216,13 @@ export class CertificateOrders implements Disposable {
    * so that another node makes the next attempt.
    */
   #rank(domain: string): number {
-    const failures = this.#parts.certificateRecords.order(domain)?.failures ?? 0;
-    const able = this.#parts.core.nodes().filter(({ isSelf, life, member }) =>
+    const failures = this.#options.certificateRecords.order(domain)?.failures ?? 0;
+    const able = this.#options.core.nodes().filter(({ isSelf, life, member }) =>
       isSelf || (life === "live" && member?.tags[TAG.certificates] === "1")
     );
     return new Rendezvous(able.map(({ id }) => id)).position(
       `certificate/${domain}/${failures}`,
-      this.#parts.nodeId,
+      this.#options.nodeId,
     );
   }
 
@@ -230,7 +231,7 @@ export class CertificateOrders implements Disposable {
    * milliseconds. If it is zero, the caller calculates the time of the next attempt from the stored order and certificate.
    */
   async #begin(domain: string): Promise<number> {
-    const { locks, nodeName, signal, log } = this.#parts;
+    const { locks, nodeName, signal, log } = this.#options;
     const lock = await locks.take(`certificate/${domain}`, nodeName);
     if (lock.kind === "held") return TAKEN_MS;
     using scope = new AbortScope([signal], { timeoutMs: ORDER_MS });
@@ -248,7 +249,7 @@ export class CertificateOrders implements Disposable {
   }
 
   async #attempt(domain: string, signal: AbortSignal): Promise<void> {
-    const { acme, certificateRecords, core, config, replicate, nowMs, log } = this.#parts;
+    const { acme, client, certificateRecords, core, config, replicate, nowMs, log } = this.#options;
     const previous = certificateRecords.certificate(domain);
     if (previous && this.#renewals.isOutdated(previous)) await this.#renewals.update(previous);
     const order = certificateRecords.order(domain);
@@ -265,11 +266,13 @@ export class CertificateOrders implements Disposable {
     log.info("ordering a certificate", { domain });
     const needsMajority = core.hasMajority && config.quorum !== "any";
     const next = new CertificateOrder(domain, {
-      ...this.#parts,
+      client,
+      certificateRecords,
       accounts: this.accounts,
       replicate: (record) => replicate(record, { needsMajority }),
       dnsCommand: acme.dnsCommand,
       signal,
+      log,
     });
     await next.complete(previous && await renewalIdOf(previous));
     this.counters.completed++;
@@ -285,7 +288,7 @@ export class CertificateOrders implements Disposable {
    * because this node's clock may be wrong.
    */
   async #removeExpired(timeMs: number): Promise<void> {
-    const { certificateRecords } = this.#parts;
+    const { certificateRecords } = this.#options;
     for (const { name, notAfterMs } of certificateRecords.certificates()) {
       const isUsed = this.#domains.has(name) || this.#siblings.has(name);
       if (notAfterMs < timeMs && !isUsed) await certificateRecords.removeCertificate(name);
@@ -300,7 +303,7 @@ export class CertificateOrders implements Disposable {
     domain: string,
     options: { mustAnswer: boolean; signal: AbortSignal },
   ): Promise<string | undefined> {
-    const { core, domainNetwork, log } = this.#parts;
+    const { core, domainNetwork, log } = this.#options;
     const { key } = await this.accounts.open();
     const nodes = core.nodes().filter(({ life, member }) => life === "live" && member !== undefined)
       .slice(0, SUGGESTED_NODES).map(({ name, member }) => `${name}: ${member!.address.host}`);
@@ -321,7 +324,7 @@ export class CertificateOrders implements Disposable {
 
   /** Stores why an order has failed, and when the next attempt is due. */
   async #failed(domain: string, error: unknown): Promise<void> {
-    const { certificateRecords, nowMs, log } = this.#parts;
+    const { certificateRecords, nowMs, log } = this.#options;
     const kind = kindOf(error);
     const retryAfterMs = error instanceof AcmeError ? error.retryAfterMs : undefined;
     const before = certificateRecords.order(domain);
@@ -346,7 +349,7 @@ export class CertificateOrders implements Disposable {
   }
 
   #note(value: string): void {
-    this.#parts.events.emit(this.#parts.nodeName, { case: "note", value });
+    this.#options.events.emit(this.#options.nodeName, { case: "note", value });
   }
 }
 

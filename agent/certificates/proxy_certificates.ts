@@ -9,8 +9,8 @@ import { SharedRuns } from "./shared_runs.ts";
 /** Minimum interval between updates of the proxy's certificates, in milliseconds. Changes within this interval are batched. */
 const INTERVAL_MS = 1_000;
 
-/** Dependencies of {@linkcode ProxyCertificates}. */
-export interface ProxyCertificatesParts {
+/** Options of {@linkcode ProxyCertificates}. */
+export interface ProxyCertificatesOptions {
   certificateRecords: CertificateRecords;
   proxy: Pick<Proxy, "setCertificates" | "setChallenges">;
   /** Updates the proxy's routes after the set of domains with a certificate has changed. */
@@ -31,7 +31,7 @@ export function markOf(accountId: string): string {
  * Keeps the certificates of this node's proxy, and its responses to ACME HTTP-01 challenges, in sync with the cluster's records.
  */
 export class ProxyCertificates {
-  readonly #parts: ProxyCertificatesParts;
+  readonly #options: ProxyCertificatesOptions;
   /** Domains for which the proxy has a certificate. */
   #names: ReadonlySet<string> = new Set();
   /** Redirects between domains, for example from `www.example.org` to `example.org`. */
@@ -40,8 +40,8 @@ export class ProxyCertificates {
   readonly #certificates = new SharedRuns(() => this.#applyCertificates(), { intervalMs: INTERVAL_MS });
   readonly #challenges = new SharedRuns(() => this.#applyChallenges());
 
-  constructor(parts: ProxyCertificatesParts) {
-    this.#parts = parts;
+  constructor(options: ProxyCertificatesOptions) {
+    this.#options = options;
   }
 
   /** Reports whether the proxy has a certificate for a domain, including wildcard certificates. */
@@ -53,7 +53,7 @@ export class ProxyCertificates {
    * Resolves after the first update.
    */
   async start(): Promise<void> {
-    const { certificateRecords } = this.#parts;
+    const { certificateRecords } = this.#options;
     certificateRecords.listen({
       certificates: () => this.#follow(this.#certificates, "certificates"),
       orders: () => this.#follow(this.#challenges, "challenges"),
@@ -71,7 +71,7 @@ export class ProxyCertificates {
   /** RPC service that other nodes call to wait until this node's proxy has applied a record. */
   readonly service: ServiceImpl<typeof CertificateOrderService> = {
     confirm: async ({ key, counter }, { signal }) => {
-      const { certificateRecords } = this.#parts;
+      const { certificateRecords } = this.#options;
       await certificateRecords.known(key, { counter: Number(counter), signal });
       await Promise.all([this.#certificates.run(), this.#challenges.run()]);
       return {};
@@ -79,7 +79,7 @@ export class ProxyCertificates {
   };
 
   #follow(updates: SharedRuns, what: string): void {
-    const { signal, log } = this.#parts;
+    const { signal, log } = this.#options;
     if (signal.aborted) return;
     updates.run().catch((error) =>
       log.error(`cannot update the proxy's ${what}`, { reason: reasonOf(error) })
@@ -87,7 +87,7 @@ export class ProxyCertificates {
   }
 
   async #applyCertificates(): Promise<void> {
-    const { certificateRecords, proxy, syncRoutes } = this.#parts;
+    const { certificateRecords, proxy, syncRoutes } = this.#options;
     const certificates = certificateRecords.certificates();
     const names = new Set(certificates.map(({ name }) => name));
     const isSame = names.symmetricDifference(this.#names).size === 0;
@@ -105,7 +105,7 @@ export class ProxyCertificates {
   }
 
   async #applyChallenges(): Promise<void> {
-    const { certificateRecords, proxy, log } = this.#parts;
+    const { certificateRecords, proxy, log } = this.#options;
     const challenges = new Map<string, string>();
     for (const [id, thumbprint] of certificateRecords.thumbprints()) challenges.set(markOf(id), thumbprint);
     for (const order of certificateRecords.orders().values()) {

@@ -21,8 +21,8 @@ const MAX_ASK_MS = 86_400_000;
 const MIN_AGE_MS = 21_600_000;
 const MIN_AGE_SHARE = 0.1;
 
-/** Dependencies of {@linkcode RenewalTimes}. */
-export interface RenewalTimesParts {
+/** Options of {@linkcode RenewalTimes}. */
+export interface RenewalTimesOptions {
   client: Pick<AcmeClient, "renewalWindow">;
   nowMs: () => number;
   log: Pick<Log, "debug">;
@@ -30,29 +30,29 @@ export interface RenewalTimesParts {
 
 /** Calculates the renewal times of certificates from the renewal windows that the authority suggests (ARI, RFC 9773). */
 export class RenewalTimes {
-  readonly #parts: RenewalTimesParts;
+  readonly #options: RenewalTimesOptions;
   readonly #windows = new WeakMap<StoredCertificate, { askMs: number; window?: RenewalWindow }>();
 
-  constructor(parts: RenewalTimesParts) {
-    this.#parts = parts;
+  constructor(options: RenewalTimesOptions) {
+    this.#options = options;
   }
 
   /** Returns when a certificate is renewed, milliseconds since the epoch. */
   of(certificate: StoredCertificate): number {
     const { storedAtMs, notBeforeMs, notAfterMs } = certificate;
     const timeMs = renewalTime(certificate, this.#windows.get(certificate)?.window);
-    if (storedAtMs > this.#parts.nowMs()) return timeMs;
+    if (storedAtMs > this.#options.nowMs()) return timeMs;
     return Math.max(timeMs, storedAtMs + Math.min(MIN_AGE_MS, MIN_AGE_SHARE * (notAfterMs - notBeforeMs)));
   }
 
   /** Reports whether the renewal window of a certificate should be requested again. */
   isOutdated(certificate: StoredCertificate): boolean {
-    return (this.#windows.get(certificate)?.askMs ?? 0) <= this.#parts.nowMs();
+    return (this.#windows.get(certificate)?.askMs ?? 0) <= this.#options.nowMs();
   }
 
   /** Requests the renewal window of a certificate from the authority. Keeps the known window if that fails. Never rejects. */
   async update(certificate: StoredCertificate): Promise<void> {
-    const { client, nowMs, log } = this.#parts;
+    const { client, nowMs, log } = this.#options;
     const known = this.#windows.get(certificate);
     // Set first, to prevent concurrent requests.
     this.#windows.set(certificate, { ...known, askMs: nowMs() + ASK_MS });

@@ -12,7 +12,7 @@ const CONFIRM_MS = 10_000;
 const MAX_CALLS = 32;
 
 /** Dependencies of {@linkcode replicate}. */
-export interface ReplicationParts {
+export interface ReplicationOptions {
   core: Pick<ClusterCore, "nodes" | "headcount">;
   network: Pick<PeerNetwork, "client">;
   signal: AbortSignal;
@@ -25,7 +25,7 @@ export interface ReplicationParts {
  */
 export async function replicate(
   { key, version }: StoredRecord,
-  { parts, needsMajority }: { parts: ReplicationParts; needsMajority: boolean },
+  { parts, needsMajority }: { parts: ReplicationOptions; needsMajority: boolean },
 ): Promise<void> {
   const { core, network, signal, log } = parts;
   const calls = new Semaphore(MAX_CALLS);

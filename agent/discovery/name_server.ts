@@ -32,10 +32,10 @@ export class NameServer implements AsyncDisposable {
     { subnet, log }: NameServerOptions,
     private readonly book: AddressBook,
     /** Search domains of each container that ran with the previous agent process, by the container's IP address. */
-    private readonly guests: ReadonlyMap<string, string[]>,
+    private readonly containers: ReadonlyMap<string, string[]>,
   ) {
     const { gateway: hostname } = parseSubnet(subnet);
-    const resolve = (guest: string, name: string) => this.#resolve(guest, name);
+    const resolve = (container: string, name: string) => this.#resolve(container, name);
     this.#server = new DnsServer({ hostname, port: DNS_PORT, resolve, log });
     // After a reboot, the gateway address does not exist yet, and no container needs the name server.
     if (Deno.networkInterfaces().some(({ address }) => address === hostname)) this.#start();
@@ -43,7 +43,7 @@ export class NameServer implements AsyncDisposable {
 
   static async open(options: NameServerOptions): Promise<NameServer> {
     const files = new NetworkFiles(options);
-    return new NameServer(options, await files.readAddresses(), await files.readGuests());
+    return new NameServer(options, await files.readAddresses(), await files.readSearchDomains());
   }
 
   /** Resolves all pending and future queries with `resolver`. */
@@ -62,11 +62,11 @@ export class NameServer implements AsyncDisposable {
     this.#isStarted = true;
   }
 
-  #resolve(guest: string, name: string): Resolution | Promise<Resolution> {
-    if (this.#resolver !== undefined) return this.#resolver.resolve(guest, name);
-    const address = this.book.resolve(this.guests.get(guest) ?? [], name);
+  #resolve(container: string, name: string): Resolution | Promise<Resolution> {
+    if (this.#resolver !== undefined) return this.#resolver.resolve(container, name);
+    const address = this.book.resolve(this.containers.get(container) ?? [], name);
     if (address !== undefined) return { address, servers: [] };
     return untilAborted(this.#opened.promise, AbortSignal.timeout(WAIT_MS))
-      .then((resolver) => resolver.resolve(guest, name));
+      .then((resolver) => resolver.resolve(container, name));
   }
 }

@@ -8,16 +8,16 @@ const ADDRESSES_FILE = "virtual-addresses.json";
  * File in the state directory that contains the search domains of each container. Like the containers, it does not survive a
  * reboot.
  */
-const GUESTS_FILE = "private-networks.json";
+const DOMAINS_FILE = "private-networks.json";
 
 /** Files from which a restarted agent restores the virtual addresses and the search domains of running containers. */
 export class NetworkFiles {
   readonly #addresses: string;
-  readonly #guests: string;
+  readonly #containers: string;
 
   constructor({ dataDir, stateDir }: Pick<AgentConfig, "dataDir" | "stateDir">) {
     this.#addresses = `${dataDir}/${ADDRESSES_FILE}`;
-    this.#guests = `${stateDir}/${GUESTS_FILE}`;
+    this.#containers = `${stateDir}/${DOMAINS_FILE}`;
   }
 
   async readAddresses(): Promise<AddressBook> {
@@ -29,12 +29,12 @@ export class NetworkFiles {
   }
 
   /** Returns the search domains of each container, by its IP address. Malformed entries are ignored. */
-  async readGuests(): Promise<Map<string, string[]>> {
-    const guests = parseJson(await readIfExists(this.#guests) ?? "{}");
-    return new Map(Object.entries(guests ?? {}).filter(([, domains]) => Array.isArray(domains)));
+  async readSearchDomains(): Promise<Map<string, string[]>> {
+    const containers = parseJson(await readIfExists(this.#containers) ?? "{}");
+    return new Map(Object.entries(containers ?? {}).filter(([, domains]) => Array.isArray(domains)));
   }
 
-  async writeGuests(guests: ReadonlyMap<string, readonly string[]>): Promise<void> {
-    await writeAtomically(this.#guests, JSON.stringify(Object.fromEntries(guests)));
+  async writeSearchDomains(containers: ReadonlyMap<string, readonly string[]>): Promise<void> {
+    await writeAtomically(this.#containers, JSON.stringify(Object.fromEntries(containers)));
   }
 }

@@ -15,15 +15,15 @@ export interface LocalNetwork {
 }
 
 /**
- * Returns the private networks with members on this node. `guestOf` returns the IP address of a workload's container on this node.
+ * Returns the private networks with members on this node. `containerOf` returns the IP address of a workload's container on this node.
  */
 export function localNetworks(
   members: readonly NetworkMember[],
-  { selfId, guestOf }: { selfId: string; guestOf: (id: string) => string | undefined },
+  { selfId, containerOf }: { selfId: string; containerOf: (id: string) => string | undefined },
 ): LocalNetwork[] {
   const networks = new Map<string, LocalNetwork>();
   for (const { id, networks: names, nodeIds } of members) {
-    const container = nodeIds.includes(selfId) ? guestOf(id) : undefined;
+    const container = nodeIds.includes(selfId) ? containerOf(id) : undefined;
     if (container === undefined) continue;
     for (const name of names) {
       const network: LocalNetwork = networks.get(name) ?? { name, containers: [], members: new Map() };
@@ -68,18 +68,18 @@ export interface NetworkRules {
  */
 export function networkRules(
   networks: readonly LocalNetwork[],
-  { book, relayPort, selfId, guestOf }: {
+  { book, relayPort, selfId, containerOf }: {
     relayPort: number;
     book: Pick<AddressBook, "find">;
     selfId: string;
-    guestOf: (id: string) => string | undefined;
+    containerOf: (id: string) => string | undefined;
   },
 ): NetworkRules {
   const relayed = new Map<string, NetworkMember[]>();
   const replicas: DnatTarget[] = [], draining: DnatTarget[] = [];
-  const localGuests = (members: readonly NetworkMember[]) =>
+  const localContainers = (members: readonly NetworkMember[]) =>
     members.flatMap(({ id, nodeIds, canSleep }) =>
-      nodeIds[0] === selfId && !canSleep ? guestOf(id) ?? [] : []
+      nodeIds[0] === selfId && !canSleep ? containerOf(id) ?? [] : []
     );
   const rules = networks.map(({ name: network, containers, members }) => {
     const addresses: string[] = [];
@@ -90,9 +90,9 @@ export function networkRules(
       const [serving, others] = [true, false].map((each) =>
         holders.filter(({ isServing }) => isServing === each)
       );
-      const local = localGuests(serving);
+      const local = localContainers(serving);
       for (const container of local) replicas.push({ address, container });
-      for (const container of localGuests(others)) draining.push({ address, container });
+      for (const container of localContainers(others)) draining.push({ address, container });
       const running = serving.filter(({ nodeIds }) => nodeIds.length > 0);
       if (local.length === 0 && running.length > 0) relayed.set(address, running);
     }

@@ -16,7 +16,7 @@ function member(id: string, name: string, rest: Partial<NetworkMember> = {}): Ne
 
 /** Plans the rules of node "self"; the container of a workload has the address "@" and its id. */
 function plan(members: readonly NetworkMember[]) {
-  const options = { selfId: "self", guestOf: (id: string) => `@${id}` };
+  const options = { selfId: "self", containerOf: (id: string) => `@${id}` };
   const book = new AddressBook();
   const networks = localNetworks(members, options);
   const names = networks.flatMap(({ name: network, members }) =>

@@ -50,9 +50,9 @@ export class PrivateNetworks implements AsyncDisposable {
   readonly #resolvers: Pick<NodeResolvers, "list">;
   #cluster?: NetworkCluster;
   /** Search domains of each container for which the firewall has rules, by the container's IP address. */
-  #guests: ReadonlyMap<string, readonly string[]> = new Map();
-  /** Whether this process has written {@linkcode PrivateNetworks.#guests} to the state directory. */
-  #hasStoredGuests = false;
+  #containers: ReadonlyMap<string, readonly string[]> = new Map();
+  /** Whether this process has written {@linkcode PrivateNetworks.#containers} to the state directory. */
+  #hasStoredDomains = false;
   /** Members to which this node's proxy relays connections, by virtual address. */
   #relayed: ReadonlyMap<string, readonly NetworkMember[]> = new Map();
   /** Port of the proxy's relay; 0 until the first update of the networks. */
@@ -89,18 +89,18 @@ export class PrivateNetworks implements AsyncDisposable {
   }
 
   /**
-   * Resolves a name for the container with the IP address `guest`, synchronously if the virtual address is known. Returns the
+   * Resolves a name for the container with the IP address `container`, synchronously if the virtual address is known. Returns the
    * virtual address if a member of the container's networks has the name; otherwise the name servers to query. Returns undefined if
    * there is no such container.
    */
-  resolve(guest: string, name: string): Resolution | Promise<Resolution> {
-    const workload = this.#options.manager.at(guest);
-    const address = workload && this.#isReady(workload, guest) ? this.#find(workload, name) : undefined;
-    return address === undefined ? this.#resolveLater(guest, name) : { address, servers: [] };
+  resolve(container: string, name: string): Resolution | Promise<Resolution> {
+    const workload = this.#options.manager.at(container);
+    const address = workload && this.#isReady(workload, container) ? this.#find(workload, name) : undefined;
+    return address === undefined ? this.#resolveLater(container, name) : { address, servers: [] };
   }
 
-  async #resolveLater(guest: string, name: string): Promise<Resolution> {
-    const workload = await this.#known(guest);
+  async #resolveLater(container: string, name: string): Promise<Resolution> {
+    const workload = await this.#known(container);
     if (workload === undefined) return undefined;
     const find = () => this.#find(workload, name);
     const address = find() ?? (await this.#updating, find());
@@ -118,7 +118,7 @@ export class PrivateNetworks implements AsyncDisposable {
     if (cluster === undefined || this.#relayed.size === 0) return { services: [] };
     const targets = ({ id, nodeIds }: NetworkMember) =>
       nodeIds.flatMap((nodeId): RelayTarget[] => {
-        const hostname = nodeId === cluster.selfId ? this.#guestOf(id) : undefined;
+        const hostname = nodeId === cluster.selfId ? this.#containerOf(id) : undefined;
         const upstream = hostname === undefined ? cluster.peer(nodeId) : { kind: "local" as const, hostname };
         return upstream === undefined ? [] : [{ id, upstream }];
       });
@@ -140,25 +140,25 @@ export class PrivateNetworks implements AsyncDisposable {
   }
 
   /** Returns the IP address of a workload's container on this node. */
-  readonly #guestOf = (id: string): string | undefined => this.#options.manager.find(id)?.container?.address;
+  readonly #containerOf = (id: string): string | undefined => this.#options.manager.find(id)?.container?.address;
 
   /**
-   * Returns the workload whose container has the IP address `guest`. If the container has just started, first waits until its
+   * Returns the workload whose container has the IP address `container`. If the container has just started, first waits until its
    * firewall rules are installed, at most {@linkcode START_MS}.
    */
-  async #known(guest: string): Promise<Workload | undefined> {
+  async #known(container: string): Promise<Workload | undefined> {
     const endMs = performance.now() + START_MS;
     for (;;) {
-      const workload = this.#options.manager.at(guest);
-      const isReady = workload !== undefined && this.#isReady(workload, guest);
+      const workload = this.#options.manager.at(container);
+      const isReady = workload !== undefined && this.#isReady(workload, container);
       if (isReady || performance.now() > endMs) return workload;
       await new Promise((resolve) => setTimeout(resolve, START_POLL_MS));
     }
   }
 
   /** Whether the firewall lets a container connect to the members of its networks. */
-  #isReady({ spec }: Workload, guest: string): boolean {
-    return spec.networks.length === 0 || this.#cluster === undefined || this.#guests.has(guest);
+  #isReady({ spec }: Workload, container: string): boolean {
+    return spec.networks.length === 0 || this.#cluster === undefined || this.#containers.has(container);
   }
 
   #find(workload: Workload, name: string): string | undefined {
@@ -191,31 +191,31 @@ export class PrivateNetworks implements AsyncDisposable {
     }
   }
 
-  async #setGuests(guests: ReadonlyMap<string, readonly string[]>): Promise<void> {
-    const isStored = this.#hasStoredGuests && isDeepStrictEqual(guests, this.#guests);
-    this.#guests = guests;
-    this.#hasStoredGuests = isStored;
+  async #setSearchDomains(containers: ReadonlyMap<string, readonly string[]>): Promise<void> {
+    const isStored = this.#hasStoredDomains && isDeepStrictEqual(containers, this.#containers);
+    this.#containers = containers;
+    this.#hasStoredDomains = isStored;
     if (isStored) return;
     await this.#save(
-      this.#files.writeGuests(guests).then(() => {
-        this.#hasStoredGuests = true;
+      this.#files.writeSearchDomains(containers).then(() => {
+        this.#hasStoredDomains = true;
       }),
     );
   }
 
   /** Returns the search domains of each container in a private network, by its IP address. */
   #domainsOf(local: readonly LocalNetwork[]): Map<string, string[]> {
-    const guests = new Set(local.flatMap(({ containers }) => containers));
-    return new Map(Array.from(guests, (guest) => {
-      const workload = this.#options.manager.at(guest);
-      return [guest, workload === undefined ? [] : searchDomains(workload)];
+    const containers = new Set(local.flatMap(({ containers }) => containers));
+    return new Map(Array.from(containers, (container) => {
+      const workload = this.#options.manager.at(container);
+      return [container, workload === undefined ? [] : searchDomains(workload)];
     }));
   }
 
   async #apply({ selfId, members }: NetworkCluster): Promise<void> {
     const { manager, networks } = this.#options;
-    const guestOf = this.#guestOf;
-    const local = localNetworks(members(), { selfId, guestOf });
+    const containerOf = this.#containerOf;
+    const local = localNetworks(members(), { selfId, containerOf });
     const names = local.flatMap(({ name: network, members }) =>
       Array.from(members.keys(), (name) => ({ network, name }))
     );
@@ -227,7 +227,7 @@ export class PrivateNetworks implements AsyncDisposable {
       book: this.#book,
       relayPort: this.#relayPort,
       selfId,
-      guestOf,
+      containerOf,
     });
     const hadRelays = this.#relayed.size > 0;
     this.#relayed = relayed;
@@ -235,7 +235,7 @@ export class PrivateNetworks implements AsyncDisposable {
     try {
       await networks.setVirtualAddresses(firewall);
     } finally {
-      await this.#setGuests(this.#domainsOf(local));
+      await this.#setSearchDomains(this.#domainsOf(local));
     }
   }
 }

@@ -31,8 +31,8 @@ function idOf({ version, secrets: [current] }: Pick<ClusterKeys, "version" | "se
   return { version, digest: createHash("sha256").update(current).digest().readBigUInt64LE() };
 }
 
-/** Dependencies of {@linkcode ClusterKeyring}. */
-export interface ClusterKeyringParts {
+/** Options of {@linkcode ClusterKeyring}. */
+export interface ClusterKeyringOptions {
   secrets: ClusterSecrets;
   gossip: GossipKeyring;
   /** Called after each change of the secrets. The next change waits until the records are sealed with the current secret. */
@@ -41,16 +41,16 @@ export interface ClusterKeyringParts {
 
 /** Cluster keys of this node: the cluster's secrets and the gossip keys. */
 export class ClusterKeyring {
-  readonly #parts: ClusterKeyringParts;
+  readonly #options: ClusterKeyringOptions;
   #installing: Promise<unknown> = Promise.resolve();
 
-  constructor(parts: ClusterKeyringParts) {
-    this.#parts = parts;
+  constructor(options: ClusterKeyringOptions) {
+    this.#options = options;
   }
 
-  /** The current keys. In a cluster that was created before enrolment existed, the primary gossip key is also the secret. */
+  /** The current keys. Until this node is enrolled, its primary gossip key is the secret, which seals its records. */
   get current(): ClusterKeys {
-    const { secrets, gossip } = this.#parts;
+    const { secrets, gossip } = this.#options;
     const gossipKeys = [...gossip.keys()];
     return create(ClusterKeysSchema, {
       version: secrets.version,
@@ -60,7 +60,7 @@ export class ClusterKeyring {
   }
 
   get id(): KeysId {
-    const { version, all } = this.#parts.secrets;
+    const { version, all } = this.#options.secrets;
     return idOf({ version, secrets: [...all] });
   }
 
@@ -76,7 +76,7 @@ export class ClusterKeyring {
   install(keys: MessageInitShape<typeof ClusterKeysSchema>): Promise<boolean> {
     const { version, secrets, gossipKeys } = create(ClusterKeysSchema, keys);
     const installing = this.#installing.then(async () => {
-      const { secrets: own, gossip, changed } = this.#parts;
+      const { secrets: own, gossip, changed } = this.#options;
       if (secrets.length === 0 || !isLater(idOf({ version, secrets }), this.id)) return false;
       const dropped = this.current.secrets.find((each) => !secrets.some((secret) => isSame(secret, each)));
       if (dropped !== undefined) {

@@ -4,10 +4,7 @@ import { makeDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 
 /** Name of the file with the cluster's secrets, in the data directory. */
 export const SECRETS_FILE = "cluster.keyring";
-/**
- * Length of a new secret, in bytes. In clusters that were created before enrolment existed, the first secret is the gossip key,
- * which can be shorter.
- */
+/** Length of a new secret, in bytes. During the enrolment, the previous secret is the gossip key, which can be shorter. */
 const SECRET_BYTES = 32;
 /** Maximum number of secrets: the current one and, during a rotation, the previous one. */
 export const MAX_SECRETS = 2;

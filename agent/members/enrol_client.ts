@@ -87,7 +87,7 @@ export async function requestEnrolment(
     await once(socket, "secureConnect", { signal: bounds });
     const serverCertificate = peerCertificate(socket);
     if (socket.alpnProtocol !== PROTOCOL.enrolment || serverCertificate === undefined) {
-      throw new Error("it cannot enrol nodes; it may run an earlier version");
+      throw new Error("it cannot enrol nodes");
     }
     const transcript = transcriptHash(exportedBinding(socket, { role: "client", serverCertificate }));
     const key = token && joinTokenKey(token);

@@ -4,14 +4,14 @@ import { DEADLINE_MS } from "../../tests/support/until.ts";
 import type { HostPort } from "../config.ts";
 import { PROTOCOL } from "../peer/handshake/dial.ts";
 import { EnrolError, type EnrolOptions, requestEnrolment } from "./enrol_client.ts";
-import type { EnrolServerParts } from "./enrol_server.ts";
+import type { EnrolServerOptions } from "./enrol_server.ts";
 import { joinTokenKey, newJoinToken } from "./join_token.ts";
 import { listenForEnrolment, TestMember } from "./test_member.ts";
 
 const UNPROVED = /^Error: it does not prove to be a member of the cluster$/;
 
 /** Returns the part of a server that admits every node, and proves possession of the token with `key`. */
-function admitting(key: Uint8Array): Pick<EnrolServerParts, "enrolled"> {
+function admitting(key: Uint8Array): Pick<EnrolServerOptions, "enrolled"> {
   return { enrolled: { isDenied: () => false, isMember: () => true, redeem: () => Promise.resolve(key) } };
 }
 

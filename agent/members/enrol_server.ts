@@ -22,8 +22,8 @@ import { memberDigest, memberRecords } from "./member_records.ts";
 /** Maximum length of a node name, characters. */
 const MAX_NAME_LENGTH = 128;
 
-/** Dependencies of {@linkcode EnrolServer}. */
-export interface EnrolServerParts {
+/** Options of {@linkcode EnrolServer}. */
+export interface EnrolServerOptions {
   nodeId: string;
   identity: IdentityProver;
   enrolled: Pick<EnrolledNodes, "isDenied" | "isMember" | "redeem">;
@@ -42,10 +42,10 @@ export interface EnrolServerParts {
 
 /** Enrols nodes that have a join token, and sends the current keys to members that were offline. */
 export class EnrolServer {
-  readonly #parts: EnrolServerParts;
+  readonly #options: EnrolServerOptions;
 
-  constructor(parts: EnrolServerParts) {
-    this.#parts = parts;
+  constructor(options: EnrolServerOptions) {
+    this.#options = options;
   }
 
   /** Handles the enrolment request on a connection. `certificate` is this node's TLS certificate in DER format. Never rejects. */
@@ -60,7 +60,7 @@ export class EnrolServer {
       writeFrame(socket, toBinary(EnrolResponseSchema, create(EnrolResponseSchema, response)));
       socket.end();
     } catch (error) {
-      this.#parts.log.debug("a request to join was refused", { reason: reasonOf(error) });
+      this.#options.log.debug("a request to join was refused", { reason: reasonOf(error) });
       socket.destroy();
     }
   }
@@ -69,7 +69,7 @@ export class EnrolServer {
     request: EnrolRequest,
     transcript: Uint8Array,
   ): Promise<MessageInitShape<typeof EnrolResponseSchema>> {
-    const { nodeId, identity, keys, enrollers, records, log } = this.#parts;
+    const { nodeId, identity, keys, enrollers, records, log } = this.#options;
     const joiner = { id: printable(request.nodeId), name: printable(request.nodeName) };
     const refuse = (refusal: EnrolRefusal) => {
       // Requests without a token are routine checks for new keys, so their refusals are logged at debug level.
@@ -88,7 +88,7 @@ export class EnrolServer {
     const admission = await this.#admit(joiner, request, transcript);
     if (typeof admission === "string") return refuse(admission);
     if (request.tokenId === "") {
-      this.#parts.onOtherKeys(joiner.id, { version: request.keysVersion, digest: request.keysDigest });
+      this.#options.onOtherKeys(joiner.id, { version: request.keysVersion, digest: request.keysDigest });
     }
     return {
       ...own,
@@ -108,7 +108,7 @@ export class EnrolServer {
     { tokenId, tokenProof }: EnrolRequest,
     transcript: Uint8Array,
   ): Promise<Uint8Array | EnrolRefusal> {
-    const { enrolled, log } = this.#parts;
+    const { enrolled, log } = this.#options;
     if (enrolled.isDenied(joiner.id)) return "denied";
     if (tokenId === "") return enrolled.isMember(joiner.id) ? new Uint8Array() : "not-enrolled";
     const isProved = (key: Uint8Array) => isSame(tokenProof, proveToken(key, "client", transcript));

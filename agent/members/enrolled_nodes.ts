@@ -33,8 +33,8 @@ export interface JoinTokenInfo extends Pick<JoinTokenRecord, "uses" | "expiresAt
   usedBy: string[];
 }
 
-/** Dependencies of {@linkcode EnrolledNodes}. */
-export interface EnrolledNodesParts {
+/** Options of {@linkcode EnrolledNodes}. */
+export interface EnrolledNodesOptions {
   records: Records & Pick<RecordStore, "table">;
   /** The cluster's secrets. Absent in a cluster without enrolment, where every node that takes part in gossip is a member. */
   secrets: Pick<ClusterSecrets, "exist"> | undefined;
@@ -49,26 +49,26 @@ export interface EnrolledNodesParts {
 
 /** Members, revoked nodes and join tokens of the cluster. They are stored as records on all members. */
 export class EnrolledNodes {
-  readonly #parts: EnrolledNodesParts;
+  readonly #options: EnrolledNodesOptions;
   readonly #locks = new KeyedLock();
 
-  constructor(parts: EnrolledNodesParts) {
-    this.#parts = parts;
+  constructor(options: EnrolledNodesOptions) {
+    this.#options = options;
   }
 
   /** Whether a node must be enrolled to be a member. */
   get isEnforced(): boolean {
-    return this.#parts.secrets?.exist === true;
+    return this.#options.secrets?.exist === true;
   }
 
   /** Whether every node that takes part in gossip can start and stop workloads on this node, even without enrolment. */
   get isOpen(): boolean {
-    return !this.isEnforced || this.#parts.allowsOriginals;
+    return !this.isEnforced || this.#options.allowsOriginals;
   }
 
   /** Whether nodes that run the original Go implementation can join the cluster without enrolment. */
   get isOriginalAllowed(): boolean {
-    return this.#parts.allowsOriginals;
+    return this.#options.allowsOriginals;
   }
 
   /** Reports whether a node must sign the states that it publishes. */
@@ -78,14 +78,14 @@ export class EnrolledNodes {
 
   /** Reports whether a node is a member. Only members can exchange calls with this node. */
   isMember(nodeId: string): boolean {
-    const { records } = this.#parts;
+    const { records } = this.#options;
     if (records.get(`${DENIED_PREFIX}${nodeId}`) !== undefined) return false;
     return !this.isEnforced || records.get(`${MEMBER_PREFIX}${nodeId}`) !== undefined;
   }
 
   /** Reports whether a node is the only member, because all others were revoked. False without enrolment. */
   isOnlyMember(nodeId: string): boolean {
-    const members = this.#parts.records.list(MEMBER_PREFIX);
+    const members = this.#options.records.list(MEMBER_PREFIX);
     return this.isEnforced && members.every(({ key }) => key === `${MEMBER_PREFIX}${nodeId}`);
   }
 
@@ -96,7 +96,7 @@ export class EnrolledNodes {
   }
 
   isDenied(nodeId: string): boolean {
-    return this.#parts.records.get(`${DENIED_PREFIX}${nodeId}`) !== undefined;
+    return this.#options.records.get(`${DENIED_PREFIX}${nodeId}`) !== undefined;
   }
 
   /** All members and revoked nodes. */
@@ -111,7 +111,7 @@ export class EnrolledNodes {
 
   /** Ids of all revoked nodes. */
   get denied(): string[] {
-    return this.#parts.records.list(DENIED_PREFIX).map(({ key }) => key.slice(DENIED_PREFIX.length));
+    return this.#options.records.list(DENIED_PREFIX).map(({ key }) => key.slice(DENIED_PREFIX.length));
   }
 
   /**
@@ -122,7 +122,7 @@ export class EnrolledNodes {
     if (this.isMember(nodeId) || this.isDenied(nodeId)) return this.isMember(nodeId);
     const { promise, resolve } = Promise.withResolvers<void>();
     const timer = setTimeout(resolve, ENROLLED_WAIT_MS);
-    const stop = this.#parts.records.listen(`${MEMBER_PREFIX}${nodeId}`, () => resolve());
+    const stop = this.#options.records.listen(`${MEMBER_PREFIX}${nodeId}`, () => resolve());
     await promise;
     clearTimeout(timer);
     stop();
@@ -131,7 +131,7 @@ export class EnrolledNodes {
 
   /** Makes a node a member. */
   async enrol({ id, name }: Joiner, joinToken = ""): Promise<void> {
-    const { records } = this.#parts;
+    const { records } = this.#options;
     const known = records.get(`${MEMBER_PREFIX}${id}`);
     const record = known && this.#read(known);
     if (record?.name === name) return;
@@ -159,7 +159,7 @@ export class EnrolledNodes {
 
   /** Returns the ids and names of the nodes whose record keys start with `prefix`. */
   #named(prefix: string): Joiner[] {
-    return this.#parts.records.list(prefix).map((record) => ({
+    return this.#options.records.list(prefix).map((record) => ({
       id: record.key.slice(prefix.length),
       name: this.#read(record).name,
     }));
@@ -167,7 +167,7 @@ export class EnrolledNodes {
 
   /** Returns the members that an attacker on a node may have added. */
   enrolledBy(nodeId: string): Joiner[] {
-    return this.#named(MEMBER_PREFIX).filter(({ id }) => this.#parts.isFrom(id, nodeId));
+    return this.#named(MEMBER_PREFIX).filter(({ id }) => this.#options.isFrom(id, nodeId));
   }
 
   /**
@@ -177,7 +177,7 @@ export class EnrolledNodes {
    */
   #read(record: StoredRecord): MemberRecord {
     try {
-      return fromBinary(MemberRecordSchema, this.#parts.records.open(record));
+      return fromBinary(MemberRecordSchema, this.#options.records.open(record));
     } catch {
       return create(MemberRecordSchema);
     }
@@ -185,7 +185,7 @@ export class EnrolledNodes {
 
   /** Revokes a node permanently. Also removes all join tokens, because the revoked node may know them. */
   async deny({ id, name }: Joiner): Promise<void> {
-    const { records } = this.#parts;
+    const { records } = this.#options;
     if (!this.isDenied(id)) {
       const denial = toBinary(DenialRecordSchema, create(DenialRecordSchema, { name }));
       await records.put(`${DENIED_PREFIX}${id}`, denial);
@@ -197,22 +197,17 @@ export class EnrolledNodes {
 
   /** Calls `changed` whenever a node becomes a member or is revoked. Returns a function that removes the listener. */
   listen(changed: () => void): () => void {
-    const stops = [MEMBER_PREFIX, DENIED_PREFIX].map((prefix) => this.#parts.records.listen(prefix, changed));
+    const stops = [MEMBER_PREFIX, DENIED_PREFIX].map((prefix) => this.#options.records.listen(prefix, changed));
     return () => stops.forEach((stop) => stop());
   }
 
   /** Creates a join token. Throws `precondition` in a cluster without a secret. */
   async createToken({ ttlMs, uses }: { ttlMs: number; uses: number }): Promise<JoinToken> {
-    const { records, nowMs } = this.#parts;
+    const { records, nowMs } = this.#options;
     const refuse = (code: "precondition" | "exhausted", reason: string) =>
       new RuntimeError(code, `Cannot create a join token: ${reason}`);
     if (!this.isEnforced) {
-      throw refuse(
-        "precondition",
-        this.#parts.secrets === undefined
-          ? "this cluster has no secret; join with: agent --join ADDRESS"
-          : "some nodes do not support it yet; upgrade them, or remove those that are gone with force-leave --prune",
-      );
+      throw refuse("precondition", "this cluster has no secret; join with: agent --join ADDRESS");
     }
     if (this.#tokenIds().size >= MAX_JOIN_TOKENS) await this.#removeExpired();
     if (this.#tokenIds().size >= MAX_JOIN_TOKENS) {
@@ -228,7 +223,7 @@ export class EnrolledNodes {
 
   /** Returns the join tokens that have not expired. */
   tokens(): JoinTokenInfo[] {
-    return this.#parts.records.list(TOKEN_PREFIX).flatMap(({ key }) => {
+    return this.#options.records.list(TOKEN_PREFIX).flatMap(({ key }) => {
       const id = key.slice(TOKEN_PREFIX.length);
       const token = id.includes("/") ? undefined : this.#token(id);
       if (token === undefined) return [];
@@ -273,7 +268,7 @@ export class EnrolledNodes {
 
   /** Records one use of a join token by the node `nodeId`. Returns false if the token is used up. */
   async #use(id: string, { nodeId, uses }: { nodeId: string; uses: number }): Promise<boolean> {
-    const { reserve, records } = this.#parts;
+    const { reserve, records } = this.#options;
     for (let n = 0; n < uses; n++) {
       // Each use has its own lock, so that two members never grant the same use to different nodes.
       const key = `${TOKEN_PREFIX}${id}/${n}`;
@@ -289,7 +284,7 @@ export class EnrolledNodes {
 
   /** Returns the nodes that used a join token, as a map from the record key of each use to the node's id. */
   #usesOf(id: string): Map<string, string> {
-    const { records } = this.#parts;
+    const { records } = this.#options;
     return new Map(
       records.list(`${TOKEN_PREFIX}${id}/`).map((record) => [
         record.key,
@@ -299,7 +294,7 @@ export class EnrolledNodes {
   }
 
   #token(id: string): JoinTokenRecord | undefined {
-    const { records, nowMs } = this.#parts;
+    const { records, nowMs } = this.#options;
     const record = id.includes("/") ? undefined : records.get(`${TOKEN_PREFIX}${id}`);
     if (record === undefined) return undefined;
     // A revoked node may know the token, and its removal can arrive later than the revocation and the new keys.
@@ -310,7 +305,7 @@ export class EnrolledNodes {
   }
 
   async #remove(id: string): Promise<void> {
-    const { records } = this.#parts;
+    const { records } = this.#options;
     const keys = [`${TOKEN_PREFIX}${id}`, ...this.#usesOf(id).keys()];
     await Promise.all(keys.map((key) => records.remove(key)));
   }
@@ -321,7 +316,7 @@ export class EnrolledNodes {
   }
 
   #tokenIds(): Set<string> {
-    const { records } = this.#parts;
+    const { records } = this.#options;
     return new Set(records.list(TOKEN_PREFIX).map(({ key }) => key.slice(TOKEN_PREFIX.length).split("/")[0]));
   }
 }

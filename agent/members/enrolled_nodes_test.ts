@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { memoryStore } from "../records/testing.ts";
-import { EnrolledNodes, type EnrolledNodesParts, MAX_JOIN_TOKENS } from "./enrolled_nodes.ts";
+import { EnrolledNodes, type EnrolledNodesOptions, MAX_JOIN_TOKENS } from "./enrolled_nodes.ts";
 import { joinTokenKey, joinTokenText, parseJoinToken } from "./join_token.ts";
 
-async function nodes(parts: Partial<EnrolledNodesParts> = {}): Promise<EnrolledNodes> {
+async function nodes(parts: Partial<EnrolledNodesOptions> = {}): Promise<EnrolledNodes> {
   return new EnrolledNodes({
     records: await memoryStore(),
     secrets: { exist: true },

@@ -10,8 +10,8 @@ import { TOKEN_PREFIX } from "./enrolled_nodes.ts";
 /** Maximum number of members whose enrollers a node remembers. Members beyond it count as suspicious when a node is revoked. */
 export const MAX_ENROLLED = 16_384;
 
-/** Dependencies of {@linkcode Enrollers}. */
-export interface EnrollersParts {
+/** Options of {@linkcode Enrollers}. */
+export interface EnrollersOptions {
   /** Id of this node. */
   nodeId: string;
   records: Pick<RecordStore, "table" | "listen">;
@@ -26,21 +26,21 @@ export interface EnrollersParts {
  */
 export class Enrollers {
   readonly #path: string;
-  readonly #parts: EnrollersParts;
+  readonly #options: EnrollersOptions;
   /** Enrollers by the id of the member, also of revoked ones. */
   readonly #known = new Map<string, readonly string[]>();
   #isStale = false;
   #writing: Promise<void> = Promise.resolve();
 
-  private constructor(path: string, parts: EnrollersParts) {
+  private constructor(path: string, options: EnrollersOptions) {
     this.#path = path;
-    this.#parts = parts;
+    this.#options = options;
   }
 
   /** Loads the enrollers from disk, and learns those of new members from then on. */
-  static async open(path: string, parts: EnrollersParts): Promise<Enrollers> {
-    const own = new Enrollers(path, parts);
-    const { records, log } = parts;
+  static async open(path: string, options: EnrollersOptions): Promise<Enrollers> {
+    const own = new Enrollers(path, options);
+    const { records, log } = options;
     let isNew = false;
     try {
       for (const [id, by] of JSON.parse(await Deno.readTextFile(path))) own.#known.set(id, by);
@@ -85,7 +85,7 @@ export class Enrollers {
   #leadsTo(id: string, nodeId: string, seen = new Set<string>()): boolean {
     if (seen.has(id)) return false;
     seen.add(id);
-    const isRevoked = (by: string) => this.#parts.records.table.get(DENIED_PREFIX + by) !== undefined;
+    const isRevoked = (by: string) => this.#options.records.table.get(DENIED_PREFIX + by) !== undefined;
     return (this.#known.get(id) ?? []).some((by) =>
       by === nodeId || (isRevoked(by) && this.#leadsTo(by, nodeId, seen))
     );
@@ -106,7 +106,7 @@ export class Enrollers {
 
   /** Returns this node, its enrollers, theirs, and so on. */
   #lineage(): Set<string> {
-    const found = new Set([this.#parts.nodeId]);
+    const found = new Set([this.#options.nodeId]);
     for (const id of found) this.#known.get(id)?.forEach((by) => found.add(by));
     return found;
   }
@@ -127,10 +127,8 @@ export class Enrollers {
   /** Returns the node that created the join token of a member; empty if there was none. */
   #tokenCreator(member: Uint8Array): string[] {
     try {
-      const { joinToken, tokenCreator } = fromBinary(MemberRecordSchema, member);
-      // An earlier version of the agent did not store the creator.
-      const creator = tokenCreator || this.#parts.records.table.get(TOKEN_PREFIX + joinToken)?.version.writer;
-      return creator ? [creator] : [];
+      const { tokenCreator } = fromBinary(MemberRecordSchema, member);
+      return tokenCreator ? [tokenCreator] : [];
     } catch {
       return []; // an invalid record, of which only the writer is certain
     }
@@ -143,7 +141,7 @@ export class Enrollers {
       this.#isStale = false;
       await writeAtomically(this.#path, `${JSON.stringify([...this.#known])}\n`);
     }).catch((error) => {
-      this.#parts.log.error("cannot store who enrolled the members", { reason: reasonOf(error) });
+      this.#options.log.error("cannot store who enrolled the members", { reason: reasonOf(error) });
     });
   }
 }

@@ -8,8 +8,8 @@ import { newSecret } from "./cluster_secrets.ts";
 /** Cluster keys to install in one step of a rotation. */
 type Keys = MessageInitShape<typeof ClusterKeysSchema>;
 
-/** Dependencies of {@linkcode rotateKeys}. */
-export interface KeyRotationParts {
+/** Options of {@linkcode rotateKeys}. */
+export interface KeyRotationOptions {
   keyring: ClusterKeyring;
   /** Ids of the other members that can be reached. */
   members: readonly string[];
@@ -27,8 +27,8 @@ export interface KeyRotationParts {
  * During the rotation, members accept both the old and the new secret, so that calls between them do not fail. The keys are sent by
  * direct calls instead of gossip, so that only members receive them.
  */
-export async function rotateKeys(parts: KeyRotationParts): Promise<string[]> {
-  const { keyring, members, install, gossipKey, log } = parts;
+export async function rotateKeys(options: KeyRotationOptions): Promise<string[]> {
+  const { keyring, members, install, gossipKey, log } = options;
   const { version, secrets: [old] } = keyring.current;
   const fresh = newSecret();
   const steps: Keys[] = [

@@ -14,13 +14,13 @@ import { DENIED_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { memoryStore } from "../records/testing.ts";
 import { toWire } from "../records/wire.ts";
-import { EnrolServer, type EnrolServerParts } from "./enrol_server.ts";
+import { EnrolServer, type EnrolServerOptions } from "./enrol_server.ts";
 
 /** A node that has only an identity and records. It takes every node that it has not revoked for a member. */
 export class TestMember {
   private constructor(
     readonly id: string,
-    readonly identity: EnrolServerParts["identity"],
+    readonly identity: EnrolServerOptions["identity"],
     readonly records: RecordStore,
   ) {}
 
@@ -40,7 +40,7 @@ export class TestMember {
   }
 
   /** Answers requests for enrolment on loopback. `changes` modify the server. */
-  serve(changes: Partial<EnrolServerParts> = {}): Promise<AsyncDisposable & { address: HostPort }> {
+  serve(changes: Partial<EnrolServerOptions> = {}): Promise<AsyncDisposable & { address: HostPort }> {
     const { id: nodeId, identity, records, isDenied, isMember } = this;
     const server = new EnrolServer({
       nodeId,

@@ -197,7 +197,7 @@ Deno.test("errors of a remote handler are rethrown by the call", async () => {
     );
     thrown.shift();
   }
-  // A method that an older agent does not support, and an internal error, whose text is not sent to the
+  // A method that the node does not serve, and an internal error, whose text is not sent to the
   // caller.
   await assert.rejects(
     client.fetchRequest({ id: "x" }),

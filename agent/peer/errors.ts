@@ -92,7 +92,7 @@ const CODES: Partial<Record<Code, RuntimeErrorCode>> = {
   [Code.Unauthenticated]: "unauthenticated",
   [Code.Unavailable]: "unavailable",
   [Code.DeadlineExceeded]: "timeout",
-  // An older agent does not have the method.
+  // The node does not serve the method.
   [Code.Unimplemented]: "precondition",
 };
 

@@ -11,7 +11,7 @@ import type { PeerAddress } from "./handshake/dial.ts";
 import type { IdentityProver } from "./handshake/identity_proof.ts";
 import { PeerKeys } from "./handshake/peer_keys.ts";
 import type { Observe } from "./metrics.ts";
-import { type Admission, PeerPort, type PeerTakers } from "./port.ts";
+import { type Admission, PeerPort, type PeerHandlers } from "./port.ts";
 import { PeerServer } from "./server.ts";
 
 /** Address and certificate fingerprint of a node. */
@@ -21,7 +21,6 @@ export type PeerLocation = Omit<PeerAddress, "nodeId">;
 export class PeerNetwork implements AsyncDisposable {
   /** Streams for the bulk data of calls. */
   readonly streams: ByteStreams;
-  readonly #nodeId: string;
   readonly #port: PeerPort;
   readonly #keys: PeerKeys;
   readonly #clients: PeerClients;
@@ -45,15 +44,15 @@ export class PeerNetwork implements AsyncDisposable {
       observe?: Observe;
     },
   ) {
-    this.#nodeId = own.nodeId;
+    const { certificate, nodeId, keys, identity, observe } = own;
     this.#port = own.port;
-    this.#keys = own.keys;
+    this.#keys = keys;
     this.#admission = own.admission;
     this.#log = own.log;
-    this.#observe = own.observe;
+    this.#observe = observe;
     const resolve = (nodeId: string) => this.#resolve(nodeId);
-    this.#clients = new PeerClients({ ...own, resolve });
-    this.streams = new ByteStreams({ ...own, resolve });
+    this.#clients = new PeerClients({ nodeId, keys, identity, resolve, observe });
+    this.streams = new ByteStreams({ certificate, resolve });
   }
 
   /** Binds the port. If the port is in use, throws an Error that names the address. */
@@ -67,10 +66,10 @@ export class PeerNetwork implements AsyncDisposable {
     log: Log;
     observe?: Observe;
   }): Promise<PeerNetwork> {
-    const { certificate } = options;
-    const keys = new PeerKeys(options.clusterKeys, () => options.admission?.isEnforced === true);
-    const port = await PeerPort.open({ ...options, keys });
-    return new PeerNetwork(certificate.fingerprint, { ...options, port, keys });
+    const { bind, nodeId, certificate, identity, admission, log, observe } = options;
+    const keys = new PeerKeys(options.clusterKeys, () => admission?.isEnforced === true);
+    const port = await PeerPort.open({ bind, nodeId, certificate, keys, identity, admission, log, observe });
+    return new PeerNetwork(certificate.fingerprint, { certificate, nodeId, port, keys, identity, admission, log, observe });
   }
 
   /** Transport for gossip, which uses the same port: UDP packets and TCP streams. */
@@ -101,7 +100,7 @@ export class PeerNetwork implements AsyncDisposable {
   /** Starts to serve calls from other nodes, and join requests from new nodes. */
   serve(
     routes: (router: ConnectRouter) => void,
-    options: { interceptors?: readonly Interceptor[]; enrolment?: PeerTakers["enrolment"] } = {},
+    options: { interceptors?: readonly Interceptor[]; enrolment?: PeerHandlers["enrolment"] } = {},
   ): void {
     const admission = this.#admission;
     this.#server = new PeerServer({

@@ -21,8 +21,8 @@ const MERGE_RECORDS = 128;
 /** Interval at which expired tombstones are removed, milliseconds. */
 const EXPIRE_MS = 3_600_000;
 
-/** Dependencies of {@linkcode RecordSync}. */
-export interface RecordSyncParts {
+/** Options of {@linkcode RecordSync}. */
+export interface RecordSyncOptions {
   store: RecordStore;
   /** Returns a client for another member. */
   client: (nodeId: string) => Client<typeof RecordService>;
@@ -44,7 +44,7 @@ export interface RecordSyncParts {
  * missing.
  */
 export class RecordSync implements Disposable {
-  readonly #parts: RecordSyncParts;
+  readonly #options: RecordSyncOptions;
   readonly #plan: SyncPlan;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #isStarted = false;
@@ -55,14 +55,14 @@ export class RecordSync implements Disposable {
   /** Members that have had the same records as this node while it was new or outdated. */
   readonly #agreeing = new Set<string>();
 
-  constructor(parts: RecordSyncParts) {
-    this.#parts = parts;
-    this.#plan = new SyncPlan(parts.random);
-    this.#expireMs = parts.steadyMs() + EXPIRE_MS;
-    parts.store.onWritten = (record) => parts.send(recordMessage(record, parts.store.keys));
+  constructor(options: RecordSyncOptions) {
+    this.#options = options;
+    this.#plan = new SyncPlan(options.random);
+    this.#expireMs = options.steadyMs() + EXPIRE_MS;
+    options.store.onWritten = (record) => options.send(recordMessage(record, options.store.keys));
     // Members that have refused the dropped revisions still have the earlier ones, which this node did not want until now.
-    parts.store.onDropped = () => {
-      this.#plan.repeat(parts.steadyMs());
+    options.store.onDropped = () => {
+      this.#plan.repeat(options.steadyMs());
       this.#arm();
     };
   }
@@ -90,7 +90,7 @@ export class RecordSync implements Disposable {
    * Handles the record digest that another member has announced. Ignores the digest 0, which means that the member has no records.
    */
   heard(nodeId: string, digest: bigint): void {
-    const { store, nodes, steadyMs, nowMs } = this.#parts;
+    const { store, nodes, steadyMs, nowMs } = this.#options;
     if (digest === 0n) return;
     if (digest === store.table.digest) {
       this.#plan.agrees(nodeId);
@@ -106,7 +106,7 @@ export class RecordSync implements Disposable {
 
   /** Handles a gossip message with a record that another member has written. */
   async received(message: Uint8Array): Promise<void> {
-    const { store, log } = this.#parts;
+    const { store, log } = this.#options;
     try {
       const record = readRecordMessage(message, store.keys);
       if (record !== undefined) await this.#take([record]);
@@ -118,7 +118,7 @@ export class RecordSync implements Disposable {
 
   /** Ensures that this node has the given versions of records, or newer ones. Fetches missing records from the member `nodeId`. */
   async require(nodeId: string, versions: readonly RecordVersion[], signal?: AbortSignal): Promise<void> {
-    const { store } = this.#parts;
+    const { store } = this.#options;
     const missing = versions.filter(({ key, counter, writer }) => {
       const { version } = store.table.get(key) ?? {};
       if (version === undefined) return true;
@@ -133,7 +133,7 @@ export class RecordSync implements Disposable {
    * gossip delivers the records later.
    */
   async catchUp(nodeId: string, keys: readonly string[]): Promise<void> {
-    const { signal } = this.#parts;
+    const { signal } = this.#options;
     if (keys.length === 0) return;
     try {
       await this.#transfer(nodeId, keys, AbortSignal.any([signal, AbortSignal.timeout(CATCH_UP_MS)]));
@@ -145,7 +145,7 @@ export class RecordSync implements Disposable {
   /** Like {@linkcode catchUp}, for records whose keys are unknown: fetches all that the member has in a newer version. */
   async catchUpAll(nodeId: string): Promise<void> {
     try {
-      await this.#fetch(nodeId, AbortSignal.any([this.#parts.signal, AbortSignal.timeout(CATCH_UP_MS)]));
+      await this.#fetch(nodeId, AbortSignal.any([this.#options.signal, AbortSignal.timeout(CATCH_UP_MS)]));
     } catch {
       this.counters.failed++;
     }
@@ -161,7 +161,7 @@ export class RecordSync implements Disposable {
 
   /** Removes expired tombstones and runs all transfers that are due. Resolves when the transfers have ended. */
   async tick(): Promise<void> {
-    const { store, steadyMs } = this.#parts;
+    const { store, steadyMs } = this.#options;
     const nowMs = steadyMs();
     if (nowMs >= this.#expireMs) {
       this.#expireMs = nowMs + EXPIRE_MS;
@@ -175,7 +175,7 @@ export class RecordSync implements Disposable {
   }
 
   #arm(): void {
-    const { steadyMs, signal, log } = this.#parts;
+    const { steadyMs, signal, log } = this.#options;
     clearTimeout(this.#timer);
     if (!this.#isStarted || signal.aborted) return;
     const nowMs = steadyMs();
@@ -187,7 +187,7 @@ export class RecordSync implements Disposable {
   }
 
   async #pull(nodeId: string): Promise<void> {
-    const { steadyMs, signal, log } = this.#parts;
+    const { steadyMs, signal, log } = this.#options;
     this.counters.pulls++;
     let digest: bigint | undefined;
     try {
@@ -202,7 +202,7 @@ export class RecordSync implements Disposable {
 
   /** Fetches missing records from another member. Returns the digest of that member's records. */
   async #fetch(nodeId: string, signal: AbortSignal): Promise<bigint> {
-    const { store, client, nowMs } = this.#parts;
+    const { store, client, nowMs } = this.#options;
     const buckets = bucketsOf(store.table, nowMs());
     const answer = await client(nodeId).listVersions({ buckets }, { signal });
     const { wanted, extra, isCurrent, inheritedMs } = compareWith(store.table, {
@@ -224,14 +224,14 @@ export class RecordSync implements Disposable {
   }
 
   async #take(records: readonly Record[], options?: { isVouched: boolean }): Promise<void> {
-    const { taken, refused } = await this.#parts.store.merge(records, options);
+    const { taken, refused } = await this.#options.store.merge(records, options);
     this.counters.taken += taken;
     this.counters.refused += refused;
   }
 
   /** Fetches records from a member, with the member records of their writers if this node lacks them. */
   async #transfer(nodeId: string, keys: readonly string[], signal: AbortSignal | undefined): Promise<void> {
-    const { store: { writers }, client } = this.#parts;
+    const { store: { writers }, client } = this.#options;
     const fetch = (keys: Iterable<string>) => client(nodeId).fetchRecords({ keys: [...keys] }, { signal });
     let received: Record[] = [];
     let bytes = 0;

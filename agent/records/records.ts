@@ -73,8 +73,8 @@ export interface Records {
   listen(prefix: string, changed: (record: StoredRecord) => void): () => void;
 }
 
-/** Dependencies of {@linkcode RecordStore}. */
-export interface RecordStoreParts {
+/** Options of {@linkcode RecordStore}. */
+export interface RecordStoreOptions {
   disk: RecordDisk;
   author: RecordAuthor;
   verify: VerifyRecord;
@@ -103,7 +103,7 @@ export interface MergeResult {
 export class RecordStore implements Records, AsyncDisposable {
   readonly table: RecordTable;
   readonly writers: Writers;
-  readonly #parts: RecordStoreParts;
+  readonly #options: RecordStoreOptions;
   readonly #listeners: RecordListeners;
   readonly #changes: Change[] = [];
   #isWriting = false;
@@ -120,11 +120,11 @@ export class RecordStore implements Records, AsyncDisposable {
   /** Called with each revision that is moved to the history, for example because a concurrent one has won. */
   onLost: (lost: LostRecord) => void = () => {};
 
-  private constructor(parts: RecordStoreParts, table: RecordTable) {
-    this.#parts = parts;
+  private constructor(options: RecordStoreOptions, table: RecordTable) {
+    this.#options = options;
     this.table = table;
-    this.writers = new Writers(table, { selfId: parts.author.nodeId, isEnforced: parts.isEnforced });
-    this.#listeners = new RecordListeners(parts.log);
+    this.writers = new Writers(table, { selfId: options.author.nodeId, isEnforced: options.isEnforced });
+    this.#listeners = new RecordListeners(options.log);
     this.#syncedOnDiskMs = table.syncedAtMs;
   }
 
@@ -132,10 +132,10 @@ export class RecordStore implements Records, AsyncDisposable {
    * Opens the store and loads its records from disk. Damaged entries are skipped and fetched again from other members; a copy of
    * the damaged file is kept. Throws an Error if the file cannot be read or written.
    */
-  static async open(parts: RecordStoreParts): Promise<RecordStore> {
-    const { table, fileBytes, isDamaged } = await loadTable(parts);
-    table.expire(parts.nowMs());
-    const store = new RecordStore(parts, table);
+  static async open(options: RecordStoreOptions): Promise<RecordStore> {
+    const { table, fileBytes, isDamaged } = await loadTable(options);
+    table.expire(options.nowMs());
+    const store = new RecordStore(options, table);
     if (fileBytes === undefined) await store.#rewrite();
     else store.#rewritten = fileBytes;
     await store.#rewriteIf(isDamaged);
@@ -144,7 +144,7 @@ export class RecordStore implements Records, AsyncDisposable {
 
   /** Keys that encrypt secret values. */
   get keys(): SealingKeys {
-    return this.#parts.keys;
+    return this.#options.keys;
   }
 
   get(key: string): StoredRecord | undefined {
@@ -174,7 +174,7 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   open(record: StoredRecord): Uint8Array {
-    if (record.isSealed) return unseal(record as SignedRecord, this.#parts.keys);
+    if (record.isSealed) return unseal(record as SignedRecord, this.#options.keys);
     if (record.value !== undefined) return record.value;
     throw new RuntimeError("not-found", `Cannot open record "${record.key}": it was removed`);
   }
@@ -205,7 +205,7 @@ export class RecordStore implements Records, AsyncDisposable {
     records: readonly Record[],
     { isVouched, result }: { isVouched: boolean; result: MergeResult },
   ): Promise<void> {
-    const { nowMs, keys, log } = this.#parts;
+    const { nowMs, keys, log } = this.#options;
     const refuse = (key: string, reason: string) => {
       result.refused++;
       log.warn("refused a record of another member", { key: key.slice(0, 256), reason });
@@ -217,7 +217,7 @@ export class RecordStore implements Records, AsyncDisposable {
         if (known !== undefined && compareRecords(record, known) <= 0) return [];
         if (this.writers.isRevoked(received.writer)) throw new Error("its writer was revoked");
         if (!isVouched && !this.writers.mayWrite(received.writer)) throw new Error("its writer is no member");
-        checkSignature(record, this.#parts.verify);
+        checkSignature(record, this.#options.verify);
         // Refuses a value that cannot be decrypted with its key: no member could read it, or re-encrypt it after a key rotation.
         if (record.isSealed && keys.find(record.sealedWith) !== undefined) unseal(record, keys);
         return reseal(record, keys);
@@ -272,20 +272,20 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   /** Sets the time of the last sync with another member. */
-  synced(syncedAtMs = this.#parts.nowMs()): void {
+  synced(syncedAtMs = this.#options.nowMs()): void {
     const { table } = this;
     const entry = { kind: "progress", syncedAtMs, counter: table.counter } as const;
     table.apply(entry);
     if (Math.abs(entry.syncedAtMs - this.#syncedOnDiskMs) < SYNCED_STEP_MS) return;
     this.#syncedOnDiskMs = entry.syncedAtMs;
     this.#submit((batch) => void batch.entries.push(entry)).catch((error) => {
-      this.#parts.log.error("cannot store the time of the last agreement", { reason: reasonOf(error) });
+      this.#options.log.error("cannot store the time of the last agreement", { reason: reasonOf(error) });
     });
   }
 
   /** Re-encrypts all secret records with the current key, and removes copies encrypted with older keys from the disk. */
   async reseal(): Promise<void> {
-    const { keys, log } = this.#parts;
+    const { keys, log } = this.#options;
     const resealed = (record: SignedRecord) => {
       try {
         return reseal(record, keys);
@@ -312,7 +312,7 @@ export class RecordStore implements Records, AsyncDisposable {
 
   /** Removes expired tombstones. */
   async expire(): Promise<void> {
-    await this.#submit(() => void this.table.expire(this.#parts.nowMs()));
+    await this.#submit(() => void this.table.expire(this.#options.nowMs()));
   }
 
   /** Resolves when all changes are on disk. */
@@ -326,7 +326,7 @@ export class RecordStore implements Records, AsyncDisposable {
     options: PutOptions & { value?: Uint8Array; basis?: RecordVersion },
   ): Promise<StoredRecord | undefined> {
     const { value, isSecret = false, replaces, revokedWriter = "", basis } = options;
-    const { author, keys, nowMs } = this.#parts;
+    const { author, keys, nowMs } = this.#options;
     let written: SignedRecord | undefined;
     await this.#submit((batch) => {
       const before = batch.get(key);
@@ -405,13 +405,13 @@ export class RecordStore implements Records, AsyncDisposable {
   async #append(entries: readonly TableEntry[]): Promise<void> {
     if (entries.length === 0) return;
     const bytes = journalBytes(entries.map(encodeEntry));
-    await this.#parts.disk.append(bytes);
+    await this.#options.disk.append(bytes);
     this.#appended += bytes.length;
   }
 
   async #rewrite(): Promise<void> {
     const bytes = journalBytes([...this.table.entries()].map(encodeEntry));
-    await this.#parts.disk.replace(bytes);
+    await this.#options.disk.replace(bytes);
     this.#rewritten = bytes.length;
   }
 
@@ -422,7 +422,7 @@ export class RecordStore implements Records, AsyncDisposable {
     try {
       await this.#rewrite();
     } catch (error) {
-      this.#parts.log.error("cannot rewrite the file with the records", { reason: reasonOf(error) });
+      this.#options.log.error("cannot rewrite the file with the records", { reason: reasonOf(error) });
     }
   }
 

@@ -2,7 +2,7 @@ import { silentLog } from "../../runtime/lib/log.ts";
 import { recordAuthor, verifyRecord } from "../beacon/signatures.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { RecordDisk } from "./record_file.ts";
-import { RecordStore, type RecordStoreParts } from "./records.ts";
+import { RecordStore, type RecordStoreOptions } from "./records.ts";
 import { derivedKeys } from "./sealing.ts";
 
 /** In-memory fake of the record file. Tests can change its content to simulate a disk that returns old or damaged data. */
@@ -46,7 +46,7 @@ export class MemoryMeasures implements RecordDisk {
 }
 
 /** Opens an in-memory store with a new node identity and an all-zero sealing key. */
-export function memoryStore(parts: Partial<RecordStoreParts> = {}): Promise<RecordStore> {
+export function memoryStore(parts: Partial<RecordStoreOptions> = {}): Promise<RecordStore> {
   return RecordStore.open({
     disk: new MemoryMeasures(),
     author: recordAuthor(memoryIdentity()),

@@ -7,9 +7,9 @@ import { addressResponse, type DnsQuery, failureResponse, parseQuery } from "./m
 import { readMessage, writeMessage } from "./stream.ts";
 
 /** Maximum number of concurrent DNS queries of a container; further ones are dropped. */
-export const MAX_GUEST_QUERIES = 128;
+export const MAX_CONTAINER_QUERIES = 128;
 /** Maximum number of concurrent TCP connections of a container to the DNS server; further ones are closed. */
-export const MAX_GUEST_DNS_CONNECTIONS = 8;
+export const MAX_CONTAINER_DNS_CONNECTIONS = 8;
 /** Idle timeout of a DNS connection, milliseconds. */
 const IDLE_MS = 10_000;
 /** Delay before retrying to open the port, in milliseconds. */
@@ -17,7 +17,7 @@ const RETRY_MS = 1_000;
 const MAX_QUERY_BYTES = 4_096;
 
 /** Result of resolving a name for a container: a virtual address, or the name servers to which the query is forwarded. */
-export interface GuestAnswer {
+export interface NameAnswer {
   /** Virtual address of the name; absent if no workload has the name. */
   address?: string;
   /** Upstream name servers for the query if `address` is absent, in the order in which they are tried. */
@@ -25,17 +25,17 @@ export interface GuestAnswer {
 }
 
 /** Result for a name; undefined if the client is not a container of this node. */
-export type Resolution = GuestAnswer | undefined;
+export type Resolution = NameAnswer | undefined;
 
 /** Options of {@linkcode DnsServer}. */
 export interface DnsServerOptions {
   hostname: string;
   port: number;
   /**
-   * Resolves a lower-case name for the container with the IP address `guest`, synchronously if the virtual address is known.
+   * Resolves a lower-case name for the container with the IP address `container`, synchronously if the virtual address is known.
    * Returns undefined if there is no such container.
    */
-  resolve: (guest: string, name: string) => Resolution | Promise<Resolution>;
+  resolve: (container: string, name: string) => Resolution | Promise<Resolution>;
   /** Port of the upstream name servers; 53 by default. */
   upstreamPort?: number;
   log: Log;
@@ -45,8 +45,8 @@ export interface DnsServerOptions {
 export class DnsServer implements AsyncDisposable {
   readonly #options: DnsServerOptions;
   readonly #closing = new AbortController();
-  readonly #queries = new Counts(MAX_GUEST_QUERIES);
-  readonly #connections = new Counts(MAX_GUEST_DNS_CONNECTIONS);
+  readonly #queries = new Counts(MAX_CONTAINER_QUERIES);
+  readonly #connections = new Counts(MAX_CONTAINER_DNS_CONNECTIONS);
   readonly #open = new Set<Deno.Conn>();
   #udp?: Deno.DatagramConn;
   #tcp?: Deno.TcpListener;
@@ -101,7 +101,7 @@ export class DnsServer implements AsyncDisposable {
         const sent = response instanceof Promise
           ? response.then((late) => late && udp.send(late, from))
           : response && udp.send(response, from);
-        sent?.catch(() => {}); // the guest has ended, or this server
+        sent?.catch(() => {}); // the container has ended, or this server
       } catch (error) {
         if (!this.#closing.signal.aborted) {
           this.#options.log.debug("DNS query lost", { error: String(error) });
@@ -111,9 +111,9 @@ export class DnsServer implements AsyncDisposable {
   }
 
   async #serve(connection: Deno.TcpConn): Promise<void> {
-    const guest = connection.remoteAddr.hostname;
-    if (this.#connections.isFull(guest)) return connection.close();
-    this.#connections.add(guest);
+    const container = connection.remoteAddr.hostname;
+    if (this.#connections.isFull(container)) return connection.close();
+    this.#connections.add(container);
     this.#open.add(connection);
     let timer: ReturnType<typeof setTimeout> | undefined;
     try {
@@ -121,15 +121,15 @@ export class DnsServer implements AsyncDisposable {
         timer = setTimeout(() => closeQuietly(connection), IDLE_MS);
         const query = await readMessage(connection);
         clearTimeout(timer);
-        const response = query && await this.#answer(query, guest, true);
+        const response = query && await this.#answer(query, container, true);
         if (response === undefined) break;
         await writeMessage(connection, response);
       }
     } catch {
-      // The guest closed the connection, or the idle timeout expired.
+      // The container closed the connection, or the idle timeout expired.
     } finally {
       clearTimeout(timer);
-      this.#connections.remove(guest);
+      this.#connections.remove(container);
       if (this.#open.delete(connection)) closeQuietly(connection);
     }
   }
@@ -138,22 +138,22 @@ export class DnsServer implements AsyncDisposable {
    * Returns the response to a query, synchronously if the virtual address is known. Returns undefined if the query is malformed,
    * the client has too many concurrent queries, or the client is not a container of this node.
    */
-  #answer(bytes: Uint8Array, guest: string, isTcp: boolean): DnsResponse | Promise<DnsResponse> {
+  #answer(bytes: Uint8Array, container: string, isTcp: boolean): DnsResponse | Promise<DnsResponse> {
     const query = parseQuery(bytes);
-    if (query === undefined || this.#queries.isFull(guest)) return undefined;
-    const resolution = this.#options.resolve(guest, query.name);
+    if (query === undefined || this.#queries.isFull(container)) return undefined;
+    const resolution = this.#options.resolve(container, query.name);
     if (!(resolution instanceof Promise) && resolution?.address !== undefined) {
       return addressResponse(query, resolution.address);
     }
-    return this.#answerLater(query, resolution, { bytes: bytes.slice(), guest, isTcp });
+    return this.#answerLater(query, resolution, { bytes: bytes.slice(), container, isTcp });
   }
 
   async #answerLater(
     query: DnsQuery,
     resolution: Resolution | Promise<Resolution>,
-    { bytes, guest, isTcp }: { bytes: Uint8Array<ArrayBuffer>; guest: string; isTcp: boolean },
+    { bytes, container, isTcp }: { bytes: Uint8Array<ArrayBuffer>; container: string; isTcp: boolean },
   ): Promise<DnsResponse> {
-    this.#queries.add(guest);
+    this.#queries.add(container);
     try {
       const known = await resolution;
       if (known === undefined) return undefined;
@@ -166,7 +166,7 @@ export class DnsServer implements AsyncDisposable {
       this.#options.log.debug("cannot answer a DNS query", { error: reasonOf(error) });
       return failureResponse(query);
     } finally {
-      this.#queries.remove(guest);
+      this.#queries.remove(container);
     }
   }
 }

@@ -5,8 +5,8 @@ import { until } from "../../../tests/support/until.ts";
 import {
   DnsServer,
   type DnsServerOptions,
-  MAX_GUEST_DNS_CONNECTIONS,
-  MAX_GUEST_QUERIES,
+  MAX_CONTAINER_DNS_CONNECTIONS,
+  MAX_CONTAINER_QUERIES,
 } from "./dns_server.ts";
 import { forward } from "./forwarder.ts";
 import { addressResponse, parseQuery, workloadNames } from "./message.ts";
@@ -31,8 +31,8 @@ function start(resolve: DnsServerOptions["resolve"], upstreamPort?: number) {
 
 Deno.test("names of workloads are answered, others by a name server on loopback", async () => {
   await using upstream = start(() => Promise.resolve({ address: "192.0.2.7", servers: [] }));
-  await using server = start((guest, name) => {
-    assert.equal(guest, HOST);
+  await using server = start((container, name) => {
+    assert.equal(container, HOST);
     if (name === "db") return { address: "10.127.0.5", servers: [] };
     return Promise.resolve({ servers: [HOST] });
   }, upstream.port);
@@ -98,7 +98,7 @@ Deno.test("responses of a name server are accepted however its IPv6 address is w
   assert.deepEqual(await response, QUERY);
 });
 
-Deno.test("rule 8: queries and DNS connections of a guest are limited", async () => {
+Deno.test("rule 8: queries and DNS connections of a container are limited", async () => {
   const answer = Promise.withResolvers<{ address: string; servers: [] }>();
   let asked = 0;
   await using server = start(() => {
@@ -107,25 +107,25 @@ Deno.test("rule 8: queries and DNS connections of a guest are limited", async ()
   });
   const connections = await Promise.all(
     Array.from(
-      { length: MAX_GUEST_DNS_CONNECTIONS },
+      { length: MAX_CONTAINER_DNS_CONNECTIONS },
       () => Deno.connect({ hostname: HOST, port: server.port }),
     ),
   );
   for (const connection of connections) await writeMessage(connection, QUERY);
-  await until("all connections are served", () => asked === MAX_GUEST_DNS_CONNECTIONS);
+  await until("all connections are served", () => asked === MAX_CONTAINER_DNS_CONNECTIONS);
   using refused = await Deno.connect({ hostname: HOST, port: server.port });
   assert.equal(await refused.read(new Uint8Array(1)), null);
 
   const socket = Deno.listenDatagram({ transport: "udp", hostname: HOST, port: 0 });
   const to: Deno.NetAddr = { transport: "udp", hostname: HOST, port: server.port };
-  for (let sent = 0; sent < MAX_GUEST_QUERIES; sent++) {
+  for (let sent = 0; sent < MAX_CONTAINER_QUERIES; sent++) {
     const before = asked;
     await socket.send(QUERY, to);
-    if (before < MAX_GUEST_QUERIES) await until("the query arrives", () => asked > before);
+    if (before < MAX_CONTAINER_QUERIES) await until("the query arrives", () => asked > before);
   }
   answer.resolve({ address: "10.127.0.5", servers: [] });
   await socket.receive();
-  assert.equal(asked, MAX_GUEST_QUERIES);
+  assert.equal(asked, MAX_CONTAINER_QUERIES);
   socket.close();
   for (const connection of connections) connection.close();
 });
