@@ -1,7 +1,7 @@
 import { writeAtomically } from "../../runtime/lib/files.ts";
 import { canonicalBytes, canonicalJson, isObject, parseCanonical } from "../../runtime/lib/json.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
+import type { IdentityProver } from "../peer/handshake/transcript.ts";
 import {
   fromBase64,
   type IdentityClaim,

@@ -3,8 +3,7 @@ import type { AcmeConfig } from "../config.ts";
 import type { Locks } from "../placement/locks.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import { AccountKey } from "./acme/account_key.ts";
-import type { Account, AcmeClient } from "./acme/acme_client.ts";
-import { AcmeError } from "./acme/acme_error.ts";
+import { type Account, type AcmeClient, AcmeError } from "./acme/acme_client.ts";
 import { accountId, type CertificateRecords } from "./certificate_records.ts";
 
 /**

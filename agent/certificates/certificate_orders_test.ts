@@ -1,8 +1,13 @@
 import assert from "node:assert/strict";
 import { renewalId } from "./acme/renewal_id.ts";
-import { MAX_ORDERS } from "./certificate_orders.ts";
+import {
+  MAX_ORDERS,
+  MINORITY_ORDER_MS,
+  MINORITY_RENEWAL_MS,
+  RETRIES,
+  TAKEOVER_MS,
+} from "./certificate_orders.ts";
 import { accountId } from "./certificate_records.ts";
-import { MINORITY_ORDER_MS, MINORITY_RENEWAL_MS, RETRIES, TAKEOVER_MS } from "./order_turn.ts";
 import type { SignedRecord } from "../records/core/record.ts";
 import { toWire } from "../records/wire.ts";
 import type { Record } from "../../proto/gen/hypercore/v1/record_pb.ts";

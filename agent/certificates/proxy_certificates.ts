@@ -1,10 +1,10 @@
+import { setTimeout } from "node:timers/promises";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { CertificateOrderService } from "../../proto/gen/hypercore/v1/certificate_pb.ts";
-import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { CertificateRecords } from "./certificate_records.ts";
-import { SharedRuns } from "./shared_runs.ts";
 
 /** Minimum interval between updates of the proxy's certificates, in milliseconds. Changes within this interval are batched. */
 const INTERVAL_MS = 1_000;
@@ -114,5 +114,30 @@ export class ProxyCertificates {
     for (const { hostPort, reason } of await proxy.setChallenges(challenges)) {
       log.error("cannot answer the challenges of the certificate authority", { hostPort, reason });
     }
+  }
+}
+
+/** Serializes and coalesces runs of an operation: all calls during a run share the next run. */
+export class SharedRuns {
+  readonly #work: () => Promise<void>;
+  readonly #intervalMs: number;
+  #last: Promise<unknown> = Promise.resolve();
+  #next?: Promise<void>;
+
+  /** `intervalMs` is the minimum time between the end of a run and the start of the next one. */
+  constructor(work: () => Promise<void>, { intervalMs = 0 } = {}) {
+    this.#work = work;
+    this.#intervalMs = intervalMs;
+  }
+
+  /** Requests a run. Resolves at the end of the first run that starts after this call. */
+  run(): Promise<void> {
+    if (this.#next !== undefined) return this.#next;
+    const next = this.#next = this.#last.then(() => {
+      this.#next = undefined;
+      return this.#work();
+    });
+    this.#last = next.catch(() => {}).then(() => setTimeout(this.#intervalMs, undefined, { ref: false }));
+    return next;
   }
 }

@@ -1,5 +1,5 @@
 import { hashText } from "../cluster/core/rendezvous.ts";
-import type { RenewalWindow } from "./acme/messages.ts";
+import type { RenewalWindow } from "./acme/acme_client.ts";
 
 /** Fraction of a certificate's lifetime after which it is renewed if the authority suggests no renewal window (ARI, RFC 9773). */
 const RENEW_AFTER = 2 / 3;

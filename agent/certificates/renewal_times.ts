@@ -1,7 +1,6 @@
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import type { AcmeClient } from "./acme/acme_client.ts";
-import type { RenewalWindow } from "./acme/messages.ts";
+import type { AcmeClient, RenewalWindow } from "./acme/acme_client.ts";
 import type { StoredCertificate } from "./certificate_records.ts";
 import { renewalTime } from "./renewal_time.ts";
 

@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { HostPort } from "../config.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
-import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
+import type { IdentityProver } from "../peer/handshake/transcript.ts";
 import { hopProver, type PeerCertificate, PeerKeys } from "../peer/mod.ts";
 import type { HopEnd, HopProver, HopSettings } from "../proxy/mod.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";

@@ -140,7 +140,8 @@ export class PrivateNetworks implements AsyncDisposable {
   }
 
   /** Returns the IP address of a workload's container on this node. */
-  readonly #containerOf = (id: string): string | undefined => this.#options.manager.find(id)?.container?.address;
+  readonly #containerOf = (id: string): string | undefined =>
+    this.#options.manager.find(id)?.container?.address;
 
   /**
    * Returns the workload whose container has the IP address `container`. If the container has just started, first waits until its

@@ -1,13 +1,12 @@
 import type { Record } from "../../proto/gen/hypercore/v1/record_pb.ts";
-import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { HostPort } from "../config.ts";
-import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
+import type { IdentityProver } from "../peer/handshake/transcript.ts";
 import { DENIED_PREFIX } from "../records/core/record.ts";
 import type { KeysId } from "./cluster_keyring.ts";
 import { EnrolError, type Enrolment, requestEnrolment } from "./enrol_client.ts";
-import { judgeDenials } from "./reported_denials.ts";
 
 /** Maximum number of concurrent requests to members. */
 export const MAX_CONCURRENT_QUESTIONS = 32;
@@ -75,4 +74,52 @@ export async function catchUp(addresses: readonly HostPort[], options: CatchUpOp
 
 function isDenial({ key }: Record): boolean {
   return key.startsWith(DENIED_PREFIX);
+}
+
+/** A denial in the response of a member. All fields are node ids. */
+export interface ReportedDenial {
+  /** The node that is said to be revoked. */
+  target: string;
+  /** The node that signed the denial. */
+  writer: string;
+  /** The node that sent it. A revoked node can sign with any new identity, but answers only with its own. */
+  reporter: string;
+}
+
+/** Result of {@linkcode judgeDenials}. */
+export interface Verdict {
+  revoked: ReadonlySet<string>;
+  /** Nodes that revoke each other, without a majority for either side. */
+  disputed: string[];
+}
+
+/**
+ * Decides which nodes were revoked, from the responses of `asked` members, some of which may be revoked and lie.
+ *
+ * A denial holds if no other denial names its writer or its reporter. Denials that a revoked node wrote or reported are void. If
+ * nodes revoke each other, a denial holds only if more than half of the asked members report it.
+ */
+export function judgeDenials(denials: readonly ReportedDenial[], asked: number): Verdict {
+  const revoked = new Set<string>();
+  // A node cannot dispute its revocation, or anticipate it, by a denial of itself.
+  let open = denials.filter(({ target, writer, reporter }) => target !== writer && target !== reporter);
+  for (;;) {
+    const byTarget = Map.groupBy(open, ({ target }) => target);
+    const having = (holds: (reports: ReportedDenial[]) => boolean) =>
+      [...byTarget].filter(([, reports]) => holds(reports)).map(([target]) => target);
+    const unchallenged = having((reports) =>
+      reports.some(({ writer, reporter }) => !byTarget.has(writer) && !byTarget.has(reporter))
+    );
+    const decided = unchallenged.length > 0
+      ? unchallenged
+      : having((reports) => new Set(reports.map(({ reporter }) => reporter)).size * 2 > asked);
+    if (decided.length === 0) {
+      const sources = new Set(open.flatMap(({ writer, reporter }) => [writer, reporter]));
+      return { revoked, disputed: [...byTarget.keys()].filter((target) => sources.has(target)) };
+    }
+    for (const target of decided) revoked.add(target);
+    open = open.filter(({ target, writer, reporter }) =>
+      ![target, writer, reporter].some((nodeId) => revoked.has(nodeId))
+    );
+  }
 }

@@ -10,19 +10,25 @@ import {
 } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import type { Record } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import type { HostPort } from "../config.ts";
-import { exportedBinding, peerCertificate } from "../peer/handshake/channel_binding.ts";
+import {
+  exportedBinding,
+  type IdentityProver,
+  inRole,
+  isSame,
+  peerCertificate,
+  transcriptHash,
+} from "../peer/handshake/transcript.ts";
 import { PROTOCOL } from "../peer/handshake/dial.ts";
-import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
-import { inRole, isSame, transcriptHash } from "../peer/handshake/transcript.ts";
 import {
   ENROL_REFUSALS,
   ENROL_TIMEOUT_MS,
   type EnrolRefusal,
   MAX_RESPONSE_BYTES,
   proveToken,
+  readFrame,
+  writeFrame,
 } from "./enrol_protocol.ts";
 import type { KeysId } from "./cluster_keyring.ts";
-import { readFrame, writeFrame } from "./frames.ts";
 import { type JoinToken, joinTokenKey } from "./join_token.ts";
 
 /** Keys and records that a member sends to an enrolled node. */

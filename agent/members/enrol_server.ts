@@ -8,12 +8,15 @@ import {
 } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import { exportedBinding } from "../peer/handshake/channel_binding.ts";
-import type { IdentityProver } from "../peer/handshake/identity_proof.ts";
-import { inRole, isSame, transcriptHash } from "../peer/handshake/transcript.ts";
+import {
+  exportedBinding,
+  type IdentityProver,
+  inRole,
+  isSame,
+  transcriptHash,
+} from "../peer/handshake/transcript.ts";
 import type { RecordStore } from "../records/records.ts";
-import { type EnrolRefusal, MAX_REQUEST_BYTES, proveToken } from "./enrol_protocol.ts";
-import { readFrame, writeFrame } from "./frames.ts";
+import { type EnrolRefusal, MAX_REQUEST_BYTES, proveToken, readFrame, writeFrame } from "./enrol_protocol.ts";
 import type { KeysId } from "./cluster_keyring.ts";
 import type { EnrolledNodes, Joiner } from "./enrolled_nodes.ts";
 import type { Enrollers } from "./enrollers.ts";

@@ -197,7 +197,9 @@ export class EnrolledNodes {
 
   /** Calls `changed` whenever a node becomes a member or is revoked. Returns a function that removes the listener. */
   listen(changed: () => void): () => void {
-    const stops = [MEMBER_PREFIX, DENIED_PREFIX].map((prefix) => this.#options.records.listen(prefix, changed));
+    const stops = [MEMBER_PREFIX, DENIED_PREFIX].map((prefix) =>
+      this.#options.records.listen(prefix, changed)
+    );
     return () => stops.forEach((stop) => stop());
   }
 

@@ -1,11 +1,10 @@
 import { fromBinary } from "@bufbuild/protobuf";
 import { type EnrolResponse_Member, MemberRecordSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
-import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../runtime/lib/files.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
-import { TOKEN_PREFIX } from "./enrolled_nodes.ts";
 
 /** Maximum number of members whose enrollers a node remembers. Members beyond it count as suspicious when a node is revoked. */
 export const MAX_ENROLLED = 16_384;
@@ -144,4 +143,21 @@ export class Enrollers {
       this.#options.log.error("cannot store who enrolled the members", { reason: reasonOf(error) });
     });
   }
+}
+
+/**
+ * Returns the writers whose records this node must drop after the revocation of some nodes, because no other member accepts them: these
+ * nodes, and those that were members only by their word. Any other writer without a member record stays: this node may have lost that.
+ */
+export function formerWriters(
+  revoked: readonly string[],
+  { records: { table, writers }, enrollers }: {
+    records: Pick<RecordStore, "table" | "writers">;
+    enrollers: Pick<Enrollers, "isFrom">;
+  },
+): string[] {
+  const all = new Set(Array.from(table.records, ({ version }) => version.writer));
+  return [...all].filter((writer) => !writers.mayWrite(writer)).filter((writer) =>
+    writers.isRevoked(writer) ? revoked.includes(writer) : revoked.some((id) => enrollers.isFrom(writer, id))
+  );
 }

@@ -4,7 +4,7 @@ import { RecordSchema } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import type { RecordStore } from "../records/records.ts";
 import { memoryStore } from "../records/testing.ts";
 import { toWire } from "../records/wire.ts";
-import { formerWriters } from "./former_writers.ts";
+import { formerWriters } from "./enrollers.ts";
 
 async function put(store: RecordStore, key: string) {
   await store.put(key, Uint8Array.of(1));

@@ -1,5 +1,5 @@
 import { X509Certificate } from "node:crypto";
-import { fingerprintOf } from "./handshake/channel_binding.ts";
+import { fingerprintOf } from "./handshake/transcript.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { makeDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 

@@ -7,7 +7,7 @@ import {
   SERVER_NAME,
   VALIDITY_MS,
 } from "./certificate.ts";
-import { fingerprintOf } from "./handshake/channel_binding.ts";
+import { fingerprintOf } from "./handshake/transcript.ts";
 
 const NOW_MS = Date.UTC(2030, 0, 1);
 const HOUR_MS = 3_600_000;

@@ -4,7 +4,7 @@ import { createGrpcTransport } from "@connectrpc/connect-node";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { errorOfCall, unreachable } from "./errors.ts";
 import type { PeerAddress } from "./handshake/dial.ts";
-import type { IdentityProver } from "./handshake/identity_proof.ts";
+import type { IdentityProver } from "./handshake/transcript.ts";
 import type { PeerKeys } from "./handshake/peer_keys.ts";
 import { PEER_LIMITS, type PeerLimits } from "./limits.ts";
 import type { Observe } from "./metrics.ts";

@@ -3,7 +3,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { ExecStartFailureSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
-import { HandshakeError } from "./handshake/refusal.ts";
+import { HandshakeError } from "./handshake/messages.ts";
 
 /** Context of a failed call, for its error message. */
 export interface FailedCall {

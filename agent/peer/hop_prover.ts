@@ -1,10 +1,9 @@
 import { randomBytes } from "node:crypto";
 import { type HandshakeStep, HOP_ALPN, type HopProver } from "../proxy/mod.ts";
-import type { IdentityProver } from "./handshake/identity_proof.ts";
+import type { IdentityProver } from "./handshake/transcript.ts";
 import { ClientProof, refused, ServerProof, type Step } from "./handshake/membership_proof.ts";
-import { NONCE_BYTES } from "./handshake/messages.ts";
+import { HandshakeError, NONCE_BYTES } from "./handshake/messages.ts";
 import type { PeerKeys } from "./handshake/peer_keys.ts";
-import { HandshakeError } from "./handshake/refusal.ts";
 
 /** Options of {@linkcode hopProver}. */
 export interface HopProverOptions {

@@ -1,6 +1,6 @@
 import { Counter, Gauge, Histogram, type Registry } from "prom-client";
 import type { CallOutcome } from "../rpc/count_calls.ts";
-import type { HandshakeRefusal } from "./handshake/refusal.ts";
+import type { HandshakeRefusal } from "./handshake/messages.ts";
 
 /** Event of a connection between nodes, for the metrics. */
 export type PeerObservation =

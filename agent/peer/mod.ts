@@ -11,5 +11,5 @@ export { hopProver, type HopProverOptions } from "./hop_prover.ts";
 export { PEER_LIMITS, type PeerLimits } from "./limits.ts";
 export { type Observe, PeerMetrics, type PeerObservation } from "./metrics.ts";
 export { type PeerLocation, PeerNetwork } from "./network.ts";
-export { PeerPort, type PeerPortOptions, type PeerHandlers } from "./port.ts";
+export { type PeerHandlers, PeerPort, type PeerPortOptions } from "./port.ts";
 export { PeerServer, type PeerServerOptions } from "./server.ts";

@@ -8,10 +8,10 @@ import { ByteStreams } from "./byte_streams.ts";
 import type { PeerCertificate } from "./certificate.ts";
 import { PeerClients } from "./client.ts";
 import type { PeerAddress } from "./handshake/dial.ts";
-import type { IdentityProver } from "./handshake/identity_proof.ts";
+import type { IdentityProver } from "./handshake/transcript.ts";
 import { PeerKeys } from "./handshake/peer_keys.ts";
 import type { Observe } from "./metrics.ts";
-import { type Admission, PeerPort, type PeerHandlers } from "./port.ts";
+import { type Admission, type PeerHandlers, PeerPort } from "./port.ts";
 import { PeerServer } from "./server.ts";
 
 /** Address and certificate fingerprint of a node. */
@@ -69,7 +69,16 @@ export class PeerNetwork implements AsyncDisposable {
     const { bind, nodeId, certificate, identity, admission, log, observe } = options;
     const keys = new PeerKeys(options.clusterKeys, () => admission?.isEnforced === true);
     const port = await PeerPort.open({ bind, nodeId, certificate, keys, identity, admission, log, observe });
-    return new PeerNetwork(certificate.fingerprint, { certificate, nodeId, port, keys, identity, admission, log, observe });
+    return new PeerNetwork(certificate.fingerprint, {
+      certificate,
+      nodeId,
+      port,
+      keys,
+      identity,
+      admission,
+      log,
+      observe,
+    });
   }
 
   /** Transport for gossip, which uses the same port: UDP packets and TCP streams. */

@@ -11,9 +11,9 @@ import type { Caller } from "./caller.ts";
 import type { PeerCertificate } from "./certificate.ts";
 import { PROTOCOL } from "./handshake/dial.ts";
 import { proveAsServer } from "./handshake/exchange.ts";
-import type { IdentityProver } from "./handshake/identity_proof.ts";
+import type { IdentityProver } from "./handshake/transcript.ts";
 import type { PeerKeys } from "./handshake/peer_keys.ts";
-import { HandshakeError } from "./handshake/refusal.ts";
+import { HandshakeError } from "./handshake/messages.ts";
 import { PEER_LIMITS, type PeerLimits } from "./limits.ts";
 import type { Observe } from "./metrics.ts";
 

@@ -1,9 +1,9 @@
 import type http2 from "node:http2";
 import { type Http2Call, Http2Link, requestOver } from "../../runtime/http2_link.ts";
 import { dialPeer, type PeerAddress, PROTOCOL } from "./handshake/dial.ts";
-import type { IdentityProver } from "./handshake/identity_proof.ts";
+import type { IdentityProver } from "./handshake/transcript.ts";
 import type { PeerKeys } from "./handshake/peer_keys.ts";
-import { HandshakeError } from "./handshake/refusal.ts";
+import { HandshakeError } from "./handshake/messages.ts";
 import { connectionReason, unreachable } from "./errors.ts";
 import type { PeerLimits } from "./limits.ts";
 import type { Observe } from "./metrics.ts";

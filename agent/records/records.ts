@@ -2,7 +2,7 @@ import type { Record } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { Batch } from "./core/batch.ts";
-import { journalBytes } from "./core/journal.ts";
+import { journalBytes, readJournal } from "./core/journal.ts";
 import { MAX_VALUE_BYTES, SYNCED_STEP_MS } from "./core/limits.ts";
 import {
   compareRecords,
@@ -15,14 +15,12 @@ import {
   type SignedRecord,
   type StoredRecord,
 } from "./core/record.ts";
-import type { LostRecord, RecordTable, TableEntry } from "./core/table.ts";
+import { type LostRecord, RecordTable, type TableEntry } from "./core/table.ts";
 import { Writers } from "./core/writers.ts";
-import { RecordListeners } from "./listeners.ts";
-import { loadTable } from "./load_table.ts";
 import type { RecordDisk } from "./record_file.ts";
 import { reseal, seal, type SealingKeys, unseal } from "./sealing.ts";
 import { checkSignature, type RecordAuthor, signedBytes, type VerifyRecord } from "./signing.ts";
-import { encodeEntry, fromWire, keyProblem } from "./wire.ts";
+import { decodeEntry, encodeEntry, fromWire, keyProblem } from "./wire.ts";
 
 /**
  * Minimum growth of the record file before it is compacted, in bytes. If the file is larger than this after a compaction, its size
@@ -445,4 +443,70 @@ function refusal(
   { key, reason }: { key: string; reason: string },
 ): RuntimeError {
   return new RuntimeError(code, `Cannot store record "${key.slice(0, 256)}": ${reason}`);
+}
+
+/** Listeners for changes of records, each for the keys with a prefix. */
+export class RecordListeners {
+  readonly #listeners = new Set<{ prefix: string; changed: (record: StoredRecord) => void }>();
+
+  constructor(private readonly log: Log) {}
+
+  /** Returns a function that removes the listener. */
+  add(prefix: string, changed: (record: StoredRecord) => void): () => void {
+    const listener = { prefix, changed };
+    this.#listeners.add(listener);
+    return () => this.#listeners.delete(listener);
+  }
+
+  notify(record: StoredRecord): void {
+    for (const { prefix, changed } of this.#listeners) {
+      if (record.key.startsWith(prefix)) this.call(record.key, () => changed(record));
+    }
+  }
+
+  /** Calls a listener about the record `key`, and logs what it throws. */
+  call(key: string, listener: () => void): void {
+    try {
+      listener();
+    } catch (error) {
+      this.log.error("a listener of records failed", { key, reason: reasonOf(error) });
+    }
+  }
+}
+
+/** Result of {@linkcode loadTable}. */
+export interface LoadedTable {
+  table: RecordTable;
+  /** Size of the file; undefined if there is none. */
+  fileBytes: number | undefined;
+  /** Whether the file has damaged or incomplete entries. */
+  isDamaged: boolean;
+}
+
+/** Reads the records from disk. Skips damaged entries, and then keeps a copy of the file. Throws an Error if it cannot be read. */
+export async function loadTable(
+  { disk, verify, log }: { disk: RecordDisk; verify: VerifyRecord; log: Log },
+): Promise<LoadedTable> {
+  const table = new RecordTable();
+  const bytes = await disk.read();
+  const { entries, damaged, tornBytes } = readJournal(bytes ?? new Uint8Array());
+  let invalid = damaged;
+  for (const entry of entries) {
+    try {
+      const decoded = decodeEntry(entry);
+      // If the file is damaged, bytes within a value can be mistaken for an entry. Verifying the signatures rejects such entries.
+      if (damaged > 0 && decoded?.kind === "record") checkSignature(decoded.record, verify);
+      if (decoded !== undefined) table.apply(decoded);
+    } catch {
+      invalid++;
+    }
+  }
+  if (invalid > 0 || (tornBytes > 0 && entries.length === 0)) {
+    log.error(
+      "the file with the records is damaged; keeping a copy, and fetching what is missing from others",
+      { damaged: invalid, readable: entries.length },
+    );
+    await disk.setAside();
+  }
+  return { table, fileBytes: bytes?.length, isDamaged: invalid > 0 || tornBytes > 0 };
 }

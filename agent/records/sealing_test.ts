@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { SignedRecord } from "./core/record.ts";
-import { readRecordMessage, recordMessage } from "./record_message.ts";
+import { readRecordMessage, recordMessage } from "./record_sync.ts";
 import { derivedKeys, reseal, seal, unseal } from "./sealing.ts";
 
 const [old, fresh] = [1, 2].map((byte) => new Uint8Array(32).fill(byte));

@@ -6,8 +6,7 @@ import { RecordSchema, RecordService } from "../../proto/gen/hypercore/v1/record
 import { silentLog } from "../../runtime/lib/log.ts";
 import { recordAuthor } from "../beacon/signatures.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
-import { recordMessage } from "./record_message.ts";
-import { recordService, RecordSync } from "./record_sync.ts";
+import { recordMessage, recordService, RecordSync } from "./record_sync.ts";
 import { NO_VERSION } from "./records.ts";
 import { takeOver } from "./take_over.ts";
 import { MemoryMeasures, memoryStore } from "./testing.ts";

@@ -5,7 +5,7 @@ import { TAG } from "../../agent/cluster/core/tags.ts";
 import { PeerClients } from "../../agent/peer/client.ts";
 import { dialPeer, PROTOCOL } from "../../agent/peer/handshake/dial.ts";
 import { PeerKeys } from "../../agent/peer/handshake/peer_keys.ts";
-import { HandshakeError } from "../../agent/peer/handshake/refusal.ts";
+import { HandshakeError } from "../../agent/peer/handshake/messages.ts";
 import { hopProver } from "../../agent/peer/hop_prover.ts";
 import { HopDialer, MembershipRefused } from "../../agent/proxy/hop/dialer.ts";
 import { closeQuietly } from "../../agent/proxy/io/conn.ts";

@@ -11,13 +11,17 @@ import { createSerf } from "../../gossip/mod.ts";
 import { ClusterEvent, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { encodeFragments } from "../../agent/cluster/core/original_states.ts";
 import { encodeClusterMessage } from "../../agent/rpc/cluster_messages.ts";
-import { exportedBinding, peerCertificate } from "../../agent/peer/handshake/channel_binding.ts";
+import { exportedBinding, peerCertificate } from "../../agent/peer/handshake/transcript.ts";
 import { dialPeer, PROTOCOL } from "../../agent/peer/handshake/dial.ts";
 import { proveAsClient } from "../../agent/peer/handshake/exchange.ts";
 import { ClientProof } from "../../agent/peer/handshake/membership_proof.ts";
-import { bodyLength, HEADER_BYTES, NONCE_BYTES } from "../../agent/peer/handshake/messages.ts";
+import {
+  bodyLength,
+  HandshakeError,
+  HEADER_BYTES,
+  NONCE_BYTES,
+} from "../../agent/peer/handshake/messages.ts";
 import { PeerKeys } from "../../agent/peer/handshake/peer_keys.ts";
-import { HandshakeError } from "../../agent/peer/handshake/refusal.ts";
 import { openTls } from "../../agent/peer/testing.ts";
 import { memoryHandshakeIdentity, memoryIdentity } from "../../agent/beacon/testing.ts";
 import { startNodes, type TestNode } from "./nodes.ts";

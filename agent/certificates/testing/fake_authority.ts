@@ -18,7 +18,7 @@ import {
 } from "@peculiar/asn1-x509";
 import { pem } from "../../peer/certificate.ts";
 import { makeKey } from "../../peer/make_certificate.ts";
-import type { Authorization, Order, RenewalWindow } from "../acme/messages.ts";
+import type { Authorization, Order, RenewalWindow } from "../acme/acme_client.ts";
 import { renewalId } from "../acme/renewal_id.ts";
 
 const ROOT = "https://authority.test";

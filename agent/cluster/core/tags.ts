@@ -33,7 +33,7 @@ export const GOSSIP = {
   findLog: "hypercore_find_log",
   /** A `hypercore.v1.Heartbeat`. */
   heartbeat: "hypercore_heartbeat",
-  /** A record that a node has written, encrypted for members; see `agent/records/record_message.ts`. */
+  /** A record that a node has written, encrypted for members; see `agent/records/record_sync.ts`. */
   record: "hypercore_record",
 } as const;
 

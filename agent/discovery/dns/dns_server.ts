@@ -3,8 +3,14 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { accept } from "../../proxy/io/accepting.ts";
 import { closeQuietly } from "../../proxy/io/conn.ts";
 import { forward } from "./forwarder.ts";
-import { addressResponse, type DnsQuery, failureResponse, parseQuery } from "./message.ts";
-import { readMessage, writeMessage } from "./stream.ts";
+import {
+  addressResponse,
+  type DnsQuery,
+  failureResponse,
+  parseQuery,
+  readMessage,
+  writeMessage,
+} from "./message.ts";
 
 /** Maximum number of concurrent DNS queries of a container; further ones are dropped. */
 export const MAX_CONTAINER_QUERIES = 128;

@@ -9,9 +9,8 @@ import {
   MAX_CONTAINER_QUERIES,
 } from "./dns_server.ts";
 import { forward } from "./forwarder.ts";
-import { addressResponse, parseQuery, workloadNames } from "./message.ts";
+import { addressResponse, parseQuery, readMessage, workloadNames, writeMessage } from "./message.ts";
 import { nameServers, NodeResolvers } from "./node_resolvers.ts";
-import { readMessage, writeMessage } from "./stream.ts";
 
 const HOST = "127.0.0.1";
 /** A query for the address of `db` with id 0x1234 that asks for recursion. */

@@ -1,5 +1,5 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { readMessage, writeMessage } from "./stream.ts";
+import { readMessage, writeMessage } from "./message.ts";
 
 /** Timeout for the response of a name server, in milliseconds. It is shorter than the 5 s after which most clients retry. */
 const RESPONSE_MS = 2_000;

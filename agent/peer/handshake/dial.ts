@@ -1,7 +1,7 @@
 import tls from "node:tls";
-import { isFingerprint } from "./channel_binding.ts";
+import { isFingerprint } from "./transcript.ts";
 import { type HandshakeBounds, type HandshakeIdentity, proveAsClient } from "./exchange.ts";
-import { HandshakeError } from "./refusal.ts";
+import { HandshakeError } from "./messages.ts";
 
 /** Timeout for connecting to a peer: TCP, TLS and handshake, milliseconds. */
 export const DIAL_TIMEOUT_MS = 10_000;

@@ -1,10 +1,8 @@
 import { randomBytes } from "node:crypto";
 import type { TLSSocket } from "node:tls";
-import { exportedBinding, fingerprintOf, peerCertificate } from "./channel_binding.ts";
-import type { IdentityProver } from "./identity_proof.ts";
+import { exportedBinding, fingerprintOf, type IdentityProver, peerCertificate } from "./transcript.ts";
 import { ClientProof, refused, ServerProof, type Step } from "./membership_proof.ts";
-import { bodyLength, HEADER_BYTES, NONCE_BYTES } from "./messages.ts";
-import { HandshakeError } from "./refusal.ts";
+import { bodyLength, HandshakeError, HEADER_BYTES, NONCE_BYTES } from "./messages.ts";
 
 /** Timeout of a handshake, milliseconds. */
 export const HANDSHAKE_TIMEOUT_MS = 5_000;

@@ -8,7 +8,7 @@ import { testIdentity } from "./test_identity.ts";
 import { openTls } from "../testing.ts";
 import { dialPeer, PROTOCOL } from "./dial.ts";
 import { proveAsClient, proveAsServer } from "./exchange.ts";
-import { HandshakeError, type HandshakeRefusal } from "./refusal.ts";
+import { HandshakeError, type HandshakeRefusal } from "./messages.ts";
 
 const KEYS = [new Uint8Array(32).fill(1)];
 const OTHER_KEYS = [new Uint8Array(32).fill(2)];

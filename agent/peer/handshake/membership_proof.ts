@@ -1,15 +1,21 @@
 import { createHmac } from "node:crypto";
-import type { IdentityProver } from "./identity_proof.ts";
+import {
+  type ChannelBinding,
+  type IdentityProver,
+  inRole,
+  isSame,
+  type Role,
+  transcriptHash,
+} from "./transcript.ts";
 import {
   decodeMessage,
   encodeMessage,
   type Evidence,
   HANDSHAKE_VERSION,
+  type HandshakeRefusal,
   type Introduction,
   type Message,
 } from "./messages.ts";
-import type { HandshakeRefusal } from "./refusal.ts";
-import { type ChannelBinding, inRole, isSame, type Role, transcriptHash } from "./transcript.ts";
 
 /** Inputs for proving and verifying membership. */
 export interface ProofOptions {

@@ -5,13 +5,16 @@ import {
   bodyLength,
   decodeMessage,
   encodeMessage,
+  HandshakeError,
   HEADER_BYTES,
   MAX_BODY_BYTES,
   MAX_SIGNED_BODY_BYTES,
+  REFUSAL_NAMES,
+  refusalCode,
+  refusalOf,
 } from "./messages.ts";
 import { MAX_KEYS, PeerKeys } from "./peer_keys.ts";
 import type { ChannelBinding } from "./transcript.ts";
-import { HandshakeError, REFUSAL_NAMES, refusalCode, refusalOf } from "./refusal.ts";
 
 const [K1, K2, K3] = [1, 2, 3].map((fill) => new Uint8Array(32).fill(fill));
 const BINDING: ChannelBinding = {

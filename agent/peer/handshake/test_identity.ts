@@ -1,4 +1,4 @@
-import type { IdentityProver } from "./identity_proof.ts";
+import type { IdentityProver } from "./transcript.ts";
 
 /** Returns a fake identity for tests of the protocol. Its proofs are plain text instead of signatures. */
 export function testIdentity(nodeId: string): IdentityProver {
