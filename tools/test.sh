@@ -1,10 +1,18 @@
 #!/usr/bin/env bash
 # make test: installs missing tools, runs all checks and tests, and prints the failures and a line "N passed, N failed".
+# With --quick (deno task ok), it leaves out the tests of clusters, with Serf agents and from end to end, and needs no root.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
 cd "$root"
-[ "$(id -u)" = 0 ] || die "the tests must run as root (containers, network namespaces): sudo make test"
-tools/setup.sh test
+case "$*" in
+  "") quick=no ;;
+  --quick) quick=yes ;;
+  *) die "usage: tools/test.sh [--quick]" ;;
+esac
+if [ "$quick" = no ]; then
+  [ "$(id -u)" = 0 ] || die "the tests must run as root (containers, network namespaces): sudo make test"
+  tools/setup.sh test
+fi
 
 # Number of test files that run at the same time. Most of them wait more than they compute.
 export DENO_JOBS=4
@@ -80,10 +88,37 @@ e2e_file() {
   flock "$logs/e2e" cat "$log"
 }
 
+# begin_units PATHSPEC…: starts unit tests. Their files share a module graph per group, because most of the CPU time of a single one is spent on
+# loading modules. Each group gets files of all folders, because some folders have only long tests. They have a higher priority: one thread
+# runs several nodes, whose timeouts are those of real ones.
+begin_units() {
+  local files i
+  mapfile -t files < <(git ls-files -co --exclude-standard "$@")
+  for i in "${!files[@]}"; do
+    printf 'import "%s";\n' "$root/${files[i]}" >>"$logs/units-$((i % UNIT_GROUPS))_test.ts"
+  done
+  begin units "${NICE[@]}" -5 "${TEST[@]}" --parallel "$logs"/units-*_test.ts
+}
+
+finish_units() {
+  finish_check types "types (deno check)"
+  finish_tests examples "examples in the documentation"
+  finish_tests simulations "simulations and fuzz tests"
+  finish_tests units "unit and contract tests"
+}
+
+# Prints the failures and the counts, and ends the script.
+report() {
+  cat "$logs/failures"
+  echo "$passed passed, $failed failed"
+  exit $((failed > 0))
+}
+
+readonly UNIT_GROUPS=14
 readonly TEST=(deno test -A --no-check --quiet)
 # Prefix of a command that sets its nice value, which is the first argument. With autogroups, the kernel divides CPU time by session before
-# it considers nice values, and `begin` starts a session.
-readonly NICE=(sh -c '{ echo "$0" >/proc/self/autogroup; } 2>/dev/null; exec nice -n "$0" "$@"')
+# it considers nice values, and `begin` starts a session. Only root can raise a priority.
+readonly NICE=(sh -c '{ echo "$0" >/proc/self/autogroup; renice -n "$0" -p $$; } >/dev/null 2>&1; exec "$@"')
 begin format deno fmt --check --quiet
 begin lint deno lint --quiet
 begin generated tools/gen.sh --check
@@ -97,20 +132,17 @@ finish_check generated "generated code (deno task gen)"
 # The type check has no deadlines, so it yields to the tests.
 begin types "${NICE[@]}" 10 deno check --doc --quiet .
 begin examples "${TEST[@]}" --doc --ignore='**/*_test.ts,.tools,build'
+mapfile -t long < <(git ls-files -co --exclude-standard "tests/sim/*_test.ts" "tests/fuzz/*_test.ts")
+DENO_JOBS=1 begin simulations "${NICE[@]}" 10 "${TEST[@]}" "${long[@]}"
+units=("*_test.ts" ":!*_e2e_test.ts" ":!tests/interop" ":!tests/sim" ":!tests/fuzz")
+if [ "$quick" = yes ]; then
+  DENO_JOBS=7 begin_units "${units[@]}" ":!tests/cluster"
+  finish_units
+  report
+fi
+DENO_JOBS=3 begin_units "${units[@]}"
 # Tests with real Serf agents mostly wait: for a partition alone two minutes.
 begin interop "${TEST[@]}" --parallel tests/interop
-mapfile -t long < <(git ls-files -co --exclude-standard "tests/sim/*_test.ts" "tests/fuzz/*_test.ts")
-DENO_JOBS=2 begin simulations "${TEST[@]}" --parallel "${long[@]}"
-# Files of unit tests share a process per group, because most of the CPU time of a single one is spent on loading modules. Each group gets
-# files of all folders, because some folders have only long tests.
-mapfile -t units < <(git ls-files -co --exclude-standard "*_test.ts" ":!*_e2e_test.ts" ":!tests/interop" ":!tests/sim" ":!tests/fuzz")
-readonly UNIT_GROUPS=14
-for ((i = 0; i < ${#units[@]}; i++)); do
-  printf 'import "%s";\n' "$root/${units[i]}" >>"$logs/units-$((i % UNIT_GROUPS))_test.ts"
-done
-# They follow the simulations, with a higher priority: one thread runs several nodes, whose timeouts are those of real ones.
-DENO_JOBS=2 begin units sh -c 'tail --pid="$0" -f /dev/null; exec "$@"' "${beside[simulations]}" \
-  "${NICE[@]}" -5 "${TEST[@]}" --parallel "$logs"/units-*_test.ts
 # Each file of end-to-end tests has its own process. The longest start first.
 slow=(tests/e2e/demo_e2e_test.ts "tests/*/*cluster*_e2e_test.ts" tests/e2e/faults_e2e_test.ts)
 # `deno task clusters` runs these. Here, tests/faults and the test of an application have the same kinds of faults and moves.
@@ -126,12 +158,6 @@ for file in "${e2e[@]}"; do
   [ -e "$logs/e2e/${file//\//-}.passed" ] || status=1
   count "$file" "$status" "$logs/e2e/${file//\//-}"
 done
-finish_check types "types (deno check)"
-finish_tests examples "examples in the documentation"
-finish_tests simulations "simulations and fuzz tests"
-finish_tests units "unit and contract tests"
+finish_units
 finish_tests interop "tests with Serf agents"
-
-cat "$logs/failures"
-echo "$passed passed, $failed failed"
-[ "$failed" = 0 ]
+report
