@@ -1,6 +1,8 @@
-// The command line of Hypercore: `main` parses the arguments, runs one command and returns its exit code.
-// commands/ has the commands by group, client/ their connection to an agent, compose/ the reader of Compose files.
-// Commands reach the operating system through `Io` (io.ts). bundle_main.ts starts the built program.
+/**
+ * The command line of Hypercore: `main` parses the arguments, runs one command and returns its exit code.
+ * commands/ has the commands by group, client/ their connection to an agent, compose/ the reader of Compose files.
+ * Commands reach the operating system through `Io` (io.ts). bundle_main.ts starts the built program.
+ */
 
 import { type Command, CommanderError, type CommandUnknownOpts } from "@commander-js/extra-typings";
 import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";

@@ -5,6 +5,9 @@ import { fileURLToPath } from "node:url";
 
 const ROOT = normalize(join(dirname(fileURLToPath(import.meta.url)), ".."));
 
+/** Maximum number of files in a folder, without tests. */
+const MAX_FILES = 30;
+
 /** Allowed imports of each folder besides its own files. For a file, the longest matching path applies. */
 const MAY_IMPORT: Record<string, readonly string[]> = {
   "main.ts": ["cli"],
@@ -191,6 +194,15 @@ Deno.test("the cores of the agent are synchronous and have no side effects", () 
     IMPURE.test(withoutComments(text)) || /\bawait\b/.test(withoutComments(text))
   );
   assert.deepEqual(wrong.map(({ path }) => path), []);
+});
+
+Deno.test("the listing of each folder can be read, and its mod.ts says what it is for", () => {
+  const folders = Map.groupBy(code, ({ path }) => dirname(path));
+  assert.deepEqual([...folders].filter(([, { length }]) => length > MAX_FILES).map(([name]) => name), []);
+  const unexplained = code.filter(({ path, text }) =>
+    path.endsWith("/mod.ts") && !/^\/\*\*\n( \*( .*)?\n)+ \*\/\n\n/.test(text)
+  );
+  assert.deepEqual(unexplained.map(({ path }) => path), []);
 });
 
 Deno.test("no file contains marks of unfinished work or machine-specific text", () => {

@@ -1,6 +1,8 @@
-// Connections between nodes: the port that they share with gossip, mutual authentication, and calls in both directions.
-// `PeerNetwork` (`network.ts`) combines the port, the server and the clients; `handshake/` proves identity and membership.
-// The proxies' connections use the same handshake, through `hopProver`.
+/**
+ * Connections between nodes: the port that they share with gossip, mutual authentication, and calls in both directions.
+ * `PeerNetwork` (`network.ts`) combines the port, the server and the clients; `handshake/` proves identity and membership.
+ * The proxies' connections use the same handshake, through `hopProver`.
+ */
 
 export { CALLER, type Caller, callerOf } from "./caller.ts";
 export { loadPeerCertificate, type PeerCertificate } from "./certificate.ts";

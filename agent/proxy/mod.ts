@@ -1,6 +1,8 @@
-// The node's proxy: forwards HTTP requests, and relays TCP and UDP, to workloads on this node or, in one hop, on another.
-// This file is its main thread, which supervises the workers (`workers/`) and sends them the routes. A request goes from
-// `listeners.ts` through `http1/connection.ts` or `http2/stream.ts` to `upstream/exchange.ts`, and arrives from another node in `hop/listener.ts`.
+/**
+ * The node's proxy: forwards HTTP requests, and relays TCP and UDP, to workloads on this node or, in one hop, on another.
+ * This file is its main thread, which supervises the workers (`workers/`) and sends them the routes. A request goes from
+ * `listeners.ts` through `http1/connection.ts` or `http2/stream.ts` to `upstream/exchange.ts`, and arrives from another node in `hop/listener.ts`.
+ */
 
 import { moduleUrl } from "../../runtime/deno/modules.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";

@@ -1,6 +1,8 @@
-// The client of an agent's API: address, token, TLS, timeouts, and the messages for failed calls.
-// A command calls a method as `api.client(Service).method(request)`; the agent implements the same generated `Service`.
-// names.ts resolves the names of applications and workloads.
+/**
+ * The client of an agent's API: address, token, TLS, timeouts, and the messages for failed calls.
+ * A command calls a method as `api.client(Service).method(request)`; the agent implements the same generated `Service`.
+ * names.ts resolves the names of applications and workloads.
+ */
 
 import { X509Certificate } from "node:crypto";
 import type { ClientHttp2Stream } from "node:http2";

@@ -1,6 +1,8 @@
-// The tree of all commands. Each folder is a group: its mod.ts declares names, arguments and flags, and its other files run them.
-// Every start loads all declarations, so they import little, and each action imports its code when it runs.
-// Shell completion is generated from the tree (completion.ts), and asks `hypercore names` (names.ts).
+/**
+ * The tree of all commands. Each folder is a group: its mod.ts declares names, arguments and flags, and its other files run them.
+ * Every start loads all declarations, so they import little, and each action imports its code when it runs.
+ * Shell completion is generated from the tree (completion.ts), and asks `hypercore names` (names.ts).
+ */
 
 import { Argument, Command } from "@commander-js/extra-typings";
 import { addAccessCommands } from "./access/mod.ts";

@@ -1,6 +1,8 @@
-// Reads Compose files into the `Application` that `deploy` sends; the agents know nothing of Compose.
-// model/ finds, interpolates and merges the files into a tree of values with positions (value.ts), and service/ converts each service.
-// What the files use outside their project is collected in reaches.ts, for the user's consent.
+/**
+ * Reads Compose files into the `Application` that `deploy` sends; the agents know nothing of Compose.
+ * model/ finds, interpolates and merges the files into a tree of values with positions (value.ts), and service/ converts each service.
+ * What the files use outside their project is collected in reaches.ts, for the user's consent.
+ */
 
 import { create } from "@bufbuild/protobuf";
 import { MAX_SERVICES } from "../../agent/apps/core/limits.ts";

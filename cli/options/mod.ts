@@ -1,6 +1,8 @@
-// Builders of flags and arguments, and the flags that all client commands share.
-// settings.ts fills missing flags from environment variables, the configuration file and the context (contexts.ts).
-// The parsers of their values are in cli/parse/.
+/**
+ * Builders of flags and arguments, and the flags that all client commands share.
+ * settings.ts fills missing flags from environment variables, the configuration file and the context (contexts.ts).
+ * The parsers of their values are in cli/parse/.
+ */
 
 import { Argument, type Command, InvalidArgumentError, Option } from "@commander-js/extra-typings";
 import { isPin } from "../../agent/api/tls/key_pin.ts";

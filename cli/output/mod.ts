@@ -1,6 +1,8 @@
-// Text for terminals: tables, times and sizes, and the sanitizing of what agents and files say.
-// json.ts has the objects that several commands print with `--json`.
-// progress.ts shows the progress of pulls and uploads.
+/**
+ * Text for terminals: tables, times and sizes, and the sanitizing of what agents and files say.
+ * json.ts has the objects that several commands print with `--json`.
+ * progress.ts shows the progress of pulls and uploads.
+ */
 
 import type { Io } from "../io.ts";
 

@@ -1,6 +1,8 @@
-// The HTTP port of an agent: the JSON API of the Go original, health checks, metrics and an OpenAPI document.
-// It also serves the files of the dashboard and logs browsers in (dashboard.ts, logins.ts).
-// server.ts opens the port, and passes the API calls of the dashboard to the handler of the API port.
+/**
+ * The HTTP port of an agent: the JSON API of the Go original, health checks, metrics and an OpenAPI document.
+ * It also serves the files of the dashboard and logs browsers in (dashboard.ts, logins.ts).
+ * server.ts opens the port, and passes the API calls of the dashboard to the handler of the API port.
+ */
 
 import { Buffer } from "node:buffer";
 import { type DescService, fromJson, type JsonObject, toJson } from "@bufbuild/protobuf";

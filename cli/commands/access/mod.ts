@@ -1,6 +1,8 @@
-// The commands that control who gets in: `token` for the API, `certificates` for the domains of workloads,
-// and `audit`, which prints who did what.
-// docs/api.md describes tokens and the audit log, docs/domains.md the certificates.
+/**
+ * The commands that control who gets in: `token` for the API, `certificates` for the domains of workloads,
+ * and `audit`, which prints who did what.
+ * docs/api.md describes tokens and the audit log, docs/domains.md the certificates.
+ */
 
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";

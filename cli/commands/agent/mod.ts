@@ -1,6 +1,8 @@
-// `hypercore agent`. options.ts declares its flags,
-// and config.ts converts them to the configuration of an agent.
-// agent.ts runs the agent as a process: signals, its log, and notifications for systemd.
+/**
+ * `hypercore agent`. options.ts declares its flags,
+ * and config.ts converts them to the configuration of an agent.
+ * agent.ts runs the agent as a process: signals, its log, and notifications for systemd.
+ */
 
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";

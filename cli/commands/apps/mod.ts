@@ -1,6 +1,8 @@
-// The commands for applications: `deploy`, `apps`, their changes (changes.ts) and their backups.
-// deploy.ts reads the Compose files, asks for consent, prepares images and volumes, and calls the agent.
-// The agent performs each rollout; rollout.ts only shows it.
+/**
+ * The commands for applications: `deploy`, `apps`, their changes (changes.ts) and their backups.
+ * deploy.ts reads the Compose files, asks for consent, prepares images and volumes, and calls the agent.
+ * The agent performs each rollout; rollout.ts only shows it.
+ */
 
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";

@@ -1,6 +1,8 @@
-// The commands for the cluster and its nodes: members, joins, gossip keys, events and queries,
-// moving workloads away from a node (drain.ts), the loss of nodes (check.ts, node_lost.ts),
-// and `dashboard`, which serves the dashboard of a remote agent on this machine.
+/**
+ * The commands for the cluster and its nodes: members, joins, gossip keys, events and queries,
+ * moving workloads away from a node (drain.ts), the loss of nodes (check.ts, node_lost.ts),
+ * and `dashboard`, which serves the dashboard of a remote agent on this machine.
+ */
 
 import { Argument, type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";

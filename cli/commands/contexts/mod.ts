@@ -1,6 +1,8 @@
-// `hypercore context`, which stores the addresses and credentials of clusters in a file of the user.
-// These commands call no agent.
-// All others apply the selected context in cli/options/settings.ts.
+/**
+ * `hypercore context`, which stores the addresses and credentials of clusters in a file of the user.
+ * These commands call no agent.
+ * All others apply the selected context in cli/options/settings.ts.
+ */
 
 import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";

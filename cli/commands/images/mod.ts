@@ -1,6 +1,8 @@
-// `hypercore image`: pulls, loads, pushes, lists and removes images.
-// send_images.ts uploads archives, and exports images from docker, podman or buildah.
-// `deploy` uses it for the images that it has built.
+/**
+ * `hypercore image`: pulls, loads, pushes, lists and removes images.
+ * send_images.ts uploads archives, and exports images from docker, podman or buildah.
+ * `deploy` uses it for the images that it has built.
+ */
 
 import { Argument, type Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";

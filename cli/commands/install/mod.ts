@@ -1,6 +1,8 @@
-// `install`, `upgrade` and `uninstall`, which manage the agent as a systemd service on this machine.
-// layout.ts has the installed files, and plan.ts derives the steps from what exists, without side effects.
-// machine.ts inspects the machine and executes the steps.
+/**
+ * `install`, `upgrade` and `uninstall`, which manage the agent as a systemd service on this machine.
+ * layout.ts has the installed files, and plan.ts derives the steps from what exists, without side effects.
+ * machine.ts inspects the machine and executes the steps.
+ */
 
 import { type Command, Option } from "@commander-js/extra-typings";
 import { parseJoin } from "../../../agent/members/join_address.ts";

@@ -1,6 +1,8 @@
-// `hypercore offsite`, for backups of the whole cluster in a target outside it,
-// and `recover`, which brings a lost cluster back from there.
-// Secrets of the target come from files or the terminal, never from arguments.
+/**
+ * `hypercore offsite`, for backups of the whole cluster in a target outside it,
+ * and `recover`, which brings a lost cluster back from there.
+ * Secrets of the target come from files or the terminal, never from arguments.
+ */
 
 import { type Command, Option } from "@commander-js/extra-typings";
 import { MAX_BACKUP_SECONDS, MAX_KEPT_BACKUPS, MIN_BACKUP_SECONDS } from "../../../agent/spec/backup_plan.ts";

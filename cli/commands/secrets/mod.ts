@@ -1,6 +1,8 @@
-// `hypercore secret`, for the secrets of workloads,
-// and `login` and `logout`, for the credentials with which all nodes pull images.
-// Values come from files, standard input or the terminal, never from arguments.
+/**
+ * `hypercore secret`, for the secrets of workloads,
+ * and `login` and `logout`, for the credentials with which all nodes pull images.
+ * Values come from files, standard input or the terminal, never from arguments.
+ */
 
 import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";

@@ -1,6 +1,8 @@
-// The commands for what nodes sign: their `identity`, attestations, the `proof` of a workload's resource use, and beacons.
-// `identity --offline` and `proof verify --file` need no agent,
-// and import the agent's code for keys and proofs only then.
+/**
+ * The commands for what nodes sign: their `identity`, attestations, the `proof` of a workload's resource use, and beacons.
+ * `identity --offline` and `proof verify --file` need no agent,
+ * and import the agent's code for keys and proofs only then.
+ */
 
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";

@@ -1,6 +1,8 @@
-// The commands for single workloads, one file each. `logs`, `stats` and `restart` also accept applications.
-// spawn_options.ts declares the flags of `spawn` and `run`.
-// session.ts connects the terminal for `run`, `exec` and `attach`.
+/**
+ * The commands for single workloads, one file each. `logs`, `stats` and `restart` also accept applications.
+ * spawn_options.ts declares the flags of `spawn` and `run`.
+ * session.ts connects the terminal for `run`, `exec` and `attach`.
+ */
 
 import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";

@@ -1,6 +1,8 @@
-// Builds one model from Compose files: finds them (project_files.ts), parses them (yaml_file.ts),
-// interpolates variables (variables.ts), resolves `extends` and `include`, and merges them (merge.ts).
-// Each value keeps its position, for error messages.
+/**
+ * Builds one model from Compose files: finds them (project_files.ts), parses them (yaml_file.ts),
+ * interpolates variables (variables.ts), resolves `extends` and `include`, and merges them (merge.ts).
+ * Each value keeps its position, for error messages.
+ */
 
 import { dirname, relative, resolve } from "node:path";
 import { UsageError } from "../../exit.ts";

@@ -1,6 +1,8 @@
-// Converts one service of the Compose model to a `Service` with its spawn request.
-// Each key has a reader in `SERVICE_KEYS`, grouped by subject in the other files; the readers fill in a `ServiceDraft`.
-// The result is validated by the rules of the agents, and errors name the position of the key.
+/**
+ * Converts one service of the Compose model to a `Service` with its spawn request.
+ * Each key has a reader in `SERVICE_KEYS`, grouped by subject in the other files; the readers fill in a `ServiceDraft`.
+ * The result is validated by the rules of the agents, and errors name the position of the key.
+ */
 
 import { create } from "@bufbuild/protobuf";
 import { parseSpawn } from "../../../agent/spec/mod.ts";
