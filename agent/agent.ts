@@ -84,16 +84,17 @@ export async function runAgent(config: AgentConfig, options: AgentOptions): Prom
 /** Starts an agent. Disposing of the returned node stops the agent, but not its containers. */
 export async function openAgent(config: AgentConfig, options: AgentOptions): Promise<RunningNode> {
   const { signal, log, version, onReload = () => () => {}, stop = () => {} } = options;
+  const { dataDir, stateDir, subnet, containerdNamespace } = config;
   // containerd inherits this umask. With a stricter one, only root could enter the root directories of containers.
   Deno.umask(0o022);
   await using stack = new AsyncDisposableStack();
   // Acquired first and released last, because everything below uses the locked directories.
   stack.use(await lockAgent(config));
-  const ballast = stack.use(await Ballast.open(config.dataDir, log));
+  const ballast = stack.use(await Ballast.open(dataDir, log));
   // Opened early to shorten the DNS outage of running containers while the agent restarts.
-  const nameServer = stack.use(await NameServer.open({ ...config, log }));
-  const token = config.insecure ? undefined : config.token ?? await loadToken(config.dataDir);
-  const identity = await LiveIdentity.open(config.identityFile ?? `${config.dataDir}/${IDENTITY_FILE}`);
+  const nameServer = stack.use(await NameServer.open({ dataDir, stateDir, subnet, log }));
+  const token = config.insecure ? undefined : config.token ?? await loadToken(dataDir);
+  const identity = await LiveIdentity.open(config.identityFile ?? `${dataDir}/${IDENTITY_FILE}`);
   const keys = await openKeys(config, { identity, log, signal });
   const own: { node?: RunningNode; access?: FirewallPorts } = {};
   const accessLog = config.accessLog && stack.use(new AccessLogFile(config.accessLog.file, { log }));
@@ -125,8 +126,8 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   ]);
   runtimeCheck.start(options.onRuntimeResult);
   const access = own.access = new FirewallPorts({ networks, log });
-  const cgroup = options.isService ? shimCgroup(config.containerdNamespace) : undefined;
-  const fence = new WatchdogFence({ ...config, cgroup });
+  const cgroup = options.isService ? shimCgroup(containerdNamespace) : undefined;
+  const fence = new WatchdogFence({ stateDir, containerdNamespace, cgroup });
   const node = stack.use(
     await startNode(
       config,
@@ -139,7 +140,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         networks,
         nameServer,
         ballast,
-        heldSpace: new HeldSpace(config.dataDir, log),
+        heldSpace: new HeldSpace(dataDir, log),
         identity,
         keys,
         scheduleClock: Date.now,
@@ -163,7 +164,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     node: identity.nodeId,
     api: node.apiAddress,
     http: node.httpAddress,
-    ...(!config.insecure && config.token === undefined && { tokenFile: `${config.dataDir}/${TOKEN_FILE}` }),
+    ...(!config.insecure && config.token === undefined && { tokenFile: `${dataDir}/${TOKEN_FILE}` }),
   });
   const owned = stack.move();
   return { ...node, [Symbol.asyncDispose]: () => owned.disposeAsync() };

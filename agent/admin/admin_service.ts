@@ -26,6 +26,12 @@ import type { Revocation } from "./revocation.ts";
 /** Maximum timeout that a client may set for a Serf query, milliseconds. */
 export const MAX_QUERY_MS = 600_000;
 
+/** Maximum validity of a join token, milliseconds. */
+export const MAX_TOKEN_TTL_MS = 30 * 86_400_000;
+
+/** Maximum number of nodes that can join with one join token. */
+export const MAX_TOKEN_USES = 1_000;
+
 /** Size of a generated gossip key, bytes. */
 const NEW_KEY_BYTES = 32;
 
@@ -46,7 +52,7 @@ export interface AdminServiceOptions {
 
 /** Returns the service for cluster administration: members, events, queries, gossip keys, cordon, drain and move. */
 export function adminService(options: AdminServiceOptions): ServiceImpl<typeof ClusterAdminService> {
-  const { membership, core, mover, events } = options;
+  const { membership, core, mover, events, enrolled, revocation } = options;
   return {
     members() {
       const nodes = new Map(core.nodes().map((node) => [node.id, node]));
@@ -80,14 +86,33 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
       membership.broadcast(name, payload, { coalesce });
       return {};
     },
-    ...joinTokenMethods(options),
-    revoke: ({ node }, context) => options.revocation.revoke(node, { by: clientName(context) }),
-    review: ({ node }) => ({ unconfirmed: options.revocation.unconfirmed.list(node || undefined) }),
+    async createJoinToken({ ttlMs, uses }) {
+      if (ttlMs < 1n || ttlMs > MAX_TOKEN_TTL_MS || uses < 1 || uses > MAX_TOKEN_USES) {
+        const limits = `${MAX_TOKEN_TTL_MS} ms and ${MAX_TOKEN_USES} uses`;
+        throw new RuntimeError(
+          "invalid",
+          `Cannot create a join token: it is valid for 1 ms and 1 use to ${limits}`,
+        );
+      }
+      const token = await enrolled.createToken({ ttlMs: Number(ttlMs), uses });
+      return {
+        id: token.id,
+        token: joinTokenText(token),
+        address: addressText(membership.self.address),
+      };
+    },
+    listJoinTokens: () => ({ tokens: enrolled.tokens() }),
+    async removeJoinToken({ id }) {
+      await enrolled.removeToken(id);
+      return {};
+    },
+    revoke: ({ node }, context) => revocation.revoke(node, { by: clientName(context) }),
+    review: ({ node }) => ({ unconfirmed: revocation.unconfirmed.list(node || undefined) }),
     confirm: async ({ node, subjects }) => ({
-      unconfirmed: await options.revocation.unconfirmed.confirm(node, subjects),
+      unconfirmed: await revocation.unconfirmed.confirm(node, subjects),
     }),
     discard: async ({ node, subjects }) => ({
-      unconfirmed: await options.revocation.unconfirmed.discard(node, subjects),
+      unconfirmed: await revocation.unconfirmed.discard(node, subjects),
     }),
     query: (request, context) => query(membership, request, context),
     manageKeys: (request) => manageKeys(options, request),
@@ -279,43 +304,4 @@ function known(membership: SerfMember, name: string): ClusterMember {
   const member = membership.named(name);
   if (member !== undefined) return member;
   throw new RuntimeError("not-found", `Cannot find node "${name.slice(0, 100)}": no member has this name`);
-}
-
-/** Maximum validity of a join token, milliseconds. */
-export const MAX_TOKEN_TTL_MS = 30 * 86_400_000;
-/** Maximum number of nodes that can join with one join token. */
-export const MAX_TOKEN_USES = 1_000;
-
-/** Methods of the admin service for join tokens. */
-type JoinTokenMethods = Pick<
-  ServiceImpl<typeof ClusterAdminService>,
-  "createJoinToken" | "listJoinTokens" | "removeJoinToken"
->;
-
-/** Returns the methods with which operators create, list and remove join tokens. */
-function joinTokenMethods(
-  { enrolled, membership }: { enrolled: EnrolledNodes; membership: Pick<SerfMember, "self"> },
-): JoinTokenMethods {
-  return {
-    async createJoinToken({ ttlMs, uses }) {
-      if (ttlMs < 1n || ttlMs > MAX_TOKEN_TTL_MS || uses < 1 || uses > MAX_TOKEN_USES) {
-        const limits = `${MAX_TOKEN_TTL_MS} ms and ${MAX_TOKEN_USES} uses`;
-        throw new RuntimeError(
-          "invalid",
-          `Cannot create a join token: it is valid for 1 ms and 1 use to ${limits}`,
-        );
-      }
-      const token = await enrolled.createToken({ ttlMs: Number(ttlMs), uses });
-      return {
-        id: token.id,
-        token: joinTokenText(token),
-        address: addressText(membership.self.address),
-      };
-    },
-    listJoinTokens: () => ({ tokens: enrolled.tokens() }),
-    async removeJoinToken({ id }) {
-      await enrolled.removeToken(id);
-      return {};
-    },
-  };
 }

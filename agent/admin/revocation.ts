@@ -172,7 +172,7 @@ const INSTALL_MS = 5_000;
 const MAX_INSTALLS = 32;
 
 /** Dependencies of {@linkcode distributeKeys}. */
-export interface KeyDistributionOptions {
+interface KeyDistributionOptions {
   records: RecordStore;
   membership: SerfMember;
   network: Pick<PeerNetwork, "peer">;

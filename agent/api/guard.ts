@@ -8,13 +8,13 @@ import { ANYONE, hasRole, LOCAL, type Principal } from "../rpc/principal.ts";
 export interface GuardPolicy {
   /**
    * Authenticates a bearer token. Returns its owner, or undefined if the token is invalid. The function is absent if no token is
-   * required. `mod.ts` implements it with {@linkcode localToken} and `tokens/api_tokens.ts`.
+   * required. `mod.ts` implements it with {@linkcode localToken} and `tokens/mod.ts`.
    */
   principalOf?: (token: string) => Principal | undefined;
   /** Reports whether a token is refused only because a revoked node created it. */
   isSuspended?: (token: string) => boolean;
   /**
-   * Returns the API token that a request's browser session contains (see `http/browser_sessions.ts`); undefined if the request has
+   * Returns the API token that a request's browser session contains (see `http/logins.ts`); undefined if the request has
    * no valid session.
    */
   tokenOfSession?: (auth: AuthHeaders) => string | undefined;

@@ -212,7 +212,7 @@ function isIdle(socket: net.Socket): boolean {
 }
 
 /** Timeouts of an HTTP/2 connection, milliseconds. */
-export interface SessionTimes {
+interface SessionTimes {
   /** Timeout for the client's connection preface. */
   headTimeoutMs: number;
   /** Idle timeout: maximum time without a call in progress, counted from the client's preface or the end of the latest call. */
@@ -220,7 +220,7 @@ export interface SessionTimes {
 }
 
 /** Closes an HTTP/2 connection after its idle timeout. A call in progress keeps it open, even if no data is sent. */
-export function endWhenIdle(session: http2.ServerHttp2Session, times: SessionTimes): void {
+function endWhenIdle(session: http2.ServerHttp2Session, times: SessionTimes): void {
   let open = 0;
   let timer = setTimeout(() => session.destroy(), times.headTimeoutMs);
   const wait = () => {

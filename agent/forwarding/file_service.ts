@@ -5,6 +5,7 @@ import {
   FileService,
   StatFileResponseSchema,
   type WriteFilesRequest,
+  WriteFilesRequestSchema,
   WriteFilesResponseSchema,
   type WriteFilesStart,
 } from "../../proto/gen/hypercore/v1/files_pb.ts";
@@ -13,6 +14,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
+import { withFirst } from "../rpc/first_message.ts";
 import { forwarded, slotHolder } from "../rpc/principal.ts";
 
 /** Maximum number of concurrent file transfers from and to the workloads of a node. */
@@ -72,7 +74,10 @@ export function clusterFiles({ local, view, network }: ClusterFilesOptions): Fil
     async write(requests, context) {
       const { start, rest } = await begin(requests);
       const { id, nodeId } = view.locate(start.id);
-      const sent = withStart({ ...start, id }, rest);
+      const sent = withFirst(
+        create(WriteFilesRequestSchema, { request: { case: "start", value: { ...start, id } } }),
+        rest,
+      );
       if (nodeId === undefined) return await local.write(sent, context);
       return await network.client(FileService, nodeId).write(sent, forwarded(context));
     },
@@ -92,14 +97,6 @@ async function begin(
     throw new RuntimeError("invalid", "Cannot copy files: the first message must be its start");
   }
   return { start: first.value.request.value, rest };
-}
-
-async function* withStart(
-  value: WriteFilesStart,
-  rest: AsyncIterator<WriteFilesRequest>,
-): AsyncGenerator<WriteFilesRequest> {
-  yield { $typeName: "hypercore.v1.WriteFilesRequest", request: { case: "start", value } };
-  for (let next = await rest.next(); !next.done; next = await rest.next()) yield next.value;
 }
 
 async function* archiveOf(rest: AsyncIterator<WriteFilesRequest>): AsyncGenerator<Uint8Array> {

@@ -15,6 +15,7 @@ import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { Placer } from "../placement/placer.ts";
+import { withFirst } from "../rpc/first_message.ts";
 import { clientName, forwarded, slotHolder } from "../rpc/principal.ts";
 import { streamProgress } from "../rpc/progress.ts";
 import type { ScheduleStates } from "../schedules/schedule_states.ts";
@@ -300,11 +301,6 @@ async function* session<R extends ExecRequest | AttachRequest, A>(
   }
   const { id, nodeId } = to.view.locate(first.value.request.value.id);
   first.value.request.value.id = id;
-  const sent = chain(first.value, iterator);
+  const sent = withFirst(first.value, iterator);
   yield* nodeId === undefined ? to.local(sent, context) : to.remote(nodeId, sent);
-}
-
-async function* chain<T>(first: T, rest: AsyncIterator<T>): AsyncGenerator<T> {
-  yield first;
-  for (let next = await rest.next(); !next.done; next = await rest.next()) yield next.value;
 }

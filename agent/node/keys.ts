@@ -44,7 +44,12 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
     const given = await hasGossipKeys(dataDir) ? undefined : cluster.key;
     return { ring: await gossipKeys({ dataDir, given, insecure: false, isLocal: false }), secrets };
   }
-  if (cluster.joinToken !== undefined) return await enrol(config, { ...options, secrets });
+  if (cluster.joinToken !== undefined) {
+    const enrolment = await askMembers(config, options);
+    options.log.info("became a member of the cluster", { enrolledBy: enrolment.nodeId });
+    const ring = { keys: enrolment.keys.gossipKeys, file: `${dataDir}/${KEYRING_FILE}`, isNew: false };
+    return { ring, secrets, enrolment };
+  }
   if (cluster.joins.length > 0) {
     throw new Error(
       `Cannot join "${
@@ -55,16 +60,6 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
   }
   await secrets.replace({ version: 1n, secrets: [newSecret()] });
   return { ring: await loadRing(), secrets };
-}
-
-async function enrol(
-  config: AgentConfig,
-  options: NodeKeysOptions & { secrets: ClusterSecrets },
-): Promise<NodeKeys> {
-  const enrolment = await askMembers(config, options);
-  options.log.info("became a member of the cluster", { enrolledBy: enrolment.nodeId });
-  const ring = { keys: enrolment.keys.gossipKeys, file: `${config.dataDir}/${KEYRING_FILE}`, isNew: false };
-  return { ring, secrets: options.secrets, enrolment };
 }
 
 /** Asks the members one after the other until one enrols this node. */

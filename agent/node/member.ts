@@ -100,14 +100,21 @@ export async function openMember(options: MemberOptions): Promise<Member> {
     }),
   );
   const { enrolled } = members;
-  const network = stack.use(
-    await openNetwork(registry, {
+  // Read at a scrape, when the port is open.
+  const metrics = new PeerMetrics(registry, {
+    incoming: () => network.incoming,
+    outgoing: () => network.outgoing,
+    pending: () => network.pending,
+  });
+  const network: PeerNetwork = stack.use(
+    await PeerNetwork.open({
       bind: config.bind,
       nodeId,
       certificate,
       clusterKeys,
       identity,
       admission: enrolled,
+      observe: (observation) => metrics.observe(observation),
       log,
     }),
   );
@@ -173,23 +180,6 @@ export function followGossip(
     reconnect: () => membership.serf.reconnect(),
   }));
   return stack.move();
-}
-
-/** Opens the port for connections between nodes and registers the metrics of these connections. */
-async function openNetwork(
-  registry: Registry,
-  options: Omit<Parameters<typeof PeerNetwork.open>[0], "observe">,
-): Promise<PeerNetwork> {
-  let network: PeerNetwork | undefined;
-  const metrics = new PeerMetrics(registry, {
-    incoming: () => network?.incoming ?? 0,
-    outgoing: () => network?.outgoing ?? 0,
-    pending: () => network?.pending ?? 0,
-  });
-  return network = await PeerNetwork.open({
-    ...options,
-    observe: (observation) => metrics.observe(observation),
-  });
 }
 
 /**

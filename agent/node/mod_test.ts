@@ -61,7 +61,7 @@ async function start(overrides: Partial<AgentConfig> = {}, token: string | undef
   undo.defer(() => Deno.remove(dataDir, { recursive: true }));
   const node = undo.use(
     await startNode(
-      { ...config, dataDir, stateDir: `${dataDir}/state`, ...overrides },
+      { ...config, dataDir, stateDir: dataDir, ...overrides },
       options,
       new AbortController().signal,
     ),

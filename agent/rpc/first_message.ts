@@ -32,3 +32,9 @@ export function fieldsOf(message: unknown): Record<string, unknown> {
   const { request } = message as { request?: { case?: string; value?: unknown } };
   return (request?.case === "start" ? request.value : message) as Record<string, unknown>;
 }
+
+/** Yields a stream again after its first message was read: `first`, which may have been changed, and then the rest. */
+export async function* withFirst<T>(first: T, rest: AsyncIterator<T>): AsyncGenerator<T> {
+  yield first;
+  for (let next = await rest.next(); !next.done; next = await rest.next()) yield next.value;
+}

@@ -1,7 +1,7 @@
 /**
  * Scheduled jobs: when one is due, and which node starts it.
  * A schedule is a record (schedule_records.ts). Every node checks it (scheduler.ts), and a majority votes for the one node that
- * starts a run (electors.ts, run_votes.ts).
+ * starts a run (electors.ts).
  */
 
 import { fromBinary } from "@bufbuild/protobuf";

@@ -2,6 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import {
   type ImportVolumeRequest,
+  ImportVolumeRequestSchema,
   type ImportVolumeStart,
   ListVolumesResponseSchema,
   type Volume,
@@ -17,6 +18,7 @@ import { isAnonymous, isOfSlot } from "../../runtime/volumes/names.ts";
 import { NO_TIMEOUT } from "../peer/client.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { askNodes, type KnownNode } from "../rpc/ask_nodes.ts";
+import { withFirst } from "../rpc/first_message.ts";
 import { forwarded, slotHolder } from "../rpc/principal.ts";
 import type { ListedVolume, NodeVolumes } from "./node_volumes.ts";
 import type { VolumeRecords } from "./volume_records.ts";
@@ -278,7 +280,10 @@ function clusterArchives(
     async import(requests, context) {
       const { start, rest } = await takeStart(requests);
       const node = start.node === "" ? undefined : view.node(start.node);
-      const sent = chain(start, rest);
+      const sent = withFirst(
+        create(ImportVolumeRequestSchema, { request: { case: "start", value: start } }),
+        rest,
+      );
       const locked = await lock("import", start.name);
       try {
         if (node === undefined || node.isSelf) return await local.import(sent, context);
@@ -300,11 +305,6 @@ async function takeStart(
   const start = first.done ? undefined : first.value.request;
   if (start?.case === "start") return { start: start.value, rest };
   throw new RuntimeError("invalid", "Cannot import a volume: no name was given");
-}
-
-async function* chain(start: ImportVolumeStart, rest: Messages): AsyncGenerator<ImportVolumeRequest> {
-  yield { $typeName: "hypercore.v1.ImportVolumeRequest", request: { case: "start", value: start } };
-  for (let next = await rest.next(); !next.done; next = await rest.next()) yield next.value;
 }
 
 async function* dataOf(messages: Messages): AsyncGenerator<Uint8Array> {

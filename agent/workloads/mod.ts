@@ -24,7 +24,7 @@ import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
 const DRAIN_MS = 200;
 const MEBIBYTE = 1_048_576;
 /** Default vCPU limit of a node that has fewer CPUs than this. The original Go implementation has the same default. */
-export const DEFAULT_VCPU_LIMIT = 225;
+const DEFAULT_VCPU_LIMIT = 225;
 const SPAWN_BUCKETS = [0.05, 0.1, 0.15, 0.2, 0.3, 0.5, 1, 2, 5, 10, 30, 60, 300];
 const PHASES = ["starting", "running", "sleeping", "backing-off", "stopping", "completed", "failed"];
 
@@ -113,7 +113,7 @@ export function parseContext({ nodeName, grpcBindAddr, httpBindAddr, cluster: { 
  * Returns the capacity of this node. The vCPU limit is `vcpuLimit`; by default, it is the number of CPUs, but at least 225. The
  * memory limit is the available memory plus the memory that is allocated to adopted workloads, but at most the total memory.
  */
-export function nodeCapacity(node: {
+function nodeCapacity(node: {
   cpus: number;
   memory: MemoryInfo;
   grantedBytes: number;
@@ -127,13 +127,13 @@ export function nodeCapacity(node: {
 }
 
 /** Values of /proc/meminfo, bytes. */
-export interface MemoryInfo {
+interface MemoryInfo {
   totalBytes: number;
   availableBytes: number;
 }
 
 /** Parses /proc/meminfo. Throws an Error if it is invalid. */
-export function parseMeminfo(text: string): MemoryInfo {
+function parseMeminfo(text: string): MemoryInfo {
   const field = (name: string) => {
     const kibibytes = new RegExp(`^${name}:\\s+(\\d+) kB$`, "m").exec(text)?.[1];
     if (kibibytes === undefined) throw new Error(`Cannot read "/proc/meminfo": it has no ${name}`);

@@ -162,13 +162,15 @@ async function startTestNode(
   await using stack = new AsyncDisposableStack();
   const dataDir = await Deno.makeTempDir({ prefix: "hc-node-" });
   stack.defer(() => Deno.remove(dataDir, { recursive: true }));
+  const stateDir = `${dataDir}/state`;
+  await Deno.mkdir(stateDir);
   const engine = new MemoryEngine();
   const identity = options.parts?.identity ?? memoryIdentity();
   const config: AgentConfig = {
     ...TEST_CONFIG,
     nodeName: name,
     dataDir,
-    stateDir: `${dataDir}/state`,
+    stateDir,
     insecure: options.isEnrolled !== true,
     ...options.config,
     cluster: { ...TEST_CONFIG.cluster, joins: [...joins], ...options.cluster },
@@ -241,7 +243,7 @@ export function fakeMachine(): NodeOptions {
     images: NO_IMAGES,
     fence: new MemoryFence(),
     proxy: new FakeProxy(),
-    networks: { gateway: "192.168.127.1", setVirtualAddresses: done },
+    networks: { gateway: "127.0.0.1", setVirtualAddresses: done },
     nameServer: { resolveBy() {} },
     ballast: { isFull: () => Promise.resolve(false), makeRoom: done, requireRoom: done },
     heldSpace: { hold: done, release: done },

@@ -206,7 +206,7 @@ export function fairShare<L extends PartyLine>(
 }
 
 /** Returns the size of lines in a file, bytes. */
-export function sizeOf(lines: readonly PartyLine[]): number {
+function sizeOf(lines: readonly PartyLine[]): number {
   return lines.reduce((sum, { text }) => sum + Buffer.byteLength(text) + 1, 0);
 }
 
