@@ -4,12 +4,10 @@
  * Nothing in this folder performs I/O or knows the state of a node.
  */
 
-import type { Message } from "@bufbuild/protobuf";
-import type { ContentFile, Job, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Job, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { BUILT_REGISTRY } from "../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import { targetProblem } from "../../runtime/volumes/names.ts";
 import { isSecretName, SECRET_NAME_RULE, secretNameOf } from "../secrets/secret_records.ts";
 import type { FileSource, SecretSources } from "../secrets/workload_secrets.ts";
 import { type BackupPlan, parseBackup } from "./backup_plan.ts";
@@ -20,7 +18,7 @@ import { type HealthSpec, parseHealth } from "./health_check.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import * as limits from "./limits.ts";
 import { reservedMemoryMib } from "./memory_limit.ts";
-import { parseMounts } from "./mounts.ts";
+import { checkFileTarget, parseMounts } from "./mounts.ts";
 import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
 
@@ -387,13 +385,8 @@ function parseSleep({ sleepAfterMs, ports, publish, networks, job }: VmSpawnRequ
   return inRange(sleepAfterMs, { field: "sleep_after_ms", ...bounds });
 }
 
-/** Fields of a request with secrets and file contents. */
-interface SecretFields extends Pick<VmSpawnRequest, "secretEnv" | "env" | "mounts"> {
-  files: readonly Omit<ContentFile, keyof Message>[];
-}
-
 /** Validates the secrets and file contents that a request uses. Throws `invalid`. */
-export function parseSecrets({ files, secretEnv, env, mounts }: SecretFields): SecretSources {
+function parseSecrets({ files, secretEnv, env, mounts }: VmSpawnRequest): SecretSources {
   if (files.length > limits.MAX_FILES) {
     throw invalid("files", String(files.length), `at most ${limits.MAX_FILES} files`);
   }
@@ -409,8 +402,8 @@ export function parseSecrets({ files, secretEnv, env, mounts }: SecretFields): S
       if (!isSecretName(secretNameOf(record) ?? "") && !CONTENT.test(record)) {
         throw invalid("files", record, `it is no secret or content; ${SECRET_NAME_RULE}`);
       }
-      const problem = targetProblem(target) ?? (targets.has(target) ? "it is listed twice" : undefined);
-      if (problem !== undefined) throw invalid("files", target, problem);
+      checkFileTarget(target);
+      if (targets.has(target)) throw invalid("files", target, "it is listed twice");
       targets.add(target);
       if (Math.max(uid, gid) > MAX_ID) {
         throw invalid("files", String(Math.max(uid, gid)), "it is no user or group");

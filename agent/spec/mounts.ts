@@ -1,6 +1,7 @@
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { isVolumeName, MAX_MOUNTS, targetProblem, VOLUME_NAME_RULE } from "../../runtime/volumes/names.ts";
+import { invalid } from "./invalid.ts";
 
 /** Fields of a mount in a spawn request. */
 export type MountFields = Pick<Mount, "type" | "source" | "target" | "readOnly" | "sizeBytes" | "pinned">;
@@ -43,4 +44,10 @@ export function volumeNames(mounts: readonly ContainerMount[]): string[] {
 /** Returns the names of the volumes that a request mounts, without those that its image declares. */
 export function requestedVolumes({ mounts }: Pick<VmSpawnRequest, "mounts">): string[] {
   return [...new Set(mounts.flatMap(({ type, source }) => type === "volume" ? source : []))];
+}
+
+/** Throws `invalid` if a secret or another file of a request cannot be mounted at this path. */
+export function checkFileTarget(target: string): void {
+  const problem = targetProblem(target);
+  if (problem !== undefined) throw invalid("files", target, problem);
 }

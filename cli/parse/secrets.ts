@@ -1,5 +1,5 @@
 import { isSecretName, SECRET_NAME_RULE, secretKey } from "../../agent/secrets/secret_records.ts";
-import { parseSecrets } from "../../agent/spec/mod.ts";
+import { checkFileTarget } from "../../agent/spec/mounts.ts";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
 import { parseInteger } from "./values.ts";
@@ -44,7 +44,7 @@ export function parseSecret(text: string): SecretOption {
     else if (key === "mode" && /^0?[0-7]{1,3}$/.test(value)) file.mode = parseInt(value, 8);
     else throw new Error(`"${printable(option)}" is none of target=PATH, uid=ID, gid=ID and mode=0440`);
   }
-  parseSecrets({ files: [{ ...file, isDirectory: false }], secretEnv: {}, env: [], mounts: [] });
+  checkFileTarget(file.target);
   return { kind: "file", ...file };
 }
 
