@@ -181,7 +181,7 @@ export async function removeEmptyLeases(dir: string, used: readonly { address: s
   if ((await find()).length === 0) return;
   // host-local holds this lock while it creates a lease, which is empty for a moment.
   using lock = await Deno.open(`${dir}/lock`, { write: true, create: true });
-  if (!await lock.tryLock(true)) return;
+  await lock.lock(true);
   for (const { address } of await find()) await Deno.remove(`${dir}/${address}`);
 }
 

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { NetworkRecords } from "./records.ts";
+import { until } from "../../tests/support/until.ts";
+import { NetworkRecords, readLeases, removeEmptyLeases } from "./records.ts";
 
 Deno.test("id ranges are read again after a failure", async () => {
   const dir = await Deno.makeTempDir();
@@ -13,4 +14,20 @@ Deno.test("id ranges are read again after a failure", async () => {
   } finally {
     await Deno.remove(dir, { recursive: true });
   }
+});
+
+Deno.test("empty leases are removed although host-local holds its lock at that moment", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  for (const address of ["10.0.0.2", "10.0.0.3"]) await Deno.writeTextFile(`${dir}/${address}`, "");
+  using lock = await Deno.open(`${dir}/lock`, { write: true, create: true });
+  await lock.lock(true);
+  let hasEnded = false;
+  const removed = removeEmptyLeases(dir, []).finally(() => hasEnded = true);
+  const waiter = new RegExp(`-> FLOCK .*:${lock.statSync().ino} `);
+  await until("it waits for the lock", () => hasEnded || waiter.test(Deno.readTextFileSync("/proc/locks")));
+  await Deno.writeTextFile(`${dir}/10.0.0.3`, "web");
+  await lock.unlock();
+  await removed;
+  assert.deepEqual(await readLeases(dir), [{ address: "10.0.0.3", id: "web" }]);
 });
