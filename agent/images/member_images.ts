@@ -18,7 +18,7 @@ import type { Fetchers } from "./blob_service.ts";
  */
 const MAX_ASKED = 32;
 /** Stall timeout of a download from another node, milliseconds. The download then resumes from the next source. */
-const MAX_SILENCE_MS = 2_000;
+const MAX_SILENCE_MS = 6_000;
 
 /** Dependencies of {@linkcode MemberImages}. */
 export interface MemberImagesOptions {
