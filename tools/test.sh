@@ -77,15 +77,40 @@ finish_tests() {
   count "$2" "$status" "$logs/$1"
 }
 
-# e2e_file FILE: runs one file of tests, and prints its output and its times when it ends. The CPU time includes agents
+# e2e_group FILE…: runs files of tests in one process, and prints its output and its times when it ends. The CPU time includes agents
 # and tools that ended, but not containers.
-e2e_file() {
-  local log=$logs/e2e/${1//\//-} TIMEFORMAT="$1: %0R s, CPU %0U + %0S s"
+e2e_group() {
+  local log=$logs/e2e/${1//\//-} TIMEFORMAT="$1 and $(($# - 1)) more: %0R s, CPU %0U + %0S s"
+  printf 'import "%s";\n' "${@/#/$PWD/}" >"$log.ts"
   {
-    time if NO_COLOR=1 deno test -A --no-check --quiet "$1" >"$log" 2>&1; then touch "$log.passed"; fi
+    time if NO_COLOR=1 deno test -A --no-check --quiet "$log.ts" >"$log" 2>&1; then touch "$log.passed"; fi
   } 2>"$log.time"
   cat "$log.time" >>"$log"
   flock "$logs/e2e" cat "$log"
+}
+
+# Prints the files of end-to-end tests, in one line per process. The longest are first. Short files share a process, and so the loaded
+# modules, an agent (tests/e2e/shared_agent.ts) and a containerd.
+e2e_groups() {
+  local left
+  # `deno task clusters` runs the first two. Here, tests/faults and the test of an application have the same kinds of faults and moves.
+  left=$(git ls-files -co --exclude-standard "*_e2e_test.ts" ":!tests/e2e/cluster_faults_e2e_test.ts" \
+    ":!tests/e2e/postgres_cluster_e2e_test.ts" ":!tests/interop" | sort -r)
+  # take COUNT REGEX: prints the remaining files that match, in groups of that size.
+  take() {
+    { grep -E "$2" <<<"$left" || true; } | xargs -r -n "$1"
+    left=$(grep -vE "$2" <<<"$left") || true
+  }
+  # The test of the build follows that of the demo, and compares their executables.
+  take 2 '/(demo|build)_e2e'
+  take 1 '/(cluster_workloads|trust_cluster|postgres_restore_cluster|application_cluster|faults_cluster)_e2e'
+  take 4 "$(git grep -l --untracked sharedAgent "*_e2e_test.ts")"
+  take 4 '^runtime/container/'
+  take 1 '^tests/.*cluster'
+  take 5 '^tests/'
+  # These measure the memory of their process.
+  take 1 'transfer_e2e'
+  take 10 .
 }
 
 # begin_units PATHSPEC…: starts unit tests. Their files share a module graph per group, because most of the CPU time of a single one is spent on
@@ -143,20 +168,20 @@ fi
 DENO_JOBS=3 begin_units "${units[@]}"
 # Tests with real Serf agents mostly wait: for a partition alone two minutes.
 begin interop "${TEST[@]}" --parallel tests/interop
-# Each file of end-to-end tests has its own process. The longest start first.
-slow=(tests/e2e/demo_e2e_test.ts "tests/*/*cluster*_e2e_test.ts" tests/e2e/faults_e2e_test.ts)
-# `deno task clusters` runs these. Here, tests/faults and the test of an application have the same kinds of faults and moves.
-omitted=(":!tests/e2e/cluster_faults_e2e_test.ts" ":!tests/e2e/postgres_cluster_e2e_test.ts")
-mapfile -t e2e < <(for files in "${slow[@]}"; do git ls-files -co --exclude-standard "$files" "${omitted[@]}"; done
-  git ls-files -co --exclude-standard "*_e2e_test.ts" ":!tests/interop" "${slow[@]/#/:!}")
+mapfile -t e2e < <(e2e_groups)
 mkdir "$logs/e2e"
-export -f e2e_file
 export logs
-printf '%s\n' "${e2e[@]}" | xargs -P "$DENO_JOBS" -I {} bash -c 'e2e_file {}'
-for file in "${e2e[@]}"; do
-  status=0
-  [ -e "$logs/e2e/${file//\//-}.passed" ] || status=1
-  count "$file" "$status" "$logs/e2e/${file//\//-}"
+# They have the priority of the unit tests, because the timeouts of their agents are real too. Most wait more than they compute.
+printf '%s\n' "${e2e[@]}" >"$logs/e2e-groups"
+setsid "${NICE[@]}" -5 xargs -a "$logs/e2e-groups" -P 6 -L 1 bash -c "$(declare -f e2e_group)"'; e2e_group "$@"' bash &
+beside[e2e]=$!
+wait "${beside[e2e]}"
+unset "beside[e2e]"
+for group in "${e2e[@]}"; do
+  log=${group%% *} status=0
+  log=$logs/e2e/${log//\//-}
+  [ -e "$log.passed" ] || status=1
+  count "$group" "$status" "$log"
 done
 finish_units
 finish_tests interop "tests with Serf agents"

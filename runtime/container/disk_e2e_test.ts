@@ -5,6 +5,7 @@ import { KEEP_DISK_LABEL, KEPT_DISK_MS } from "../engine.ts";
 import { silentLog } from "../lib/log.ts";
 import { keepDisk, MAX_KEPT_DISKS, removeKeptDisks } from "./kept_disks.ts";
 import { assertClean, EngineBench } from "./testing.ts";
+import { sharedBench } from "../../tests/support/shared_bench.ts";
 
 /** Runs a shell script in a container; returns its output. */
 async function shell(bench: EngineBench, id: string, script: string): Promise<string> {
@@ -22,7 +23,7 @@ async function ended(bench: EngineBench, id: string): Promise<void> {
 }
 
 Deno.test("a restart keeps the writable layer, whatever ended the container", async (t) => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const { containerd } = bench;
   const id = bench.id();
   const { pid } = await bench.engine.create(bench.spec(id));
@@ -70,7 +71,7 @@ Deno.test("a restart keeps the writable layer, whatever ended the container", as
 });
 
 Deno.test("a missing disk is replaced, a damaged one is kept; both are reported", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const { engine, client } = bench;
   const id = bench.id();
   const { pid } = await engine.create(bench.spec(id));
@@ -98,7 +99,7 @@ Deno.test("a missing disk is replaced, a damaged one is kept; both are reported"
 });
 
 Deno.test("device files and setuid programs have no effect, also after a restart", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const id = bench.id();
   let { pid } = await bench.engine.create(bench.spec(id));
   for (const when of ["created", "restarted"]) {
@@ -113,7 +114,7 @@ Deno.test("device files and setuid programs have no effect, also after a restart
 });
 
 Deno.test("mounts left by an earlier task of the same id do not block a new one", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const id = bench.id();
   const bundle =
     `${bench.containerd.dir}/state/io.containerd.runtime.v2.task/${bench.containerd.namespace}/${id}`;
@@ -142,7 +143,7 @@ Deno.test("a container survives a downgrade of containerd with its disk", async 
 });
 
 Deno.test("a kept disk of a removed container is readable, also after a killed agent", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const id = bench.id();
   const key = `kept-${id}`;
   await bench.engine.create(bench.spec(id));

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import type { ContainerEvent } from "../engine.ts";
 import { assertClean, EngineBench } from "./testing.ts";
+import { sharedBench } from "../../tests/support/shared_bench.ts";
 
 const SIGTERM = 15;
 
@@ -17,7 +18,7 @@ async function until(
 }
 
 Deno.test("a slow attach session gets the output of its process, but none of the next one", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const { engine } = bench;
   const id = bench.id();
   const args = ["sh", "-c", "trap 'echo bye; exit 4' TERM; echo up; while :; do sleep 0.05; done"];
@@ -40,7 +41,7 @@ Deno.test("a slow attach session gets the output of its process, but none of the
 });
 
 Deno.test("a container is created, listed, restarted and removed without leftovers", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const { engine } = bench;
   const id = bench.id();
   const steps: string[] = [];
@@ -72,7 +73,7 @@ Deno.test("a container is created, listed, restarted and removed without leftove
 });
 
 Deno.test("an exit without containerd is reported once containerd is back", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const { engine } = bench;
   const id = bench.id();
   const { pid } = await engine.create(bench.spec(id));
@@ -116,7 +117,7 @@ Deno.test("a client gets the exit code of a task that is deleted before it can a
 });
 
 Deno.test("a container whose shim was killed has no task, and can be restarted", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const { engine } = bench;
   const id = bench.id();
   await engine.create(bench.spec(id));
@@ -133,7 +134,7 @@ Deno.test("a container whose shim was killed has no task, and can be restarted",
 });
 
 Deno.test("a task without a container record is removed by name and by garbage collection", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   for (const byName of [true, false]) {
     const id = bench.id();
     const { engine } = bench;
@@ -146,7 +147,7 @@ Deno.test("a task without a container record is removed by name and by garbage c
 });
 
 Deno.test("a paused container, and one that ignores its stop signal, are removed", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const { engine } = bench;
   const [paused, deaf] = [bench.id(), bench.id()];
   await engine.create(bench.spec(paused));
@@ -159,7 +160,7 @@ Deno.test("a paused container, and one that ignores its stop signal, are removed
 });
 
 Deno.test("closing the engine rolls back pending creates and keeps containers running", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const [running, creating] = [bench.id(), bench.id()];
   await bench.engine.create(bench.spec(running));
   const reached = Promise.withResolvers<void>();

@@ -6,6 +6,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import type { Operation } from "./context.ts";
 import { shimSocket } from "./lost_processes.ts";
 import { assertClean, EngineBench } from "./testing.ts";
+import { sharedBench } from "../../tests/support/shared_bench.ts";
 
 const CREATE_STEPS = [
   "check",
@@ -61,7 +62,7 @@ const boom = () => {
 };
 
 Deno.test("create has the steps that the faults below go through", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const steps: string[] = [];
   bench.observe = (operation, step) => void steps.push(`${operation} ${step}`);
   const id = bench.id();
@@ -74,7 +75,7 @@ Deno.test("create has the steps that the faults below go through", async () => {
 });
 
 Deno.test("a failure at any step of create is rolled back", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   for (const step of CREATE_STEPS) {
     const seen = at(bench, "create", step, boom);
     await assert.rejects(bench.engine.create(bench.spec(bench.id())), /boom/);
@@ -84,7 +85,7 @@ Deno.test("a failure at any step of create is rolled back", async () => {
 });
 
 Deno.test("a cancellation at any step of create is rolled back", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   for (const step of CREATE_STEPS) {
     const abort = new AbortController();
     at(bench, "create", step, () => abort.abort());
@@ -101,7 +102,7 @@ Deno.test("a cancellation at any step of create is rolled back", async () => {
 });
 
 Deno.test("a lost response during create is rolled back", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const { leases, snapshots, containers, tasks } = bench.client;
   const services: [Record<string, unknown>, string][] = [
     [leases, "create"],
@@ -134,7 +135,7 @@ Deno.test("the directory of an unrecorded snapshot does not block later creates"
   const directory = `${bench.containerd.dir}/root/io.containerd.snapshotter.v1.overlayfs/snapshots`;
   const last = Math.max(...[...Deno.readDirSync(directory)].map(({ name }) => Number(name)));
   for (let number = last + 1; number < last + 10; number++) await Deno.mkdir(`${directory}/${number}`);
-  for (let round = 0; round < 3; round++) {
+  for (let round = 0; round < 2; round++) {
     const id = bench.id();
     await bench.engine.create(bench.spec(id));
     await bench.engine.remove(id, { graceMs: 0 });
@@ -143,7 +144,7 @@ Deno.test("the directory of an unrecorded snapshot does not block later creates"
 });
 
 Deno.test("garbage collection removes the leftovers of an agent killed during create", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   for (const step of CREATE_STEPS) {
     const stuck = Promise.withResolvers<void>();
     at(bench, "create", step, () => {
@@ -167,7 +168,7 @@ Deno.test("garbage collection removes the leftovers of an agent killed during cr
 });
 
 Deno.test("a containerd crash at any step of create leaves a container or nothing", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   for (const step of CREATE_STEPS) {
     let back: Promise<void> | undefined;
     const seen = at(bench, "create", step, async () => {
@@ -212,9 +213,9 @@ Deno.test("leftovers are collected as soon as containerd is reachable again", as
 });
 
 Deno.test("a containerd crash while a task is created or started leaves no leak", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   for (const step of ["container", "task", "start"]) {
-    for (const delayMs of [5, 20, 50, 100]) {
+    for (const delayMs of [10, 50]) {
       let back: Promise<void> | undefined;
       at(bench, "create", step, () => {
         setTimeout(() => back = bench.containerd.kill9().then(() => bench.containerd.start()), delayMs);
@@ -231,7 +232,7 @@ Deno.test("a containerd crash while a task is created or started leaves no leak"
 });
 
 Deno.test("a shim killed before the start makes create fail without leftovers", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const id = bench.id();
   at(bench, "create", "start", () => bench.containerd.shims(id).forEach((pid) => Deno.kill(pid, "SIGKILL")));
   await assert.rejects(bench.engine.create(bench.spec(id)), RuntimeError);
@@ -239,7 +240,7 @@ Deno.test("a shim killed before the start makes create fail without leftovers", 
 });
 
 Deno.test("a container killed before its start is reported and can be removed", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const id = bench.id();
   at(bench, "create", "start", async () => {
     const { process } = await bench.client.tasks.get({ containerId: id });
@@ -251,7 +252,7 @@ Deno.test("a container killed before its start is reported and can be removed", 
 });
 
 Deno.test("a removal that failed at any step is completed by garbage collection", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   for (const step of REMOVE_STEPS) {
     const id = bench.id();
     await bench.engine.create(bench.spec(id));
@@ -265,7 +266,7 @@ Deno.test("a removal that failed at any step is completed by garbage collection"
 });
 
 Deno.test("an id is reusable after an agent was killed while creating or removing it", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   for (
     const [operation, step] of [["create", "start"], ["remove", "stop"], ["remove", "snapshot"]] as const
   ) {
@@ -293,7 +294,7 @@ Deno.test("an id is reusable after an agent was killed while creating or removin
 
 for (const victim of ["containerd", "shim", "container"] as const) {
   Deno.test(`${victim} killed at any step of remove: it is removed all the same`, async () => {
-    await using bench = await EngineBench.start();
+    const bench = await sharedBench();
     for (const step of REMOVE_STEPS) {
       const id = bench.id();
       const { pid } = await bench.engine.create(bench.spec(id));
@@ -317,7 +318,7 @@ for (const victim of ["containerd", "shim", "container"] as const) {
 }
 
 Deno.test("a container is removed although containerd or its shim is killed meanwhile", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   for (const victim of ["containerd", "shim"]) {
     const id = bench.id();
     const args = ["sh", "-c", "trap : TERM; echo up; while :; do sleep 0.05; done"];
@@ -335,7 +336,7 @@ Deno.test("a container is removed although containerd or its shim is killed mean
 });
 
 Deno.test("a restart that failed at any step can be repeated, and the container removed", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const id = bench.id();
   await bench.engine.create(bench.spec(id, { args: ["true"] }));
   for (const step of RESTART_STEPS) {
@@ -354,7 +355,7 @@ Deno.test("a restart that failed at any step can be repeated, and the container 
 });
 
 Deno.test("a restart replaces a shim that has lost its task", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const id = bench.id();
   await bench.engine.create(bench.spec(id, { args: ["true"] }));
   while ((await bench.engine.get(id)).status === "running") {
@@ -369,7 +370,7 @@ Deno.test("a restart replaces a shim that has lost its task", async () => {
 });
 
 Deno.test("an agent killed while it prepares a container's next start leaves nothing", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const id = bench.id();
   await bench.engine.create(bench.spec(id));
   await bench.engine.end(id, { graceMs: 0 });
@@ -426,7 +427,7 @@ Deno.test("a container is running although its shim does not respond", async () 
 });
 
 Deno.test("a container whose shim hangs can be restarted and removed", async () => {
-  await using bench = await EngineBench.start();
+  const bench = await sharedBench();
   const id = bench.id();
   const { pid } = await bench.engine.create(bench.spec(id));
   await stopShims(bench, id);

@@ -12,8 +12,8 @@ async function setAddress({ host }: LiveAgent, address?: string): Promise<void> 
   await host.run("sh", "-ec", `ip -4 address flush dev lan0${add}`);
 }
 
-function readyz(agent: LiveAgent): Promise<string> {
-  return agent.curl("http://127.0.0.1:8001/readyz");
+async function readyz(agent: LiveAgent): Promise<string> {
+  return (await agent.request({ port: 8001, path: "/readyz" })).text;
 }
 
 Deno.test("a node follows the address of its machine", async (test) => {

@@ -3,9 +3,10 @@ import { busyboxImage } from "../support/images.ts";
 import { ApiByCurl, IMAGE, REGISTRY, serveImages, startWithImage } from "./api_by_curl.ts";
 import { killAndWait } from "./processes.ts";
 import { until } from "../support/until.ts";
+import { sharedAgent } from "./shared_agent.ts";
 
 Deno.test("a workload keeps serving while agent and containerd are killed", async () => {
-  await using agent = await startWithImage();
+  const agent = await sharedAgent();
   const api = new ApiByCurl(agent);
   await using _registry = await serveImages(agent, { "test/web:1": busyboxImage({ text: "pulled\n" }) });
   const image_ref = `${REGISTRY}/test/web:1`;
@@ -39,7 +40,7 @@ Deno.test("a workload keeps serving while agent and containerd are killed", asyn
 });
 
 Deno.test("a container that exits shows its exit code and restarts with its id and URL", async () => {
-  await using agent = await startWithImage();
+  const agent = await sharedAgent();
   const api = new ApiByCurl(agent);
   const brief = "echo hello > /tmp/index.html; httpd -p 8080 -h /tmp; sleep 1; exit 3";
   const id = await api.spawn({ args: ["sh", "-c", brief] });
@@ -53,7 +54,7 @@ Deno.test("a container that exits shows its exit code and restarts with its id a
   await until("the page comes again", async () => await agent.page(id) === "hello\n");
 });
 
-Deno.test("root in a workload is the node's only on request", async () => {
+Deno.test("root in a workload is the node's only on request", async (t) => {
   await using agent = await startWithImage();
   const api = new ApiByCurl(agent);
   const userOf = async (id: string) => {
@@ -87,8 +88,16 @@ Deno.test("root in a workload is the node's only on request", async () => {
 
   assert.match(await agent.ok("info"), /^userns +on$/m);
 
+  await t.step("the agent prints only its log and shuts down gracefully on SIGTERM", async () => {
+    await api.call("List", {});
+    // A client that disconnects during the response.
+    await agent.curl("-m", "0.05", `http://127.0.0.1:8001/list`);
+    assert.equal(await agent.end("SIGTERM"), 0);
+    for (const line of (await Deno.readTextFile(agent.logFile)).trim().split("\n")) {
+      assert(["debug", "info"].includes(JSON.parse(line).level), line);
+    }
+  });
   agent.flags = [...agent.flags, "--userns", "host"];
-  await agent.end("SIGTERM");
   await agent.run();
   assert(await userOf(own) >= 524_288, "running workloads do not change");
   assert.equal(await userOf(await api.spawn()), 0);
@@ -96,7 +105,7 @@ Deno.test("root in a workload is the node's only on request", async () => {
 });
 
 Deno.test("a completed job keeps its log and is not restarted by the next agent", async () => {
-  await using agent = await startWithImage();
+  const agent = await sharedAgent();
   const api = new ApiByCurl(agent);
   const exec = (script: string) => agent.ok("exec", "job", "sh", "-c", script);
   const script = "echo begun; while [ ! -e /tmp/go ]; do sleep 0.1; done; echo done";
@@ -119,24 +128,8 @@ Deno.test("a completed job keeps its log and is not restarted by the next agent"
   assert.deepEqual(await api.workloads(), []);
 });
 
-Deno.test("the agent prints only its log and shuts down gracefully on SIGTERM", async () => {
-  await using agent = await startWithImage();
-  const api = new ApiByCurl(agent);
-  await api.spawn();
-  await api.call("List", {});
-  // A client that disconnects during the response.
-  await agent.curl("-m", "0.05", `http://127.0.0.1:8001/list`);
-  assert.equal(await agent.end("SIGTERM"), 0);
-  const output = await Deno.readTextFile(agent.logFile);
-  await agent.run();
-  for (const line of output.trim().split("\n")) {
-    const { level } = JSON.parse(line);
-    assert(["debug", "info"].includes(level), line);
-  }
-});
-
 Deno.test("invalid input gets one clear error and changes nothing", async () => {
-  await using agent = await startWithImage();
+  const agent = await sharedAgent();
   const api = new ApiByCurl(agent);
   const image_ref = IMAGE;
   const table: [string, unknown, string, RegExp][] = [

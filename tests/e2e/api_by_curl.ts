@@ -4,7 +4,7 @@ import { startRegistry } from "../support/registry.ts";
 import { LiveAgent } from "./live_agent.ts";
 
 /** Name of the image that {@linkcode startWithImage} loads. */
-export const IMAGE = "docker.io/test/busybox:1";
+export const IMAGE = "docker.io/test/web:1";
 /** A registry within the agent's network. */
 export const REGISTRY = "127.0.0.1:5000";
 
@@ -37,7 +37,7 @@ export class ApiByCurl {
   constructor(readonly agent: LiveAgent) {}
 
   get token(): string {
-    return Deno.readTextFileSync(`${this.agent.dataDir}/token`).trim();
+    return this.agent.token;
   }
 
   /** Calls a method of ClusterService. */

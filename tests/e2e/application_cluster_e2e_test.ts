@@ -1,10 +1,13 @@
 import assert from "node:assert/strict";
+import { setTimeout } from "node:timers/promises";
 import { postgresImage } from "../support/postgres.ts";
 import { redisImage, shopImage } from "../support/shop.ts";
 import { findOn, LiveCluster } from "./live_cluster.ts";
 import { restoreTill } from "./till.ts";
 
 const SHOP = "test/shop:1", REDIS = "test/redis:7", POSTGRES = "test/postgres:15";
+/** Pause between the orders during a move, milliseconds. */
+const ORDER_PAUSE_MS = 100;
 
 /** Python programs that return datagrams to their senders, and that send one to the first. */
 const ECHO = `import socket
@@ -35,16 +38,11 @@ Deno.test("an application on three nodes finds its services by name, and loses n
   ]);
 
   /** Calls the application through n1. Returns status and text. */
-  const request = (method: string, path = "") =>
-    n1.curl(
-      "-X",
-      method,
-      "-w",
-      "%{http_code}",
-      "-H",
-      "Host: web.example.com",
-      `http://127.0.0.1:8080/${path}`,
-    );
+  const request = async (method: string, path = "") => {
+    const headers = { host: "web.example.com" };
+    const { status, text } = await n1.request({ port: 8080, method, path: `/${path}`, headers });
+    return `${text}${status}`;
+  };
   let orders = 0;
   const order = () =>
     cluster.until(`order ${orders + 1} is stored`, async () => {
@@ -63,7 +61,7 @@ Deno.test("an application on three nodes finds its services by name, and loses n
     let isOver = false;
     const moved = n2.ok("move", name, "--to", node, "--min-uptime", "1s").finally(() => isOver = true);
     moved.catch(() => {}); // awaited below
-    while (!isOver) await order();
+    for (; !isOver; await setTimeout(ORDER_PAUSE_MS)) await order();
     await moved;
     await order();
     const id = (await n2.list()).find((workload) => workload.name === name)!.id as string;

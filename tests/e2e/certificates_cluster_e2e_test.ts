@@ -106,7 +106,7 @@ Deno.test("domains have valid certificates on every node, also when the ordering
     const [survivor] = agents.filter(({ pid }) => pid !== undefined);
     const answers = [
       await survivor.ok("certificates", "--json"),
-      await survivor.curl("http://127.0.0.1:8001/metrics"),
+      await survivor.metrics(),
     ];
     const logs = await Promise.all(agents.map(({ logFile }) => Deno.readFile(logFile)));
     for (const data of [packets, ...answers, ...logs]) {

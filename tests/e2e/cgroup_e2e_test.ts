@@ -1,21 +1,18 @@
 import assert from "node:assert/strict";
 import { type CgroupOf, isUnified, readCgroup, readCgroupLimits } from "../support/cgroup.ts";
-import { busyboxImage } from "../support/images.ts";
-import { LiveAgent } from "./live_agent.ts";
 import { residueOf } from "./residue.ts";
 import { until } from "../support/until.ts";
+import { IMAGE, sharedAgent } from "./shared_agent.ts";
 
-const IMAGE = "test/web:1";
 const MIB = 1 << 20;
 
 Deno.test("the kernel enforces limits and devices, and cgroups are removed", async () => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage({ text: "Hello.\n" }), IMAGE);
+  const agent = await sharedAgent();
   const before = await residueOf(agent, []);
 
   const limits = ["--cpu", "0.5", "--mem", "64", "--pids-limit", "20"];
   const id = await agent.spawn("--image-ref", IMAGE, "--ports", "8080:8080", ...limits);
-  await until("the page comes", async () => (await agent.page(id)) === "Hello.\n");
+  await until("the page comes", async () => (await agent.page(id)).startsWith("Hello"));
   const cgroup = { namespace: agent.namespace, id };
   const { cpuQuotaUs, cpuPeriodUs, memoryBytes, swapBytes = 0, pids } = readCgroupLimits(cgroup);
   assert.deepEqual([cpuQuotaUs, cpuPeriodUs], [50_000, 100_000]);
@@ -48,8 +45,7 @@ Deno.test({
   name: "only threads that process requests have short time slices",
   ignore: !hasTimeSlices(),
   async fn() {
-    await using agent = await LiveAgent.start();
-    await agent.load(busyboxImage(), IMAGE);
+    const agent = await sharedAgent();
     const [server, job] = [
       await agent.spawn("--image-ref", IMAGE, "--ports", "8080:8080"),
       await agent.spawn("--image-ref", IMAGE),

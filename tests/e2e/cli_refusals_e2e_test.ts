@@ -4,12 +4,10 @@ import { denoArgs } from "./deno_args.ts";
 import { LiveAgent, type Outcome } from "./live_agent.ts";
 import { assertRefused } from "./refusal.ts";
 import { until } from "../support/until.ts";
-
-const IMAGE = "test/web:1";
+import { IMAGE, sharedAgent } from "./shared_agent.ts";
 
 Deno.test("invalid input gets one line and an exit code, and changes nothing", async () => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
+  const agent = await sharedAgent();
   const taken = agent.host.spawn("/bin/busybox", ["httpd", "-f", "-p", "7777"], {
     stdin: "null",
     stdout: "null",

@@ -3,14 +3,13 @@ import { busyboxImage } from "../support/images.ts";
 import { randomBytes } from "../support/random.ts";
 import { LiveAgent } from "./live_agent.ts";
 import { assertRefused } from "./refusal.ts";
-import { until } from "../support/until.ts";
+import { DEADLINE_MS, until } from "../support/until.ts";
+import { IMAGE, sharedAgent } from "./shared_agent.ts";
 
-const IMAGE = "test/web:1";
 const CTRL_P_Q = "\x10\x11";
 
 Deno.test("logs are shown completely, by their tail, and followed", async () => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
+  const agent = await sharedAgent();
   const script =
     "for i in 1 2 3 4 5; do echo line $i; done; while read word; do echo got $word; done; sleep 600";
   const id = await agent.spawn("--image-ref", IMAGE, "--mem", "64", "-i", "--", "/bin/sh", "-c", script);
@@ -66,8 +65,7 @@ Deno.test("logs are shown completely, by their tail, and followed", async () => 
 });
 
 Deno.test("exec connects output, input, exit code and terminal", async (t) => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
+  const agent = await sharedAgent();
   const id = await agent.spawn("--image-ref", IMAGE, "--mem", "128", "--name", "box");
 
   await t.step("output and exit codes", async () => {
@@ -221,8 +219,7 @@ echo "code $?"; stty -g >after`;
 });
 
 Deno.test("attach forwards input until the detach keys, and the workload keeps running", async () => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
+  const agent = await sharedAgent();
   const id = await agent.spawn("--image-ref", IMAGE, "--mem", "64", "-it", "--", "/bin/sh");
   const { out } = await agent.terminal(
     `stty -g >before; hypercore attach ${id}; echo "code $?"; stty -g >after`,
@@ -251,6 +248,7 @@ Deno.test("attach forwards input until the detach keys, and the workload keeps r
 });
 
 Deno.test("run behaves like a local program", async (t) => {
+  // Its own, because a schedule starts workloads beyond the end of the test.
   await using agent = await LiveAgent.start();
   await agent.load(busyboxImage(), IMAGE);
   const run = (...words: string[]) => ["run", "--mem", "64", ...words];
@@ -321,6 +319,10 @@ Deno.test("run behaves like a local program", async (t) => {
       async () => (await agent.ok("logs", "job")).endsWith("30000\ndone\n"),
     );
     assert.match(await agent.ok("logs", "job"), /^begun\n1\n2\n/);
-    await until("the schedule, which the agent has kept, has run", () => ended(/^tick-[0-9]{12}$/), 120_000);
+    await until(
+      "the schedule, which the agent has kept, has run",
+      () => ended(/^tick-[0-9]{12}$/),
+      2 * DEADLINE_MS,
+    );
   });
 });

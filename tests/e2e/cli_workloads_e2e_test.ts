@@ -3,12 +3,10 @@ import { busyboxImage } from "../support/images.ts";
 import { LiveAgent } from "./live_agent.ts";
 import { assertRefused } from "./refusal.ts";
 import { until } from "../support/until.ts";
-
-const IMAGE = "test/web:1";
+import { IMAGE, sharedAgent } from "./shared_agent.ts";
 
 Deno.test("a workload is configured by flags, file and environment", async (t) => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
+  const agent = await sharedAgent();
   const before = await agent.inventory();
   const stop = async (id: string) => assert.equal(await agent.ok("stop", id), `${id}\n`);
 

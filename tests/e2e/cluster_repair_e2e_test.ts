@@ -46,7 +46,7 @@ Deno.test("rules 3 and 4: a failed node's workload is rescheduled exactly once",
   for (const agent of [n1, n2]) {
     await cluster.until(`${agent.name} has stored its request`, async () => {
       return /^hypercore_request_records 1$/m.test(
-        await agent.curl("http://127.0.0.1:8001/metrics"),
+        await agent.metrics(),
       );
     });
   }

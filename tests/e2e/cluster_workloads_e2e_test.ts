@@ -396,10 +396,9 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
         // 503, but no connection error.
         const { phases } = await leaving.end();
         for (const { host } of up) assert.deepEqual(phases.get(host.name), ["200", "503"]);
-        const closed = "000 Failed to connect to 127.0.0.1 port 8080";
         // Ignores connections in the accept queue, which are reset when the port closes.
-        const own = phases.get(agent.host.name)!.filter((answer) => !/reset by peer/.test(answer));
-        assert.deepEqual(own, ["200", closed]);
+        const own = phases.get(agent.host.name)!.filter((answer) => answer !== "ConnectionReset");
+        assert.deepEqual(own, ["200", "ConnectionRefused"]);
         await agent.run();
         await cluster.isWhole();
         await load.until(20);

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { containerdVersions } from "../support/containerd_versions.ts";
 import { busyboxImage } from "../support/images.ts";
-import { LiveAgent } from "./live_agent.ts";
+import { HTTP_PORT, LiveAgent } from "./live_agent.ts";
 import { killAndWait } from "./processes.ts";
 import { type Residue, residueOf } from "./residue.ts";
 import { until } from "../support/until.ts";
@@ -11,32 +11,7 @@ const WEB = ["--image-ref", IMAGE, "--mem", "64", "--ports", "8080:8080"];
 
 const versions = await containerdVersions();
 
-for (const { name, binDir } of versions) {
-  Deno.test(`on containerd ${name} a workload survives restarts and leaves nothing`, async () => {
-    await using agent = await LiveAgent.start({ containerdDir: binDir });
-    assert.equal(await versionInUse(agent), await versionIn(binDir));
-    await agent.load(busyboxImage(), IMAGE);
-    const before = await remains(agent, []);
-    const id = await agent.spawn(...WEB);
-    await works(agent, id);
-    await killAndWait(agent.containerdPid);
-    await until("containerd is back", () => agent.isReady());
-    await works(agent, id);
-    await agent.end("SIGTERM");
-    await agent.run();
-    await works(agent, id);
-    await agent.ok("stop", id);
-    let after: Residue = {};
-    // containerd collects garbage asynchronously.
-    await until("everything is as before", async () => {
-      after = await remains(agent, [id]);
-      return JSON.stringify(after) === JSON.stringify(before);
-    }).catch(() => {});
-    assert.deepEqual(after, before);
-  });
-}
-
-Deno.test("workloads survive upgrades of containerd", async () => {
+Deno.test("workloads survive crashes and upgrades of each containerd, and leave nothing", async () => {
   await using agent = await LiveAgent.start({ containerdDir: versions[0].binDir });
   await agent.load(busyboxImage(), IMAGE);
   const before = await remains(agent, []);
@@ -48,17 +23,28 @@ Deno.test("workloads survive upgrades of containerd", async () => {
       await agent.run();
     }
     assert.equal(await versionInUse(agent), await versionIn(binDir));
-    ids.push(await agent.spawn(...WEB));
-    for (const id of ids) await works(agent, id);
+    const others = await remains(agent, []);
+    const brief = await agent.spawn(...WEB);
+    await killAndWait(agent.containerdPid);
+    await until("containerd is back", () => agent.isReady());
+    for (const id of [brief, ...ids]) await works(agent, id);
+    await agent.ok("stop", brief);
+    await assertRemains(agent, [brief], others);
+    if (binDir !== versions.at(-1)!.binDir) ids.push(await agent.spawn(...WEB));
   }
   for (const id of ids) await agent.ok("stop", id);
-  let after: Residue = {};
-  await until("everything is as before", async () => {
-    after = await remains(agent, ids);
-    return JSON.stringify(after) === JSON.stringify(before);
-  }).catch(() => {});
-  assert.deepEqual(after, before);
+  await assertRemains(agent, ids, before);
 });
+
+/** Asserts that the stopped workloads `ids` leave nothing. Waits, because containerd collects garbage asynchronously. */
+async function assertRemains(agent: LiveAgent, ids: readonly string[], expected: Residue): Promise<void> {
+  let actual: Residue = {};
+  await until("everything is as before", async () => {
+    actual = await remains(agent, ids);
+    return JSON.stringify(actual) === JSON.stringify(expected);
+  }).catch(() => {});
+  assert.deepEqual(actual, expected);
+}
 
 /** Asserts that the workload was not restarted, and that its page, log and exec work. */
 async function works(agent: LiveAgent, id: string): Promise<void> {
@@ -77,9 +63,8 @@ async function works(agent: LiveAgent, id: string): Promise<void> {
 /** Returns a response of the HTTP API, which is faster than starting the CLI each time. */
 // deno-lint-ignore no-explicit-any
 async function api(agent: LiveAgent, path: string): Promise<any> {
-  const token = (await Deno.readTextFile(`${agent.dataDir}/token`)).trim();
-  const answer = await agent.curl("-H", `Authorization: Bearer ${token}`, `http://127.0.0.1:8001${path}`);
-  return JSON.parse(answer).response;
+  const headers = { authorization: `Bearer ${agent.token}` };
+  return JSON.parse((await agent.request({ port: HTTP_PORT, path, headers })).text).response;
 }
 
 /** Returns the agent's resources except the numbers of open files, which vary. */

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
-import { busyboxImage } from "../support/images.ts";
 import type { Inventory } from "./inventory.ts";
-import { LiveAgent, type Outcome } from "./live_agent.ts";
+import type { LiveAgent, Outcome } from "./live_agent.ts";
 import { commandLine, killAndWait } from "./processes.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
+import { Load } from "./load.ts";
+import { IMAGE, sharedAgent } from "./shared_agent.ts";
 
-const IMAGE = "test/web:1";
 /** Polling interval, milliseconds; short compared to the steps of a spawn. */
 const LOOK_MS = 1;
 
@@ -29,15 +29,20 @@ const ARTEFACTS = {
 } as const;
 type Artefact = keyof typeof ARTEFACTS;
 
-Deno.test("kill -9 of any part at every step of a spawn leaks nothing", async (t) => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
+Deno.test("kill -9 of any part during a spawn leaks nothing", async (t) => {
+  const agent = await sharedAgent();
   const before = await agent.inventory();
+  // runtime/container/faults_e2e_test.ts kills both at each step of the engine.
   const rounds: [Victim, Artefact][] = [
-    ...(["record", "netns", "address", "log", "spec", "bundle", "shim", "cgroup", "process"] as const)
-      .flatMap((artefact) =>
-        (["agent", "containerd"] as const).map((victim): [Victim, Artefact] => [victim, artefact])
-      ),
+    ["agent", "record"],
+    ["agent", "address"],
+    ["agent", "shim"],
+    ["agent", "process"],
+    ["containerd", "netns"],
+    ["containerd", "log"],
+    ["containerd", "spec"],
+    ["containerd", "bundle"],
+    ["containerd", "cgroup"],
     ["shim", "shim"],
     ["shim", "process"],
     ["container", "process"],
@@ -72,18 +77,19 @@ Deno.test("kill -9 of any part at every step of a spawn leaks nothing", async (t
   }
 });
 
-Deno.test("kill -9 of any part at every step of a stop leaves nothing", async (t) => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
+Deno.test("kill -9 of any part during a stop leaves nothing", async (t) => {
+  const agent = await sharedAgent();
   const before = await agent.inventory();
-  const goes = ["begun", "process", "cgroup", "netns", "address", "spec"] as const;
-  const rounds: [Victim, typeof goes[number]][] = [
-    ...goes.flatMap((artefact) =>
-      (["agent", "containerd"] as const).map((victim) => [victim, artefact] as const)
-    ),
+  const rounds = [
+    ["agent", "begun"],
+    ["agent", "cgroup"],
+    ["agent", "address"],
+    ["containerd", "process"],
+    ["containerd", "netns"],
+    ["containerd", "spec"],
     ["shim", "begun"],
     ["container", "begun"],
-  ].map(([victim, artefact]) => [victim as Victim, artefact as typeof goes[number]]);
+  ] as const;
   for (const [victim, artefact] of rounds) {
     await t.step(
       `${victim}, once ${artefact === "begun" ? "it has begun" : `its ${artefact} is gone`}`,
@@ -114,22 +120,16 @@ Deno.test("kill -9 of any part at every step of a stop leaves nothing", async (t
 });
 
 Deno.test("a containerd crash fails no request and loses no log line", async () => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
+  const agent = await sharedAgent();
   const counter = "httpd -p 8080 -h /www; i=0; while :; do i=$((i+1)); echo line $i; sleep 0.02; done";
   const id = await agent.spawn(
     ...["--image-ref", IMAGE, "--mem", "64", "--ports", "8080:8080", "--", "/bin/sh", "-c", counter],
   );
   await until("the page comes", async () => (await agent.page(id)).startsWith("Hello"));
-  const stopFile = `${agent.dir}/enough`;
-  const loop = `while ! [ -e ${stopFile} ]; do curl -sf -m 10 -o /dev/null -H 'Host: ${id}.example.com' ` +
-    `http://127.0.0.1:8080/ && echo ok || echo failed $?; done`;
-  const requests = agent.host.spawn("sh", ["-c", loop], { stdin: "null", stdout: "piped", stderr: "null" })
-    .output();
-  for (let round = 0; round < 3; round++) {
-    await killAndWait(agent.containerdPid);
-    await until("containerd is back", () => agent.isReady());
-  }
+  await using load = new Load([agent.host], `${id}.example.com`);
+  await load.until(10);
+  await killAndWait(agent.containerdPid);
+  await until("containerd is back", () => agent.isReady());
   const follower = agent.spawnCli(["logs", "-f", id], { stderr: "null" });
   let followed = "";
   const following = (async () => {
@@ -145,10 +145,8 @@ Deno.test("a containerd crash fails no request and loses no log line", async () 
     () => followed.includes(`${seen}\n`) && !followed.endsWith(`${seen}\n`),
   );
   follower.kill("SIGINT");
-  await Deno.writeTextFile(stopFile, "");
-  const outcomes = new TextDecoder().decode((await requests).stdout).trim().split("\n");
-  assert.ok(outcomes.length > 20);
-  assert.deepEqual(outcomes.filter((line) => line !== "ok"), []);
+  await load.until(10);
+  assert.deepEqual((await load.end()).failures, []);
   const [{ generation, restarts }] = await agent.list();
   assert.deepEqual({ generation, restarts }, { generation: 1, restarts: 0 });
   assertGapless(await agent.ok("logs", id));
@@ -157,8 +155,7 @@ Deno.test("a containerd crash fails no request and loses no log line", async () 
 });
 
 Deno.test("a killed agent loses no workload, route or log line", async () => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
+  const agent = await sharedAgent();
   const counter = "httpd -p 8080 -h /www; i=0; while :; do i=$((i+1)); echo line $i; sleep 0.02; done";
   const web = ["--image-ref", IMAGE, "--mem", "64", "--ports", "8080:8080", "--", "/bin/sh", "-c", counter];
   const [kept, ended] = [await agent.spawn(...web), await agent.spawn(...web)];

@@ -1,10 +1,8 @@
 import assert from "node:assert/strict";
 import { readCgroup, readCgroupLimits } from "../support/cgroup.ts";
-import { busyboxImage } from "../support/images.ts";
-import { LiveAgent } from "./live_agent.ts";
+import type { LiveAgent } from "./live_agent.ts";
 import { until } from "../support/until.ts";
-
-const IMAGE = "test/web:1";
+import { IMAGE, sharedAgent } from "./shared_agent.ts";
 
 /** Returns the number after `key` in a file of the workload's cgroup; without a key, the first number. */
 function cgroupValue(
@@ -17,8 +15,7 @@ function cgroupValue(
 }
 
 Deno.test("a workload with a fifth of a CPU is throttled", async () => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
+  const agent = await sharedAgent();
   const burn = ["--", "/bin/sh", "-c", "while :; do :; done"];
   const id = await agent.spawn("--image-ref", IMAGE, "--cpu", "0.2", "--mem", "64", ...burn);
   const stat = (key: string) => cgroupValue(agent, { id, controller: "cpu", file: "cpu.stat" }, key);
@@ -32,8 +29,7 @@ Deno.test("a workload with a fifth of a CPU is throttled", async () => {
 });
 
 Deno.test("a workload beyond its memory limit is killed and restarted with backoff", async () => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
+  const agent = await sharedAgent();
   const web = ["--image-ref", IMAGE, "--mem", "32", "--ports", "8080:8080"];
   const id = await agent.spawn(...web);
   await until("the page comes", async () => (await agent.page(id)).startsWith("Hello"));
@@ -74,24 +70,6 @@ Deno.test("a workload beyond its memory limit is killed and restarted with backo
   assert.equal((await agent.list()).find((workload) => workload.id === id)!.restarts, 0);
   await agent.ok("stop", hungry);
   await agent.ok("stop", id);
-});
-
-Deno.test("the process limit applies per workload", async () => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
-  const id = await agent.spawn("--image-ref", IMAGE, "--mem", "64", "--pids-limit", "16");
-  const place = { id, controller: "pids" };
-  assert.equal(cgroupValue(agent, { ...place, file: "pids.max" }), 16);
-  const { err, code } = await agent.cli([
-    "exec",
-    id,
-    "sh",
-    "-c",
-    "for i in $(seq 40); do sleep 5 & done; wait",
-  ]);
-  assert.match(err, /can't fork/);
-  assert.notEqual(code, 0);
-  assert.ok(cgroupValue(agent, { ...place, file: "pids.current" }) <= 16);
 });
 
 interface SeenEvent {

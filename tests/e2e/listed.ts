@@ -27,9 +27,7 @@ async function call<T extends DescMessage>(
   method: string,
   response: T,
 ): Promise<MessageShape<T>> {
-  const token = (await Deno.readTextFile(`${agent.dataDir}/token`)).trim();
-  const headers = ["-H", "content-type: application/json", "-H", `authorization: Bearer ${token}`];
-  const answer = await agent.curl(...headers, "-d", "{}", `http://127.0.0.1:8000/${method}`);
-  if (answer === "") throw new Error(`${agent.name} does not answer ${method}`);
-  return fromJson(response, JSON.parse(answer));
+  const { status, text } = await agent.call(method);
+  if (status !== 200) throw new Error(`${agent.name} does not answer ${method}: ${status} ${text}`);
+  return fromJson(response, JSON.parse(text));
 }

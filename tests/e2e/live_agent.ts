@@ -8,12 +8,15 @@ import { CliProcess } from "./cli_process.ts";
 import { listedWorkloads } from "./listed.ts";
 import { type Inventory, inventoryOf } from "./inventory.ts";
 import { denoArgs, LAUNCHER_ENV } from "./deno_args.ts";
-import { childrenOf, commandLine, isListening, killAndWait } from "./processes.ts";
+import { childrenOf, commandLine, killAndWait } from "./processes.ts";
 import { makeStateDir } from "../support/state_dir.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
+import { type LocalRequest, localRequest, type LocalResponse } from "../support/local_request.ts";
 
 /** Port of an agent's inspector within the agent's network. */
 export const INSPECTOR_PORT = 9229;
+/** Port of an agent's API within the agent's network. */
+export const API_PORT = 8000;
 /** Port of an agent's HTTP server within the agent's network. */
 export const HTTP_PORT = 8001;
 
@@ -163,9 +166,10 @@ export class LiveAgent implements AsyncDisposable {
   }
 
   async isReady(): Promise<boolean> {
-    if (this.pid !== undefined && !isListening(this.pid, HTTP_PORT)) return false;
-    const scheme = existsSync(`${this.dataDir}/${API_CERT_FILE}`) ? "https" : "http";
-    return (await this.curl("-k", `${scheme}://127.0.0.1:${HTTP_PORT}/readyz`)).startsWith("ready");
+    if (existsSync(`${this.dataDir}/${API_CERT_FILE}`)) {
+      return (await this.curl("-k", `https://127.0.0.1:${HTTP_PORT}/readyz`)).startsWith("ready");
+    }
+    return (await this.request({ port: HTTP_PORT, path: "/readyz" })).text.startsWith("ready");
   }
 
   /** Runs the agent's command line until it exits; for agents that cannot start. */
@@ -370,13 +374,36 @@ export class LiveAgent implements AsyncDisposable {
     return await listedWorkloads(this);
   }
 
-  /** Returns a workload's page through the proxy. */
-  page(id: string, port = 8080): Promise<string> {
-    return this.curl("-H", `Host: ${id}.example.com`, `http://127.0.0.1:${port}/`);
+  /** Returns a workload's page through the proxy; empty without a response. */
+  async page(id: string, port = 8080): Promise<string> {
+    const { status, text } = await this.request({ port, headers: { host: `${id}.example.com` } });
+    return status === 0 ? "" : text;
   }
 
+  /** Returns the agent's metrics in the text format of Prometheus. */
+  async metrics(): Promise<string> {
+    return (await this.request({ port: HTTP_PORT, path: "/metrics" })).text;
+  }
+
+  /** Calls a unary method of the API, `package.Service/Method`, with JSON and the node's token. */
+  call(method: string, body: unknown = {}): Promise<LocalResponse> {
+    const headers = { "content-type": "application/json", authorization: `Bearer ${this.token}` };
+    return this.request({ port: API_PORT, path: `/${method}`, headers, body: JSON.stringify(body) });
+  }
+
+  /** The node's own API token. */
+  get token(): string {
+    return Deno.readTextFileSync(`${this.dataDir}/token`).trim();
+  }
+
+  /** Sends an HTTP request to a port of this node. */
+  request(request: LocalRequest): Promise<LocalResponse> {
+    return localRequest(this.host, request);
+  }
+
+  /** Returns the output of curl on this node. Polling is cheaper with {@linkcode request}. */
   async curl(...args: string[]): Promise<string> {
-    const request = { program: "curl", args: ["-s", "-m", "20", ...args], timeoutMs: DEADLINE_MS };
+    const request = { program: "curl", args: ["-s", "-m", "60", ...args], timeoutMs: DEADLINE_MS };
     return (await this.host.runCommand(request)).stdout;
   }
 

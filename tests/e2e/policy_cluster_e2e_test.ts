@@ -95,7 +95,6 @@ async function verdictOnFar(
 
 const metric = (text: string, pattern: string) =>
   Number(new RegExp(`^${pattern} (\\S+)$`, "m").exec(text)?.[1] ?? 0);
-const metricsOf = (agent: LiveAgent) => agent.curl("http://127.0.0.1:8001/metrics");
 
 Deno.test("each example policy selects the right one of three different nodes", async (t) => {
   await using cluster = await LiveCluster.start(3, {
@@ -223,7 +222,7 @@ Deno.test("each example policy selects the right one of three different nodes", 
         const { out } = await n1.cli(["proof", "verify", onN2, "--json"]);
         return out !== "" && JSON.parse(out).result === "VALID";
       });
-      const asking = await metricsOf(n1);
+      const asking = await n1.metrics();
       for (const outcome of ["admitted", "refused"]) {
         assert.ok(metric(asking, `ibrl_policy_evaluations_total\\{outcome="${outcome}"\\}`) > 0, outcome);
       }
@@ -233,10 +232,33 @@ Deno.test("each example policy selects the right one of three different nodes", 
       assert.ok(violations("rules.max_price_per_gb", "enforce") > 0);
       assert.ok(violations("rules.max_latency_ms", "permissive") > 0);
       assert.ok(metric(asking, 'ibrl_proof_verifications_total\\{result="VALID"\\}') > 0);
-      const proving = await metricsOf(n2);
+      const proving = await n2.metrics();
       for (const name of ["generation", "aggregation"]) {
         assert.ok(metric(proving, `ibrl_proof_${name}_latency_ms_count`) > 0, name);
       }
     },
   );
+
+  await step(t, "another node shows and exports the proofs, and detects a modified log", async () => {
+    const verify = async (...args: string[]) =>
+      JSON.parse((await n1.cli(["proof", "verify", "--json", ...args])).out);
+    assert.ok(JSON.parse(await n1.ok("proof", "show", onN2, "--last", "9", "--json")).length > 0);
+    const { nodeId } = JSON.parse(await n2.ok("identity", "show", "--json"));
+    const { node, verifiedBy } = await verify(onN2);
+    assert.deepEqual([node, verifiedBy], [nodeId, "n1"]);
+    await n1.ok("proof", "export", onN2, "--output", `${n1.dir}/proofs.jsonl`);
+    assert.equal((await verify("--file", `${n1.dir}/proofs.jsonl`, "--node-id", nodeId)).result, "VALID");
+
+    const path = `${n2.dataDir}/proofs/${onN2}.jsonl`;
+    const text = await Deno.readTextFile(path);
+    const at = text.indexOf('"pids":') + '"pids":'.length;
+    {
+      // Modifies the file in place, because the agent keeps appending to it.
+      using file = await Deno.open(path, { write: true });
+      await file.seek(at, Deno.SeekMode.Start);
+      await file.write(new TextEncoder().encode(text[at] === "9" ? "8" : "9"));
+    }
+    const { result, badSeq } = await verify(onN2);
+    assert.deepEqual([result, badSeq], ["INVALID", 1]);
+  });
 });

@@ -75,9 +75,25 @@ async function reached(agent: LiveAgent, id: string, expected: readonly number[]
 
 const WEB = ["--image-ref", IMAGE, "--mem", "64", "--ports", "8080:8080"];
 
-Deno.test("a node rejects forbidden workloads with all reasons and restricts networks", async () => {
+type Site = Awaited<ReturnType<typeof openSite>>;
+
+Deno.test("a node applies the policy of its cluster", async (t) => {
   await using site = await openSite();
-  const { agent, dir } = site;
+  await t.step(
+    "it rejects forbidden workloads with all reasons and restricts networks",
+    () => rejectsAndRestricts(site),
+  );
+  await t.step(
+    "explain shows violated rules and scores without starting anything",
+    () => explainsRules(site),
+  );
+  await t.step(
+    "a changed policy applies immediately, an invalid one keeps the previous",
+    () => reloadsPolicy(site),
+  );
+});
+
+async function rejectsAndRestricts({ agent, dir }: Site): Promise<void> {
   const before = await agent.inventory();
   const refused = await agent.cli(["spawn", "--image-ref", "evil/web:1", "--cpu", "3", "--ports", "80:22"]);
   assert.equal(refused.code, 1);
@@ -117,49 +133,14 @@ Deno.test("a node rejects forbidden workloads with all reasons and restricts net
   const unknown = await agent.cli(["spawn", ...WEB, "--policy", "nobody"]);
   assert.match(unknown.err, /Cannot use policy "nobody": this node has no file/);
 
-  const metrics = await agent.curl("http://127.0.0.1:8001/metrics");
+  const metrics = await agent.metrics();
   assert.match(metrics, /ibrl_policy_violations_total\{rule="permissions\.max_cores",mode="enforce"\} 3/);
   assert.match(metrics, /ibrl_policy_evaluations_total\{outcome="admitted"\} 2/);
   assert.match(metrics, /ibrl_policy_evaluation_latency_ms_count [1-9]/);
-});
+  await agent.ok("stop", "--grace", "0", id, closed);
+}
 
-Deno.test("a changed policy applies immediately, an invalid one keeps the previous", async () => {
-  await using site = await openSite();
-  const { agent, write } = site;
-  const id = await agent.spawn(...WEB);
-  assert.deepEqual(await reached(agent, id, [OPEN_PORT]), [OPEN_PORT]);
-  const shown = async () => JSON.parse(await agent.ok("policy", "show", "--json"));
-  const first = await shown();
-  assert.equal(first.name, "site");
-
-  const narrower = { ...CLUSTER, name: "narrower", network: { egress: [], ingress_ports: [8080] } };
-  await write(narrower);
-  await until("the new policy is in force", async () => (await shown()).name === "narrower");
-  await until("it holds for what runs", async () => (await reached(agent, id)).length === 0);
-
-  await write('{\n  "name": "broken",\n  "mode": "enforce",\n  "rules": { "max_latency_ms": "fast" }\n}');
-  agent.signal("SIGHUP");
-  await until("the error is told", async () => (await shown()).reloadError !== "");
-  const broken = await shown();
-  assert.equal(broken.name, "narrower");
-  assert.match(broken.reloadError, /line 4, rules\.max_latency_ms: must be a number/);
-  assert.match(await Deno.readTextFile(agent.logFile), /the new policy is not taken, the old one stays/);
-  assert.match((await agent.cli(["spawn", ...WEB, "--cpu", "3"])).err, /policy "narrower" refuses it/);
-
-  // An agent with an invalid policy does not start.
-  await agent.end("SIGTERM");
-  await assert.rejects(agent.run(), /line 4, rules\.max_latency_ms: must be a number/);
-  await write(CLUSTER);
-  await agent.run();
-  await until("the policy of the restart holds for what runs", async () => {
-    return (await reached(agent, id)).join() === String(OPEN_PORT);
-  });
-  await until("it serves", async () => (await agent.page(id)).startsWith("Hello"));
-});
-
-Deno.test("explain shows violated rules and scores without starting anything", async () => {
-  await using site = await openSite();
-  const { agent, dir } = site;
+async function explainsRules({ agent, dir }: Site): Promise<void> {
   const explained = await agent.ok("policy", "explain", "--image", IMAGE, "--ports", "8080:8080");
   assert.match(
     explained,
@@ -189,4 +170,36 @@ Deno.test("explain shows violated rules and scores without starting anything", a
   assert.match(alone.out, /node_tags\.zone: zone is "eu-1", none of us-1/);
   assert.doesNotMatch(alone.out, /max_cores/);
   assert.deepEqual(await agent.list(), []);
-});
+}
+
+async function reloadsPolicy({ agent, write }: Site): Promise<void> {
+  const id = await agent.spawn(...WEB);
+  assert.deepEqual(await reached(agent, id, [OPEN_PORT]), [OPEN_PORT]);
+  const shown = async () => JSON.parse(await agent.ok("policy", "show", "--json"));
+  const first = await shown();
+  assert.equal(first.name, "site");
+
+  const narrower = { ...CLUSTER, name: "narrower", network: { egress: [], ingress_ports: [8080] } };
+  await write(narrower);
+  await until("the new policy is in force", async () => (await shown()).name === "narrower");
+  await until("it holds for what runs", async () => (await reached(agent, id)).length === 0);
+
+  await write('{\n  "name": "broken",\n  "mode": "enforce",\n  "rules": { "max_latency_ms": "fast" }\n}');
+  agent.signal("SIGHUP");
+  await until("the error is told", async () => (await shown()).reloadError !== "");
+  const broken = await shown();
+  assert.equal(broken.name, "narrower");
+  assert.match(broken.reloadError, /line 4, rules\.max_latency_ms: must be a number/);
+  assert.match(await Deno.readTextFile(agent.logFile), /the new policy is not taken, the old one stays/);
+  assert.match((await agent.cli(["spawn", ...WEB, "--cpu", "3"])).err, /policy "narrower" refuses it/);
+
+  // An agent with an invalid policy does not start.
+  await agent.end("SIGTERM");
+  await assert.rejects(agent.run(), /line 4, rules\.max_latency_ms: must be a number/);
+  await write(CLUSTER);
+  await agent.run();
+  await until("the policy of the restart holds for what runs", async () => {
+    return (await reached(agent, id)).join() === String(OPEN_PORT);
+  });
+  await until("it serves", async () => (await agent.page(id)).startsWith("Hello"));
+}

@@ -13,7 +13,7 @@ export const SPAWN = ["spawn", "--json", "--image-ref", IMAGE, "--mem", "256", "
 
 /** Digests of the tables of pgbench. */
 const DIGESTS = ["accounts", "branches", "tellers"]
-  .map((name) => `select md5(string_agg(t::text, ' ' order by t::text)) from pgbench_${name} t`).join("; ");
+  .map((name) => `select md5(sum(hashtextextended(t::text, 0))::text) from pgbench_${name} t`).join("; ");
 
 /** Tables of a database that runs as a workload: those of pgbench, and one whose rows are committed one by one. */
 export class Table {

@@ -132,7 +132,7 @@ Deno.test("resource usage is proven from start to stop across a crash and a kill
       verdict.reason,
     );
     assert(verdict.cpuUs > 0 && verdict.cpuUs <= verdict.wallMs * 500 * 1.02 + 1e6, JSON.stringify(verdict));
-    const metrics = await agent.curl("http://127.0.0.1:8001/metrics");
+    const metrics = await agent.metrics();
     for (
       const pattern of [
         /^ibrl_proof_generation_latency_ms_count [1-9]/m,

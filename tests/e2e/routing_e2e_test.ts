@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
+import { setTimeout } from "node:timers/promises";
 import { busyboxImage } from "../support/images.ts";
 import { ECHO_COMMAND, echoImage } from "./echo_workload.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { findOn, LiveCluster, step } from "./live_cluster.ts";
+import { DEADLINE_MS } from "../support/until.ts";
 
 /**
  * Returns status, a line feed and the body of a response on port 8080 of this node; status 000 without one.
@@ -27,8 +29,8 @@ Deno.test("the proxies of a cluster select the response by host name", async (te
     n1.spawn("--image", "test/echo:1", "--ports", "8080:8080", ...args, "--", ...ECHO_COMMAND);
   const everywhere = (host: string, answer: RegExp) =>
     cluster.until(`${host} gets ${answer} from every node`, async () => {
-      const answers = await Promise.all(agents.map((agent) => ask(agent, host)));
-      return answers.every((each) => answer.test(each));
+      const all = await Promise.all(agents.map((agent) => agent.request({ port: 8080, headers: { host } })));
+      return all.every(({ status, text }) => answer.test(`${status}\n${text}`));
     });
   let shop = "";
 
@@ -113,28 +115,25 @@ Deno.test("the proxies of a cluster select the response by host name", async (te
     async () => {
       const here = await spawnEcho("--node", "n1");
       await everywhere(`${here}.example.com`, /^200\n/);
-      const log = `${n1.dir}/statuses`;
-      const loop = `while ! [ -e ${log}.end ]; do curl -s -m 20 -o /dev/null -w '%{http_code}\\n' ` +
-        `-H 'Host: shop.example.com' http://127.0.0.1:8080/ >>${log}; done`;
-      const asking = n1.host.spawn("sh", ["-c", loop], { stdin: "null", stdout: "null", stderr: "null" });
-      const seen = async () => new Set((await Deno.readTextFile(log).catch(() => "")).trim().split("\n"));
-      await cluster.until("requests are answered", async () => (await seen()).has("200"));
       await n1.end("SIGTERM");
-      await Deno.writeTextFile(log, "");
-      await n1.run();
-      await cluster.until("requests are answered again", async () => (await seen()).has("200"));
-      await Deno.writeTextFile(`${log}.end`, "");
-      await asking.status;
-      const statuses = await seen();
-      for (const status of ["000", "200"]) statuses.delete(status);
-      assert.deepEqual([...statuses], []);
+      const firstStatus = async () => {
+        // Without the growing pauses of `until`, so that it arrives in the first moments of the port.
+        for (const late = AbortSignal.timeout(DEADLINE_MS); !late.aborted; await setTimeout(5)) {
+          const { status } = await n1.request({ port: 8080, headers: { host: "shop.example.com" } });
+          if (status !== 0) return status;
+        }
+      };
+      const [status] = await Promise.all([firstStatus(), n1.run()]);
+      assert.equal(status, 200);
+      assert.match(await ask(n1, "shop.example.com"), /^200\n/);
     },
   );
 
   await step(test, "the other nodes return 503 for a failed node's workload", async () => {
     await n2.end("SIGKILL");
     await cluster.until("n1 answers 503", async () => {
-      return /^503\n.*is on a node that cannot be reached/.test(await ask(n1, "shop.test"));
+      const { status, text } = await n1.request({ port: 8080, headers: { host: "shop.test" } });
+      return status === 503 && text.includes("is on a node that cannot be reached");
     });
     await n2.run();
     await everywhere("shop.test", /^200\n/);

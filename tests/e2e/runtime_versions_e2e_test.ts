@@ -41,7 +41,10 @@ Deno.test("workloads run while runc and crun are upgraded, broken and repaired",
   }
 
   const [broken, held] = [`${agent.dir}/broken`, `${agent.dir}/held`];
-  const readiness = () => agent.curl("-w", "%{http_code}", `http://127.0.0.1:${HTTP_PORT}/readyz`);
+  const readiness = async () => {
+    const { status, text } = await agent.request({ port: HTTP_PORT, path: "/readyz" });
+    return status === 0 ? "" : `${text}${status}`;
+  };
   const reason = /runc cannot start a container \(out of order\); repair or reinstall/;
 
   await t.step("with a broken runc the agent is not ready and takes no workloads", async () => {
@@ -73,7 +76,7 @@ exec ${versions.at(-1)!.binDir}/runc "$@"
       await Deno.writeTextFile(held, "");
       const check = async () => {
         await serves(agent, first);
-        await until("the API answers", async () => await readiness() !== "000");
+        await until("the API answers", async () => await readiness() !== "");
         assert.equal(await readiness(), "not ready: the first container has not started yet\n503");
         assert.doesNotMatch(await agent.ok("info"), /NOT READY/);
         await Deno.remove(held);

@@ -1,13 +1,9 @@
 import assert from "node:assert/strict";
-import { busyboxImage } from "../support/images.ts";
-import { LiveAgent } from "./live_agent.ts";
 import { until } from "../support/until.ts";
-
-const IMAGE = "test/web:1";
+import { IMAGE, sharedAgent } from "./shared_agent.ts";
 
 Deno.test("a gVisor workload serves its page, supports exec and leaves nothing", async () => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage({ text: "from a sandbox\n" }), IMAGE);
+  const agent = await sharedAgent();
   const before = await agent.inventory();
   const id = await agent.spawn(
     "--image-ref",
@@ -20,7 +16,7 @@ Deno.test("a gVisor workload serves its page, supports exec and leaves nothing",
     "--ports",
     "8080:8080",
   );
-  await until("the page comes", async () => await agent.page(id) === "from a sandbox\n");
+  await until("the page comes", async () => (await agent.page(id)).startsWith("Hello"));
   assert.equal((await agent.list())[0].runtime, "runsc");
   // The response comes from gVisor's kernel, not the host's.
   const version = await agent.ok("exec", id, "cat", "/proc/version");
@@ -34,8 +30,7 @@ Deno.test("a gVisor workload serves its page, supports exec and leaves nothing",
 });
 
 Deno.test("a crun workload serves its page, restarts, supports exec and leaves nothing", async () => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
+  const agent = await sharedAgent();
   const before = await agent.inventory();
   const id = await agent.spawn(
     "--image-ref",
@@ -60,8 +55,7 @@ Deno.test("a crun workload serves its page, restarts, supports exec and leaves n
 });
 
 Deno.test("a missing runtime is reported in one line", async () => {
-  await using agent = await LiveAgent.start();
-  await agent.load(busyboxImage(), IMAGE);
+  const agent = await sharedAgent();
   const before = await agent.inventory();
   const table: [string[], RegExp][] = [
     [["--runtime", "kata"], /runtime "kata": .*(containerd-shim-kata-v2|\/dev\/kvm)/],

@@ -34,7 +34,6 @@ Deno.test("values of environment variables are never shown", async () => {
   await api.call("Stop", { id, grace_ms: 0 });
   await agent.end("SIGTERM");
   shown["the agent's log"] = await Deno.readTextFile(agent.logFile);
-  await agent.run();
   for (const [what, text] of Object.entries(shown)) {
     assert(!text.includes(SECRET), `${what} shows it: ${text}`);
   }

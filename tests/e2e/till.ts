@@ -11,7 +11,7 @@ const TILL = `
 trap 'rm /tmp/found; touch /receipts/stopping; until [ -e /receipts/may-stop ]; do sleep 0.1; done; exit' INT
 until psql -qc 'create table if not exists sales ()'; do sleep 0.5; done
 echo "$(psql -qAtc 'select count(*) from sales') $(wc -l </receipts/lines)" >/tmp/found
-while psql -qc 'insert into sales default values'; do echo >>/receipts/lines; sleep 0.05; done
+while psql -qc 'insert into sales default values'; do echo >>/receipts/lines; sleep 0.2; done
 while :; do sleep 0.1; done`;
 
 /**

@@ -1,56 +1,30 @@
-import type { LiveAgent } from "../e2e/live_agent.ts";
-
-/** Response of an agent's API or proxy; `status` is 0 without one. */
-export interface Answer {
-  status: number;
-  text: string;
-}
-
-/** Arguments of curl for one request of {@linkcode ask}. */
-export type Asked = readonly string[];
-
-/** Separator that no response contains. */
-const MARK = "\u0001";
-
-/** Sends requests one after the other from an agent's host, with a single curl process. */
-export async function ask(agent: LiveAgent, requests: readonly Asked[], seconds: number): Promise<Answer[]> {
-  const each = ["-s", "-m", String(seconds), "-w", `${MARK}%{http_code}${MARK}`];
-  const args = requests.flatMap((request, i) => [...i === 0 ? [] : ["--next"], ...each, ...request]);
-  const timeoutMs = requests.length * (seconds + 5) * 1_000;
-  const { stdout } = await agent.host.runCommand({ program: "curl", args, timeoutMs });
-  const parts = stdout.split(MARK);
-  return requests.map((_, i) => ({ status: Number(parts[2 * i + 1] ?? 0), text: parts[2 * i] ?? "" }));
-}
+import { API_PORT, type LiveAgent } from "../e2e/live_agent.ts";
+import type { LocalRequest } from "../support/local_request.ts";
 
 /** Returns the request of a unary API call. */
-export function call(agent: LiveAgent, method: string, body: unknown): Asked {
-  return [...headers(agent, "application/json"), "-d", JSON.stringify(body), url(method)];
+export function call(agent: LiveAgent, method: string, body: unknown): LocalRequest {
+  return apiRequest(agent, method, { type: "application/json", body: JSON.stringify(body) });
 }
 
-/**
- * Returns the request of an API call that responds with a stream. Its framed message is written to a file for
- * curl.
- */
-export function streamCall(agent: LiveAgent, method: string, body: unknown): Asked {
+/** Returns the request of an API call that responds with a stream. */
+export function streamCall(agent: LiveAgent, method: string, body: unknown): LocalRequest {
   const message = new TextEncoder().encode(JSON.stringify(body));
   const frame = new Uint8Array(5 + message.length);
   new DataView(frame.buffer).setUint32(1, message.length);
   frame.set(message, 5);
-  const file = `${agent.dir}/${crypto.randomUUID()}.request`;
-  Deno.writeFileSync(file, frame);
-  return [...headers(agent, "application/connect+json"), "--data-binary", `@${file}`, url(method)];
+  return apiRequest(agent, method, { type: "application/connect+json", body: frame });
 }
 
 /** Returns the request for a workload's page through the agent's proxy. */
-export function page(id: string): Asked {
-  return ["-H", `Host: ${id}.example.com`, "http://127.0.0.1:8080/"];
+export function page(id: string): LocalRequest {
+  return { port: 8080, headers: { host: `${id}.example.com` } };
 }
 
-function headers(agent: LiveAgent, type: string): string[] {
-  const token = Deno.readTextFileSync(`${agent.dataDir}/token`).trim();
-  return ["-H", `content-type: ${type}`, "-H", `authorization: Bearer ${token}`];
-}
-
-function url(method: string): string {
-  return `http://127.0.0.1:8000/${method}`;
+function apiRequest(
+  { token }: LiveAgent,
+  method: string,
+  { type, body }: { type: string; body: string | Uint8Array },
+): LocalRequest {
+  const headers = { "content-type": type, authorization: `Bearer ${token}` };
+  return { port: API_PORT, path: `/${method}`, headers, body };
 }

@@ -3,7 +3,8 @@ import { killAndWait } from "../e2e/processes.ts";
 import { residueOf } from "../e2e/residue.ts";
 import { busyboxImage } from "../support/images.ts";
 import { until } from "../support/until.ts";
-import { type Answer, ask, call, page, streamCall } from "./client.ts";
+import type { LocalResponse } from "../support/local_request.ts";
+import { call, page, streamCall } from "./client.ts";
 import { databaseLayers } from "./database_image.ts";
 import { Databases } from "./databases.ts";
 import { allEnded, BOOT_MS, IMAGE, Machines } from "./machines.ts";
@@ -16,7 +17,7 @@ const MIN_UPTIME_MS = 1_000;
 const ADMIN = "hypercore.v1.ClusterAdminService";
 const KEY_LABEL = "test-workload";
 /** Timeout of requests that only read, seconds. */
-const READ_S = 10;
+const READ_S = 30;
 /** Timeout of calls that change the cluster, seconds: a node that they need may be paused. */
 const CHANGE_S = 60;
 /** Interval at which a full disk is filled again, milliseconds. */
@@ -349,11 +350,10 @@ async function view(
   agent: LiveAgent,
   { ids, others }: Record<"ids" | "others", readonly string[]>,
 ): Promise<NodeView> {
-  const [members, list, ...pages] = await ask(agent, [
-    call(agent, `${ADMIN}/Members`, {}),
-    call(agent, `${CLUSTER}/List`, {}),
-    ...ids.map(page),
-  ], READ_S);
+  const [members, list, ...pages] = await Array.fromAsync(
+    [call(agent, `${ADMIN}/Members`, {}), call(agent, `${CLUSTER}/List`, {}), ...ids.map(page)],
+    (request) => agent.request({ ...request, timeoutMs: READ_S * 1_000 }),
+  );
   return {
     node: agent.name,
     alive: parsed(members).members?.filter(({ status }: { status: string }) => status === "alive")
@@ -364,7 +364,7 @@ async function view(
 }
 
 // deno-lint-ignore no-explicit-any
-function parsed({ status, text }: Answer): any {
+function parsed({ status, text }: LocalResponse): any {
   return status === 200 ? JSON.parse(text) : {};
 }
 
@@ -382,7 +382,7 @@ function listed({ node, workloads = [] }: any): Listed[] {
   }));
 }
 
-function pageOf({ status, text }: Answer): Page | string {
+function pageOf({ status, text }: LocalResponse): Page | string {
   const words = text.trim().split(" ");
   if (status !== 200 || words.length !== 3) return `${status} ${text.trim()}`;
   const [key, disk, boot] = words;

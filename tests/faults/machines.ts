@@ -4,7 +4,7 @@ import { DiskNode } from "../support/disk_node.ts";
 import type { TestImage } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { until } from "../support/until.ts";
-import { type Answer, ask, type Asked } from "./client.ts";
+import type { LocalRequest, LocalResponse } from "../support/local_request.ts";
 import { nodeName } from "./model.ts";
 
 /** Name of the image that each machine has. */
@@ -78,9 +78,16 @@ export class Machines implements AsyncDisposable {
   }
 
   /** Sends a request to the API or proxy of a machine. */
-  async ask(node: number, request: (agent: LiveAgent) => Asked, seconds: number): Promise<Answer> {
-    const answers = await this.#on(node, (agent) => ask(agent, [request(agent)], seconds));
-    return answers?.[0] ?? { status: 0, text: "its power is off" };
+  async ask(
+    node: number,
+    request: (agent: LiveAgent) => LocalRequest,
+    seconds: number,
+  ): Promise<LocalResponse> {
+    return await this.#on(
+      node,
+      (agent) => agent.request({ ...request(agent), timeoutMs: seconds * 1_000 }),
+    ) ??
+      { status: 0, text: "its power is off" };
   }
 
   /** Cuts the power of machines at the same moment. Only what they have synced to their disks remains. */

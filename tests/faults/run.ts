@@ -8,6 +8,8 @@ import { type Action, describe, isFault, type Round, Scheduler, type Size } from
 /** Deadline for the cluster to converge after a round, milliseconds. A failover can wait 144 s for a lease, and machines can be busy. */
 const SETTLE_MS = 240_000;
 const POLL_MS = 500;
+/** Pause between the requests to unaffected workloads, milliseconds. */
+const REQUEST_PAUSE_MS = 40;
 /** Lines of the timeline in the message of a failure. */
 const TIMELINE = 150;
 /** Characters of each agent's log in the message of a failure. */
@@ -147,6 +149,7 @@ class FaultRun {
       const { key, id, page } = workloads[random.int(workloads.length)];
       const answer = await this.#lab.page(node, id);
       count++;
+      await new Promise((resolve) => setTimeout(resolve, REQUEST_PAUSE_MS));
       if (typeof answer === "object" && answer.key === page.key && answer.boot === page.boot) continue;
       const text = `n${node + 1} answers for the unaffected ${key} (${id}): ${JSON.stringify(answer)}`;
       this.#log(text);

@@ -169,7 +169,10 @@ export function busyboxImage(options: BusyboxOptions = {}): TestImage {
   const { text = "Hello from a container that Hypercore runs.\n", layers = [], config, ...rest } = options;
   return buildImage({
     ...rest,
-    layers: [busyboxLayer(), { "www": { dir: true }, "www/index.html": { content: text } }, ...layers],
+    layers: [busyboxTar ??= writeTar(busyboxFiles()), {
+      "www": { dir: true },
+      "www/index.html": { content: text },
+    }, ...layers],
     config: {
       Cmd: ["/bin/start"],
       Env: ["PATH=/bin"],
@@ -179,7 +182,9 @@ export function busyboxImage(options: BusyboxOptions = {}): TestImage {
   });
 }
 
-function busyboxLayer(): Record<string, TarEntry> {
+let busyboxTar: Uint8Array<ArrayBuffer> | undefined;
+
+function busyboxFiles(): Record<string, TarEntry> {
   const { stdout } = new Deno.Command("/bin/busybox", { args: ["--list"] }).outputSync();
   const applets = new TextDecoder().decode(stdout).split("\n").filter((name) =>
     name !== "" && name !== "busybox"

@@ -3,6 +3,9 @@ import { busyboxImage, type TestImage } from "./images.ts";
 
 const PYTHON = "/usr/lib/python3.11";
 const PACKAGES = "/usr/lib/python3/dist-packages";
+/** Large parts of Python's library that the application does not need. */
+const UNUSED_MODULES =
+  /^(config-|test$|distutils|ensurepip|idlelib|lib2to3|pydoc|tkinter|turtle|unittest|venv|xml)/;
 
 /**
  * An application that stores the id of each order in PostgreSQL and Redis, at the names `db` and `cache`, and answers with 201
@@ -56,7 +59,7 @@ ThreadingHTTPServer(("", 8080), Shop).serve_forever()
 /** Returns an image of the application, with the Python packages `sqlalchemy`, `psycopg2` and `redis` of this machine. */
 export async function shopImage(): Promise<TestImage> {
   const modules = [...Deno.readDirSync(PYTHON)].map(({ name }) => name).filter((name) =>
-    !name.startsWith("config-")
+    !UNUSED_MODULES.test(name)
   );
   const objects = [`${PYTHON}/lib-dynload`, `${PACKAGES}/psycopg2`].flatMap((dir) =>
     [...Deno.readDirSync(dir)].filter(({ name }) => name.endsWith(".so")).map(({ name }) => `${dir}/${name}`)
@@ -71,6 +74,7 @@ export async function shopImage(): Promise<TestImage> {
     ],
   });
   return busyboxImage({
+    compression: "none",
     layers: [layer, { "shop.py": { content: SHOP } }],
     config: { Entrypoint: ["/usr/bin/python3", "/shop.py"], Cmd: [], ExposedPorts: { "8080/tcp": {} } },
   });
@@ -90,6 +94,7 @@ export async function redisImage(): Promise<TestImage> {
     "no",
   ];
   return busyboxImage({
+    compression: "none",
     layers: [layer],
     config: {
       Entrypoint: ["/usr/bin/redis-server"],

@@ -1,5 +1,5 @@
 /**
- * Program that connects to a domain every ten milliseconds, to each address in turn, and verifies its certificate. It prints the serial number
+ * Program that connects to a domain every 40 milliseconds, to each address in turn, and verifies its certificate. It prints the serial number
  * of each new certificate to stderr, and its report as JSON when its input ends. Arguments: domain, file with the root certificate, addresses.
  */
 import { once } from "node:events";
@@ -13,7 +13,7 @@ export interface TlsClientReport {
   serials: string[];
 }
 
-const INTERVAL_MS = 10;
+const INTERVAL_MS = 40;
 /** Maximum number of concurrent connections, so that a busy machine is not overloaded. */
 const MAX_CONCURRENT = 16;
 

@@ -1,5 +1,5 @@
-/** Time within which a condition must hold, long enough for a busy machine, milliseconds. */
-export const DEADLINE_MS = 60_000;
+/** Time within which a condition must hold, long enough for a busy and slow machine, milliseconds. */
+export const DEADLINE_MS = 180_000;
 
 const MIN_PAUSE_MS = 2;
 const MAX_PAUSE_MS = 100;

@@ -4,7 +4,7 @@ import { ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { ApiByCurl } from "../api_by_curl.ts";
-import type { LiveAgent } from "../live_agent.ts";
+import { API_PORT, HTTP_PORT, type LiveAgent } from "../live_agent.ts";
 import { allArguments } from "../processes.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
@@ -49,31 +49,26 @@ async function withoutToken(t: Deno.TestContext, api: ApiByCurl, id: string): Pr
     assert(!(await Deno.readTextFile(agent.logFile)).includes(api.token));
   });
 
-  const bearers = {
-    none: [],
-    another: ["-H", "authorization: Bearer 00000000000000000000000000000000"],
-    "a part of it": ["-H", `authorization: Bearer ${api.token.slice(0, -1)}`],
-    "it as a password": ["-u", `x:${api.token}`],
-    "it in the query": [],
+  const attempts: Record<string, { headers?: Record<string, string>; query?: string }> = {
+    none: {},
+    another: { headers: { authorization: "Bearer 00000000000000000000000000000000" } },
+    "a part of it": { headers: { authorization: `Bearer ${api.token.slice(0, -1)}` } },
+    "it as a password": { headers: { authorization: `Basic ${btoa(`x:${api.token}`)}` } },
+    "it in the query": { query: `token=${api.token}` },
   };
 
   await t.step("methods of the API, by Connect and by gRPC", async () => {
     for (const service of [ClusterService, WorkloadService, ImageService, NodeService]) {
       for (const { name } of service.methods) {
-        for (const [what, bearer] of Object.entries(bearers)) {
-          const url = `${API}/${service.typeName}/${name}${
-            what.endsWith("query") ? `?token=${api.token}` : ""
-          }`;
-          const { status, body } = await ask(
-            agent,
-            ...bearer,
-            "-H",
-            JSON_TYPE,
-            "-d",
-            JSON.stringify({ id }),
-            url,
-          );
-          assert.deepEqual([status, JSON.parse(body).code], [401, "unauthenticated"], `${url} with ${what}`);
+        for (const [what, { headers, query }] of Object.entries(attempts)) {
+          const path = `/${service.typeName}/${name}${query ? `?${query}` : ""}`;
+          const { status, text } = await agent.request({
+            port: API_PORT,
+            path,
+            headers: { ...headers, "content-type": "application/json" },
+            body: JSON.stringify({ id }),
+          });
+          assert.deepEqual([status, JSON.parse(text).code], [401, "unauthenticated"], `${path} with ${what}`);
         }
         const url = `${API}/${service.typeName}/${name}`;
         const flags = [
@@ -91,10 +86,10 @@ async function withoutToken(t: Deno.TestContext, api: ApiByCurl, id: string): Pr
 
   await t.step("routes of the HTTP API", async () => {
     for (const path of ["/spawn", `/stop?id=${id}`, "/list", `/logs?id=${id}`, "/openapi.json", "/nothing"]) {
-      for (const [what, bearer] of Object.entries(bearers)) {
-        const query = what.endsWith("query") ? `${path.includes("?") ? "&" : "?"}token=${api.token}` : "";
+      for (const [what, { headers, query }] of Object.entries(attempts)) {
+        const target = query ? `${path}${path.includes("?") ? "&" : "?"}${query}` : path;
         for (const method of ["GET", "POST", "DELETE", "OPTIONS"]) {
-          const { status } = await ask(agent, ...bearer, "-X", method, `${HTTP}${path}${query}`);
+          const { status } = await agent.request({ port: HTTP_PORT, method, path: target, headers });
           assert.equal(status, 401, `${method} ${path} with ${what}`);
         }
       }
@@ -146,7 +141,7 @@ async function crossOrigin(api: ApiByCurl): Promise<void> {
 
 async function invalidIds(t: Deno.TestContext, api: ApiByCurl): Promise<void> {
   const { agent } = api;
-  const bearer = ["-H", `authorization: Bearer ${api.token}`];
+  const headers = { authorization: `Bearer ${api.token}` };
   const ids = [
     "../../etc/shadow",
     "..%2f..%2fetc%2fshadow",
@@ -168,15 +163,7 @@ async function invalidIds(t: Deno.TestContext, api: ApiByCurl): Promise<void> {
           "hypercore.v1.WorkloadService/Inspect",
         ]
       ) {
-        const { status, body } = await ask(
-          agent,
-          ...bearer,
-          "-H",
-          JSON_TYPE,
-          "-d",
-          JSON.stringify({ id }),
-          `${API}/${method}`,
-        );
+        const { status, text: body } = await agent.call(method, { id });
         assert.deepEqual(
           [status, JSON.parse(body).code],
           [400, "invalid_argument"],
@@ -185,7 +172,11 @@ async function invalidIds(t: Deno.TestContext, api: ApiByCurl): Promise<void> {
         assert(!body.includes("root:"), body);
       }
       for (const path of ["stop", "logs"]) {
-        const { status, body } = await ask(agent, ...bearer, `${HTTP}/${path}?id=${encodeURIComponent(id)}`);
+        const { status, text: body } = await agent.request({
+          port: HTTP_PORT,
+          path: `/${path}?id=${encodeURIComponent(id)}`,
+          headers,
+        });
         assert.equal(status, 400, `${path} of ${id}: ${body}`);
         assert.match(JSON.parse(body).error, /^Cannot accept id/);
       }

@@ -83,7 +83,7 @@ export const steps: Steps = async (test, { agents: [n1, n2], cluster, stranger, 
     for (const { node, count, text, full } of floods) {
       const agent = [n1, n2][node], address = TestLan.address(node);
       const refusals = async () => {
-        const metrics = await agent.curl("http://127.0.0.1:8001/metrics");
+        const metrics = await agent.metrics();
         return metrics.matchAll(new RegExp(`^hypercore_proxy_${full} (\\d+)`, "gm")).reduce(
           (sum, found) => sum + Number(found.at(-1)),
           0,
