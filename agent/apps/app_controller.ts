@@ -37,7 +37,7 @@ const LOG_MS = 3_000;
 /** Codes of non-retryable errors. */
 const FINAL: readonly RuntimeError["code"][] = ["invalid", "not-found", "unauthenticated", "denied"];
 
-/** Operations on workloads and volumes of the whole cluster, provided by the implementation of the API. */
+/** Operations on workloads and volumes of the whole cluster. Implemented by `replicaCalls` in `agent/apps/mod.ts`. */
 export interface WorkloadCalls {
   /** Stops a replica permanently, wherever it runs. */
   stopReplica(id: string, options: OnBehalf): Promise<unknown>;

@@ -15,6 +15,7 @@ import {
   type Dependency,
   type ServiceRelease,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { StoredRequests } from "../cluster/core/contract.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
 import { type Address, type AddressOwners, applicationId, conflicts } from "../placement/uniqueness.ts";
 import type { StoredRecord } from "../records/core/record.ts";
@@ -41,7 +42,7 @@ export interface StoredRevision {
 }
 
 /** Typed access to the records of applications, which all members store. */
-export class AppStore implements AddressOwners, ServiceGroups {
+export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredRequests, "templateOf"> {
   readonly #records: Records;
   readonly #watchers: ((name: string) => void)[] = [];
   readonly #names = new Set<string>();

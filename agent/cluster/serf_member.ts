@@ -61,12 +61,13 @@ export interface SerfMemberOptions {
 
 /** Callbacks for membership changes, user events and queries. */
 export interface SerfMemberListener {
+  /** Called after each change of {@linkcode SerfMember.members}. This is how the cluster core learns that a node has failed. */
   members?(): void;
   userEvent?(name: string, payload: Uint8Array): void;
   query?(query: Query): void;
   /** Called once when this node has lost a name conflict: the name belongs to another node now, so this agent must stop. */
   nameLost?(): void;
-  /** Called when a member joins, leaves, fails, changes or is removed. */
+  /** Called after `members` for each member that joins, leaves, fails, changes or is removed. Rescheduling does not depend on it. */
   memberEvent?(member: ClusterMember, what: "joined" | "left" | "failed" | "reaped" | "updated"): void;
 }
 
@@ -332,6 +333,7 @@ export class SerfMember implements AsyncDisposable {
       case "keyring":
         return;
     }
+    // All other kinds are member events, such as `member-failed`.
     this.#members = this.#participants = undefined;
     for (const listener of this.#listeners) {
       listener.members?.();

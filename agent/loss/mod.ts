@@ -1,7 +1,7 @@
 /**
  * What the loss of a node means: the forecast of `hypercore check`, and the plan and steps of `hypercore node lost`.
  * snapshots.ts collects what the cluster knows, and core/ derives forecast and plan from it without I/O.
- * cluster_check.ts and node_loss.ts carry them out.
+ * cluster_check.ts and node_loss.ts carry them out. The automatic rescheduling after a failure is in agent/cluster/core/failover.ts.
  */
 
 import { CheckRequestSchema, LossPeerService, LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";

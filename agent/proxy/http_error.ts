@@ -54,7 +54,10 @@ export class HttpError extends Error {
   }
 }
 
-/** Thrown if the workload has certainly not got a request. Another upstream may then be tried, regardless of the method. */
+/**
+ * Thrown if the workload has certainly not got a request, or if another node reports a {@linkcode HopRefusal}. Another upstream
+ * may then be tried, regardless of the method.
+ */
 export class Undelivered extends HttpError {
   constructor(status: OwnStatus, reason: string, options: HttpErrorOptions = {}) {
     super(status, reason, { hop: "unreachable", ...options });

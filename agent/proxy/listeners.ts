@@ -29,7 +29,7 @@ export interface ListenersOptions {
   bindHosts: readonly string[];
   /** Number of workers that share the ports. */
   workers: number;
-  /** Called when a TLS listener reaches {@linkcode ProxyLimits.maxServerNames}, and for each further server name. */
+  /** Called when a TLS listener reaches `maxServerNames` (`agent/proxy/limits.ts`), and for each further server name. */
   onCrowded(): void;
   /** Maximum number of client connections in this worker. */
   maxConnections: number;
@@ -59,7 +59,7 @@ export class Listeners {
   readonly #connections = new Map<Connection, number>();
   readonly #places: Shares;
   #ports: readonly number[] = [];
-  /** Current version of the certificates, see {@linkcode TlsCertificates}. */
+  /** Current version of the certificates, see `TlsCertificates` in `agent/proxy/tls/sites.ts`. */
   #version = 0;
 
   constructor(private readonly options: ListenersOptions) {

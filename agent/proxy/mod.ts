@@ -93,7 +93,7 @@ class Supervisor implements Proxy {
   #certificate?: CertificateFiles;
   #domains: readonly DomainCertificate[] = [];
   #challenges: ReadonlyMap<string, string> = new Map();
-  /** Version of the certificates, see {@linkcode TlsCertificates}. */
+  /** Version of the certificates, see `TlsCertificates` in `agent/proxy/tls/sites.ts`. */
   #version = 1;
   readonly #handOvers: HandOvers;
   /** Summed counters of workers that have crashed. */

@@ -46,8 +46,8 @@ export interface RecordSyncOptions {
 }
 
 /**
- * Replicates records by anti-entropy: if another member announces a different digest, fetches the records that this node is
- * missing.
+ * Replicates records. Broadcasts those that this node writes, which the other members take in {@linkcode RecordSync.received}. What
+ * gossip does not deliver follows by anti-entropy: if another member announces a different digest, fetches the missing records.
  */
 export class RecordSync implements Disposable {
   readonly #options: RecordSyncOptions;

@@ -111,7 +111,7 @@ export class RecordStore implements Records, AsyncDisposable {
   /** Total size of the entries appended since the last compaction, bytes. */
   #appended = 0;
   #syncedOnDiskMs: number;
-  /** Called after this node has written or removed a record. */
+  /** Called after this node has written or removed a record. `agent/records/record_sync.ts` sets it, and broadcasts the record. */
   onWritten: (record: SignedRecord) => void = () => {};
   /** Called after {@linkcode dropOf} has dropped records. */
   onDropped: () => void = () => {};

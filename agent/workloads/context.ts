@@ -18,7 +18,7 @@ import { encodeState } from "./labels.ts";
 import { planRelayed, planRoutes, type RouteSet, RouteSync, type UrlOptions } from "./routes.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
 
-/** Options of {@linkcode WorkloadManager}. */
+/** Options of `WorkloadManager` (`agent/workloads/manager.ts`). */
 export interface WorkloadManagerOptions {
   engine: ContainerEngine;
   proxy: Pick<Proxy, "apply" | "applyRelays" | "checkPort" | "drain" | "reserve" | "sleeping">;
@@ -74,9 +74,15 @@ export interface WorkloadManagerOptions {
   groupOf: (replica: ReplicaSpec) => ServiceGroup | undefined;
   /** Receives events for the metrics. */
   observe: (observation: Observation) => void;
-  /** Called after changes of this node's workloads. */
+  /**
+   * Called after changes of this node's workloads. `LocalNode.changed` (`agent/placement/local_node.ts`) then publishes them, and the
+   * other nodes derive their routes from that.
+   */
   onChange: () => void;
-  /** Returns the routes to the workloads of all nodes. `own` contains the routes to this node's workloads. */
+  /**
+   * Returns the routes to the workloads of all nodes. `own` contains the routes to this node's workloads, and
+   * `agent/cluster/cluster_routes.ts` adds the others.
+   */
   routes: (own: RouteSet) => RouteSet;
 }
 
@@ -108,7 +114,7 @@ export interface TransferPeers {
   accept(nodeId: string, volumes: readonly string[]): Promise<string[]>;
 }
 
-/** State and helper functions that {@linkcode WorkloadManager} shares with the other files of this folder. */
+/** State and helper functions that `agent/workloads/manager.ts` shares with the other files of this folder. */
 export class WorkloadContext {
   readonly workloads = new Map<string, Workload>();
   readonly queue = new KeyedLock({ maxPerKey: MAX_QUEUED_PER_WORKLOAD });

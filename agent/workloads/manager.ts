@@ -145,7 +145,7 @@ export class WorkloadManager implements AsyncDisposable {
 
   /**
    * Runs `work` while one or more workloads and all that share their volumes are paused. `work` receives a signal that aborts after
-   * {@linkcode MAX_PAUSE_MS}. `onIdle` is awaited just before the pause. Throws `not-found`.
+   * `MAX_PAUSE_MS` (`agent/spec/limits.ts`). `onIdle` is awaited just before the pause. Throws `not-found`.
    */
   whilePaused(ids: string | readonly string[], work: PauseWork, onIdle?: PauseWork): Promise<void> {
     return whilePaused(this.#context, [ids].flat(), { work, onIdle });

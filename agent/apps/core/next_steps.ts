@@ -56,8 +56,8 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
  * Returns the next steps of a rollout. They start the replicas of the desired revision and, once all are ready, direct requests to
  * them. If one of the replicas fails, the rollout has failed.
  *
- * Only replicas that no node has are started. One on a node that has failed is replaced by the `Rescheduler`, during a rollout as at any
- * other time. See docs/decisions/one-rescheduler.md.
+ * Only replicas that no node has are started. One on a node that has failed is replaced by `agent/cluster/core/failover.ts`, during a
+ * rollout as at any other time. See docs/decisions/one-rescheduler.md.
  */
 function roll(situation: Situation): AppStep[] {
   const { rollout, copies, target, memory, nowMs } = situation;

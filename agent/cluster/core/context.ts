@@ -51,7 +51,7 @@ export interface ClusterCoreOptions {
   derive?: Derive;
 }
 
-/** State that the state machines of a {@linkcode ClusterCore} share: time, states of all nodes, and pending effects. */
+/** State that the state machines of `agent/cluster/core/cluster_core.ts` share: time, states of all nodes, and pending effects. */
 export class CoreContext {
   readonly selfId: string;
   readonly random: Random;

@@ -10,7 +10,7 @@ export class MembershipRefused extends Error {
   override readonly name = "MembershipRefused";
 }
 
-/** Opens authenticated connections to other nodes' proxies, which accept them in `HopListener`, the other user of {@linkcode HOP_ALPN}. */
+/** Opens authenticated connections to other nodes' proxies, which accept them in `agent/proxy/hop/listener.ts`. */
 export class HopDialer {
   /** Absent until this node has an identity among proxies. */
   beginHandshake?: BeginHandshake;

@@ -1,4 +1,5 @@
-// The rule that no request is executed twice. `Exchange` keeps the state, and asks `afterFailure` before each further attempt.
+// The rule that no request with an effect is executed twice; only a safe one may reach a workload again.
+// `Exchange` (exchange.ts) keeps the state, and asks `afterFailure` before each further attempt.
 
 /**
  * How far a request has got on its current connection. A request that is in memory goes from `unsent` through `writing` to
@@ -18,7 +19,10 @@ export type Delivery =
 
 /** Reason why an attempt has ended without a response. */
 export type Failure =
-  /** The workload has not got the request: there was no connection, or another node's proxy says so. */
+  /**
+   * The workload has not got the request: there was no connection, or another node's proxy says so. That proxy says so also of a safe
+   * request whose connection ended without a response.
+   */
   | "undelivered"
   /** A connection from the pool ended without a byte of a response. The upstream may have closed it while it was idle. */
   | "stale-connection"

@@ -4,7 +4,7 @@ import { MembershipRefused } from "../hop/dialer.ts";
 import { equalsIgnoreCase, latin1, latin1Bytes } from "../http1/bytes.ts";
 import { type Framing, framingOf } from "../http1/content.ts";
 import type { ResponseHead } from "../http1/head.ts";
-import { HttpError, malformed, Undelivered } from "../http_error.ts";
+import { type HopRefusal, HttpError, malformed, Undelivered } from "../http_error.ts";
 import { writeAll } from "../io/conn.ts";
 import { ConnectionSink, type ContentSink } from "../io/sink.ts";
 import type { Source } from "../io/source.ts";
@@ -264,7 +264,7 @@ export class Exchange {
       const refusal = latin1(connection.source.buffer, response.hopStart, response.hopEnd);
       if (refusal !== "") {
         this.#skipResponse(connection, headEnd);
-        throw refusalOf(refusal);
+        throw refusalOf(refusal as HopRefusal);
       }
       context.counters.hopsSent++;
     }
@@ -474,8 +474,11 @@ export class Exchange {
   };
 }
 
-/** Returns the error for the value of `Hypercore-Hop` in a response: another node's proxy could not deliver the request. */
-function refusalOf(hop: string): Undelivered {
+/**
+ * Returns the error for the value of `Hypercore-Hop` in a response, which is the {@linkcode HttpError.hop} of another node's
+ * proxy that could not deliver the request. An unknown value counts as `unreachable`.
+ */
+function refusalOf(hop: HopRefusal): Undelivered {
   if (hop === "not-here") return new Undelivered(503, "the workload is not where it was last seen", { hop });
   if (hop === "asleep") {
     const reason = "the workload is not awake, and its node cannot serve it now";

@@ -21,7 +21,7 @@ export interface WorkerHandleOptions {
   onAccess?(lines: string): void;
   /** Called when a request arrives for the sleeping workload with this address, so that the agent wakes the workload. */
   onWanted(address: string): void;
-  /** Called when a TLS listener has reached {@linkcode ProxyLimits.maxServerNames}. The TLS listeners must then be replaced. */
+  /** Called when a TLS listener has reached `maxServerNames` (`agent/proxy/limits.ts`). The TLS listeners must then be replaced. */
   onCrowded(): void;
 }
 
