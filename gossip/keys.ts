@@ -7,7 +7,7 @@ import { equalBytes } from "./codec/text.ts";
 /** Maximum number of attempts per step of a key rotation. Retries compensate for lost responses. */
 const TRIES = 3;
 
-/** Operations on the gossip keys of a cluster, as {@linkcode Serf} implements them. */
+/** Operations on the gossip keys of a cluster, as `Serf` implements them. */
 export interface KeyHolder {
   keys(): Uint8Array[] | undefined;
   installKey(key: Uint8Array, options?: { timeoutMs?: number }): Promise<KeyResult>;

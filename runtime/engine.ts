@@ -20,7 +20,7 @@ export interface MetricsOptions {
 
 /**
  * Manages the containers of a node with containerd and CNI. Containers survive a restart of the agent, because their state is
- * stored in containerd's records and labels. All errors are {@linkcode RuntimeError}s. Implemented by `container/mod.ts`.
+ * stored in containerd's records and labels. All errors are `RuntimeError`s. Implemented by `container/mod.ts`.
  */
 export interface ContainerEngine extends AsyncDisposable {
   readonly files: FileAccess;
@@ -181,7 +181,7 @@ export interface ContainerSpec extends OciOptions {
   /** Size limits of the log; the engine's by default. */
   logLimits?: LogLimits;
   /**
-   * IP addresses of the container's name servers. With {@linkcode HOST_GATEWAY}, the container uses the agent's name server. If
+   * IP addresses of the container's name servers. With `HOST_GATEWAY`, the container uses the agent's name server. If
    * absent or empty, it uses the node's name servers.
    */
   dns?: readonly string[];

@@ -22,8 +22,8 @@ import {
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { AppGarbage, LiveAppsView } from "../apps/app_controller.ts";
-import { AppUrls } from "../apps/app_states.ts";
+import { AppGarbage, LiveAppsView } from "./app_controller.ts";
+import { AppUrls } from "./app_states.ts";
 import type { NodeBackups } from "../backups/mod.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";

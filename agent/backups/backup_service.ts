@@ -1,7 +1,7 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import { BackupService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { findBackedUp } from "../backups/backup_records.ts";
+import { findBackedUp } from "./backup_records.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { forwarded } from "../rpc/principal.ts";

@@ -9,7 +9,7 @@ import { BackupService, RepositoryService } from "../../proto/gen/hypercore/v1/b
 import { type JointOrder, JointService } from "../../proto/gen/hypercore/v1/joint_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { RestoreState } from "../backups/in_place_restores.ts";
+import type { RestoreState } from "./in_place_restores.ts";
 import type { Cluster } from "../cluster/mod.ts";
 import type { AgentConfig } from "../config.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";

@@ -3,7 +3,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import type { BeaconService, BeaconViewSchema } from "../../proto/gen/hypercore/v1/beacon_pb.ts";
 import type { IdentityService } from "../../proto/gen/hypercore/v1/identity_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import type { AttestedAttributes } from "../beacon/attestation.ts";
+import type { AttestedAttributes } from "./attestation.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
 import { slotHolder } from "../rpc/principal.ts";
 import type { Workload } from "../workloads/workload.ts";

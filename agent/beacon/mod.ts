@@ -9,7 +9,7 @@ import { BeaconService } from "../../proto/gen/hypercore/v1/beacon_pb.ts";
 import { IdentityService } from "../../proto/gen/hypercore/v1/identity_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { stateClaim } from "../beacon/signatures.ts";
+import { stateClaim } from "./signatures.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ClusterEffect } from "../cluster/core/contract.ts";
 import type { Cluster } from "../cluster/mod.ts";

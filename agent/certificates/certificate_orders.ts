@@ -78,7 +78,7 @@ export class CertificateOrders implements Disposable {
   #domains: ReadonlySet<string> = new Set();
   /**
    * Sibling domains that only redirect, each mapped to its target: for example `www.example.org` to `example.org`. See
-   * {@linkcode siblingsOf}.
+   * `siblingsOf`.
    */
   #siblings: ReadonlyMap<string, string> = new Map();
   /** Times at which certificate orders became due, by domain, milliseconds since the epoch. */
@@ -116,7 +116,7 @@ export class CertificateOrders implements Disposable {
 
   /**
    * Sets the domains that need certificates. `siblings` are additional domains that only redirect to them (see
-   * {@linkcode siblingsOf}). A sibling gets a certificate only if its DNS records point to the cluster.
+   * `siblingsOf`). A sibling gets a certificate only if its DNS records point to the cluster.
    */
   want(domains: ReadonlySet<string>, siblings: ReadonlyMap<string, string> = new Map()): void {
     const isSame = domains.symmetricDifference(this.#domains).size === 0;

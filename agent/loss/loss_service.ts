@@ -1,14 +1,14 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { LossPeerService, LossPlanSchema, LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { probeNode, type ProbeOptions } from "../loss/cluster_check.ts";
+import { probeNode, type ProbeOptions } from "./cluster_check.ts";
 import {
   type AbandonedVolumesOptions,
   endMove,
   listMoves,
   type ReceivedMovesOptions,
   restoreAbandoned,
-} from "../loss/node_loss.ts";
+} from "./node_loss.ts";
 import { callerOf } from "../peer/mod.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { clientName } from "../rpc/principal.ts";

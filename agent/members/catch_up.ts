@@ -15,7 +15,7 @@ export const MAX_CONCURRENT_QUESTIONS = 32;
 export interface CatchUpOptions {
   node: { id: string; name: string };
   identity: IdentityProver;
-  /** Digest of the member records that this node has; see {@linkcode memberDigest}. */
+  /** Digest of the member records that this node has; see `memberDigest`. */
   recordsDigest: bigint;
   /** Version and digest of this node's current cluster keys. */
   keysId: KeysId;

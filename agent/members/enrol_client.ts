@@ -60,7 +60,7 @@ export interface EnrolOptions {
   identity: IdentityProver;
   /** Join token; absent if this node is already a member and only needs the current keys. */
   token?: JoinToken;
-  /** Digest of the member records that this node has; see {@linkcode memberDigest}. */
+  /** Digest of the member records that this node has; see `memberDigest`. */
   recordsDigest: bigint;
   /** Version and digest of this node's current cluster keys. */
   keysId: KeysId;

@@ -18,7 +18,7 @@ import type { ImageRecords } from "../images/image_records.ts";
 import type { Images } from "../images/images.ts";
 import type { ClusterKeyring } from "../members/cluster_keyring.ts";
 import type { PeerNetwork } from "../peer/network.ts";
-import { PolicyNodes } from "../placement/cluster_policies.ts";
+import { PolicyNodes } from "./cluster_policies.ts";
 import { type Candidate, localCandidate } from "../policy/candidates.ts";
 import type { Policies } from "../policy/mod.ts";
 import type { RecordStore } from "../records/records.ts";

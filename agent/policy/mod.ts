@@ -10,7 +10,7 @@ import { PolicyService } from "../../proto/gen/hypercore/v1/policy_pb.ts";
 import { setTimer } from "../../runtime/lib/async.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { AgentConfig } from "../config.ts";
-import type { Candidate } from "../policy/candidates.ts";
+import type { Candidate } from "./candidates.ts";
 import { clientApi, READ } from "../rpc/access.ts";
 import type { Feature } from "../rpc/mod.ts";
 import { parseSpawn } from "../spec/mod.ts";

@@ -3,7 +3,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ExplainResponseSchema, PolicyService } from "../../proto/gen/hypercore/v1/policy_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import type { Candidate, PlacementRequest, Violation } from "../policy/candidates.ts";
+import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
 import { evaluate, type RankedNode } from "./evaluate.ts";
 import type { PolicyGate } from "./gate.ts";
 import { NO_RULES, type Policy, UNRESTRICTED } from "./policy.ts";

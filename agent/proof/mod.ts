@@ -24,7 +24,7 @@ import type { ListedCopy } from "../cluster/core/reads.ts";
 import type { Cluster } from "../cluster/mod.ts";
 import type { AgentConfig } from "../config.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
-import { verifyExport } from "../proof/export.ts";
+import { verifyExport } from "./export.ts";
 import { type AccessRule, clientApi, peerApi } from "../rpc/access.ts";
 import type { Feature } from "../rpc/mod.ts";
 import { ownWorkload, rules } from "../rpc/scope.ts";

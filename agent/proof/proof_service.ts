@@ -6,7 +6,7 @@ import { Slots } from "../../runtime/lib/locks.ts";
 import type { IdentityClaim, NodeIdentity } from "../beacon/identity.ts";
 import type { ClusterView, Location } from "../cluster/cluster_view.ts";
 import type { PeerNetwork } from "../peer/network.ts";
-import type { ProofObservation, ProofRecorder } from "../proof/recorder.ts";
+import type { ProofObservation, ProofRecorder } from "./recorder.ts";
 import { slotHolder } from "../rpc/principal.ts";
 import { parseIdOrName } from "../spec/mod.ts";
 import type { Workload } from "../workloads/workload.ts";

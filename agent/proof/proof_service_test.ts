@@ -4,7 +4,7 @@ import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
-import type { ProofRecorder } from "../proof/recorder.ts";
+import type { ProofRecorder } from "./recorder.ts";
 import { translateErrors } from "../rpc/errors.ts";
 import type { Workload } from "../workloads/workload.ts";
 import { MAX_PROOF_CALLS, MAX_SHOWN_PROOFS, proofService } from "./proof_service.ts";

@@ -147,7 +147,7 @@ export interface ProxyLimits {
   shutdownGraceMs: number;
 }
 
-/** Default limits; {@linkcode ProxyOptions.limits} overrides them. */
+/** Default limits; `ProxyOptions.limits` overrides them. */
 export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
   maxConnections: 16_384,
   maxTotal: 131_072,

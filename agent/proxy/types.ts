@@ -13,9 +13,9 @@ export interface ProxyOptions {
    * except `httpsPort` serve plain HTTP.
    */
   tls?: { certFile: string; keyFile: string };
-  /** Host ports without TLS; {@linkcode PLAIN_HTTP_PORT} by default. */
+  /** Host ports without TLS; `PLAIN_HTTP_PORT` by default. */
   plainPorts?: readonly number[];
-  /** Host port that serves TLS if any domain has a certificate, even without `tls`; {@linkcode HTTPS_PORT} by default. */
+  /** Host port that serves TLS if any domain has a certificate, even without `tls`; `HTTPS_PORT` by default. */
   httpsPort?: number;
   /** `max-age` of Strict-Transport-Security (HSTS) for domains with a certificate, in seconds. Absent to disable HSTS. */
   hstsSeconds?: number;
@@ -342,7 +342,7 @@ export interface HopSettings {
    * This node's certificate and key, PEM. Requirements for the certificate:
    *
    * - It is self-signed, version 3, and no CA (`CA:FALSE`, or no basic constraints).
-   * - It has {@linkcode HOP_SERVER_NAME} as a DNS subject alternative name.
+   * - It has `HOP_SERVER_NAME` as a DNS subject alternative name.
    * - Its validity period tolerates a clock skew of years. Peers check this period in addition to the pinned fingerprint.
    */
   certificate: { cert: string; key: string };

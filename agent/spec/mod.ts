@@ -60,7 +60,7 @@ export interface WorkloadSpec extends ContainerOptions {
   /** CPU allocation, thousandths of a vCPU. */
   milliCpus: number;
   memoryBytes: number;
-  /** Whether the workload may use more memory than `memoryBytes`: see {@linkcode memoryLimit}. */
+  /** Whether the workload may use more memory than `memoryBytes`: see `memoryLimit`. */
   usesFreeMemory: boolean;
   /** Ports that are exposed through the HTTP proxy, sorted by host port. */
   ports: readonly PortMapping[];

@@ -10,7 +10,7 @@ import { setTimer } from "../../runtime/lib/async.ts";
 import type { AgentConfig } from "../config.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
 import { reservedMemoryMib } from "../spec/memory_limit.ts";
-import { NodeDevices } from "../workloads/admission.ts";
+import { NodeDevices } from "./admission.ts";
 import type { Capacity } from "./admission.ts";
 import type { Observation, WorkloadManagerOptions } from "./context.ts";
 import { decodeLabels } from "./labels.ts";

@@ -86,7 +86,7 @@ export class AliveCache {
 
   /**
    * Returns the alive message in `bytes`, from its type byte at `start` to `end`. Decodes it only on a cache miss.
-   * Throws {@linkcode DecodeError}.
+   * Throws `DecodeError`.
    */
   fromAlive(bytes: Uint8Array, start: number, end: number): AliveRecord {
     const slot = hashBytes(bytes, start, end) & this.#mask;

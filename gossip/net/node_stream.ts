@@ -3,7 +3,7 @@ import type { ByteStream } from "./transport.ts";
 
 /**
  * Adapts a `node:net` socket to {@linkcode ByteStream}, and takes ownership of the socket. Needed for
- * {@linkcode SocketTransport.accept} if another listener owns the TCP port and passes memberlist's connections to the transport.
+ * `SocketTransport.accept` if another listener owns the TCP port and passes memberlist's connections to the transport.
  *
  * - Data is read only on demand (backpressure), so that a peer cannot fill memory.
  * - A write resolves when the kernel has accepted the data.

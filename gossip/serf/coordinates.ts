@@ -78,7 +78,7 @@ export class CoordinateClient {
     return this.#encoded.bytes;
   }
 
-  /** Like {@linkcode update}, but reads the coordinate from the payload of an ack. Throws {@linkcode DecodeError}. */
+  /** Like {@linkcode update}, but reads the coordinate from the payload of an ack. Throws `DecodeError`. */
   learn(name: string, rttMs: number, payload: Uint8Array): void {
     this.update(name, decodePingPayload(this.#reader.reset(payload)), rttMs / 1000);
   }

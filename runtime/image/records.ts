@@ -52,7 +52,7 @@ export function checkConfig(
   return config;
 }
 
-/** Returns the layers of an image for {@linkcode unpackLayer}, lowest first. */
+/** Returns the layers of an image for `unpackLayer`, lowest first. */
 export function layersToUnpack(manifest: Manifest, config: ConfigFile): LayerToUnpack[] {
   const chain = chainIds(config.diffIds);
   return manifest.layers.map((descriptor, i) => ({

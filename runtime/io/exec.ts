@@ -39,7 +39,7 @@ export interface ExecContext {
 
 /**
  * Starts an exec process in a running container. If this fails, removes the process and its FIFOs. Throws RuntimeError: `not-found`
- * if the container or its task does not exist, {@linkcode ExecStartError} for a command that cannot be run.
+ * if the container or its task does not exist, `ExecStartError` for a command that cannot be run.
  */
 export async function startExec(
   id: string,

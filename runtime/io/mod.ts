@@ -154,7 +154,7 @@ export class ContainerIo implements AsyncDisposable {
     await this.#endLeftoverExecs();
   }
 
-  /** See {@linkcode ContainerEngine.logs}. Throws `not-found` if the container has no log. */
+  /** See `ContainerEngine.logs`. Throws `not-found` if the container has no log. */
   async *logs(id: string, options: LogOptions = {}): AsyncGenerator<LogPart> {
     checkCount(options.tail, "tail");
     const onGap = this.#reportGap(id);
@@ -168,7 +168,7 @@ export class ContainerIo implements AsyncDisposable {
     }
   }
 
-  /** See {@linkcode ContainerEngine.findLog}. */
+  /** See `ContainerEngine.findLog`. */
   async findLog(idOrName: string): Promise<FoundLog | undefined> {
     if (!ID_PATTERN.test(idOrName)) return undefined;
     const present = await Deno.stat(this.logPath(idOrName)).catch(() => undefined);
@@ -176,7 +176,7 @@ export class ContainerIo implements AsyncDisposable {
     return { id: idOrName, endedMs: present.mtime?.getTime() ?? 0 };
   }
 
-  /** See {@linkcode ContainerEngine.exec}. Aborting `options.signal` kills the process. */
+  /** See `ContainerEngine.exec`. Aborting `options.signal` kills the process. */
   async exec(id: string, options: ExecOptions): Promise<ProcessSession> {
     checkedId(id);
     const limit = this.#options.maxExecs ?? MAX_EXECS;
@@ -213,7 +213,7 @@ export class ContainerIo implements AsyncDisposable {
     }
   }
 
-  /** See {@linkcode ContainerEngine.attach}. Throws `precondition` if the container is not running. */
+  /** See `ContainerEngine.attach`. Throws `precondition` if the container is not running. */
   async attach(id: string, options: AttachOptions): Promise<ProcessSession> {
     checkCount(options.tail, "tail");
     const piped = await this.#clients?.take(id, options);
@@ -250,7 +250,7 @@ export class ContainerIo implements AsyncDisposable {
 
   /**
    * Removes the container's FIFOs and log, and ends all reads that follow the log. With `keepLog`, the log remains available for up
-   * to {@linkcode ENDED_LOG_MS}, also under the name `logName`. Idempotent.
+   * to `ENDED_LOG_MS`, also under the name `logName`. Idempotent.
    */
   async release(id: string, options: { keepLog?: boolean; logName?: string } = {}): Promise<void> {
     const path = this.logPath(id);

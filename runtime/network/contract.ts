@@ -39,7 +39,7 @@ export interface NetworkGarbage {
   rules: number;
 }
 
-/** The networks of a node's containers, as used by the engine. Every method throws {@linkcode RuntimeError}. */
+/** The networks of a node's containers, as used by the engine. Every method throws `RuntimeError`. */
 export interface Network {
   /**
    * Enables IP forwarding and installs the firewall rules for the existing containers. Call it at start and periodically; it

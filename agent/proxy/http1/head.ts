@@ -4,7 +4,7 @@ import { HttpError } from "../http_error.ts";
 
 export { Field } from "./fields.ts";
 
-/** Limits for parsing a request head; part of {@linkcode ProxyLimits}. */
+/** Limits for parsing a request head; part of `ProxyLimits`. */
 export interface HeadLimits {
   maxRequestLineBytes: number;
   maxHeaders: number;

@@ -12,7 +12,7 @@ const MAX_RECORD_BYTES = 16 * 1024;
 const READY_TURNS = 8;
 
 /**
- * The only reader of a connection; all other code keeps just its {@linkcode WriteHalf}. The unread bytes are `buffer[start, end)`.
+ * The only reader of a connection; all other code keeps just its `WriteHalf`. The unread bytes are `buffer[start, end)`.
  * At most one read is pending.
  *
  * `end` grows only in {@linkcode Source.fill} and {@linkcode Source.fillReady}, which the caller must await. Whatever else it awaits,

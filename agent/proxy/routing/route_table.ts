@@ -29,7 +29,7 @@ interface Port {
 }
 
 export interface RouteTableOptions {
-  /** See {@linkcode ProxyOptions.baseDomain}. */
+  /** See `ProxyOptions.baseDomain`. */
   baseDomain?: string;
   outages?: readonly Outage[];
   /** Services, and the load balancer that chooses their replicas. */

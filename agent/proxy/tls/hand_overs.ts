@@ -19,7 +19,7 @@ export interface HandOversOptions {
 
 /**
  * Graceful replacement of the proxy's TLS listeners. If a listener closes at the moment when a TCP handshake completes, the kernel
- * resets the connection. Therefore, replaced listeners stay open for a while, and {@linkcode preferNewest} directs new connections
+ * resets the connection. Therefore, replaced listeners stay open for a while, and `preferNewest` directs new connections
  * to the new ones.
  */
 export class HandOvers implements AsyncDisposable {
