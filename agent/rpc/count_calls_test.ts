@@ -50,10 +50,10 @@ Deno.test("an abandoned stream is counted as canceled", async () => {
   async function* endless() {
     for (;;) yield await Promise.resolve(1);
   }
-  const request = { service: { typeName: "a.b.Logs" }, method: { name: "Follow" } };
+  const request = { method: WorkloadService.method.streamLogs };
   const call = countCalls((each) => outcomes.push(each))(() =>
     Promise.resolve({ stream: true, message: endless() } as never)
   );
   for await (const _ of (await call(request as never)).message as AsyncIterable<number>) break;
-  assert.deepEqual(outcomes, [{ method: "Logs/Follow", code: "canceled" }]);
+  assert.deepEqual(outcomes, [{ method: "WorkloadService/StreamLogs", code: "canceled" }]);
 });
