@@ -249,9 +249,11 @@ async function* streamLog(
       }
       return;
     } catch (error) {
-      const nowMs = performance.now();
+      const nowMs = performance.now(), { code } = ConnectError.from(error);
+      // A call that begins just before the agent is back has no token: see `connectApi`.
+      const isEarly = failingSinceMs !== undefined && code === Code.Unauthenticated;
       failingSinceMs ??= nowMs;
-      const isFinal = FINAL.has(ConnectError.from(error).code) || nowMs - failingSinceMs > RECONNECT_MS;
+      const isFinal = (FINAL.has(code) && !isEarly) || nowMs - failingSinceMs > RECONNECT_MS;
       if (!request.follow || !wasOpen || isFinal || signal.aborted) throw error;
       await delay(RECONNECT_DELAY_MS, undefined, { signal });
     }

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { Code, ConnectError } from "@connectrpc/connect";
 import { type FakeApi } from "../../testing/fake_api.ts";
 import { against } from "../../testing/against.ts";
 import { LineSplitter, MAX_LINE_LENGTH } from "./logs.ts";
@@ -45,4 +46,21 @@ Deno.test("log lines are cut at line ends, across chunks and in the middle of a 
   assert.deepEqual(splitter.push(bytes.subarray(1)), ["é"]);
   assert.deepEqual(splitter.end(), ["x"]);
   assert.equal(new LineSplitter().push(new Uint8Array(MAX_LINE_LENGTH + 1).fill(65)).length, 1);
+});
+
+Deno.test("a followed log survives a restarting agent's refusal, but not a revoked token", async () => {
+  const follow = (...codes: Code[]) => {
+    let calls = 0;
+    const workloads: FakeApi["workloads"] = {
+      async *streamLogs() {
+        const code = codes[calls++];
+        if (calls === 1 || code === undefined) yield { data: new TextEncoder().encode(`${calls}\n`) };
+        if (code !== undefined) throw new ConnectError("no", code);
+      },
+    };
+    return against({ workloads }, ["logs", "-f", "w"]);
+  };
+  assert.equal((await follow(Code.Unavailable, Code.Unauthenticated)).out, "1\n3\n");
+  const revoked = await follow(Code.Unauthenticated);
+  assert.deepEqual([revoked.out, revoked.code], ["1\n", 1]);
 });
