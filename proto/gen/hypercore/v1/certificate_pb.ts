@@ -278,7 +278,7 @@ export type CertificateOrderRecord = Message<"hypercore.v1.CertificateOrderRecor
   challenges: { [key: string]: string };
 
   /**
-   * Consecutive failures of the same kind; see agent/certificates/order_turn.ts.
+   * Consecutive failures of the same kind; see agent/certificates/certificate_orders.ts.
    *
    * @generated from field: uint32 failures = 5;
    */
