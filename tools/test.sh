@@ -166,8 +166,8 @@ if [ "$quick" = yes ]; then
   report
 fi
 DENO_JOBS=3 begin_units "${units[@]}"
-# Tests with real Serf agents mostly wait: for a partition alone two minutes.
-begin interop "${TEST[@]}" --parallel tests/interop
+# Tests with real Serf agents mostly wait: for a partition alone two minutes. Their timeouts are real too.
+begin interop "${NICE[@]}" -5 "${TEST[@]}" --parallel tests/interop
 mapfile -t e2e < <(e2e_groups)
 mkdir "$logs/e2e"
 export logs

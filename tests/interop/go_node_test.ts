@@ -121,7 +121,8 @@ Deno.test("rule 9a: Go nodes and ours spawn and stop by query and exchange state
     });
     for (const id of names.slice(1)) go.workloads.delete(id);
     go.broadcast();
-    await until("n2 lists the one that is left", () => listed(n2).size === 1);
+    // Both, because a state has no version: one that arrives after the next step's stop would undo it.
+    await until("both list the one that is left", () => [n1, n2].every((node) => listed(node).size === 1));
   });
 
   await t.step("the Go node's last workload, stopped by a query of its kind, is listed no more", async () => {
