@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { until } from "../../tests/support/until.ts";
 import { PortChecks } from "./ports.ts";
 
 Deno.test("the check of a port that stays in use is not retried again", async () => {
@@ -13,5 +14,6 @@ Deno.test("the check of a port that stays in use is not retried again", async ()
   const late = new Promise((resolve) => setTimeout(resolve, 0, "late"));
   assert.equal(await Promise.race([again, late]), taken);
   holder.close();
-  assert.equal(await checks.problem(port, bindHosts), undefined);
+  // A process that a parallel test is starting has a copy of the socket until its exec.
+  await until("the port is free", async () => await checks.problem(port, bindHosts) === undefined);
 });
