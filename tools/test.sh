@@ -173,7 +173,7 @@ mkdir "$logs/e2e"
 export logs
 # They have the priority of the unit tests, because the timeouts of their agents are real too. Most wait more than they compute.
 printf '%s\n' "${e2e[@]}" >"$logs/e2e-groups"
-setsid "${NICE[@]}" -5 xargs -a "$logs/e2e-groups" -P 6 -L 1 bash -c "$(declare -f e2e_group)"'; e2e_group "$@"' bash &
+setsid "${NICE[@]}" -5 xargs -a "$logs/e2e-groups" -P "$DENO_JOBS" -L 1 bash -c "$(declare -f e2e_group)"'; e2e_group "$@"' bash &
 beside[e2e]=$!
 wait "${beside[e2e]}"
 unset "beside[e2e]"
