@@ -29,16 +29,16 @@ export class Nghttp2Codec implements Disposable {
   readonly #deflater: Deno.PointerValue;
   readonly #inflater: Deno.PointerValue;
 
-  constructor(private readonly library: ReturnType<typeof openNghttp2>["symbols"]) {
+  constructor(private readonly symbols: ReturnType<typeof openNghttp2>["symbols"]) {
     const created = new BigUint64Array(2);
-    library.nghttp2_hd_deflate_new(created, TABLE_BYTES);
-    library.nghttp2_hd_inflate_new(created.subarray(1));
+    symbols.nghttp2_hd_deflate_new(created, TABLE_BYTES);
+    symbols.nghttp2_hd_inflate_new(created.subarray(1));
     [this.#deflater, this.#inflater] = Array.from(created, (address) => Deno.UnsafePointer.create(address));
   }
 
   /** Changes the size of the encoder's dynamic table, which its next block announces. */
   resize(bytes: number): void {
-    this.library.nghttp2_hd_deflate_change_table_size(this.#deflater, BigInt(bytes));
+    this.symbols.nghttp2_hd_deflate_change_table_size(this.#deflater, BigInt(bytes));
   }
 
   encode(fields: readonly HeaderField[]): Uint8Array {
@@ -51,7 +51,7 @@ export class Nghttp2Codec implements Disposable {
       address += nameBytes + valueBytes;
     });
     const block = new Uint8Array(16 * fields.length + texts.length + 16);
-    const length = this.library.nghttp2_hd_deflate_hd(
+    const length = this.symbols.nghttp2_hd_deflate_hd(
       this.#deflater,
       block,
       BigInt(block.length),
@@ -68,7 +68,7 @@ export class Nghttp2Codec implements Disposable {
     const field = new BigUint64Array(FIELD_WORDS), flags = new Int32Array(1);
     const fields: HeaderField[] = [];
     for (let rest = block;;) {
-      const read = this.library.nghttp2_hd_inflate_hd2(
+      const read = this.symbols.nghttp2_hd_inflate_hd2(
         this.#inflater,
         field,
         flags,
@@ -81,13 +81,13 @@ export class Nghttp2Codec implements Disposable {
       if (flags[0] & EMIT) fields.push([textAt(field[0], field[2]), textAt(field[1], field[3])]);
       if (flags[0] & FINAL) break;
     }
-    this.library.nghttp2_hd_inflate_end_headers(this.#inflater);
+    this.symbols.nghttp2_hd_inflate_end_headers(this.#inflater);
     return fields;
   }
 
   [Symbol.dispose](): void {
-    this.library.nghttp2_hd_deflate_del(this.#deflater);
-    this.library.nghttp2_hd_inflate_del(this.#inflater);
+    this.symbols.nghttp2_hd_deflate_del(this.#deflater);
+    this.symbols.nghttp2_hd_inflate_del(this.#inflater);
   }
 }
 
