@@ -25,6 +25,11 @@ const MAX_HEALTH_WAIT_MS = 600_000;
 /** Interval at which the published health of a moved workload is polled, milliseconds. */
 const HEALTH_POLL_MS = 100;
 /**
+ * Time for all nodes to learn that a new copy is healthy, milliseconds. The states of two nodes arrive in any order, and a node that
+ * learned first that the old copy stops would have no route.
+ */
+const SPREAD_MS = 2_000;
+/**
  * Number of attempts to move a workload back, and the delay between them in milliseconds. An attempt fails if the workload is just
  * being restarted.
  */
@@ -333,6 +338,11 @@ export class ClusterMoves {
       if (performance.now() > endMs) return `${pending}: no health check has passed in time`;
       await setTimeout(HEALTH_POLL_MS, undefined, { signal });
     }
+  }
+
+  /** Gives all nodes the time to route to a new copy that has just become healthy. */
+  async awaitRoutes(): Promise<void> {
+    await setTimeout(SPREAD_MS);
   }
 
   /** Waits until a new copy receives requests. Returns the reason if it is unhealthy or ends before, otherwise undefined. */

@@ -89,7 +89,10 @@ export class Mover {
         (report) => this.#cluster.place(request, { ...placing, ...report }),
       );
       changed = node.id;
-      if (!node.tookVolumes) yield* this.#awaitHealth(workload, node, options);
+      if (!node.tookVolumes) {
+        yield* this.#awaitHealth(workload, node, options);
+        await this.#cluster.awaitRoutes();
+      }
       yield { id, step: "stopping", node: nodeName };
       // With volumes, the old copy has stopped first.
       if (node.tookVolumes) yield { id, step: "started", node: node.name };

@@ -37,6 +37,7 @@ function scene(node: MoveOperations["node"], parts: Partial<MoveOperations> = {}
     },
     putBack: (_request, { workload }) => Promise.resolve(void deeds.push(`put back on ${workload.nodeId}`)),
     healthFailure: () => Promise.resolve(undefined),
+    awaitRoutes: () => Promise.resolve(),
     crash: () => Promise.resolve(undefined),
     evict({ nodeId }, { generation }) {
       deeds.push(`evict from ${nodeId} what is older than ${generation}`);
@@ -63,6 +64,13 @@ Deno.test("a move starts the next copy, then ends the old one", async () => {
     ["moved", "name-b"],
   ]);
   assert.deepEqual(deeds, ["place on b", "evict from a what is older than 4"]);
+});
+
+Deno.test("a move ends the old copy only after all nodes had the time to route to the new one", async () => {
+  const awaitRoutes = (): Promise<void> => Promise.resolve(void deeds.push("await routes"));
+  const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }), { awaitRoutes });
+  await move();
+  assert.deepEqual(deeds, ["place on b", "await routes", "evict from a what is older than 4"]);
 });
 
 Deno.test("a move ends the next copy and keeps the old one if the next one is unhealthy", async () => {
