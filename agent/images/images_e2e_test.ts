@@ -54,6 +54,13 @@ Deno.test("members share images", async (t) => {
     await assert.rejects(other, { code: "not-found" }, "members have it in another repository");
     front.isAway = false;
   });
+  await t.step("members that do not answer are asked again if the registry fails", async () => {
+    front.isAway = true;
+    for (const node of [nodes[0], nodes[2]]) node.busyCalls = 1;
+    await nodes[1].bench.store.ensure(`${front.host}/test/web@${IMAGE.manifest.digest}`);
+    assert.deepEqual(nodes.map(({ busyCalls }) => busyCalls), [0, 0, 0]);
+    front.isAway = false;
+  });
   await t.step("an archive may omit layers that another member has", async () => {
     await remove(nodes[1]);
     const { store } = nodes[1].bench;
@@ -106,6 +113,8 @@ Deno.test("members share images", async (t) => {
 interface TestNode {
   bench: ImageBench;
   peer: TestPeer;
+  /** Number of the next calls to this node that fail. */
+  busyCalls: number;
 }
 
 class TestCluster implements AsyncDisposable {
@@ -115,7 +124,7 @@ class TestCluster implements AsyncDisposable {
     await using stack = new AsyncDisposableStack();
     const ids = Array.from({ length: size }, (_, i) => `n${i}`);
     const directory = new Map<string, Omit<PeerAddress, "nodeId">>();
-    const nodes = await Promise.all(ids.map(async (nodeId): Promise<TestNode> => {
+    const nodes: TestNode[] = await Promise.all(ids.map(async (nodeId): Promise<TestNode> => {
       const bench = stack.use(await ImageBench.create());
       const { blobs } = bench.store;
       const fetchers = new Fetchers();
@@ -124,7 +133,12 @@ class TestCluster implements AsyncDisposable {
         get streams() {
           return own.peer!.streams;
         },
-        client: ((service, id) => own.peer!.peers.client(service, id)) as TestPeer["peers"]["client"],
+        client: ((service, id) => {
+          const callee = nodes[ids.indexOf(id)];
+          if (callee.busyCalls === 0) return own.peer!.peers.client(service, id);
+          callee.busyCalls--;
+          throw new Error("no answer");
+        }) as TestPeer["peers"]["client"],
       };
       const peer = own.peer = stack.use(
         await startPeer({
@@ -137,7 +151,7 @@ class TestCluster implements AsyncDisposable {
       bench.store.joinMembers(
         new MemberImages({ nodeId, core, network, fetchers, maxSilenceMs: PATIENCE_MS, log: silentLog }),
       );
-      return { bench, peer };
+      return { bench, peer, busyCalls: 0 };
     }));
     return new TestCluster(nodes, stack.move());
   }

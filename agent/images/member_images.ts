@@ -7,7 +7,7 @@ import {
   StallGuard,
 } from "../../runtime/image/mod.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { Fetchers } from "./blob_service.ts";
@@ -52,21 +52,26 @@ export class MemberImages implements ImageMembers {
     const ranked = core.arbiters(`image/${image}`, MAX_ASKED);
     const asked = new Set([...ranked, ...runningOn(core, image).slice(0, MAX_ASKED)]);
     const holders = new Map<string, string[]>();
+    const failed = new Set<string>();
     const answers = await Promise.all(Array.from(asked, async (id) => {
       if (id === nodeId) {
         return isStarting ? fetchers.start(image, nodeId) : fetchers.sources(image, nodeId);
       }
       const answer = await this.#ask(id, { image, digests: [...digests], starting: isStarting }, signal);
+      if (answer === undefined) failed.add(id);
       for (const digest of answer?.digests ?? []) holders.set(digest, [...holders.get(digest) ?? [], id]);
       return answer?.nodes;
     }));
     const earlier = answers.find((nodes) => nodes !== undefined) ?? [];
     return {
+      get isIncomplete() {
+        return failed.size > 0;
+      },
       has: (digest) => holders.has(digest),
       read: (digest, range) => {
         const nodes = new Set([...earlier, ...shuffled(holders.get(digest) ?? [])]);
         nodes.delete(nodeId);
-        return this.#read([...nodes], digest, range);
+        return this.#read([...nodes], { digest, failed }, range);
       },
     };
   }
@@ -86,9 +91,10 @@ export class MemberImages implements ImageMembers {
     }
   }
 
+  /** Reads a blob from one node after the other. Adds those to `failed` that fail for another reason than lacking it. */
   async *#read(
     nodes: readonly string[],
-    digest: string,
+    { digest, failed }: { digest: string; failed: Set<string> },
     { offset, endBytes, repository, signal }: ReadOptions,
   ): AsyncIterable<Uint8Array> {
     let position = offset;
@@ -102,6 +108,7 @@ export class MemberImages implements ImageMembers {
         }
       } catch (error) {
         signal?.throwIfAborted();
+        if (!(error instanceof RuntimeError && error.code === "not-found")) failed.add(node);
         this.#options.log.debug("a node does not send a blob", { node, digest, reason: reasonOf(error) });
       }
     }

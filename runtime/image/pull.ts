@@ -27,6 +27,8 @@ import { labelLayer, unpackLayer } from "./unpack.ts";
 
 /** Maximum number of concurrent downloads per pull. */
 const MAX_PARALLEL_DOWNLOADS = 4;
+/** Maximum number of attempts at a pull that fails while other nodes, which may be the only source, do not answer. */
+const MAX_ATTEMPTS = 3;
 
 /** Shared dependencies of all pulls of a store. */
 export interface PullContext {
@@ -59,21 +61,23 @@ export function pullImage(
   options: { signal?: AbortSignal; onProgress?: (progress: PullProgress) => void },
 ): Promise<void> {
   return withLease(context.client, async (leaseId) => {
-    const failure = new AbortController();
-    const signal = options.signal ? AbortSignal.any([options.signal, failure.signal]) : failure.signal;
-    const pull = new Pull(context, { reference, leaseId, signal, onProgress: options.onProgress });
-    try {
-      await pull.run();
-    } catch (error) {
-      // The first failure aborts the other downloads, which must end before the lease is deleted.
-      failure.abort(error);
-      await pull.settled();
-      if (options.signal?.aborted) {
-        throw new RuntimeError("canceled", `Cannot pull image "${reference.name}": canceled`, {
-          cause: error,
-        });
+    for (let attempt = 1;; attempt++) {
+      const failure = new AbortController();
+      const signal = options.signal ? AbortSignal.any([options.signal, failure.signal]) : failure.signal;
+      const pull = new Pull(context, { reference, leaseId, signal, onProgress: options.onProgress });
+      try {
+        return await pull.run();
+      } catch (error) {
+        // The first failure aborts the other downloads, which must end before the lease is deleted.
+        failure.abort(error);
+        await pull.settled();
+        if (options.signal?.aborted) {
+          throw new RuntimeError("canceled", `Cannot pull image "${reference.name}": canceled`, {
+            cause: error,
+          });
+        }
+        if (!pull.hasMissedMembers || attempt === MAX_ATTEMPTS) throw error;
       }
-      throw error;
     }
   }, options.signal);
 }
@@ -135,6 +139,11 @@ class Pull {
       blob.status("done");
     }
     await registerImage({ ...image, config, isPulled: true }, { client, snapshotter, leaseId, wait, signal });
+  }
+
+  /** Whether another node has not answered, so that another attempt may get more from it. */
+  get hasMissedMembers(): boolean {
+    return this.#source.hasMissedMembers;
   }
 
   /** Resolves once no download of this pull is running. */
@@ -294,6 +303,10 @@ class ImageSource {
     const { reference, signal } = this.#image;
     const endpoint = this.#endpoint ?? await this.#findEndpoint();
     yield* this.#options.registry.blob(reference, descriptor, { endpoint, offset, signal });
+  }
+
+  get hasMissedMembers(): boolean {
+    return this.#members?.isIncomplete ?? false;
   }
 
   /** Reports whether a blob was read at least partially from another node. */

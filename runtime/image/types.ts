@@ -81,6 +81,8 @@ export interface ImageMembers {
 
 /** Blobs of an image on other nodes. */
 export interface MemberBlobs {
+  /** Whether a node has failed to answer or to send so far. It may only be busy. */
+  readonly isIncomplete: boolean;
   /** Reports whether any other node has the complete blob. */
   has(digest: string): boolean;
   /**
