@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
@@ -200,8 +200,8 @@ export async function distributeKeys(
 }
 
 /**
- * Sends the records of all members to all alive members except the node `exceptId`, without waiting for gossip. Errors are ignored,
- * because gossip delivers the records later.
+ * Sends the records of all members to all alive members except the node `exceptId`, without waiting for gossip. Errors are only
+ * logged, because gossip delivers the records later.
  */
 async function distributeMembers(
   options: KeyDistributionOptions,
@@ -210,7 +210,11 @@ async function distributeMembers(
   const install = installer(options);
   const others = aliveOthers(options).filter(({ id }) => id !== exceptId);
   // The current keys change nothing on a member that has them.
-  await Promise.all(others.map(({ id }) => install(id, keyring.current).catch(() => {})));
+  await Promise.all(others.map(({ id, name }) =>
+    install(id, keyring.current).catch((error) => {
+      options.log.debug("a member did not take the list of members", { node: name, reason: reasonOf(error) });
+    })
+  ));
 }
 
 function aliveOthers({ membership }: KeyDistributionOptions): ClusterMember[] {

@@ -133,7 +133,7 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     core,
     driver,
     view: new ClusterView(core, (id) => manager.find(id)?.proof),
-    states: new StateFetcher({ core, driver, network, signal }),
+    states: new StateFetcher({ core, driver, network, signal, log }),
     routes: new ClusterRoutes({ core, membership }),
     events,
     recordSync,

@@ -1,7 +1,8 @@
 import { create } from "@bufbuild/protobuf";
 import { FetchStateRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { asError } from "../../runtime/lib/errors.ts";
+import { asError, reasonOf } from "../../runtime/lib/errors.ts";
+import type { Log } from "../../runtime/lib/log.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import type { ClusterEffect } from "./core/contract.ts";
@@ -18,6 +19,7 @@ export interface StateFetcherOptions {
   driver: CoreDriver;
   network: Pick<PeerNetwork, "peer">;
   signal: AbortSignal;
+  log: Log;
 }
 
 /** Fetches the published states of other nodes and passes them to the core. */
@@ -63,9 +65,11 @@ export class StateFetcher {
 
   /** Performs the effect `ask-witness`: asks a witness whether other nodes really failed. An error confirms nothing. */
   async askWitness(effect: ClusterEffect & { kind: "ask-witness" }): Promise<void> {
-    const { core, driver, network, signal } = this.#options;
+    const { core, driver, network, signal, log } = this.#options;
     const nodeIds = [...effect.about];
-    const answer = await network.peer(effect.nodeId).checkNodes({ nodeIds }, { signal }).catch(() => {});
+    const answer = await network.peer(effect.nodeId).checkNodes({ nodeIds }, { signal }).catch((error) => {
+      log.debug("a witness does not answer", { node: effect.nodeId, reason: reasonOf(error) });
+    });
     if (answer === undefined) return;
     driver.input((nowMs) => core.witnessed(nowMs, effect, answer.unreachableNodeIds));
   }

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { Code, ConnectError } from "@connectrpc/connect";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { StateFetcher, type StateFetcherOptions } from "./state_fetcher.ts";
 
 /** Asks a witness about the node "dead". Returns the answers that reach the core. */
@@ -9,6 +10,7 @@ async function witnessed(checkNodes: () => Promise<{ unreachableNodeIds: string[
     core: { witnessed: (_nowMs: number, _question: unknown, answer: string[]) => answers.push(answer) },
     driver: { input: (give: (nowMs: number) => void) => give(0) },
     network: { peer: () => ({ checkNodes }) },
+    log: silentLog,
   } as unknown as StateFetcherOptions);
   await fetcher.askWitness({ kind: "ask-witness", nodeId: "witness", about: ["dead"] });
   return answers;

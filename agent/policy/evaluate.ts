@@ -220,7 +220,7 @@ export function judgements(evaluation: Evaluation): (nodeId: string) => Judgemen
     });
     byId.set(node.id, { refused: firstOf(texts) });
   }
-  return (nodeId) => byId.get(nodeId) ?? { refused: "the policy has no facts about it" };
+  return (nodeId) => byId.get(nodeId) ?? { refused: "its attributes are unknown to the policy" };
 }
 
 /** Throws `denied` if the request itself violates a rule. */

@@ -219,7 +219,7 @@ Deno.test("a ranking puts permissive violations last and logs the chosen node", 
   const [near, far, farther, gone] = ["id-near", "id-far", "id-farther", "id-gone"].map(judge);
   assert.ok("score" in near && "score" in far && near.score > far.score && near.score > 0 && far.score < 0);
   assert.ok("refused" in farther && /cordon: it takes no new workloads/.test(farther.refused));
-  assert.deepEqual(gone, { refused: "the policy has no facts about it" });
+  assert.deepEqual(gone, { refused: "its attributes are unknown to the policy" });
   assert.equal(observed.filter(({ kind }) => kind === "violation").length, 3);
   assert.deepEqual(logged, []);
   chosen("id-near");
