@@ -1,3 +1,4 @@
+import type { AppRollout } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
@@ -164,9 +165,11 @@ export class AppController implements Disposable {
   }
 
   async #write(application: string, { rollout, logsOf }: AppStep & { kind: "write" }): Promise<void> {
-    const { store, view, garbage, nodeName, events, log } = this.#options;
+    const { store, garbage, nodeName, events, log } = this.#options;
     const before = store.rollout(application)?.value;
     const logs = logsOf === undefined ? "" : await this.#logs(logsOf);
+    // Before the rollout ends, because a rollback that follows at once compares the digests of revisions.
+    if (rollout.phase === "done" && before?.phase !== "done") await this.#pinImages(application, rollout);
     await store.putRollout(application, { ...rollout, logs }, before);
     if (rollout.phase === "rolling" || rollout.phase === before?.phase) return;
     const number = numberOf(rollout.revision);
@@ -181,17 +184,20 @@ export class AppController implements Disposable {
       case: "note",
       value: `revision ${number} of application "${application}" ${result}`,
     });
-    if (rollout.phase === "done") {
-      const requests = view.replicas(application).filter(({ workload }) =>
-        rollout.servingIds.includes(workload.id)
-      )
-        .flatMap(({ workload: { sourceRequest } }) => sourceRequest ?? []);
-      const digests = new Map(
-        requests.map(({ replica, imageDigest }) => [replica?.service ?? "", imageDigest]),
-      );
-      await store.pinImages(application, rollout.revision, digests);
-    }
     await garbage.collect(application);
+  }
+
+  async #pinImages(
+    application: string,
+    { revision, servingIds }: Pick<AppRollout, "revision" | "servingIds">,
+  ) {
+    const { store, view } = this.#options;
+    const requests = view.replicas(application).filter(({ workload }) => servingIds.includes(workload.id))
+      .flatMap(({ workload: { sourceRequest } }) => sourceRequest ?? []);
+    const digests = new Map(
+      requests.map(({ replica, imageDigest }) => [replica?.service ?? "", imageDigest]),
+    );
+    await store.pinImages(application, revision, digests);
   }
 
   async #logs(id: string): Promise<string> {
