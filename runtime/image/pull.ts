@@ -27,7 +27,7 @@ import { labelLayer, unpackLayer } from "./unpack.ts";
 
 /** Maximum number of concurrent downloads per pull. */
 const MAX_PARALLEL_DOWNLOADS = 4;
-/** Maximum number of attempts at a pull that fails while other nodes, which may be the only source, do not answer. */
+/** Maximum number of attempts at a pull whose registry fails while other nodes, which may have the image, do not answer. */
 const MAX_ATTEMPTS = 3;
 
 /** Shared dependencies of all pulls of a store. */
@@ -76,7 +76,7 @@ export function pullImage(
             cause: error,
           });
         }
-        if (!pull.hasMissedMembers || attempt === MAX_ATTEMPTS) throw error;
+        if (!pull.isRetryable || attempt === MAX_ATTEMPTS) throw error;
       }
     }
   }, options.signal);
@@ -141,9 +141,9 @@ class Pull {
     await registerImage({ ...image, config, isPulled: true }, { client, snapshotter, leaseId, wait, signal });
   }
 
-  /** Whether another node has not answered, so that another attempt may get more from it. */
-  get hasMissedMembers(): boolean {
-    return this.#source.hasMissedMembers;
+  /** Whether the registry has failed and another node has not answered, so that another attempt may get the image from that node. */
+  get isRetryable(): boolean {
+    return this.#source.isRetryable;
   }
 
   /** Resolves once no download of this pull is running. */
@@ -235,6 +235,7 @@ class ImageSource {
   /** Digests of the blobs that were read at least partially from another node. */
   readonly #fromMembers = new Set<string>();
   #members: MemberBlobs | undefined;
+  #hasRegistryFailed = false;
   /** Registry endpoint that returned the most recently read manifest or index. */
   #endpoint: Endpoint | undefined;
 
@@ -294,7 +295,9 @@ class ImageSource {
         }
         return;
       } catch (error) {
-        if (signal.aborted || !hasProgress) throw error;
+        if (signal.aborted) throw error;
+        this.#hasRegistryFailed = true;
+        if (!hasProgress) throw error;
       }
     }
   }
@@ -305,8 +308,8 @@ class ImageSource {
     yield* this.#options.registry.blob(reference, descriptor, { endpoint, offset, signal });
   }
 
-  get hasMissedMembers(): boolean {
-    return this.#members?.isIncomplete ?? false;
+  get isRetryable(): boolean {
+    return this.#hasRegistryFailed && (this.#members?.isIncomplete ?? false);
   }
 
   /** Reports whether a blob was read at least partially from another node. */
@@ -332,9 +335,14 @@ class ImageSource {
   async #fromRegistry(target: string): Promise<Document> {
     const { reference, signal } = this.#image;
     const endpoint = this.#endpoint;
-    const document = await this.#options.registry.manifest(reference, target, { endpoint, signal });
-    this.#endpoint = document.endpoint;
-    return document;
+    try {
+      const document = await this.#options.registry.manifest(reference, target, { endpoint, signal });
+      this.#endpoint = document.endpoint;
+      return document;
+    } catch (error) {
+      this.#hasRegistryFailed = true;
+      throw error;
+    }
   }
 
   /** Returns an endpoint (the registry or a mirror) that has the image. */
