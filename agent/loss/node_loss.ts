@@ -40,7 +40,7 @@ import {
   refusal,
   type VolumePlan,
 } from "./core/loss_plan.ts";
-import { type ReceivedMove, resourcesOf, someOf, type WorkloadInfo } from "./core/snapshot.ts";
+import { type ReceivedMove, resourcesOf, type Snapshot, someOf, type WorkloadInfo } from "./core/snapshot.ts";
 import type { Snapshots } from "./snapshots.ts";
 
 /** Timeout of a call that finds out whether a node is alive, milliseconds. */
@@ -112,7 +112,8 @@ export class NodeLoss {
     const witnesses = core.arbiters("lost", MAX_WITNESSES).filter((id) => id !== nodeId);
     // The lost nodes may have told their last changes to others only.
     await Promise.all(witnesses.map((id) => recordSync.catchUpAll(id)));
-    const snapshot = snapshots.take(await this.#moves(signal));
+    const before = snapshots.take();
+    const snapshot = snapshots.take(await this.#moves(before, signal));
     const isLive = (id: string) => snapshot.nodes.get(id)?.life === "live";
     await snapshots.addBackups(
       snapshot,
@@ -120,6 +121,9 @@ export class NodeLoss {
       signal,
     );
     const plan = planLoss(snapshot, names);
+    // Nobody was asked for the moves of a node whose failure was detected only meanwhile.
+    const wasLive = plan.nodes.some(({ id }) => before.nodes.get(id)?.life === "live");
+    if (wasLive) return await this.plan(names, signal);
     await this.#requireDead(plan, witnesses, signal);
     return plan;
   }
@@ -165,9 +169,8 @@ export class NodeLoss {
   }
 
   /** Returns the undecided moves from unreachable nodes, by the id of their receiver. Throws if one that may have any does not answer. */
-  async #moves(signal: AbortSignal): Promise<Map<string, ReceivedMove[]>> {
-    const { snapshots, network, states, nodeId: selfId } = this.#options;
-    const { nodes, workloads } = snapshots.take();
+  async #moves({ nodes, workloads }: Snapshot, signal: AbortSignal): Promise<Map<string, ReceivedMove[]>> {
+    const { network, states, nodeId: selfId } = this.#options;
     const nodeIds = [...nodes.values()].filter(({ life }) => life !== "live").map(({ id }) => id);
     const receivers = workloads.flatMap(({ nodeId, state }) =>
       nodeId !== undefined && state.status === "starting" && !nodeIds.includes(nodeId) ? nodeId : []
