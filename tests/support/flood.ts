@@ -33,4 +33,5 @@ for (let opened = 0; opened < Number(count); opened += BATCH) {
   await Promise.all(Array.from({ length: BATCH }, open));
 }
 console.log("ready");
-setInterval(open, PAUSE_MS);
+// On a busy machine, a connection can be reset or time out before this process sees it open.
+setInterval(() => open().catch(() => {}), PAUSE_MS);
