@@ -1,3 +1,5 @@
+import type { VmSettings } from "../runtime/vm/selection.ts";
+
 /** An address to listen on or connect to. IPv6 hosts have no brackets. */
 export interface HostPort {
   host: string;
@@ -67,6 +69,8 @@ export interface AgentConfig {
   cdiDirs?: readonly string[];
   /** Whether to run workloads in user namespaces, on machines that support them; true by default. */
   hasUserNamespaces?: boolean;
+  /** Settings for virtual machines; those of the runtime by default. */
+  vm?: VmSettings;
   /** Interval between two proofs of a running workload, milliseconds. */
   proofIntervalMs: number;
   /** Mirrors of image registries, by registry host: base URLs that are tried before the registry. */

@@ -6,6 +6,7 @@ import type { LogLimits } from "./io/log_window.ts";
 import type { NetworkRules } from "./network/rules.ts";
 import type { ContainerMount, DeviceRequest, ExtraHost, RamFile } from "./container_options.ts";
 import type { OciOptions } from "./oci/spec.ts";
+import type { VmInfo } from "./vm/selection.ts";
 
 export * from "./container_options.ts";
 
@@ -124,8 +125,10 @@ export interface ContainerEngine extends AsyncDisposable {
    * Can be called at any time.
    */
   collectGarbage(): Promise<GarbageReport>;
-  /** Returns the names of the OCI runtimes, such as `runc`, whose requirements this machine meets. */
+  /** Returns the names of the runtimes whose requirements this machine meets, such as `runc`, `vm`, and `vm/qemu` for a provider. */
   runtimes(): Promise<string[]>;
+  /** Throws `precondition` with the remedy if this machine lacks a requirement of a runtime, and `invalid` for invalid options. */
+  checkRuntime(selection: RuntimeSelection): Promise<void>;
   /** Checks containerd and returns its version. Throws `unavailable`. */
   health(): Promise<EngineHealth>;
 }
@@ -239,6 +242,8 @@ export interface ContainerInfo {
   image: string;
   imageDigest: string;
   runtime: string;
+  /** Absent unless the runtime is `vm`. */
+  vm?: VmInfo;
   labels: Record<string, string>;
   status: ContainerStatus;
   /** Pid of the init process; zero without a task. */

@@ -26,6 +26,9 @@ import { LayerFiles } from "./oci/layer_files.ts";
 import { HostSpecBuilder } from "./oci/mod.ts";
 import { UserNamespaces } from "./userns/mod.ts";
 import { MountCalls } from "./userns/mount_calls.ts";
+import { VmHost } from "./vm/host.ts";
+import { VirtualMachines } from "./vm/mod.ts";
+import { DEFAULT_VM_SETTINGS, type VmSettings } from "./vm/selection.ts";
 import { ContainerMounts } from "./volumes/container_mounts.ts";
 import { FolderMounts } from "./volumes/folder_mounts.ts";
 import { VOLUMES_DIR, VolumeStore } from "./volumes/mod.ts";
@@ -59,6 +62,8 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   allowedMounts?: readonly string[];
   /** Fraction of the disk that the file systems of containers with a disk limit must leave free; none by default. */
   diskReserve?: number;
+  /** Settings for virtual machines; {@linkcode DEFAULT_VM_SETTINGS} by default. */
+  vm?: VmSettings;
   logLimits: LogLimits;
   log: Log;
   /**
@@ -100,7 +105,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
   options: RuntimeOptions<I>,
   signal?: AbortSignal,
 ): Promise<Runtime<I>> {
-  const { dataDir, stateDir, containerdNamespace, log } = options;
+  const { dataDir, stateDir, containerdNamespace, vm = DEFAULT_VM_SETTINGS, log } = options;
   await using stack = new AsyncDisposableStack();
   const folders = searchPath(options.path ?? Deno.env.get("PATH"));
   const supervisor = stack.use(
@@ -163,6 +168,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
     dir: `${dataDir}/runtimes`,
     stateRoot: runtimeStateRoot,
     searchPath: folders,
+    vmHost: new VmHost({ dataDir, searchPath: folders, settings: vm }),
   });
   const { dns, cdiDirs } = options;
   const specs = new HostSpecBuilder({
@@ -197,6 +203,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       images,
       network: networks,
       runtimes,
+      vms: new VirtualMachines({ stateDir, dataDir, bootTimeoutMs: vm.bootTimeoutMs, calls: mountCalls }),
       runtimeStateRoot,
       specs,
       io,

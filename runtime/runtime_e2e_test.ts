@@ -1,45 +1,7 @@
 import assert from "node:assert/strict";
-import { sweepContainerd } from "../tests/support/containerd.ts";
-import { TestHost } from "../tests/support/host.ts";
-import { makeStateDir } from "../tests/support/state_dir.ts";
-import { TEST_IMAGE, testImages } from "./container/testing.ts";
+import { TEST_IMAGE } from "./container/testing.ts";
 import type { ContainerSpec, LogPart } from "./engine.ts";
-import { silentLog } from "./lib/log.ts";
-import { openRuntime } from "./mod.ts";
-
-/**
- * Creates directories, a containerd namespace and a test host, on which several runtimes can be opened in
- * turn.
- */
-async function place() {
-  const dir = await makeStateDir("hc-rt-");
-  const host = await TestHost.create();
-  const namespace = `r${crypto.randomUUID().slice(0, 8)}`;
-  const socket = `${dir}/data/containerd.sock`;
-  return {
-    host,
-    open: () =>
-      openRuntime({
-        dataDir: `${dir}/data`,
-        stateDir: `${dir}/state`,
-        containerdSocket: socket,
-        containerdNamespace: namespace,
-        cniPath: ["/usr/lib/cni"],
-        subnet: "192.168.127.0/24",
-        logLimits: { maxBytes: 1 << 20, maxFiles: 2 },
-        log: silentLog,
-        openImages: async ({ client }) => ({
-          ...await testImages(client),
-          [Symbol.asyncDispose]: () => Promise.resolve(),
-        }),
-        network: { run: host.runCommand, writeSysctl: host.writeSysctl },
-      }),
-    async [Symbol.asyncDispose]() {
-      await sweepContainerd({ dir, socket, namespaces: [namespace] });
-      await host[Symbol.asyncDispose]();
-    },
-  };
-}
+import { runtimeSite } from "./testing/runtime_site.ts";
 
 function spec(options: Partial<ContainerSpec> = {}): ContainerSpec {
   const id = `c${crypto.randomUUID().slice(0, 8)}`;
@@ -72,7 +34,7 @@ async function firstLine(parts: AsyncIterable<LogPart>): Promise<string> {
 }
 
 Deno.test("containers keep running without agent and containerd, and are adopted", async () => {
-  await using there = await place();
+  await using there = await runtimeSite();
   const wanted = spec();
   const { id } = wanted;
   let before;
@@ -108,7 +70,7 @@ Deno.test("containers keep running without agent and containerd, and are adopted
 });
 
 Deno.test("a container that exited without an agent can be restarted", async () => {
-  await using there = await place();
+  await using there = await runtimeSite();
   const wanted = spec();
   {
     await using runtime = await there.open();
@@ -126,7 +88,7 @@ Deno.test("a container that exited without an agent can be restarted", async () 
 });
 
 Deno.test("a restarted container has its new address and its name servers in /etc", async () => {
-  await using there = await place();
+  await using there = await runtimeSite();
   await using runtime = await there.open();
   const { engine, networks } = runtime;
   const wanted = spec({ args: ["sleep", "1000"] });
@@ -153,7 +115,7 @@ Deno.test("a restarted container has its new address and its name servers in /et
 });
 
 Deno.test("a gVisor container is started, killed, restarted and removed without leftovers", async () => {
-  await using there = await place();
+  await using there = await runtimeSite();
   await using runtime = await there.open();
   const wanted = spec({ runtime: { name: "runsc", options: {} }, memoryBytes: 256 << 20, pidsLimit: 512 });
   const info = await runtime.engine.create(wanted);

@@ -18,6 +18,8 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/image/archive.ts",
     "runtime/network/interface_names.ts",
     "runtime/traces.ts",
+    "runtime/vm/host.ts",
+    "runtime/vm/selection.ts",
   ],
   "agent": ["gossip", "runtime", "proto"],
   "agent/proxy": [

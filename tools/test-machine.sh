@@ -4,7 +4,7 @@ set -euo pipefail
 source "$(dirname "$0")/env.sh"
 cd "$root"
 [ "$(id -u)" = 0 ] || die "the tests must run as root (network namespaces, disk images): sudo make test-machine"
-tools/setup.sh machine guestbook
+tools/setup.sh test machine guestbook
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -25,4 +25,6 @@ for suite in ${VM_SUITES:-bookworm trixie}; do
 done
 status=0
 for run in "${runs[@]}"; do wait "$run" || status=1; done
+# What `make test` leaves out of the tests with microVMs.
+[ -n "${HYPERCORE_STEPS-}" ] || deno task microvms || status=1
 exit "$status"

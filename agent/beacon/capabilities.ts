@@ -1,5 +1,5 @@
-import { kvmProblem } from "../../runtime/catalog/mod.ts";
 import { HOST_ARCHITECTURE } from "../../runtime/image/platform.ts";
+import { kvmProblem } from "../../runtime/vm/host.ts";
 
 /** Properties of a machine from which its capabilities are derived. */
 export interface MachineInfo {

@@ -33,6 +33,8 @@ export interface BeaconOptions {
   engine: ContainerEngine;
   /** Called when the node must publish its state again. */
   onChange: () => void;
+  /** Registers a listener for reload requests (SIGHUP). Returns a function that removes the listener. */
+  onReload: (listener: () => void) => () => void;
   registry: Registry;
   log: Log;
 }
@@ -67,6 +69,7 @@ export async function openBeacon(options: BeaconOptions): Promise<Beacon> {
     onChange,
     log,
   });
+  const stopListening = options.onReload(() => beacon.detectAgain());
   return {
     beacon,
     refused({ nodeId, via }) {
@@ -103,7 +106,10 @@ export async function openBeacon(options: BeaconOptions): Promise<Beacon> {
         ],
       };
     },
-    [Symbol.asyncDispose]: () => beacon[Symbol.asyncDispose](),
+    [Symbol.asyncDispose]() {
+      stopListening();
+      return beacon[Symbol.asyncDispose]();
+    },
   };
 }
 

@@ -182,13 +182,16 @@ export class NodeBeacon implements AsyncDisposable {
     };
   }
 
+  /** Detects the capabilities of this machine again. The next {@linkcode refresh} publishes them. */
+  detectAgain(): void {
+    this.#detect().catch((error) => {
+      this.#options.log.warn("cannot look at what this machine can do", { error: String(error) });
+    });
+  }
+
   /** Updates the beacon and the shared observations; runs every {@linkcode BEACON_REFRESH_MS}. */
   refresh(): void {
-    if (performance.now() - this.#detectedMs >= DETECT_MS) {
-      this.#detect().catch((error) => {
-        this.#options.log.warn("cannot look at what this machine can do", { error: String(error) });
-      });
-    }
+    if (performance.now() - this.#detectedMs >= DETECT_MS) this.detectAgain();
     this.#listen();
     const [beacon, observations] = [this.#published, this.#observations];
     this.#published = this.#measure();

@@ -37,7 +37,11 @@ export class ClusterRoutes {
       routes: this.#routes(running),
       outages: core.routePlan.outages().map(outage),
       services: core.routePlan.services(),
-      relays: { ...own.relays, published: this.#published(own.relays) },
+      relays: {
+        ...own.relays,
+        published: this.#published(own.relays),
+        slowWakers: core.routePlan.slowWakers(),
+      },
     };
   }
 

@@ -2,6 +2,7 @@ import * as api from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { PolicyFile } from "../policy/convert.ts";
 import { all, denied, type FieldRules, type Rules, rules } from "../rpc/scope.ts";
+import { isVm } from "../spec/vm.ts";
 import { type Privileges, weakerContainment } from "../spec/weaker_containment.ts";
 
 /** Rules for the fields of a spawn request and of the messages in it, for tokens with a scope. */
@@ -73,8 +74,16 @@ export const SPAWN_FIELDS: FieldRules = [
     ...all("free", "test httpPath intervalMs timeoutMs retries startPeriodMs startIntervalMs onFailure"),
   }),
   rules(api.UlimitSchema, all("free", "name soft hard")),
-  // Options select files of the node, such as a configuration of Kata.
-  rules(api.RuntimeSelectionSchema, { name: "free", ...all("refused", "options microVm") }),
+  rules(api.RuntimeSelectionSchema, {
+    name: "free",
+    // Other options than the provider select files of the node, such as a kernel.
+    options(runtime) {
+      const keys = Object.keys(runtime.options);
+      if (!isVm({ runtime }) && keys.length > 0) throw denied("set field", "options", "it must be empty");
+      const key = keys.find((each) => each !== "provider");
+      if (key !== undefined) throw denied("use runtime option", key, "only the provider can be chosen");
+    },
+  }),
 ];
 
 /** Returns rules that refuse values which weaken the containment of a workload, from which it could then reach others. */

@@ -81,6 +81,7 @@ export class WorkloadApi {
       pid: info.pid,
       imageDigest: info.imageDigest,
       runtime: info.runtime,
+      vm: info.vm,
       logPath: info.logPath,
       specJson: JSON.stringify(redactSpec(spec, workload.record.request)),
     };

@@ -155,6 +155,7 @@ export class Snapshots {
         tags: { ...member?.tags, ...header?.tags },
         version: header?.agentVersion ?? "",
         isCordoned: header?.cordoned ?? false,
+        capabilities: header?.beacon?.nodeCapabilities,
         free: {
           milliCpus: milliCpus - usedMilliCpus,
           memoryMib: Number((memoryBytes - usedMemoryBytes) >> 20n),

@@ -142,7 +142,9 @@ export async function startNode(
   /** Whether the proxy serves clients. During startup its routes are incomplete, so it serves only other nodes. */
   let isServing = false;
   const onChange = (): void => isMember ? placement.local.changed() : undefined;
-  const beacons = add(await openBeacon({ config, version, identity, engine, onChange, registry, log }));
+  const beacons = add(
+    await openBeacon({ config, version, identity, engine, onChange, onReload, registry, log }),
+  );
   const { beacon } = beacons;
   const candidates = (): readonly Candidate[] =>
     isMember

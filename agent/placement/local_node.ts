@@ -21,7 +21,7 @@ import { cordonNote } from "../cluster/core/state_tracker.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { DurableState } from "../cluster/durable.ts";
 import type { Images } from "../images/images.ts";
-import { namedNode } from "../spec/folders.ts";
+import { hasData, namedNode } from "../spec/folders.ts";
 import { workloadState } from "../workloads/convert.ts";
 import type { WorkloadRecord } from "../workloads/labels.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
@@ -239,7 +239,8 @@ export class LocalNode {
     const { manager, core, nodeId, nodeName } = this.#options;
     if (this.isCordoned || core.isStopped(options.id)) return false;
     if ([undefined, nodeId, nodeName].includes(namedNode(request))) {
-      await manager.checkNode().catch((cause) => {
+      // Without data, the successor can go to a node that has its runtime.
+      await manager.checkNode(hasData(request) ? request.runtime : undefined).catch((cause) => {
         const message = `Cannot replace the replica on node "${nodeName}": ${reasonOf(cause)}`;
         throw new RuntimeError("precondition", message, { cause });
       });

@@ -10,7 +10,8 @@ import { hasEnded } from "../cluster/core/copies.ts";
 import { MAX_ASKED, MAX_REASONS } from "../cluster/core/limits.ts";
 import type { ListedCopy, NodeSummary } from "../cluster/core/reads.ts";
 import type { Judgement } from "../policy/evaluate.ts";
-import { reservedMemoryMib } from "../spec/memory_limit.ts";
+import { allocatedMib } from "../spec/memory_limit.ts";
+import { isVm } from "../spec/vm.ts";
 import { brokenConstraint, type Constraint, type NodeAttributes, parseConstraints } from "./constraints.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
@@ -336,7 +337,7 @@ export class OfferRanking {
   }
 
   #wantedBytes(): number {
-    return reservedMemoryMib(this.#options.request) * MEBIBYTE;
+    return allocatedMib(this.#options.request) * MEBIBYTE;
   }
 
   #wantedMilliCpus(): number {
@@ -365,9 +366,10 @@ export function placementCandidates(
   request: VmSpawnRequest,
 ): PlacementCandidate[] {
   const { imageRef, node } = request;
-  const isNew = VmSpawnRequestSchema.fields.some((field) =>
-    field.number >= FIRST_NEW_FIELD && isFieldSet(request, field)
-  );
+  const isNew = isVm(request) ||
+    VmSpawnRequestSchema.fields.some((field) =>
+      field.number >= FIRST_NEW_FIELD && isFieldSet(request, field)
+    );
   const sameImage = new Map<string, number>();
   for (const { nodeId, isLive, workload } of core.list()) {
     if (!isLive || hasEnded(workload) || workload.sourceRequest?.imageRef !== imageRef) continue;

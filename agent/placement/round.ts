@@ -3,6 +3,7 @@ import type { Offer, VmSpawnRequest } from "../../proto/gen/cluster/services/api
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
+import { allocatedBytes } from "../spec/memory_limit.ts";
 import { parseSpawn } from "../spec/mod.ts";
 import type { ServiceGroups } from "../volumes/service_groups.ts";
 import type { JudgedRequest } from "./cluster_policies.ts";
@@ -288,7 +289,7 @@ export class GroupRoom {
       parseSpawn(request, { nodeName: request.node, reservedPorts: new Set() })
     );
     const milliCpus = specs.reduce((sum, spec) => sum + spec.milliCpus, 0);
-    const memoryBytes = specs.reduce((sum, spec) => sum + spec.memoryBytes, 0);
+    const memoryBytes = specs.reduce((sum, spec) => sum + allocatedBytes(spec), 0);
     if (milliCpus <= room.freeMilliCpus && memoryBytes <= room.freeMemoryBytes) return;
     const amounts = (cpu: number, bytes: number) =>
       `${cpu / 1000} vCPUs and ${Math.floor(bytes / 2 ** 20)} MiB`;

@@ -158,6 +158,7 @@ function convertPermissions(file: PermissionsFile, report: Report): Permissions 
     allowedHostPorts: ports("allowed_host_ports"),
     allowedContainerPorts: ports("allowed_container_ports"),
     allowedRuntimes: listOf(file.allowed_runtimes),
+    requireVmExcept: listOf(file.require_vm_except),
     denyHostUserns: file.deny_host_userns ?? false,
     denySecurityOpt: file.deny_security_opt ?? false,
     allowedCapabilities: listOf(file.allowed_capabilities),
@@ -319,6 +320,7 @@ export interface PermissionsFile {
   allowed_host_ports?: PortFile[];
   allowed_container_ports?: PortFile[];
   allowed_runtimes?: string[];
+  require_vm_except?: string[];
   deny_host_userns?: boolean;
   deny_security_opt?: boolean;
   allowed_capabilities?: string[];

@@ -1,4 +1,5 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { allocatedBytes, askedMemoryText } from "../spec/memory_limit.ts";
 import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
 import { MAX_CANDIDATES, MAX_REASONS, type Policy } from "./policy.ts";
 import { type NodeCheck, nodeChecks, spreadChecks } from "./node_rules.ts";
@@ -176,9 +177,8 @@ function addState({ node, reasons }: Verdict, policy: Policy, request: Placement
     const left = Math.max(0, capacity.milliCpus) / 1000;
     add(`${request.milliCpus / 1000} vCPUs are asked for, ${left} are left`);
   }
-  if (request.memoryBytes > capacity.memoryBytes) {
-    const [asked, left] = [request.memoryBytes, capacity.memoryBytes].map(mebibytes);
-    add(`${asked} MiB of memory are asked for, ${left} are left`);
+  if (allocatedBytes(request) > capacity.memoryBytes) {
+    add(`${askedMemoryText(request)}, ${mebibytes(capacity.memoryBytes)} are left`);
   }
 }
 

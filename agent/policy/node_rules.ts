@@ -1,6 +1,6 @@
 import type { Candidate, PlacedWorkload, PlacementRequest } from "./candidates.ts";
 import { anyOf, glob, imagePattern, parseImageName } from "./pattern.ts";
-import type { Finding } from "./permission.ts";
+import { type Finding, requiresVm } from "./permission.ts";
 import type { NodeRules, Policy, Selector, TagRule } from "./policy.ts";
 
 /** Checks whether a node complies with a rule. Returns the violation, or undefined if there is none. */
@@ -87,6 +87,7 @@ export function nodeChecks(
     if (bound !== undefined) checks.push(limitCheck(limit, bound, refusesUnknown));
   }
   if (rules.requiredCapabilities.length > 0) checks.push(capabilityCheck(rules, refusesUnknown));
+  if (requiresVm(policy.permissions, request.image)) checks.push(kvmCheck);
   for (const patterns of rules.nodes) {
     const matches = anyOf(patterns.map(glob));
     checks.push((node) =>
@@ -301,4 +302,12 @@ export function selectorText(selector: Selector): string {
     ...(sameLabels ?? []).map((key) => `the same ${key}`),
   ];
   return `${parts.join(", ") || "any"}${tag === undefined ? "" : ` by ${tag}`}`;
+}
+
+function kvmCheck({ capabilities }: Candidate): Finding | undefined {
+  if (capabilities?.includes("kvm")) return undefined;
+  return {
+    rule: "permissions.require_vm_except",
+    reason: "it has no KVM, and emulation is no security boundary",
+  };
 }

@@ -159,7 +159,7 @@ Deno.test("the number of reported problems is bounded", () => {
   assert.equal(problems(`{"name":"a","mode":"enforce",${keys}}`).problems.length, MAX_PROBLEMS);
 });
 
-Deno.test("the five example policies are valid and match their names", async () => {
+Deno.test("the example policies are valid and match their names", async () => {
   const folder = new URL("../../examples/policies/", import.meta.url);
   const names = (await Array.fromAsync(Deno.readDir(folder))).map(({ name }) => name).sort();
   assert.deepEqual(names, [
@@ -168,6 +168,7 @@ Deno.test("the five example policies are valid and match their names", async () 
     "high-trust.json",
     "low-latency.json",
     "permissive.json",
+    "untrusted-images.json",
   ]);
   for (const name of names) {
     const { policy, notes } = parser.parse(await Deno.readFile(new URL(name, folder)), name);

@@ -2,6 +2,7 @@ import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
 import type { SecurityOptions } from "../../runtime/engine.ts";
 import { addedCapabilities } from "../../runtime/oci/capabilities.ts";
 import { formatPorts, includesPort, type PortRange } from "../../runtime/network/rules.ts";
+import { isVm } from "../spec/vm.ts";
 import type { PlacedWorkload, PlacementRequest } from "./candidates.ts";
 import { anyOf, glob, imagePattern, parseImageName, repositoryPattern } from "./pattern.ts";
 import type { Permissions, Policy, Quota } from "./policy.ts";
@@ -70,6 +71,9 @@ export function requestFindings(
       );
     }
   }
+  if (!isVm(request) && requiresVm(permissions, request.image)) {
+    add("require_vm_except", `image "${shown(request.image)}" must run in a virtual machine (--runtime vm)`);
+  }
   if (permissions.denyHostUserns && request.hasHostUsers) {
     add("deny_host_userns", "root in the workload would be the host's (--userns host)");
   }
@@ -105,6 +109,14 @@ export function requestFindings(
     );
   }
   return findings;
+}
+
+/** Reports whether an image may run only in a virtual machine. */
+export function requiresVm({ requireVmExcept }: Permissions, text: string): boolean {
+  return requireVmExcept.some((trusted) => {
+    const image = parseImageName(text);
+    return image === undefined || !trusted.some((pattern) => imagePattern(pattern)(image));
+  });
 }
 
 type Add = (rule: string, reason: string) => void;

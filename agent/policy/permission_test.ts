@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import type { PlacedWorkload, PlacementRequest } from "./candidates.ts";
+import { evaluate } from "./evaluate.ts";
 import { requestFindings } from "./permission.ts";
-import { fileParser, placed, placement } from "./testing.ts";
+import { candidate, fileParser, placed, placement } from "./testing.ts";
 import type { PermissionsFile } from "./convert.ts";
+import { tighten } from "./tighten.ts";
 
 const parse = fileParser();
 const DIGEST = `sha256:${"a".repeat(64)}`;
@@ -184,6 +186,14 @@ const rows: Record<
     admits: [{}, { runtime: { name: "io.containerd.kata.v2" } }],
     refuses: [[{ runtime: { name: "runsc" } }, /allowed_runtimes: runtime "runsc" is none of runc/]],
   },
+  "required VMs": {
+    rule: { require_vm_except: ["registry.example/team/**"] },
+    admits: [{ image: "registry.example/team/web:1" }, { runtime: { name: "vm" } }],
+    refuses: [
+      [{}, /require_vm_except: image "web:1" must run in a virtual machine \(--runtime vm\)/],
+      [{ runtime: { name: "runsc" } }, /require_vm_except/],
+    ],
+  },
   "allowed environment": {
     rule: { allowed_env_keys: ["APP_*", "TZ"] },
     admits: [{ env: ["APP_A=x", "TZ=UTC"] }],
@@ -244,4 +254,16 @@ Deno.test("a spawn with a port that the network rules close is refused", () => {
     requestFindings(policy, placement(ports([80, port])), () => []).map(({ rule }) => rule);
   assert.deepEqual(rules(8080), []);
   assert.deepEqual(rules(22), ["network.ingress_ports"]);
+});
+
+Deno.test("a required VM needs KVM, whatever the workload's own policy trusts", () => {
+  const trusting = (image: string) => parse({ permissions: { require_vm_except: [image] } });
+  const nodes = [["kvm"], ["runtime:vm"], undefined].map((capabilities, i) =>
+    candidate({ name: `n${i}`, capabilities })
+  );
+  const takers = (image: string) =>
+    evaluate(tighten(trusting("db"), trusting("**")), placement({ image, runtime: { name: "vm" } }), nodes)
+      .ranked.map(({ node }) => node.name);
+  assert.deepEqual(takers("web:1"), ["n0"]);
+  assert.deepEqual(takers("db:1"), ["n0", "n1", "n2"]);
 });

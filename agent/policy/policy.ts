@@ -122,6 +122,8 @@ export interface Permissions {
   allowedHostPorts: readonly (readonly PortRange[])[];
   allowedContainerPorts: readonly (readonly PortRange[])[];
   allowedRuntimes: readonly (readonly string[])[];
+  /** Patterns of the trusted images. All others must run in a virtual machine with KVM. */
+  requireVmExcept: readonly (readonly string[])[];
   denyHostUserns: boolean;
   /** Whether to refuse requests that change the default settings for seccomp, AppArmor or no-new-privileges. */
   denySecurityOpt: boolean;
@@ -183,6 +185,7 @@ export const UNRESTRICTED: Permissions = {
   allowedHostPorts: [],
   allowedContainerPorts: [],
   allowedRuntimes: [],
+  requireVmExcept: [],
   denyHostUserns: false,
   denySecurityOpt: false,
   allowedCapabilities: [],

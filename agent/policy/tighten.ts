@@ -132,6 +132,7 @@ function tightenPermissions(a: Permissions, b: Permissions): Permissions {
     allowedHostPorts: [...a.allowedHostPorts, ...b.allowedHostPorts],
     allowedContainerPorts: [...a.allowedContainerPorts, ...b.allowedContainerPorts],
     allowedRuntimes: [...a.allowedRuntimes, ...b.allowedRuntimes],
+    requireVmExcept: [...a.requireVmExcept, ...b.requireVmExcept],
     denyHostUserns: a.denyHostUserns || b.denyHostUserns,
     denySecurityOpt: a.denySecurityOpt || b.denySecurityOpt,
     allowedCapabilities: [...a.allowedCapabilities, ...b.allowedCapabilities],

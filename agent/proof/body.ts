@@ -1,5 +1,6 @@
 import type { ContainerMetrics } from "../../runtime/engine.ts";
 import type { CanonicalValue } from "../../runtime/lib/json.ts";
+import { VM_RUNTIME } from "../../runtime/vm/selection.ts";
 
 /** Event that a proof records. */
 export type ProofKind =
@@ -53,7 +54,7 @@ export interface ProofBody {
   readonly image_digest: string;
   /** SHA-256 of the spawn request in canonical JSON; see `specObject`. */
   readonly spec_hash: string;
-  /** Runtime: runc, runsc, kata, … */
+  /** Runtime, such as `runc`; for a virtual machine with its provider and accelerator, such as `vm/qemu/kvm`. */
   readonly hypervisor_type: string;
   /** CPU limit in thousandths of a CPU; 0 if the workload may use all idle CPUs. */
   readonly milli_cpus: number;
@@ -276,11 +277,17 @@ export function nextBody(run: RunInfo, moment: Moment, tail?: ProofTail): ProofB
     image: spawned?.image ?? run.image,
     image_digest: spawned?.image_digest ?? run.imageDigest,
     spec_hash: spawned?.spec_hash ?? run.specHash,
-    hypervisor_type: spawned?.hypervisor_type ?? run.hypervisorType,
+    hypervisor_type: (runtimeOf(run.hypervisorType) === VM_RUNTIME ? before : spawned)?.hypervisor_type ??
+      run.hypervisorType,
     milli_cpus: spawned?.milli_cpus ?? run.milliCpus,
     memory_limit_bytes: spawned?.memory_limit_bytes ?? run.memoryLimitBytes,
     measured: metrics === undefined ? "none" : metrics.isLast ? "last" : "live",
   };
+}
+
+/** Returns the name of the runtime in a proof's `hypervisor_type`. */
+export function runtimeOf(hypervisorType: string): string {
+  return hypervisorType.startsWith(`${VM_RUNTIME}/`) ? VM_RUNTIME : hypervisorType;
 }
 
 type GrowingField =
@@ -375,7 +382,12 @@ export function contradictionBetween(previous: ProofBody, next: ProofBody): stri
     // After a stop, only a run with a higher generation may follow, for example when the workload moves back to this node.
     if (next.generation <= previous.generation) return "it follows the end of the workload";
   } else {
-    const changed = CONSTANT.find((field) => previous[field] !== next[field]);
+    // The accelerator of a virtual machine is chosen at each start.
+    const isNewBoot = next.generation > previous.generation &&
+      [previous, next].every((body) => runtimeOf(body.hypervisor_type) === VM_RUNTIME);
+    const changed = CONSTANT.find((field) =>
+      previous[field] !== next[field] && !(isNewBoot && field === "hypervisor_type")
+    );
     if (changed !== undefined) return `${changed} is not as the workload was spawned`;
   }
   const lower = MONOTONIC.find((field) => next[field] < previous[field]);

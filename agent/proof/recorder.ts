@@ -3,11 +3,13 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { canonicalJson, type CanonicalValue } from "../../runtime/lib/json.ts";
 import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import { VM_RUNTIME } from "../../runtime/vm/selection.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
+import { allocatedBytes } from "../spec/memory_limit.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload, WorkloadEvent } from "../workloads/workload.ts";
-import { nextBody, type ProofKind, type ProofTail, type RunInfo } from "./body.ts";
+import { nextBody, type ProofKind, type ProofTail, type RunInfo, runtimeOf } from "./body.ts";
 import { hashOf, type ProofEntry, signBody } from "./entry.ts";
 import type { ProofLog, ProofLogs } from "./log.ts";
 import { proofMessage } from "./message.ts";
@@ -209,20 +211,24 @@ export class ProofRecorder implements AsyncDisposable {
     }
   }
 
-  #runOf({ id, spec, record, container }: Workload): RunInfo {
+  #runOf({ id, spec, record, container, bootedFromMs }: Workload): RunInfo {
+    const vm = container?.vm;
     return {
       workload: id,
       node: this.#options.identity.nodeId,
       generation: record.generation,
-      startedAtMs: record.startedAtMs,
+      // The measurements of a virtual machine include its boot and its VMM.
+      startedAtMs: bootedFromMs ?? record.startedAtMs,
       waitedMs: record.waitedMs,
       restarts: record.restarts,
       image: spec.image,
       imageDigest: container?.imageDigest ?? "",
       specHash: hashOf(specObject(spec)),
-      hypervisorType: container?.runtime ?? spec.runtime.name,
+      hypervisorType: vm
+        ? `${VM_RUNTIME}/${vm.provider}/${vm.accelerator}`
+        : container?.runtime ?? spec.runtime.name,
       milliCpus: spec.usesIdleCpus ? 0 : spec.milliCpus,
-      memoryLimitBytes: spec.memoryBytes,
+      memoryLimitBytes: allocatedBytes(spec),
       pid: container?.pid ?? 0,
     };
   }
@@ -260,7 +266,7 @@ export class ProofRecorder implements AsyncDisposable {
     if (run === undefined) return; // the workload never ran
     tracked.run = run;
     const running = (kind === "interval" || kind === "start") &&
-      { pid: run.pid, runtime: run.hypervisorType };
+      { pid: run.pid, runtime: runtimeOf(run.hypervisorType) };
     const options = { signal: this.#closing.signal, ...running };
     const metrics = kind === "gone"
       ? undefined

@@ -3,10 +3,11 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { canonicalJson } from "../../runtime/lib/json.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
+import { vmMemory } from "../../runtime/vm/selection.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import { parseSpawn } from "../spec/mod.ts";
 import { drain, FakeClock, request, settle, startManager } from "../workloads/testing.ts";
-import type { ProofBody } from "./body.ts";
+import { contradictionBetween, type ProofBody } from "./body.ts";
 import { hashOf, MAX_LINE_BYTES, peekLine } from "./entry.ts";
 import { ProofLogs } from "./log.ts";
 import { verifyMessage } from "./message.ts";
@@ -445,3 +446,32 @@ Deno.test("long lists in a proof's request are hashed", () => {
   const spec = parse({ env: env(1_000) });
   assert(canonicalJson(spec).length < MAX_LINE_BYTES / 2);
 });
+
+Deno.test("proofs of a VM name the hypervisor of each run, and include its boot", () =>
+  inTempDir(async (dir) => {
+    const node = await startRecorder(dir);
+    const { manager, engine, clock } = node;
+    engine.accelerator = "kvm";
+    const workload = await manager.spawn(request({ runtime: { name: "vm" }, memory: 64 }));
+    await node.quiet();
+    engine.exit(workload.id, 3);
+    await node.quiet();
+    engine.accelerator = "emulation";
+    const boot = Promise.withResolvers<void>();
+    engine.onStep = () => boot.promise;
+    await node.pass(1_000);
+    await node.pass(5_000);
+    boot.resolve();
+    await node.quiet();
+    const [first, exit, second] = await node.bodies(workload.id);
+    await node.stop();
+    assert.deepEqual([first.hypervisor_type, second.hypervisor_type], ["vm/qemu/kvm", "vm/qemu/emulation"]);
+    assert.equal(first.memory_limit_bytes, vmMemory(64 << 20).totalBytes);
+    assert.equal(second.started_at_ms, clock.nowMs - 5_000);
+    assert.equal(contradictionBetween(exit, second), undefined);
+    assert.match(contradictionBetween(exit, { ...second, hypervisor_type: "runc" })!, /hypervisor_type/);
+    assert.match(
+      contradictionBetween(first, { ...exit, hypervisor_type: second.hypervisor_type })!,
+      /hypervisor_type/,
+    );
+  }));

@@ -181,6 +181,8 @@ export interface RelayTable {
    * workload must stay in the table, even if it is unhealthy.
    */
   workloads: readonly { id: string; address: string }[];
+  /** Ids of the workloads on all nodes that need long to wake. Connections wait for them as long as requests do. */
+  slowWakers?: readonly string[];
 }
 
 /** Certificate for the domains of workloads. */

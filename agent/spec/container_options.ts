@@ -1,10 +1,6 @@
 import { isIP, isIPv4 } from "node:net";
 import { posix } from "node:path";
-import type {
-  MicroVMSpec,
-  RuntimeSelection,
-  VmSpawnRequest,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { RuntimeSelection, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { RuntimeSelection as Runtime } from "../../runtime/catalog/mod.ts";
 import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
 import { signalNumber } from "../../runtime/container/signals.ts";
@@ -24,7 +20,7 @@ import { isCdiName } from "../../runtime/oci/cdi.ts";
 import { parseSeccompProfile } from "../../runtime/oci/seccomp_profile.ts";
 import { DEFAULT_SHM_BYTES, isUlimit } from "../../runtime/oci/spec.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
-import { MAX_CORES, MAX_MEMORY_MIB } from "./limits.ts";
+import { MAX_MEMORY_MIB } from "./limits.ts";
 import { reservedMemoryMib } from "./memory_limit.ts";
 
 /** Default process limit of a workload. */
@@ -383,31 +379,7 @@ function parseRuntime(selection: RuntimeSelection | undefined): Runtime {
       throw invalid("runtime.options", key, `1 to ${MAX_RUNTIME_OPTION_LENGTH} characters, no NUL`);
     }
   }
-  return {
-    name,
-    options: { ...selection.options },
-    ...(selection.microVm && { microVm: parseMicroVm(selection.microVm) }),
-  };
-}
-
-function parseMicroVm(spec: MicroVMSpec): NonNullable<Runtime["microVm"]> {
-  for (const field of ["provider", "hostNetDev", "kernel", "rootfsPath"] as const) {
-    if (spec[field].length > MAX_RUNTIME_OPTION_LENGTH || spec[field].includes("\0")) {
-      throw invalid(`runtime.micro_vm.${field}`, spec[field], "too long, or it holds a NUL");
-    }
-  }
-  return {
-    provider: spec.provider,
-    vcpu: inRange(spec.vcpu, { field: "runtime.micro_vm.vcpu", min: 0, max: MAX_CORES }),
-    memoryMiB: inRange(spec.memoryInMb, {
-      field: "runtime.micro_vm.memory_in_mb",
-      min: 0,
-      max: MAX_MEMORY_MIB,
-    }),
-    hostNetDev: spec.hostNetDev,
-    kernel: spec.kernel,
-    rootfsPath: spec.rootfsPath,
-  };
+  return { name, options: { ...selection.options } };
 }
 
 function parseUserns(mode: string): boolean {

@@ -43,6 +43,8 @@ export const MAX_NETWORKS = 16;
 export const MAX_FILES = 64;
 /** Maximum of N in the restart policy `on-failure:N`. */
 export const MAX_RESTART_LIMIT = 1_000_000;
+/** Maximum boot timeout of virtual machines, milliseconds. Shorter than the timeout of a rescheduling. */
+export const MAX_BOOT_MS = 600_000;
 /** Maximum grace period of a stop, milliseconds. */
 export const MAX_GRACE_MS = 600_000;
 /** Timeout for draining in-flight requests before a workload's process receives the stop signal, in milliseconds. */

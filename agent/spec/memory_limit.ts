@@ -1,21 +1,48 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { vmMemory } from "../../runtime/vm/selection.ts";
 import { DEFAULT_MEMORY_MIB, MIN_MEMORY_MIB } from "./limits.ts";
+import { isVm } from "./vm.ts";
 
 const MEBIBYTE = 1_048_576;
 
+type MemoryRequest = Pick<
+  VmSpawnRequest,
+  "memory" | "exceedsDefaults" | "memoryReservationBytes" | "runtime"
+>;
+
 /**
- * Returns the memory that a node reserves for a workload, in MiB: its limit or, for a workload that may use free memory, its
- * `memory_reservation_bytes`.
+ * Returns the memory that a node reserves for a workload's processes, in MiB: its limit or, for a workload that may use free memory,
+ * its `memory_reservation_bytes`. A virtual machine cannot grow, so a reservation only raises its default limit.
  */
-export function reservedMemoryMib(
-  { memory, exceedsDefaults, memoryReservationBytes }: Pick<
-    VmSpawnRequest,
-    "memory" | "exceedsDefaults" | "memoryReservationBytes"
-  >,
-): number {
+export function reservedMemoryMib(request: MemoryRequest): number {
+  const { memory, exceedsDefaults, memoryReservationBytes } = request;
   if (memory !== 0) return memory;
   if (!exceedsDefaults || memoryReservationBytes === 0n) return DEFAULT_MEMORY_MIB;
-  return Math.max(MIN_MEMORY_MIB, Math.ceil(Number(memoryReservationBytes) / MEBIBYTE));
+  const leastMib = isVm(request) ? DEFAULT_MEMORY_MIB : MIN_MEMORY_MIB;
+  return Math.max(leastMib, Math.ceil(Number(memoryReservationBytes) / MEBIBYTE));
+}
+
+interface MemorySpec {
+  memoryBytes: number;
+  runtime?: { name: string };
+}
+
+/** Returns the memory that a node allocates to a running workload, including what its virtual machine needs, in bytes. */
+export function allocatedBytes(spec: MemorySpec): number {
+  return isVm(spec) ? vmMemory(spec.memoryBytes).totalBytes : spec.memoryBytes;
+}
+
+/** Like {@linkcode allocatedBytes}, for a request and in MiB. */
+export function allocatedMib(request: MemoryRequest): number {
+  return allocatedBytes({ memoryBytes: reservedMemoryMib(request) * MEBIBYTE, runtime: request.runtime }) /
+    MEBIBYTE;
+}
+
+/** Describes {@linkcode allocatedBytes} for the refusal of a workload that does not fit. */
+export function askedMemoryText(spec: MemorySpec): string {
+  const [all, own] = [allocatedBytes(spec), spec.memoryBytes].map((bytes) => Math.floor(bytes / MEBIBYTE));
+  const parts = isVm(spec) ? ` (${own} for the workload and ${all - own} for its virtual machine)` : "";
+  return `${all} MiB of memory are asked for${parts}`;
 }
 
 /**

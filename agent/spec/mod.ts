@@ -21,6 +21,7 @@ import { reservedMemoryMib } from "./memory_limit.ts";
 import { checkFileTarget, parseMounts } from "./mounts.ts";
 import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
+import { checkVm, isVm } from "./vm.ts";
 
 const MEBIBYTE = 1_048_576;
 const ID = /^[0-9a-f]{12}$/;
@@ -149,7 +150,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
   const ports = parsePorts(request, context.reservedPorts);
   const mounts = mountsOf(request);
   const folders = writtenFolders(request);
-  return {
+  const spec: WorkloadSpec = {
     image: parseImage(request.imageRef),
     imageDigest: parseImageDigest(request),
     milliCpus: parseCpus(request.cores, request.milliCpus),
@@ -159,7 +160,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
       max: limits.MAX_MEMORY_MIB,
       unit: "MiB",
     }),
-    usesFreeMemory: request.exceedsDefaults && request.memory === 0,
+    usesFreeMemory: request.exceedsDefaults && request.memory === 0 && !isVm(request),
     ...parseContainerOptions(request),
     ports,
     published: parsePublished(request, context.reservedPorts),
@@ -184,6 +185,8 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     backup: parseBackup(request.backup, context.isService || request.replica ? undefined : mounts),
     ...parseReplica(request),
   };
+  if (isVm(spec)) checkVm(spec);
+  return spec;
 }
 
 /** Like {@linkcode parseSpawn}, for a workload that exists: it is accepted even if the node was renamed or now reserves its port. */

@@ -6,6 +6,7 @@ import { cdiChanges, isCdiName } from "../../runtime/oci/cdi.ts";
 import { deviceMounts } from "../../runtime/oci/devices.ts";
 import { commonFolder } from "../spec/folders.ts";
 import { MAX_HOST_PORTS, MAX_WORKLOADS } from "../spec/limits.ts";
+import { allocatedBytes, askedMemoryText } from "../spec/memory_limit.ts";
 import type { ReplicaSpec, WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
 
@@ -22,20 +23,22 @@ export interface Usage extends Capacity {
   workloads: number;
 }
 
-/** The properties of a workload that admission checks. */
-export type Allocation = Pick<
-  WorkloadSpec,
-  | "milliCpus"
-  | "memoryBytes"
-  | "name"
-  | "domains"
-  | "ports"
-  | "ownPorts"
-  | "published"
-  | "mounts"
-  | "writtenFolders"
-  | "replica"
->;
+/** The properties of a workload that admission checks. `runtime` is absent while it has no process, and thus no virtual machine. */
+export type Allocation =
+  & Pick<
+    WorkloadSpec,
+    | "milliCpus"
+    | "memoryBytes"
+    | "name"
+    | "domains"
+    | "ports"
+    | "ownPorts"
+    | "published"
+    | "mounts"
+    | "writtenFolders"
+    | "replica"
+  >
+  & Partial<Pick<WorkloadSpec, "runtime">>;
 
 /**
  * Allocates this node's resources to workloads. Each method is synchronous, so that concurrent spawns cannot both allocate the last
@@ -72,12 +75,10 @@ export class AdmissionLedger {
           `${this.capacity.milliCpus / 1000} are left`,
       );
     }
-    if (allocation.memoryBytes > left.memoryBytes) {
+    if (allocatedBytes(allocation) > left.memoryBytes) {
       return refuse(
         "exhausted",
-        `${mebibytes(allocation.memoryBytes)} MiB of memory are asked for, ${
-          mebibytes(left.memoryBytes)
-        } of ` +
+        `${askedMemoryText(allocation)}, ${mebibytes(left.memoryBytes)} of ` +
           `${mebibytes(this.capacity.memoryBytes)} MiB are left`,
       );
     }
@@ -154,6 +155,7 @@ export class AdmissionLedger {
         ...allocation,
         milliCpus: 0,
         memoryBytes: 0,
+        runtime: undefined,
         ports: [],
         ownPorts: [],
         published: [],
@@ -273,7 +275,7 @@ function usageOf(allocations: Iterable<Allocation>): Usage {
   const usage = { milliCpus: 0, memoryBytes: 0, workloads: 0 };
   for (const allocation of allocations) {
     usage.milliCpus += allocation.milliCpus;
-    usage.memoryBytes += allocation.memoryBytes;
+    usage.memoryBytes += allocatedBytes(allocation);
     usage.workloads++;
   }
   return usage;

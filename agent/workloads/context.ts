@@ -9,6 +9,7 @@ import type { Proxy } from "../proxy/mod.ts";
 import type { OpenedSecrets, WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "../spec/limits.ts";
 import type { ParseContext, ReplicaSpec } from "../spec/mod.ts";
+import { isVm } from "../spec/vm.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { ServiceGroup } from "../volumes/service_groups.ts";
 import { AdmissionLedger, type AdmissionPolicies, type Capacity, type NodeDevices } from "./admission.ts";
@@ -119,6 +120,8 @@ export class WorkloadContext {
   readonly workloads = new Map<string, Workload>();
   readonly queue = new KeyedLock({ maxPerKey: MAX_QUEUED_PER_WORKLOAD });
   readonly starts = new Semaphore(MAX_CONCURRENT_STARTS);
+  /** The same for virtual machines, whose boots would keep containers waiting. */
+  readonly boots = new Semaphore(MAX_CONCURRENT_STARTS);
   readonly events = new EventFanout<WorkloadEvent>();
   readonly closing = new AbortController();
   readonly ledger: AdmissionLedger;
@@ -252,6 +255,21 @@ export class WorkloadContext {
       const cancel = this.options.setTimer(end, delayMs);
       signal.addEventListener("abort", end);
     });
+  }
+
+  /** Returns the semaphore for which the start of a workload waits. */
+  startsOf(spec: Workload["spec"]): Semaphore {
+    return isVm(spec) ? this.boots : this.starts;
+  }
+
+  /**
+   * Returns the record of a run whose start has just succeeded. In a virtual machine the run begins now, so that the boot does not use
+   * up the start periods of the health check and the proxy.
+   */
+  afterBoot(workload: Workload, record: Workload["record"]): Workload["record"] {
+    if (!isVm(workload.spec)) return record;
+    workload.bootedFromMs = record.startedAtMs;
+    return { ...record, startedAtMs: this.options.nowMs() };
   }
 
   /** Removes a workload from the agent's state, and releases its allocated resources. Does not change its container. */

@@ -1,6 +1,8 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { MAX_BOOT_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
+import { isVm } from "../spec/vm.ts";
 import type { WorkloadContext } from "./context.ts";
 import { HELD_LABELS } from "./labels.ts";
 import { isExposed } from "./routes.ts";
@@ -123,7 +125,10 @@ export async function resumeUsers(context: WorkloadContext, names: readonly stri
   );
 }
 
-/** Waits until the workloads with these volumes run and are healthy, for two minutes at most. Returns what is wrong with the others. */
+/**
+ * Waits until the workloads with these volumes run and are healthy, for two minutes at most unless one still boots. Returns what is
+ * wrong with the others.
+ */
 export async function awaitUsers(
   context: WorkloadContext,
   { names, signal }: { names: readonly string[]; signal: AbortSignal },
@@ -136,7 +141,10 @@ export async function awaitUsers(
         ? (health?.status ?? "healthy") !== "healthy"
         : ["starting", "backing-off", "failed"].includes(phase)
     );
-    if (steadyMs() > endMs || others.every(({ phase }) => phase === "failed")) return others.map(problemOf);
+    const bootMs = others.some(({ phase, spec }) => phase === "starting" && isVm(spec)) ? MAX_BOOT_MS : 0;
+    if (steadyMs() > endMs + bootMs || others.every(({ phase }) => phase === "failed")) {
+      return others.map(problemOf);
+    }
     await context.pause(SERVING_POLL_MS);
     signal.throwIfAborted();
   }

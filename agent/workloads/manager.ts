@@ -72,9 +72,9 @@ export class WorkloadManager implements AsyncDisposable {
     }
   }
 
-  /** Rejects with the reason if this node admits no workload at all; see {@linkcode checkNode}. */
-  checkNode(): Promise<void> {
-    return checkNode(this.#context);
+  /** Rejects with the reason if this node admits no workload at all, or none with `runtime`; see {@linkcode checkNode}. */
+  checkNode(runtime?: Workload["spec"]["runtime"]): Promise<void> {
+    return checkNode(this.#context, runtime);
   }
 
   /** Checks whether this node would admit a spawn request, without creating anything. Rejects if it would not. */

@@ -9,7 +9,7 @@ import type { ContainerEngine } from "../../runtime/engine.ts";
 import { setTimer } from "../../runtime/lib/async.ts";
 import type { AgentConfig } from "../config.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
-import { reservedMemoryMib } from "../spec/memory_limit.ts";
+import { allocatedMib } from "../spec/memory_limit.ts";
 import { NodeDevices } from "./admission.ts";
 import type { Capacity } from "./admission.ts";
 import type { Observation, WorkloadManagerOptions } from "./context.ts";
@@ -148,7 +148,7 @@ async function grantedBytes(engine: ContainerEngine): Promise<number> {
   for (const { labels } of await engine.list()) {
     const record = decodeLabels(labels);
     if (record === undefined || record instanceof Error) continue;
-    sum += record.isAsleep ? SLEEPING_BYTES : reservedMemoryMib(record.request) * MEBIBYTE;
+    sum += record.isAsleep ? SLEEPING_BYTES : allocatedMib(record.request) * MEBIBYTE;
   }
   return sum;
 }

@@ -16,6 +16,7 @@ import { memoryLimit } from "../spec/memory_limit.ts";
 import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
+import { isVm } from "../spec/vm.ts";
 import { type Admission, canShareData, type Capacity } from "./admission.ts";
 import type { WorkloadContext } from "./context.ts";
 import { encodeLabels, encodeState, pinImage, type WorkloadRecord } from "./labels.ts";
@@ -79,7 +80,7 @@ export async function spawnWorkload(
 export async function dryRun(context: WorkloadContext, request: VmSpawnRequest): Promise<void> {
   const { node, policies, volumes, devices } = context.options;
   const spec = parseSpawn(request, node);
-  await checkNode(context);
+  await checkNode(context, spec.runtime);
   const chosen = await policies.choose(request);
   await Promise.all([volumes.check(spec.mounts), devices.check(spec)]);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
@@ -93,14 +94,18 @@ export async function dryRun(context: WorkloadContext, request: VmSpawnRequest):
   await using _ports = await reservePorts(context, spec);
 }
 
-/** Throws if this node admits no workload at all: it cannot start containers, it is stopping, or its disk is full. */
-export async function checkNode(context: WorkloadContext): Promise<void> {
-  const { runtimeCheck, ballast } = context.options;
+/**
+ * Throws if this node admits no workload at all: it cannot start containers, it is stopping, or its disk is full. Also throws if
+ * `runtime` selects a virtual machine that it cannot run.
+ */
+export async function checkNode(context: WorkloadContext, runtime?: WorkloadSpec["runtime"]): Promise<void> {
+  const { runtimeCheck, ballast, engine } = context.options;
   if (runtimeCheck?.failure !== undefined) {
     throw new RuntimeError("precondition", `Cannot admit the workload: ${runtimeCheck.failure}`);
   }
   checkRunning(context);
   await ballast?.requireRoom("spawn the workload");
+  if (runtime !== undefined && isVm({ runtime })) await engine.checkRuntime(runtime);
 }
 
 /** Allocates resources to a new workload and adds it to the agent's state. Throws if the node cannot run the workload. */
@@ -111,7 +116,7 @@ async function admit(
 ): Promise<{ workload: Workload; admission: Admission }> {
   const { node, nowMs, policies, devices } = context.options;
   const spec = parseSpawn(request, node);
-  await checkNode(context);
+  await checkNode(context, spec.runtime);
   await devices.check(spec);
   const chosen = await policies.choose(request);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
@@ -173,8 +178,10 @@ async function createAndRoute(
   const { signal } = scope;
   const secrets = await context.openSecrets(workload, signal);
   await using _ports = await reservePorts(context, spec);
-  using place = await context.starts.acquire(signal);
+  using place = await context.startsOf(spec).acquire(signal);
+  const beganMs = context.options.nowMs();
   const container = await createContainer(context, workload, { ...options, secrets, signal });
+  if (isVm(spec)) workload.bootedFromMs = Math.max(beganMs, container.createdAtMs);
   try {
     signal.throwIfAborted();
     if (record.takenFrom === undefined) await complete(context, workload, container);

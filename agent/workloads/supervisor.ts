@@ -248,7 +248,7 @@ export class Supervisor {
   }
 
   async #restart(workload: Workload): Promise<void> {
-    const { closing, options: { engine, nowMs, observe }, starts } = this.#context;
+    const { closing, options: { engine, nowMs, observe } } = this.#context;
     if (workload.phase !== "backing-off" || closing.signal.aborted || workload.abort.signal.aborted) return;
     if (volumeNames(workload.spec.mounts).length > 0 && !await this.#hasVolumes(workload)) return;
     workload.enter("starting", workload.reason);
@@ -267,7 +267,7 @@ export class Supervisor {
     const { signal } = scope;
     try {
       const secrets = await this.#context.openSecrets(workload, signal);
-      using _place = await starts.acquire(signal);
+      using _place = await this.#context.startsOf(workload.spec).acquire(signal);
       const options = { signal, labels: encodeState(next), ...secrets };
       const container = await engine.restart(workload.id, options).catch((error) =>
         this.#started(workload, error)
@@ -276,8 +276,9 @@ export class Supervisor {
       if (container.isDiskNew) {
         next.notice = `its disk was missing at restart ${next.restarts}: it started on an empty one`;
       }
-      workload.run(container, next);
-      if (container.isDiskNew) await engine.setLabels(workload.id, encodeState(next));
+      const started = this.#context.afterBoot(workload, next);
+      workload.run(container, started);
+      if (container.isDiskNew || started !== next) await engine.setLabels(workload.id, encodeState(started));
     } catch (error) {
       return this.#restartFailed(workload, error);
     }

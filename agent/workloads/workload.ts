@@ -92,6 +92,8 @@ export class Workload {
   proof?: WorkloadProof;
   /** True if the kernel's OOM killer has killed a process of the current run. */
   ranOutOfMemory = false;
+  /** When its virtual machine began to boot, milliseconds since the epoch; absent unless this agent has started one. */
+  bootedFromMs?: number;
   /** Warning that the workload is near its disk limit; absent otherwise. */
   diskWarning?: string;
   /** Stop in progress, shared by concurrent stop calls; absent otherwise. */

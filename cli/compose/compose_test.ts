@@ -237,3 +237,18 @@ services:
   ]);
   assert.deepEqual(application.services.map(({ template }) => template!.imageRef), [web, job, job, "job:1"]);
 });
+
+Deno.test("a service with the runtime vm takes its provider and kernel from x-hypercore", async () => {
+  const file = (keys: string) => `services: {web: {image: web, ${keys}}}`;
+  const { application, notes } = await readFiles({
+    "compose.yaml": file("x-hypercore: {provider: firecracker, kernel: /boot/k}, runtime: vm"),
+  });
+  assert.deepEqual(application.services[0].template!.runtime!.options, {
+    provider: "firecracker",
+    kernel: "/boot/k",
+  });
+  assert.match(notes.join(), /virtual machine is limited to 512 MiB/);
+  assert.doesNotMatch(notes.join(), /half/);
+  assert.match(await errorOf(file("x-hypercore: {provider: qemu}")), /it needs "runtime: vm"/);
+  assert.match(await errorOf(file("runtime: vm, x-hypercore: {provider: xen}")), /"xen" is not one of/);
+});

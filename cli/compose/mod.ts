@@ -9,6 +9,7 @@ import { MAX_SERVICES } from "../../agent/apps/core/limits.ts";
 import { builtImage } from "../../agent/images/built_images.ts";
 import { parseImageName } from "../../agent/policy/pattern.ts";
 import { DEFAULT_MEMORY_MIB } from "../../agent/spec/limits.ts";
+import { isVm } from "../../agent/spec/vm.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { UsageError } from "../exit.ts";
@@ -157,7 +158,11 @@ function noteDefaults(services: readonly ReadService[], notes: Notes): void {
   add(
     `without mem_limit or mem_reservation, a node reserves ${DEFAULT_MEMORY_MIB} MiB for a service, which may use up to half ` +
       "of the node's memory",
-    ({ memory, memoryReservationBytes }) => memory === 0 && memoryReservationBytes === 0n,
+    (template) => template.memory === 0 && template.memoryReservationBytes === 0n && !isVm(template),
+  );
+  add(
+    `without mem_limit, a service in a virtual machine is limited to ${DEFAULT_MEMORY_MIB} MiB, or to a higher mem_reservation`,
+    (template) => template.memory === 0 && isVm(template),
   );
 }
 

@@ -21,8 +21,9 @@ export function parseDuration(text: string, bounds: { minMs: number; maxMs: numb
     [...parts].reduce((sum, [, digits, unit]) => sum + Number(digits) * UNITS_MS[unit], 0),
   );
   if (ms < bounds.minMs || ms > bounds.maxMs) {
+    const unit = bounds.maxMs < UNITS_MS.h ? "m" : "h";
     throw new Error(
-      `"${printable(text)}" is not between ${bounds.minMs}ms and ${bounds.maxMs / UNITS_MS.h}h`,
+      `"${printable(text)}" is not between ${bounds.minMs}ms and ${bounds.maxMs / UNITS_MS[unit]}${unit}`,
     );
   }
   return ms;

@@ -1,34 +1,16 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../lib/errors.ts";
-import { hasVirtualization, type MicroVmSpec, RuntimeCatalog, searchPath } from "./mod.ts";
+import { hasVirtualization, VmHost } from "../vm/host.ts";
+import { DEFAULT_VM_SETTINGS } from "../vm/selection.ts";
+import { RuntimeCatalog, searchPath } from "./mod.ts";
 import { parsePlatforms, planGvisor, planRuntime, shimProgram } from "./plans.ts";
 
-const select = (name: string, options: Record<string, string> = {}, microVm?: MicroVmSpec) => ({
-  name,
-  options,
-  microVm,
-});
-
-const MICRO_VM: MicroVmSpec = {
-  provider: "firecracker",
-  vcpu: 2,
-  memoryMiB: 2048,
-  hostNetDev: "eth0",
-  kernel: "/vmlinux",
-  rootfsPath: "",
-};
+const select = (name: string, options: Record<string, string> = {}) => ({ name, options });
 
 Deno.test("runtime names become containerd's, and the shim's program follows", () => {
-  const names = ["runc", "kata", "cloud-hypervisor", "firecracker", "io.containerd.wasmtime.v1"]
-    .map((name) => planRuntime(select(name)).name);
-  assert.deepEqual(names, [
-    "io.containerd.runc.v2",
-    "io.containerd.kata.v2",
-    "io.containerd.kata.v2",
-    "aws.firecracker",
-    "io.containerd.wasmtime.v1",
-  ]);
-  assert.equal(shimProgram("hypercore.example"), "containerd-shim-hypercore-example");
+  const names = ["runc", "io.containerd.wasmtime.v1"].map((name) => planRuntime(select(name)).name);
+  assert.deepEqual(names, ["io.containerd.runc.v2", "io.containerd.wasmtime.v1"]);
+  assert.equal(shimProgram(names[1]), "containerd-shim-wasmtime-v1");
 });
 
 Deno.test("unknown options, names and paths are refused", () => {
@@ -36,44 +18,11 @@ Deno.test("unknown options, names and paths are refused", () => {
     () => planRuntime(select("runc", { binary: "/tmp/x" })),
     /unknown option "binary"; it has none/,
   );
-  assert.throws(() => planRuntime(select("kata", { debug: "1" })), /unknown option "debug"; it knows config/);
   for (const name of ["/tmp/evil-shim", "io..x", "bogus", "a/b.c"]) {
     assert.throws(() => planRuntime(select(name)), /neither a known runtime/);
   }
-  for (const config of ["/etc/shadow", "../../etc/shadow.toml", "/etc/kata-containers/../shadow.toml"]) {
-    assert.throws(() => planRuntime(select("kata", { config })), /is not a \.toml in/);
-  }
   assert.throws(() => planRuntime(select("a.b", { config_path: "/x" })), /go together/);
-  assert.throws(() => planRuntime(select("runc", {}, MICRO_VM)), /for hypercore\.example only/);
-});
-
-Deno.test("the Go original's VM shim receives its spec as JSON", () => {
-  const plan = planRuntime(select("hypercore.example", {}, MICRO_VM));
-  assert.equal(plan.isVm, true);
-  assert.deepEqual(plan.options, {
-    kind: "json",
-    typeUrl: "models.MicroVMSpec",
-    value: {
-      provider: "firecracker",
-      kernel: "/vmlinux",
-      vcpu: 2,
-      memory_inmb: 2048,
-      host_net_dev: "eth0",
-      rootfs_path: "",
-    },
-  });
-  const cases: [Partial<MicroVmSpec>, RegExp][] = [
-    [{ provider: "toString" }, /provider "toString"/],
-    [{ vcpu: 0 }, /vCPUs/],
-    [{ vcpu: 65 }, /vCPUs/],
-    [{ memoryMiB: 1023 }, /MiB/],
-    [{ memoryMiB: 32_769 }, /MiB/],
-    [{ kernel: "vmlinux" }, /absolute path/],
-    [{ hostNetDev: "eth0;x" }, /network interface/],
-  ];
-  for (const [over, reason] of cases) {
-    assert.throws(() => planRuntime(select("hypercore.example", {}, { ...MICRO_VM, ...over })), reason);
-  }
+  assert.throws(() => planRuntime(select("firecracker")), /use --provider firecracker/);
 });
 
 Deno.test("gVisor uses the best platform of its build", () => {
@@ -92,8 +41,9 @@ Deno.test("gVisor uses the best platform of its build", () => {
 });
 
 Deno.test("a missing requirement of a runtime is named before any change", async () => {
-  const catalog = new RuntimeCatalog({ dir: "/nonexistent", searchPath: ["/nonexistent/bin"] });
-  for (const name of ["runc", "crun", "kata", "firecracker", "io.containerd.wasmtime.v1", "runsc"]) {
+  const vmHost = new VmHost({ dataDir: "/nonexistent", searchPath: [], settings: DEFAULT_VM_SETTINGS });
+  const catalog = new RuntimeCatalog({ dir: "/nonexistent", searchPath: ["/nonexistent/bin"], vmHost });
+  for (const name of ["runc", "crun", "io.containerd.wasmtime.v1", "runsc"]) {
     await assert.rejects(catalog.resolve(select(name)), (error: unknown) => {
       assert.ok(error instanceof RuntimeError && error.code === "precondition");
       assert.match(error.message, /program "\S+" is not in \/nonexistent\/bin/);

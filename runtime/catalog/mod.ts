@@ -1,15 +1,14 @@
 /**
- * The OCI runtimes that a workload can select: runc, crun, gVisor, Kata and others.
+ * The OCI runtimes that a workload can select: runc, crun, gVisor, microVMs and others.
  * `plans.ts` derives a runtime's shim, options and requirements from the selection, without I/O.
  * {@linkcode RuntimeCatalog} checks these requirements on this machine.
  */
 
-import { existsSync } from "node:fs";
 import type { Any } from "@bufbuild/protobuf/wkt";
 import { create } from "@bufbuild/protobuf";
 import { OptionsSchema as RuncOptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts";
 import { OptionsSchema as FileOptionsSchema } from "../../proto/gen/containerd/runtimeoptions/v1/options_pb.ts";
-import { anyJson, anyMessage } from "../containerd/any.ts";
+import { anyMessage } from "../containerd/any.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type RunCommand, runCommand } from "../lib/command.ts";
 import { shellWord } from "../lib/text.ts";
@@ -28,18 +27,21 @@ import {
   shimProgram,
 } from "./plans.ts";
 import { writeAtomically } from "../lib/files.ts";
+import { findProgram, isFile } from "../lib/programs.ts";
+import { kvmProblem, type ResolvedVm, type VmHost } from "../vm/host.ts";
+import { parseVmSelection, VM_RUNTIME } from "../vm/selection.ts";
 
 export { CRUN_RUNTIME, DEFAULT_RUNTIME } from "./plans.ts";
-export type { MicroVmSpec, RuntimeSelection } from "./plans.ts";
+export type { RuntimeSelection } from "./plans.ts";
 
 /** An OCI runtime that this machine can use, with its name and options for containerd. */
 export interface ResolvedRuntime {
   /** Name of the runtime in containerd, such as `io.containerd.runc.v2`. */
   name: string;
   options?: Any;
-  /** Whether the runtime needs a tap device in the network namespace; see `RuntimePlan.isVm`. */
-  isVm: boolean;
-  /** Whether containers can have user namespaces. False for runtimes with their own kernel, which do not need them. */
+  /** The virtual machine that the container's process starts; absent unless the runtime is `vm`. */
+  vm?: ResolvedVm;
+  /** Whether containers can have user namespaces. False for shims with their own kernel, which do not need them. */
   hasUserNamespaces: boolean;
 }
 
@@ -53,6 +55,7 @@ export interface RuntimeCatalogOptions {
   stateRoot?: string;
   /** Directories searched for programs; containerd's PATH should contain them too. */
   searchPath: readonly string[];
+  vmHost: VmHost;
   run?: RunCommand;
 }
 
@@ -70,9 +73,6 @@ const KNOWN_RUNTIMES: readonly { name: string; program?: string }[] = [
   { name: DEFAULT_RUNTIME, program: "runc" },
   { name: CRUN_RUNTIME, program: "crun" },
   { name: GVISOR_RUNTIME }, // resolving it runs its program
-  { name: "kata" },
-  { name: "cloud-hypervisor" },
-  { name: "firecracker", program: "firecracker" },
 ];
 
 /** Resolves OCI runtimes by name: checks their requirements and writes the files that their shims need. */
@@ -94,14 +94,23 @@ export class RuntimeCatalog {
   ): Promise<ResolvedRuntime> {
     if (selection.name === GVISOR_RUNTIME) return await this.#gvisor(selection, options.signal);
     if (selection.name === CRUN_RUNTIME) return await this.#crun(selection);
+    if (selection.name === VM_RUNTIME) {
+      const vm = await this.#options.vmHost.resolve(parseVmSelection(selection.options));
+      return { ...await this.resolve({ name: DEFAULT_RUNTIME, options: {} }), vm };
+    }
     const plan = planRuntime(selection);
     for (const requirement of plan.requires) await this.#require(selection.name, requirement);
     return {
       name: plan.name,
-      isVm: plan.isVm,
       options: this.#any(plan.options),
       hasUserNamespaces: plan.options.kind === "runc",
     };
+  }
+
+  /** Throws like {@linkcode resolve}, but builds nothing for a virtual machine. */
+  async check(selection: RuntimeSelection): Promise<void> {
+    if (selection.name === VM_RUNTIME) await this.#options.vmHost.check(parseVmSelection(selection.options));
+    else await this.resolve(selection);
   }
 
   /** Returns the path of the default runtime's program. Throws `precondition` if it or its shim is missing. */
@@ -122,7 +131,8 @@ export class RuntimeCatalog {
         throw error;
       }
     }));
-    return working.flat();
+    const vms = (await this.#options.vmHost.providers()).map((provider) => `${VM_RUNTIME}/${provider}`);
+    return [...working.flat(), ...vms.length > 0 ? [VM_RUNTIME, ...vms] : []];
   }
 
   async #answers(program: string, signal?: AbortSignal): Promise<void> {
@@ -142,13 +152,13 @@ export class RuntimeCatalog {
       await this.#write(wrapper, hybridCrun(program));
       program = wrapper;
     }
-    return { name: RUNC_SHIM, isVm: false, options: this.#runcOptions(program), hasUserNamespaces: true };
+    return { name: RUNC_SHIM, options: this.#runcOptions(program), hasUserNamespaces: true };
   }
 
   async #gvisor(selection: RuntimeSelection, signal?: AbortSignal): Promise<ResolvedRuntime> {
     const { name } = selection;
     const runsc = this.#program(name, "runsc");
-    const hasShim = this.#find(shimProgram(GVISOR_SHIM)) !== undefined;
+    const hasShim = findProgram(shimProgram(GVISOR_SHIM), this.#options.searchPath) !== undefined;
     const flags = await this.#run({ program: runsc, args: ["flags"], timeoutMs: PROGRAM_TIMEOUT_MS, signal });
     const plan = planGvisor(selection, { hasShim, platforms: parsePlatforms(flags.stdout + flags.stderr) });
     if (plan.platform === "kvm") await this.#require(name, { kind: "kvm" });
@@ -164,7 +174,7 @@ export class RuntimeCatalog {
       );
       const typeUrl = "io.containerd.runsc.v1.options";
       const options = this.#any({ kind: "config-file", typeUrl, path });
-      return { name: GVISOR_SHIM, isVm: false, options, hasUserNamespaces: false };
+      return { name: GVISOR_SHIM, options, hasUserNamespaces: false };
     }
     this.#program(name, shimProgram(RUNC_SHIM));
     const wrapper = `${this.#options.dir}/${stem}`;
@@ -172,7 +182,7 @@ export class RuntimeCatalog {
       wrapper,
       `#!/bin/sh\nexec ${shellWord(runsc)} --platform=${plan.platform} --network=${plan.network} "$@"\n`,
     );
-    return { name: RUNC_SHIM, isVm: false, options: this.#runcOptions(wrapper), hasUserNamespaces: false };
+    return { name: RUNC_SHIM, options: this.#runcOptions(wrapper), hasUserNamespaces: false };
   }
 
   #any(options: ShimOptions): Any | undefined {
@@ -186,8 +196,6 @@ export class RuntimeCatalog {
           FileOptionsSchema,
           create(FileOptionsSchema, { typeUrl: options.typeUrl, configPath: options.path }),
         );
-      case "json":
-        return anyJson(options.typeUrl, options.value);
     }
   }
 
@@ -214,16 +222,9 @@ export class RuntimeCatalog {
   }
 
   #program(runtime: string, name: string): string {
-    const path = this.#find(name);
+    const path = findProgram(name, this.#options.searchPath);
     if (path !== undefined) return path;
     throw lacking(runtime, `program "${name}" is not in ${this.#options.searchPath.join(", ")}`);
-  }
-
-  #find(name: string): string | undefined {
-    for (const dir of this.#options.searchPath) {
-      if (isFile(`${dir}/${name}`, { isExecutable: true })) return `${dir}/${name}`;
-    }
-    return undefined;
   }
 
   /** Writes a file unless it is up to date; atomically, because several containers may be created concurrently. */
@@ -252,39 +253,6 @@ exec unshare --mount --propagation slave -- sh -c '${unmounted}' ${program} "$@"
 export function searchPath(path = ""): string[] {
   const usual = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
   return [...new Set([...path.split(":").filter((dir) => dir.startsWith("/")), ...usual])];
-}
-
-/**
- * Reports whether the CPU supports virtualization, according to the content of `/proc/cpuinfo`. Always true on arm64, where this
- * file does not show it.
- */
-export function hasVirtualization(cpuinfo: string): boolean {
-  const flags = /^flags\s*:(.*)$/m.exec(cpuinfo);
-  return flags === null || /\b(vmx|svm)\b/.test(flags[1]);
-}
-
-/**
- * Returns the reason why KVM is unavailable; undefined if it is available. Also checks the CPU, because `/dev/kvm` can exist on a
- * CPU without virtualization.
- */
-export async function kvmProblem(): Promise<string | undefined> {
-  try {
-    (await Deno.open("/dev/kvm", { read: true, write: true })).close();
-  } catch (error) {
-    return `/dev/kvm cannot be used: ${error instanceof Error ? error.message : error}`;
-  }
-  if (hasVirtualization(await Deno.readTextFile("/proc/cpuinfo"))) return undefined;
-  return "/dev/kvm exists, but the CPU has no hardware virtualisation (vmx or svm)";
-}
-
-/**
- * Reports whether a path is a regular file and, with `isExecutable`, executable. Synchronous, because a search for a program makes
- * dozens of calls, and asynchronous calls take many times the CPU time, especially for missing files.
- */
-function isFile(path: string, options: { isExecutable?: boolean } = {}): boolean {
-  if (!existsSync(path)) return false;
-  const info = Deno.statSync(path);
-  return info.isFile && (!options.isExecutable || ((info.mode ?? 0) & 0o111) !== 0);
 }
 
 function lacking(runtime: string, reason: string): RuntimeError {

@@ -1,4 +1,5 @@
 import { RuntimeError } from "../lib/errors.ts";
+import { VM_PROVIDERS, VM_RUNTIME } from "../vm/selection.ts";
 
 /** A requirement of a runtime. */
 export type Requirement =
@@ -15,8 +16,7 @@ export type ShimOptions =
   /** A message of type `containerd.runc.v1.Options`. */
   | { kind: "runc" }
   /** A message of type `runtimeoptions.v1.Options`, with the path of a configuration file that the shim reads. */
-  | { kind: "config-file"; typeUrl: string; path: string }
-  | { kind: "json"; typeUrl: string; value: unknown };
+  | { kind: "config-file"; typeUrl: string; path: string };
 
 /** Name, host requirements and shim options of a containerd runtime. */
 export interface RuntimePlan {
@@ -24,27 +24,7 @@ export interface RuntimePlan {
   name: string;
   requires: readonly Requirement[];
   options: ShimOptions;
-  /** Whether the runtime needs a tap device from the CNI plugin tc-redirect-tap. False for Kata, which creates its own. */
-  isVm: boolean;
 }
-
-/**
- * Directories from which Kata configurations can be selected. Without this restriction, a workload's options could make the shim
- * read arbitrary files as root.
- */
-const KATA_CONFIG_DIRS: readonly string[] = [
-  "/etc/kata-containers",
-  "/opt/kata/share/defaults/kata-containers",
-  "/usr/share/defaults/kata-containers",
-  "/usr/local/share/defaults/kata-containers",
-];
-
-/** Maximum number of vCPUs of a micro VM, as in the original program in Go. */
-const MAX_MICRO_VM_VCPUS = 64;
-/** Minimum memory of a micro VM, MiB, as in the original program in Go. */
-const MIN_MICRO_VM_MIB = 1024;
-/** Maximum memory of a micro VM, MiB, as in the original program in Go. */
-const MAX_MICRO_VM_MIB = 32_768;
 
 /** Runtime of containers that do not select one. */
 export const DEFAULT_RUNTIME = "runc";
@@ -57,35 +37,22 @@ export const GVISOR_RUNTIME = "runsc";
 
 /** Reports whether containers of a runtime run on their own kernel instead of the host's. */
 export function hasOwnKernel(name: string): boolean {
-  return [GVISOR_RUNTIME, "kata", "cloud-hypervisor", "firecracker", "hypercore.example"].includes(name);
+  return name === GVISOR_RUNTIME || name === VM_RUNTIME;
 }
 
-/** Returns the plan for any runtime except gVisor and crun. Throws `invalid` for invalid names, options and VM specs. */
+/** Returns the plan for runc, or for a runtime by its name in containerd. Throws `invalid` for invalid names and options. */
 export function planRuntime(selection: RuntimeSelection): RuntimePlan {
   const name = selection.name || DEFAULT_RUNTIME;
-  if (selection.microVm && name !== "hypercore.example") {
-    throw invalidRuntime(name, "a micro VM spec is for hypercore.example only");
+  if (VM_PROVIDERS.some((provider) => provider === name)) {
+    throw invalidRuntime(name, `it is a provider of the runtime ${VM_RUNTIME}; use --provider ${name}`);
   }
-  switch (name) {
-    case "runc":
-      checkOptions(selection, []);
-      return shim("io.containerd.runc.v2", { options: { kind: "runc" }, programs: ["runc"] });
-    case "kata":
-      return kata(selection, undefined);
-    case "cloud-hypervisor":
-      return kata(selection, "configuration-clh.toml");
-    case "firecracker":
-      checkOptions(selection, []);
-      return shim("aws.firecracker", { isVm: true, needsKvm: true, programs: ["firecracker"] });
-    case "hypercore.example":
-      return microVm(selection);
-    default:
-      return other(selection);
-  }
+  if (name !== DEFAULT_RUNTIME) return other(selection);
+  checkOptions(selection, []);
+  return shim("io.containerd.runc.v2", { options: { kind: "runc" }, programs: ["runc"] });
 }
 
 /**
- * Returns the name of the shim's program, which containerd derives from the last two needs of a runtime name.
+ * Returns the name of the shim's program, which containerd derives from the last two parts of a runtime name.
  */
 export function shimProgram(name: string): string {
   return `containerd-shim-${name.split(".").slice(-2).join("-")}`;
@@ -110,102 +77,17 @@ function shim(
     options?: ShimOptions;
     programs?: readonly string[];
     files?: readonly { path: string; what: string }[];
-    isVm?: boolean;
-    needsKvm?: boolean;
   },
 ): RuntimePlan {
   return {
     name,
-    isVm: needs.isVm ?? false,
     options: needs.options ?? { kind: "none" },
     requires: [
       { kind: "program", name: shimProgram(name) },
       ...(needs.programs ?? []).map((name) => ({ kind: "program" as const, name })),
       ...(needs.files ?? []).map((file) => ({ kind: "file" as const, ...file })),
-      ...needs.needsKvm ? [{ kind: "kvm" as const }] : [],
     ],
   };
-}
-
-function kata(selection: RuntimeSelection, defaultConfig: string | undefined): RuntimePlan {
-  checkOptions(selection, ["config"]);
-  const config = selection.options.config ?? defaultConfig;
-  const name = "io.containerd.kata.v2";
-  if (config === undefined) return shim(name, { needsKvm: true });
-  const path = config.startsWith("/") ? config : `${KATA_CONFIG_DIRS[1]}/${config}`;
-  const file = path.split("/").pop() as string;
-  if (!KATA_CONFIG_DIRS.some((dir) => path === `${dir}/${file}`) || !/^[\w.-]+\.toml$/.test(file)) {
-    throw invalidRuntime(
-      selection.name,
-      `config "${config.slice(0, 128)}" is not a .toml in ${KATA_CONFIG_DIRS.join(", ")}`,
-    );
-  }
-  return shim(name, {
-    needsKvm: true,
-    files: [{ path, what: "configuration" }],
-    options: { kind: "config-file", typeUrl: "io.containerd.kata.v2.options", path },
-  });
-}
-
-/** Hypervisor paths by provider name. The VM shim of the original Go implementation supports only these providers. */
-const PROVIDERS: Readonly<Record<string, string>> = {
-  firecracker: "/usr/bin/firecracker",
-  cloudhypervisor: "/usr/bin/cloud-hypervisor",
-};
-
-function microVm(selection: RuntimeSelection): RuntimePlan {
-  checkOptions(selection, []);
-  const spec = selection.microVm;
-  if (!spec) throw invalidRuntime(selection.name, "it needs a micro VM spec");
-  checkMicroVm(selection.name, spec);
-  return shim("hypercore.example", {
-    isVm: true,
-    needsKvm: true,
-    files: [
-      { path: PROVIDERS[spec.provider], what: "hypervisor" },
-      ...spec.kernel ? [{ path: spec.kernel, what: "kernel" }] : [],
-      ...spec.rootfsPath ? [{ path: spec.rootfsPath, what: "root file system" }] : [],
-    ],
-    // The Go original's shim accepts JSON and ignores the type URL. `memory_inmb` is the field's name there.
-    options: {
-      kind: "json",
-      typeUrl: "models.MicroVMSpec",
-      value: {
-        provider: spec.provider,
-        kernel: spec.kernel,
-        vcpu: spec.vcpu,
-        memory_inmb: spec.memoryMiB,
-        host_net_dev: spec.hostNetDev,
-        rootfs_path: spec.rootfsPath,
-      },
-    },
-  });
-}
-
-function checkMicroVm(name: string, spec: MicroVmSpec): void {
-  const refuse = (reason: string) => {
-    throw invalidRuntime(name, reason);
-  };
-  if (!Object.hasOwn(PROVIDERS, spec.provider)) {
-    refuse(`provider "${spec.provider.slice(0, 64)}" is not one of ${Object.keys(PROVIDERS).join(", ")}`);
-  }
-  if (!Number.isInteger(spec.vcpu) || spec.vcpu < 1 || spec.vcpu > MAX_MICRO_VM_VCPUS) {
-    refuse(`${spec.vcpu} vCPUs are not between 1 and ${MAX_MICRO_VM_VCPUS}`);
-  }
-  if (
-    !Number.isInteger(spec.memoryMiB) || spec.memoryMiB < MIN_MICRO_VM_MIB ||
-    spec.memoryMiB > MAX_MICRO_VM_MIB
-  ) {
-    refuse(`${spec.memoryMiB} MiB are not between ${MIN_MICRO_VM_MIB} and ${MAX_MICRO_VM_MIB}`);
-  }
-  for (const path of [spec.kernel, spec.rootfsPath]) {
-    if (path && (!path.startsWith("/") || path.includes("\0"))) {
-      refuse(`"${path.slice(0, 128)}" is not an absolute path`);
-    }
-  }
-  if (!/^[\w.-]{0,15}$/.test(spec.hostNetDev)) {
-    refuse(`"${spec.hostNetDev.slice(0, 64)}" is not a network interface`);
-  }
 }
 
 function other(selection: RuntimeSelection): RuntimePlan {
@@ -229,10 +111,10 @@ function other(selection: RuntimeSelection): RuntimePlan {
     throw invalidRuntime(name, "type_url and config_path (an absolute path) go together");
   }
   // A configuration names programs that run as root, so it must not be a file that a workload has written.
-  if (!["/etc", ...KATA_CONFIG_DIRS].some((dir) => path.startsWith(`${dir}/`)) || path.includes("/../")) {
+  if (!path.startsWith("/etc/") || path.includes("/../")) {
     throw invalidRuntime(
       name,
-      `config_path "${path.slice(0, 128)}" is not below /etc or a directory of Kata`,
+      `config_path "${path.slice(0, 128)}" is not below /etc`,
     );
   }
   return shim(name, {
@@ -304,22 +186,7 @@ export function planGvisor(selection: RuntimeSelection, host: GvisorHost): Gviso
 
 /** A containerd runtime by name, with its options; see `RuntimeSelection` in cluster.proto. */
 export interface RuntimeSelection {
-  /**
-   * "runc", "crun", "runsc", "kata", "firecracker", "cloud-hypervisor", "hypercore.example", or any containerd
-   * runtime name.
-   */
+  /** "runc", "crun", "runsc", "vm", or any containerd runtime name. */
   name: string;
   options: Readonly<Record<string, string>>;
-  /** Options of "hypercore.example", the VM shim of the original program in Go; absent for other runtimes. */
-  microVm?: MicroVmSpec;
-}
-
-/** Options for the VM shim of the original Go implementation. */
-export interface MicroVmSpec {
-  provider: string;
-  vcpu: number;
-  memoryMiB: number;
-  hostNetDev: string;
-  kernel: string;
-  rootfsPath: string;
 }

@@ -12,6 +12,7 @@ import type { Log } from "../lib/log.ts";
 import type { Network } from "../network/mod.ts";
 import type { HostSpecBuilder } from "../oci/mod.ts";
 import type { UserNamespaces } from "../userns/mod.ts";
+import type { VirtualMachines } from "../vm/mod.ts";
 import type { ContainerMounts } from "../volumes/container_mounts.ts";
 import type { FolderMounts } from "../volumes/folder_mounts.ts";
 import type { CgroupMoves } from "./cgroup_moves.ts";
@@ -34,7 +35,8 @@ export interface EngineContext {
     "ensureHost" | "attach" | "pause" | "get" | "setRules" | "detach" | "collectGarbage"
   >;
   specs: Pick<HostSpecBuilder, "build" | "renew" | "refresh" | "files" | "release" | "collectGarbage">;
-  runtimes: Pick<RuntimeCatalog, "resolve" | "working">;
+  runtimes: Pick<RuntimeCatalog, "resolve" | "check" | "working">;
+  vms: VirtualMachines;
   io: Pick<
     ContainerIo,
     | "attached"

@@ -1,5 +1,5 @@
 import { engineContract } from "../testing/engine_contract.ts";
-import { EngineBench } from "./testing.ts";
+import { EngineBench, exhaustMemory } from "./testing.ts";
 import { containerdVersions } from "../../tests/support/containerd_versions.ts";
 
 for (const { name, binDir } of await containerdVersions()) {
@@ -15,13 +15,7 @@ for (const { name, binDir } of await containerdVersions()) {
         Deno.kill(pid, "SIGKILL");
         await exited;
       },
-      async exhaustMemory(id) {
-        // The init process must have a handler first, because the kernel ignores signals to it without one.
-        const script =
-          "until grep -q 'SigCgt:.*[2367abef]..$' /proc/1/status; do sleep 0.05; done; kill -USR1 1";
-        await using session = await bench.engine.exec(id, { args: ["sh", "-c", script] });
-        await session.exitCode;
-      },
+      exhaustMemory: (id) => exhaustMemory(bench.engine, id),
       restartContainerd: () => bench.containerd.restart(),
       [Symbol.asyncDispose]: () => bench[Symbol.asyncDispose](),
     };

@@ -6,7 +6,7 @@ import { ignoreNotFound } from "../containerd/errors.ts";
 import { untilDone } from "../containerd/retries.ts";
 import type { ContainerInfo, ContainerSpec, CreateOptions, StandbyOptions } from "../engine.ts";
 import type { MountedFiles } from "../files/ram_files.ts";
-import { execStartError } from "../io/exec_error.ts";
+import { execStartError, isOfCommand } from "../io/exec_error.ts";
 import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
@@ -23,6 +23,7 @@ import {
   recordLabels,
   setPhase,
   storedOptions,
+  storedVm,
   updateLabels,
 } from "./record.ts";
 import { removeContainer } from "./remove.ts";
@@ -36,7 +37,7 @@ import {
   syncSnapshot,
 } from "./snapshot.ts";
 import { rollBack, runOrRollBack, type Step } from "./steps.ts";
-import { createTask, endTask, TASK_TIMEOUT_MS } from "./task.ts";
+import { createTask, endTask, startTask } from "./task.ts";
 import { checkUserNamespace, TaskNamespace } from "./task_namespace.ts";
 
 /** Progress messages by name of the creation step. Other steps are not reported. */
@@ -103,7 +104,7 @@ export class Creation {
     await this.#run(stepsBefore("spec"));
     await this.#attempt("mounts", async () => {
       // Runtimes with their own kernel may cache the files of volumes.
-      if (!this.#runtime.hasUserNamespaces) return;
+      if (!this.#runtime.hasUserNamespaces || this.#runtime.vm) return;
       const mounts = await this.#context.mounts.find({ ...this.#mountRequest, isIncoming });
       this.#early = mounts && await EarlyMounts.of(mounts, { spec: this.#spec, image: this.#image.config });
     });
@@ -170,8 +171,7 @@ export class Creation {
         },
       });
     } catch (error) {
-      const isOfCommand = error instanceof RuntimeError && error.message.includes('exec: "');
-      throw isOfCommand ? execStartError(error, this.#command, id) : error;
+      throw isOfCommand(error) ? execStartError(error, this.#command, id) : error;
     }
     this.#done.push(...steps);
   }
@@ -184,7 +184,7 @@ export class Creation {
 
   /** The program that the container runs. */
   get #command(): string {
-    const { process } = this.#taskSpec as { process?: { args?: string[] } };
+    const { process } = this.#built.spec as { process?: { args?: string[] } };
     return process?.args?.[0] ?? "";
   }
 
@@ -227,7 +227,12 @@ export class Creation {
       throw new RuntimeError("already-exists", `Cannot create container "${id}": it exists already`);
     }
     this.#runtime = await resolving;
-    if (this.#hasUserNamespace) checkUserNamespace(this.#context, id, userNamespaceNeed(this.#spec.security));
+    if (this.#hasUserNamespace) checkUserNamespace(this.#context, id, this.#userNamespaceNeed);
+  }
+
+  /** The option that requires a user namespace. Capabilities in a guest mean nothing on the node. */
+  get #userNamespaceNeed(): string | undefined {
+    return this.#runtime.vm ? undefined : userNamespaceNeed(this.#spec.security);
   }
 
   /** Whether to run the container in a user namespace, on nodes that support it. */
@@ -292,13 +297,12 @@ export class Creation {
 
   /**
    * Connects the container to its network. Resolves as soon as the network namespace has an address, and completes the host's side
-   * in the background. For VMs, resolves only when the setup is complete.
+   * in the background.
    */
   async #attachNetwork(signal: AbortSignal): Promise<void> {
-    const { isVm } = this.#runtime;
     const reachable = Promise.withResolvers<Reachable>();
     const complete = this.#context.network.attach(this.#spec.id, {
-      tap: isVm,
+      tap: this.#runtime.vm !== undefined,
       rules: this.#spec.networkRules,
       connectionsLimit: this.#spec.connectionsLimit,
       hasUserNamespace: this.#hasUserNamespace && this.#context.userNamespaces.obstacle === undefined,
@@ -307,8 +311,7 @@ export class Creation {
     });
     this.#attaching = complete;
     complete.catch(() => {});
-    // A VM needs the complete network at its start.
-    this.#network = await (isVm ? complete : Promise.race([complete, reachable.promise]));
+    this.#network = await Promise.race([complete, reachable.promise]);
   }
 
   async #buildSpec(): Promise<void> {
@@ -321,8 +324,12 @@ export class Creation {
       files: this.#spec.files ?? [],
       firstHostId,
     });
+    // The default filter protects the node's kernel, so it applies to the VMM instead of its guest.
+    const { security } = this.#spec;
+    const inGuest = this.#runtime.vm &&
+      { security: { ...security, seccomp: security?.seccomp ?? "unconfined" } };
     this.#built = await this.#context.specs.build({
-      container: this.#spec,
+      container: { ...this.#spec, ...inGuest },
       image: this.#image,
       netnsPath,
       address,
@@ -339,6 +346,7 @@ export class Creation {
     await this.#namespace?.[Symbol.asyncDispose]();
     await this.#files?.[Symbol.asyncDispose]();
     await this.#context.specs.release(this.#spec.id);
+    await this.#context.vms.release(this.#spec.id);
     await this.#ownMounts?.undo();
   }
 
@@ -357,12 +365,12 @@ export class Creation {
       imageDigest: digest,
       chainId,
       stopSignal: stopSignalNumber(stopSignal ?? config.StopSignal),
-      isVm: this.#runtime.isVm,
+      vm: storedVm(this.#runtime),
       address: this.#network.address,
       networkRules: networkRules ?? null,
       healthcheck: config.Healthcheck ?? null,
       hasUserNamespace: this.#hasUserNamespace,
-      userNamespaceNeed: userNamespaceNeed(this.#spec.security) ?? null,
+      userNamespaceNeed: this.#userNamespaceNeed ?? null,
     };
     const container = encodeRecord({
       id,
@@ -385,7 +393,7 @@ export class Creation {
     const task = { containerId: id, rootfs, options, ...stdio };
     const pid = this.#pid = await createTask(this.#context, task, { hasShortSlices, signal });
     this.#namespace!.giveOutput(pid, stdio);
-    this.#context.io.connect(id, pid);
+    if (!this.#runtime.vm) this.#context.io.connect(id, pid);
     if (this.#spec.diskBytes !== undefined) await this.#context.ownDisks.holdSpare(id);
   }
 
@@ -400,9 +408,11 @@ export class Creation {
     const { id } = this.#spec;
     // The process must not start before the network is isolated.
     await this.#attaching;
+    const starting = startTask(this.#context, id, signal).then((pid) => this.#pid = pid);
+    // While a guest boots, it is not listed as running, and the time in which a client must attach does not run.
+    if (this.#runtime.vm) this.#context.io.connect(id, await starting);
     await allDone([
-      this.#context.client.tasks.start({ containerId: id }, { signal, timeoutMs: TASK_TIMEOUT_MS })
-        .then((started) => this.#pid = started.pid),
+      starting,
       this.#storeReady(),
       this.#namespace![Symbol.asyncDispose](),
       this.#files![Symbol.asyncDispose](),

@@ -22,22 +22,23 @@ const BLOCK_BYTES = 512;
 /** Magic numbers by which statfs(2) identifies tmpfs and hugetlbfs, which have the files in /dev/shm and memfds. */
 const MEMORY_MAGICS = [0x01021994, 0x958458f6];
 
-type UsageContext = Pick<EngineContext, "client" | "snapshotter" | "mounts" | "specs" | "io" | "log">;
+type UsageContext = Pick<EngineContext, "client" | "snapshotter" | "mounts" | "specs" | "vms" | "io" | "log">;
 
 /** Returns what a container takes of the node's file systems, including deleted files that its processes still have open. */
 export async function diskUsage(
   context: UsageContext,
-  { container: { id, spec }, record }: { container: Container; record: Pick<EngineRecord, "options"> },
+  { container: { id, spec }, record }: { container: Container; record: Pick<EngineRecord, "options" | "vm"> },
   signal?: AbortSignal,
 ): Promise<DiskUsage> {
   const { mounts, specs, io } = context;
   const hasOwnDisk = record.options.diskBytes !== undefined;
   const paths = mounts.writableVolumes(mountsOf(originalSpec(decodeJson(spec!) as Record<string, unknown>)));
-  const [layer, volumes, files, deleted] = await allDone([
+  const [layer, volumes, files, deleted, vmDisk] = await allDone([
     hasOwnDisk ? sumOf() : layerUsage(context, id, signal),
     treeUsage(paths, signal),
     Promise.all([io.logPath(id), ...specs.files(id)].map(statIfThere)),
     processIds(context.client.namespace, id).then(deletedFiles),
+    record.vm && statIfThere(context.vms.diskPath(id)),
   ]);
   const devices = (await Promise.all(paths.map(statIfThere))).map((stat) => stat?.dev);
   const inLayer = deleted.filter(({ dev, isInMemory }) =>
@@ -45,7 +46,7 @@ export async function diskUsage(
   );
   const inVolumes = deleted.filter(({ dev }) => devices.includes(dev));
   return {
-    layer: sumOf(layer, amountOf(inLayer)),
+    layer: sumOf(layer, amountOf(inLayer), amountOf(vmDisk ? [vmDisk] : [])),
     volumes: sumOf(volumes, amountOf(inVolumes)),
     other: amountOf(files.filter((stat) => stat !== undefined)),
   };

@@ -84,6 +84,9 @@ export async function collectGarbage(
       await exclusively(id, () => context.ownDisks.release(id));
     }
   });
+  await attempt("virtual machines", async () => {
+    for (const id of context.vms.owners()) await exclusively(id, () => context.vms.release(id));
+  });
   await attempt("snapshots", async () => {
     for (const id of await snapshotOwners(context)) {
       await exclusively(id, async () => {

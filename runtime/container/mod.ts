@@ -5,6 +5,7 @@
  */
 
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
+import type { RuntimeSelection } from "../catalog/mod.ts";
 import { taskEvents } from "../containerd/events.ts";
 import type { DiskLevel, DiskLevels, DiskUsage } from "../disk_level.ts";
 import type {
@@ -33,6 +34,7 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { NetworkRules } from "../network/mod.ts";
 import { inUserNamespace } from "../oci/user_namespace.ts";
+import { withGuestOoms } from "../vm/oom_events.ts";
 import { CgroupMoves } from "./cgroup_moves.ts";
 import {
   type EngineContext,
@@ -50,7 +52,7 @@ import { containerInfo, decodeJson, decodeRecord, recordLabels, updateLabels } f
 import { removeContainer, retireContainer } from "./remove.ts";
 import { restartContainer } from "./restart.ts";
 import { Standbys } from "./standbys.ts";
-import { endTask, TASK_TIMEOUT_MS } from "./task.ts";
+import { endTask, startTask } from "./task.ts";
 import { KeptFiles, measureContainers } from "./usage.ts";
 
 /** Maximum length of a container id in containerd. */
@@ -144,9 +146,8 @@ export class ContainerdEngine implements ContainerEngine {
     return this.#change("start", id, {
       signal: options.signal,
       work: async (signal) => {
-        const { tasks } = this.#context.client;
         const beganMs = performance.now();
-        const { pid } = await tasks.start({ containerId: id }, { signal, timeoutMs: TASK_TIMEOUT_MS });
+        const pid = await startTask(this.#context, id, signal);
         // The program may have run for most of this call.
         return Math.max(0, Math.round((processAgeMs(pid) ?? 0) - (performance.now() - beganMs)));
       },
@@ -236,12 +237,17 @@ export class ContainerdEngine implements ContainerEngine {
 
   async metrics(id: string, options: MetricsOptions = {}): Promise<ContainerMetrics> {
     checkId("measure", id);
-    return await this.#metrics.read(id, options);
+    const metrics = await this.#metrics.read(id, options);
+    return { ...metrics, oomKills: metrics.oomKills + this.#context.vms.oomKills(id) };
   }
 
-  usage(containers: readonly Pick<ContainerInfo, "id" | "pid">[]): Promise<Map<string, ContainerUsage>> {
+  async usage(
+    containers: readonly Pick<ContainerInfo, "id" | "pid">[],
+  ): Promise<Map<string, ContainerUsage>> {
     const { namespace } = this.#context.client;
-    return measureContainers(containers, { namespace, files: this.#counters });
+    const measured = await measureContainers(containers, { namespace, files: this.#counters });
+    this.#context.vms.correctUsage(measured);
+    return measured;
   }
 
   async diskUsage(id: string, options: { signal?: AbortSignal } = {}): Promise<DiskUsage> {
@@ -298,12 +304,12 @@ export class ContainerdEngine implements ContainerEngine {
   }
 
   async exec(id: string, options: ExecOptions): Promise<ProcessSession> {
-    await this.#find("exec in", id);
+    const { record } = await this.#find("exec in", id);
     const task = await findTask(this.#context, id, options.signal);
     if (task === undefined || !isAlive(task)) {
       throw new RuntimeError("precondition", `Cannot exec in container "${id}": it is not running`);
     }
-    return await this.#context.io.exec(id, options);
+    return await this.#context.io.exec(id, options, record.vm ? this.#context.vms.execRelay(id) : undefined);
   }
 
   async attach(id: string, options: AttachOptions): Promise<ProcessSession> {
@@ -311,10 +317,14 @@ export class ContainerdEngine implements ContainerEngine {
     return await this.#context.io.attach(id, options);
   }
 
-  async *watch(signal: AbortSignal): AsyncIterable<ContainerEvent> {
-    const { client, log } = this.#context;
+  watch(signal: AbortSignal): AsyncIterable<ContainerEvent> {
     const scope = AbortSignal.any([signal, this.#stopped.signal]);
-    for await (const event of taskEvents(client, { signal: scope, log })) {
+    return withGuestOoms((signal) => this.#taskEvents(signal), { vms: this.#context.vms, signal: scope });
+  }
+
+  async *#taskEvents(signal: AbortSignal): AsyncIterable<ContainerEvent> {
+    const { client, log } = this.#context;
+    for await (const event of taskEvents(client, { signal, log })) {
       if (event.type === "resync") yield event;
       if (event.type === "oom") yield { type: "oom", id: event.containerId };
       if (event.type === "exit" && event.execId === undefined) {
@@ -330,6 +340,10 @@ export class ContainerdEngine implements ContainerEngine {
 
   async runtimes(): Promise<string[]> {
     return await this.#context.runtimes.working();
+  }
+
+  checkRuntime(selection: RuntimeSelection): Promise<void> {
+    return this.#context.runtimes.check(selection);
   }
 
   async health(): Promise<EngineHealth> {

@@ -5,12 +5,13 @@ import type {
   ContainerSchema,
 } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
-import { DEFAULT_RUNTIME } from "../catalog/mod.ts";
+import { DEFAULT_RUNTIME, type ResolvedRuntime } from "../catalog/mod.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerInfo, ContainerSpec, ContainerStatus } from "../engine.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { NetworkRules } from "../network/mod.ts";
+import type { VmInfo } from "../vm/selection.ts";
 import { type EngineContext, findContainer } from "./context.ts";
 import { DEFAULT_STOP_SIGNAL } from "./signals.ts";
 
@@ -44,7 +45,8 @@ export interface EngineRecord {
   chainId: string;
   /** Number of the stop signal. */
   stopSignal: number;
-  isVm: boolean;
+  /** Null unless the runtime is `vm`. */
+  vm: VmInfo | null;
   /** Empty without a network. */
   address: string;
   /** Restrictions of the container's connections; null for none. */
@@ -67,6 +69,11 @@ export function storedOptions(spec: ContainerSpec) {
   const { env: _, args: _args, process: _process, security: _security, ulimits: _ulimits, ...plain } = spec;
   const { files: _files, signatures: _signatures, networkRules: _rules, labels: _labels, ...stored } = plain;
   return stored;
+}
+
+/** Returns what a record says about the virtual machine of a runtime. */
+export function storedVm({ vm }: ResolvedRuntime): VmInfo | null {
+  return vm ? { provider: vm.provider, accelerator: vm.accelerator, kernel: vm.boot.release } : null;
 }
 
 /** Encodes a new container as a containerd record, with the engine's data in labels. */
@@ -148,7 +155,7 @@ export function decodeRecord(container: Container): EngineRecord | undefined {
     imageDigest: read("imageDigest", ""),
     chainId: read("chainId", ""),
     stopSignal: read("stopSignal", DEFAULT_STOP_SIGNAL),
-    isVm: read("isVm", false),
+    vm: read("vm", null),
     address: read("address", ""),
     networkRules: read("networkRules", null),
     healthcheck: read("healthcheck", null),
@@ -171,6 +178,7 @@ export function containerInfo(options: {
     image: container.image,
     imageDigest: record.imageDigest,
     runtime: record.options.runtime.name,
+    ...(record.vm && { vm: record.vm }),
     labels: Object.fromEntries(
       Object.entries(decodeLabels(container)).filter(([key]) => !key.startsWith(ENGINE_PREFIX)),
     ),

@@ -87,6 +87,7 @@ export async function removeContainer(
       allDone([
         io.release(id, { keepLog: true, logName: labels[LOG_NAME_LABEL] }),
         specs.release(id),
+        context.vms.release(id),
         endLostProcesses(context, id),
       ])),
   ]);

@@ -17,11 +17,12 @@ import {
   type EngineRecord,
   recordLabels,
   setPhase,
+  storedVm,
   updateLabels,
 } from "./record.ts";
 import { findSnapshot, prepareSnapshot, syncSnapshot } from "./snapshot.ts";
 import { runOrRollBack, type Step } from "./steps.ts";
-import { createTask, endTask, TASK_TIMEOUT_MS } from "./task.ts";
+import { createTask, endTask, startTask } from "./task.ts";
 import { checkUserNamespace, originalSpec, TaskNamespace } from "./task_namespace.ts";
 
 /** Result of {@linkcode restartContainer}. */
@@ -208,9 +209,9 @@ class Restart {
   async #attachNetwork(signal: AbortSignal): Promise<void> {
     const { network, userNamespaces } = this.#context;
     const { id } = this.#container;
-    const { isVm, networkRules, hasUserNamespace, options: { connectionsLimit } } = this.#record;
+    const { vm, networkRules, hasUserNamespace, options: { connectionsLimit } } = this.#record;
     this.#network = await network.attach(id, {
-      tap: isVm,
+      tap: vm !== null,
       rules: networkRules ?? undefined,
       connectionsLimit,
       hasUserNamespace: hasUserNamespace && userNamespaces.obstacle === undefined,
@@ -245,7 +246,12 @@ class Restart {
 
   async #updateRecord(signal: AbortSignal): Promise<void> {
     const { address, chainId } = this.#record;
-    const labels = { ...this.#options.labels, ...recordLabels({ address, chainId }) };
+    const labels = {
+      ...this.#options.labels,
+      ...recordLabels({ address, chainId, vm: storedVm(this.#runtime) }),
+    };
+    // The previous machine may still use the files that the next one replaces.
+    if (this.#runtime.vm) await this.#clearing;
     const spec = this.#namespace!.adapt(this.#spec, { snapshot: this.#mounts, runtime: this.#runtime });
     await updateLabels(this.#context, this.#container.id, {
       labels,
@@ -271,7 +277,7 @@ class Restart {
     const { id } = this.#container;
     await allDone([
       !this.#options.isPrepared &&
-      this.#context.client.tasks.start({ containerId: id }, { signal, timeoutMs: TASK_TIMEOUT_MS }),
+      startTask(this.#context, id, signal),
       this.#namespace!.isAdapted && setPhase(this.#context, id, { phase: "ready", spec: this.#spec }),
       this.#namespace![Symbol.asyncDispose](),
       this.#files![Symbol.asyncDispose](),

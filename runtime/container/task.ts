@@ -12,7 +12,7 @@ import { type EngineContext, findTask, isAlive } from "./context.ts";
 import { endLostProcesses } from "./lost_processes.ts";
 import { isProcessOf } from "./processes.ts";
 
-/** Timeout of calls that start a runtime, milliseconds; long, because VMs start slowly. */
+/** Timeout of calls that start a runtime, milliseconds; long, because some sandboxes start slowly. */
 export const TASK_TIMEOUT_MS = 120_000;
 
 const UMOUNT_TIMEOUT_MS = 10_000;
@@ -73,6 +73,17 @@ export async function createTask(
     await removeBundle(bundle);
     return await create();
   }
+}
+
+/** Starts a created task and returns its pid. In a virtual machine, waits until the guest has booted and runs the process. */
+export async function startTask(
+  { client, vms }: Pick<EngineContext, "client" | "vms">,
+  id: string,
+  signal: AbortSignal,
+): Promise<number> {
+  const { pid } = await client.tasks.start({ containerId: id }, { signal, timeoutMs: TASK_TIMEOUT_MS });
+  await vms.untilRunning(id, { pid, signal });
+  return pid;
 }
 
 /** Options of {@linkcode endTask}. */

@@ -6,8 +6,8 @@ import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { anyMessage } from "../containerd/any.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
-import type { SpecMount } from "../oci/spec.ts";
-import { inUserNamespace } from "../oci/user_namespace.ts";
+import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
+import { checkUserIds, inUserNamespace } from "../oci/user_namespace.ts";
 import { planDirectoryMounts, planLayerMounts } from "../userns/second_mounts.ts";
 import type { EngineContext } from "./context.ts";
 import { ENGINE_PREFIX } from "./record.ts";
@@ -16,6 +16,10 @@ import { ENGINE_PREFIX } from "./record.ts";
 const MOUNTS = `${ENGINE_PREFIX}mounts`;
 /** Key of the annotation with the original seccomp filter, if it was changed. */
 const SECCOMP = `${ENGINE_PREFIX}seccomp`;
+/** Key of the annotation with the whole original spec, if the task is that of a VMM. */
+const GUEST = `${ENGINE_PREFIX}guest`;
+
+type TaskNetwork = Pick<ContainerNetwork, "netnsPath" | "firstHostId" | "address" | "gateway">;
 
 /** The fields of an OCI runtime spec that depend on the user namespace. */
 interface Spec {
@@ -31,6 +35,7 @@ interface Spec {
  */
 export function originalSpec(stored: Record<string, unknown>): Record<string, unknown> {
   const { [MOUNTS]: mounts, [SECCOMP]: seccomp, ...annotations } = (stored as Spec).annotations ?? {};
+  if (GUEST in annotations) return JSON.parse(annotations[GUEST]);
   if (mounts === undefined) return stored;
   const linux = { ...(stored as Spec).linux, ...(seccomp !== undefined && { seccomp: JSON.parse(seccomp) }) };
   return inUserNamespace({ ...stored, linux, mounts: JSON.parse(mounts), annotations }, undefined);
@@ -60,15 +65,15 @@ export function checkUserNamespace(
 }
 
 /**
- * Adapts the spec, mounts and pipes of a container's task to the user namespace that owns the container's network, and to the
- * directories of the node that it mounts. Without either, only the mount flags of {@linkcode TaskNamespace.rootfs} are added. Must not
- * be disposed before the task is created.
+ * Adapts the spec, mounts and pipes of a container's task to the user namespace that owns the container's network, to the
+ * directories of the node that it mounts, and to its virtual machine. Without these, only the mount flags of
+ * {@linkcode TaskNamespace.rootfs} are added. Must not be disposed before the task is created.
  */
 export class TaskNamespace implements AsyncDisposable {
-  readonly #context: Pick<EngineContext, "userNamespaces" | "folders" | "log">;
+  readonly #context: Pick<EngineContext, "userNamespaces" | "folders" | "vms" | "log">;
   readonly #id: string;
   readonly #firstHostId: number | undefined;
-  readonly #netnsPath: string;
+  readonly #network: TaskNetwork;
   /** User id of the process, as seen in the container. */
   #user = 0;
   #rootfs: Mount[] = [];
@@ -83,14 +88,15 @@ export class TaskNamespace implements AsyncDisposable {
   #mounted: Promise<void> | undefined;
 
   constructor(
-    context: Pick<EngineContext, "userNamespaces" | "folders" | "log">,
+    context: Pick<EngineContext, "userNamespaces" | "folders" | "vms" | "log">,
     id: string,
-    { netnsPath, firstHostId }: Pick<ContainerNetwork, "netnsPath" | "firstHostId">,
+    network: TaskNetwork,
   ) {
+    const { firstHostId } = network;
     this.#context = context;
     this.#id = id;
     this.#firstHostId = firstHostId;
-    this.#netnsPath = netnsPath;
+    this.#network = network;
     if (firstHostId === undefined) return;
     this.#ids = context.userNamespaces.mapIds(firstHostId);
     this.#ids.catch(() => {}); // thrown by `rootfs`
@@ -110,22 +116,41 @@ export class TaskNamespace implements AsyncDisposable {
    */
   adapt(
     original: Record<string, unknown>,
-    { snapshot, runtime }: { snapshot: Mount[]; runtime: Pick<ResolvedRuntime, "hasUserNamespaces"> },
+    { snapshot, runtime }: { snapshot: Mount[]; runtime: Pick<ResolvedRuntime, "hasUserNamespaces" | "vm"> },
   ): Record<string, unknown> {
     const firstHostId = this.#firstHostId;
     this.#rootfs = snapshot;
-    this.#hasSetuid = (original as Spec).process?.noNewPrivileges === false;
-    const { userNamespaces, folders } = this.#context;
-    if (firstHostId === undefined && folders.of(original).length === 0) return original;
-    const dir = userNamespaces.mountDir(this.#id);
+    this.#hasSetuid = !runtime.vm && (original as Spec).process?.noNewPrivileges === false;
+    const { userNamespaces, folders, vms } = this.#context;
+    if (firstHostId === undefined && folders.of(original).length === 0 && !runtime.vm) return original;
     userNamespaces.release(this.#id);
     this.#isAdapted = true;
     this.#mounted = Promise.resolve();
     // Only runtimes that use the node's kernel support user namespaces.
-    const opened = marked(
-      folders.mount(original, { dir, hasHostKernel: runtime.hasUserNamespaces }),
-      original,
-    );
+    const options = { snapshot, hasHostKernel: runtime.hasUserNamespaces };
+    if (runtime.vm === undefined) return this.#mount(original, options);
+    // virtiofsd acts as the guest's users.
+    if (firstHostId !== undefined) checkUserIds(original);
+    const { spec, systemMounts } = vms.prepare(this.#id, {
+      spec: original as unknown as RuntimeSpec,
+      vm: runtime.vm,
+      network: this.#network,
+      mountDir: userNamespaces.mountDir(this.#id),
+    });
+    const mounted: Spec = this.#mount({ ...spec }, options);
+    const annotations = { [GUEST]: JSON.stringify(original) };
+    return { ...mounted, mounts: [...mounted.mounts!, ...systemMounts], annotations };
+  }
+
+  /** Starts mounting the layers and directories of a spec, and returns one that uses these mounts. */
+  #mount(
+    original: Record<string, unknown>,
+    { snapshot, hasHostKernel }: { snapshot: Mount[]; hasHostKernel: boolean },
+  ): Record<string, unknown> {
+    const firstHostId = this.#firstHostId;
+    const { userNamespaces, folders } = this.#context;
+    const dir = userNamespaces.mountDir(this.#id);
+    const opened = marked(folders.mount(original, { dir, hasHostKernel }), original);
     if (firstHostId === undefined) return opened;
     const { process, mounts = [] } = opened as Spec;
     this.#user = process?.user?.uid ?? 0;
@@ -140,7 +165,7 @@ export class TaskNamespace implements AsyncDisposable {
     this.#mounted = userNamespaces.mount(this.#id, {
       mounts: seconds,
       ids: this.#ids!,
-      netnsPath: this.#netnsPath,
+      netnsPath: this.#network.netnsPath,
     });
     this.#mounted.catch(() => {}); // thrown by `rootfs`
     return spec;

@@ -7,7 +7,7 @@ import { TestHost } from "../../tests/support/host.ts";
 import { anyMessage } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { TimeSlices } from "../deno/time_slices.ts";
-import type { ContainerSpec } from "../engine.ts";
+import type { ContainerEngine, ContainerSpec } from "../engine.ts";
 import { RamFiles } from "../files/ram_files.ts";
 import { ContainerIo } from "../io/mod.ts";
 import { RuntimeError } from "../lib/errors.ts";
@@ -19,6 +19,7 @@ import { defaultSeccomp } from "../oci/seccomp.ts";
 import type { SpecMount } from "../oci/spec.ts";
 import { UserNamespaces } from "../userns/mod.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
+import { VirtualMachines } from "../vm/mod.ts";
 import { ContainerMounts } from "../volumes/container_mounts.ts";
 import { FolderMounts } from "../volumes/folder_mounts.ts";
 import { VolumeStore } from "../volumes/mod.ts";
@@ -162,6 +163,7 @@ export class EngineBench implements AsyncDisposable {
         calls: mountCalls,
       }),
       runtimes: this.#runtimes,
+      vms: new VirtualMachines({ stateDir: scratch, dataDir: scratch, bootTimeoutMs: 0, calls: mountCalls }),
       io: this.io,
       snapshotter: "overlayfs",
       runtimeStateRoot: this.containerd.runcRoot,
@@ -182,22 +184,7 @@ export class EngineBench implements AsyncDisposable {
 
   /** Returns a container's spec. By default, the container runs until it is stopped. */
   spec(id: string, options: Partial<ContainerSpec> = {}): ContainerSpec {
-    return {
-      id,
-      image: TEST_IMAGE,
-      milliCpus: 1000,
-      memoryBytes: 64 << 20,
-      pidsLimit: 64,
-      env: [],
-      // On SIGUSR1 the container allocates memory indefinitely.
-      args: ["sh", "-c", "trap 'exit 7' TERM; trap 'exec tail /dev/zero' USR1; while :; do sleep 0.05; done"],
-      tty: false,
-      stdin: false,
-      hostname: id,
-      runtime: { name: "runc", options: {} },
-      labels: {},
-      ...options,
-    };
+    return testSpec(id, options);
   }
 
   /**
@@ -256,11 +243,11 @@ export class EngineBench implements AsyncDisposable {
 
   readonly #runtimes: EngineContext["runtimes"] = {
     working: () => Promise.resolve(["runc"]),
+    check: () => Promise.resolve(),
     resolve: () =>
       Promise.resolve({
         name: "io.containerd.runc.v2",
         options: anyMessage(OptionsSchema, create(OptionsSchema, { root: this.containerd.runcRoot })),
-        isVm: false,
         hasUserNamespaces: true,
       }),
   };
@@ -281,6 +268,34 @@ export class EngineBench implements AsyncDisposable {
         }),
       }),
   };
+}
+
+/** Returns a container's spec. By default, the container runs until it is stopped. */
+export function testSpec(id: string, options: Partial<ContainerSpec> = {}): ContainerSpec {
+  return {
+    id,
+    image: TEST_IMAGE,
+    milliCpus: 1000,
+    memoryBytes: 64 << 20,
+    pidsLimit: 64,
+    env: [],
+    // On SIGUSR1 the container allocates memory indefinitely.
+    args: ["sh", "-c", "trap 'exit 7' TERM; trap 'exec tail /dev/zero' USR1; while :; do sleep 0.05; done"],
+    tty: false,
+    stdin: false,
+    hostname: id,
+    runtime: { name: "runc", options: {} },
+    labels: {},
+    ...options,
+  };
+}
+
+/** Makes a container with the default command of {@linkcode testSpec} exceed its memory limit. */
+export async function exhaustMemory(engine: ContainerEngine, id: string): Promise<void> {
+  // The init process must have a handler first, because the kernel ignores signals to it without one.
+  const script = "until grep -q 'SigCgt:.*[2367abef]..$' /proc/1/status; do sleep 0.05; done; kill -USR1 1";
+  await using session = await engine.exec(id, { args: ["sh", "-c", script] });
+  await session.exitCode;
 }
 
 /** Timeout for containerd's asynchronous clean-up after a killed shim, milliseconds. */

@@ -61,9 +61,12 @@ Deno.test("labels beyond the size limit are rejected", () => {
 
 Deno.test("containers are recognized by the engine's labels, even if one is damaged", () => {
   assert.equal(decodeRecord(create(ContainerSchema, { id: "c", labels: { a: "1" } })), undefined);
-  const labels = { ...recordLabels({ phase: "ready", isVm: true }), "hypercore.engine/stopSignal": "{" };
+  const labels = {
+    ...recordLabels({ phase: "ready", address: "10.0.0.2" }),
+    "hypercore.engine/stopSignal": "{",
+  };
   const record = decodeRecord(create(ContainerSchema, { id: "c", labels }));
-  assert.deepEqual([record?.phase, record?.isVm, record?.stopSignal], ["ready", true, 15]);
+  assert.deepEqual([record?.phase, record?.address, record?.stopSignal], ["ready", "10.0.0.2", 15]);
 });
 
 Deno.test("a container's record has its options, except those that can be secret", () => {

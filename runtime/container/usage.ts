@@ -1,5 +1,6 @@
 import { setImmediate } from "node:timers/promises";
 import type { ContainerInfo, ContainerUsage } from "../engine.ts";
+import { CONTROL_TAP, DATA_TAP } from "../network/taps.ts";
 
 const CGROUP_ROOT = "/sys/fs/cgroup";
 
@@ -65,11 +66,11 @@ function unifiedUsage(files: KeptFiles, root: string, path: string): CgroupUsage
   };
 }
 
-/** Sums the traffic of all interfaces in /proc/PID/net/dev except the loopback. */
+/** Sums the traffic of all interfaces in /proc/PID/net/dev except the loopback and the tap devices of a virtual machine. */
 function parseNetwork(text: string): Pick<ContainerUsage, "networkInBytes" | "networkOutBytes"> {
   const usage = { networkInBytes: 0, networkOutBytes: 0 };
   for (const [, name, counters] of text.matchAll(/^ *([^\s:]+):(.+)$/gm)) {
-    if (name === "lo") continue;
+    if (["lo", DATA_TAP.name, CONTROL_TAP.name].includes(name)) continue;
     const values = counters.trim().split(/ +/);
     usage.networkInBytes += Number(values[0]);
     usage.networkOutBytes += Number(values[8]);

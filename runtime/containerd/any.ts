@@ -12,14 +12,17 @@ const UNLIMITED = 2 ** 64;
 
 /** Creates an `Any` whose value is JSON instead of a protobuf message. containerd encodes OCI types this way. */
 export function anyJson(typeUrl: string, value: unknown): Any {
-  let text = JSON.stringify(value);
-  if (text?.includes(String(UNLIMITED))) {
-    // Missing in TypeScript's types.
-    const { rawJSON } = JSON as unknown as { rawJSON(text: string): unknown };
-    const exact = rawJSON("18446744073709551615");
-    text = JSON.stringify(value, (_key, each) => each === UNLIMITED ? exact : each);
-  }
-  return create(AnySchema, { typeUrl, value: new TextEncoder().encode(text) });
+  return create(AnySchema, { typeUrl, value: new TextEncoder().encode(specJson(value)) });
+}
+
+/** Returns the JSON of an OCI spec or a part of it, with the exact value for "unlimited". */
+export function specJson(value: unknown): string {
+  const text = JSON.stringify(value);
+  if (!text?.includes(String(UNLIMITED))) return text;
+  // Missing in TypeScript's types.
+  const { rawJSON } = JSON as unknown as { rawJSON(text: string): unknown };
+  const exact = rawJSON("18446744073709551615");
+  return JSON.stringify(value, (_key, each) => each === UNLIMITED ? exact : each);
 }
 
 /**

@@ -20,3 +20,36 @@ export interface FileAccess {
     options: { archive: AsyncIterable<Uint8Array>; signal?: AbortSignal },
   ): Promise<void>;
 }
+
+/** The root directory of a running container. Its methods throw a `PathError` for a path that they cannot resolve. */
+export interface ContainerRoot extends Disposable {
+  /** Follows symbolic links. */
+  stat(path: string): Promise<{ isDirectory: boolean; isFile: boolean }>;
+  /** Yields the output of GNU tar with `args` in a directory, in which `name` must exist. */
+  pack(
+    directory: string,
+    options: { args: readonly string[]; name: string; signal?: AbortSignal },
+  ): AsyncIterable<Uint8Array<ArrayBuffer>>;
+  /** Passes an archive to GNU tar with `args` in a directory, and syncs the result. `umask` is in octal. */
+  unpack(
+    directory: string,
+    options: {
+      args: readonly string[];
+      archive: AsyncIterable<Uint8Array>;
+      umask: string;
+      signal?: AbortSignal;
+    },
+  ): Promise<void>;
+}
+
+/** Maximum length of the stored error output of tar, bytes. */
+export const MAX_ERROR_BYTES = 4096;
+
+/** Throws an Error with the reason if a command has failed that runs tar by the path `program`. */
+export function checkTar(program: string, { code, errors }: { code: number; errors: string }): void {
+  const lines = errors.split("\n").filter((line) => line !== "");
+  // tar exits with 1 if files changed while it read them. The message prefix distinguishes this from a failure of another program
+  // in the command.
+  if (code === 0 || (code === 1 && lines.every((line) => line.startsWith(`${program}: `)))) return;
+  throw new Error(lines[0]?.replace(`${program}: `, "") ?? `tar ended with ${code}`);
+}

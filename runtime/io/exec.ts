@@ -17,6 +17,16 @@ const UNDO_TIMEOUT_MS = 10_000;
 
 const SIGKILL = 9;
 
+/** Runs exec processes where containerd cannot start them: in a virtual machine. */
+export interface ExecRelay {
+  /** Returns the spec of the process that containerd starts instead of `process`, and that has its streams, signals and exit code. */
+  prepare(execId: string, options: { process: ProcessSpec; endsGroup?: boolean }): ProcessSpec;
+  /** Waits until the actual process runs, or throws why it does not. `pid` is that of containerd's process. */
+  untilRunning(execId: string, options: { pid: number; signal?: AbortSignal }): Promise<void>;
+  /** Undoes {@linkcode prepare}, also if that has failed. */
+  release(execId: string): Promise<void>;
+}
+
 /** Dependencies of {@linkcode startExec}. */
 export interface ExecContext {
   client: ContainerdClient;
@@ -28,6 +38,7 @@ export interface ExecContext {
    */
   directory: string;
   execId: string;
+  relay?: ExecRelay;
   /**
    * Lock that serializes exec starts per container. With concurrent starts, the shim of containerd 1.6 can block for about 15 s
    * when other processes exit.
@@ -46,15 +57,20 @@ export async function startExec(
   options: ExecOptions,
   context: ExecContext,
 ): Promise<ExecSession> {
-  const { client, libc, execId, directory } = context;
+  const { client, libc, execId, directory, relay } = context;
   const tty = options.tty ?? false;
   const base = await processOf(client, id, options.signal);
   const user = options.user ? await context.resolveUser(id, options.user, options.signal) : undefined;
-  const spec = execProcessSpec(base, options, user);
+  const wanted = execProcessSpec(base, options, user);
   options.signal?.throwIfAborted();
 
   await using undo = new AsyncDisposableStack();
-  undo.defer(() => removeDirectory(directory, context.log));
+  const cleanUp = async () => {
+    await removeDirectory(directory, context.log);
+    await relay?.release(execId);
+  };
+  undo.defer(cleanUp);
+  const spec = relay?.prepare(execId, { process: wanted, endsGroup: options.endsGroup }) ?? wanted;
   await makePrivateDirectory(directory);
   const fifo = (name: string) => {
     const path = `${directory}/${name}`;
@@ -87,6 +103,7 @@ export async function startExec(
       }, { signal: options.signal });
       return (await client.tasks.start({ containerId: id, execId }, { signal: options.signal })).pid;
     }, { signal: options.signal });
+    await relay?.untilRunning(execId, { pid, signal: options.signal });
   } catch (error) {
     throw execStartError(error, options.args[0], id);
   }
@@ -102,8 +119,9 @@ export async function startExec(
     stderr,
     exited,
     stopWaiting: () => waiting.abort(),
-    endsGroup: options.endsGroup ?? false,
-    cleanUp: () => removeDirectory(directory, context.log),
+    // The group of a relay has only its own helpers.
+    endsGroup: relay !== undefined || options.endsGroup === true,
+    cleanUp,
     log: context.log,
   });
 }

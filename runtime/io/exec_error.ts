@@ -32,6 +32,11 @@ export function execStartError(error: unknown, command: string, containerId: str
   });
 }
 
+/** Reports whether runc or crun has failed to start a container because of its command. */
+export function isOfCommand(error: unknown): boolean {
+  return error instanceof RuntimeError && /exec: "|executable file `|open executable/.test(error.message);
+}
+
 interface Reason {
   pattern: RegExp;
   text: string;
@@ -39,7 +44,7 @@ interface Reason {
 }
 
 const NO_DIRECTORY: Reason = {
-  pattern: /(chdir to cwd|mkdir|cwd).*(no such file|not a directory|permission denied)/s,
+  pattern: /(chdir|mkdir|cwd).*(no such file|not a directory|permission denied)/si,
   text: "cannot enter the working directory",
   exitCode: EXIT_NOT_EXECUTABLE,
 };
@@ -57,7 +62,11 @@ const REASONS: readonly Reason[] = [
     text: "the user does not exist in its user namespace",
     exitCode: EXIT_NOT_EXECUTABLE,
   },
-  { pattern: /permission denied/, text: "permission denied", exitCode: EXIT_NOT_EXECUTABLE },
+  {
+    pattern: /permission denied|open executable: Operation not permitted/i,
+    text: "permission denied",
+    exitCode: EXIT_NOT_EXECUTABLE,
+  },
   { pattern: /is a directory/, text: "it is a directory", exitCode: EXIT_NOT_EXECUTABLE },
   { pattern: /exec format error/, text: "exec format error", exitCode: EXIT_NOT_EXECUTABLE },
 ];

@@ -11,7 +11,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { AttachedSessions, AttachSession } from "./attach_session.ts";
 import { ClientSessions } from "./client_sessions.ts";
-import { type ExecSession, startExec } from "./exec.ts";
+import { type ExecRelay, type ExecSession, startExec } from "./exec.ts";
 import { FifoWriter, Libc } from "./fifo.ts";
 import { EndedLogs } from "./ended_logs.ts";
 import { errorFromIo, makePrivateDirectory } from "./io_error.ts";
@@ -177,7 +177,7 @@ export class ContainerIo implements AsyncDisposable {
   }
 
   /** See `ContainerEngine.exec`. Aborting `options.signal` kills the process. */
-  async exec(id: string, options: ExecOptions): Promise<ProcessSession> {
+  async exec(id: string, options: ExecOptions, relay?: ExecRelay): Promise<ProcessSession> {
     checkedId(id);
     const limit = this.#options.maxExecs ?? MAX_EXECS;
     if (this.execCount >= limit) {
@@ -198,6 +198,7 @@ export class ContainerIo implements AsyncDisposable {
         resolveUser: this.#options.resolveUser,
         directory,
         execId,
+        relay,
         starts: this.#execStarts,
       });
       this.#track(session, directory, options.signal);

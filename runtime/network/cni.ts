@@ -171,44 +171,26 @@ class LateSignal implements Disposable {
 /** Name of the CNI network, and of the directory in which the IPAM plugin host-local stores its leases. */
 export const NETWORK_NAME = "hypercore";
 
-/** Options of {@linkcode pluginChain}. */
-export interface ChainOptions {
-  subnet: Subnet;
-  /** Directory in which the IPAM plugin host-local stores its leases. */
-  ipamDir: string;
-  /** Whether to add a tap device, through which a virtual machine connects to the container's network. */
-  tap: boolean;
-}
-
 /**
- * Returns the CNI plugins for a network namespace in which `lo` is active, in the order of ADD. The first one only leases
- * an address. The agent creates the veth pair itself, because the plugin ptp cannot name it.
+ * Returns the only CNI plugin of a container's network. It leases an address, and stores its leases in `ipamDir`. The agent creates the
+ * veth pair itself, because the plugin ptp cannot name it.
  *
  * There are no plugins for masquerading and forwarding. Firewall rules for the whole subnet do both: they are faster, stay correct
  * if a network namespace disappears, and can be restored all at once.
  */
-export function pluginChain(options: ChainOptions): CniPlugin[] {
-  const chain: CniPlugin[] = [
-    {
+export function ipamPlugin({ subnet, ipamDir }: { subnet: Subnet; ipamDir: string }): CniPlugin {
+  return {
+    type: "host-local",
+    ipam: {
       type: "host-local",
-      ipam: {
-        type: "host-local",
-        ranges: [[{ subnet: options.subnet.cidr, gateway: options.subnet.gateway }]],
-        routes: [{ dst: "0.0.0.0/0" }],
-        dataDir: options.ipamDir,
-      },
+      ranges: [[{ subnet: subnet.cidr, gateway: subnet.gateway }]],
+      routes: [{ dst: "0.0.0.0/0" }],
+      dataDir: ipamDir,
     },
-  ];
-  if (options.tap) chain.push({ type: "tc-redirect-tap" });
-  return chain;
+  };
 }
 
-/** Returns the names of the CNI plugins that must be installed. */
-export function requiredPlugins(options: { tap: boolean }): string[] {
-  return options.tap ? ["host-local", "tc-redirect-tap"] : ["host-local"];
-}
-
-/** Adds a veth pair with a new name to the result of the IPAM plugin, as later plugins expect it. */
+/** Adds a veth pair with a new name to the result of the IPAM plugin. */
 export function withInterfaces(lease: CniResult, netnsPath: string): CniResult {
   const interfaces = [{ name: newVethName() }, { name: CONTAINER_INTERFACE, sandbox: netnsPath }];
   return { ...lease, interfaces, ips: lease.ips?.map((ip) => ({ ...ip, interface: 1 })) };

@@ -6,6 +6,7 @@ import type { LinkEvent } from "./link_events.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import type { Subnet } from "./subnet.ts";
 import { vethSettings, type WriteSysctl } from "./routing.ts";
+import { DATA_TAP, REDIRECT_COMMANDS, TAP_USER, tapCommands } from "./taps.ts";
 import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";
 
 const TIMEOUT_MS = 30_000;
@@ -45,10 +46,25 @@ export class VethLinks {
     });
   }
 
-  /** Connects the network namespace at `netnsPath` to the node. {@linkcode configure} completes the link. */
+  /** Creates the tap devices of a virtual machine in a network namespace. `firstHostId` is the host's id of the container's root. */
+  async addTaps(
+    netnsPath: string,
+    { firstHostId = 0, signal }: { firstHostId?: number; signal?: AbortSignal },
+  ): Promise<void> {
+    await this.#ip("create tap devices", {
+      commands: tapCommands(firstHostId + TAP_USER),
+      netnsPath,
+      signal,
+    });
+  }
+
+  /**
+   * Connects the network namespace at `netnsPath` to the node, or with `tap` the virtual machine in it. {@linkcode configure} completes
+   * the link.
+   */
   async create(
     link: VethLink,
-    { netnsPath, signal }: { netnsPath: string; signal?: AbortSignal },
+    { netnsPath, tap, signal }: { netnsPath: string; tap: boolean; signal?: AbortSignal },
   ): Promise<void> {
     const { hostInterface, address, gateway } = link;
     const { cidr } = this.#subnet;
@@ -58,6 +74,12 @@ export class VethLinks {
     const pair =
       `link add ${hostInterface} address ${randomMac()} type veth peer name ${CONTAINER_INTERFACE}`;
     await this.#ip(action, { commands: [`${pair} netns ${netnsPath}`, ...hostCommands(link)], signal });
+    if (tap) {
+      const commands = [`link set ${CONTAINER_INTERFACE} address ${DATA_TAP.mac} up`];
+      await this.#ip(action, { commands, netnsPath, signal });
+      await this.#ip(action, { tool: "tc", commands: REDIRECT_COMMANDS, netnsPath, signal });
+      return;
+    }
     const commands = [
       `address add ${address}/${cidr.split("/")[1]} broadcast + dev ${CONTAINER_INTERFACE} noprefixroute`,
       `link set ${CONTAINER_INTERFACE} up`,
@@ -119,7 +141,7 @@ export class VethLinks {
    */
   async restore(
     link: VethLink,
-    { netnsPath, listing }: { netnsPath: string; listing: LinkListing },
+    { netnsPath, tap, listing }: { netnsPath: string; tap: boolean; listing: LinkListing },
   ): Promise<boolean> {
     const { hostInterface, address } = link;
     this.#wanted.set(hostInterface, address);
@@ -131,26 +153,27 @@ export class VethLinks {
     } else {
       // The container's end still exists if the node's end was renamed.
       await this.remove(netnsPath);
-      await this.create(link, { netnsPath });
+      await this.create(link, { netnsPath, tap });
     }
     await this.configure(link);
     return true;
   }
 
-  /** Runs commands in one process of `ip`, on the node or in the network namespace at `netnsPath`. Returns their output. */
+  /** Runs commands in one process of `ip` or `tc`, on the node or in the network namespace at `netnsPath`. Returns their output. */
   async #ip(
     action: string,
     options: {
+      tool?: "ip" | "tc";
       commands: readonly string[];
       netnsPath?: string;
       mayBeMissing?: boolean;
       signal?: AbortSignal;
     },
   ): Promise<string> {
-    const { commands, netnsPath, mayBeMissing, signal } = options;
+    const { tool = "ip", commands, netnsPath, mayBeMissing, signal } = options;
     // Not `ip -netns`, which also copies the mount namespace.
     const enter = netnsPath === undefined ? [] : ["nsenter", `--net=${netnsPath}`];
-    const [program, ...args] = [...enter, "ip", "-json", "-batch", "-"];
+    const [program, ...args] = [...enter, tool, "-json", "-batch", "-"];
     const limits = { timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_LISTING_BYTES, signal };
     const { code, stdout, stderr } = await this.#run({
       program,

@@ -11,11 +11,11 @@ import type { Log } from "../lib/log.ts";
 import {
   type CniCall,
   CniDriver,
+  type CniPlugin,
   type CniResult,
   inNetns,
+  ipamPlugin,
   NETWORK_NAME,
-  pluginChain,
-  requiredPlugins,
   type VethLink,
   vethLink,
   withInterfaces,
@@ -79,6 +79,7 @@ export class ContainerNetworks implements Network {
   readonly #records: NetworkRecords;
   readonly #netns: NetnsDriver;
   readonly #cni: CniDriver;
+  readonly #plugin: CniPlugin;
   readonly #links: VethLinks;
   readonly #isolation: Isolation;
   readonly #forwarding: Forwarding;
@@ -101,6 +102,7 @@ export class ContainerNetworks implements Network {
     this.#records = new NetworkRecords(`${options.dataDir}/network/records`);
     this.#netns = new NetnsDriver({ mounts: options.mounts });
     this.#cni = new CniDriver({ cniPath: options.cniPath, run });
+    this.#plugin = ipamPlugin({ subnet: this.#subnet, ipamDir: this.#ipamDir });
     this.#isolation = new Isolation({ subnet: this.#subnet, proxyHosts: options.proxyHosts, run });
     this.#relayRoute = new RelayRoute({ run, log: options.log });
     this.#forwarding = new Forwarding({ subnet: this.#subnet, run });
@@ -147,7 +149,7 @@ export class ContainerNetworks implements Network {
       hasUserNamespace,
       create: (id, signal) =>
         this.#change(id, async () => {
-          for (const type of requiredPlugins({ tap: false })) this.#cni.find(type);
+          this.#cni.find(this.#plugin.type);
           await this.#create(id, { hasUserNamespace, signal });
         }, signal),
       remove: (id) => this.#containers.run(id, async () => void await this.#detach(id)),
@@ -177,12 +179,12 @@ export class ContainerNetworks implements Network {
     return this.#change(id, async () => {
       using _pause = this.pause();
       const existing = await this.#existing(id);
-      const { tap = false, rules, hasUserNamespace = false } = options;
+      const { rules, hasUserNamespace = false } = options;
       if (existing && (existing.firstHostId !== undefined) === hasUserNamespace) {
         await this.#setRules(id, rules);
         return existing;
       }
-      for (const type of requiredPlugins({ tap })) this.#cni.find(type);
+      this.#cni.find(this.#plugin.type);
       // Without a record and a namespace, only a lease can remain, which garbage collection removes.
       if (this.#netns.exists(id) || await this.#records.read(id)) await this.#detach(id);
       const prepared = await this.#takePrepared(id, options);
@@ -227,7 +229,7 @@ export class ContainerNetworks implements Network {
       const netnsPath = this.#netns.path(id);
       const call = this.#caller({ cniId: record.cniId ?? id, netnsPath, signal });
       const prevResult = inNetns(record.result, netnsPath);
-      for (const plugin of this.#chain(record)) await call({ verb: "CHECK", plugin, prevResult });
+      await call({ verb: "CHECK", prevResult });
       const isIntact = await this.#tableLock.run(async () =>
         this.#isolation.isIntact(await this.#records.links(), signal)
       );
@@ -268,9 +270,10 @@ export class ContainerNetworks implements Network {
     if (await this.#relayRoute.restore()) restored.push(VIRTUAL_NETWORK);
     await this.#records.forEachId((id) =>
       this.#containers.run(id, async () => {
-        const link = completeLink(await this.#records.read(id));
+        const record = await this.#records.read(id), link = completeLink(record);
         if (link === undefined || !this.#netns.isUsable(id)) return;
-        if (await this.#links.restore(link, { netnsPath: this.#netns.path(id), listing })) restored.push(id);
+        const place = { netnsPath: this.#netns.path(id), tap: record!.tap, listing };
+        if (await this.#links.restore(link, place)) restored.push(id);
       })
     );
     return restored;
@@ -341,18 +344,18 @@ export class ContainerNetworks implements Network {
     await this.#records.write(record);
     const netnsPath = await this.#netns.create(id, { firstHostId: record.firstHostId });
     const call = this.#caller({ cniId: id, netnsPath, signal });
-    const [first, ...rest] = this.#chain(record);
-    let result = withInterfaces(await call({ verb: "ADD", plugin: first }) as CniResult, netnsPath);
+    const result = withInterfaces(await call({ verb: "ADD" }) as CniResult, netnsPath);
     const link = vethLink(result);
     if (link === undefined) {
       throw new RuntimeError(
         "failed",
-        `Cannot attach network of "${id}": CNI plugin ${first.type} gave no address`,
+        `Cannot attach network of "${id}": CNI plugin ${this.#plugin.type} gave no address`,
       );
     }
     const container = this.#container(record, link);
     try {
-      await this.#links.create(link, { netnsPath, signal });
+      if (record.tap) await this.#links.addTaps(netnsPath, { firstHostId: record.firstHostId, signal });
+      await this.#links.create(link, { netnsPath, tap: record.tap, signal });
       options.onAddress?.(container);
       await this.#links.configure(link);
       await this.#addContainer({ ...record, result }, signal);
@@ -360,7 +363,6 @@ export class ContainerNetworks implements Network {
       this.#links.forget(link);
       throw error;
     }
-    for (const plugin of rest) result = await call({ verb: "ADD", plugin, prevResult: result }) ?? result;
     await this.#records.write({ ...record, result, complete: true });
     return container;
   }
@@ -392,7 +394,7 @@ export class ContainerNetworks implements Network {
   }
 
   /**
-   * Removes a network completely. Calls the plugins while the namespace still exists. Removes the record last, so that garbage
+   * Removes a network completely. Calls the plugin while the namespace still exists. Removes the record last, so that garbage
    * collection can find and complete an interrupted removal.
    */
   async #detach(id: string): Promise<NetworkGarbage> {
@@ -414,10 +416,8 @@ export class ContainerNetworks implements Network {
     const result = record?.result;
     const call = this.#caller({ cniId, netnsPath: isUsable ? this.#netns.path(id) : "" });
     if (link) this.#links.forget(link);
-    for (const plugin of this.#chain({ tap: record?.tap ?? false }).reverse()) {
-      if (plugin.ipam && isUsable) await this.#links.remove(this.#netns.path(id));
-      await call({ verb: "DEL", plugin, prevResult: result });
-    }
+    if (isUsable) await this.#links.remove(this.#netns.path(id));
+    await call({ verb: "DEL", prevResult: result });
     for (const name of new Set([id, cniId])) if (await this.#netns.remove(name)) removed.netns = 1;
     const isReplica = link !== undefined && this.#isolation.isReplica(link.address);
     // Record and rules change under one lock, so that no check finds a difference between them.
@@ -443,14 +443,11 @@ export class ContainerNetworks implements Network {
     return readLeases(`${this.#ipamDir}/${NETWORK_NAME}`);
   }
 
-  #chain(options: { tap: boolean }) {
-    return pluginChain({ subnet: this.#subnet, ipamDir: this.#ipamDir, tap: options.tap });
-  }
-
   #caller(context: { cniId: string; netnsPath: string; signal?: AbortSignal }) {
-    return (call: Pick<CniCall, "verb" | "plugin" | "prevResult">) =>
+    return (call: Pick<CniCall, "verb" | "prevResult">) =>
       this.#cni.call({
         ...call,
+        plugin: this.#plugin,
         ifName: CONTAINER_INTERFACE,
         network: NETWORK_NAME,
         containerId: context.cniId,

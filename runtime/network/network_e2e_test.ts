@@ -337,7 +337,6 @@ Deno.test("a missing plugin is reported with its search path before any change",
     "precondition",
     /CNI plugin "host-local": it is not in \/nonexistent\/a, \/nonexistent\/b/,
   );
-  await rejectsWith(site.networks().attach(site.id("a"), { tap: true }), "precondition", /"tc-redirect-tap"/);
   assert.deepEqual(await site.traces(), NOTHING);
 });
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../lib/errors.ts";
-import { CniDriver, pluginChain, vethLink } from "./cni.ts";
+import { CniDriver, vethLink } from "./cni.ts";
 import { type CommandRequest, MAX_COMMAND_OUTPUT_BYTES, runCommand } from "../lib/command.ts";
 import { Nft } from "./nft.ts";
 import { parseListing, ruleset } from "./ruleset.ts";
@@ -21,12 +21,6 @@ Deno.test("invalid subnets are rejected with the reason", () => {
     ["169.254.0.0/16", /not a network hosts may have/],
   ];
   for (const [text, reason] of cases) assert.throws(() => parseSubnet(text), reason, text);
-});
-
-Deno.test("the chain is host-local, and tc-redirect-tap for VMs", () => {
-  const options = { subnet: parseSubnet("10.1.0.0/24"), ipamDir: "/d" };
-  assert.deepEqual(pluginChain({ ...options, tap: false }).map((plugin) => plugin.type), ["host-local"]);
-  assert.equal(pluginChain({ ...options, tap: true }).at(-1)?.type, "tc-redirect-tap");
 });
 
 Deno.test("incomplete CNI results yield no link", () => {

@@ -3,6 +3,8 @@ import { type CgroupLimits, isUnified, readCgroupLimits } from "../../tests/supp
 import { startContainerd, type TestContainerd } from "../../tests/support/containerd.ts";
 import { TestHost } from "../../tests/support/host.ts";
 import { RuntimeCatalog, searchPath } from "../catalog/mod.ts";
+import { VmHost } from "../vm/host.ts";
+import { DEFAULT_VM_SETTINGS } from "../vm/selection.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerSpec } from "../engine.ts";
 import { silentLog } from "../lib/log.ts";
@@ -63,6 +65,7 @@ class Bench implements AsyncDisposable {
       ...options.container,
     };
     const resolved = await new RuntimeCatalog({
+      vmHost: new VmHost({ dataDir: "/nonexistent", searchPath: [], settings: DEFAULT_VM_SETTINGS }),
       dir: `${scratch}/runtimes`,
       stateRoot: this.containerd.runcRoot,
       searchPath: searchPath(Deno.env.get("PATH")),

@@ -30,20 +30,11 @@ export function inUserNamespace(
   spec: Record<string, unknown>,
   namespace: SpecUserNamespace | undefined,
 ): Record<string, unknown> {
-  const { process, linux: { uidMappings: _uids, gidMappings: _gids, ...linux } = {} } = spec as Spec;
+  const { linux: { uidMappings: _uids, gidMappings: _gids, ...linux } = {} } = spec as Spec;
   const namespaces = linux.namespaces?.filter(({ type }) => type !== "user") ?? [];
   if (namespace === undefined) return { ...spec, linux: { ...linux, namespaces } };
   const { path, firstHostId } = namespace;
-  const { uid = 0, gid = 0, additionalGids = [] } = process?.user ?? {};
-  const unknown = [uid, gid, ...additionalGids].find((id) => id >= IDS_PER_CONTAINER);
-  if (unknown !== undefined) {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot run the container with id ${unknown}: its user namespace has the ids 0 to ${
-        IDS_PER_CONTAINER - 1
-      }; use the host's (--userns host)`,
-    );
-  }
+  checkUserIds(spec);
   const mappings = [{ containerID: 0, hostID: firstHostId, size: IDS_PER_CONTAINER }];
   const groups = "net.ipv4.ping_group_range";
   return {
@@ -62,4 +53,18 @@ export function inUserNamespace(
       }),
     },
   };
+}
+
+/** Throws `invalid` if an id of a container's user is outside the range of its user namespace. */
+export function checkUserIds(spec: Record<string, unknown>): void {
+  const { uid = 0, gid = 0, additionalGids = [] } = (spec as Spec).process?.user ?? {};
+  const unknown = [uid, gid, ...additionalGids].find((id) => id >= IDS_PER_CONTAINER);
+  if (unknown !== undefined) {
+    throw new RuntimeError(
+      "invalid",
+      `Cannot run the container with id ${unknown}: its user namespace has the ids 0 to ${
+        IDS_PER_CONTAINER - 1
+      }; use the host's (--userns host)`,
+    );
+  }
 }

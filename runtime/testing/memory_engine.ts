@@ -22,6 +22,7 @@ import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { NetworkRules } from "../network/mod.ts";
 import { mergeEnv } from "../oci/spec.ts";
+import { type Accelerator, parseVmSelection, VM_RUNTIME, vmError } from "../vm/selection.ts";
 import { MemoryMeasures } from "./memory_measures.ts";
 
 export interface MemoryEngineOptions {
@@ -69,7 +70,9 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   readonly declared = new Map<string, readonly string[]>();
   /** First three bytes of the containers' addresses. */
   network = "192.168.127";
-  runtimes = () => Promise.resolve(["runc"]);
+  /** What runs virtual machines; absent if this machine cannot. */
+  accelerator?: Accelerator;
+  runtimes = () => Promise.resolve(["runc", ...this.accelerator ? [VM_RUNTIME, `${VM_RUNTIME}/qemu`] : []]);
   /** Handles `exec`; by default prints the arguments and exits with 0. */
   onExec: ExecHandler = (_id, options) => ({ output: `${options.args.join(" ")}\n`, exitCode: 0 });
   /** Called at each step of `create` and `restart`; the operation waits for the returned promise. */
@@ -92,6 +95,19 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   constructor(options: MemoryEngineOptions = {}) {
     super();
     this.#nowMs = options.nowMs ?? Date.now;
+  }
+
+  checkRuntime(selection: ContainerSpec["runtime"]): Promise<void> {
+    return Promise.try(() => void this.#vm(selection));
+  }
+
+  #vm({ name, options }: ContainerSpec["runtime"]): Pick<ContainerInfo, "vm"> {
+    if (name !== VM_RUNTIME) return {};
+    const { provider } = parseVmSelection(options);
+    if (this.accelerator === undefined || provider !== "qemu") {
+      throw vmError("precondition", `${provider} is missing; run "hypercore install --vm"`);
+    }
+    return { vm: { provider, accelerator: this.accelerator, kernel: "6.1.0" } };
   }
 
   create(spec: ContainerSpec, options: CreateOptions = {}): Promise<ContainerInfo> {
@@ -120,6 +136,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
         image: spec.image,
         imageDigest,
         runtime: spec.runtime.name,
+        ...this.#vm(spec.runtime),
         labels: { ...spec.labels },
         status: "running",
         pid: this.#nextPid++,
@@ -173,6 +190,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       entry.spec = { ...entry.spec, files: options.files, env: mergeEnv(entry.spec.env, options.env ?? []) };
       await this.#steps(verb, id, options);
       Object.assign(info, { status: verb === "restart" ? "running" : "created", pid: this.#nextPid++ });
+      Object.assign(info, this.#vm(entry.spec.runtime));
       info.address ??= `${this.network}.${this.#nextAddress++}`;
       [entry.startedAtMs, entry.waitedMs] = [this.#nowMs(), 0];
       delete info.exitCode;

@@ -1,3 +1,4 @@
+import { basename } from "node:path";
 import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { SecondMount } from "./second_mounts.ts";
@@ -7,6 +8,7 @@ const SYMBOLS = {
   close: { parameters: ["i32"], result: "i32" },
   ioctl: { parameters: ["i32", "u64", "i64"], result: "i32" },
   syscall: { parameters: ["i64", "i64", "buffer", "i64", "buffer", "i64"], result: "i64" },
+  make_node: { name: "syscall", parameters: ["i64", "i64", "buffer", "i64", "i64"], result: "i64" },
   mount: { parameters: ["buffer", "buffer", "buffer", "u64", "buffer"], result: "i32" },
   umount2: { parameters: ["buffer", "i32"], result: "i32" },
   clone: { parameters: ["pointer", "pointer", "i32", "u64"], result: "i32" },
@@ -21,6 +23,9 @@ const SYMBOLS = {
 
 /** Numbers of system calls, which are the same on every architecture. */
 const [SYS_OPEN_TREE, SYS_MOVE_MOUNT, SYS_MOUNT_SETATTR] = [428n, 429n, 442n];
+/** Older C libraries have no function for this call. */
+const SYS_MKNODAT = Deno.build.arch === "x86_64" ? 259n : 33n;
+const S_IFCHR = 0o20000n;
 const AT_FDCWD = -100n;
 const AT_EMPTY_PATH = 0x1000n;
 const AT_RECURSIVE = 0x8000n;
@@ -256,6 +261,25 @@ export class MountCalls implements Disposable {
     const flags = MS_NOSUID | MS_NODEV;
     if (this.#library.symbols.mount(type, cString(target), type, flags, NONE) === 0) return;
     throw this.#error(`mount memory at "${target}"`);
+  }
+
+  /**
+   * Mounts a ramfs with character devices that every user who reaches them can open. Each is named like the last part of its `path`,
+   * and has a minor number below 256.
+   */
+  mountDevices(target: string, devices: readonly { path: string; major: number; minor: number }[]): void {
+    const { mount, make_node } = this.#library.symbols;
+    const type = cString("ramfs");
+    if (mount(type, cString(target), type, MS_NOSUID, NONE) !== 0) {
+      throw this.#error(`mount memory at "${target}"`);
+    }
+    for (const { path, major, minor } of devices) {
+      const file = `${target}/${basename(path)}`;
+      if (make_node(SYS_MKNODAT, AT_FDCWD, cString(file), S_IFCHR, BigInt(major << 8 | minor)) !== 0n) {
+        throw this.#error(`create device "${file}"`);
+      }
+      Deno.chmodSync(file, 0o666);
+    }
   }
 
   /** Unmounts a directory or file, even if it is in use (MNT_DETACH). Does nothing if nothing is mounted there. */

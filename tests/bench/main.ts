@@ -20,12 +20,14 @@ import { relayBench } from "./relay.ts";
 import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
 import { standbyBench } from "./standby.ts";
+import { vmBench } from "./vm.ts";
 import { volumesBench } from "./volumes.ts";
 import { wakeBench } from "./wake.ts";
 
 const BENCHES = {
   spawn: { title: "Spawn", run: () => spawnBench() },
   before: { title: "Spawn, compared with an earlier build", run: spawnChangeBench },
+  vm: { title: "Start of a microVM", run: vmBench },
   node: { title: "Node", run: nodeBench },
   cycles: { title: "Spawn and stop, again and again", run: cyclesBench },
   sleep: { title: "Sleep and wake", run: sleepBench },

@@ -193,10 +193,15 @@ const CASES: [Fields, Fields[], RegExp][] = [
     /no rules about other workloads/,
   ],
   [
+    { runtime: { name: "vm", options: { provider: "firecracker" } } },
+    [{ runtime: { name: "vm", options: { provider: "qemu", kernel: "/boot/vmlinuz" } } }],
+    /Cannot use runtime option "kernel": with this token only the provider/,
+  ],
+  [
     { runtime: { name: "runsc" }, job: { attached: true } },
     [
       { runtime: { name: "runsc", options: { network: "host" } } },
-      { runtime: { microVm: {} } },
+      { runtime: { name: "runsc", options: { provider: "qemu" } } },
       { job: { scheduleId: "0123456789ab" } },
       { workloadId: "0123456789ab" },
       { imageDigest: DIGEST },

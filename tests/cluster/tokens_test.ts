@@ -72,7 +72,7 @@ const WEAKENING: [MessageInitShape<typeof VmSpawnRequestSchema>, RegExp][] = [
   [{ capAdd: ["all"], runtime: { name: "runsc" } }, /Cannot use capability "all"/],
   [{ ulimits: [{ name: "rtprio", soft: 0n, hard: 99n }] }, /Cannot use ulimit "rtprio"/],
   [{ runtime: { name: "io.containerd.runc.v1" } }, /Cannot use runtime "io.containerd.runc.v1"/],
-  [{ runtime: { name: "hypercore.example" } }, /Cannot use runtime "hypercore.example"/],
+  [{ runtime: { name: "io.containerd.kata.v2" } }, /Cannot use runtime "io.containerd.kata.v2"/],
 ];
 
 function words(text: string): string[] {

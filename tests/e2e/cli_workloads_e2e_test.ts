@@ -83,8 +83,10 @@ Deno.test("a workload is configured by flags, file and environment", async (t) =
       `${agent.dir}/hac.toml`,
       `[spacecore]\nname = "n"\ndescription = "d"\n[hardware]\ncores = 1\nmemory = 96\nref = "${IMAGE}"\n`,
     );
-    const ids = (await agent.ok("spawn", "--hac", "hac.toml", "--ports", "8080:8080")).split("\n");
-    const second = await agent.spawn("--mem", "64"); // the hac.toml in the working directory names the image
+    const ids = (await agent.ok("spawn", "--hac", "hac.toml", "--runtime", "runc", "--ports", "8080:8080"))
+      .split("\n");
+    // The hac.toml in the working directory names the image.
+    const second = await agent.spawn("--mem", "64", "--provider", "runc", "--name", "second");
     assert.deepEqual((await agent.list()).map(({ memoryMib }) => memoryMib).sort(), [64, 96]);
     await Deno.remove(`${agent.dir}/hac.toml`);
     await stop(ids[0]);

@@ -58,16 +58,17 @@ Deno.test("a missing runtime is reported in one line", async () => {
   const agent = await sharedAgent();
   const before = await agent.inventory();
   const table: [string[], RegExp][] = [
-    [["--runtime", "kata"], /runtime "kata": .*(containerd-shim-kata-v2|\/dev\/kvm)/],
-    [["--runtime", "firecracker"], /runtime "firecracker": .*(containerd-shim-aws-firecracker|\/dev\/kvm)/],
-    [["--runtime", "cloud-hypervisor"], /runtime "cloud-hypervisor": .*(containerd-shim-kata-v2|\/dev\/kvm)/],
+    [["--runtime", "kata"], /runtime "kata": .*neither a known runtime/],
+    [["--runtime", "firecracker"], /runtime "firecracker": .*--provider/],
+    [["--runtime", "cloud-hypervisor"], /runtime "cloud-hypervisor": .*--provider/],
     [["--runtime", "nonsense"], /runtime "nonsense": .*neither a known runtime/],
     [
       ["--runtime", "io.containerd.absent.v9"],
       /runtime "io\.containerd\.absent\.v9": .*containerd-shim-absent-v9/,
     ],
     [["--runtime", "../../bin/sh"], /runtime/],
-    [["--provider", "firecracker"], /runtime "hypercore\.example": /],
+    [["--provider", "firecracker", "--volume", "data:/data"], /runtime "vm": Firecracker has no virtiofs/],
+    [["--runtime", "vm", "--runtime-option", "kernel=/boot/absent"], /runtime "vm": /],
     [["--runtime", "runsc", "--runtime-option", "platform=nonsense"], /no platform "nonsense"/],
     [["--runtime", "runc", "--runtime-option", "BinaryName=\/bin\/sh"], /unknown option "BinaryName"/],
   ];

@@ -9,9 +9,12 @@ import { busyboxImage, type TestImage } from "../support/images.ts";
 import { startRegistry } from "../support/registry.ts";
 import { GuestBook } from "./guest_book.ts";
 import { LAN_ADDRESS, Machine, ROOT } from "./machine.ts";
+import { VM_STEPS, vmPackages } from "./microvms.ts";
 
 const SUITE = Deno.env.get("VM_SUITE")!;
 const BUILDS = Deno.env.get("HYPERCORE_BUILDS")!;
+/** Names of the steps to run. All others build on the first. */
+const SELECTED = new RegExp(`README|${Deno.env.get("HYPERCORE_STEPS") ?? ""}`);
 const REGISTRY = `${LAN_ADDRESS}:5000`;
 const SMALL = "--cpu 0.1 --mem 32";
 
@@ -139,6 +142,8 @@ const STEPS: Record<string, Step> = {
     assert.equal(await machine.run("hypercore exec polite cat /data/signals"), "SIGUSR1");
   },
 
+  ...VM_STEPS,
+
   async "install names the ports to open in ufw"(machine) {
     const advice = await machine.run(`apt-get install --no-install-recommends ufw >/dev/null
       ufw allow 22/tcp; ufw --force enable; hypercore install`);
@@ -172,10 +177,11 @@ Deno.test(`Hypercore works on Debian ${SUITE}`, async (t) => {
   await registry.push(busyboxImage({ text: "fresh\n" }), "library/fresh:1");
   await using machine = new Machine(SUITE);
   const packages = /apt-get install --no-install-recommends (.*)/.exec(README_COMMANDS)![1].split(" ");
-  await machine.create([...packages, "network-manager", "ufw"]);
+  await machine.create([...packages, "network-manager", "ufw", ...vmPackages(SUITE)]);
   await registry.serveOn(machine, REGISTRY);
   const book = new GuestBook(machine);
   for (const [name, step] of Object.entries(STEPS)) {
+    if (!SELECTED.test(name)) continue;
     if (await t.step(name, () => step(machine, book))) continue;
     console.log(await machine.run("journalctl -u 'hypercore*' | tail -n 40").catch(String));
     break;

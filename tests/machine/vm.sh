@@ -68,7 +68,7 @@ image() {
     --essential-hook='cp -r "$DIR/files/." "$1"' \
     --customize-hook='printf "virtio_pci\nvirtio_blk\next4\n" >>"$1/etc/initramfs-tools/modules"; chroot "$1" update-initramfs -u' \
     --customize-hook='chroot "$1" systemctl enable systemd-networkd' \
-    --customize-hook='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get -qq -y -o Dir::Cache::Archives="$DIR/mirror" install --download-only $PACKAGES' \
+    --customize-hook='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get -qq -y -o Dir::Cache::Archives="$DIR/mirror" install --download-only --reinstall $PACKAGES' \
     "$suite" "$dir/root" "$mirror"
   (cd "$dir/mirror" && apt-ftparchive packages . >Packages)
   echo 'deb [trusted=yes] http://10.77.0.1/ ./' >"$dir/root/etc/apt/sources.list"
@@ -90,8 +90,9 @@ boot() {
     printf '%s\n' 'link set lo up' 'tuntap add tap0 mode tap' 'address add 10.77.0.1/24 dev tap0' 'link set tap0 up' |
       ip -n "$netns" -batch -
   fi
+  # The CPU has AMD's virtualization, so the machine has KVM of its own. The features that are off are slow when emulated.
   # cache=unsafe loses nothing when QEMU is killed: the host's cache is the machine's disk.
-  outside qemu-system-x86_64 -accel "${VM_ACCEL:-tcg}" -cpu max -m 3072 -nodefaults -display none \
+  outside qemu-system-x86_64 -accel "${VM_ACCEL:-tcg}" -cpu max,la57=off,erms=off,fsrm=off -m 3072 -nodefaults -display none \
     -kernel "$dir/kernel" -initrd "$dir/initrd" -append 'root=/dev/vda ro console=ttyS0 net.ifnames=0 mitigations=off loglevel=4' \
     -drive "file=$dir/disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci \
     -netdev tap,id=lan,ifname=tap0,script=no,downscript=no -device virtio-net-pci,netdev=lan,romfile= \

@@ -6,6 +6,7 @@ import {
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isPinned } from "../../spec/folders.ts";
+import { isVm, providerOf } from "../../spec/vm.ts";
 import { MAX_REASON_LENGTH, MAX_WORKLOAD_BYTES } from "./limits.ts";
 import { workloadDigest } from "./state_digest.ts";
 
@@ -98,6 +99,8 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     sleepAfterMs,
     backup,
     stopGraceMs,
+    ...(isVm(source) &&
+      { runtime: { name: source.runtime!.name, options: { provider: providerOf(source) } } }),
     // Included, so that every node can refuse to remove a secret that the workload uses.
     files: files.map(({ record }) => ({ record })),
     secretEnv,

@@ -1,5 +1,6 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { publishedDomains } from "../../spec/domain.ts";
+import { isVm } from "../../spec/vm.ts";
 import { type Copy, type CopyIndex, isServing } from "./copies.ts";
 import {
   type PlannedReplica,
@@ -100,6 +101,7 @@ const NOTHING: Plan = { routes: [], outages: [], published: [] };
 export class RoutePlan {
   readonly #selfId: string;
   readonly #copies: CopyIndex;
+  readonly #slowWakers = new Set<string>();
   readonly #serving: Serving;
   readonly #plans = new Map<string, Plan>();
   readonly #touched = new Set<string>();
@@ -206,8 +208,16 @@ export class RoutePlan {
     return application === undefined ? id : `${application}/${service}`;
   }
 
+  /** Returns the ids of the workloads that can sleep, and must boot a virtual machine to wake. */
+  slowWakers(): string[] {
+    return [...this.#slowWakers];
+  }
+
   #plan(id: string): Plan {
     const live = this.#copies.live(id);
+    const request = live[0]?.state.sourceRequest;
+    if (request?.sleepAfterMs && isVm(request)) this.#slowWakers.add(id);
+    else this.#slowWakers.delete(id);
     const running = live.filter(({ state }) => isServing(state));
     if (running.length > 0) return this.#route(id, running);
     const best = live[0] ??

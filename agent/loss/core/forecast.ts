@@ -3,6 +3,7 @@ import { restoreDelay } from "../../cluster/core/failover.ts";
 import { isMajority } from "../../cluster/core/rank.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 import { brokenConstraint, parseConstraints } from "../../placement/constraints.ts";
+import { isVm, providerOf } from "../../spec/vm.ts";
 import { majorityOf } from "../../volumes/core/register.ts";
 import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
 import { namedNode, pinnedFolders, writtenFolders } from "../../spec/folders.ts";
@@ -256,6 +257,12 @@ function nodeCheck({ request, volumes, judge }: WorkloadInfo): (node: NodeInfo) 
     const broken = brokenConstraint(constraints, node);
     if (broken !== undefined) {
       return refuse(`constraint "${broken}" does not hold`, "add a node for which it holds");
+    }
+    if (isVm(request) && !node.capabilities?.includes(`runtime:vm/${providerOf(request)}`)) {
+      return refuse(
+        `it cannot run virtual machines with ${providerOf(request)}`,
+        `see "hypercore install --vm" on ${node.name}`,
+      );
     }
     const refused = policy?.(node.id);
     if (refused !== undefined) return refuse(refused, "add a node that the policy allows");

@@ -4,6 +4,8 @@ import { Forecast } from "./forecast.ts";
 import { NOW_MS, Scene } from "./testing.ts";
 
 const OTHERS = ["n2", "n3"];
+const VM = { runtime: { name: "vm" } };
+const WITH_QEMU = { capabilities: ["runtime:vm/qemu"] };
 const AUTOMATIC = { backup: { everySeconds: 900, restoreAfterSeconds: 600 } };
 
 /** Returns the lines of all applications and workloads. */
@@ -42,6 +44,9 @@ Deno.test("check predicts for each kind of workload what the death of its node d
       /^waits: .* at most 15m.* not restored automatically/,
       (s) => database(s).request.backup!.restoreAfterSeconds = 0,
     ],
+    [/^waits: .* cannot run virtual machines with qemu/, (s) => web(s, VM)],
+    [/^returns/, (s) => [web(s, VM), s.set(["n3"], WITH_QEMU)]],
+    [/^waits/, (s) => [web(s, { ...VM, memory: 1000 }), s.set(OTHERS, WITH_QEMU)]],
     [/^waits: .* only on n1/, (s) => web(s, { constraints: ["node.name=n1"] })],
     [/^waits: .* restart policy/, (s) => web(s, { restart: "no" })],
     [/^waits: .* no other node$/, web, 1],

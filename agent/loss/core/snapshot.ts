@@ -11,7 +11,7 @@ import { isReplaced } from "../../volumes/core/epochs.ts";
 import type { Register, Voter } from "../../volumes/core/register.ts";
 import { groupsOf } from "../../volumes/service_groups.ts";
 import { DEFAULT_CORES } from "../../spec/limits.ts";
-import { reservedMemoryMib } from "../../spec/memory_limit.ts";
+import { allocatedMib } from "../../spec/memory_limit.ts";
 
 /** Maximum number of names in a message; the others are only counted. */
 const MAX_NAMES = 3;
@@ -42,6 +42,8 @@ export interface NodeInfo {
   tags: Readonly<Record<string, string>>;
   version: string;
   isCordoned: boolean;
+  /** What its beacon announces, such as `runtime:vm/qemu`; absent if that is unknown. */
+  capabilities?: readonly string[];
   /** What is not allocated to workloads. */
   free: Resources;
   /** Its answer; absent if it was not asked, or has not answered. */
@@ -121,7 +123,7 @@ export function resourcesOf(workloads: readonly Pick<WorkloadInfo, "request">[])
   const sum = { milliCpus: 0, memoryMib: 0 };
   for (const { request } of workloads) {
     sum.milliCpus += request.milliCpus || (request.cores || DEFAULT_CORES) * 1000;
-    sum.memoryMib += reservedMemoryMib(request);
+    sum.memoryMib += allocatedMib(request);
   }
   return sum;
 }

@@ -13,18 +13,21 @@ const REASONS: Readonly<Record<number, string>> = {
 };
 
 export interface RelayDialerOptions {
-  limits: Pick<ProxyLimits, "connectTimeoutMs">;
+  limits: Pick<ProxyLimits, "connectTimeoutMs" | "wakeTimeoutMs">;
   hops: Pick<HopSessions, "open">;
   workloads: Pick<LocalWorkloads, "connect" | "awake">;
 }
 
 /** Connects to ports of workloads, on this node or through the proxy of another node. */
 export class RelayDialer {
+  /** Ids of the workloads for which the timeout is `wakeTimeoutMs`. */
+  slowWakers: ReadonlySet<string> = new Set();
+
   constructor(private readonly options: RelayDialerOptions) {}
 
   /** Connects to a port of a workload. Throws an Error with the reason if the connection fails or times out. */
   connect(target: RelayTarget, port: number, { signal, client }: Attempt): Promise<Conn> {
-    return this.#attempt(signal, (attempt) => {
+    return this.#attempt({ id: target.id, signal }, (attempt) => {
       const { id, upstream } = target;
       return upstream.kind === "local"
         ? this.#connectLocal(upstream.hostname, port, { signal: attempt, client })
@@ -34,7 +37,7 @@ export class RelayDialer {
 
   /** Opens a datagram channel to a port of a workload. Throws an Error with the reason if that fails or times out. */
   datagrams({ id, upstream }: RelayTarget, port: number, { signal, client }: Attempt): Promise<Datagrams> {
-    return this.#attempt(signal, async (attempt) => {
+    return this.#attempt({ id, signal }, async (attempt) => {
       if (upstream.kind === "local") {
         return new LocalDatagrams({
           hostname: await this.options.workloads.awake(upstream.hostname, { signal: attempt, client }),
@@ -47,13 +50,17 @@ export class RelayDialer {
     });
   }
 
-  async #attempt<T>(signal: AbortSignal, connect: (signal: AbortSignal) => Promise<T>): Promise<T> {
+  async #attempt<T>(
+    { id, signal }: { id: string; signal: AbortSignal },
+    connect: (signal: AbortSignal) => Promise<T>,
+  ): Promise<T> {
+    const { connectTimeoutMs, wakeTimeoutMs } = this.options.limits;
     const attempt = new AbortController();
     const stop = () => attempt.abort(signal.reason);
     signal.addEventListener("abort", stop, { once: true });
     const timer = setTimeout(
       () => attempt.abort(new Deno.errors.TimedOut("no answer in time")),
-      this.options.limits.connectTimeoutMs,
+      this.slowWakers.has(id) ? wakeTimeoutMs : connectTimeoutMs,
     );
     try {
       return await connect(attempt.signal);

@@ -63,7 +63,8 @@ export class Relays {
   /**
    * Replaces the addresses of this node's workloads. Resets the connections to workloads that were removed or have a new address.
    */
-  apply({ workloads, services, published }: RelayTable): void {
+  apply({ workloads, services, published, slowWakers }: RelayTable): void {
+    this.options.dialer.slowWakers = new Set(slowWakers);
     const targets = [...services, ...published].flatMap((one) => one.targets);
     this.options.balancer.retain(new Set(targets.map(({ id }) => id)));
     const before = this.#addresses;

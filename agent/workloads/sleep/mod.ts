@@ -11,6 +11,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { WorkloadActivity } from "../../proxy/mod.ts";
 import type { OpenedSecrets } from "../../secrets/workload_secrets.ts";
+import { isVm } from "../../spec/vm.ts";
 import type { WorkloadContext, WorkloadSleeper } from "../context.ts";
 import { encodeState, type WorkloadRecord } from "../labels.ts";
 import type { Workload } from "../workload.ts";
@@ -53,6 +54,8 @@ export class Sleeper implements WorkloadSleeper {
   readonly #sleeps = new Semaphore(MAX_CONCURRENT_SLEEPS);
   /** Limits concurrent wakes, because too many starts at once delay each other. Workloads wake in the order of their requests. */
   readonly #wakes = new Semaphore(MAX_CONCURRENT_WAKES);
+  /** The same for virtual machines, whose boots would keep containers waiting. */
+  readonly #vmWakes = new Semaphore(MAX_CONCURRENT_WAKES);
   /** Abort controllers for pending task creations, by workload id. Aborted when a request for the workload arrives. */
   readonly #queued = new Map<string, AbortController>();
   /** Pending starts of sleeping workloads, by workload id. */
@@ -276,24 +279,25 @@ export class Sleeper implements WorkloadSleeper {
 
   /** Starts the created task of a sleeping workload. If this fails or the secrets have changed, creates and starts a new task. */
   async #start(workload: Workload, next: WorkloadRecord, signal: AbortSignal): Promise<void> {
-    const { starts, options: { engine, volumes } } = this.#context;
+    const { options: { engine, volumes } } = this.#context;
     const { id, container } = workload;
     await volumes.requireCurrent(workload.spec.mounts, signal);
     const secrets = await this.#context.openSecrets(workload, signal);
     const isPrepared = container !== undefined && isDeepStrictEqual(this.#prepared.get(id), secrets);
     const waitedMs = isPrepared ? await this.#startPrepared(id, signal) : undefined;
-    const record = { ...next, waitedMs }, labels = encodeState(record);
     if (waitedMs !== undefined) {
+      const record = this.#context.afterBoot(workload, { ...next, waitedMs });
       workload.run({ ...container!, status: "running" }, record);
       // Even if this fails, the next agent adopts the running process.
       return this.#context.background("cannot store that a workload is awake", id, () => {
-        return engine.setLabels(id, labels);
+        return engine.setLabels(id, encodeState(record));
       });
     }
-    using _place = await starts.acquire(signal);
+    const record = { ...next, waitedMs }, labels = encodeState(record);
+    using _place = await this.#context.startsOf(workload.spec).acquire(signal);
     const created = await engine.restart(id, { signal, labels, ...secrets });
     signal.throwIfAborted();
-    workload.run(created, record);
+    workload.run(created, this.#context.afterBoot(workload, record));
     if (created.address !== container?.address) await this.#context.syncRoutes();
   }
 
@@ -330,7 +334,7 @@ export class Sleeper implements WorkloadSleeper {
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
     const { signal } = scope;
     try {
-      using _place = await this.#wakes.acquire(signal);
+      using _place = await (isVm(workload.spec) ? this.#vmWakes : this.#wakes).acquire(signal);
       await this.#start(workload, next, signal);
     } catch (error) {
       if (signal.aborted) return;

@@ -34,9 +34,18 @@ export const SLEEPING_BYTES = 8 * 1_048_576;
  * Returns the resources to allocate to a workload. A sleeping workload needs no CPU and little memory, also while it is being
  * moved.
  */
-export function allocationOf<T extends Allocation>(
-  { phase, record: { isAsleep }, spec }: { phase: Phase; record: Pick<WorkloadRecord, "isAsleep">; spec: T },
-): T {
+export function allocationOf(
+  { phase, record: { isAsleep }, spec }: {
+    phase: Phase;
+    record: Pick<WorkloadRecord, "isAsleep">;
+    spec: Allocation;
+  },
+): Allocation {
   if (phase !== "sleeping" && !(phase === "backing-off" && isAsleep)) return spec;
-  return { ...spec, milliCpus: 0, memoryBytes: Math.min(spec.memoryBytes, SLEEPING_BYTES) };
+  return {
+    ...spec,
+    runtime: undefined,
+    milliCpus: 0,
+    memoryBytes: Math.min(spec.memoryBytes, SLEEPING_BYTES),
+  };
 }

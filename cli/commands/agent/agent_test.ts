@@ -1,5 +1,9 @@
 import assert from "node:assert/strict";
+import { Command } from "@commander-js/extra-typings";
+import { runCli } from "../../testing/run_cli.ts";
 import { agentLog } from "./agent.ts";
+import { agentConfig } from "./config.ts";
+import { addAgentOptions } from "./options.ts";
 
 Deno.test("the agent's log has one line per message, with escaped line ends", () => {
   const lines: string[] = [];
@@ -15,4 +19,21 @@ Deno.test("the agent's log has one line per message, with escaped line ends", ()
     'TIME warn  pulled a="x\\ny" error=e n=1\n',
     '{"time":"TIME","level":"info","message":"m","a":1}\n',
   ]);
+});
+
+Deno.test("the agent takes settings for VMs from flags and variables, within limits", async () => {
+  const settingsOf = (...flags: string[]) => {
+    const command = new Command();
+    const options = addAgentOptions(command);
+    command.parse(flags, { from: "user" });
+    return agentConfig(undefined, options(), "n1", () => "").vm;
+  };
+  assert.deepEqual(settingsOf(), { allowsEmulation: false, kernel: undefined, bootTimeoutMs: 120_000 });
+  assert.deepEqual(
+    settingsOf("--vm-emulation", "--vm-kernel", "/boot/k", "--vm-boot-timeout", "5m"),
+    { allowsEmulation: true, kernel: "/boot/k", bootTimeoutMs: 300_000 },
+  );
+  // The relative directory keeps an agent from starting if the variable is accepted.
+  const { err } = await runCli(["agent", "--data-dir", "."], { env: { HYPERCORE_VM_BOOT_TIMEOUT: "11m" } });
+  assert.match(err, /"11m" is not between 1000ms and 10m/);
 });

@@ -63,6 +63,11 @@ export function agentConfig(
     allowedDevices: options.allowDevice ?? [],
     cdiDirs: options.cdiDir,
     hasUserNamespaces: options.userns !== "host",
+    vm: {
+      allowsEmulation: options.vmEmulation === true,
+      kernel: options.vmKernel,
+      bootTimeoutMs: options.vmBootTimeout,
+    },
     registryMirrors: groupMirrors(options.registryMirror ?? []),
     insecureRegistries: options.insecureRegistry ?? [],
     vcpuLimit: options.vcpuLimit,

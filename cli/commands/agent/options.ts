@@ -2,6 +2,8 @@ import { type Command, Option } from "@commander-js/extra-typings";
 import { parseRegistryEndpoint } from "../../../agent/beacon/registry_endpoint.ts";
 import { parseJoin } from "../../../agent/members/join_address.ts";
 import { parseNetwork } from "../../../agent/proxy/routing/forwarded.ts";
+import { MAX_BOOT_MS } from "../../../agent/spec/limits.ts";
+import { DEFAULT_VM_SETTINGS } from "../../../runtime/vm/selection.ts";
 import {
   collected,
   configOption,
@@ -38,6 +40,7 @@ export type AgentOptions =
   & OptionsOf<typeof addApiOptions>
   & OptionsOf<typeof addNodeOptions>
   & OptionsOf<typeof addContainerOptions>
+  & OptionsOf<typeof addVmOptions>
   & OptionsOf<typeof addCapacityOptions>
   & OptionsOf<typeof addProxyOptions>
   & OptionsOf<typeof addCertificateOptions>
@@ -48,6 +51,7 @@ export function addAgentOptions(command: Command): () => AgentOptions {
   const api = addApiOptions(command);
   const node = addNodeOptions(command);
   const container = addContainerOptions(command);
+  const vm = addVmOptions(command);
   const capacity = addCapacityOptions(command);
   const proxy = addProxyOptions(command);
   const certificates = addCertificateOptions(command);
@@ -56,6 +60,7 @@ export function addAgentOptions(command: Command): () => AgentOptions {
     ...api.opts(),
     ...node.opts(),
     ...container.opts(),
+    ...vm.opts(),
     ...capacity.opts(),
     ...proxy.opts(),
     ...certificates.opts(),
@@ -364,6 +369,23 @@ function addMembershipOptions(command: Command) {
     );
 }
 
+/** Adds the options for virtual machines. */
+function addVmOptions(command: Command) {
+  return command
+    .option("--vm-emulation", "without KVM, emulate virtual machines: slow, and no security boundary")
+    .addOption(
+      parsed(
+        "--vm-kernel <path>",
+        "kernel of virtual machines (default: that of install --vm, or this machine's)",
+        parseAbsolute,
+      ),
+    )
+    .addOption(
+      parsed("--vm-boot-timeout <time>", "time in which a virtual machine must boot", parseBootTimeout)
+        .default(DEFAULT_VM_SETTINGS.bootTimeoutMs, `${DEFAULT_VM_SETTINGS.bootTimeoutMs / 1000}s`),
+    );
+}
+
 /** Maximum of `--hsts`: two years. */
 const MAX_HSTS_MS = 2 * 366 * 86_400_000;
 
@@ -423,4 +445,8 @@ function parseMirror(text: string): [string, string] {
     throw new Error(`"${url}" is not an http(s) URL`);
   }
   return [host, url];
+}
+
+function parseBootTimeout(text: string): number {
+  return parseDuration(text, { minMs: 1_000, maxMs: MAX_BOOT_MS });
 }

@@ -15,7 +15,7 @@ import {
 } from "./machine.ts";
 import { isSameFile, ownExecutable, readCandidate, stage, versionOf } from "./executable.ts";
 import { networkAdvice, networkManagerFiles } from "./host_network.ts";
-import { executablePath, installedFiles, type Layout } from "./layout.ts";
+import { executablePath, installedFiles, type Layout, SERVICE } from "./layout.ts";
 import { planInstall, planUninstall, type Step, stepText } from "./plan.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -35,7 +35,7 @@ export interface InstallOptions extends Layout {
  * outdated.
  */
 export async function install(
-  options: InstallOptions & { binary?: string; join?: string },
+  options: InstallOptions & { binary?: string; join?: string; vm?: true },
   io: Io,
   machine = thisMachine(options),
 ): Promise<number> {
@@ -66,7 +66,8 @@ export async function install(
     service: await serviceState(machine),
   });
   await run(steps, { options, io, machine });
-  if (steps.length === 0) await io.out(NO_CHANGE);
+  if (options.vm) await addVms({ options, io, machine });
+  else if (steps.length === 0) await io.out(NO_CHANGE);
   if (advice !== "") await io.out(advice);
   if (options.dryRun) return exitCode.ok;
   if (await serviceState(machine) === undefined) {
@@ -150,6 +151,20 @@ export async function upgrade(
   await io.out(`upgraded from ${present} to ${next}\n`);
   if (isRunning) await checkAgent(machine);
   return exitCode.ok;
+}
+
+/** Prepares the machine for virtual machines, and makes a running agent announce that. */
+async function addVms(
+  { options, io, machine }: { options: InstallOptions; io: Io; machine: Machine },
+): Promise<void> {
+  const { installVm, vmMachine } = await import("./vm.ts");
+  await installVm(vmMachine(machine.root, await readAgentSettings(reader(machine))), {
+    io,
+    dryRun: options.dryRun,
+  });
+  if ((await serviceState(machine))?.isActive) {
+    await run([{ kind: "systemctl", args: ["reload", SERVICE] }], { options, io, machine });
+  }
 }
 
 /** Throws {@linkcode CommandError} if the running agent cannot start containers. */

@@ -147,7 +147,7 @@ async function writeWhole(path: string, write: (path: string) => Promise<void>, 
 }
 
 /** Directories that are searched for required programs. The same as in the PATH of systemd's services. */
-const PROGRAM_DIRS = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+export const PROGRAM_DIRS = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
 /** Debian packages that the agent needs. A package counts as installed if one of the listed paths exists. */
 const PACKAGES: Readonly<Record<string, readonly string[]>> = {
@@ -180,6 +180,8 @@ export interface AgentSettings {
   subnet: string;
   /** Port of gossip and of calls between nodes. */
   clusterPort: number;
+  /** Value of `--vm-kernel`. */
+  vmKernel?: string;
 }
 
 /**
@@ -198,6 +200,7 @@ export async function readAgentSettings(read: (path: string) => string | undefin
       containerdNamespace: setting("containerd-ns", DEFAULT_CONTAINERD_NS),
       subnet: setting("subnet", DEFAULT_SUBNET),
       clusterPort: parseHostPort(setting("cluster-bind-addr", DEFAULT_CLUSTER_BIND)).port,
+      vmKernel: setting("vm-kernel", "") || undefined,
     };
   } catch (error) {
     if (error instanceof CommandError) throw error;

@@ -1,7 +1,7 @@
 /**
  * `install`, `upgrade` and `uninstall`, which manage the agent as a systemd service on this machine.
  * layout.ts has the installed files, and plan.ts derives the steps from what exists, without side effects.
- * machine.ts inspects the machine and executes the steps.
+ * machine.ts inspects the machine and executes the steps. vm.ts is `install --vm`.
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
@@ -29,6 +29,7 @@ export function addInstallCommands(program: Command, io: Io, finish: Finish): vo
     .addOption(
       onlyFlag(parsed("--join <address>", "cluster to join, as printed by join-token create", joinAddress)),
     )
+    .addOption(onlyFlag(new Option("--vm", "also install or update what virtual machines need")))
     .addOption(onlyFlag(new Option("--binary <file>", "another executable than this one")))
     .action(async (options) => {
       const { install } = await import("./install.ts");

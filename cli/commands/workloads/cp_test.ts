@@ -46,3 +46,28 @@ Deno.test("extracted read-only directories become writable for their user", asyn
     await Deno.remove(dir, { recursive: true });
   }
 });
+
+Deno.test("cp writes only the requested name, whatever the archive contains", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  for (const name of ["source", "target", "outside"]) await Deno.mkdir(`${dir}/${name}`);
+  for (const name of ["conf", "extra"]) await Deno.writeTextFile(`${dir}/source/${name}`, name);
+  await Deno.symlink(`${dir}/outside`, `${dir}/source/absolute`);
+  await Deno.symlink("..", `${dir}/source/relative`);
+  const namesIn = (name: string) => Array.from(Deno.readDirSync(`${dir}/${name}`), ({ name }) => name);
+  for (const name of ["extra", "../extra", `${dir}/outside/extra`, "absolute/extra", "relative/extra"]) {
+    const args = [
+      "--create",
+      "--absolute-names",
+      `--transform=s,^extra,${name},`,
+      "conf",
+      "absolute",
+      "relative",
+      "extra",
+    ];
+    const { stdout: data } = await new Deno.Command("tar", { args, cwd: `${dir}/source` }).output();
+    const files = { read: () => ReadableStream.from([{ data }]) };
+    await against({ files }, ["cp", "web:/conf", `${dir}/target`]);
+    assert.deepEqual([namesIn("target"), namesIn("outside")], [["conf"], []], name);
+  }
+});

@@ -55,6 +55,25 @@ export function parseHac(text: string): HacFile {
   return hac;
 }
 
+/** Converts the file's name, which is free text such as "Test Node", to that of a workload; undefined if nothing is left of it. */
+export function workloadName({ name = "" }: HacFile): string | undefined {
+  return name.toLowerCase().match(/[a-z0-9]+/g)?.join("-");
+}
+
+/** Returns a warning for each key of the file that has no effect. */
+export function hacWarnings(hac: HacFile): string[] {
+  return [
+    ...hac.drive
+      ? ["hardware.drive is ignored: the root file system is the image; keep data in a --volume"]
+      : [],
+    ...hac.interface
+      ? [
+        "hardware.interface is ignored: the workload is in its node's network; open ports with --ports or --publish",
+      ]
+      : [],
+  ];
+}
+
 function checkRange(key: string, value: number | undefined, max: number): void {
   if (value !== undefined && (value < 1 || value > max)) throw new Error(`${key} is ${value} (1 to ${max})`);
 }

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { runCli } from "../../testing/run_cli.ts";
-import { parseHac } from "./hac.ts";
+import { hacWarnings, parseHac } from "./hac.ts";
 import { spawnRequest } from "./spawn_options.ts";
 
-Deno.test("hac.toml of the original becomes a request for its VM shim; flags override it", () => {
+Deno.test("hac.toml of the original becomes a request for a VM; flags override it", () => {
   const hac = parseHac(`
     [spacecore]
     name = "Test Node"
@@ -20,24 +20,28 @@ Deno.test("hac.toml of the original becomes a request for its VM shim; flags ove
   assert.equal(request.imageRef, "web:1");
   assert.equal(request.cores, 4);
   assert.equal(request.memory, 256);
-  assert.deepEqual(request.runtime, {
-    name: "hypercore.example",
-    options: {},
-    microVm: {
-      provider: "firecracker",
-      vcpu: 4,
-      memoryInMb: 256,
-      hostNetDev: "ens2",
-      kernel: "/vmlinux",
-      rootfsPath: "/rootfs.ext4",
-    },
-  });
-  assert.deepEqual(spawnRequest([], { runtime: "runc" }, hac).runtime, { name: "runc", options: {} });
-  assert.equal(
-    spawnRequest([], { provider: "cloudhypervisor" }, hac).runtime?.microVm?.provider,
-    "cloudhypervisor",
-  );
-  assert.equal(spawnRequest([], {}, { ref: "a" }).runtime, undefined);
+  assert.equal(request.name, "test-node");
+  assert.deepEqual(request.runtime, { name: "vm", options: { kernel: "/vmlinux" } });
+  assert.match(hacWarnings(hac).join(), /hardware.drive is ignored.*hardware.interface is ignored/);
+  assert.equal(spawnRequest([], { name: "other" }, hac).name, "other");
+  for (const flags of [{ runtime: "runc" }, { provider: "runc" }]) {
+    assert.deepEqual(spawnRequest([], flags, hac).runtime, { name: "runc", options: {} });
+  }
+});
+
+Deno.test("the example hac.toml is a VM named web", () => {
+  const hac = parseHac(Deno.readTextFileSync(new URL("../../../examples/hac.toml", import.meta.url)));
+  const { name, memory, runtime } = spawnRequest([], {}, hac);
+  assert.deepEqual([name, memory, runtime?.name, hacWarnings(hac)], ["web", 128, "vm", []]);
+});
+
+Deno.test("--provider implies a VM, and contradicts other runtimes", () => {
+  const runtimeOf = (flags: object) => spawnRequest([], { image: "a", ...flags }, {}).runtime;
+  const vm = (provider: string) => ({ name: "vm", options: { provider } });
+  assert.equal(runtimeOf({}), undefined);
+  assert.deepEqual(runtimeOf({ provider: "cloudhypervisor" }), vm("cloud-hypervisor"));
+  assert.deepEqual(runtimeOf({ provider: "firecracker", runtime: "vm" }), vm("firecracker"));
+  assert.throws(() => runtimeOf({ provider: "qemu", runtime: "crun" }), /means --runtime vm/);
 });
 
 Deno.test("hac.toml with an unknown or wrong key is refused by name", () => {

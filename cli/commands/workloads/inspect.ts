@@ -32,13 +32,18 @@ export async function inspect(
   const { address, pid, imageDigest, runtime, logPath } = answer;
   const spec = answer.specJson === "" ? null : JSON.parse(answer.specJson);
   const limits = limitsOf(answer.workload.sourceRequest);
-  const all = { ...workload, limits, runtime, address, pid, imageDigest, logPath, spec };
+  const vm = answer.vm &&
+    { provider: answer.vm.provider, accelerator: answer.vm.accelerator, kernel: answer.vm.kernel };
+  const all = { ...workload, limits, runtime, vm, address, pid, imageDigest, logPath, spec };
   await io.out(`${JSON.stringify(all, null, 2)}\n`);
   return exitCode.ok;
 }
 
 /** Returns the label and value of each row that is printed without `--json`. Missing values are empty strings. */
-function attributesOf(workload: WorkloadJson, { address, imageDigest }: InspectResponse): [string, string][] {
+function attributesOf(
+  workload: WorkloadJson,
+  { address, imageDigest, vm }: InspectResponse,
+): [string, string][] {
   const { createdAt, startedAt, backupAt, reason } = workload;
   const age = (time: string | undefined) => time && `${formatAge(Date.now() - Date.parse(time))} ago`;
   const attributes: [string, string | undefined][] = [
@@ -56,6 +61,7 @@ function attributesOf(workload: WorkloadJson, { address, imageDigest }: InspectR
     ["started", age(startedAt)],
     ["restarts", restartsText(workload)],
     ["limits", `${workload.cpus} vCPU, ${workload.memoryMib} MiB`],
+    ["VM", vm && `${vm.provider}, ${vm.accelerator}, kernel ${vm.kernel}`],
     ["address", address],
     ["networks", workload.networks.join(", ")],
     ["labels", Object.entries(workload.labels).map(([key, value]) => `${key}=${value}`).join(", ")],

@@ -1,6 +1,6 @@
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { MAX_GRACE_MS } from "../../../agent/spec/limits.ts";
+import { MAX_BOOT_MS, MAX_GRACE_MS } from "../../../agent/spec/limits.ts";
 import { parseServiceName } from "../../../agent/spec/replica_name.ts";
 import { CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { findApplication } from "../../client/names.ts";
@@ -33,7 +33,7 @@ export async function restart(given: string | undefined, options: Options, io: I
       }, io);
     }
   }
-  const timeoutMs = CALL_TIMEOUT_MS + (options.grace ?? MAX_GRACE_MS);
+  const timeoutMs = CALL_TIMEOUT_MS + (options.grace ?? MAX_GRACE_MS) + MAX_BOOT_MS;
   await api.client(WorkloadService).restart({ id, graceMs: options.grace }, { timeoutMs })
     .catch(api.failure(`Cannot restart "${id}"`));
   await io.out(options.json ? `${JSON.stringify({ id })}\n` : `${id}\n`);

@@ -15,7 +15,7 @@ import { ProgressView } from "../../output/progress.ts";
 import { parseImageRef, type PortTarget } from "../../parse/values.ts";
 import { readPolicy } from "../policy/policy_file.ts";
 import { readEnvironment } from "./environment.ts";
-import { type HacFile, parseHac } from "./hac.ts";
+import { type HacFile, hacWarnings, parseHac } from "./hac.ts";
 import { securityRequest, type SpawnMessage, type SpawnOptions, spawnRequest } from "./spawn_options.ts";
 
 /** Default file for the workload description, read if neither `--hac` nor an image is given. */
@@ -53,8 +53,10 @@ export async function spawn(
   const [image, ...rest] = words;
   const options = isNamed || image === undefined ? given : { ...given, imageRef: imageArgument(image) };
   const args = isNamed ? words : rest;
+  const hac = readHac(options, io);
+  for (const warning of hacWarnings(hac)) await warn(warning, io);
   const request = {
-    ...spawnRequest(args, options, readHac(options, io)),
+    ...spawnRequest(args, options, hac),
     env: await readEnvironment(options, io),
     ...securityRequest(options.securityOpt, io),
     ...await readPolicy(options.policy, io),

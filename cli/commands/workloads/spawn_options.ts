@@ -5,6 +5,7 @@ import type {
   HealthCheckSchema,
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { VM_PROVIDERS, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { accumulated, collected, jsonOption, type OptionsOf, parsed } from "../../options/mod.ts";
@@ -33,13 +34,7 @@ import {
   parseStopTimeout,
   type PortTarget,
 } from "../../parse/values.ts";
-import type { HacFile } from "./hac.ts";
-
-/** Name of the containerd runtime that the original Go implementation uses for VMs. */
-const VM_SHIM = "hypercore.example";
-
-/** Hypervisors that {@linkcode VM_SHIM} supports. */
-const VM_PROVIDERS = ["firecracker", "cloudhypervisor"];
+import { type HacFile, workloadName } from "./hac.ts";
 
 /** Options of `hypercore spawn`. */
 export type SpawnOptions = Partial<
@@ -96,7 +91,7 @@ export function spawnRequest(
     ports: Object.fromEntries([...ports].map(([hostPort, { containerPort }]) => [hostPort, containerPort])),
     http2Ports: [...ports].filter(([, { isHttp2 }]) => isHttp2).map(([hostPort]) => hostPort),
     publish: options.publish,
-    name: options.name,
+    name: options.name ?? workloadName(hac),
     networks: options.network,
     domains: options.domain,
     responseTimeoutMs: options.responseTimeout,
@@ -201,12 +196,12 @@ function addProgramOptions(command: Command) {
     .addOption(
       new Option(
         "--runtime <name>",
-        "runc, crun, runsc, kata, firecracker, cloud-hypervisor or a containerd runtime",
+        "runc, crun, runsc, vm (a virtual machine) or a containerd runtime",
       ),
     )
     .addOption(collected("--runtime-option <K=V>", "option of the runtime", parsePair))
     .addOption(
-      new Option("--provider <name>", "VM provider of the original: runc, firecracker, cloudhypervisor"),
+      new Option("--provider <name>", `run it in a virtual machine of ${VM_PROVIDERS.join(", ")}`),
     )
     .addOption(
       new Option("--userns <mode>", "host: root in the workload is the host's, for images that need it")
@@ -596,36 +591,29 @@ function labelsOf(pairs: readonly (readonly [string, string])[]): Record<string,
   return labels;
 }
 
-/**
- * Returns the containerd runtime for the workload. The default is {@linkcode VM_SHIM} if the `hac.toml` file names a guest kernel
- * or drive. `--runtime` and `--provider` override the default.
- */
+/** Returns the workload's runtime. `--provider` and a `hac.toml` file imply a virtual machine, unless the flags name another runtime. */
 function runtimeOf(options: SpawnOptions, hac: HacFile) {
   const chosen = Object.fromEntries(options.runtimeOption ?? []);
-  if (options.provider !== undefined && options.runtime !== undefined) {
-    throw new UsageError("--provider and --runtime exclude each other");
+  const provider = options.provider === undefined ? undefined : parseProvider(options.provider);
+  const implied = provider && (provider === "runc" ? provider : VM_RUNTIME);
+  const name = options.runtime ?? implied ?? (Object.keys(hac).length > 0 ? VM_RUNTIME : undefined);
+  if (implied !== undefined && name !== implied) {
+    throw new UsageError(`--provider ${provider} means --runtime ${implied}; omit one of the two flags`);
   }
-  const needsVm = hac.kernel !== undefined || hac.drive !== undefined;
-  const provider = options.provider ??
-    (options.runtime === undefined && needsVm ? VM_PROVIDERS[0] : undefined);
-  if (options.runtime === VM_SHIM || (provider !== undefined && VM_PROVIDERS.includes(provider))) {
-    return { name: VM_SHIM, options: chosen, microVm: microVm(provider ?? VM_PROVIDERS[0], options, hac) };
+  if (name === VM_RUNTIME) {
+    return {
+      name,
+      options: { ...hac.kernel && { kernel: hac.kernel }, ...chosen, ...provider && { provider } },
+    };
   }
-  if (provider !== undefined && provider !== "runc") {
-    throw new UsageError(`--provider: "${provider}" is not one of runc, ${VM_PROVIDERS.join(", ")}`);
-  }
-  const name = options.runtime ?? provider;
   if (name === undefined && Object.keys(chosen).length === 0) return undefined;
   return { name: name ?? "runc", options: chosen };
 }
 
-function microVm(provider: string, options: SpawnOptions, hac: HacFile) {
-  return {
-    provider,
-    vcpu: options.cpu === undefined ? hac.cores ?? 1 : Math.ceil(options.cpu / 1000),
-    memoryInMb: options.mem ?? hac.memory ?? 512,
-    hostNetDev: hac.interface ?? "",
-    kernel: hac.kernel ?? "",
-    rootfsPath: hac.drive ?? "",
-  };
+/** Parses `--provider`, which also takes the original's `cloudhypervisor` and `runc`. */
+function parseProvider(text: string): string {
+  const known = [...VM_PROVIDERS, "runc"];
+  const name = text === "cloudhypervisor" ? "cloud-hypervisor" : text;
+  if (known.includes(name)) return name;
+  throw new UsageError(`--provider: "${printable(text)}" is not one of ${known.join(", ")}`);
 }

@@ -1,5 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import { BackupPolicySchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { parseVmSelection, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import { parseBackupPolicy } from "../../parse/backup.ts";
 import { parseDomainName, parseProxyTimeout, parseSleepAfter } from "../../parse/values.ts";
 import { readSharedFolders } from "./pinned_folders.ts";
@@ -39,6 +40,8 @@ export const EXTENSION_KEYS: KeyReaders = {
     template.sleepAfterMs = parsedBy(value, parseSleepAfter);
   },
   shared_folders: readSharedFolders,
+  provider: vmOption("provider"),
+  kernel: vmOption("kernel"),
 };
 
 /** Reads `x-hypercore` of a service. */
@@ -49,4 +52,15 @@ export function readExtension(value: Value, draft: ServiceDraft): void {
     }
     if (!isNull(entry)) EXTENSION_KEYS[key](entry, draft);
   }
+}
+
+/** Returns the reader of an option of the service's virtual machine. */
+function vmOption(key: string): KeyReaders[string] {
+  return (value, { template: { runtime } }) => {
+    if (runtime?.name !== VM_RUNTIME) {
+      throw invalid(value, `it needs "runtime: ${VM_RUNTIME}" in the service`);
+    }
+    parsedBy(value, (text) => parseVmSelection({ [key]: text }));
+    runtime.options[key] = textOf(value);
+  };
 }

@@ -6,7 +6,7 @@ import {
   CniDriver,
   type CniPlugin,
   type CniResult,
-  pluginChain,
+  ipamPlugin,
   vethLink,
 } from "../../../runtime/network/cni.ts";
 import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
@@ -63,11 +63,8 @@ export class Floor {
     this.#options = options;
     this.#cni = new CniDriver({ cniPath: options.cniPath, run: this.#run });
     // ptp calls the IPAM plugin and creates the veth pair.
-    this.#plugins = pluginChain({
-      subnet: parseSubnet("192.168.128.0/24"),
-      ipamDir: `${options.dir}/ipam`,
-      tap: false,
-    }).map((plugin) => ({ ...plugin, type: "ptp" }));
+    const ipam = ipamPlugin({ subnet: parseSubnet("192.168.128.0/24"), ipamDir: `${options.dir}/ipam` });
+    this.#plugins = [{ ...ipam, type: "ptp" }];
   }
 
   /** Returns the milliseconds per step until the process runs; the container is removed afterwards. */

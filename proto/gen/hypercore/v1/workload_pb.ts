@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/workload.proto.
  */
 export const file_hypercore_v1_workload: GenFile = /*@__PURE__*/
-  fileDesc("ChtoeXBlcmNvcmUvdjEvd29ya2xvYWQucHJvdG8SDGh5cGVyY29yZS52MSKKAQoKU3Bhd25FdmVudBIqCgRwdWxsGAEgASgLMhouaHlwZXJjb3JlLnYxLlB1bGxQcm9ncmVzc0gAEg4KBHN0ZXAYAiABKAlIABI3CgZyZXN1bHQYAyABKAsyJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2VIAEIHCgVldmVudCIcCg5JbnNwZWN0UmVxdWVzdBIKCgJpZBgBIAEoCSLcAQoPSW5zcGVjdFJlc3BvbnNlEjUKCHdvcmtsb2FkGAEgASgLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRTdGF0ZRIoCgRub2RlGAIgASgLMhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZRIPCgdhZGRyZXNzGAMgASgJEgsKA3BpZBgEIAEoDRIUCgxpbWFnZV9kaWdlc3QYBSABKAkSDwoHcnVudGltZRgGIAEoCRIQCghsb2dfcGF0aBgHIAEoCRIRCglzcGVjX2pzb24YCCABKAkiQAoOUmVzdGFydFJlcXVlc3QSCgoCaWQYASABKAkSFQoIZ3JhY2VfbXMYAiABKA1IAIgBAUILCglfZ3JhY2VfbXMiEQoPUmVzdGFydFJlc3BvbnNlIrYBChFTdHJlYW1Mb2dzUmVxdWVzdBIKCgJpZBgBIAEoCRIOCgZmb2xsb3cYAiABKAgSEQoEdGFpbBgDIAEoDUgAiAEBEg0KBWFmdGVyGAQgASgJEhUKCHNpbmNlX21zGAUgASgDSAGIAQESFQoIdW50aWxfbXMYBiABKANIAogBARISCgp0aW1lc3RhbXBzGAcgASgIQgcKBV90YWlsQgsKCV9zaW5jZV9tc0ILCglfdW50aWxfbXMiUgoITG9nQ2h1bmsSDAoEZGF0YRgBIAEoDBIQCghwb3NpdGlvbhgCIAEoCRIXCgp3cml0dGVuX21zGAMgASgDSACIAQFCDQoLX3dyaXR0ZW5fbXMiKwoKV2luZG93U2l6ZRIPCgdjb2x1bW5zGAEgASgNEgwKBHJvd3MYAiABKA0ioQEKCUV4ZWNTdGFydBIKCgJpZBgBIAEoCRIMCgRhcmdzGAIgAygJEgsKA2VudhgDIAMoCRIZChF3b3JraW5nX2RpcmVjdG9yeRgEIAEoCRIMCgR1c2VyGAUgASgJEgsKA3R0eRgGIAEoCBINCgVzdGRpbhgHIAEoCBIoCgZ3aW5kb3cYCCABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZSK7AQoLRXhlY1JlcXVlc3QSKAoFc3RhcnQYASABKAsyFy5oeXBlcmNvcmUudjEuRXhlY1N0YXJ0SAASDwoFc3RkaW4YAiABKAxIABIWCgxzdGRpbl9jbG9zZWQYAyABKAhIABIqCgZyZXNpemUYBCABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZUgAEhAKBnNpZ25hbBgFIAEoDUgAEhAKBmRldGFjaBgGIAEoCEgAQgkKB3JlcXVlc3QiZgoMRXhlY1Jlc3BvbnNlEhAKBnN0ZG91dBgBIAEoDEgAEhAKBnN0ZGVychgCIAEoDEgAEhMKCWV4aXRfY29kZRgDIAEoDUgAEhEKB3N0YXJ0ZWQYBCABKA1IAEIKCghyZXNwb25zZSIlChBFeGVjU3RhcnRGYWlsdXJlEhEKCWV4aXRfY29kZRgBIAEoDSJgCgtBdHRhY2hTdGFydBIKCgJpZBgBIAEoCRINCgVzdGRpbhgCIAEoCBIoCgZ3aW5kb3cYAyABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZRIMCgR0YWlsGAQgASgNIr8BCg1BdHRhY2hSZXF1ZXN0EioKBXN0YXJ0GAEgASgLMhkuaHlwZXJjb3JlLnYxLkF0dGFjaFN0YXJ0SAASDwoFc3RkaW4YAiABKAxIABIWCgxzdGRpbl9jbG9zZWQYAyABKAhIABIqCgZyZXNpemUYBCABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZUgAEhAKBnNpZ25hbBgFIAEoDUgAEhAKBmRldGFjaBgGIAEoCEgAQgkKB3JlcXVlc3QiagoOQXR0YWNoUmVzcG9uc2USEAoGb3V0cHV0GAEgASgMSAASEwoJZXhpdF9jb2RlGAIgASgNSAASDQoDdHR5GAMgASgISAASFgoMZXJyb3Jfb3V0cHV0GAQgASgMSABCCgoIcmVzcG9uc2UiIAoSV2F0Y2hFdmVudHNSZXF1ZXN0EgoKAmlkGAEgASgJIkgKDVdvcmtsb2FkRXZlbnQSDQoFYXRfbXMYASABKAMSCgoCaWQYAiABKAkSDAoEdHlwZRgDIAEoCRIOCgZkZXRhaWwYBCABKAkykQQKD1dvcmtsb2FkU2VydmljZRJJCgVTcGF3bhIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlNwYXduRXZlbnQwARJGCgdJbnNwZWN0EhwuaHlwZXJjb3JlLnYxLkluc3BlY3RSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkluc3BlY3RSZXNwb25zZRJGCgdSZXN0YXJ0EhwuaHlwZXJjb3JlLnYxLlJlc3RhcnRSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlJlc3RhcnRSZXNwb25zZRJHCgpTdHJlYW1Mb2dzEh8uaHlwZXJjb3JlLnYxLlN0cmVhbUxvZ3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvZ0NodW5rMAESQQoERXhlYxIZLmh5cGVyY29yZS52MS5FeGVjUmVxdWVzdBoaLmh5cGVyY29yZS52MS5FeGVjUmVzcG9uc2UoATABEkcKBkF0dGFjaBIbLmh5cGVyY29yZS52MS5BdHRhY2hSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLkF0dGFjaFJlc3BvbnNlKAEwARJOCgtXYXRjaEV2ZW50cxIgLmh5cGVyY29yZS52MS5XYXRjaEV2ZW50c1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuV29ya2xvYWRFdmVudDABYgZwcm90bzM", [file_cluster_services_api_cluster, file_hypercore_v1_image]);
+  fileDesc("ChtoeXBlcmNvcmUvdjEvd29ya2xvYWQucHJvdG8SDGh5cGVyY29yZS52MSKKAQoKU3Bhd25FdmVudBIqCgRwdWxsGAEgASgLMhouaHlwZXJjb3JlLnYxLlB1bGxQcm9ncmVzc0gAEg4KBHN0ZXAYAiABKAlIABI3CgZyZXN1bHQYAyABKAsyJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2VIAEIHCgVldmVudCIcCg5JbnNwZWN0UmVxdWVzdBIKCgJpZBgBIAEoCSKGAgoPSW5zcGVjdFJlc3BvbnNlEjUKCHdvcmtsb2FkGAEgASgLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRTdGF0ZRIoCgRub2RlGAIgASgLMhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZRIPCgdhZGRyZXNzGAMgASgJEgsKA3BpZBgEIAEoDRIUCgxpbWFnZV9kaWdlc3QYBSABKAkSDwoHcnVudGltZRgGIAEoCRIQCghsb2dfcGF0aBgHIAEoCRIRCglzcGVjX2pzb24YCCABKAkSKAoCdm0YCSABKAsyHC5oeXBlcmNvcmUudjEuVmlydHVhbE1hY2hpbmUiRwoOVmlydHVhbE1hY2hpbmUSEAoIcHJvdmlkZXIYASABKAkSEwoLYWNjZWxlcmF0b3IYAiABKAkSDgoGa2VybmVsGAMgASgJIkAKDlJlc3RhcnRSZXF1ZXN0EgoKAmlkGAEgASgJEhUKCGdyYWNlX21zGAIgASgNSACIAQFCCwoJX2dyYWNlX21zIhEKD1Jlc3RhcnRSZXNwb25zZSK2AQoRU3RyZWFtTG9nc1JlcXVlc3QSCgoCaWQYASABKAkSDgoGZm9sbG93GAIgASgIEhEKBHRhaWwYAyABKA1IAIgBARINCgVhZnRlchgEIAEoCRIVCghzaW5jZV9tcxgFIAEoA0gBiAEBEhUKCHVudGlsX21zGAYgASgDSAKIAQESEgoKdGltZXN0YW1wcxgHIAEoCEIHCgVfdGFpbEILCglfc2luY2VfbXNCCwoJX3VudGlsX21zIlIKCExvZ0NodW5rEgwKBGRhdGEYASABKAwSEAoIcG9zaXRpb24YAiABKAkSFwoKd3JpdHRlbl9tcxgDIAEoA0gAiAEBQg0KC193cml0dGVuX21zIisKCldpbmRvd1NpemUSDwoHY29sdW1ucxgBIAEoDRIMCgRyb3dzGAIgASgNIqEBCglFeGVjU3RhcnQSCgoCaWQYASABKAkSDAoEYXJncxgCIAMoCRILCgNlbnYYAyADKAkSGQoRd29ya2luZ19kaXJlY3RvcnkYBCABKAkSDAoEdXNlchgFIAEoCRILCgN0dHkYBiABKAgSDQoFc3RkaW4YByABKAgSKAoGd2luZG93GAggASgLMhguaHlwZXJjb3JlLnYxLldpbmRvd1NpemUiuwEKC0V4ZWNSZXF1ZXN0EigKBXN0YXJ0GAEgASgLMhcuaHlwZXJjb3JlLnYxLkV4ZWNTdGFydEgAEg8KBXN0ZGluGAIgASgMSAASFgoMc3RkaW5fY2xvc2VkGAMgASgISAASKgoGcmVzaXplGAQgASgLMhguaHlwZXJjb3JlLnYxLldpbmRvd1NpemVIABIQCgZzaWduYWwYBSABKA1IABIQCgZkZXRhY2gYBiABKAhIAEIJCgdyZXF1ZXN0ImYKDEV4ZWNSZXNwb25zZRIQCgZzdGRvdXQYASABKAxIABIQCgZzdGRlcnIYAiABKAxIABITCglleGl0X2NvZGUYAyABKA1IABIRCgdzdGFydGVkGAQgASgNSABCCgoIcmVzcG9uc2UiJQoQRXhlY1N0YXJ0RmFpbHVyZRIRCglleGl0X2NvZGUYASABKA0iYAoLQXR0YWNoU3RhcnQSCgoCaWQYASABKAkSDQoFc3RkaW4YAiABKAgSKAoGd2luZG93GAMgASgLMhguaHlwZXJjb3JlLnYxLldpbmRvd1NpemUSDAoEdGFpbBgEIAEoDSK/AQoNQXR0YWNoUmVxdWVzdBIqCgVzdGFydBgBIAEoCzIZLmh5cGVyY29yZS52MS5BdHRhY2hTdGFydEgAEg8KBXN0ZGluGAIgASgMSAASFgoMc3RkaW5fY2xvc2VkGAMgASgISAASKgoGcmVzaXplGAQgASgLMhguaHlwZXJjb3JlLnYxLldpbmRvd1NpemVIABIQCgZzaWduYWwYBSABKA1IABIQCgZkZXRhY2gYBiABKAhIAEIJCgdyZXF1ZXN0ImoKDkF0dGFjaFJlc3BvbnNlEhAKBm91dHB1dBgBIAEoDEgAEhMKCWV4aXRfY29kZRgCIAEoDUgAEg0KA3R0eRgDIAEoCEgAEhYKDGVycm9yX291dHB1dBgEIAEoDEgAQgoKCHJlc3BvbnNlIiAKEldhdGNoRXZlbnRzUmVxdWVzdBIKCgJpZBgBIAEoCSJICg1Xb3JrbG9hZEV2ZW50Eg0KBWF0X21zGAEgASgDEgoKAmlkGAIgASgJEgwKBHR5cGUYAyABKAkSDgoGZGV0YWlsGAQgASgJMpEECg9Xb3JrbG9hZFNlcnZpY2USSQoFU3Bhd24SJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBoYLmh5cGVyY29yZS52MS5TcGF3bkV2ZW50MAESRgoHSW5zcGVjdBIcLmh5cGVyY29yZS52MS5JbnNwZWN0UmVxdWVzdBodLmh5cGVyY29yZS52MS5JbnNwZWN0UmVzcG9uc2USRgoHUmVzdGFydBIcLmh5cGVyY29yZS52MS5SZXN0YXJ0UmVxdWVzdBodLmh5cGVyY29yZS52MS5SZXN0YXJ0UmVzcG9uc2USRwoKU3RyZWFtTG9ncxIfLmh5cGVyY29yZS52MS5TdHJlYW1Mb2dzUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Mb2dDaHVuazABEkEKBEV4ZWMSGS5oeXBlcmNvcmUudjEuRXhlY1JlcXVlc3QaGi5oeXBlcmNvcmUudjEuRXhlY1Jlc3BvbnNlKAEwARJHCgZBdHRhY2gSGy5oeXBlcmNvcmUudjEuQXR0YWNoUmVxdWVzdBocLmh5cGVyY29yZS52MS5BdHRhY2hSZXNwb25zZSgBMAESTgoLV2F0Y2hFdmVudHMSIC5oeXBlcmNvcmUudjEuV2F0Y2hFdmVudHNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLldvcmtsb2FkRXZlbnQwAWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_image]);
 
 /**
  * @generated from message hypercore.v1.SpawnEvent
@@ -117,6 +117,13 @@ export type InspectResponse = Message<"hypercore.v1.InspectResponse"> & {
    * @generated from field: string spec_json = 8;
    */
   specJson: string;
+
+  /**
+   * Absent unless the runtime is "vm".
+   *
+   * @generated from field: hypercore.v1.VirtualMachine vm = 9;
+   */
+  vm?: VirtualMachine | undefined;
 };
 
 /**
@@ -125,6 +132,41 @@ export type InspectResponse = Message<"hypercore.v1.InspectResponse"> & {
  */
 export const InspectResponseSchema: GenMessage<InspectResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_workload, 2);
+
+/**
+ * The virtual machine in which a workload was last started.
+ *
+ * @generated from message hypercore.v1.VirtualMachine
+ */
+export type VirtualMachine = Message<"hypercore.v1.VirtualMachine"> & {
+  /**
+   * "qemu", "cloud-hypervisor" or "firecracker".
+   *
+   * @generated from field: string provider = 1;
+   */
+  provider: string;
+
+  /**
+   * "kvm" or "emulation".
+   *
+   * @generated from field: string accelerator = 2;
+   */
+  accelerator: string;
+
+  /**
+   * Release of the guest's kernel.
+   *
+   * @generated from field: string kernel = 3;
+   */
+  kernel: string;
+};
+
+/**
+ * Describes the message hypercore.v1.VirtualMachine.
+ * Use `create(VirtualMachineSchema)` to create a new message.
+ */
+export const VirtualMachineSchema: GenMessage<VirtualMachine> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_workload, 3);
 
 /**
  * @generated from message hypercore.v1.RestartRequest
@@ -148,7 +190,7 @@ export type RestartRequest = Message<"hypercore.v1.RestartRequest"> & {
  * Use `create(RestartRequestSchema)` to create a new message.
  */
 export const RestartRequestSchema: GenMessage<RestartRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 3);
+  messageDesc(file_hypercore_v1_workload, 4);
 
 /**
  * @generated from message hypercore.v1.RestartResponse
@@ -161,7 +203,7 @@ export type RestartResponse = Message<"hypercore.v1.RestartResponse"> & {
  * Use `create(RestartResponseSchema)` to create a new message.
  */
 export const RestartResponseSchema: GenMessage<RestartResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 4);
+  messageDesc(file_hypercore_v1_workload, 5);
 
 /**
  * @generated from message hypercore.v1.StreamLogsRequest
@@ -216,7 +258,7 @@ export type StreamLogsRequest = Message<"hypercore.v1.StreamLogsRequest"> & {
  * Use `create(StreamLogsRequestSchema)` to create a new message.
  */
 export const StreamLogsRequestSchema: GenMessage<StreamLogsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 5);
+  messageDesc(file_hypercore_v1_workload, 6);
 
 /**
  * @generated from message hypercore.v1.LogChunk
@@ -250,7 +292,7 @@ export type LogChunk = Message<"hypercore.v1.LogChunk"> & {
  * Use `create(LogChunkSchema)` to create a new message.
  */
 export const LogChunkSchema: GenMessage<LogChunk> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 6);
+  messageDesc(file_hypercore_v1_workload, 7);
 
 /**
  * @generated from message hypercore.v1.WindowSize
@@ -272,7 +314,7 @@ export type WindowSize = Message<"hypercore.v1.WindowSize"> & {
  * Use `create(WindowSizeSchema)` to create a new message.
  */
 export const WindowSizeSchema: GenMessage<WindowSize> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 7);
+  messageDesc(file_hypercore_v1_workload, 8);
 
 /**
  * @generated from message hypercore.v1.ExecStart
@@ -328,7 +370,7 @@ export type ExecStart = Message<"hypercore.v1.ExecStart"> & {
  * Use `create(ExecStartSchema)` to create a new message.
  */
 export const ExecStartSchema: GenMessage<ExecStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 8);
+  messageDesc(file_hypercore_v1_workload, 9);
 
 /**
  * @generated from message hypercore.v1.ExecRequest
@@ -385,7 +427,7 @@ export type ExecRequest = Message<"hypercore.v1.ExecRequest"> & {
  * Use `create(ExecRequestSchema)` to create a new message.
  */
 export const ExecRequestSchema: GenMessage<ExecRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 9);
+  messageDesc(file_hypercore_v1_workload, 10);
 
 /**
  * @generated from message hypercore.v1.ExecResponse
@@ -428,7 +470,7 @@ export type ExecResponse = Message<"hypercore.v1.ExecResponse"> & {
  * Use `create(ExecResponseSchema)` to create a new message.
  */
 export const ExecResponseSchema: GenMessage<ExecResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 10);
+  messageDesc(file_hypercore_v1_workload, 11);
 
 /**
  * Error detail of an Exec whose command could not be started.
@@ -449,7 +491,7 @@ export type ExecStartFailure = Message<"hypercore.v1.ExecStartFailure"> & {
  * Use `create(ExecStartFailureSchema)` to create a new message.
  */
 export const ExecStartFailureSchema: GenMessage<ExecStartFailure> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 11);
+  messageDesc(file_hypercore_v1_workload, 12);
 
 /**
  * @generated from message hypercore.v1.AttachStart
@@ -483,7 +525,7 @@ export type AttachStart = Message<"hypercore.v1.AttachStart"> & {
  * Use `create(AttachStartSchema)` to create a new message.
  */
 export const AttachStartSchema: GenMessage<AttachStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 12);
+  messageDesc(file_hypercore_v1_workload, 13);
 
 /**
  * @generated from message hypercore.v1.AttachRequest
@@ -538,7 +580,7 @@ export type AttachRequest = Message<"hypercore.v1.AttachRequest"> & {
  * Use `create(AttachRequestSchema)` to create a new message.
  */
 export const AttachRequestSchema: GenMessage<AttachRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 13);
+  messageDesc(file_hypercore_v1_workload, 14);
 
 /**
  * @generated from message hypercore.v1.AttachResponse
@@ -586,7 +628,7 @@ export type AttachResponse = Message<"hypercore.v1.AttachResponse"> & {
  * Use `create(AttachResponseSchema)` to create a new message.
  */
 export const AttachResponseSchema: GenMessage<AttachResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 14);
+  messageDesc(file_hypercore_v1_workload, 15);
 
 /**
  * @generated from message hypercore.v1.WatchEventsRequest
@@ -605,7 +647,7 @@ export type WatchEventsRequest = Message<"hypercore.v1.WatchEventsRequest"> & {
  * Use `create(WatchEventsRequestSchema)` to create a new message.
  */
 export const WatchEventsRequestSchema: GenMessage<WatchEventsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 15);
+  messageDesc(file_hypercore_v1_workload, 16);
 
 /**
  * @generated from message hypercore.v1.WorkloadEvent
@@ -642,7 +684,7 @@ export type WorkloadEvent = Message<"hypercore.v1.WorkloadEvent"> & {
  * Use `create(WorkloadEventSchema)` to create a new message.
  */
 export const WorkloadEventSchema: GenMessage<WorkloadEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 16);
+  messageDesc(file_hypercore_v1_workload, 17);
 
 /**
  * Workloads, beyond the four calls of the Go original. An id field accepts an id or a name. Implemented in

@@ -1,0 +1,26 @@
+import type { ContainerSpec } from "../../runtime/engine.ts";
+import { checkVmNeeds, parseVmSelection, VM_PROVIDERS, VM_RUNTIME } from "../../runtime/vm/selection.ts";
+
+/** Reports whether a request or spec asks for a virtual machine. */
+export function isVm({ runtime }: { runtime?: { name: string } }): boolean {
+  return runtime?.name === VM_RUNTIME;
+}
+
+/** Returns the provider that a request for a virtual machine selects. */
+export function providerOf({ runtime }: Partial<Pick<ContainerSpec, "runtime">>): string {
+  return runtime?.options.provider ?? VM_PROVIDERS[0];
+}
+
+/** Throws `invalid` if no node could run a workload in the virtual machine that it asks for. */
+export function checkVm(
+  { runtime, memoryBytes, mounts = [], diskBytes }: Pick<
+    ContainerSpec,
+    "runtime" | "memoryBytes" | "mounts" | "diskBytes"
+  >,
+): void {
+  checkVmNeeds(parseVmSelection(runtime.options).provider, {
+    memoryBytes,
+    directories: mounts.filter(({ type }) => type !== "tmpfs").map(({ target }) => target),
+    hasDiskLimit: diskBytes !== undefined,
+  });
+}

@@ -1,0 +1,70 @@
+import assert from "node:assert/strict";
+import { vmMemory } from "../../runtime/vm/selection.ts";
+import { MAX_CONCURRENT_STARTS } from "../spec/limits.ts";
+import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
+import { drain, request, settle, startManager } from "./testing.ts";
+
+const VM = { runtime: { name: "vm" }, memory: 64, milliCpus: 10 };
+const TOTAL_BYTES = vmMemory(64 << 20).totalBytes;
+
+async function startNode(given: Parameters<typeof startManager>[0] = {}) {
+  const node = await startManager(given);
+  node.engine.accelerator = "kvm";
+  return { ...node, [Symbol.asyncDispose]: () => node.manager[Symbol.asyncDispose]() };
+}
+
+Deno.test("a VM is allocated its whole memory until it ends, also by the next agent", async () => {
+  const first = await startNode();
+  const { id } = await first.manager.spawn(request({ ...VM, restart: "no" }));
+  assert.equal(first.manager.usage.memoryBytes, TOTAL_BYTES);
+  await first[Symbol.asyncDispose]();
+  await using node = await startNode(first);
+  assert.equal(node.manager.usage.memoryBytes, TOTAL_BYTES);
+  node.engine.exit(id, 0);
+  await settle();
+  assert.equal(node.manager.usage.memoryBytes, 0);
+  await assert.rejects(
+    node.manager.spawn(request({ ...VM, memory: 8000 })),
+    /asked for \(8000 for the workload and \d+ for its virtual machine\), 8192 of 8192 MiB are left/,
+  );
+});
+
+Deno.test("a sleeping VM frees the memory of its machine", async () => {
+  await using node = await startNode();
+  const { container } = await node.manager.spawn(request({ ...VM, sleepAfterMs: 1_000 }));
+  node.clock.advance(1_000);
+  await settle();
+  assert.equal(node.manager.usage.memoryBytes, SLEEPING_BYTES);
+  node.proxy.sleeping.held.get(container!.address!)!();
+  await settle();
+  assert.equal(node.manager.usage.memoryBytes, TOTAL_BYTES);
+});
+
+Deno.test("the run of a restarted VM begins after its boot", async () => {
+  await using node = await startNode();
+  const { manager, engine, clock } = node;
+  const workload = await manager.spawn(request(VM));
+  engine.exit(workload.id, 1);
+  await settle();
+  engine.onStep = () => clock.advance(30_000);
+  clock.advance(1_000);
+  await settle();
+  assert.deepEqual([workload.phase, workload.record.startedAtMs], ["running", clock.nowMs]);
+});
+
+Deno.test("booting VMs keep no container waiting, and can be stopped", async () => {
+  await using node = await startNode();
+  const { manager, engine, clock } = node;
+  const boot = Promise.withResolvers<void>();
+  engine.onStep = () => boot.promise;
+  const spawns = Promise.allSettled(
+    Array.from({ length: MAX_CONCURRENT_STARTS }, () => manager.spawn(request(VM))),
+  );
+  await settle();
+  engine.onStep = undefined;
+  assert.equal((await manager.spawn(request())).phase, "running");
+  const stop = manager.stop(manager.list()[0].id);
+  boot.resolve();
+  await drain(clock, stop);
+  assert.equal((await spawns).filter(({ status }) => status === "rejected").length, 1);
+});

@@ -1,0 +1,155 @@
+import { existsSync } from "node:fs";
+import { basename, dirname } from "node:path";
+import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import {
+  directories,
+  makeDirectory,
+  removeAll,
+  syncDirectory,
+  syncTree,
+} from "../../../runtime/lib/files.ts";
+import { kernelDir, kvmProblem, VmHost } from "../../../runtime/vm/host.ts";
+import { DEFAULT_VM_SETTINGS } from "../../../runtime/vm/selection.ts";
+import { CommandError, exitCode } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { SETTINGS_PATH } from "../../options/settings.ts";
+import { type AgentSettings, PROGRAM_DIRS } from "./machine.ts";
+
+/** Timeout of a call of apt or dpkg, milliseconds. */
+const APT_TIMEOUT_MS = 3_600_000;
+/** Debian's package that depends on the current kernel for virtual machines. */
+const CLOUD_KERNEL = `linux-image-cloud-${Deno.build.arch === "aarch64" ? "arm64" : "amd64"}`;
+/** Prefix of the folders with unpacked kernel packages. {@linkcode kernelDir} is a link to the current one. */
+const UNPACKED = "package-";
+
+/** The machine that is prepared for virtual machines. */
+export interface VmMachine extends Pick<AgentSettings, "dataDir" | "vmKernel"> {
+  /** Directory that stands for `/`; empty for this machine. */
+  root: string;
+  hasApt: boolean;
+  host: Pick<VmHost, "missingPackages"> & { prepareGuest(): Promise<{ release: string }> };
+  run: RunCommand;
+  kvmProblem: typeof kvmProblem;
+}
+
+/** Returns the machine at `root`, as its agent will see it. */
+export function vmMachine(root: string, { dataDir, vmKernel }: AgentSettings): VmMachine {
+  const searchPath = PROGRAM_DIRS.map((dir) => root + dir);
+  const settings = { ...DEFAULT_VM_SETTINGS, kernel: vmKernel };
+  const host = new VmHost({ dataDir: root + dataDir, searchPath, settings });
+  const hasApt = searchPath.some((dir) => existsSync(`${dir}/apt-get`));
+  return { root, dataDir, vmKernel, hasApt, host, run: runCommand, kvmProblem };
+}
+
+interface Options {
+  io: Io;
+  dryRun?: boolean;
+}
+
+/**
+ * Installs the packages that virtual machines need, stores the current kernel for them, and builds their initramfs. Below another
+ * root, only names the packages. Throws {@linkcode CommandError}.
+ */
+export async function installVm(machine: VmMachine, options: Options): Promise<void> {
+  const { io, dryRun } = options;
+  if (machine.root !== "") {
+    const missing = machine.host.missingPackages();
+    if (missing.length > 0) await io.out(`virtual machines need the packages ${missing.join(" ")}\n`);
+    return await io.out(
+      'run "hypercore install --vm" on the node to prepare the kernel of virtual machines\n',
+    );
+  }
+  try {
+    await installPackages(machine, options);
+    if (!dryRun) await makeDirectory(machine.dataDir, { mode: 0o700 });
+    if (machine.vmKernel === undefined) await updateKernel(machine, options);
+    if (!dryRun) await io.out(`virtual machines boot Linux ${(await machine.host.prepareGuest()).release}\n`);
+  } catch (cause) {
+    throw new CommandError(`Cannot prepare virtual machines: ${reasonOf(cause)}`, exitCode.failed, { cause });
+  }
+  const problem = await machine.kvmProblem();
+  if (problem === undefined) return await io.out("virtual machines use KVM\n");
+  await io.out(
+    `this machine has no KVM: ${problem}\n` +
+      `virtual machines start only with "agent --vm-emulation" (HYPERCORE_VM_EMULATION=true in ${SETTINGS_PATH}), ` +
+      "which is slow and no security boundary\n",
+  );
+}
+
+async function installPackages(machine: VmMachine, { io, dryRun }: Options): Promise<void> {
+  const missing = machine.host.missingPackages();
+  if (!machine.hasApt) {
+    if (missing.length === 0) return;
+    throw new Error(
+      `there is no apt-get; install what Debian calls ${missing.join(", ")}, and repeat the command`,
+    );
+  }
+  const change = async (...command: string[]) => {
+    await io.out(`${command.join(" ")}\n`);
+    if (!dryRun) await output(machine, command);
+  };
+  // One broken source fails the update, although the lists of the others may suffice.
+  await change("apt-get", "update").catch((error) => io.err(`warning: ${reasonOf(error)}\n`));
+  const install = ["apt-get", "install", "--yes", "--no-install-recommends", "--no-remove"];
+  if (missing.length > 0) await change(...install, ...missing);
+  // Only now is it known whether QEMU includes virtiofsd.
+  const more = machine.host.missingPackages().filter((name) => !missing.includes(name));
+  if (more.length > 0) await change(...install, ...more);
+}
+
+/** Stores Debian's current cloud kernel. It is only unpacked, because its installation would change what the node boots. */
+async function updateKernel(machine: VmMachine, { io, dryRun }: Options): Promise<void> {
+  const link = kernelDir(machine.dataDir);
+  const wanted = machine.hasApt ? await kernelPackage(machine) : undefined;
+  if (wanted === undefined) {
+    const kernel = existsSync(link) ? `the kernel in ${link}` : "this machine's kernel";
+    return await io.out(`there is no package ${CLOUD_KERNEL}, so virtual machines use ${kernel}\n`);
+  }
+  const [parent, name] = [dirname(link), UNPACKED + wanted.replace(/[^\w.+-]/g, "_")];
+  if (existsSync(link) && basename(await Deno.realPath(link)) === name) return;
+  await io.out(`download ${wanted}, unpack it in ${link}\n`);
+  if (dryRun) return;
+  const draft = `${parent}/${UNPACKED}draft`;
+  await removeAll(draft);
+  await makeDirectory(draft);
+  try {
+    await output(machine, ["apt-get", "download", wanted], { cwd: draft });
+    const [archive] = await Array.fromAsync(Deno.readDir(draft));
+    await output(machine, ["dpkg-deb", "-x", `${draft}/${archive.name}`, `${draft}/files`]);
+    await syncTree(`${draft}/files`);
+    await removeAll(`${parent}/${name}`);
+    await Deno.rename(`${draft}/files`, `${parent}/${name}`);
+    await syncDirectory(parent);
+    await Deno.symlink(name, `${draft}/link`);
+    await Deno.rename(`${draft}/link`, link);
+    await syncDirectory(parent);
+  } finally {
+    await removeAll(draft);
+  }
+  for (const other of await directories(parent)) {
+    if (other.startsWith(UNPACKED) && other !== name) await removeAll(`${parent}/${other}`);
+  }
+}
+
+/** Returns `NAME=VERSION` of the package with the current cloud kernel; undefined if apt knows none. */
+async function kernelPackage(machine: VmMachine): Promise<string | undefined> {
+  const shown = await output(machine, ["apt-cache", "show", "--no-all-versions", CLOUD_KERNEL])
+    .catch(() => ""); // fails for an unknown package
+  return /^Depends:.*?\b(linux-image-\S+) \(= (\S+)\)/m.exec(shown)?.slice(1).join("=");
+}
+
+/** Runs a command, and returns its output. Throws an Error if it fails. */
+async function output(
+  { run }: VmMachine,
+  command: readonly string[],
+  { cwd }: { cwd?: string } = {},
+): Promise<string> {
+  const [program, ...args] = command;
+  // apt needs the user's variables, such as http_proxy.
+  const env = { ...Deno.env.toObject(), LC_ALL: "C", DEBIAN_FRONTEND: "noninteractive" };
+  const { code, stdout, stderr } = await run({ program, args, cwd, env, timeoutMs: APT_TIMEOUT_MS });
+  if (code === 0) return stdout;
+  const reason = /^E: (.*)/m.exec(stderr)?.[1] ?? stderr.trim().split("\n").at(-1);
+  throw new Error(`"${command.join(" ")}" failed: ${reason || `exit code ${code}`}`);
+}

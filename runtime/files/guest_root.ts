@@ -1,0 +1,85 @@
+import type { EngineContext } from "../container/context.ts";
+import type { ProcessSession } from "../engine.ts";
+import { GUEST_TOOLS } from "../vm/specs.ts";
+import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./file_access.ts";
+import { PathError } from "./file_references.ts";
+
+const TAR = `${GUEST_TOOLS}/gnutar`;
+/** Shell command that runs tar with the guest's libraries instead of the image's, and with the script's arguments. */
+const RUN_TAR = `${GUEST_TOOLS}/ld-linux* --library-path ${GUEST_TOOLS} ${TAR} "$@"`;
+
+/** Exit codes of the scripts, which neither tar nor the shell uses. */
+const [MISSING, DIRECTORY, FILE, SPECIAL] = [10, 11, 12, 13];
+const ENOENT = 2;
+
+const CAPABILITIES = ["CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_FOWNER", "CAP_FSETID"];
+
+/** Settings with which a process can use all files of a container. */
+const AS_ROOT = {
+  user: { uid: 0, gid: 0 },
+  cwd: "/",
+  env: [`PATH=${GUEST_TOOLS}`],
+  capabilities: { bounding: CAPABILITIES, effective: CAPABILITIES, permitted: CAPABILITIES },
+};
+
+/**
+ * Returns the root directory of a container in a virtual machine. Only the guest knows all its files, so the guest's programs work on
+ * them, as exec processes. Their archives are not trusted.
+ */
+export function guestRoot(id: string, { io, vms }: Pick<EngineContext, "io" | "vms">): ContainerRoot {
+  const shell = (args: readonly string[], options: { stdin?: boolean; signal?: AbortSignal } = {}) =>
+    io.exec(
+      id,
+      { ...options, args: [`${GUEST_TOOLS}/sh`, "-c", ...args], endsGroup: true },
+      vms.execRelay(id, AS_ROOT),
+    );
+  return {
+    async stat(path) {
+      const script =
+        `[ -d "$0" ] && exit ${DIRECTORY}; [ -f "$0" ] && exit ${FILE}; [ -e "$0" ] && exit ${SPECIAL}`;
+      await using session = await shell([`${script}; exit ${MISSING}`, path]);
+      const code = await session.exitCode;
+      if (code === MISSING) throw new PathError(path, ENOENT);
+      if (![DIRECTORY, FILE, SPECIAL].includes(code)) throw new Error(`the guest's shell ended with ${code}`);
+      return { isDirectory: code === DIRECTORY, isFile: code === FILE };
+    },
+    async *pack(directory, { args, name, signal }) {
+      const script =
+        `cd -P "$0" && { [ -e "./$1" ] || [ -L "./$1" ]; } || exit ${MISSING}; shift; ${RUN_TAR}`;
+      await using session = await shell([script, directory, name, ...args], { signal });
+      yield* outputOf(session, directory);
+    },
+    async unpack(directory, { args, archive, umask, signal }) {
+      const script = `cd -P "$0" || exit ${MISSING}; umask ${umask}; ${RUN_TAR} && sync`;
+      await using session = await shell([script, directory, ...args], { stdin: true, signal });
+      const drain = async () => {
+        for await (const _ of outputOf(session, directory));
+      };
+      await Promise.all([drain(), feed(session, archive)]);
+    },
+    [Symbol.dispose]() {},
+  };
+}
+
+/** Yields the standard output of a script that runs tar in a directory, and then throws if that has failed. */
+async function* outputOf(
+  session: ProcessSession,
+  directory: string,
+): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+  let errors = "";
+  for await (const { stream, data } of session.output) {
+    if (stream === "stdout") yield data as Uint8Array<ArrayBuffer>;
+    else errors = (errors + new TextDecoder().decode(data)).slice(0, MAX_ERROR_BYTES);
+  }
+  const code = await session.exitCode;
+  if (code === MISSING) throw new PathError(directory, ENOENT);
+  checkTar(TAR, { code, errors: errors.replace(/[^\n -~]/g, "") });
+}
+
+async function feed(session: ProcessSession, archive: AsyncIterable<Uint8Array>): Promise<void> {
+  for await (const data of archive) {
+    // If tar has ended without reading all of its input, its exit code says why.
+    if (!await session.write(data).then(() => true, () => false)) return;
+  }
+  await session.closeStdin();
+}

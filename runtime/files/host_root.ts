@@ -1,0 +1,175 @@
+import { isProcessOf } from "../container/processes.ts";
+import { AbortScope } from "../lib/async.ts";
+import { helperEnvironment, killChild } from "../lib/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { syncFileSystem } from "../lib/files.ts";
+import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./file_access.ts";
+import { type FileReference, type FileReferences, PathError } from "./file_references.ts";
+
+/**
+ * Opens the root directory of a container on the node's kernel; `pid` is that of its first process. Prevents path traversal even if the
+ * container changes its files meanwhile: the kernel resolves each path within that root, and a sandboxed `tar` works in the resulting
+ * directory. Throws `precondition`.
+ */
+export async function openHostRoot(
+  id: string,
+  { pid, references }: { pid: number; references: FileReferences },
+): Promise<ContainerRoot> {
+  await requireTar();
+  try {
+    using stack = new DisposableStack();
+    const root = stack.use(references.openPath(`/proc/${pid}/root`));
+    const users = stack.use(references.openPath(`/proc/${pid}/ns/user`));
+    const isOwn = await Deno.readLink(users.path) === await Deno.readLink("/proc/self/ns/user");
+    // Checked after opening, because the process may have ended and its pid may have been reused.
+    if (await isProcessOf(id, pid)) {
+      const userNamespace = isOwn ? undefined : users.path;
+      return hostRoot((path) => references.open(root, path), { userNamespace, opened: stack.move() });
+    }
+  } catch {
+    // There is no such process any more.
+  }
+  throw new RuntimeError("precondition", `Cannot copy files of container "${id}": it has ended`);
+}
+
+function hostRoot(
+  open: (path: string) => FileReference,
+  { userNamespace, opened }: { userNamespace?: string; opened: Disposable },
+): ContainerRoot {
+  return {
+    async stat(path) {
+      using file = open(path);
+      return await Deno.stat(file.path);
+    },
+    async *pack(path, { args, name, signal }) {
+      using directory = open(`${path}/.`);
+      if (name !== ".") await requireFile(directory, name);
+      await using tar = new ConfinedTar(args, { userNamespace, directory: directory.path, signal });
+      yield* tar.output;
+      await tar.finish();
+    },
+    async unpack(path, { args, archive, umask, signal }) {
+      using directory = open(`${path}/.`);
+      await using tar = new ConfinedTar(args, { userNamespace, directory: directory.path, umask, signal });
+      await tar.feed(archive);
+      await tar.finish();
+      // Not file by file, because the container can change the tree meanwhile.
+      await syncFileSystem(directory.path, signal);
+    },
+    [Symbol.dispose]: () => opened[Symbol.dispose](),
+  };
+}
+
+async function requireFile(directory: FileReference, name: string): Promise<void> {
+  await Deno.lstat(`${directory.path}/${name}`).catch((error) => {
+    if (error instanceof Deno.errors.NotFound) throw new PathError(name, 2);
+    throw error;
+  });
+}
+
+/**
+ * Shell script that runs a command in a directory of a container, without access to the host's files except /usr. The command's
+ * root directory is a read-only mount of the host's /usr, so absolute symbolic links in the container resolve below it. `..` cannot
+ * leave the container's root. Requires a new mount namespace. $0 is the umask.
+ */
+const CONFINE =
+  'mount --bind /usr /usr && mount -o remount,bind,ro /usr && umask "$0" && exec nsenter --root=/usr "$@"';
+/**
+ * Capability bounding set of `tar`. With these capabilities, `tar` can access all files of the container, but cannot create devices
+ * or exceed a quota.
+ */
+const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+fsetid";
+
+/** Execution environment of {@linkcode ConfinedTar}. */
+interface TarPlace {
+  /** Working directory. */
+  directory: string;
+  /** Path of the user namespace in which tar runs. By default, it runs in the namespace of this process. */
+  userNamespace?: string;
+  /** The umask of tar, in octal; 022 by default. */
+  umask?: string;
+  signal?: AbortSignal;
+}
+
+/** GNU tar in a sandbox: it can access only the files of one container, with at most the privileges of the container's root. */
+class ConfinedTar implements AsyncDisposable {
+  readonly #child: Deno.ChildProcess;
+  readonly #scope: AbortScope;
+  readonly #errors: Promise<string>;
+
+  constructor(args: readonly string[], { directory, userNamespace, umask = "022", signal }: TarPlace) {
+    this.#scope = new AbortScope([signal]);
+    this.#child = new Deno.Command("unshare", {
+      args: [
+        ...["--mount", "--", "sh", "-c", CONFINE, umask],
+        ...[...userNamespace === undefined ? [] : [`--user=${userNamespace}`], `--wd=${directory}`, "--"],
+        ...["/bin/setpriv", "--no-new-privs", `--bounding-set=${CAPABILITIES}`, "/bin/tar", ...args],
+      ],
+      env: { ...helperEnvironment(), LC_ALL: "C" },
+      clearEnv: true,
+      stdin: "piped",
+      stdout: "piped",
+      stderr: "piped",
+    }).spawn();
+    this.#errors = firstBytes(this.#child.stderr);
+    this.#scope.signal.addEventListener("abort", this.#kill, { once: true });
+    if (this.#scope.signal.aborted) this.#kill();
+  }
+
+  get output(): ReadableStream<Uint8Array<ArrayBuffer>> {
+    return this.#child.stdout;
+  }
+
+  /** Writes an archive to tar's standard input, with backpressure. */
+  async feed(archive: AsyncIterable<Uint8Array>): Promise<void> {
+    const writer = this.#child.stdin.getWriter();
+    try {
+      for await (const data of archive) await writer.write(data);
+      await writer.close();
+    } catch (error) {
+      await writer.abort().catch(() => {}); // the pipe may be closed
+      // tar has ended without reading all of its input; `finish` throws the reason.
+      if (!(error instanceof Deno.errors.BrokenPipe)) throw error;
+    }
+  }
+
+  /** Waits until tar has ended. Throws its reason if it has failed. */
+  async finish(): Promise<void> {
+    const [{ code }, errors] = await Promise.all([this.#child.status, this.#errors]);
+    this.#scope.signal.throwIfAborted();
+    checkTar("/bin/tar", { code, errors });
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#kill();
+    this.#scope[Symbol.dispose]();
+    await Promise.all([
+      this.#child.status,
+      this.#errors,
+      this.#child.stdout.locked ? undefined : this.#child.stdout.cancel(),
+      this.#child.stdin.locked ? undefined : this.#child.stdin.abort().catch(() => {}), // the process has ended
+    ]);
+  }
+
+  readonly #kill = () => killChild(this.#child);
+}
+
+/** Throws `precondition` if this machine lacks a program that {@linkcode ConfinedTar} needs. */
+async function requireTar(): Promise<void> {
+  for (const name of ["tar", "setpriv"]) {
+    await Deno.stat(`/usr/bin/${name}`).catch((error) => {
+      throw new RuntimeError("precondition", `Cannot copy files: the node has no /usr/bin/${name}`, {
+        cause: error,
+      });
+    });
+  }
+}
+
+async function firstBytes(stream: ReadableStream<Uint8Array>): Promise<string> {
+  const decoder = new TextDecoder();
+  let text = "";
+  for await (const chunk of stream) {
+    if (text.length < MAX_ERROR_BYTES) text += decoder.decode(chunk, { stream: true });
+  }
+  return text.slice(0, MAX_ERROR_BYTES);
+}

@@ -1,0 +1,208 @@
+import { existsSync, readdirSync, realpathSync } from "node:fs";
+import { resolve } from "node:path";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { KeyedLock } from "../lib/locks.ts";
+import { findProgram } from "../lib/programs.ts";
+import { type BootFiles, ensureBootFiles } from "./boot_files.ts";
+import { DRIVERS, KVM, TUN } from "./drivers.ts";
+import {
+  type Accelerator,
+  VM_PROVIDERS,
+  vmError,
+  type VmProvider,
+  type VmSelection,
+  type VmSettings,
+} from "./selection.ts";
+
+/** Debian's packages of the programs that every virtual machine needs, by program. */
+const COMMON_PACKAGES: Readonly<Record<string, string>> = {
+  busybox: "busybox-static",
+  crun: "crun",
+  dropbear: "dropbear-bin",
+  ssh: "openssh-client",
+  tc: "iproute2",
+};
+
+/** Debian's packages of the programs that depend on the provider or the kernel. */
+const OTHER_PACKAGES: Readonly<Record<string, string>> = {
+  [`qemu-system-${Deno.build.arch}`]: Deno.build.arch === "x86_64" ? "qemu-system-x86" : "qemu-system-arm",
+  "virtiofsd": "virtiofsd",
+  "mkfs.ext4": "e2fsprogs",
+  "lz4": "lz4",
+  "xz": "xz-utils",
+  "zstd": "zstd",
+};
+
+const PACKAGES = { ...COMMON_PACKAGES, ...OTHER_PACKAGES };
+
+/** Folder of the virtiofsd that QEMU had until version 7.2. Its successor is in /usr/libexec. */
+const LEGACY_VIRTIOFSD_DIR = "/usr/lib/qemu";
+
+const INSTALL = "run `hypercore install --vm` on the node";
+
+/** What a node has for one kind of virtual machine. */
+export interface ResolvedVm {
+  provider: VmProvider;
+  accelerator: Accelerator;
+  /** Path of the VMM. */
+  program: string;
+  /** Absent if the guest's root is a disk. */
+  virtiofsd?: { program: string; isLegacy: boolean };
+  boot: BootFiles;
+}
+
+/** Options of {@linkcode VmHost}. */
+export interface VmHostOptions {
+  dataDir: string;
+  /** Directories searched for programs. */
+  searchPath: readonly string[];
+  settings: VmSettings;
+}
+
+/** Finds the programs, devices and kernels of a node for virtual machines. All its errors are `precondition`, and name the remedy. */
+export class VmHost {
+  readonly #options: VmHostOptions;
+  readonly #builds = new KeyedLock();
+
+  constructor(options: VmHostOptions) {
+    this.#options = options;
+  }
+
+  /** Returns all that a virtual machine needs. Builds its boot files if necessary, which takes about a second. */
+  async resolve(selection: VmSelection): Promise<ResolvedVm> {
+    return { ...await this.check(selection), boot: await this.prepareGuest(selection.kernel) };
+  }
+
+  /** Like {@linkcode resolve}, but only checks that the kernel's file exists. */
+  async check({ provider, kernel }: VmSelection): Promise<Omit<ResolvedVm, "boot">> {
+    const driver = DRIVERS[provider];
+    const program = this.#require(driver.program(Deno.build.arch));
+    const files = this.#require(driver.root === "virtiofs" ? "virtiofsd" : "mkfs.ext4");
+    for (const name of Object.keys(COMMON_PACKAGES)) this.#require(name);
+    this.#kernel(kernel);
+    if (!existsSync(TUN.path)) {
+      throw vmError("precondition", `the node has no ${TUN.path}; load its driver with \`modprobe tun\``);
+    }
+    const virtiofsd = { program: files, isLegacy: files.startsWith(`${LEGACY_VIRTIOFSD_DIR}/`) };
+    const accelerator = await this.#accelerator(provider);
+    return { provider, accelerator, program, ...driver.root === "virtiofs" && { virtiofsd } };
+  }
+
+  /** Returns the providers that can run a guest with the default kernel. */
+  async providers(): Promise<VmProvider[]> {
+    const working: VmProvider[] = [];
+    for (const provider of VM_PROVIDERS) {
+      try {
+        await this.check({ provider });
+        working.push(provider);
+      } catch (error) {
+        if (!(error instanceof RuntimeError)) throw error;
+      }
+    }
+    return working;
+  }
+
+  /**
+   * Returns the Debian packages that the provider qemu still needs, without the kernel. Ask again after installing them: only then is it
+   * known whether QEMU includes virtiofsd.
+   */
+  missingPackages(): string[] {
+    const missing = Object.keys(PACKAGES).filter((name) => this.#find(name) === undefined);
+    const hasQemu = !missing.includes(DRIVERS.qemu.program(Deno.build.arch));
+    return missing.filter((name) => hasQemu || name !== "virtiofsd").map((name) => PACKAGES[name]);
+  }
+
+  /** Returns the boot files for a kernel, or for the default one. Builds them unless they are up to date. */
+  async prepareGuest(kernel?: string): Promise<BootFiles> {
+    const source = this.#kernel(kernel);
+    const options = {
+      dir: `${this.#options.dataDir}/boot-files`,
+      find: (name: string) => this.#require(name),
+    };
+    return await this.#builds.run(source, () => ensureBootFiles(source, options));
+  }
+
+  async #accelerator(provider: VmProvider): Promise<Accelerator> {
+    const problem = await kvmProblem();
+    if (problem === undefined) return "kvm";
+    const { canEmulate } = DRIVERS[provider];
+    if (canEmulate && this.#options.settings.allowsEmulation) return "emulation";
+    const other = canEmulate ? "start the agent" : "use the provider qemu on an agent";
+    throw vmError(
+      "precondition",
+      `${provider} needs KVM, but ${problem}; enable virtualization for this machine, ` +
+        `or ${other} with --vm-emulation, which is slow and no security boundary`,
+    );
+  }
+
+  /** Returns the path of a workload's kernel, or of the default one. */
+  #kernel(wanted: string | undefined): string {
+    const { dataDir, settings } = this.#options;
+    const path = wanted === undefined ? settings.kernel : resolve(wanted);
+    if (path === undefined) return this.#defaultKernel();
+    // A workload must not make the agent read other files of the node, or one that a workload has written.
+    const folders = ["/boot", `${dataDir}/vm`];
+    if (path !== settings.kernel && !folders.some((folder) => path.startsWith(`${folder}/`))) {
+      throw vmError("precondition", `kernel "${path}" is not below ${folders.join(" or ")}; copy it there`);
+    }
+    if (existsSync(path)) return path;
+    throw vmError("precondition", `kernel "${path}" does not exist; copy it to the node, or name no kernel`);
+  }
+
+  #defaultKernel(): string {
+    const boot = `${kernelDir(this.#options.dataDir)}/boot`;
+    const stored = existsSync(boot)
+      ? readdirSync(boot).find((name) => name.startsWith("vmlinuz-"))
+      : undefined;
+    const path = stored === undefined ? `/boot/vmlinuz-${Deno.osRelease()}` : `${boot}/${stored}`;
+    if (existsSync(path)) return path;
+    throw vmError("precondition", `there is no kernel for guests; ${INSTALL}`);
+  }
+
+  #require(name: string): string {
+    const path = this.#find(name);
+    // The VMM's container has only /usr, without the links that lead there.
+    if (path !== undefined) return realpathSync(path);
+    const remedy = name in PACKAGES ? `${INSTALL} (package ${PACKAGES[name]})` : "put it into /usr/local/bin";
+    throw vmError("precondition", `program "${name}" is missing; ${remedy}`);
+  }
+
+  #find(name: string): string | undefined {
+    return findProgram(name, [...this.#options.searchPath, "/usr/libexec", LEGACY_VIRTIOFSD_DIR]);
+  }
+}
+
+/** Returns the folder in which `install --vm` unpacks the package of the default kernel. */
+export function kernelDir(dataDir: string): string {
+  return `${dataDir}/vm/kernel`;
+}
+
+/** Returns why KVM is unavailable; undefined if it is available. Checks the CPU first, because `/dev/kvm` can exist without its support. */
+export async function kvmProblem(): Promise<string | undefined> {
+  if (!hasVirtualization(await Deno.readTextFile("/proc/cpuinfo"))) {
+    return "the CPU has no hardware virtualization (vmx or svm)";
+  }
+  try {
+    (await Deno.open(KVM.path, { read: true, write: true })).close();
+  } catch (error) {
+    return `${KVM.path} cannot be used (${reasonOf(error)})`;
+  }
+}
+
+/**
+ * Reports whether the CPU supports virtualization, according to the content of `/proc/cpuinfo`. Always true on arm64, where this
+ * file does not show it.
+ */
+export function hasVirtualization(cpuinfo: string): boolean {
+  const flags = /^flags\s*:(.*)$/m.exec(cpuinfo);
+  return flags === null || /\b(vmx|svm)\b/.test(flags[1]);
+}
+
+/**
+ * Returns the frequency of the time stamp counter in kHz, from the content of `/proc/cpuinfo`; undefined on other CPUs than x86. The
+ * kernel derives "bogomips" from it, whereas "cpu MHz" changes with the load.
+ */
+export function tscKHz(cpuinfo: string): number | undefined {
+  const bogomips = /^bogomips\s*: ([\d.]+)$/m.exec(cpuinfo)?.[1];
+  return bogomips === undefined ? undefined : Math.round(Number(bogomips) * 500);
+}

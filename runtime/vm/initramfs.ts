@@ -1,0 +1,101 @@
+import { Buffer } from "node:buffer";
+import { basename, dirname } from "node:path";
+import { runCommand } from "../lib/command.ts";
+import { removeAll } from "../lib/files.ts";
+import control from "./guest/control.sh" with { type: "text" };
+import enter from "./guest/enter.sh" with { type: "text" };
+import init from "./guest/init.sh" with { type: "text" };
+import type { FindProgram, Kernel } from "./kernel.ts";
+import { vmError } from "./selection.ts";
+
+const PROGRAM_TIMEOUT_MS = 60_000;
+
+/** Names of the node's programs that a guest has, by their names there. */
+const PROGRAMS = { busybox: "busybox", crun: "crun", dropbear: "dropbear", gnutar: "tar" };
+
+/** The files of a guest that do not come from the node. */
+export const GUEST_TEXTS: Readonly<Record<string, string>> = {
+  "init": init,
+  "bin/control": control,
+  "bin/enter": enter,
+  "etc/passwd": "root::0:0::/:/bin/sh\n",
+  "etc/fstab": ["/proc proc", "/sys sysfs", "/sys/fs/cgroup cgroup2", "/run tmpfs", "/dev/pts devpts"]
+    .map((line) => `none ${line} defaults\n`).join(""),
+};
+
+/** A file, a symbolic link, or with neither a directory. The path is relative. */
+interface Entry {
+  path: string;
+  data?: Uint8Array | string;
+  link?: string;
+}
+
+/**
+ * Builds a guest's initramfs from programs that the node has installed. All programs and libraries are in /bin, so that one mount makes
+ * them available to the container. Also returns the paths of the node's files in it. Throws `precondition`.
+ */
+export async function buildInitramfs(
+  modules: Kernel["modules"],
+  find: FindProgram,
+): Promise<{ archive: Uint8Array; sources: string[] }> {
+  const files = new Map(Object.entries(PROGRAMS).map(([name, program]) => [name, find(program)]));
+  const linked = await output(find("ldd"), [
+    files.get("crun")!,
+    files.get("dropbear")!,
+    files.get("gnutar")!,
+  ]);
+  for (const [, path] of linked.matchAll(/(\/\S+) \(0x/g)) files.set(basename(path), path);
+  const applets = (await output(files.get("busybox")!, ["--list"])).trim().split("\n");
+  const archive = cpio([
+    ...["dev", "proc", "sys", "run", "share"].map((path) => ({ path })),
+    ...["lib", "lib64"].map((path) => ({ path, link: "bin" })),
+    ...applets.filter((name) => !files.has(name)).map((name) => ({ path: `bin/${name}`, link: "busybox" })),
+    ...await Array.fromAsync(
+      files,
+      async ([name, path]) => ({ path: `bin/${name}`, data: await Deno.readFile(path) }),
+    ),
+    ...modules.map(({ name, data }) => ({ path: `modules/${name}`, data })),
+    ...Object.entries(GUEST_TEXTS).map(([path, data]) => ({ path, data })),
+    { path: "etc/host_key", data: await hostKey(find("dropbearkey")) },
+  ]);
+  return { archive, sources: [...files.values(), ...modules.map(({ source }) => source)] };
+}
+
+/** Returns a key for dropbear. It protects nothing, because the control link has only two ends. */
+async function hostKey(dropbearkey: string): Promise<Uint8Array> {
+  const dir = await Deno.makeTempDir();
+  try {
+    await output(dropbearkey, ["-t", "ed25519", "-f", `${dir}/key`]);
+    return await Deno.readFile(`${dir}/key`);
+  } finally {
+    await removeAll(dir);
+  }
+}
+
+async function output(program: string, args: readonly string[]): Promise<string> {
+  const { code, stdout, stderr } = await runCommand({ program, args, timeoutMs: PROGRAM_TIMEOUT_MS });
+  // ldd fails if one of the programs is static, and still lists the libraries of the others.
+  if (code === 0 || stdout.includes(" => /")) return stdout;
+  throw vmError(
+    "precondition",
+    `"${program}" fails (${stderr.trim().split("\n")[0]}); reinstall its package`,
+  );
+}
+
+/** Returns an archive with the entries and their parents, in the format of Linux's early-userspace/buffer-format.rst. Root owns all. */
+function cpio(entries: readonly Entry[]): Uint8Array {
+  const parts: Uint8Array[] = [];
+  const added = new Set(["."]);
+  const add = ({ path, data, link }: Entry) => {
+    if (added.has(path)) return;
+    add({ path: dirname(path) });
+    added.add(path);
+    const mode = data !== undefined ? 0o100755 : link !== undefined ? 0o120777 : 0o40755;
+    const content = Buffer.from(data ?? link ?? "");
+    const fields = [added.size, mode, 0, 0, 1, 0, content.length, 0, 0, 0, 0, Buffer.byteLength(path) + 1, 0];
+    const head = `070701${fields.map((field) => field.toString(16).padStart(8, "0")).join("")}${path}\0`;
+    for (const part of [Buffer.from(head), content]) parts.push(part, new Uint8Array(-part.length & 3));
+  };
+  for (const entry of [...entries, { path: "TRAILER!!!" }]) add(entry);
+  return Buffer.concat(parts);
+}

@@ -1,0 +1,263 @@
+/**
+ * Runs a container in a microVM. The VMM is the process of an ordinary container (`supervisor.sh`), and crun runs the workload's in the
+ * guest (`guest/`). `specs.ts` derives the specs of both, `drivers.ts` the VMM's command line, and `host.ts` finds what the node has.
+ * {@linkcode VirtualMachines} connects them to the engine. See docs/decisions/microvms.md.
+ */
+
+import { existsSync, readdirSync } from "node:fs";
+import { basename, dirname } from "node:path";
+import { specJson } from "../containerd/any.ts";
+import type { ContainerUsage } from "../engine.ts";
+import type { ExecRelay } from "../io/exec.ts";
+import type { ProcessSpec } from "../io/process_spec.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { removeAll } from "../lib/files.ts";
+import { shellWord } from "../lib/text.ts";
+import type { ContainerNetwork } from "../network/mod.ts";
+import { CONTROL_TAP, TAP_USER } from "../network/taps.ts";
+import { openFilesLimit, type RuntimeSpec, type SpecMount } from "../oci/spec.ts";
+import type { MountCalls } from "../userns/mount_calls.ts";
+import { isDirectoryMount } from "../volumes/container_mounts.ts";
+import { DRIVERS, KVM, TUN, virtiofsdArguments, VMM_PATHS } from "./drivers.ts";
+import { type ResolvedVm, tscKHz } from "./host.ts";
+import { checkVmNeeds, vmMemory } from "./selection.ts";
+import {
+  bindMount,
+  guestProcess,
+  guestSpec,
+  SHARED_ROOT,
+  supervisorProcess,
+  virtualCpus,
+  vmmSpec,
+} from "./specs.ts";
+import { VmState } from "./state.ts";
+import supervisor from "./supervisor.sh" with { type: "text" };
+
+/** Maximum number of concurrent exec processes in a virtual machine. Each takes memory outside of the container's limit. */
+export const MAX_VM_EXECS = 16;
+
+/** Time that a supervisor gets beyond the boot timeout to report it, milliseconds. */
+const REPORT_MS = 30_000;
+
+/** Options of {@linkcode VirtualMachines}. */
+export interface VirtualMachinesOptions {
+  /** Directory in memory that all users can enter. */
+  stateDir: string;
+  /** Directory on a disk, for root file systems that are disk images. */
+  dataDir: string;
+  bootTimeoutMs: number;
+  calls: Pick<MountCalls, "mountDevices">;
+}
+
+/** Input of {@linkcode VirtualMachines.prepare}. */
+export interface VmRequest {
+  /** The spec with which the container would run on the node. */
+  spec: RuntimeSpec;
+  vm: ResolvedVm;
+  network: Pick<ContainerNetwork, "address" | "gateway" | "firstHostId">;
+  /** Directory for mounts, which the caller removes once the task is created. */
+  mountDir: string;
+}
+
+/** The files of this node's virtual machines, by the ids of their containers. */
+export class VirtualMachines {
+  readonly #options: VirtualMachinesOptions;
+  readonly #stateRoot: string;
+  readonly #diskRoot: string;
+  /** Container ids by the ids of their exec processes. */
+  readonly #execs = new Map<string, string>();
+
+  constructor(options: VirtualMachinesOptions) {
+    this.#options = options;
+    this.#stateRoot = `${options.stateDir}/vms`;
+    this.#diskRoot = `${options.dataDir}/vm-disks`;
+  }
+
+  /**
+   * Writes the files for the next task of a container. Returns the spec of the VMM's container, and further mounts for it whose files
+   * keep their owners. Throws `invalid` if the provider cannot run the container.
+   */
+  prepare(id: string, request: VmRequest): { spec: RuntimeSpec; systemMounts: SpecMount[] } {
+    const { spec, vm, network: { firstHostId: owner = 0 }, mountDir } = request;
+    checkVmNeeds(vm.provider, {
+      memoryBytes: spec.linux.resources.memory.limit,
+      directories: spec.mounts.filter(isDirectoryMount).map(({ destination }) => destination),
+      hasDiskLimit: false,
+    });
+    const dir = `${this.#stateRoot}/${id}`;
+    if (existsSync(dir)) Deno.removeSync(dir, { recursive: true });
+    makeFolder(this.#stateRoot, { mode: 0o711 });
+    makeFolder(dir, { mode: 0o700, owner });
+    writeRoot(`${dir}/root`, owner);
+    this.#writeState(id, request);
+
+    const devices = vm.accelerator === "kvm" ? [TUN, KVM] : [TUN];
+    Deno.mkdirSync(`${mountDir}/devices`, { recursive: true, mode: 0o700 });
+    this.#options.calls.mountDevices(`${mountDir}/devices`, devices);
+    const programs = [vm.program, ...vm.virtiofsd ? [vm.virtiofsd.program] : []];
+    const systemMounts = [
+      bindMount("/usr", "/usr", "ro"),
+      ...programs.filter((path) => path !== programPath(path)).map((path) =>
+        bindMount(path, programPath(path))
+      ),
+      ...devices.map(({ path }) => bindMount(`${mountDir}/devices/${basename(path)}`, path)),
+      bindMount(vm.boot.kernel, VMM_PATHS.kernel),
+      bindMount(vm.boot.initramfs, VMM_PATHS.initramfs),
+      bindMount(this.#state(id).dir, "/state"),
+      // containerd mounts the container's layers there, in the task's bundle.
+      bindMount("rootfs", SHARED_ROOT),
+    ];
+    if (vm.virtiofsd === undefined) {
+      makeFolder(this.#diskRoot, { mode: 0o700 });
+      makeFolder(dirname(this.diskPath(id)), { mode: 0o711, owner });
+      // The container has other ids after its network was replaced.
+      if (existsSync(this.diskPath(id))) Deno.chownSync(this.diskPath(id), owner, owner);
+      systemMounts.push(bindMount(dirname(this.diskPath(id)), dirname(VMM_PATHS.disk)));
+    }
+    const maxOpenFiles = openFilesLimit(Deno.readTextFileSync("/proc/self/limits"));
+    const architecture = Deno.build.arch;
+    return {
+      spec: vmmSpec(spec, { architecture, rootDir: `${dir}/root`, devices, maxOpenFiles }),
+      systemMounts,
+    };
+  }
+
+  /**
+   * Waits until the first process of a started task runs in its guest; returns at once for other containers. `pid` is the task's.
+   * Throws `failed` with the reason and the console's last lines.
+   */
+  async untilRunning(id: string, { pid, signal }: { pid: number; signal: AbortSignal }): Promise<void> {
+    const state = this.#state(id);
+    if (!existsSync(state.dir)) return;
+    const timeoutMs = this.#options.bootTimeoutMs + REPORT_MS;
+    const reason = await state.startFailure("main", { pid, timeoutMs, signal });
+    if (reason === undefined) return;
+    const lines = state.console().map((line) => `\n  ${line}`).join("");
+    const shown = lines && `. The last lines of its console:${lines}`;
+    throw new RuntimeError("failed", `Cannot start the virtual machine of "${id}": ${reason}${shown}`);
+  }
+
+  /** Returns what runs an exec process in a container's guest. `overrides` replace fields of the process's spec. */
+  execRelay(id: string, overrides: ProcessSpec = {}): ExecRelay {
+    const state = this.#state(id);
+    return {
+      prepare: (execId, { process, endsGroup }) => {
+        if ([...this.#execs.values()].filter((each) => each === id).length >= MAX_VM_EXECS) {
+          const reason = `its virtual machine runs ${MAX_VM_EXECS} exec'd processes already; end one`;
+          throw new RuntimeError("exhausted", `Cannot exec in "${id}": ${reason}`);
+        }
+        this.#execs.set(execId, id);
+        state.create(`${execId}.json`, specJson(guestProcess({ ...process, ...overrides })));
+        state.create(`${execId}.start`);
+        return { ...supervisorProcess(process, [execId, ...endsGroup ? ["group"] : []]) };
+      },
+      untilRunning: async (execId, { pid, signal }) => {
+        const reason = await state.startFailure(execId, {
+          pid,
+          timeoutMs: this.#options.bootTimeoutMs,
+          signal,
+        });
+        await state.removeProcess(execId);
+        if (reason !== undefined) throw new RuntimeError("failed", `Cannot exec in "${id}": ${reason}`);
+      },
+      release: (execId) => {
+        this.#execs.delete(execId);
+        return state.removeProcess(execId);
+      },
+    };
+  }
+
+  /** Replaces the memory and processes of virtual machines by those of the containers in them. No guest can claim more than it has. */
+  correctUsage(measured: Map<string, ContainerUsage>): void {
+    for (const id of this.owners()) {
+      const [outer, inner] = [measured.get(id), this.#state(id).usage()];
+      if (outer === undefined || inner === undefined) continue;
+      measured.set(id, {
+        ...outer,
+        memoryBytes: Math.min(inner.memoryBytes, outer.memoryBytes),
+        pids: inner.pids,
+      });
+    }
+  }
+
+  /** Returns how many processes a guest has killed for their memory in its latest run; zero for other containers. */
+  oomKills(id: string): number {
+    const state = this.#state(id);
+    return existsSync(state.dir) ? state.usage()?.oomKills ?? 0 : 0;
+  }
+
+  /** Returns the path of a container's root file system, which exists if that is a disk image. */
+  diskPath(id: string): string {
+    return `${this.#diskRoot}/${id}/${basename(VMM_PATHS.disk)}`;
+  }
+
+  /** Returns the ids of the containers that have files. */
+  owners(): string[] {
+    const roots = [this.#stateRoot, this.#diskRoot].filter((root) => existsSync(root));
+    return [...new Set(roots.flatMap((root) => readdirSync(root)))];
+  }
+
+  /** Removes the files of a container whose task has ended. Idempotent. */
+  async release(id: string): Promise<void> {
+    for (const root of [this.#stateRoot, this.#diskRoot]) await removeAll(`${root}/${id}`);
+  }
+
+  #state(id: string): VmState {
+    return new VmState(`${this.#stateRoot}/${id}/state`);
+  }
+
+  #writeState(id: string, { spec, vm, network }: VmRequest): void {
+    const { accelerator, virtiofsd } = vm;
+    const { args, config } = DRIVERS[vm.provider].launch({
+      architecture: Deno.build.arch,
+      accelerator,
+      cpus: virtualCpus(spec, navigator.hardwareConcurrency),
+      memoryMiB: vmMemory(spec.linux.resources.memory.limit).guestMiB,
+      address: network.address,
+      gateway: network.gateway,
+      tscKHz: accelerator === "emulation" ? tscKHz(Deno.readTextFileSync("/proc/cpuinfo")) : undefined,
+    });
+    const unprivileged = [
+      `--reuid=${TAP_USER}`,
+      `--regid=${TAP_USER}`,
+      "--clear-groups",
+      "--bounding-set=-all",
+    ];
+    const vmm = ["setpriv", ...unprivileged, programPath(vm.program), ...args];
+    const files = virtiofsd ? [programPath(virtiofsd.program), ...virtiofsdArguments(virtiofsd)] : [];
+    const state = this.#state(id);
+    makeFolder(state.dir, { mode: 0o711 });
+    state.create(
+      "settings",
+      `guest=${CONTROL_TAP.guestAddress} boot_seconds=${Math.ceil(this.#options.bootTimeoutMs / 1000)}\n` +
+        `vmm=(${vmm.map(shellWord).join(" ")})\nvirtiofsd=(${files.map(shellWord).join(" ")})\n`,
+    );
+    state.create("main.json", specJson(guestSpec(spec)));
+    for (const name of ["main.start", "usage", "console"]) state.create(name);
+    if (config === undefined) return;
+    Deno.writeTextFileSync(`${state.dir}/${basename(VMM_PATHS.config)}`, JSON.stringify(config), {
+      mode: 0o444,
+    });
+  }
+}
+
+/** Returns the path of a program of the node in the VMM's container. */
+function programPath(path: string): string {
+  return path.startsWith("/usr/") ? path : `/programs/${basename(path)}`;
+}
+
+/** Writes the root of a VMM's container. runc adds the mount points as `owner`, and then makes it read-only. */
+function writeRoot(root: string, owner: number): void {
+  for (const name of ["", "etc", "var"]) makeFolder(`${root}/${name}`, { mode: 0o755, owner });
+  for (const name of ["bin", "sbin", "lib", "lib64"]) Deno.symlinkSync(`usr/${name}`, `${root}/${name}`);
+  Deno.symlinkSync("../run", `${root}/var/run`);
+  Deno.writeTextFileSync(`${root}/etc/passwd`, "root:x:0:0::/:/bin/sh\n", { mode: 0o444 });
+  Deno.writeTextFileSync(`${root}/supervisor.sh`, supervisor, { mode: 0o444 });
+}
+
+/** Creates a directory if necessary, and sets its mode regardless of the umask. */
+function makeFolder(path: string, { mode, owner = 0 }: { mode: number; owner?: number }): void {
+  Deno.mkdirSync(path, { recursive: true, mode });
+  Deno.chmodSync(path, mode);
+  Deno.chownSync(path, owner, owner);
+}

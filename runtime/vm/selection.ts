@@ -1,0 +1,100 @@
+import { RuntimeError } from "../lib/errors.ts";
+
+/** Name of the runtime that gives a container a virtual machine of its own. */
+export const VM_RUNTIME = "vm";
+
+/** Names of the supported virtual machine monitors (VMMs). The first is the default. */
+export const VM_PROVIDERS = ["qemu", "cloud-hypervisor", "firecracker"] as const;
+
+export type VmProvider = typeof VM_PROVIDERS[number];
+
+/** What executes a guest's instructions. Emulation is no security boundary. */
+export type Accelerator = "kvm" | "emulation";
+
+/** The options of the runtime {@linkcode VM_RUNTIME}. */
+export interface VmSelection {
+  provider: VmProvider;
+  /** Absolute path of the guest's kernel on the node; the node's default if absent. */
+  kernel?: string;
+}
+
+/** The virtual machine in which a container was last started. */
+export interface VmInfo {
+  provider: VmProvider;
+  accelerator: Accelerator;
+  /** Release of the guest's kernel, as in `uname -r`. */
+  kernel: string;
+}
+
+/** A node's settings for virtual machines. */
+export interface VmSettings {
+  /** Whether QEMU may emulate the CPU if the node has no KVM. */
+  allowsEmulation: boolean;
+  /** Absolute path of the default kernel. If absent, the one that `install --vm` has stored, or else the node's own. */
+  kernel?: string;
+  /** Time from the start of the VMM to that of the container's process, after which the start fails, milliseconds. */
+  bootTimeoutMs: number;
+}
+
+export const DEFAULT_VM_SETTINGS: VmSettings = { allowsEmulation: false, bootTimeoutMs: 120_000 };
+
+const MIB = 1 << 20;
+
+/** Minimum memory limit of a container in a virtual machine, bytes. */
+export const MIN_VM_MEMORY_BYTES = 16 * MIB;
+/** RAM for the guest's kernel and programs, MiB. */
+const GUEST_SYSTEM_MIB = 96;
+/** Memory for the VMM, virtiofsd and the connections to the guest, MiB. */
+const VMM_MIB = 128;
+
+/** Parses the options of the runtime {@linkcode VM_RUNTIME}. Throws `invalid`. */
+export function parseVmSelection(options: Readonly<Record<string, string>>): VmSelection {
+  const { provider: name = VM_PROVIDERS[0], kernel, ...others } = options;
+  const [unknown] = Object.keys(others);
+  if (unknown !== undefined) {
+    throw vmError("invalid", `unknown option "${unknown.slice(0, 64)}"; it knows provider, kernel`);
+  }
+  const provider = VM_PROVIDERS.find((each) => each === name);
+  if (provider === undefined) {
+    throw vmError("invalid", `provider "${name.slice(0, 64)}" is not one of ${VM_PROVIDERS.join(", ")}`);
+  }
+  if (kernel !== undefined && !kernel.startsWith("/")) {
+    throw vmError("invalid", `kernel "${kernel.slice(0, 128)}" is not an absolute path on the node`);
+  }
+  return { provider, ...kernel !== undefined && { kernel } };
+}
+
+/** Throws `invalid` if a provider cannot run a container. `directories` are the mount points of its volumes and the node's folders. */
+export function checkVmNeeds(
+  provider: VmProvider,
+  needs: { memoryBytes: number; directories: readonly string[]; hasDiskLimit: boolean },
+): void {
+  if (needs.memoryBytes < MIN_VM_MEMORY_BYTES) {
+    const [given, least] = [needs.memoryBytes, MIN_VM_MEMORY_BYTES].map((bytes) => Math.floor(bytes / MIB));
+    throw vmError("invalid", `${given} MiB of memory are too little; give it at least ${least} (--mem)`);
+  }
+  if (provider !== "firecracker") return;
+  const remedy = "use the provider qemu or cloud-hypervisor";
+  if (needs.directories.length > 0) {
+    const volume = `the volume or folder at "${needs.directories[0]}"`;
+    throw vmError("invalid", `Firecracker has no virtiofs, so it cannot mount ${volume}; ${remedy}`);
+  }
+  if (needs.hasDiskLimit) {
+    throw vmError("invalid", `Firecracker's root is a disk image, which --disk cannot limit; ${remedy}`);
+  }
+}
+
+/**
+ * Returns the sizes of a virtual machine whose container has the memory limit `limitBytes`: the guest's RAM, and the most that the
+ * machine can take of the node's memory. Both kernels' page tables and the guest's page descriptors grow with the limit.
+ */
+export function vmMemory(limitBytes: number): { guestMiB: number; totalBytes: number } {
+  const limitMiB = Math.ceil(limitBytes / MIB);
+  const guestMiB = 2 * Math.ceil((limitMiB + limitMiB / 16 + GUEST_SYSTEM_MIB) / 2);
+  return { guestMiB, totalBytes: (guestMiB + Math.floor(limitMiB / 128) + VMM_MIB) * MIB };
+}
+
+/** Creates the error for a virtual machine that is not valid, or that this node cannot run. */
+export function vmError(code: "invalid" | "precondition", reason: string): RuntimeError {
+  return new RuntimeError(code, `Cannot use runtime "${VM_RUNTIME}": ${reason}`);
+}

@@ -1,0 +1,154 @@
+import type { ProcessSpec } from "../io/process_spec.ts";
+import { type Architecture, defaultSeccomp } from "../oci/seccomp.ts";
+import { DEFAULT_DEVICES, type RuntimeSpec, type SpecMount, type SpecProcess } from "../oci/spec.ts";
+import { vmMemory } from "./selection.ts";
+
+/** Path at which a container in a guest has the guest's own programs, with which files are copied. */
+export const GUEST_TOOLS = "/dev/.hypercore";
+
+/** Path of the container's root file system, both in the VMM's container and in the guest. */
+export const SHARED_ROOT = "/share/rootfs";
+
+/** Capabilities of the supervisor. virtiofsd needs them to act as any user of the guest; the VMM has none. */
+const CAPABILITIES = "CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETPCAP SETUID SYS_CHROOT".split(" ")
+  .map((name) => `CAP_${name}`);
+
+/** Maximum number of processes and threads in the VMM's container. */
+const VMM_PIDS = 512;
+/** Maximum number of virtual CPUs; that of Firecracker. */
+const MAX_CPUS = 32;
+/** Minimum number of virtual CPUs of a container without a CPU limit. */
+const UNLIMITED_CPUS = 2;
+/** Flag of unshare(2) with which each thread of virtiofsd gets a working directory of its own. */
+const CLONE_FS = 0x200;
+
+/** Returns the OCI spec with which crun runs a container in the guest. The guest limits memory and processes; the node all else. */
+export function guestSpec(spec: RuntimeSpec): Record<string, unknown> {
+  const { resources: { memory, pids }, seccomp, sysctl, maskedPaths, readonlyPaths } = spec.linux;
+  const mounts = spec.mounts.map((mount, index) =>
+    mount.type === "bind" ? { ...mount, source: sharedPath(index) } : mount
+  );
+  return {
+    ociVersion: spec.ociVersion,
+    hostname: spec.hostname,
+    process: guestProcess({ ...spec.process }),
+    root: { ...spec.root, path: SHARED_ROOT },
+    mounts: [...mounts, bindMount("/bin", GUEST_TOOLS, "ro")],
+    linux: {
+      // The counters of the parent remain after the container has ended.
+      cgroupsPath: "/workload/main",
+      resources: { memory: { limit: memory.limit }, pids },
+      namespaces: [
+        ...["pid", "ipc", "uts", "mount", "cgroup"].map((type) => ({ type })),
+        { type: "network", path: "/run/net" },
+      ],
+      seccomp,
+      sysctl,
+      maskedPaths,
+      readonlyPaths,
+    },
+  };
+}
+
+/** Returns the spec of a process for the guest, which has none of the node's AppArmor profiles. */
+export function guestProcess({ apparmorProfile: _, ...process }: ProcessSpec): ProcessSpec {
+  return process;
+}
+
+/** Options of {@linkcode vmmSpec}. */
+export interface VmmOptions {
+  architecture: Architecture;
+  /** Directory of the node that has only the mount points. */
+  rootDir: string;
+  devices: readonly { major: number; minor: number }[];
+  /** Limit of open files. virtiofsd keeps each file open that the guest has in its cache. */
+  maxOpenFiles: number;
+}
+
+/**
+ * Returns the OCI spec of the container in which the VMM runs. It has the namespaces and cgroup of `spec`, and its bind mounts, but
+ * privileges that do not depend on it. The caller adds the mounts of programs, devices and the root file system.
+ */
+export function vmmSpec(spec: RuntimeSpec, options: VmmOptions): RuntimeSpec {
+  const { architecture, rootDir, devices, maxOpenFiles } = options;
+  const { resources } = spec.linux;
+  const limit = vmMemory(resources.memory.limit).totalBytes;
+  const seccomp = defaultSeccomp({ architecture, capabilities: CAPABILITIES, hasAppArmor: false });
+  seccomp.syscalls.push({
+    names: ["unshare"],
+    action: "SCMP_ACT_ALLOW",
+    args: [{ index: 0, op: "SCMP_CMP_EQ", value: CLONE_FS }],
+  });
+  const mount = (destination: string, type: string, flags: string): SpecMount => (
+    { destination, type, source: type, options: ["nosuid", "noexec", ...flags.split(",")] }
+  );
+  return {
+    ociVersion: spec.ociVersion,
+    hostname: spec.hostname,
+    process: {
+      ...supervisorProcess({ ...spec.process }, ["main"]),
+      rlimits: [{ type: "RLIMIT_NOFILE", soft: maxOpenFiles, hard: maxOpenFiles }],
+    },
+    root: { path: rootDir, readonly: true },
+    mounts: [
+      mount("/proc", "proc", "nodev"),
+      mount("/sys", "sysfs", "nodev,ro"),
+      mount("/dev", "tmpfs", "mode=755,size=64k"),
+      mount("/dev/pts", "devpts", "newinstance,ptmxmode=0666,mode=0620"),
+      mount("/run", "tmpfs", "nodev,mode=755,size=1m"),
+      // Only the guest resolves mount points: here, a link in the image could put a volume over the VMM's files.
+      ...spec.mounts.flatMap((each, index) =>
+        each.type === "bind" ? [{ ...each, destination: sharedPath(index) }] : []
+      ),
+    ],
+    linux: {
+      ...spec.linux,
+      seccomp,
+      sysctl: { "net.ipv4.ip_forward": "0" },
+      resources: {
+        ...resources,
+        devices: [
+          ...DEFAULT_DEVICES,
+          ...devices.map(({ major, minor }) => ({ allow: true, type: "c", major, minor, access: "rw" })),
+        ],
+        memory: { ...resources.memory, limit, ...resources.memory.swap !== undefined && { swap: limit } },
+        pids: { limit: VMM_PIDS },
+      },
+    },
+  };
+}
+
+/** Returns the process in the VMM's container that stands in for a process of the guest. `args` are those of supervisor.sh. */
+export function supervisorProcess(process: ProcessSpec, args: readonly string[]): SpecProcess {
+  const { terminal, consoleSize, oomScoreAdj, apparmorProfile } = process as ProcessSpec & SpecProcess;
+  return {
+    terminal,
+    ...consoleSize && { consoleSize },
+    oomScoreAdj,
+    apparmorProfile,
+    user: { uid: 0, gid: 0, additionalGids: [] },
+    args: ["bash", "/supervisor.sh", ...args],
+    env: ["PATH=/usr/bin:/usr/sbin", "LC_ALL=C"],
+    cwd: "/",
+    capabilities: { bounding: CAPABILITIES, effective: CAPABILITIES, permitted: CAPABILITIES },
+    rlimits: [],
+    noNewPrivileges: true,
+  };
+}
+
+/** Returns the number of virtual CPUs that can use a container's CPU time, on a node with `nodeCpus`. */
+export function virtualCpus(spec: RuntimeSpec, nodeCpus: number): number {
+  const { quota, period, shares } = spec.linux.resources.cpu;
+  const wanted = quota > 0 ? quota / period : Math.max(shares / 1024, UNLIMITED_CPUS);
+  return Math.min(Math.ceil(wanted), nodeCpus, MAX_CPUS);
+}
+
+/** Returns a bind mount, which includes the mounts below `source`. */
+export function bindMount(source: string, destination: string, ...options: string[]): SpecMount {
+  return { type: "bind", source, destination, options: ["rbind", ...options] };
+}
+
+/** Returns the path of the source of a container's mount, both in the VMM's container and in the guest. */
+function sharedPath(index: number): string {
+  return `/share/mounts/${index}`;
+}

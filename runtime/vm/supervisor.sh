@@ -1,0 +1,161 @@
+#!/bin/bash
+# Stands in for a process of the guest, in the VMM's container: its streams, signals and exit code are those of that process.
+#
+#   supervisor.sh main            PID 1. Boots the guest, and runs the container's first process.
+#   supervisor.sh NAME [group]    runs another process. If this script is killed, so is the process, or its group.
+#
+# ssh carries the streams; guest/control.sh answers all else. The agent creates the files in /state, and reads these:
+#
+#   NAME.start    "started", or "failed REASON"
+#   usage         the guest's last answer to the command `usage`
+#   console       the last lines of the guest's console and of the VMM
+#
+# The guest is not trusted. Its text is read up to a fixed length, and only compared or stored: never evaluated, not even as a number.
+set -u
+# Sets guest (its address), boot_seconds, and the commands vmm and virtiofsd. The latter is empty if the root is a disk.
+source /state/settings
+
+readonly MAX_LINE=300 CONSOLE_LINES=20 USAGE_SECONDS=2 LAST_USAGE_SECONDS=10 FREE_DISK_MIB=8192
+# Exit code for a failure of the machine, as Docker has it for one of its daemon.
+readonly FAILED=125
+readonly SSH=(ssh -F none -q -e none -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null
+  -o KexAlgorithms=curve25519-sha256 -c chacha20-poly1305@openssh.com "root@$guest")
+
+connect() { exec 3<>"/dev/tcp/$guest/23"; } 2>/dev/null
+
+# Reads a line of the guest into `answer`. The arguments are further options of `read`.
+receive() { read -r -n $MAX_LINE -u 3 "$@" answer; } 2>/dev/null
+
+# forward_signals NAME: all that a process can catch, except SIGCHLD.
+forward_signals() {
+  local number
+  for number in {1..8} {10..16} 18 {20..31} {34..64}; do
+    trap "(connect && echo signal $1 $number >&3) &" "$number"
+  done
+}
+
+# start NAME [group]: starts the process, and sets `ssh` to the pid of its connection and `answer` to the result.
+start() {
+  local spec terminal=-T
+  [[ ! -t 0 ]] || terminal=-t
+  spec=$(<"/state/$1.json")
+  connect && printf 'start %s %s %s\n%s' "$1" ${#spec} "${2-}" "$spec" >&3 && receive || return
+  "${SSH[@]}" $terminal exec enter "$1" <&0 3>&- &
+  ssh=$!
+  receive
+}
+
+# Returns the exit code of the process. Each signal interrupts `wait`.
+finish() {
+  while kill -0 "$ssh"; do wait "$ssh"; done
+  wait "$ssh"
+} 2>/dev/null
+
+# Overwrites the file in place, so that the agent never finds it empty.
+store_usage() {
+  local answer
+  echo "usage $EPOCHSECONDS" >&3 && receive "$@" && printf '%s\n' "$answer" 1<>/state/usage
+} 2>/dev/null
+
+# Copies the container's root file system to a disk image, which later starts use again.
+make_disk() {
+  if [[ ! -e /disk/root.ext4 ]]; then
+    local used_mib
+    read -r used_mib _ < <(du -sm /share/rootfs)
+    rm -f /disk/new
+    mkfs.ext4 -q -F -m 0 -J size=16 -E lazy_journal_init=1 -d /share/rootfs /disk/new "$((used_mib + FREE_DISK_MIB))M" &&
+      sync /disk/new && mv /disk/new /disk/root.ext4 && sync /disk || return
+  fi
+  chmod 666 /disk/root.ext4
+}
+
+# Runs the VMM, and virtiofsd if it has one, until either ends.
+run_machine() {
+  if ((${#virtiofsd[@]} > 0)); then
+    "${virtiofsd[@]}" &
+    # The flag of a listening socket. Its file exists earlier.
+    until [[ $(</proc/net/unix) == *" 00010000 "* ]]; do kill -0 $! && sleep 0.005 || return; done
+    chmod 666 /run/virtiofs
+  else
+    make_disk || return
+  fi
+  "${vmm[@]}" &
+  {
+    wait -n
+    kill -9 $(jobs -p)
+    wait $!
+  } 2>/dev/null
+}
+
+keep_console() {
+  local line lines=()
+  while read -r -n $MAX_LINE line; do
+    if [[ $line == "the guest is ready"* ]]; then
+      echo booted >&4
+    else
+      lines+=("${line//[^[:print:]]/}")
+      ((${#lines[@]} <= CONSOLE_LINES)) || lines=("${lines[@]:1}")
+      printf '%s\n' "${lines[@]}" >/state/console
+    fi
+  done
+}
+
+run_main() {
+  trap '' PIPE
+  # Without virtiofs, secrets and the files in /etc are copied to the guest's memory.
+  if ((${#virtiofsd[@]} == 0)); then
+    tar -c --numeric-owner -C /share mounts | "${SSH[@]}" /bin/gnutar -x --numeric-owner -C /share || return $FAILED
+  fi
+  start main || return $FAILED
+  [[ $answer != started ]] || store_usage
+  printf '%s\n' "$answer" >/state/main.start
+  echo started >&4
+  (sleep $USAGE_SECONDS && connect && while store_usage; do sleep $USAGE_SECONDS; done) >/dev/null &
+  finish
+  local code=$?
+  kill $! 2>/dev/null
+  store_usage -t $LAST_USAGE_SECONDS
+  return $code
+}
+
+# fail REASON [CODE]
+fail() {
+  if [[ -s /state/main.start ]]; then
+    echo "$1" | cat - /state/console | sed 's/^/vm: /' >&2
+  else
+    echo "failed $1" >/state/main.start
+  fi
+  exit $((${2:-0} > 0 ? ${2:-0} : FAILED))
+}
+
+# expect EVENT [SECONDS]: waits for the next event, and ends the container if it is another one.
+expect() {
+  local event
+  read -r -u 4 ${2:+-t "$2"} event code ||
+    fail "the guest did not boot within $boot_seconds s; give it more CPU, or raise agent --vm-boot-timeout"
+  [[ $event == "$1" ]] || fail "the virtual machine has ended" "$code"
+}
+
+supervise() {
+  mkfifo -m 600 /run/events
+  exec 4<>/run/events
+  (
+    run_machine 2>&1 4>&- | keep_console
+    echo "died ${PIPESTATUS[0]}" >&4
+  ) &
+  expect booted "$boot_seconds"
+  (
+    run_main
+    echo "exited $?" >&4
+  ) <&0 &
+  forward_signals main
+  expect started $((boot_seconds > SECONDS ? boot_seconds - SECONDS : 1))
+  expect exited
+  exit "$code"
+}
+
+if [[ $1 == main ]]; then supervise; fi
+forward_signals "$1"
+start "$@" || exit $FAILED
+printf '%s\n' "$answer" >"/state/$1.start"
+finish

@@ -1,0 +1,244 @@
+import assert from "node:assert/strict";
+import { existsSync, readdirSync } from "node:fs";
+import { guestKernel } from "../../tests/support/guest_kernel.ts";
+import { until } from "../../tests/support/until.ts";
+import type { ContainerEngine, ExecOptions, ProcessSession } from "../engine.ts";
+import { MAX_VM_EXECS } from "./mod.ts";
+import { vmBench } from "./testing.ts";
+
+const MIB = 1 << 20;
+const encode = (text: string) => new TextEncoder().encode(text);
+
+/** Collects the output of a session while it runs. */
+function follow(session: ProcessSession) {
+  const seen = { stdout: "", stderr: "" };
+  const read = async () => {
+    for await (const { stream, data } of session.output) seen[stream] += new TextDecoder().decode(data);
+    return { ...seen, code: await session.exitCode };
+  };
+  return {
+    ended: read(),
+    shows: (pattern: RegExp) => until(() => seen.stdout, () => pattern.test(seen.stdout)),
+  };
+}
+
+async function logOf(engine: ContainerEngine, id: string): Promise<string> {
+  return (await Array.fromAsync(engine.logs(id), ({ data }) => new TextDecoder().decode(data))).join("");
+}
+
+const exitOf = async (engine: ContainerEngine, id: string) =>
+  (await until("it has ended", async () => [await engine.get(id)].find(({ status }) => status === "stopped")))
+    .exitCode;
+
+Deno.test("a container in a virtual machine works like one on the node", async (t) => {
+  await using bench = await vmBench();
+  const { engine, folder, site } = bench;
+  const id = bench.id();
+  for (const name of ["rw", "ro"]) await Deno.mkdir(`${folder}/${name}`);
+  const files = [{
+    target: "/run/key",
+    data: encode("hush"),
+    uid: 33,
+    gid: 34,
+    mode: 0o400,
+    isDirectory: false,
+  }];
+  const { vm, address } = await engine.create(bench.spec(id, {
+    args: [
+      "sh",
+      "-c",
+      `trap 'echo bye; exit 42' QUIT; httpd -p 80 -h /etc; echo "$WORDS" >/dev/stderr; sleep 9999 & wait`,
+    ],
+    env: ["WORDS=grüße 'from' $guest"],
+    memoryBytes: 128 * MIB,
+    process: { stopSignal: "SIGQUIT" },
+    security: {
+      capabilities: ["SYS_ADMIN", "SYS_TIME", "MKNOD", "DAC_OVERRIDE"].map((name) => `CAP_${name}`),
+    },
+    mounts: ["rw", "ro"].map((name) => (
+      { type: "bind", source: `${folder}/${name}`, target: `/${name}`, isReadOnly: name === "ro" }
+    )),
+    files,
+  }));
+  const open = (script: string, options: Partial<ExecOptions> = {}) =>
+    engine.exec(id, { args: ["sh", "-c", script], ...options });
+  const run = async (script: string, options?: Partial<ExecOptions>) => {
+    await using session = await open(script, options);
+    return await follow(session).ended;
+  };
+  const serves = () =>
+    until("it serves", async () => {
+      const page = await site.host.run("curl", "-fsm5", `http://${address}/hostname`).catch(() => undefined);
+      return page?.stdout === `${id}\n`;
+    });
+
+  await t.step("it has its own kernel, its address and its log", async () => {
+    assert.ok((await guestKernel()).endsWith(vm!.kernel));
+    assert.equal((await run("uname -r")).stdout, `${vm!.kernel}\n`);
+    await serves();
+    assert.equal(await until("it logs", () => logOf(engine, id)), "grüße 'from' $guest\n");
+  });
+
+  await t.step("exec has streams, a user, a directory, secrets and an exit code", async () => {
+    const options = { stdin: true, user: "web", workingDirectory: "/tmp" };
+    await using session = await open("cat - /run/key; echo $(id -u) $PWD >&2; exit 255", options);
+    await session.write(encode("in "));
+    await session.closeStdin();
+    assert.deepEqual(await follow(session).ended, { stdout: "in hush", stderr: "33 /tmp\n", code: 255 });
+    assert.deepEqual(await run("sleep 9998 & echo left"), { stdout: "left\n", stderr: "", code: 0 });
+  });
+
+  await t.step("exec says why a command cannot start", async () => {
+    await assert.rejects(engine.exec(id, { args: ["nothing"] }), { exitCode: 127 });
+    await assert.rejects(engine.exec(id, { args: ["/etc/passwd"] }), { exitCode: 126 });
+    await assert.rejects(open("true", { workingDirectory: "/none" }), /cannot enter the working directory/);
+  });
+
+  await t.step("a terminal has a size, passes all keys, and interrupts", async () => {
+    const script = "stty size; read line; echo got $line; while sleep 0.3; do stty size; done";
+    await using session = await open(script, { tty: true, stdin: true, window: { rows: 11, columns: 77 } });
+    const { shows, ended } = follow(session);
+    await shows(/^11 77\r\n/);
+    await session.write(encode("~.\r"));
+    await shows(/got ~\./);
+    await session.resize({ rows: 22, columns: 88 });
+    await shows(/22 88/);
+    await session.write(encode("\x03"));
+    assert.equal((await ended).code, 130);
+  });
+
+  await t.step("an exec process gets signals, and ends with its session", async () => {
+    await using session = await open("trap 'echo got it' USR2; sleep 7777 & echo up; wait; wait", {
+      endsGroup: true,
+    });
+    const { shows } = follow(session);
+    await shows(/up/);
+    await session.kill(12);
+    await shows(/got it/);
+    await session[Symbol.asyncDispose]();
+    await until("its group has ended", async () => !(await run("ps")).stdout.includes("7777"));
+  });
+
+  await t.step("the number of exec processes is limited, and that many fit", async () => {
+    await using stack = new AsyncDisposableStack();
+    for (let count = 0; count < MAX_VM_EXECS; count++) stack.use(await open("cat", { stdin: true }));
+    await assert.rejects(open("true"), { code: "exhausted" });
+  });
+
+  await t.step("files are copied, also those that only the guest has", async () => {
+    await run("mkdir /dev/shm/d; seq 50000 >/dev/shm/d/f; ln -s /rw /link");
+    assert.equal(await engine.files.typeOf(id, "/link"), "directory");
+    assert.equal(await engine.files.typeOf(id, "/none"), undefined);
+    await engine.files.write(id, "/link", { archive: engine.files.read(id, "/dev/shm/d") });
+    assert.equal((await Deno.readTextFile(`${folder}/rw/d/f`)).split("\n").length, 50_001);
+    await assert.rejects(Array.fromAsync(engine.files.read(id, "/none")), { code: "not-found" });
+    await assert.rejects(
+      engine.files.write(id, "/ro", { archive: engine.files.read(id, "/rw/d") }),
+      /Read-only/,
+    );
+  });
+
+  await t.step("usage is the container's own, and the node gets freed memory back", async () => {
+    const own = async () => (await engine.usage([await engine.get(id)])).get(id)!.memoryBytes;
+    await run("dd if=/dev/zero of=/dev/shm/big bs=1M count=60");
+    assert.ok(
+      await until("it is counted", async () => [await own()].find((bytes) => bytes > 60 * MIB)) < 70 * MIB,
+    );
+    const { memoryBytes: full } = await engine.metrics(id);
+    await run("rm /dev/shm/big");
+    await until("it is returned", async () => (await engine.metrics(id)).memoryBytes < full - 40 * MIB);
+  });
+
+  await t.step("a process that exceeds the memory limit is killed and reported", async () => {
+    const events = engine.watch(AbortSignal.timeout(180_000))[Symbol.asyncIterator]();
+    try {
+      await events.next();
+      assert.equal((await run("dd if=/dev/zero of=/dev/null bs=150M count=1")).code, 137);
+      assert.deepEqual((await events.next()).value, { type: "oom", id });
+    } finally {
+      await events.return!();
+    }
+  });
+
+  await t.step("the guest's clock follows the node's", async () => {
+    const { stdout } = await run(
+      "date -s @1000000000 +%Y; while [ $(date +%Y) = 2001 ]; do sleep 0.5; done; date +%Y",
+    );
+    assert.match(stdout, /^2001\n2\d\d\d\n$/);
+  });
+
+  await t.step("the guest's root gains nothing in the node's folders", async () => {
+    const { stdout } = await run(
+      "mount -o remount,bind,rw /ro && echo remounted; touch /ro/f /rw/f; chmod 4755 /rw/f; mknod /rw/null c 1 3",
+    );
+    assert.equal(stdout, "remounted\n");
+    assert.deepEqual([readdirSync(`${folder}/ro`), readdirSync(`${folder}/rw`).sort()], [[], ["d", "f"]]);
+    assert.equal((await Deno.stat(`${folder}/rw/f`)).mode! & 0o7000, 0);
+  });
+
+  await t.step("the VMM has no privileges, and the container no control link", async () => {
+    const status = await Deno.readTextFile(`/proc/${bench.pidOf(id, "qemu")}/status`);
+    for (const line of [/^Uid:\t\d{6,}/m, /^CapPrm:\t0+$/m, /^NoNewPrivs:\t1$/m, /^Seccomp:\t2$/m]) {
+      assert.match(status, line);
+    }
+    assert.equal((await run("ls /sys/class/net")).stdout, "eth0\nlo\n");
+  });
+
+  await t.step("it ends if virtiofsd does, and keeps its files for the restart", async () => {
+    Deno.kill(bench.pidOf(id, "virtiofsd"), "SIGKILL");
+    assert.equal(await exitOf(engine, id), 137);
+    await until(
+      "it says so",
+      async () => (await logOf(engine, id)).includes("vm: the virtual machine has ended"),
+    );
+    await engine.restart(id, { files });
+    await serves();
+    assert.equal((await run("readlink /link")).stdout, "/rw\n");
+  });
+
+  await t.step("it gets its stop signal, and leaves no files", async () => {
+    await using session = await engine.attach(id, {});
+    const { ended } = follow(session);
+    await engine.end(id, { graceMs: 180_000 });
+    assert.deepEqual(await ended, { stdout: "bye\n", stderr: "", code: 42 });
+    await engine.remove(id);
+    assert.deepEqual(readdirSync(`${site.dir}/state/vms`), []);
+  });
+
+  await t.step("a missing command is named", async () => {
+    await assert.rejects(engine.create(bench.spec(id, { args: ["nothing"] })), {
+      message: `Cannot exec "nothing" in "${id}": executable file not found`,
+    });
+  });
+
+  await t.step("a virtual machine that cannot start says why, and leaves nothing", async () => {
+    const dir = `${site.dir}/data/vm`;
+    await Deno.mkdir(dir);
+    await Deno.writeTextFile(`${dir}/text`, "no kernel");
+    await Deno.copyFile(await guestKernel(), `${dir}/without-modules`);
+    const cases: [string, RegExp][] = [
+      [`${dir}/none`, /does not exist; copy it/],
+      [`${dir}/text`, /is no Linux kernel; name a vmlinuz/],
+      ["/etc/hostname", /is not below \/boot or /],
+      [`${dir}/without-modules`, /machine has ended\. The last lines of its console:[^]*No such device/],
+    ];
+    for (const [kernel, reason] of cases) {
+      await assert.rejects(
+        engine.create(bench.spec(id, { runtime: { name: "vm", options: { kernel } } })),
+        reason,
+      );
+    }
+    await assert.rejects(engine.create(bench.spec(id, { memoryBytes: 8 * MIB })), /at least 16 \(--mem\)/);
+    assert.deepEqual(await engine.list(), []);
+    for (const kind of ["vms", "layers"]) assert.ok(!existsSync(`${site.dir}/state/${kind}/${id}`));
+    assert.deepEqual(Object.values(await engine.collectGarbage()).filter((count) => count > 0), []);
+  });
+});
+
+Deno.test("a guest that does not boot in time is ended", async () => {
+  await using bench = await vmBench({ bootTimeoutMs: 1_000 });
+  // No kernel boots with a twentieth of a CPU second.
+  const creating = bench.engine.create(bench.spec(bench.id(), { milliCpus: 50 }));
+  await assert.rejects(creating, /did not boot within 1 s; .*--vm-boot-timeout/);
+  assert.deepEqual(await bench.engine.list(), []);
+});

@@ -1,0 +1,69 @@
+import assert from "node:assert/strict";
+import { guestKernel, vmFlags } from "../support/guest_kernel.ts";
+import { busyboxImage } from "../support/images.ts";
+import { until } from "../support/until.ts";
+import { LiveAgent } from "./live_agent.ts";
+
+const IMAGE = "test/web:1";
+
+/** Takes over the guest's end of the control link, which then answers with endless text, and fills the console. */
+const BABBLE = `cd /dev/.hypercore; mount -o remount,bind,rw .
+printf '#!/bin/sh\\nyes "\\033[1mbabble" | tr -d "\\\\n"' >new; chmod +x new; mv new control
+mknod /dev/serial c 4 64; seq 2000 >/dev/serial`;
+
+Deno.test("an agent runs workloads in microVMs", async (t) => {
+  await using agent = await LiveAgent.start({ flags: await vmFlags() });
+  await agent.load(busyboxImage(), IMAGE);
+  const vm = ["--runtime", "vm", "--mem", "32", "--cpu", "1"];
+
+  await t.step("run shows the guest's kernel, and has the command's streams and exit code", async () => {
+    const script = "cat /proc/sys/kernel/osrelease; cat >&2; exit 42";
+    const { code, out, err } = await agent.cli(["run", "--rm", "-i", ...vm, IMAGE, "sh", "-c", script], {
+      stdin: "in",
+    });
+    assert.deepEqual([code, out, err], [42, `${(await guestKernel()).split("vmlinuz-")[1]}\n`, "in"]);
+  });
+
+  const id = await agent.spawn(
+    IMAGE,
+    ...vm,
+    "--ports",
+    "8080:8080",
+    "--cap-add",
+    "SYS_ADMIN",
+    "--cap-add",
+    "MKNOD",
+  );
+  const serves = () =>
+    until("it serves", async () => {
+      return (await agent.request({ port: 8080, headers: { host: `${id}.example.com` } })).status === 200;
+    });
+
+  await t.step("a guest outlives its agent, and the loss of its interface", async () => {
+    await serves();
+    const [before] = agent.workloadPids(id);
+    await agent.end("SIGKILL");
+    const { address } = await agent.run().then(async () =>
+      JSON.parse(await agent.ok("inspect", "--json", id))
+    );
+    const [{ dev }] = JSON.parse((await agent.host.run("ip", "-json", "route", "get", address)).stdout);
+    await agent.host.run("ip", "link", "delete", dev);
+    await serves();
+    assert.equal(agent.workloadPids(id)[0], before);
+  });
+
+  await t.step("a guest that babbles on its control link and console harms only itself", async () => {
+    await agent.ok("exec", id, "/dev/.hypercore/sh", "-ec", BABBLE);
+    const { code, err } = await agent.cli(["exec", id, "true"]);
+    assert.ok(code !== 0 && err.includes("babble") && !err.includes("\x1b") && err.length < 500, err);
+    const state = `${agent.stateDir}/vms/${id}/state`;
+    await until(
+      "the console is kept",
+      async () => (await Deno.readTextFile(`${state}/console`)).includes("2000\n"),
+    );
+    assert.ok((await Deno.stat(`${state}/console`)).size < 1_000);
+    await serves();
+    await agent.ok("stop", "--grace", "1", id);
+    assert.deepEqual([await agent.list(), [...Deno.readDirSync(`${agent.stateDir}/vms`)]], [[], []]);
+  });
+});
