@@ -77,9 +77,6 @@ async function* outputOf(
 }
 
 async function feed(session: ProcessSession, archive: AsyncIterable<Uint8Array>): Promise<void> {
-  for await (const data of archive) {
-    // If tar has ended without reading all of its input, its exit code says why.
-    if (!await session.write(data).then(() => true, () => false)) return;
-  }
+  for await (const data of archive) await session.write(data);
   await session.closeStdin();
 }

@@ -41,7 +41,7 @@ export interface ExecContext {
   relay?: ExecRelay;
   /**
    * Lock that serializes exec starts per container. With concurrent starts, the shim of containerd 1.6 can block for about 15 s
-   * when other processes exit.
+   * when other processes exit, and a guest's dropbear refuses more than five handshakes.
    */
   starts: KeyedLock;
   /** Resolves `user[:group]` in a container to numeric ids. */
@@ -101,9 +101,10 @@ export async function startExec(
         terminal: tty,
         spec: anyJson(RUNTIME_PROCESS_TYPE_URL, spec),
       }, { signal: options.signal });
-      return (await client.tasks.start({ containerId: id, execId }, { signal: options.signal })).pid;
+      const { pid } = await client.tasks.start({ containerId: id, execId }, { signal: options.signal });
+      await relay?.untilRunning(execId, { pid, signal: options.signal });
+      return pid;
     }, { signal: options.signal });
-    await relay?.untilRunning(execId, { pid, signal: options.signal });
   } catch (error) {
     throw execStartError(error, options.args[0], id);
   }

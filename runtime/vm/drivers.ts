@@ -21,6 +21,8 @@ export interface Machine {
   accelerator: Accelerator;
   cpus: number;
   memoryMiB: number;
+  /** Limit of open files in the VMM's container. */
+  maxOpenFiles: number;
   /** IPv4 address of the container. */
   address: string;
   gateway: string;
@@ -61,7 +63,7 @@ const qemu: VmDriver = {
       ["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot", "-serial", "stdio"],
       ["-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"],
       ["-kernel", VMM_PATHS.kernel, "-initrd", VMM_PATHS.initramfs],
-      ["-append", kernelArguments(machine, ["reboot=t", "vm_bus=mmio", "vm_root=virtiofs"])],
+      ["-append", kernelArguments(machine, ["reboot=t", "vm_bus=mmio", sharedRoot(machine)])],
       // virtiofsd refuses a legacy device.
       ["-global", "virtio-mmio.force-legacy=false"],
       ["-chardev", `socket,id=fs,path=${VMM_PATHS.virtiofs}`],
@@ -83,7 +85,7 @@ const cloudHypervisor: VmDriver = {
   launch: (machine) => ({
     args: [
       ["--kernel", VMM_PATHS.kernel, "--initramfs", VMM_PATHS.initramfs],
-      ["--cmdline", kernelArguments(machine, ["vm_bus=pci", "vm_root=virtiofs"])],
+      ["--cmdline", kernelArguments(machine, ["vm_bus=pci", sharedRoot(machine)])],
       ["--cpus", `boot=${machine.cpus}`, "--memory", `size=${machine.memoryMiB}M,shared=on`],
       ["--fs", `tag=share,socket=${VMM_PATHS.virtiofs}`],
       ["--balloon", "size=0,free_page_reporting=on"],
@@ -131,13 +133,14 @@ export const DRIVERS: Readonly<Record<VmProvider, VmDriver>> = {
   firecracker,
 };
 
-/** Steps of the kernel's start that prepare tracing and debugging. They are slow, and take 9 MiB; see docs/decisions/microvms.md. */
+/** Steps of the kernel's start for tracing, debugging and self-tests. They are slow, and take 9 MiB; see docs/decisions/microvms.md. */
 const SKIPPED_INITCALLS = [
   "tracer_init_tracefs",
   "trace_eval_init",
   "init_blk_tracer",
   "ftrace_check_for_weak_functions",
   "slab_sysfs_init",
+  "crypto_kdf108_init",
 ];
 
 /** Returns the kernel's command line. It passes the arguments `vm_*` to guest/init.sh. */
@@ -146,7 +149,8 @@ function kernelArguments(machine: Machine, own: readonly string[]): string {
   return [
     "console=ttyS0",
     ...architecture === "aarch64" ? ["console=ttyAMA0"] : [],
-    "loglevel=3 panic=-1 cryptomgr.notests",
+    // A damaged kernel ends its machine, which would otherwise hang and count as running.
+    "loglevel=3 oops=panic panic=-1 cryptomgr.notests",
     `initcall_blacklist=${SKIPPED_INITCALLS}`,
     ...accelerator === "emulation" ? ["mitigations=off no_timer_check"] : [],
     // An emulated guest cannot measure its clock reliably.
@@ -154,6 +158,12 @@ function kernelArguments(machine: Machine, own: readonly string[]): string {
     ...own,
     `vm_address=${address} vm_gateway=${gateway} vm_control=${CONTROL_TAP.guestAddress}`,
   ].join(" ");
+}
+
+/** Returns the kernel's arguments for a root on virtiofs. Each file in the guest's cache takes a descriptor and memory of the node. */
+function sharedRoot({ memoryMiB, maxOpenFiles }: Machine): string {
+  const cached = Math.min(8_192 + 2 * memoryMiB, Math.floor(maxOpenFiles / 4));
+  return `vm_root=virtiofs vm_open_files=${maxOpenFiles} vm_cached_files=${cached}`;
 }
 
 /** Returns the arguments of virtiofsd: of the one in C that QEMU had until version 7.2 (`isLegacy`), or of its successor. */

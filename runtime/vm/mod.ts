@@ -89,7 +89,8 @@ export class VirtualMachines {
     makeFolder(this.#stateRoot, { mode: 0o711 });
     makeFolder(dir, { mode: 0o700, owner });
     writeRoot(`${dir}/root`, owner);
-    this.#writeState(id, request);
+    const maxOpenFiles = openFilesLimit(Deno.readTextFileSync("/proc/self/limits"));
+    this.#writeState(id, request, maxOpenFiles);
 
     const devices = vm.accelerator === "kvm" ? [TUN, KVM] : [TUN];
     Deno.mkdirSync(`${mountDir}/devices`, { recursive: true, mode: 0o700 });
@@ -114,7 +115,6 @@ export class VirtualMachines {
       if (existsSync(this.diskPath(id))) Deno.chownSync(this.diskPath(id), owner, owner);
       systemMounts.push(bindMount(dirname(this.diskPath(id)), dirname(VMM_PATHS.disk)));
     }
-    const maxOpenFiles = openFilesLimit(Deno.readTextFileSync("/proc/self/limits"));
     const architecture = Deno.build.arch;
     return {
       spec: vmmSpec(spec, { architecture, rootDir: `${dir}/root`, devices, maxOpenFiles }),
@@ -134,7 +134,7 @@ export class VirtualMachines {
     if (reason === undefined) return;
     const lines = state.console().map((line) => `\n  ${line}`).join("");
     const shown = lines && `. The last lines of its console:${lines}`;
-    throw new RuntimeError("failed", `Cannot start the virtual machine of "${id}": ${reason}${shown}`);
+    throw new RuntimeError("failed", `Cannot start "${id}" in a virtual machine: ${reason}${shown}`);
   }
 
   /** Returns what runs an exec process in a container's guest. `overrides` replace fields of the process's spec. */
@@ -206,13 +206,14 @@ export class VirtualMachines {
     return new VmState(`${this.#stateRoot}/${id}/state`);
   }
 
-  #writeState(id: string, { spec, vm, network }: VmRequest): void {
+  #writeState(id: string, { spec, vm, network }: VmRequest, maxOpenFiles: number): void {
     const { accelerator, virtiofsd } = vm;
     const { args, config } = DRIVERS[vm.provider].launch({
       architecture: Deno.build.arch,
       accelerator,
       cpus: virtualCpus(spec, navigator.hardwareConcurrency),
       memoryMiB: vmMemory(spec.linux.resources.memory.limit).guestMiB,
+      maxOpenFiles,
       address: network.address,
       gateway: network.gateway,
       tscKHz: accelerator === "emulation" ? tscKHz(Deno.readTextFileSync("/proc/cpuinfo")) : undefined,
@@ -224,7 +225,11 @@ export class VirtualMachines {
       "--bounding-set=-all",
     ];
     const vmm = ["setpriv", ...unprivileged, programPath(vm.program), ...args];
-    const files = virtiofsd ? [programPath(virtiofsd.program), ...virtiofsdArguments(virtiofsd)] : [];
+    // The guest checks permissions. The node would check them again, without the supplementary groups of the guest's user.
+    const privileged = ["setpriv", "--securebits=+no_setuid_fixup"];
+    const files = virtiofsd
+      ? [...privileged, programPath(virtiofsd.program), ...virtiofsdArguments(virtiofsd)]
+      : [];
     const state = this.#state(id);
     makeFolder(state.dir, { mode: 0o711 });
     state.create(

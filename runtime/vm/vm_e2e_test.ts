@@ -3,6 +3,7 @@ import { existsSync, readdirSync } from "node:fs";
 import { guestKernel } from "../../tests/support/guest_kernel.ts";
 import { until } from "../../tests/support/until.ts";
 import type { ContainerEngine, ExecOptions, ProcessSession } from "../engine.ts";
+import { allDone } from "../lib/async.ts";
 import { MAX_VM_EXECS } from "./mod.ts";
 import { vmBench } from "./testing.ts";
 
@@ -119,9 +120,11 @@ Deno.test("a container in a virtual machine works like one on the node", async (
     await until("its group has ended", async () => !(await run("ps")).stdout.includes("7777"));
   });
 
-  await t.step("the number of exec processes is limited, and that many fit", async () => {
+  await t.step("the number of exec processes is limited, and that many start at once", async () => {
     await using stack = new AsyncDisposableStack();
-    for (let count = 0; count < MAX_VM_EXECS; count++) stack.use(await open("cat", { stdin: true }));
+    await allDone(
+      Array.from({ length: MAX_VM_EXECS }, async () => stack.use(await open("cat", { stdin: true }))),
+    );
     await assert.rejects(open("true"), { code: "exhausted" });
   });
 
@@ -136,6 +139,22 @@ Deno.test("a container in a virtual machine works like one on the node", async (
       engine.files.write(id, "/ro", { archive: engine.files.read(id, "/rw/d") }),
       /Read-only/,
     );
+  });
+
+  await t.step("a user can create files by a supplementary group, and not without it", async () => {
+    await Deno.mkdir(`${folder}/rw/d/staff`);
+    await Deno.chown(`${folder}/rw/d/staff`, 0, 50);
+    await run("chmod 770 /rw/d/staff; echo staff:x:50:web >>/etc/group");
+    assert.equal((await run("touch /rw/d/staff/a", { user: "web" })).code, 0);
+    assert.match((await run("touch /rw/d/staff/b", { user: "77" })).stderr, /Permission denied/);
+    assert.equal((await Deno.stat(`${folder}/rw/d/staff/a`)).uid, 33);
+  });
+
+  await t.step("the node does not keep every file open that the guest has seen", async () => {
+    for (let name = 0; name < 10_000; name++) Deno.writeTextFileSync(`${folder}/rw/d/${name}`, "");
+    assert.equal((await run("du -s /rw/d")).code, 0);
+    const descriptors = `/proc/${bench.pidOf(id, "virtiofsd")}/fd`;
+    await until("they are closed", () => readdirSync(descriptors).length < 9_000);
   });
 
   await t.step("usage is the container's own, and the node gets freed memory back", async () => {

@@ -18,21 +18,24 @@ const MACHINE: Machine = {
   accelerator: "kvm",
   cpus: 2,
   memoryMiB: 192,
+  maxOpenFiles: 20_000,
   address: "10.0.0.2",
   gateway: "10.0.0.1",
 };
 
 /** Returns the kernel's command line with KVM. */
 const commandLine = (own: string) =>
-  "console=ttyS0 loglevel=3 panic=-1 cryptomgr.notests initcall_blacklist=tracer_init_tracefs,trace_eval_init," +
-  `init_blk_tracer,ftrace_check_for_weak_functions,slab_sysfs_init ${own} ` +
+  "console=ttyS0 loglevel=3 oops=panic panic=-1 cryptomgr.notests initcall_blacklist=tracer_init_tracefs,trace_eval_init," +
+  `init_blk_tracer,ftrace_check_for_weak_functions,slab_sysfs_init,crypto_kdf108_init ${own} ` +
   "vm_address=10.0.0.2 vm_gateway=10.0.0.1 vm_control=169.254.0.2";
 
 // Change the next two tests only after `make test-machine` has booted the VMM.
 Deno.test("Cloud Hypervisor gets the command line that is known to boot", () => {
   assert.equal(
     DRIVERS["cloud-hypervisor"].launch(MACHINE).args.join(" "),
-    `--kernel /kernel --initramfs /initramfs --cmdline ${commandLine("vm_bus=pci vm_root=virtiofs")} ` +
+    `--kernel /kernel --initramfs /initramfs --cmdline ${
+      commandLine("vm_bus=pci vm_root=virtiofs vm_open_files=20000 vm_cached_files=5000")
+    } ` +
       "--cpus boot=2 --memory size=192M,shared=on --fs tag=share,socket=/run/virtiofs " +
       "--balloon size=0,free_page_reporting=on --net tap=tap0,mac=02:00:00:00:00:01 tap=tap1,mac=02:00:00:00:00:02 " +
       "--serial tty --console off",

@@ -1,16 +1,19 @@
 #!/bin/sh
 # Serves one connection of the supervisor (../supervisor.sh): reads a command per line, and answers with at most one line.
 
-# Waits until the process of a directory has started, or has failed to. Gives up after ten minutes.
+# Waits until the process of a directory has started, or has failed to.
 await_start() {
-  left=20000
-  until [ -s "$1/pid" ] || [ -e "$1/ended" ] || [ ! -d "$1" ] || [ $((left -= 1)) = 0 ]; do usleep 30000; done
+  until [ -s "$1/pid" ] || [ -e "$1/ended" ]; do
+    # The supervisor sends nothing now, so input means that it has gone.
+    if [ ! -e "$1/log" ] && read -r -t 0; then break; fi
+    usleep 30000
+  done
   [ -s "$1/pid" ]
 }
 
 # signal DIRECTORY NUMBER [group]
 signal() {
-  await_start "$1" && [ ! -e "$1/ended" ] || return
+  [ -s "$1/pid" ] && [ ! -e "$1/ended" ] || return
   read -r pid <"$1/pid"
   [ "${3-}" != group ] || pid=-$(sed 's/.*) . [0-9]* //; s/ .*//' "/proc/$pid/stat")
   kill "-$2" "$pid"
@@ -35,13 +38,16 @@ while read -r command first second third; do
       mkdir "$own"
       head -c "$second" >"$own/config.json"
       echo stored
-      if await_start "$own"; then echo started; else echo "failed $(sed -n '$ { s/^[0-9][^ ]*Z: //; p }' "$own/log")"; fi
+      if await_start "$own"; then echo started; else echo "failed $(tail -n 1 "$own/log")"; fi
+      # Keeps mounted what is below the folders that init.sh keeps.
+      [ "$first" != main ] || command exec 3<"/proc/$(cat "$own/pid")/ns/mnt"
       ;;
     signal) signal "/run/$first" "$second" ;;
     usage) usage "$first" ;;
   esac
 done
 if [ -n "${own-}" ]; then
-  [ ! -s "$own/pid" ] || signal "$own" 9 "$scope"
-  rm -r "$own"
+  signal "$own" 9 "$scope"
+  # enter.sh may be adding its last file.
+  rm -r "$own" || rm -r "$own"
 fi

@@ -17,6 +17,10 @@ else
   crun --log "$dir/log" exec --pid-file "$dir/pid" --process "$dir/config.json" main
 fi
 code=$?
+# crun logs what it has not yet copied from the terminal when the process ends, in pieces with a line feed after each.
+if [ -t 0 ] && [ -s "$dir/pid" ] && [ -s "$dir/log" ]; then
+  awk '{ if (sub(/\r$/, "")) print; else printf "%s", $0 }' "$dir/log"
+fi
 # The VMM is killed next.
 if [ "$1" = main ] && [ -e /dev/vda ]; then sync; fi
 true 2>/dev/null >"$dir/ended"

@@ -8,8 +8,16 @@ if [ "${1-}" != moved ]; then
   mount --move . /
   exec chroot . /init moved
 fi
+
+# give_up REASON: ends the machine, after stty has waited for the console.
+give_up() {
+  echo "$1"
+  stty sane <&1
+  reboot -f
+}
 # If PID 1 ended, the kernel's panic would push the reason off the console.
-trap 'echo "the guest cannot start; does its kernel have the modules for virtio?"; stty sane; reboot -f' EXIT
+trap 'give_up "the guest cannot start; does its kernel have the modules for virtio?"' EXIT
+
 mount -t devtmpfs none /dev
 mkdir /dev/pts
 mount -a
@@ -22,11 +30,38 @@ rm -rf /modules
 order=/sys/module/page_reporting/parameters/page_reporting_order
 [ ! -e $order ] || echo 4 >$order
 
+# The kernel derives these limits from its RAM. The container's own are meant to apply.
+echo 16777216 >/proc/sys/fs/file-max
+echo 1048576 >/proc/sys/kernel/threads-max
+ulimit -u unlimited
+ulimit -i 65536
+
+# virtiofsd keeps each file open that this kernel has in its cache, so the unused ones are dropped after every vm_cached_files new ones.
+# If virtiofsd reached its limit, this kernel would detach volumes, and the container would write below their mount points.
+limit_cached_files() {
+  set +e
+  least=0
+  while usleep 500000; do
+    count=$(cut -f 1 /proc/sys/fs/inode-nr)
+    [ "$count" -ge "$least" ] || least=$count
+    [ "$count" -gt $((least + vm_cached_files)) ] || continue
+    shared=$(awk '$1 == "fuse_inode" { print $2 }' /proc/slabinfo)
+    if [ "${shared:-0}" -gt $((vm_open_files - vm_cached_files)) ]; then
+      give_up "too many files are in use; raise the agent's limit of $vm_open_files open files"
+    fi
+    echo 2 >/proc/sys/vm/drop_caches
+    least=$(cut -f 1 /proc/sys/fs/inode-nr)
+  done
+}
+
 if [ "$vm_root" = disk ]; then
   mkdir /share/rootfs
   mount -t ext4 /dev/vda /share/rootfs
 else
   mount -t virtiofs share /share
+  # The first access mounts each of these. They must stay mounted; see docs/decisions/microvms.md.
+  for folder in /share/rootfs /share/mounts/*; do test -d "$folder/." || true; done
+  limit_cached_files &
 fi
 
 # eth0 goes to the container's network namespace, from which the control link eth1 cannot be reached.

@@ -23,7 +23,7 @@ grep -q 'the guest is ready' <&4
 exec 3<>"/dev/tcp/$guest/23"
 printf 'start main %s\n%s' ${#spec} "$spec" >&3
 read -r -u 3
-ssh -F none -q -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o KexAlgorithms=curve25519-sha256 "root@$guest" enter main &
+ssh -F none -q -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o KexAlgorithms=curve25519-sha256 "root@$guest" enter main >&2 &
 read -r -u 3
 until curl -fso /dev/null "http://$address:8080/"; do sleep 0.005; done
 echo $(((${EPOCHREALTIME/./} - began) / 1000))
