@@ -35,7 +35,7 @@ const STEPS: Record<string, Step> = {
     await machine.put(["hypercore", "hypercore-next"], { from: BUILDS, to: "/opt/hypercore" });
     await machine.run(`mkdir -p /etc/systemd/system/hypercore.service.d
       printf '[Service]\\nEnvironment=%s\\n' HYPERCORE_REGISTRY_MIRROR=docker.io=http://${REGISTRY} \\
-        HYPERCORE_INSECURE_REGISTRY=${REGISTRY} >/etc/systemd/system/hypercore.service.d/mirror.conf
+        HYPERCORE_VM_BOOT_TIMEOUT=10m HYPERCORE_INSECURE_REGISTRY=${REGISTRY} >/etc/systemd/system/hypercore.service.d/mirror.conf
       echo 'APT::Get::Assume-Yes "true";' >/etc/apt/apt.conf.d/yes
       echo 'debconf debconf/frontend select Noninteractive' | debconf-set-selections
       cd /opt/hypercore
@@ -43,6 +43,8 @@ const STEPS: Record<string, Step> = {
     assert.match(await machine.page(8080), /Welcome to nginx/);
     assert.match(await machine.run("hypercore ps"), /web .* running/);
   },
+
+  ...VM_STEPS,
 
   async "a workload has a user namespace and an AppArmor profile"(machine) {
     const seen = await machine.run("hypercore exec web cat /proc/1/uid_map /proc/1/attr/current");
@@ -141,8 +143,6 @@ const STEPS: Record<string, Step> = {
     await boot(machine, book);
     assert.equal(await machine.run("hypercore exec polite cat /data/signals"), "SIGUSR1");
   },
-
-  ...VM_STEPS,
 
   async "install names the ports to open in ufw"(machine) {
     const advice = await machine.run(`apt-get install --no-install-recommends ufw >/dev/null
