@@ -46,7 +46,7 @@ const INSIDE = `
   deploy.replicas deploy.mode deploy.endpoint_mode deploy.labels deploy.restart_policy deploy.placement deploy.update_config
   deploy.rollback_config
   x-hypercore.domains x-hypercore.backup x-hypercore.sticky x-hypercore.response_timeout x-hypercore.idle_timeout
-  x-hypercore.sleep_after x-hypercore.shared_folders
+  x-hypercore.sleep_after x-hypercore.shared_folders x-hypercore.provider
   build.labels build.target build.shm_size build.ulimits build.no_cache_filter build.provenance build.sbom build.extra_hosts
   build.no_cache build.tags build.pull build.platforms
 `.trim().split(/\s+/);
@@ -58,6 +58,7 @@ const OUTSIDE: Record<string, [reaches: string, keys: string, root?: string][]> 
     ["file out/compose.yaml", "", "include: [linked/compose.yaml]"],
     ["file out/vars; file out/compose.yaml", "", "include: [{path: ../out/compose.yaml, env_file: link}]"],
   ],
+  "x-hypercore.kernel": [['privilege kernel "/boot/a"', "runtime: vm, x-hypercore: {kernel: /boot/a}"]],
   "extends": [["file out/compose.yaml", "extends: {service: other, file: ../out/compose.yaml}"]],
   "environment": [["variable KEY", "environment: [KEY]"], [
     "variable KEY",

@@ -47,6 +47,8 @@ function* usesOf(template: VmSpawnRequest): Generator<[kind: Reach["kind"], name
   const seccomp = ["", "unconfined"].includes(template.seccomp)
     ? template.seccomp
     : `sha256:${createHash("sha256").update(template.seccomp).digest("hex").slice(0, 32)}`;
+  const kernel = template.runtime?.options.kernel;
+  if (kernel !== undefined) yield ["privilege", `kernel ${JSON.stringify(kernel)}`];
   // One value at a time, because only the first option of a request is named.
   for (const [field, value] of Object.entries({ ...template, seccomp })) {
     for (const part of Array.isArray(value) ? value.map((item) => [item]) : [value]) {
