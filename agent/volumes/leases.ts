@@ -13,6 +13,8 @@ import type { VolumeCopies } from "./volume_copies.ts";
 export const LEASE_MS = 25_000;
 /** Duration of the lease that an agent takes before it stops, so that a restart or upgrade ends no workload, milliseconds. */
 const RESTART_LEASE_MS = 120_000;
+/** Number of attempts to get that lease. Each voter must write it to its disk, which can be slow for a moment. */
+const EXTEND_ATTEMPTS = 3;
 /** Interval of renewals, and the time before the end of a lease at which the agent stops its workloads, as fractions of the lease. */
 const [RENEW_SHARE, STOP_SHARE] = [1 / 4, 1 / 8];
 /** Interval at which deadlines are checked and failed renewals are repeated, milliseconds. */
@@ -114,25 +116,31 @@ export class Leases implements AsyncDisposable {
 
   /** Extends the leases of running workloads for a restart of the agent. */
   async [Symbol.asyncDispose](): Promise<void> {
-    const { users, fence, log } = this.#options;
+    const { users, log } = this.#options;
     if (this.#closing.signal.aborted) return;
     this.#closing.abort();
     if (this.#running === undefined) return;
     await this.#running;
     const used = new Set(users().filter(({ isRunning }) => isRunning).flatMap(({ volumes }) => volumes));
     const leased = [...this.#tenancies.values()].filter(({ name, isLeased }) => isLeased && used.has(name));
-    await Promise.all(leased.map((tenancy) =>
-      this.#lock.run(tenancy.name, async () => {
-        const askedMs = fence.nowMs();
-        this.#renewed(tenancy, await this.#setLease(tenancy, RESTART_LEASE_MS), {
-          askedMs,
-          leaseMs: RESTART_LEASE_MS,
-        });
-      }).catch((error) =>
-        log.warn("cannot extend a lease", { volume: tenancy.name, reason: reasonOf(error) })
-      )
-    ));
+    await Promise.all(leased.map((tenancy) => this.#lock.run(tenancy.name, () => this.#extend(tenancy))));
     await this.#setFence().catch((error) => log.error("cannot extend leases", { reason: reasonOf(error) }));
+  }
+
+  /** Takes the long lease for a restart of the agent, and gives the fence its end. Never throws. */
+  async #extend(tenancy: Tenancy): Promise<void> {
+    const { fence, log } = this.#options;
+    for (let attempt = 1; attempt <= EXTEND_ATTEMPTS; attempt++) {
+      if (attempt > 1) await setTimeout(TICK_MS);
+      try {
+        const askedMs = fence.nowMs();
+        const value = await this.#setLease(tenancy, RESTART_LEASE_MS);
+        this.#renewed(tenancy, value, { askedMs, leaseMs: RESTART_LEASE_MS });
+        return await this.#setFence();
+      } catch (error) {
+        log.warn("cannot extend a lease", { volume: tenancy.name, attempt, reason: reasonOf(error) });
+      }
+    }
   }
 
   /** Returns the tenancy of a volume, and begins it if necessary; undefined if the volume needs no lease. */

@@ -66,6 +66,16 @@ Deno.test("an agent that stops extends its leases, and the next one shortens the
   assert.deepEqual(at.interrupted, []);
 });
 
+Deno.test("an agent that stops tries again if the voters do not answer at first", async () => {
+  await using at = await scene();
+  at.away.add("n1");
+  const stopping = at.stop("n1");
+  await until("it has asked", () => at.lostCalls.includes("vote"));
+  at.away.clear();
+  await stopping;
+  assert(at.leftMs() > LEASE_MS);
+});
+
 Deno.test("a volume that no longer fails over needs no lease", async () => {
   await using at = await scene();
   at.db.mayFailOver = false;

@@ -57,6 +57,8 @@ export async function volumeScene() {
   const disks = new Map<string, MemoryMeasures>();
   const away = new Set<string>();
   const calls: string[] = [];
+  /** Methods of the calls that did not reach their node. */
+  const lostCalls: string[] = [];
   /** Sizes of the requests and responses of all calls, bytes. */
   const messageBytes: number[] = [];
   const reaches = (from: string, to: string) =>
@@ -65,7 +67,10 @@ export async function volumeScene() {
     client: (_service: unknown, to: string) =>
       new Proxy({}, {
         get: (_target, method: keyof ServiceImpl<typeof RegisterService>) => async (request: never) => {
-          if (!reaches(from, to)) throw new RuntimeError("unavailable", `Cannot reach ${to}`);
+          if (!reaches(from, to)) {
+            lostCalls.push(method);
+            throw new RuntimeError("unavailable", `Cannot reach ${to}`);
+          }
           calls.push(`${from} ${method} ${to}`);
           const context = { values: { get: () => ({ nodeId: from }) } };
           const { input, output } = RegisterService.method[method];
@@ -148,6 +153,7 @@ export async function volumeScene() {
     disks,
     away,
     calls,
+    lostCalls,
     messageBytes,
     open,
     start,

@@ -6,6 +6,8 @@ import { DATA, IMAGE, SPAWN, Table } from "./postgres_table.ts";
 Deno.test("a database continues with its backup when its node is lost, which keeps its newer data", async () => {
   await using cluster = await LiveCluster.start(3, {
     flags: ["--profile", "lan", "--respawn-on-node-failure"],
+    // The lease is a real one, which starved agents lose.
+    isUrgent: true,
   });
   const [n1, n2, n3] = cluster.agents;
   const image = await postgresImage();
@@ -19,7 +21,10 @@ Deno.test("a database continues with its backup when its node is lost, which kee
   await n1.end("SIGTERM");
   await n1.run();
   await cluster.isWhole();
-  assert(n1.workloadPids(id).includes(server), "a restart of the agent ends no workload");
+  assert(
+    n1.workloadPids(id).includes(server),
+    `a restart of the agent ends no workload\n${await cluster.logs()}`,
+  );
   // A start makes sure that the lease is short again.
   await n1.ok("restart", id);
   await table.isComplete();
