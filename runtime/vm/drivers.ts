@@ -57,6 +57,8 @@ const qemu: VmDriver = {
       accelerator === "kvm"
         ? ["-accel", "kvm", "-cpu", "host"]
         : ["-accel", "tcg,tb-size=32", "-cpu", emulated],
+      // With SeaBIOS, the default of Debian 13's QEMU 10, some guests hang at boot.
+      isX86 ? ["-bios", "qboot.rom"] : [],
       ["-smp", `${cpus}`, "-m", `${memoryMiB}`],
       // virtiofsd reads and writes the guest's memory.
       ["-object", `memory-backend-memfd,id=ram,size=${memoryMiB}M,share=on`],

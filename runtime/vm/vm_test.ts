@@ -78,6 +78,10 @@ Deno.test("QEMU emulates only on request, with the clock of the node", () => {
   );
 });
 
+Deno.test("QEMU boots with qboot, whatever its default firmware is", () => {
+  assert.match(DRIVERS.qemu.launch(MACHINE).args.join(" "), /-bios qboot\.rom /);
+});
+
 function specOf(options: Partial<ContainerSpec>): RuntimeSpec {
   return buildSpec(parseImageConfig("image", {}), testSpec("a", options), {
     architecture: "x86_64",
