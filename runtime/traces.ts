@@ -15,7 +15,6 @@ import { NetworkRecords } from "./network/records.ts";
 import { Routing, type WriteSysctl, writeSysctl } from "./network/routing.ts";
 import { tableName } from "./network/ruleset.ts";
 import { parseSubnet } from "./network/subnet.ts";
-import { VIRTUAL_NETWORK } from "./network/virtual_addresses.ts";
 import { AppArmor } from "./oci/apparmor.ts";
 
 const TIMEOUT_MS = 30_000;
@@ -66,6 +65,11 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
       add(`network namespace ${name}`, () => must("ip", "netns", "delete", name));
     }
   }
+  for (const line of (await must("nft", "list", "tables").catch(() => "")).split("\n")) {
+    if (line.startsWith(`table inet ${tableName(subnet)}_`)) {
+      add(`nft ${line}`, () => must("nft", "delete", line));
+    }
+  }
   const table = ["table", "inet", tableName(subnet)];
   if (await succeeds("nft", "list", ...table)) {
     add(`nft ${table.join(" ")}`, async () => {
@@ -82,10 +86,6 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
   const gateway = `${subnet.gateway}/32`;
   if (await succeeds("ip", "address", "show", "dev", "lo", "to", gateway)) {
     add(`address ${subnet.gateway}`, () => must("ip", "address", "delete", gateway, "dev", "lo"));
-  }
-  const route = ["table", "local", VIRTUAL_NETWORK, "dev", "lo"];
-  if (await succeeds("ip", "route", "show", ...route)) {
-    add(`route ${VIRTUAL_NETWORK}`, () => must("ip", "route", "delete", "local", ...route.slice(2)));
   }
   if (appArmor.isLoaded()) add("the AppArmor profile of containers", () => appArmor.unload());
   // The containerd of an agent that was killed still runs in the second one.

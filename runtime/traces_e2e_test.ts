@@ -33,7 +33,7 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
   const networks = site.networks();
   await networks.ensureHost();
   const guest = await networks.attach(site.id("a"));
-  await networks.setVirtualAddresses({ networks: [], replicas: [], relay: { port: 1, addresses: [] } });
+  await networks.setPrivateNetworks({ networks: [{ members: [guest.address] }], views: [] });
   await sh(`mkdir -p '${stateDir}/a volume' ${cgroup}/a ${dir}/volume; echo kept >${dir}/volume/file
     mount --bind ${dir}/volume '${stateDir}/a volume'`);
   const process = host.spawn("sleep", ["600"]);

@@ -14,7 +14,6 @@ import type {
 } from "../../runtime/engine.ts";
 import type { LogLimits } from "../../runtime/io/log_window.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import { DEFAULT_CONNECTIONS } from "../../runtime/network/connection_limits.ts";
 import { refusedCapability, selectCapabilities, userNamespaceNeed } from "../../runtime/oci/capabilities.ts";
 import { isCdiName } from "../../runtime/oci/cdi.ts";
 import { parseSeccompProfile } from "../../runtime/oci/seccomp_profile.ts";
@@ -115,9 +114,11 @@ export function parseContainerOptions(request: VmSpawnRequest) {
       unit: "bytes",
     }) ?? DEFAULT_SHM_BYTES,
     pidsLimit: ifSet(request.pidsLimit, { field: "pids_limit", min: 1, max: MAX_PIDS }) ?? DEFAULT_PIDS,
-    connectionsLimit:
-      ifSet(request.connectionsLimit, { field: "connections_limit", min: 1, max: MAX_CONNECTIONS }) ??
-        DEFAULT_CONNECTIONS,
+    connectionsLimit: ifSet(request.connectionsLimit, {
+      field: "connections_limit",
+      min: 1,
+      max: MAX_CONNECTIONS,
+    }),
     openFilesLimit: ifSet(request.openFilesLimit, { field: "open_files_limit", min: 1, max: MAX_OPEN_FILES }),
     diskBytes: ifSet(request.diskBytes, { field: "disk_bytes", min: MIN_DISK_BYTES, max: MAX_DISK_BYTES }),
     diskBytesPerSecond: ifSet(request.diskBytesPerSecond, {

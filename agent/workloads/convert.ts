@@ -8,7 +8,6 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ImageSchema, PullProgressSchema } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import type { Image, PullProgress } from "../../runtime/image/mod.ts";
-import { DEFAULT_CONNECTIONS } from "../../runtime/network/connection_limits.ts";
 import { DEFAULT_PIDS } from "../spec/container_options.ts";
 import { DEFAULT_CORES } from "../spec/limits.ts";
 import { reservedMemoryMib } from "../spec/memory_limit.ts";
@@ -50,7 +49,6 @@ export function redactRequest(request: VmSpawnRequest): VmSpawnRequest {
     cores: request.cores || Math.ceil(request.milliCpus / 1000) || DEFAULT_CORES,
     memory: reservedMemoryMib(request),
     pidsLimit: request.pidsLimit || DEFAULT_PIDS,
-    connectionsLimit: request.connectionsLimit || DEFAULT_CONNECTIONS,
     env: request.env.map(redactEntry),
     args: request.args.map(() => REDACTED),
     entrypoint: request.entrypoint.map(() => REDACTED),

@@ -1,62 +1,62 @@
 import type { VethLink } from "./cni.ts";
 
 /**
- * Default maximum number of open connections of a container. Higher limits cost CPU time: once a container reaches its limit, the
- * kernel compares each new connection of the container with all its open ones.
+ * Conntrack timeout of the containers' closed TCP connections, in seconds. With the kernel's two minutes, a workload that opens a
+ * connection per request would fill the connection table.
  */
-export const DEFAULT_CONNECTIONS = 4_096;
-/** Maximum rate of a container's new connections, per second: a token bucket with a burst of {@linkcode CONNECTION_BURST}. */
-const NEW_CONNECTIONS_PER_SECOND = 1_000;
-const CONNECTION_BURST = 4_096;
-/**
- * Conntrack timeout of the containers' TCP connections in the state TIME_WAIT, in seconds. It is much shorter than the kernel's
- * default of two minutes, because these connections fill the connection table but do not count towards the limit of open
- * connections.
- */
-const CLOSED_S = 10;
+const CLOSED_S = 3;
+/** Conntrack timeout of the containers' queries to the node's name server, in seconds. Resolvers give up sooner. */
+const QUERY_S = 10;
+/** Time for which the nft set `refused` lists a container that has met its own limit, in seconds. */
+const REFUSED_S = 60;
 
 /** A container with its limit of open connections. */
 export interface LimitedContainer extends Pick<VethLink, "address"> {
-  /** Maximum number of open connections; {@linkcode DEFAULT_CONNECTIONS} by default. */
+  /**
+   * Maximum number of open connections; none by default. A limit costs CPU time, because the kernel compares new connections of the
+   * container with all its open ones.
+   */
   connectionsLimit?: number;
 }
 
-/**
- * Returns nft definitions that limit the connections of each container. Otherwise, a container could fill the host's connection
- * table (conntrack), and no program on the host could open new connections. The chain `new_connections` drops the first packet of
- * each connection that exceeds a limit.
- */
+/** Returns nft definitions with the chain `new_connections`, which drops the first packet of each connection beyond a container's limit. */
 export function connectionLimitBlocks(containers: readonly LimitedContainer[]): string {
-  const elements = containers.map(connectionElement).join(", ");
-  const addresses = containers.map(({ address }) => address).join(", ");
+  const elements = containers.flatMap(connectionElements).join(", ");
   return `  ct timeout closed {
     protocol tcp;
     l3proto ip;
-    policy = { time_wait : ${CLOSED_S} };
+    policy = { time_wait : ${CLOSED_S}, close : ${CLOSED_S} };
+  }
+  ct timeout queries {
+    protocol udp;
+    l3proto ip;
+    policy = { unreplied : ${QUERY_S}, replied : ${QUERY_S} };
   }
   set connections {
     typeof ip saddr
-    ct count over ${DEFAULT_CONNECTIONS}
+    ct count over 1
     ${elements === "" ? "" : `elements = { ${elements} }`}
   }
-  set connection_rates {
+  set refused {
     typeof ip saddr
-    limit rate over ${NEW_CONNECTIONS_PER_SECOND}/second burst ${CONNECTION_BURST} packets
-    ${addresses === "" ? "" : `elements = { ${addresses} }`}
+    flags dynamic, timeout
+    timeout ${REFUSED_S}s
   }
   chain new_connections {
-    ip saddr @connection_rates drop
-    ip saddr @connections drop
+    ip saddr @connections update @refused { ip saddr } drop
     ct timeout set "closed"
   }
 `;
 }
 
-/** Returns a container's element of the nft set `connections`. */
-export function connectionElement(
-  { address, connectionsLimit = DEFAULT_CONNECTIONS }: LimitedContainer,
-): string {
-  return `${address} ct count over ${connectionsLimit}`;
+/** Returns a container's element of the nft set `connections`; none if it has no limit. */
+export function connectionElements({ address, connectionsLimit }: LimitedContainer): string[] {
+  return connectionsLimit === undefined ? [] : [`${address} ct count over ${connectionsLimit}`];
+}
+
+/** Returns the addresses of the containers that have recently met their limit, from a listing of the table. */
+export function parseRefused(listing: string): string[] {
+  return /\bset refused \{[^}]*/.exec(listing)?.[0].match(/\d+\.\d+\.\d+\.\d+/g) ?? [];
 }
 
 /** Returns the elements of the nft set `connections` in a listing of the table. */

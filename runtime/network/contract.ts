@@ -1,6 +1,5 @@
 import type { NetworkRules } from "./rules.ts";
 import type { HostAccess } from "./ruleset.ts";
-import type { VirtualAddresses } from "./virtual_addresses.ts";
 
 /** The network of a container. */
 export interface ContainerNetwork {
@@ -19,7 +18,7 @@ export interface NetworkAttachOptions {
   tap?: boolean;
   /** Network rules that restrict the container's connections from the first packet on. If absent, there are no restrictions. */
   rules?: NetworkRules;
-  /** Maximum number of open connections; absent for the default. */
+  /** Maximum number of open connections; absent for no limit. */
   connectionsLimit?: number;
   /** Whether to create a user namespace that owns the network namespace and has its own id range. */
   hasUserNamespace?: boolean;
@@ -51,11 +50,6 @@ export interface Network {
    * table is missing, throws an error, and the next {@linkcode ensureHost} applies the ports.
    */
   setHostAccess(access: HostAccess): Promise<void>;
-  /**
-   * Replaces the virtual addresses of workloads. Open connections are kept if their virtual address still leads to the same
-   * container. If the nft table is missing, throws an error, and the next {@linkcode ensureHost} applies the addresses.
-   */
-  setVirtualAddresses(virtual: VirtualAddresses): Promise<void>;
   /**
    * Creates the container's network. If it exists already, replaces its rules and returns it. If the creation fails, rolls it back.
    */

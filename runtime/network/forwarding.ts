@@ -1,8 +1,8 @@
 import type { CommandRequest, RunCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { TUNNEL_INTERFACE } from "./interface_names.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import type { Subnet } from "./subnet.ts";
-import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";
 
 const TIMEOUT_MS = 30_000;
 /** Timeout for acquiring the lock of iptables, in seconds. */
@@ -10,7 +10,8 @@ const LOCK_WAIT_S = "20";
 
 /**
  * Adds iptables rules that accept packets from containers: all forwarded packets and their replies (chain FORWARD), and packets to
- * the agent's name server and relay (chain INPUT). The rules are necessary because Docker, ufw and other programs set the policy of
+ * the agent's name server (chain INPUT). They also accept what comes out of the tunnel, which the nft table has filtered.
+ * The rules are necessary because Docker, ufw and other programs set the policy of
  * these chains to DROP, which discards packets even if the agent's nft table accepts them.
  */
 export class Forwarding {
@@ -23,14 +24,18 @@ export class Forwarding {
     this.#run = options.run;
     const { cidr, gateway } = options.subnet;
     this.#cidr = cidr;
+    const fromTunnel = `-i ${TUNNEL_INTERFACE} -j ACCEPT`;
     this.#rules = {
-      FORWARD: [`-d ${cidr} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT`, `-s ${cidr} -j ACCEPT`],
+      FORWARD: [
+        `-d ${cidr} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT`,
+        `-s ${cidr} -j ACCEPT`,
+        fromTunnel,
+      ],
       INPUT: [
         ...["udp", "tcp"].map((name) =>
           `-s ${cidr} -d ${gateway}/32 -p ${name} -m ${name} --dport 53 -j ACCEPT`
         ),
-        `-s ${cidr} -d ${VIRTUAL_NETWORK} -p tcp -j ACCEPT`,
-        `-s ${cidr} -p udp -m conntrack --ctorigdst ${VIRTUAL_NETWORK} -j ACCEPT`,
+        fromTunnel,
       ],
     };
   }

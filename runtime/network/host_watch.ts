@@ -1,7 +1,6 @@
 import type { Log } from "../lib/log.ts";
 import { type LinkEvent, LinkEvents } from "./link_events.ts";
 import { type RuleEvent, RuleEvents } from "./rule_events.ts";
-import { VIRTUAL_CHAIN } from "./virtual_addresses.ts";
 
 /** Interval for reading the kernel's change events, milliseconds. */
 const POLL_MS = 500;
@@ -10,8 +9,8 @@ const MAX_LINK_PAUSE_MS = 1_500;
 /** Maximum number of restored objects that a line of the log names. */
 const MAX_LOGGED = 10;
 /**
- * Matches the names of chains that contain the rules of a single container. {@linkcode HostWatch} ignores changes of these chains
- * and of {@linkcode VIRTUAL_CHAIN}, because the agent itself changes them with every container.
+ * Matches the names of chains that contain the rules of a single container. {@linkcode HostWatch} ignores changes of these chains,
+ * because the agent itself changes them with every container.
  */
 const CONTAINER_CHAIN = /^(egress|ingress)_/;
 
@@ -115,7 +114,9 @@ function matters({ kind, family, table, chain }: RuleEvent, own: string): boolea
   if (family === "ip") {
     return table === "filter" && (kind === "table-removed" || chain === "FORWARD" || chain === "INPUT");
   }
-  return table === own && !CONTAINER_CHAIN.test(chain ?? "") && !VIRTUAL_CHAIN.test(chain ?? "");
+  // The agent itself keeps changing the rules of its other tables.
+  if (table.startsWith(`${own}_`)) return kind === "table-removed";
+  return table === own && !CONTAINER_CHAIN.test(chain ?? "");
 }
 
 /** Interval for checking the firewall rules while the kernel reports no change, milliseconds. */

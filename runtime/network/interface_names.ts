@@ -8,3 +8,6 @@ export const CONTAINER_INTERFACE = "eth0";
 export function newVethName(): string {
   return `${INTERFACE_PREFIX}v${crypto.getRandomValues(new Uint8Array(5)).toHex()}`;
 }
+
+/** Name of the interface that leads to the subnets of other nodes. */
+export const TUNNEL_INTERFACE = `${INTERFACE_PREFIX}tunnel`;

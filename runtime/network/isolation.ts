@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import type { RunCommand } from "../lib/command.ts";
-import { connectionElement } from "./connection_limits.ts";
+import { connectionElements, parseRefused } from "./connection_limits.ts";
 import {
   accessChange,
   chainNames,
@@ -13,30 +13,13 @@ import {
   parseListing,
   ruleset,
   tableName,
-  virtualAddressChange,
 } from "./ruleset.ts";
 import { Nft } from "./nft.ts";
 import type { Routed } from "./routing.ts";
 import type { Subnet } from "./subnet.ts";
-import {
-  isSameVirtual,
-  leadsTo,
-  NO_VIRTUAL_ADDRESSES,
-  type VirtualAddresses,
-  withoutContainer,
-} from "./virtual_addresses.ts";
 
 /** Placeholder for the body of an nft chain that was not read from the kernel yet. It differs from every real body. */
 const UNKNOWN_BODY = "?";
-
-/**
- * Conntrack filter: selects the flows to the virtual address `address`. If `container` is set, selects only those that DNAT translates
- * to this container's address.
- */
-export interface Flows {
-  address: string;
-  container?: string;
-}
 
 /**
  * Manages the nft table that isolates the containers of a subnet. Only {@linkcode Isolation.add} and {@linkcode Isolation.remove} may
@@ -49,7 +32,8 @@ export class Isolation {
   readonly #subnet: Subnet;
   readonly #proxyHosts: readonly string[] | undefined;
   #access = NO_ACCESS;
-  #virtual = NO_VIRTUAL_ADDRESSES;
+  /** The containers in the table, by address. */
+  #containers = new Map<string, IsolatedContainer>();
   #routed: Routed = [];
   /** The rules that all containers share, as nft listed them after the last {@linkcode apply}. */
   #rules?: string;
@@ -80,19 +64,17 @@ export class Isolation {
     routed = this.#routed,
   ): Promise<void> {
     if (this.#rules === undefined && this.#access === NO_ACCESS) {
-      // Until the agent has received the cluster's members, the closed ports and virtual addresses of an earlier agent remain in
-      // effect.
+      // Until the agent has received the cluster's members, the closed ports of an earlier agent remain in effect.
       const earlier = parseListing(await this.#nft.list({ signal }) ?? "");
       this.#access = { openPorts: [], closedPorts: earlier.access.closedPorts };
-      this.#virtual = earlier.virtual ?? NO_VIRTUAL_ADDRESSES;
     }
+    this.#containers = new Map(containers.map((container) => [container.address, container]));
     await this.#nft.change(
       ruleset({
         subnet: this.#subnet,
         proxyHosts: this.#proxyHosts,
         containers,
         access: this.#access,
-        virtual: this.#virtual,
         routed,
       }),
       signal,
@@ -113,15 +95,15 @@ export class Isolation {
     if (this.#rules === undefined) return false;
     const listing = await this.#nft.list({ signal });
     if (listing === undefined) return false;
-    const { rules, sources, access, virtual, connections, chains, jumps } = parseListing(listing);
+    const { rules, sources, access, connections, chains, jumps } = parseListing(listing);
     const expected = containers.flatMap(({ address, rules }) =>
       containerChains(address, rules).map(({ name }) => ({ name, jump: `${address} ${name}` }))
     );
     return rules === this.#rules && isSameAccess(access, this.#access) &&
-      virtual !== undefined && isSameVirtual(virtual, this.#virtual) && sources.size === containers.length &&
+      sources.size === containers.length &&
       containers.every((container) =>
         sources.has(`${container.hostInterface} ${container.address}`) &&
-        connections.has(connectionElement(container))
+        connectionElements(container).every((element) => connections.has(element))
       ) &&
       chains.size === expected.length && jumps.size === expected.length &&
       expected.every(({ name, jump }) =>
@@ -131,6 +113,7 @@ export class Isolation {
 
   /** Adds a container to the nft table, or replaces its rules there. Throws if the table is missing. */
   async add(container: IsolatedContainer, signal?: AbortSignal): Promise<void> {
+    this.#containers.set(container.address, container);
     const hadRules = this.#mayHaveRules(container.address);
     const names = containerChains(container.address, container.rules).map(({ name }) => name);
     // Recorded before the change, because the chains may exist even if the change fails.
@@ -143,15 +126,9 @@ export class Isolation {
   /** Removes a container from the nft table. Does not throw if the table is missing. */
   async remove(container: IsolatedContainer): Promise<void> {
     const hadRules = container.rules !== undefined || this.#mayHaveRules(container.address);
-    // Removes the container from its private networks, because the next container with this address may belong to other networks.
-    const virtual = withoutContainer(this.#virtual, container.address);
-    const isMember = virtual !== this.#virtual;
-    this.#virtual = virtual;
+    this.#containers.delete(container.address);
     try {
-      await this.#changes.change(
-        elementChange(this.#subnet, container, { verb: "delete", hadRules }) +
-          (isMember ? virtualAddressChange(this.#subnet, virtual) : ""),
-      );
+      await this.#changes.change(elementChange(this.#subnet, container, { verb: "delete", hadRules }));
     } catch (error) {
       if (await this.#nft.list() !== undefined) throw error;
     }
@@ -168,35 +145,17 @@ export class Isolation {
     if (this.#rules !== undefined) await this.#nft.change(accessChange(this.#subnet, access));
   }
 
-  /**
-   * Replaces the virtual addresses. Returns the flows whose destination has changed, so that the caller can delete their conntrack
-   * entries. Throws if the nft table is missing; the next {@linkcode apply} then includes the addresses.
-   */
-  async setVirtual(virtual: VirtualAddresses): Promise<{ tcp: Flows[]; udp: Flows[] }> {
-    const before = this.#virtual;
-    this.#virtual = virtual;
-    const { relay } = before;
-    const relayed = new Set(relay?.port === virtual.relay?.port ? virtual.relay?.addresses : []);
-    const unrelayed = relay?.addresses.filter((address) => !relayed.has(address)) ?? [];
-    if (!isSameVirtual(virtual, before) && this.#rules !== undefined) {
-      await this.#nft.change(virtualAddressChange(this.#subnet, virtual));
-    }
-    const [current, open] = [virtual.replicas, [...virtual.replicas, ...virtual.draining ?? []]].map((all) =>
-      new Set(all.map(({ address, container }) => `${address} ${container}`))
-    );
-    return {
-      tcp: [...before.replicas, ...before.draining ?? []]
-        .filter(({ address, container }) => !open.has(`${address} ${container}`)),
-      udp: [
-        ...before.replicas.filter(({ address, container }) => !current.has(`${address} ${container}`)),
-        ...unrelayed.map((address) => ({ address })),
-      ],
-    };
+  /** Returns the name of the node's end of each container's link, by the container's address. */
+  interfaces(): Map<string, string> {
+    return new Map(this.#containers.values().map(({ address, hostInterface }) => [address, hostInterface]));
   }
 
-  /** Reports whether the container with this address receives connections to a virtual address, or still has open ones. */
-  isReplica(address: string): boolean {
-    return leadsTo(this.#virtual, address);
+  /** Returns the addresses of the containers that have recently met their own limit of open connections. */
+  async refused(): Promise<string[]> {
+    const hasLimits = this.#containers.values().some(({ connectionsLimit }) =>
+      connectionsLimit !== undefined
+    );
+    return hasLimits ? parseRefused(await this.#nft.list() ?? "") : [];
   }
 
   /**

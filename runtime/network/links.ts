@@ -7,7 +7,6 @@ import { MAX_LISTING_BYTES } from "./nft.ts";
 import type { Subnet } from "./subnet.ts";
 import { vethSettings, type WriteSysctl } from "./routing.ts";
 import { DATA_TAP, REDIRECT_COMMANDS, TAP_USER, tapCommands } from "./taps.ts";
-import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";
 
 const TIMEOUT_MS = 30_000;
 const LOOPBACK = "lo";
@@ -106,14 +105,13 @@ export class VethLinks {
     await this.#ip(`remove the interface of "${netnsPath}"`, { commands, netnsPath, mayBeMissing: true });
   }
 
-  /** Reports whether an event may have harmed a link, the gateway's address or the route of the virtual addresses. */
+  /** Reports whether an event may have harmed a link or the gateway's address. */
   isHarmedBy(event: LinkEvent): boolean {
     switch (event.kind) {
       case "interface":
         return event.name === LOOPBACK || this.#wanted.has(event.name);
       case "route":
-        return VIRTUAL_NETWORK.startsWith(`${event.destination}/`) ||
-          this.#wanted.values().some((address) => address === event.destination);
+        return this.#wanted.values().some((address) => address === event.destination);
       case "forwarding":
         return true;
     }

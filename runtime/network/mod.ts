@@ -1,9 +1,10 @@
 /**
  * Container networking: a namespace, a veth pair and an address for each container (`netns.ts`, `links.ts`, `cni.ts`).
- * One nft table isolates containers from the host and from each other, and translates virtual addresses (`ruleset.ts`).
+ * One nft table isolates containers from the host and from each other (`ruleset.ts`); others admit connections (`tables.ts`).
  * `host_watch.ts` restores what other programs remove of this.
  */
 
+import { allDone } from "../lib/async.ts";
 import { type RunCommand, runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { KeyedLock, Semaphore, SharedLock } from "../lib/locks.ts";
@@ -36,17 +37,24 @@ import {
 import { VethLinks } from "./links.ts";
 import { NetnsDriver } from "./netns.ts";
 import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
-import { RelayRoute } from "./relay_route.ts";
+import { resetConnections } from "./resets.ts";
 import { Routing, type WriteSysctl, writeSysctl } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
 import { parseSubnet, type Subnet } from "./subnet.ts";
-import { VIRTUAL_NETWORK, type VirtualAddresses } from "./virtual_addresses.ts";
+import { ManagedTable, type Table } from "./tables.ts";
+import {
+  mayRedirect,
+  misdirectedFlows,
+  privateChains,
+  type PrivateNetworkRules,
+  VIRTUAL_NETWORK,
+} from "./virtual_addresses.ts";
 
 export type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
 export type { EgressRule, NetworkRules, PortRange } from "./rules.ts";
 export { parseSubnet, type Subnet } from "./subnet.ts";
-export type { DnatTarget, VirtualAddresses } from "./virtual_addresses.ts";
+export type { DnatTarget, PrivateNetworkRules } from "./virtual_addresses.ts";
 
 /** Maximum number of concurrent attach and detach operations; others are queued. */
 export const MAX_CONCURRENT_CHANGES = 8;
@@ -83,7 +91,8 @@ export class ContainerNetworks implements Network {
   readonly #links: VethLinks;
   readonly #isolation: Isolation;
   readonly #forwarding: Forwarding;
-  readonly #relayRoute: RelayRoute;
+  readonly #tables = new Map<string, ManagedTable>();
+  #privateRules?: PrivateNetworkRules;
   readonly #containers = new KeyedLock();
   readonly #changes = new Semaphore(MAX_CONCURRENT_CHANGES);
   /** Lock of the nft table. Shared by changes for single containers. */
@@ -104,7 +113,6 @@ export class ContainerNetworks implements Network {
     this.#cni = new CniDriver({ cniPath: options.cniPath, run });
     this.#plugin = ipamPlugin({ subnet: this.#subnet, ipamDir: this.#ipamDir });
     this.#isolation = new Isolation({ subnet: this.#subnet, proxyHosts: options.proxyHosts, run });
-    this.#relayRoute = new RelayRoute({ run, log: options.log });
     this.#forwarding = new Forwarding({ subnet: this.#subnet, run });
     this.#log = options.log;
     const write = options.writeSysctl ?? writeSysctl;
@@ -116,13 +124,14 @@ export class ContainerNetworks implements Network {
     await Deno.mkdir(this.#records.dir, { recursive: true, mode: 0o700 });
     await this.#netns.prepareDirectory();
     await this.#links.addGateway(signal);
-    await this.#relayRoute.restore();
     const restored = await this.#tableLock.run(async () => {
       const links = await this.#records.links();
       return await this.#routing.enable((routed) => this.#isolation.ensure(links, { routed, signal }));
     });
     if (restored) await this.#forwarding.forgetUnmasked();
-    return await this.#forwarding.ensure(signal) || restored;
+    const others = [await this.#forwarding.ensure(signal)];
+    for (const table of this.#tables.values()) others.push(await table.restore());
+    return restored || others.includes(true);
   }
 
   /**
@@ -161,17 +170,34 @@ export class ContainerNetworks implements Network {
     await this.#tableLock.run(() => this.#isolation.setAccess(access));
   }
 
-  async setVirtualAddresses(virtual: VirtualAddresses): Promise<void> {
-    const canRelay = virtual.relay === undefined || await this.#relayRoute.add();
-    if (!canRelay) virtual = { ...virtual, relay: undefined };
-    const changed = await this.#tableLock.run(() => this.#isolation.setVirtual(virtual));
-    // Deletes stale conntrack entries, which would still direct packets to the earlier container or relay.
-    for (const protocol of ["tcp", "udp"] as const) {
-      for (const { address, container } of changed[protocol]) {
-        const replies = container === undefined ? [] : ["--reply-src", container];
-        await conntrack(this.#run, ["-D", "-p", protocol, "-d", address, ...replies]);
-      }
+  /** Returns the nft table of a concern. `name` is a word in lower case. */
+  table(name: string): Table {
+    if (!this.#tables.has(name)) {
+      this.#tables.set(
+        name,
+        new ManagedTable({ table: `${tableName(this.#subnet)}_${name}`, run: this.#run }),
+      );
     }
+    return this.#tables.get(name)!;
+  }
+
+  /**
+   * Replaces the private networks. Open TCP connections stay with their workload; datagrams follow their virtual address. Until the first
+   * call, the networks of an earlier agent apply. Throws `failed`; the next {@linkcode ensureHost} then tries again.
+   */
+  async setPrivateNetworks(rules: PrivateNetworkRules): Promise<void> {
+    const interfaces = this.#isolation.interfaces();
+    await this.table("private").set(privateChains(rules, { subnet: this.#subnet, interfaces }));
+    const before = this.#privateRules;
+    this.#privateRules = rules;
+    if (!mayRedirect(before, rules)) return;
+    const listing = await conntrack(this.#run, ["-L", "--dst-nat", "--orig-dst", VIRTUAL_NETWORK]);
+    for (const flows of misdirectedFlows(listing, rules)) await conntrack(this.#run, ["-D", ...flows]);
+  }
+
+  /** Ends the connections with the addresses in `cidr`, whose machine is gone, at their remaining ends. Throws `failed`. */
+  resetConnections(cidr: string): Promise<void> {
+    return resetConnections(this.#run, cidr);
   }
 
   attach(id: string, options: NetworkAttachOptions = {}): Promise<ContainerNetwork> {
@@ -263,11 +289,10 @@ export class ContainerNetworks implements Network {
     return total;
   }
 
-  /** Restores the node's ends of all links, the gateway's address and the relay's route. Returns the names of what was damaged. */
+  /** Restores the node's ends of all links and the gateway's address. Returns the names of what was damaged. */
   async #restoreLinks(): Promise<string[]> {
     const listing = await this.#links.list();
     const restored = await this.#links.restoreGateway(listing) ? [this.gateway] : [];
-    if (await this.#relayRoute.restore()) restored.push(VIRTUAL_NETWORK);
     await this.#records.forEachId((id) =>
       this.#containers.run(id, async () => {
         const record = await this.#records.read(id), link = completeLink(record);
@@ -417,9 +442,14 @@ export class ContainerNetworks implements Network {
     const call = this.#caller({ cniId, netnsPath: isUsable ? this.#netns.path(id) : "" });
     if (link) this.#links.forget(link);
     if (isUsable) await this.#links.remove(this.#netns.path(id));
+    // Before the address is free, because the next container with it would inherit the admitted connections.
+    if (link && !isPreparedId(id)) {
+      await allDone(
+        ["--orig-src", "--reply-src"].map((end) => conntrack(this.#run, ["-D", end, link.address])),
+      );
+    }
     await call({ verb: "DEL", prevResult: result });
     for (const name of new Set([id, cniId])) if (await this.#netns.remove(name)) removed.netns = 1;
-    const isReplica = link !== undefined && this.#isolation.isReplica(link.address);
     // Record and rules change under one lock, so that no check finds a difference between them.
     await this.#tableLock.share(async () => {
       await (link && this.#isolation.remove(link))?.catch((error) =>
@@ -431,9 +461,6 @@ export class ContainerNetworks implements Network {
       );
       await this.#records.remove(id);
     });
-    // Deletes the container's conntrack entries. Otherwise, datagrams from clients that keep sending would reach the next container
-    // with this address.
-    if (isReplica) await conntrack(this.#run, ["-D", "--reply-src", link.address]);
     if (link) removed.veths = 1;
     if (result) removed.rules = 1;
     return removed;

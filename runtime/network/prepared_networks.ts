@@ -1,7 +1,6 @@
 import { allDone } from "../lib/async.ts";
 import type { Log } from "../lib/log.ts";
 import { reasonOf } from "../lib/errors.ts";
-import { DEFAULT_CONNECTIONS } from "./connection_limits.ts";
 import type { NetworkAttachOptions } from "./contract.ts";
 
 /** Maximum number of networks that are created in advance. */
@@ -58,7 +57,7 @@ export class PreparedNetworks implements AsyncDisposable {
   take(
     { tap = false, connectionsLimit, hasUserNamespace = false }: NetworkAttachOptions,
   ): string | undefined {
-    const isUsual = !tap && (connectionsLimit ?? DEFAULT_CONNECTIONS) === DEFAULT_CONNECTIONS;
+    const isUsual = !tap && connectionsLimit === undefined;
     return isUsual && hasUserNamespace === this.#options.hasUserNamespace ? this.#ready.shift() : undefined;
   }
 

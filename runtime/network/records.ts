@@ -22,7 +22,7 @@ export interface NetworkRecord {
   complete: boolean;
   /** Network rules that restrict the container's connections. If absent, there are no restrictions. */
   rules?: NetworkRules;
-  /** Maximum number of open connections; absent for the default. */
+  /** Maximum number of open connections; absent for no limit. */
   connectionsLimit?: number;
   /** Host uid and gid of the container's root; absent without a user namespace. */
   firstHostId?: number;

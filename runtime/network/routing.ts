@@ -5,6 +5,7 @@ import { writeAtomically } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { INTERFACE_PREFIX } from "./interface_names.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
+import { IS_ADMITTED } from "./tables.ts";
 
 const TIMEOUT_MS = 30_000;
 /** Names of the settings of the whole machine (`net.ipv4.ip_forward`) and of future interfaces, among those of the interfaces. */
@@ -26,6 +27,7 @@ export function routingChain(routed: Routed): string {
     ct state established,related accept
     meta nfproto ipv6 accept
     ct status snat,dnat accept
+    ${IS_ADMITTED} accept
     fib saddr type local accept
 ${routed.map((name) => `    iifname "${name}" accept\n`).join("")}    drop
   }

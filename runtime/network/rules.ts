@@ -19,6 +19,8 @@ export interface NetworkRules {
   egress?: readonly EgressRule[];
   /** Ports at which the container can be reached; absent means all, empty none. */
   ingressPorts?: readonly PortRange[];
+  /** Whether the container may connect only to the members of its private networks, and to the node's name server. */
+  isInternal?: boolean;
 }
 
 /** Maximum number of egress rules per container, and of ingress port ranges. */

@@ -1,22 +1,17 @@
 import type { VethLink } from "./cni.ts";
 import {
-  connectionElement,
+  connectionElements,
   connectionLimitBlocks,
   type LimitedContainer,
   parseConnectionElements,
 } from "./connection_limits.ts";
+import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
+import { PROBE_MARK } from "./resets.ts";
 import { type Routed, routingChain } from "./routing.ts";
 import type { EgressRule, NetworkRules, PortRange } from "./rules.ts";
 import type { Subnet } from "./subnet.ts";
-import {
-  NO_VIRTUAL_ADDRESSES,
-  parseVirtual,
-  VIRTUAL_NETWORK,
-  type VirtualAddresses,
-  virtualBlocks,
-  virtualChange,
-  withoutVirtual,
-} from "./virtual_addresses.ts";
+import { IS_ADMITTED, IS_PRIVATE } from "./tables.ts";
+import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";
 
 /** A container's entry in the nft table. */
 export interface IsolatedContainer extends VethLink, LimitedContainer {
@@ -52,7 +47,7 @@ const METADATA_NETWORKS: readonly string[] = [
 ];
 
 /**
- * Conntrack mark of TCP connections from containers to the proxy's ports or to the relay. The firewall accepts their packets even
+ * Conntrack mark of TCP connections from containers to the proxy's ports. The firewall accepts their packets even
  * after the port is closed to containers, so that open connections can drain.
  */
 const OPEN_PORT_MARK = "0x6863";
@@ -66,7 +61,6 @@ export interface RulesetOptions {
   subnet: Subnet;
   containers: readonly IsolatedContainer[];
   access?: HostAccess;
-  virtual?: VirtualAddresses;
   /** Interfaces for which the machine is a router; none by default. */
   routed?: Routed;
   /**
@@ -81,6 +75,7 @@ export interface RulesetOptions {
  *
  * - Other software is not affected: the rules match only packets from or to the containers' interfaces (`veths`), packets from other
  *   networks to the gateway address or with a container's address, and packets that would not be routed without the agent.
+ * - A forwarded connection reaches a container or the tunnel only if another table has admitted it (tables.ts).
  * - Of the machine's own programs only those of root, such as the agent, reach containers.
  * - Packets from containers are filtered before address translation. Otherwise, connections to published ports of other programs
  *   would bypass the rules.
@@ -88,72 +83,121 @@ export interface RulesetOptions {
  *   also apply to connections that a container opened while the table was missing.
  * - The maximum segment size that a container offers is reduced to fit the host's uplink, whose MTU is smaller in VPNs and some clouds.
  *   Otherwise, connections would hang if a firewall drops the ICMP messages of path MTU discovery.
+ *   Packets of other protocols lose the flag "don't fragment" before the tunnel, or else the first large one would be lost.
+ * - A TCP connection that is not tracked is reset, since its other end is gone (resets.ts).
  * - Sets are declared with `typeof`, so that nft 1.0 and 1.1 can read each other's sets.
  */
 export function ruleset(options: RulesetOptions): string {
-  const { subnet, proxyHosts, containers, access = NO_ACCESS, virtual = NO_VIRTUAL_ADDRESSES, routed = [] } =
-    options;
+  const { subnet, proxyHosts, containers, access = NO_ACCESS, routed = [] } = options;
   const table = `inet ${tableName(subnet)}`;
   const toDns = `ip daddr ${subnet.gateway} meta l4proto { tcp, udp } th dport 53`;
   const toProxy = `${hostCondition(proxyHosts)}fib daddr type local tcp dport @open_ports`;
+  const tunnel = `"${TUNNEL_INTERFACE}"`, ours = `"${INTERFACE_PREFIX}*"`;
   return `table ${table}
 delete table ${table}
 table ${table} {
-${setBlocks(containers, access)}${chainBlocks(containers)}${connectionLimitBlocks(containers)}${
-    virtualBlocks(virtual, OPEN_PORT_MARK)
+${setBlocks(containers, access)}${chainBlocks(containers)}${
+    connectionLimitBlocks(containers)
   }  chain metadata {
     meta l4proto { tcp, udp } th dport 53 return
     drop
   }
+  chain rejected {
+    meta l4proto tcp reject with tcp reset
+    reject
+  }
+  chain internal {
+    ${toDns} return
+    ip daddr { ${subnet.cidr}, ${VIRTUAL_NETWORK} } ip daddr != ${subnet.gateway} return
+    fib daddr oifname ${tunnel} return
+    goto rejected
+  }
+  chain by_policy {
+    ip saddr vmap @egress
+    accept
+  }
   chain prerouting {
     type filter hook prerouting priority mangle; policy accept;
     iifname @veths goto from_containers
+    iifname ${tunnel} goto from_tunnel
+    ${IS_PRIVATE} iifname != "lo" drop
     iifname != "lo" ${toDns} drop
     iifname != "lo" ip daddr ${subnet.gateway} meta l4proto udp drop
   }
   chain from_containers {
     meta nfproto ipv6 drop
     iifname . ip saddr != @sources drop
+    ct state established ${IS_ADMITTED} accept
     ct state established,related ct direction reply accept
     ct state established ct status snat accept
     ct state established ct mark ${OPEN_PORT_MARK} accept
     ct state new jump new_connections
-    ip daddr ${VIRTUAL_NETWORK} goto to_virtual
-    ${toProxy} ct mark set ${OPEN_PORT_MARK} ip saddr vmap @egress
-    ${toProxy} accept
-    ${toDns} ip saddr vmap @egress
-    ${toDns} accept
-    ip daddr ${subnet.cidr} drop
+    ip daddr ${VIRTUAL_NETWORK} goto by_policy
+    ${IS_ADMITTED} goto by_policy
+    ${toProxy} ct mark set ${OPEN_PORT_MARK} goto by_policy
+    ${toDns} ct timeout set "queries" goto by_policy
+    fib daddr type != unicast drop
+    ip daddr ${subnet.cidr} goto by_policy
+    fib daddr oifname ${tunnel} goto by_policy
     ip daddr { ${METADATA_NETWORKS.join(", ")} } jump metadata
     meta l4proto { tcp, udp } th dport @closed_ports drop
-    fib daddr type != unicast drop
     ct state related accept
-    ip saddr vmap @egress
+    goto by_policy
   }
-  chain to_replica {
+  chain from_tunnel {
+    ct state established,related ct direction reply accept
+    meta nfproto ipv6 drop
+    ip saddr ${subnet.cidr} drop
+    ip daddr != ${subnet.cidr} drop
+    ip daddr != ${subnet.gateway} accept
+    icmp type echo-request accept
+    drop
+  }
+  chain translated {
+    type filter hook prerouting priority dstnat + 10; policy accept;
+    meta l4proto != tcp ${IS_ADMITTED} fib daddr oifname ${tunnel} ip frag-off set 0
+    ct state != new accept
+    ${IS_ADMITTED} goto admitted
+    iifname @veths ip daddr ${VIRTUAL_NETWORK} goto rejected
+  }
+  chain admitted {
+    tcp flags & syn == 0 goto rejected
+    ct timeout set "closed"
     ip daddr vmap @ingress
-    accept
   }
   chain to_containers {
     type filter hook forward priority filter - 10; policy accept;
     tcp flags syn iifname @veths tcp option maxseg size set rt mtu
+    tcp flags syn oifname ${tunnel} tcp option maxseg size set rt mtu
+    ${IS_PRIVATE} oifname ${ours} accept
+    ${IS_PRIVATE} goto rejected
     ip saddr ${subnet.cidr} iifname != @veths drop
-    oifname != @veths accept
+    ip daddr ${subnet.cidr} oifname != @veths drop
+    oifname != @veths oifname != ${tunnel} accept
+    ${IS_ADMITTED} accept
     ct state established,related ct direction reply accept
-    iifname @veths ct status dnat ct original ip daddr ${VIRTUAL_NETWORK} goto to_replica
+    iifname ${ours} ct state new tcp flags & syn == 0 goto rejected
     drop
+  }
+  chain probes {
+    type filter hook output priority raw; policy accept;
+    meta mark ${PROBE_MARK} notrack
   }
   chain host_to_containers {
     type filter hook output priority filter - 10; policy accept;
-    oifname != @veths accept
-    meta skuid != 0 jump rejected
+    oifname != @veths oifname != ${tunnel} accept
+    meta skuid != 0 jump other_users
     ct state established,related accept
+    meta mark ${PROBE_MARK} accept
     ip daddr vmap @ingress
+  }
+  chain other_users {
+    ${IS_ADMITTED} return
+    goto rejected
   }
   chain containers_out {
     type nat hook postrouting priority srcnat; policy accept;
-    ip saddr . ip daddr @hairpins masquerade
-    ip saddr ${subnet.cidr} ip daddr != ${subnet.cidr} masquerade
+    ip saddr ${subnet.cidr} ip daddr != ${subnet.cidr} oifname != ${tunnel} masquerade
   }
 ${routingChain(routed)}}
 `;
@@ -222,8 +266,7 @@ export function elementChange(
   const lines = (verb: string) => [
     `${verb} element ${table} veths { "${container.hostInterface}" }`,
     `${verb} element ${table} sources { "${container.hostInterface}" . ${container.address} }`,
-    `${verb} element ${table} connections { ${connectionElement(container)} }`,
-    `${verb} element ${table} connection_rates { ${container.address} }`,
+    ...connectionElements(container).map((element) => `${verb} element ${table} connections { ${element} }`),
   ];
   // Deleting a missing object fails, but adding an existing one succeeds, so elements are added before they are deleted. A
   // container's chains are created first, so that its packets are never accepted without them.
@@ -246,11 +289,6 @@ export function accessChange(subnet: Subnet, access: HostAccess): string {
     .join("\n") + "\n";
 }
 
-/** Returns nft commands that replace the virtual addresses. */
-export function virtualAddressChange(subnet: Subnet, virtual: VirtualAddresses): string {
-  return virtualChange(`inet ${tableName(subnet)}`, virtual).join("\n") + "\n";
-}
-
 /** Parsed listing of the nft table. */
 export interface Listing {
   /** Rules that all containers share. */
@@ -258,8 +296,6 @@ export interface Listing {
   /** Elements of the nft set `sources`, in the format `interface address`. */
   sources: Set<string>;
   access: HostAccess;
-  /** Virtual addresses; undefined if another program has changed the rules for them. */
-  virtual: VirtualAddresses | undefined;
   /** Elements of the nft set `connections`: the containers' limits of open connections. */
   connections: Set<string>;
   /** Bodies of the chains that contain the rules of a single container, by chain name. */
@@ -276,10 +312,9 @@ export function parseListing(text: string): Listing {
     return [...elements.matchAll(/\d+/g)].map(Number);
   };
   return {
-    rules: withoutChains(withoutVirtual(text)).replace(/^\s*elements = \{[^}]*\}\n/gm, ""),
+    rules: withoutChains(text).replace(/^\s*elements = \{[^}]*\}\n|\s+# count \d+$/gm, ""),
     sources: new Set([...pairs].map(([, face, address]) => `${face} ${address}`)),
     access: { openPorts: ports("open_ports"), closedPorts: ports("closed_ports") },
-    virtual: parseVirtual(text),
     connections: parseConnectionElements(text),
     ...parseChains(text),
   };
@@ -305,7 +340,12 @@ export function containerChains(address: string, rules: NetworkRules | undefined
   const add = (map: ContainerChain["map"], accepted: string[]) => {
     chains.push({ map, name: chainName(map, address), rules: [...accepted, "counter drop"] });
   };
-  if (rules?.egress !== undefined) add("egress", rules.egress.map(egressText));
+  if (rules?.egress !== undefined || rules?.isInternal) {
+    add("egress", [
+      ...rules.isInternal ? ["jump internal"] : [],
+      ...rules.egress?.map(egressText) ?? ["accept"],
+    ]);
+  }
   if (rules?.ingressPorts !== undefined) {
     const { ingressPorts } = rules;
     add(

@@ -74,7 +74,7 @@ function attributesOf(
 function limitsOf(request: VmSpawnRequest | undefined) {
   return {
     processes: request?.pidsLimit ?? null,
-    connections: request?.connectionsLimit ?? null,
+    connections: request?.connectionsLimit || null,
     openFilesPerProcess: request?.openFilesLimit || null,
     diskBytes: Number(request?.diskBytes) || null,
     diskBytesPerSecond: Number(request?.diskBytesPerSecond) || null,

@@ -1,0 +1,108 @@
+import { BlockList } from "node:net";
+import { errnoOf, openCLibrary } from "../deno/c_library.ts";
+import type { RunCommand } from "../lib/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { conntrack } from "./forwarding.ts";
+
+/** Packet mark of the segments that {@linkcode resetConnections} sends. They must not be tracked. */
+export const PROBE_MARK = 0x0400_0000;
+
+const AF_INET = 2, SOCK_RAW = 3, SOCK_CLOEXEC = 0o2000000, IPPROTO_RAW = 255, IPPROTO_TCP = 6;
+const SOL_SOCKET = 1, SO_MARK = 36, MSG_DONTWAIT = 0x40;
+const SYMBOLS = {
+  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
+  setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
+  sendto: { parameters: ["i32", "buffer", "usize", "i32", "buffer", "u32"], result: "isize" },
+  close: { parameters: ["i32"], result: "i32" },
+  __errno_location: { parameters: [], result: "pointer" },
+} as const;
+
+/** One direction of a connection, as its sender addresses it. */
+interface Tuple {
+  source: number[];
+  destination: number[];
+  sourcePort: number;
+  destinationPort: number;
+}
+
+/**
+ * Ends the connections with the addresses in `cidr`, whose machine is gone, at their remaining ends: containers, virtual machines and
+ * clients of published ports. Throws `failed`.
+ *
+ * A reset counts only with the right sequence number, which an end that waits for a response does not reveal. So each end gets an
+ * acknowledgment outside of its window in its peer's name, and answers it (RFC 9293 §3.10.7.4). By then the connection is no longer
+ * tracked, and the firewall rejects that answer with a reset.
+ */
+export async function resetConnections(run: RunCommand, cidr: string): Promise<void> {
+  const clients = await conntrack(run, ["-D", "--orig-src", cidr]);
+  const ends = establishedIn(clients).map(({ reply }) => reply);
+  for (const server of await serversIn(run, cidr)) {
+    const deleted = await conntrack(run, ["-D", "--reply-src", server]);
+    for (const { original } of establishedIn(deleted)) ends.push(original);
+  }
+  if (ends.length > 0) send(ends);
+}
+
+/** Returns the addresses in `cidr` to which connections lead. conntrack takes no prefix for them. */
+async function serversIn(run: RunCommand, cidr: string): Promise<string[]> {
+  const [base, prefix] = cidr.split("/");
+  const network = new BlockList();
+  network.addSubnet(base, Number(prefix));
+  const flows = (await conntrack(run, ["-L", "-f", "ipv4"])).matchAll(/ src=.* src=(\S+)/g);
+  return [...new Set(flows.map(([, server]) => server))].filter((server) => network.check(server));
+}
+
+/** Parses the TCP connections in conntrack's output that are open in at least one direction. */
+function establishedIn(listing: string): { original: Tuple; reply: Tuple }[] {
+  return (listing.match(/^tcp .* (ESTABLISHED|FIN_WAIT|CLOSE_WAIT) .*$/gm) ?? []).map((line) => {
+    const [original, reply] = line.matchAll(/src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+)/g).map((match) => ({
+      source: match[1].split(".").map(Number),
+      destination: match[2].split(".").map(Number),
+      sourcePort: Number(match[3]),
+      destinationPort: Number(match[4]),
+    }));
+    return { original, reply };
+  });
+}
+
+function send(ends: readonly Tuple[]): void {
+  using stack = new DisposableStack();
+  const library = stack.adopt(openCLibrary(SYMBOLS), (library) => library.close());
+  const { socket, setsockopt, sendto, close } = library.symbols;
+  const raw = socket(AF_INET, SOCK_RAW | SOCK_CLOEXEC, IPPROTO_RAW);
+  if (raw < 0) {
+    throw new RuntimeError(
+      "failed",
+      `Cannot reset connections: a raw socket fails with error ${errnoOf(library)}`,
+    );
+  }
+  stack.defer(() => close(raw));
+  setsockopt(raw, SOL_SOCKET, SO_MARK, Uint32Array.of(PROBE_MARK), 4);
+  for (const end of ends) {
+    const address = new Uint8Array(16);
+    address.set([AF_INET, 0, 0, 0, ...end.source]);
+    // A window is at most 2^30 bytes wide, so it has at most one of these. If both are lost, the end's next packet is rejected.
+    for (const sequence of [0, 2 ** 31]) {
+      const packet = acknowledgment(end, sequence);
+      sendto(raw, packet, BigInt(packet.length), MSG_DONTWAIT, address, address.length);
+    }
+  }
+}
+
+/** Returns an IPv4 packet with an empty TCP segment to the sender of a tuple. The kernel adds the packet's length and checksum. */
+function acknowledgment(to: Tuple, sequence: number): Uint8Array<ArrayBuffer> {
+  const [versionAndLength, timeToLive, tcpBytes, offsetAndAck] = [0x45, 64, 20, 0x5010];
+  const packet = new Uint8Array(20 + tcpBytes), view = new DataView(packet.buffer);
+  packet[0] = versionAndLength;
+  packet.set([timeToLive, IPPROTO_TCP], 8);
+  packet.set([...to.destination, ...to.source], 12);
+  view.setUint16(20, to.destinationPort);
+  view.setUint16(22, to.sourcePort);
+  view.setUint32(24, sequence);
+  view.setUint16(32, offsetAndAck);
+  // The checksum covers protocol, length, both addresses and the segment (RFC 9293 §3.1).
+  let sum = IPPROTO_TCP + tcpBytes;
+  for (let at = 12; at < packet.length; at += 2) sum += view.getUint16(at);
+  view.setUint16(36, 0xffff - sum % 0xffff);
+  return packet;
+}
