@@ -40,7 +40,6 @@ export class ClusterRoutes {
       relays: {
         ...own.relays,
         published: this.#published(own.relays),
-        slowWakers: core.routePlan.slowWakers(),
       },
     };
   }
@@ -48,22 +47,18 @@ export class ClusterRoutes {
   #published({ workloads }: RelayTable): RelayTable["published"] {
     const addresses = new Map(workloads.map(({ id, address }) => [id, address]));
     const targetOf = (id: string, target: RouteTarget): RelayTarget[] => {
-      if (target.kind === "local") {
-        const hostname = addresses.get(id);
-        return hostname === undefined ? [] : [{ id, upstream: { kind: "local", hostname } }];
-      }
-      const upstream = this.peer(target.nodeId);
-      return upstream === undefined ? [] : [{ id, upstream }];
+      const address = target.kind === "local" ? addresses.get(id) : undefined;
+      return address === undefined ? [] : [{ id, address }];
     };
-    const published = this.#options.core.routePlan.published();
+    const published = this.#options.core.routePlan.published().filter(({ isHttp }) => !isHttp);
     // The replicas of a service have the same port, so they become targets of a single published port.
     const ports = Map.groupBy(published, ({ hostPort, protocol, port }) => `${hostPort} ${protocol} ${port}`);
     return Array.from(ports.values(), (replicas) => {
-      const { hostPort, protocol, port, isHttp } = replicas[0];
+      const { hostPort, protocol, port } = replicas[0];
       const targets = replicas.flatMap(({ id, targets }) =>
         targets.flatMap((target) => targetOf(id, target))
       );
-      return { hostPort, protocol, port, isHttp, targets };
+      return { hostPort, protocol, port, targets };
     });
   }
 

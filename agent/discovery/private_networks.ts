@@ -3,7 +3,7 @@ import type { Log } from "../../runtime/lib/log.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { NetworkMember } from "../cluster/core/network_plan.ts";
-import type { PeerUpstream, RelayTable, RelayTarget } from "../proxy/mod.ts";
+import type { PeerUpstream } from "../proxy/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { AddressBook } from "./address_book.ts";
@@ -110,28 +110,6 @@ export class PrivateNetworks implements AsyncDisposable {
     // The agent reaches every container, and must not do so for a workload.
     if (own.length > 0) return { servers: own.filter((server) => manager.at(server) === undefined) };
     return { servers: dns.length > 0 ? dns : await this.#resolvers.list() };
-  }
-
-  /** Returns the proxy's relays for private networks. They forward connections to members that run on other nodes or can sleep. */
-  relays(): Pick<RelayTable, "transparentPort" | "redirected" | "services"> {
-    const cluster = this.#cluster;
-    if (cluster === undefined || this.#relayed.size === 0) return { services: [] };
-    const targets = ({ id, nodeIds }: NetworkMember) =>
-      nodeIds.flatMap((nodeId): RelayTarget[] => {
-        const hostname = nodeId === cluster.selfId ? this.#containerOf(id) : undefined;
-        const upstream = hostname === undefined ? cluster.peer(nodeId) : { kind: "local" as const, hostname };
-        return upstream === undefined ? [] : [{ id, upstream }];
-      });
-    const services = Array.from(
-      this.#relayed,
-      ([address, members]) => ({ address, targets: members.flatMap(targets) }),
-    );
-    const port = this.#relayPort;
-    return {
-      transparentPort: port,
-      redirected: { hostname: this.#options.networks.gateway, port },
-      services,
-    };
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

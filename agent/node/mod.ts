@@ -179,7 +179,7 @@ export async function startNode(
       routes(own) {
         if (!isMember) return { ...own, isInternal: true };
         const all = certificates.complete(cluster.routes.table(own));
-        return { ...all, relays: { ...all.relays, ...discovery.relays() }, isInternal: !isServing };
+        return { ...all, isInternal: !isServing };
       },
       onChange,
       registry,

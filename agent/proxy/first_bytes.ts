@@ -11,17 +11,6 @@ const TLS_HANDSHAKE = 22;
 export type FirstBytes = "http" | "tls" | "binary" | "text";
 
 /**
- * Reports whether the first line of a client is an HTTP request line. Returns undefined while the line is incomplete and could
- * still become one.
- */
-export function speaksHttp(source: Source): boolean | undefined {
-  const { buffer, start, end } = source;
-  const lineEnd = buffer.indexOf(LF, start);
-  if (lineEnd >= 0 && lineEnd < end) return endsWithVersion(buffer, start, lineEnd);
-  return start === end || classifyFirstBytes(source) === "http" ? undefined : false;
-}
-
-/**
  * Detects the protocol of a client by its first bytes, so that clients that do not speak HTTP need not wait for a timeout. At least
  * one byte must be buffered. Returns `http` as long as HTTP/1.x is possible, and `text` if the first line is not a request line.
  */

@@ -83,10 +83,10 @@ export interface ProxyLimits {
    * older one.
    */
   maxHopOpenings: number;
-  /** Maximum number of relayed connections across all workers, including those from other nodes. */
+  /** Maximum number of relayed connections across all workers. */
   maxRelays: number;
   /**
-   * Maximum number of UDP clients per worker, including those of other nodes. They have a pool of their own, because each source port
+   * Maximum number of UDP clients per worker. They have a pool of their own, because each source port
    * counts as a client until its idle timeout.
    */
   maxDatagramClients: number;

@@ -18,8 +18,6 @@ import {
 } from "./io/accepting.ts";
 import { addressOf, closeQuietly, isSecure, type WriteHalf } from "./io/conn.ts";
 import { Source } from "./io/source.ts";
-import { OwnPortConnection } from "./own_port_connection.ts";
-import type { Destination, Relays } from "./relay/relays.ts";
 import { type Place, Shares } from "./io/shares.ts";
 import type { Sites } from "./tls/sites.ts";
 import type { PortFailure } from "./types.ts";
@@ -33,10 +31,6 @@ export interface ListenersOptions {
   onCrowded(): void;
   /** Maximum number of client connections in this worker. */
   maxConnections: number;
-  /** Relays connections of protocols other than HTTP, on ports that belong to a workload or service. */
-  relays: Pick<Relays, "serve">;
-  /** Returns the current destination of relayed connections on a host port. */
-  relayed: (hostPort: number) => Destination;
 }
 
 const TOO_MANY = new TextEncoder().encode(
@@ -127,10 +121,7 @@ export class Listeners {
     await stopAccepting([...accepting, ...replaced]);
   }
 
-  /**
-   * Returns the certificates for a port. Returns undefined if the port belongs to a workload or service, which then terminates TLS
-   * itself.
-   */
+  /** Returns the certificates for a port; undefined if the port belongs to a workload or service. */
   #tlsOf(port: number): ReturnType<Sites["tlsOf"]> {
     const { sites, routes } = this.options.context;
     return routes.isOwned(port) ? undefined : sites.tlsOf(port);
@@ -209,29 +200,18 @@ export class Listeners {
     conn: Deno.Conn,
     { hostPort, opening, place }: { hostPort: number; opening: Opening; place: Place },
   ): Promise<Connection> {
-    const { context, relays, relayed } = this.options;
+    const { context } = this.options;
     const secure = isSecure(conn);
     const address = place.client, own = addressOf(conn.localAddr);
     const host = `${own.includes(":") ? `[${own}]` : own}:${hostPort}`;
     const isTrusted = context.isTrustedProxy(address);
     const client: ClientInfo = { address, hostPort, host, secure, isTrusted, place };
     const source = new Source(conn, context.buffers);
-    const http = (isAgreed: boolean) => this.#http(conn, source, { client, isAgreed });
     if (!secure) (conn as Deno.TcpConn).setNoDelay(true);
-    if (!secure && context.routes.isOwned(hostPort)) {
-      const find = () => relayed(hostPort);
-      return new OwnPortConnection(conn, source, {
-        context,
-        relays,
-        find,
-        client: address,
-        http: () => http(false),
-      });
-    }
     try {
-      const connection = await http(
-        secure && (await this.#handshake(conn as Deno.TlsConn, hostPort)).alpnProtocol === "h2",
-      );
+      const isAgreed = secure &&
+        (await this.#handshake(conn as Deno.TlsConn, hostPort)).alpnProtocol === "h2";
+      const connection = await this.#http(conn, source, { client, isAgreed });
       if (opening.isClosed) throw new Deno.errors.Interrupted("it took too long to say what it is");
       return connection;
     } catch (error) {

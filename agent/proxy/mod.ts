@@ -1,5 +1,5 @@
 /**
- * The node's proxy: forwards HTTP requests, and relays TCP and UDP, to workloads on this node or, in one hop, on another.
+ * The node's proxy: forwards HTTP requests to workloads on this node or, in one hop, on another, and relays what the kernel cannot forward.
  * This file is its main thread, which supervises the workers (`workers/`) and sends them the routes. A request goes from
  * `listeners.ts` through `http1/connection.ts` or `http2/stream.ts` to `upstream/exchange.ts`, and arrives from another node in `hop/listener.ts`.
  */
@@ -8,7 +8,7 @@ import { moduleUrl } from "../../runtime/deno/modules.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { fingerprintOf } from "./hop/protocol.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
-import { parsePortKey, PortChecks, portKey, portsOf, without } from "./ports.ts";
+import { PortChecks, portKey, portsOf, without } from "./ports.ts";
 import { SleepingInWorkers } from "./sleep/sleeping_workloads.ts";
 import { sumStats } from "./telemetry/counters.ts";
 import { CertificateFiles } from "./tls/certificate_files.ts";
@@ -84,7 +84,7 @@ class Supervisor implements Proxy {
   #services: readonly Service[] = [];
   #isInternal = false;
   #ports = new Set<number>();
-  #relays: RelayTable = { services: [], published: [], workloads: [] };
+  #relays: RelayTable = { published: [], workloads: [] };
   /**
    * The last applied relay table as JSON, to skip unchanged tables. Undefined if a port could not be opened, so that the next call
    * retries it.
@@ -192,7 +192,7 @@ class Supervisor implements Proxy {
 
   checkPort(port: RelayPort): Promise<void> {
     return this.#serially(async () => {
-      for (const { reason } of await this.#relayFailures([portKey(port)])) {
+      for (const { reason } of await this.#relayFailures([port])) {
         throw new Error(`Cannot publish host port "${portKey(port)}": ${reason}`);
       }
     });
@@ -204,7 +204,7 @@ class Supervisor implements Proxy {
       const text = JSON.stringify(table);
       if (text === this.#appliedRelays) return [];
       this.#appliedRelays = undefined;
-      const failures = await this.#relayFailures(portsOf(table));
+      const failures = await this.#relayFailures(table.published);
       this.#relays = without(structuredClone(table), failures);
       const failed = await this.#toAll((handle) => this.#sendRelays(handle));
       if (failed.length === 0) {
@@ -218,8 +218,9 @@ class Supervisor implements Proxy {
   }
 
   /** Returns the ports that cannot be opened for relayed connections, with the reasons. Ports that are open already are skipped. */
-  async #relayFailures(ports: Iterable<string>): Promise<PortFailure[]> {
-    const added = [...new Set(ports).difference(portsOf(this.#relays))].map(parsePortKey);
+  async #relayFailures(ports: readonly RelayPort[]): Promise<PortFailure[]> {
+    const open = portsOf(this.#relays);
+    const added = ports.filter((port) => !open.has(portKey(port)));
     return await this.#checks.failures(added, this.options.bindHosts, ({ hostPort, protocol }) => {
       return protocol === "tcp" && this.#ports.has(hostPort) ? "the port serves HTTP" : undefined;
     });
@@ -229,7 +230,7 @@ class Supervisor implements Proxy {
   #sendRelays(handle: WorkerHandle): Sent {
     const { published } = this.#relays;
     const isFirst = handle === this.#slots[0].handle;
-    const own = { redirected: undefined, published: published.filter(({ protocol }) => protocol === "tcp") };
+    const own = { published: published.filter(({ protocol }) => protocol === "tcp") };
     return handle.remote.applyRelays(isFirst ? this.#relays : { ...this.#relays, ...own });
   }
 

@@ -18,7 +18,7 @@ export class PortChecks {
   ): Promise<PortFailure[]> {
     const failures = await Promise.all(ports.map(async (port) => {
       const reason = conflict(port) ?? await this.problem(port, bindHosts);
-      return reason === undefined ? [] : [{ ...port, reason }];
+      return reason === undefined ? [] : [{ hostPort: port.hostPort, protocol: port.protocol, reason }];
     }));
     return failures.flat();
   }
@@ -31,11 +31,11 @@ export class PortChecks {
    * of the routes.
    */
   async problem(port: RelayPort, bindHosts: readonly string[]): Promise<string | undefined> {
-    const { hostPort, protocol } = port;
+    const { hostPort, protocol, hosts = bindHosts } = port;
     const key = portKey(port);
     const wasInUse = this.#inUse.delete(key);
     try {
-      for (const hostname of bindHosts) {
+      for (const hostname of hosts) {
         const address = { hostname, port: hostPort };
         const bind = () =>
           (protocol === "tcp" ? Deno.listen(address) : Deno.listenDatagram({ ...address, transport: "udp" }))
@@ -57,29 +57,13 @@ export function portKey({ hostPort, protocol }: RelayPort): string {
   return `${hostPort}/${protocol}`;
 }
 
-export function parsePortKey(key: string): RelayPort {
-  const [hostPort, protocol] = key.split("/");
-  return { hostPort: Number(hostPort), protocol: protocol === "udp" ? "udp" : "tcp" };
-}
-
-/**
- * Returns the keys of the ports in a relay table that `RelayListeners` opens. Ports with `isHttp` are opened by the HTTP listeners
- * instead.
- */
-export function portsOf({ transparentPort, published }: RelayTable): Set<string> {
-  const ports = published.filter(({ isHttp }) => !isHttp).map(portKey);
-  if (transparentPort !== undefined) ports.push(portKey({ hostPort: transparentPort, protocol: "tcp" }));
-  return new Set(ports);
+/** Returns the keys of the ports in a relay table. */
+export function portsOf({ published }: RelayTable): Set<string> {
+  return new Set(published.map(portKey));
 }
 
 /** Returns a copy of a relay table without the ports that could not be opened. */
 export function without(table: RelayTable, failures: readonly PortFailure[]): RelayTable {
   const failed = new Set(failures.map(({ hostPort, protocol = "tcp" }) => portKey({ hostPort, protocol })));
-  const { transparentPort: hostPort = 0, published } = table;
-  const hasFailed = failed.has(portKey({ hostPort, protocol: "tcp" }));
-  return {
-    ...table,
-    transparentPort: hasFailed ? undefined : table.transparentPort,
-    published: published.filter((port) => !failed.has(portKey(port))),
-  };
+  return { ...table, published: table.published.filter((port) => !failed.has(portKey(port))) };
 }

@@ -61,8 +61,7 @@ export interface Destination {
   hostPort: number;
   /**
    * Whether the workload or service is the catch-all target of the host port: it also receives requests for host names that no
-   * other workload or service has. The proxy then does not terminate TLS on the port, and relays connections of protocols other
-   * than HTTP according to {@linkcode RelayTable.published}.
+   * other workload or service has. The proxy then serves plain HTTP on the port.
    */
   ownsPort?: boolean;
 }
@@ -138,6 +137,8 @@ export type Upstream = LocalUpstream | PeerUpstream;
 export interface RelayPort {
   hostPort: number;
   protocol: "tcp" | "udp";
+  /** Listen addresses; {@linkcode ProxyOptions.bindHosts} by default. */
+  hosts?: readonly string[];
 }
 
 /** A host port that the proxy could not open. */
@@ -151,38 +152,33 @@ export interface PortFailure {
 /** A workload as the target of relayed connections. */
 export interface RelayTarget {
   id: string;
-  /** The workload's address if it runs on this node, otherwise the proxy of its node. */
-  upstream: { kind: "local"; hostname: string } | PeerUpstream;
+  /** IPv4 address of the workload, on this node or behind the tunnel. */
+  address: string;
+  /** Whether the workload may be asleep, so that a connection attempt may take {@linkcode ProxyLimits.wakeTimeoutMs}. */
+  canSleep?: boolean;
 }
 
-/** Configuration of the layer-4 relay, which forwards TCP connections and UDP datagrams of any protocol to workloads. */
+/** A published port on which the proxy listens. */
+export interface RelayedPort extends RelayPort {
+  /** Port that the workloads listen on. */
+  port: number;
+  /** Whether each TCP connection to a workload begins with a header of the PROXY protocol, version 2. */
+  hasProxyProtocol?: boolean;
+  /** Targets with different ids are replicas and share the load. Those with the same id are copies, in order of preference. */
+  targets: readonly RelayTarget[];
+}
+
+/**
+ * Configuration of the layer-4 relay. It serves the clients of published ports that the kernel cannot forward: those of ports with
+ * the PROXY protocol, and those that use IPv6 or a loopback address.
+ */
 export interface RelayTable {
-  /**
-   * Port on 127.0.0.1 that receives TCP connections to virtual addresses, redirected by the kernel (TPROXY). Absent if `services`
-   * is empty.
-   */
-  transparentPort?: number;
-  /** IPv4 address and port to which the kernel redirects UDP datagrams for virtual addresses; absent if there are none. */
-  redirected?: { hostname: string; port: number };
-  /**
-   * Targets by virtual address (IPv4), in order of preference. Targets with different ids are replicas and share the load; targets
-   * with the same id are alternative routes to one replica.
-   */
-  services: readonly { address: string; targets: readonly RelayTarget[] }[];
-  /**
-   * Host ports that are published for any protocol. `port` is the port that the workload listens on. If `isHttp`, the host port
-   * also has HTTP routes, and only connections of other protocols are relayed.
-   *
-   * Targets with different ids are replicas and share the load; targets with the same id are alternative routes to one replica.
-   */
-  published: readonly (RelayPort & { port: number; isHttp?: boolean; targets: readonly RelayTarget[] })[];
+  published: readonly RelayedPort[];
   /**
    * Workloads of this node that accept relayed connections. Removing a workload closes its open connections, so every running
    * workload must stay in the table, even if it is unhealthy.
    */
   workloads: readonly { id: string; address: string }[];
-  /** Ids of the workloads on all nodes that need long to wake. Connections wait for them as long as requests do. */
-  slowWakers?: readonly string[];
 }
 
 /** Certificate for the domains of workloads. */

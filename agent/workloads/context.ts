@@ -144,7 +144,7 @@ export class WorkloadContext {
         const workloads = Array.from(this.workloads.values(), (workload) => workload.routable);
         const own = {
           routes: planRoutes(workloads),
-          relays: { services: [], published: [], workloads: planRelayed(workloads) },
+          relays: { published: [], workloads: planRelayed(workloads) },
         };
         return options.routes(own);
       },

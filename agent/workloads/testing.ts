@@ -86,7 +86,7 @@ export class FakeSleepingWorkloads implements SleepingWorkloads {
 export class FakeProxy {
   readonly sleeping = new FakeSleepingWorkloads();
   routes: readonly Route[] = [];
-  relays: RelayTable = { services: [], published: [], workloads: [] };
+  relays: RelayTable = { published: [], workloads: [] };
   readonly reserved: number[] = [];
   readonly takenPorts = new Set<number>();
   failures: PortFailure[] = [];

@@ -17,8 +17,6 @@ import type { Closer } from "../io/closer.ts";
 import { closeQuietly, type WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
 import { Source } from "../io/source.ts";
-import type { Relays } from "../relay/relays.ts";
-import { isRelayRequest } from "../relay/request.ts";
 import { Shares } from "../io/shares.ts";
 import type { HopSettings } from "../types.ts";
 import { type BeginHandshake, shakeHands } from "./handshake.ts";
@@ -29,7 +27,6 @@ import { HOP_ALPN } from "./protocol.ts";
 
 export interface HopListenerOptions {
   context: WorkerContext;
-  relays: Pick<Relays, "serveHop">;
   beginHandshake: BeginHandshake;
   /** Maximum number of connections in this worker. The same limit applies to the total number of streams on these connections. */
   maxConnections: number;
@@ -116,7 +113,7 @@ export class HopListener {
   }
 
   async #serve(conn: Deno.Conn, fingerprint: string): Promise<void> {
-    const { context, relays, maxConnections, budget } = this.options;
+    const { context, maxConnections, budget } = this.options;
     if (this.#connections.size >= maxConnections) {
       context.counters.hopsRefused++;
       return context.closer.end(conn);
@@ -137,7 +134,7 @@ export class HopListener {
       opened();
       const client = { address: "", hostPort: 0, secure: true, hop: { node: member.node } };
       const streams = this.#streams;
-      connection = new HopConnection(conn, source, { context, relays, client, budget, streams });
+      connection = new HopConnection(conn, source, { context, client, budget, streams });
       this.#connections.set(connection, member);
       opening.done();
       this.#connections.delete(opening);
@@ -182,7 +179,6 @@ const SETTLE_MS = 10;
 
 export interface HopConnectionOptions {
   context: WorkerContext;
-  relays: Pick<Relays, "serveHop">;
   client: ClientInfo;
   /** Budget for the growth of flow-control windows, shared by all sessions of the worker. */
   budget: WindowBudget;
@@ -191,15 +187,12 @@ export interface HopConnectionOptions {
 }
 
 /**
- * An authenticated connection from another node's proxy. Each of its streams carries HTTP/1.1 requests or one relayed connection.
+ * An authenticated connection from another node's proxy. Each of its streams carries HTTP/1.1 requests.
  */
 export class HopConnection implements Connection, Watched {
   deadlineMs = Infinity;
-  /**
-   * Open streams, each with the handler to drain when this connection is drained. Undefined for relayed connections, which are not
-   * drained.
-   */
-  readonly #served = new Map<MuxStream, Pick<Connection, "drain"> | undefined>();
+  /** Open streams, each with the handler to drain when this connection is drained. */
+  readonly #served = new Map<MuxStream, Pick<Connection, "drain">>();
   readonly #session: MuxSession;
   #isDraining = false;
   /** Whether the grace period of the drain has expired. From then on, this side closes idle streams itself. */
@@ -260,7 +253,7 @@ export class HopConnection implements Connection, Watched {
   onDeadline(): void {
     if (!this.#isDraining) return this.drain();
     this.#isDue = true;
-    for (const connection of this.#served.values()) connection?.drain();
+    for (const connection of this.#served.values()) connection.drain();
     this.#touch();
     this.#endWhenOver();
   }
@@ -325,21 +318,15 @@ export class HopConnection implements Connection, Watched {
   }
 
   async #serve(stream: MuxStream, occupant: Occupying): Promise<void> {
-    const { context, relays, client } = this.options, { place } = occupant;
+    const { context, client } = this.options, { place } = occupant;
     const source = new Source(stream, context.buffers);
     try {
-      if (await this.#isRelay(stream, source, occupant)) {
-        this.#served.set(stream, undefined);
-        stream.isPatient = true;
-        place!.release(); // relayed connections have their own pool
-        await relays.serveHop(source);
-      } else {
-        const connection = new Http1Connection(stream, source, { context, client: { ...client, place } });
-        occupant.connection = connection;
-        this.#served.set(stream, connection);
-        if (this.#isDue) connection.drain();
-        await connection.run();
-      }
+      await this.#awaitRequest(stream, source, occupant);
+      const connection = new Http1Connection(stream, source, { context, client: { ...client, place } });
+      occupant.connection = connection;
+      this.#served.set(stream, connection);
+      if (this.#isDue) connection.drain();
+      await connection.run();
     } catch (error) {
       if (!isPeerFailure(error)) context.notices.fault(error);
     } finally {
@@ -347,14 +334,13 @@ export class HopConnection implements Connection, Watched {
     }
   }
 
-  /** Waits for the first data of a stream. Reports whether the stream carries a relayed connection instead of HTTP. */
-  async #isRelay(stream: MuxStream, source: Source, occupant: Occupying): Promise<boolean> {
+  /** Waits for the first data of a stream. */
+  async #awaitRequest(stream: MuxStream, source: Source, occupant: Occupying): Promise<void> {
     const opening = occupant.connection = new Opening(stream, this.options.context);
     this.#served.set(stream, opening);
     if (this.#isDue) opening.drain();
     try {
       await source.fill();
-      return source.buffered > 0 && isRelayRequest(source.buffer[source.start]);
     } catch (error) {
       source.release();
       throw error;

@@ -17,8 +17,7 @@ const READY_TURNS = 8;
  *
  * `end` grows only in {@linkcode Source.fill} and {@linkcode Source.fillReady}, which the caller must await. Whatever else it awaits,
  * the unread bytes stay the same, so it can neither skip bytes that it has not seen nor wait for bytes that it already has. A read
- * that is not awaited, or only for a time, is a {@linkcode Source.readAhead}. Another protocol continues with
- * {@linkcode Source.handOver}.
+ * that is not awaited, or only for a time, is a {@linkcode Source.readAhead}.
  */
 export class Source {
   buffer: Uint8Array<ArrayBuffer>;
@@ -226,36 +225,6 @@ export class Source {
     this.buffer.set(bytes);
     this.buffer.set(rest, bytes.length);
     this.end = bytes.length + rest.length;
-  }
-
-  /**
-   * Returns the connection for code that reads into its own buffers. It delivers the unread bytes and those of a pending read first.
-   * Then it releases this source and reads directly.
-   */
-  handOver(): Conn {
-    const { conn } = this;
-    let isDirect = false;
-    return {
-      read: (into) => {
-        if (!isDirect) {
-          if (this.hasUnread || this.#pending || this.#failure || this.#released) return this.#copyTo(into);
-          this.release();
-          isDirect = true;
-        }
-        return conn.read(into);
-      },
-      write: (bytes) => conn.write(bytes),
-      closeWrite: () => conn.closeWrite(),
-      close: () => conn.close(),
-    };
-  }
-
-  async #copyTo(into: Uint8Array): Promise<number | null> {
-    while (this.buffered === 0 && !this.ended) await this.fill();
-    const count = Math.min(into.length, this.buffered);
-    into.set(this.buffer.subarray(this.start, this.start + count));
-    this.start += count;
-    return count === 0 ? null : count;
   }
 
   /**

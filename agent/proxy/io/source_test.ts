@@ -145,8 +145,10 @@ Deno.test("every byte is delivered once, whenever reads complete and the source 
       },
     ];
     for (let left = random.int(30); left > 0; left--) await steps[random.int(steps.length)]();
-    const conn = source.handOver(), buffer = new Uint8Array(10_000);
-    for (let count; (count = await conn.read(buffer)) !== null;) parts.push(buffer.slice(0, count));
+    while (source.buffered > 0 || !source.ended) {
+      parts.push(source.buffer.slice(source.start, source.start = source.end));
+      await source.fill();
+    }
     assert.ok(Buffer.concat(parts).equals(whole), `seed ${seed}`);
   }
 });

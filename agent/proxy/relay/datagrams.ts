@@ -1,18 +1,17 @@
-import { closeQuietly, type Conn, writeAll } from "../io/conn.ts";
+import { closeQuietly } from "../io/conn.ts";
 import type { Deadlines, Watched } from "../io/deadlines.ts";
 
 /** Idle timeout of a datagram relay, milliseconds. */
 export const DATAGRAM_IDLE_MS = 60_000;
-/** Maximum size of the pending datagrams on a socket or a stream to another node, bytes; further ones are dropped. */
+/** Maximum size of the pending datagrams on a socket, bytes; further ones are dropped. */
 export const MAX_PENDING_BYTES = 256 * 1024;
 /** Memory of a pending datagram besides its content, bytes; an estimate. It counts towards the limit, so that empty datagrams reach it. */
 export const PENDING_OVERHEAD_BYTES = 128;
 /** Size of a buffer that fits any datagram (RFC 768), bytes. */
 export const DATAGRAM_BYTES = 64 * 1024;
-const LENGTH_BYTES = 2;
 
 /**
- * One side of a UDP relay: a client, a workload or a stream to another node. Like UDP, it drops datagrams that cannot be sent
+ * One side of a UDP relay: a client or a workload. Like UDP, it drops datagrams that cannot be sent
  * immediately.
  */
 export interface Datagrams {
@@ -73,8 +72,8 @@ export class DatagramSender {
   }
 }
 
-/** A UDP socket that exchanges datagrams with one port of a workload of this node. */
-export class LocalDatagrams implements Datagrams {
+/** A UDP socket that exchanges datagrams with one port of a workload. */
+export class WorkloadDatagrams implements Datagrams {
   readonly #socket = Deno.listenDatagram({ transport: "udp", hostname: "0.0.0.0", port: 0 });
   readonly #sender = new DatagramSender(this.#socket);
   readonly #buffer = new Uint8Array(DATAGRAM_BYTES);
@@ -99,49 +98,5 @@ export class LocalDatagrams implements Datagrams {
 
   close(): void {
     closeQuietly(this.#socket);
-  }
-}
-
-/** Length-prefixed datagrams (2 bytes, big-endian) on a stream between two nodes. */
-export class StreamDatagrams implements Datagrams {
-  readonly #length = new Uint8Array(LENGTH_BYTES);
-  #pendingBytes = 0;
-  #written: Promise<void> = Promise.resolve();
-
-  constructor(private readonly stream: Conn) {}
-
-  async receive(): Promise<Uint8Array | undefined> {
-    const length = await this.#read(this.#length);
-    return length && await this.#read(new Uint8Array(length[0] << 8 | length[1]));
-  }
-
-  send(datagram: Uint8Array): void {
-    const frame = new Uint8Array(LENGTH_BYTES + datagram.length);
-    const bytes = frame.length + PENDING_OVERHEAD_BYTES;
-    if (this.#pendingBytes + bytes > MAX_PENDING_BYTES) return;
-    frame.set([datagram.length >> 8, datagram.length & 0xff]);
-    frame.set(datagram, LENGTH_BYTES);
-    this.#pendingBytes += bytes;
-    this.#written = this.#written.then(() => writeAll(this.stream, frame)).then(
-      () => void (this.#pendingBytes -= bytes),
-      () => this.close(),
-    );
-  }
-
-  close(): void {
-    closeQuietly(this.stream);
-  }
-
-  async #read(into: Uint8Array): Promise<Uint8Array | undefined> {
-    try {
-      for (let at = 0; at < into.length;) {
-        const count = await this.stream.read(into.subarray(at));
-        if (count === null) return undefined;
-        at += count;
-      }
-      return into;
-    } catch {
-      return undefined; // closed, or the link was lost
-    }
   }
 }

@@ -4,33 +4,24 @@ import { isPeerFailure } from "../io/accepting.ts";
 import type { BufferPool } from "../io/buffers.ts";
 import { closeQuietly, type Conn, writeAll } from "../io/conn.ts";
 import { isWithin } from "../io/deadlines.ts";
-import type { Source } from "../io/source.ts";
 import { type Balancer, type Load, readmit } from "../routing/balancer.ts";
 import { type Holder, type Occupant, Shares } from "../io/shares.ts";
 import type { Attempt, LocalWorkload } from "../sleep/local_workloads.ts";
-import type { RelayTable, RelayTarget } from "../types.ts";
-import { type Datagrams, exchangeDatagrams, StreamDatagrams } from "./datagrams.ts";
-import type { RelayDialer } from "./dialer.ts";
-import { parseRelayRequest, RelayAnswer, type RelayRequest } from "./request.ts";
+import type { RelayedPort, RelayTable, RelayTarget } from "../types.ts";
+import { type Datagrams, exchangeDatagrams, WorkloadDatagrams } from "./datagrams.ts";
+import { proxyHeader } from "./proxy_protocol.ts";
 
 export interface RelaysOptions {
   context: Pick<
     WorkerContext,
     "buffers" | "closer" | "counters" | "deadlines" | "workloads" | "limits" | "notices" | "now" | "total"
   >;
-  dialer: RelayDialer;
   /** Chooses the replicas of services. */
   balancer: Balancer;
 }
 
-/**
- * Destination of relayed connections: a port of a workload, and the targets that serve it, in order of preference. Targets with
- * different ids are replicas of a service and share the load. Targets with the same id are alternative routes to one replica.
- */
-export interface Destination {
-  port: number;
-  targets: readonly RelayTarget[];
-}
+/** Destination of relayed connections. */
+export type Destination = Pick<RelayedPort, "port" | "targets" | "hasProxyProtocol">;
 
 /** Where a client comes from and where it goes. */
 export interface Ends {
@@ -40,7 +31,7 @@ export interface Ends {
   find: () => Destination;
 }
 
-/** The relayed TCP connections and UDP clients of one worker, including those from other nodes. */
+/** The relayed TCP connections and UDP clients of one worker. */
 export class Relays {
   readonly #open = new Set<Relay>();
   /** Addresses of this node's workloads by id. */
@@ -62,16 +53,19 @@ export class Relays {
 
   /**
    * Replaces the addresses of this node's workloads. Resets the connections to workloads that were removed or have a new address.
+   * UDP clients of a workload that is no longer a target get another one with their next datagram.
    */
-  apply({ workloads, services, published, slowWakers }: RelayTable): void {
-    this.options.dialer.slowWakers = new Set(slowWakers);
-    const targets = [...services, ...published].flatMap((one) => one.targets);
+  apply({ workloads, published }: RelayTable): void {
+    const targets = published.flatMap((one) => one.targets);
     this.options.balancer.retain(new Set(targets.map(({ id }) => id)));
+    const addresses = new Set(targets.map(({ address }) => address));
     const before = this.#addresses;
     this.#addresses = new Map(workloads.map(({ id, address }) => [id, address]));
     for (const relay of this.#open) {
-      const { localId } = relay;
-      if (localId !== undefined && before.get(localId) !== this.#addresses.get(localId)) relay.abort();
+      if (relay.target === undefined) continue;
+      const { id, address } = relay.target;
+      const isGone = before.get(id) === address && this.#addresses.get(id) !== address;
+      if (isGone || (relay.isIdle && !addresses.has(address))) relay.abort();
     }
     this.#changed.resolve();
     this.#changed = Promise.withResolvers();
@@ -87,41 +81,23 @@ export class Relays {
    * Relays a client's connection to the first target of `find()` that accepts it. If no target does, the workload may be moving or
    * restarting. The client then waits up to `staleRouteWaitMs` for a new relay table.
    */
-  async serve(client: Conn, ends: Ends): Promise<void> {
-    const { dialer } = this.options;
+  async serve(client: Deno.TcpConn, ends: Ends): Promise<void> {
     const isAdmitted = await this.#run(client, { protocol: "tcp", holder: holderOf(ends) }, async (relay) => {
-      const workload = await this.#connectSoon(relay, ends.find, (...to) => dialer.connect(...to));
-      if (workload) await this.#relay(relay, client, workload);
+      const workload = await this.#connectSoon(relay, ends.find, (...to) => this.#dial(...to));
+      if (!workload) return;
+      if (ends.find().hasProxyProtocol) await writeAll(workload, proxyHeader(client));
+      await this.#pump.run(client, workload, { onBytes: this.#count, onFailure: () => relay.abort() });
     });
     if (!isAdmitted) closeQuietly(client);
   }
 
   /** Relays the datagrams of a client to the first target that can be reached, like {@linkcode Relays.serve}. */
   async serveDatagrams(client: Datagrams, ends: Ends): Promise<void> {
-    const { dialer } = this.options;
     const isAdmitted = await this.#run(client, { protocol: "udp", holder: holderOf(ends) }, async (relay) => {
-      const workload = await this.#connectSoon(relay, ends.find, (...to) => dialer.datagrams(...to));
+      const workload = await this.#connectSoon(relay, ends.find, (...to) => this.#dialDatagrams(...to));
       if (workload) await this.#exchange(client, workload);
     });
     if (!isAdmitted) client.close();
-  }
-
-  /** Serves a stream from another node, which starts with a relay request. */
-  async serveHop(source: Source): Promise<void> {
-    try {
-      const request = await readRequest(source);
-      const stream = source.handOver();
-      if (!request) return closeQuietly(stream);
-      const { protocol, client, id: workload } = request;
-      const isAdmitted = await this.#run(
-        stream,
-        { protocol, holder: { client, workload } },
-        (relay) => this.#serveLocal(relay, stream, request),
-      );
-      if (!isAdmitted) await refuse(stream, RelayAnswer.full);
-    } finally {
-      source.release();
-    }
   }
 
   /**
@@ -129,7 +105,7 @@ export class Relays {
    * or the proxy is shutting down.
    */
   async #run(
-    client: Client,
+    client: Closable,
     { protocol, holder }: { protocol: Protocol; holder: Holder },
     work: (relay: Relay) => Promise<void>,
   ): Promise<boolean> {
@@ -154,26 +130,24 @@ export class Relays {
     return true;
   }
 
-  async #serveLocal(relay: Relay, stream: Conn, { id, port, protocol }: RelayRequest): Promise<void> {
-    const { dialer } = this.options;
-    const hostname = this.#addresses.get(id);
-    if (hostname === undefined) return await refuse(stream, RelayAnswer.notHere);
-    const target: RelayTarget = { id, upstream: { kind: "local", hostname } };
-    const connected = () => writeAll(stream, Uint8Array.of(RelayAnswer.connected));
-    if (protocol === "udp") {
-      const workload = await this.#connect(relay, { target, port }, (...to) => dialer.datagrams(...to));
-      if (!workload) return await refuse(stream, RelayAnswer.unreachable);
-      await connected();
-      return await this.#exchange(new StreamDatagrams(stream), workload);
-    }
-    const workload = await this.#connect(relay, { target, port }, (...to) => dialer.connect(...to));
-    if (!workload) return await refuse(stream, RelayAnswer.unreachable);
-    await connected();
-    await this.#relay(relay, stream, workload);
+  #isLocal({ id, address }: RelayTarget): boolean {
+    return this.#addresses.get(id) === address;
   }
 
-  #relay(relay: Relay, client: Conn, workload: Conn): Promise<void> {
-    return this.#pump.run(client, workload, { onBytes: this.#count, onFailure: () => relay.abort() });
+  async #dial(target: RelayTarget, port: number, attempt: Attempt): Promise<Conn> {
+    const hostname = target.address;
+    const conn = this.#isLocal(target)
+      ? await this.options.context.workloads.connect({ kind: "tcp", hostname, port }, attempt)
+      : await Deno.connect({ hostname, port, autoSelectFamily: false, signal: attempt.signal });
+    conn.setNoDelay(true);
+    conn.setKeepAlive(true);
+    return conn;
+  }
+
+  async #dialDatagrams(target: RelayTarget, port: number, attempt: Attempt): Promise<Datagrams> {
+    const { workloads } = this.options.context;
+    const hostname = this.#isLocal(target) ? await workloads.awake(target.address, attempt) : target.address;
+    return new WorkloadDatagrams({ hostname, port });
   }
 
   #exchange(client: Datagrams, workload: Datagrams): Promise<void> {
@@ -229,29 +203,30 @@ export class Relays {
     { target, port }: { target: RelayTarget; port: number },
     connect: Connect<T>,
   ): Promise<T | undefined> {
-    const { counters, notices } = this.options.context;
-    const { id, upstream } = target;
-    relay.localId = upstream.kind === "local" ? id : undefined;
-    relay.use(upstream.kind === "local" ? this.options.context.workloads.of(upstream.hostname) : undefined);
+    const { counters, notices, limits, workloads } = this.options.context;
+    const { id, address, canSleep } = relay.target = target;
+    relay.use(this.#isLocal(target) ? workloads.of(address) : undefined);
+    const attempt = relay.connecting = new AbortController();
+    const timer = setTimeout(
+      () => attempt.abort(new Deno.errors.TimedOut("no answer in time")),
+      canSleep ? limits.wakeTimeoutMs : limits.connectTimeoutMs,
+    );
     try {
-      return relay.connected(
-        await connect(target, port, { signal: relay.connecting!.signal, client: relay.address }),
-      );
+      return relay.connected(await connect(target, port, { signal: attempt.signal, client: relay.address }));
     } catch (error) {
       if (relay.isClosed) return undefined;
       counters.relaysFailed++;
-      const node = upstream.kind === "peer" ? upstream.node : "this one";
-      const fields = { workload: id, port, node, reason: reasonOf(error) };
+      const fields = { workload: id, address, port, reason: reasonOf(error) };
       notices.warn(`relay ${id} ${port}`, "cannot connect to a workload", fields);
       return undefined;
+    } finally {
+      clearTimeout(timer);
     }
   }
 }
 
-type Protocol = RelayRequest["protocol"];
+type Protocol = RelayedPort["protocol"];
 type Closable = { close(): void };
-/** A client's connection. `isTaken` means that it is now served as HTTP, so it stays open when the relay ends. */
-type Client = Closable & { isTaken?: boolean };
 type Connect<T> = (target: RelayTarget, port: number, attempt: Attempt) => Promise<T>;
 
 /** Returns the holder of a new relay. The replicas of a service count under the id of the first one. */
@@ -265,22 +240,22 @@ class Relay implements Occupant {
   readonly address: string;
   /** True for a UDP client, whose next datagram opens a new relay. */
   readonly isIdle: boolean;
-  /** Id of the workload if it runs on this node. */
-  localId?: string;
+  /** Target of the latest connection attempt. */
+  target?: RelayTarget;
   isClosed = false;
   /** Load of the connected replica; absent if there is only one replica. */
   #load?: Load;
   /**
    * Cancels the pending connection attempt when the relay closes. Absent once connected, to save memory with thousands of relays.
    */
-  connecting?: AbortController = new AbortController();
+  connecting?: AbortController;
   #workload?: Closable;
 
   /** Counters of the workload; absent if it runs on another node. */
   #used?: LocalWorkload;
 
   constructor(
-    private readonly client: Client,
+    private readonly client: Closable,
     { address, protocol }: { address: string; protocol: Protocol },
     private readonly context: Pick<WorkerContext, "closer" | "counters" | "workloads">,
   ) {
@@ -342,29 +317,9 @@ class Relay implements Occupant {
     this.connecting?.abort();
     this.use(undefined);
     if (this.#load) this.#load.inFlight--;
-    if (!this.client.isTaken) close(this.client);
+    close(this.client);
     if (this.#workload) close(this.#workload);
   }
-}
-
-/**
- * Reads the relay request at the start of a stream. Returns undefined if the stream ends early, or if the peer sends more data
- * without waiting for the response.
- */
-async function readRequest(source: Source): Promise<RelayRequest | undefined> {
-  for (;;) {
-    const parsed = parseRelayRequest(source.buffer.subarray(source.start, source.end));
-    if (parsed) {
-      source.start += parsed.length;
-      return source.hasUnread ? undefined : parsed.request;
-    }
-    if (await source.fill() === 0) return undefined;
-  }
-}
-
-async function refuse(stream: Conn, answer: number): Promise<void> {
-  await writeAll(stream, Uint8Array.of(answer));
-  closeQuietly(stream);
 }
 
 /**

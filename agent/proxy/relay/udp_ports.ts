@@ -1,5 +1,4 @@
 import { shareUdpPort } from "../../../runtime/deno/listeners.ts";
-import { OriginalDestinations } from "../../../runtime/deno/original_destination.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { addressOf, closeQuietly } from "../io/conn.ts";
 import { type Place, Shares } from "../io/shares.ts";
@@ -18,7 +17,7 @@ const MAX_WAITING = 64;
 /** Maximum total size of a client's pending datagrams, bytes; further ones are dropped. */
 const MAX_WAITING_BYTES = DATAGRAM_BYTES;
 
-/** An IPv4 address and a port. */
+/** An IP address and a port. */
 export interface Endpoint {
   hostname: string;
   port: number;
@@ -44,14 +43,10 @@ export class UdpPort {
    *
    * - `reuseAddress` binds the port although a socket on a wildcard address has it, if that socket permits it.
    * - `serve` is called with each new client.
-   * - `destinationOf` is needed if the kernel redirects datagrams to this port. It returns the original destination of a client's
-   *   datagrams, or undefined to drop them. It is called for each datagram, because a client can change the destination at any
-   *   time.
    */
   constructor(
     address: Endpoint & { reuseAddress?: boolean },
-    private readonly serve: (client: ClientDatagrams, to: Endpoint | undefined) => void,
-    private readonly destinationOf?: (from: Endpoint) => Endpoint | undefined,
+    private readonly serve: (client: ClientDatagrams) => void,
   ) {
     this.#socket = Deno.listenDatagram({ transport: "udp", ...address });
     this.#sender = new DatagramSender(this.#socket);
@@ -74,9 +69,7 @@ export class UdpPort {
     for (;;) {
       try {
         const [datagram, from] = await this.#socket.receive(buffer);
-        const to = this.destinationOf?.(from as Deno.NetAddr);
-        if (to === undefined && this.destinationOf !== undefined) continue;
-        this.#client(from as Deno.NetAddr, to).deliver(datagram.slice());
+        this.#client(from as Deno.NetAddr).deliver(datagram.slice());
       } catch (error) {
         if (error instanceof Deno.errors.BadResource || error instanceof Deno.errors.Interrupted) return;
         // Ignored: the error means that an earlier datagram could not be delivered.
@@ -84,19 +77,18 @@ export class UdpPort {
     }
   }
 
-  #client(address: Deno.NetAddr, to: Endpoint | undefined): UdpClient {
+  #client(address: Deno.NetAddr): UdpClient {
     const key = `${address.hostname} ${address.port}`;
     const known = this.#clients.get(key);
-    if (known && known.to?.hostname === to?.hostname && known.to?.port === to?.port) return known;
-    known?.close();
-    const client = new UdpClient(this.#sender, { address, to }, () => {
+    if (known) return known;
+    const client = new UdpClient(this.#sender, address, () => {
       if (this.#clients.get(key) === client) this.#clients.delete(key);
       place?.release();
     });
-    const holder = { client: client.hostname, workload: to?.hostname ?? "" };
+    const holder = { client: client.hostname, workload: "" };
     const place: Place | undefined = this.#places.take(holder, { isIdle: true, evict: () => client.close() });
     this.#clients.set(key, client);
-    this.serve(client, to);
+    this.serve(client);
     return client;
   }
 }
@@ -110,16 +102,12 @@ class UdpClient implements ClientDatagrams {
 
   constructor(
     private readonly sender: DatagramSender,
-    private readonly ends: { address: Deno.NetAddr; to: Endpoint | undefined },
+    private readonly address: Deno.NetAddr,
     private readonly onClose: () => void,
   ) {}
 
   get hostname(): string {
-    return addressOf(this.ends.address);
-  }
-
-  get to(): Endpoint | undefined {
-    return this.ends.to;
+    return addressOf(this.address);
   }
 
   deliver(datagram: Uint8Array): void {
@@ -144,7 +132,7 @@ class UdpClient implements ClientDatagrams {
   }
 
   send(datagram: Uint8Array): void {
-    this.sender.send(datagram, this.ends.address);
+    this.sender.send(datagram, this.address);
   }
 
   close(): void {
@@ -220,33 +208,5 @@ export class PublishedUdp {
     } catch {
       // The address was just removed, or is not usable yet. The wildcard socket receives its datagrams.
     }
-  }
-}
-
-/** Port to which the kernel redirects UDP datagrams for virtual addresses. */
-export class VirtualUdp {
-  readonly #port: UdpPort;
-  readonly #destinations = new OriginalDestinations();
-
-  /**
-   * `serve` is called with each new client and the virtual address and port that it sends to. Throws a RuntimeError if netlink is
-   * not available, or another Error if the address cannot be bound.
-   */
-  constructor(address: Endpoint, serve: (client: ClientDatagrams, to: Endpoint) => void) {
-    const destinationOf = (from: Endpoint) => {
-      const to = this.#destinations.find(address, from);
-      return to?.hostname === address.hostname ? undefined : to; // not redirected
-    };
-    try {
-      this.#port = new UdpPort(address, (client, to) => serve(client, to!), destinationOf);
-    } catch (error) {
-      this.#destinations[Symbol.dispose]();
-      throw error;
-    }
-  }
-
-  async close(): Promise<void> {
-    await this.#port.close();
-    this.#destinations[Symbol.dispose]();
   }
 }

@@ -11,7 +11,6 @@ import { Closer } from "../io/closer.ts";
 import { Deadlines } from "../io/deadlines.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { Listeners } from "../listeners.ts";
-import { RelayDialer } from "../relay/dialer.ts";
 import { RelayListeners } from "../relay/listeners.ts";
 import { Relays } from "../relay/relays.ts";
 import { Balancer } from "../routing/balancer.ts";
@@ -100,11 +99,8 @@ export class ProxyWorker {
   readonly #relays: Relays;
   readonly #relayListeners: RelayListeners;
   readonly #balancer = new Balancer({ now: () => performance.now(), random: Math.random });
-  /**
-   * Upstreams whose pooled connections are kept: `routes` are all upstreams in the route table, `relays` are the other nodes in the
-   * relay table.
-   */
-  readonly #upstreams: { routes: Upstream[]; relays: Upstream[] } = { routes: [], relays: [] };
+  /** Upstreams in the route table, whose pooled connections are kept. */
+  #upstreams: Upstream[] = [];
   /** Addresses of this node's workloads that accept relayed connections. */
   #relayedAddresses: string[] = [];
 
@@ -176,7 +172,6 @@ export class ProxyWorker {
     };
     const relays = this.#relays = new Relays({
       context,
-      dialer: new RelayDialer({ limits, hops, workloads }),
       balancer: new Balancer({ now, random: Math.random }),
     });
     this.#relayListeners = new RelayListeners({ relays, bindHosts });
@@ -186,12 +181,9 @@ export class ProxyWorker {
       bindHosts,
       workers: settings.workers,
       maxConnections: limits.maxConnections,
-      relays,
-      relayed: (hostPort) => this.#relayListeners.destination(hostPort),
     });
     this.#hopListener = new HopListener({
       context,
-      relays,
       beginHandshake,
       maxConnections: limits.maxHopConnections,
       maxOpenings: limits.maxHopOpenings,
@@ -209,7 +201,7 @@ export class ProxyWorker {
     const ids = new Set(routes.map(({ id }) => id));
     balancer.retain(ids);
     context.counters.workloads.retain(ids);
-    this.#upstreams.routes = routes.flatMap(candidates);
+    this.#upstreams = routes.flatMap(candidates);
     this.#retainUpstreams();
     for (const { upstream, startedAtMs } of routes) {
       if (upstream.kind !== "tcp" || startedAtMs === undefined) continue;
@@ -220,9 +212,7 @@ export class ProxyWorker {
   }
 
   applyRelays(table: RelayTable): Promise<PortFailure[]> {
-    const targets = [...table.services, ...table.published].flatMap(({ targets }) => targets);
     this.#relayedAddresses = table.workloads.map(({ address }) => address);
-    this.#upstreams.relays = targets.map(({ upstream }) => upstream).filter((one) => one.kind === "peer");
     this.#retainUpstreams();
     const failures = this.#relayListeners.apply(table);
     this.#relays.apply(table); // notifies connections that wait for a new table
@@ -230,14 +220,14 @@ export class ProxyWorker {
   }
 
   #retainUpstreams(): void {
-    const { routes, relays } = this.#upstreams;
     const { upstreams, workloads } = this.#context;
-    const used = [...routes, ...relays];
-    const addresses = routes.flatMap((upstream) => upstream.kind === "tcp" ? [upstream.hostname] : []);
+    const addresses = this.#upstreams.flatMap((upstream) =>
+      upstream.kind === "tcp" ? [upstream.hostname] : []
+    );
     // First, because it detects addresses that have a new workload.
     workloads.retain(new Set([...addresses, ...this.#relayedAddresses]));
-    upstreams.retain(used);
-    if (used.some(({ kind }) => kind === "peer")) this.#dialer.prepare();
+    upstreams.retain(this.#upstreams);
+    if (this.#upstreams.some(({ kind }) => kind === "peer")) this.#dialer.prepare();
   }
 
   /**

@@ -26,12 +26,6 @@ export const MAX_STREAMS = 256;
  * - `SUSPECT_SHARE`: time without a response to a ping after which no new streams are opened.
  */
 const ASK_SHARE = 4, ASK_NOW_SHARE = 20, SUSPECT_SHARE = 10;
-/**
- * Ping timeout for patient streams ({@linkcode MuxStream.isPatient}), as a multiple of `silenceMs`. With the default `silenceMs` of
- * 20 s, the timeout is 32 s. This tolerates a network interruption of 15 s, after which TCP's exponential backoff can delay data by
- * another 15 s.
- */
-const PATIENCE = 1.6;
 
 /** Options of a {@linkcode MuxSession}. */
 export interface MuxSessionOptions {
@@ -42,10 +36,7 @@ export interface MuxSessionOptions {
   deadlines: Deadlines;
   /** Monotonic clock, milliseconds. */
   now: () => number;
-  /**
-   * Ping timeout, milliseconds. If the peer sends no data for this long after a ping, its streams fail, except patient ones
-   * ({@linkcode MuxStream.isPatient}). If there are no patient streams, the whole session fails.
-   */
+  /** Ping timeout, milliseconds. If the peer sends no data for this long after a ping, the session fails. */
   silenceMs: number;
   /** Budget for the growth of flow-control windows, shared by all sessions of the worker. */
   budget: WindowBudget;
@@ -184,30 +175,13 @@ export class MuxSession implements StreamCarrier, Watched {
     this.options.onChange();
   }
 
-  /**
-   * Sends a keepalive ping if the peer is idle. If a ping has timed out, fails all streams except patient ones. Fails the whole
-   * session if there are no patient streams, or if their longer timeout has expired too.
-   */
+  /** Sends a keepalive ping if the peer is idle. Fails the session if a ping has timed out. */
   onDeadline(): void {
     const { deadlines: { nowMs }, silenceMs } = this.options;
     const silentMs = nowMs - (this.#askedMs ?? nowMs);
-    if (silentMs >= silenceMs) {
-      const error = new Deno.errors.TimedOut("the node is silent");
-      if (silentMs >= PATIENCE * silenceMs || !this.#failImpatient(error)) return this.fail(error);
-    }
+    if (silentMs >= silenceMs) return this.fail(new Deno.errors.TimedOut("the node is silent"));
     if (nowMs - this.#heardMs >= silenceMs / ASK_SHARE) this.#ask();
-    const limitMs = silentMs >= silenceMs ? PATIENCE * silenceMs : silenceMs;
-    this.deadlineMs = Math.min(nowMs + silenceMs / ASK_SHARE, (this.#askedMs ?? Infinity) + limitMs);
-  }
-
-  /** Fails all streams that are not patient. Reports whether any patient streams remain. */
-  #failImpatient(error: Error): boolean {
-    for (const stream of [...this.#streams.values()].filter(({ isPatient }) => !isPatient)) {
-      this.sendReset(stream);
-      this.forget(stream);
-      stream.break(new SessionLost(error.message, stream.state.isOnKept));
-    }
-    return this.#streams.size > 0;
+    this.deadlineMs = Math.min(nowMs + silenceMs / ASK_SHARE, (this.#askedMs ?? Infinity) + silenceMs);
   }
 
   sendData(stream: MuxStream, bytes: Uint8Array, most: number): number {

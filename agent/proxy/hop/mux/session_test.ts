@@ -206,26 +206,6 @@ Deno.test("an unresponsive peer is disconnected without new streams as well", as
   await worker.end();
 });
 
-Deno.test("patient streams survive a silence of 1.5 times the limit, but not of twice the limit", async () => {
-  for (const isLong of [false, true]) {
-    const worker = new Worker();
-    const { time } = worker;
-    const { conn, serverConn, dialler, server, open } = worker.pair();
-    const [[request], [relayed, other]] = [await open(), await open()];
-    relayed.isPatient = other.isPatient = true;
-    const lost = assert.rejects(request.read(new Uint8Array(1)), SessionLost);
-    conn.isStalled = serverConn.isStalled = true;
-    await relayed.write(ascii("late"));
-    await time.pass(SILENCE_MS * (isLong ? 2 : 1.5));
-    await lost;
-    assert.deepEqual([dialler, server].map(({ failure }) => failure !== undefined), [isLong, isLong]);
-    conn.isStalled = serverConn.isStalled = false;
-    await settled();
-    if (!isLong) assert.equal(await readText(other, 4), "late");
-    await worker.end();
-  }
-});
-
 Deno.test("an idle peer that answers pings stays connected", async () => {
   const worker = new Worker();
   const { time } = worker;

@@ -61,11 +61,6 @@ interface PendingRead {
 
 /** A stream of a multiplexed session, with the interface and the errors of a `Deno.Conn`. */
 export class MuxStream implements Conn {
-  /**
-   * Whether the stream has a longer ping timeout, to survive network interruptions. Set for relayed connections, because they
-   * cannot be retried.
-   */
-  isPatient = false;
   readonly #unread: ByteQueue;
   #pending?: PendingRead;
   /** Whether the peer has closed its sending half. */

@@ -1,0 +1,31 @@
+import { addressOf } from "../io/conn.ts";
+
+const SIGNATURE = new TextEncoder().encode("\r\n\r\n\0\r\nQUIT\n");
+/** Version 2, and the command PROXY. */
+const VERSION_AND_COMMAND = 0x21;
+const TCP_OVER_IPV4 = 0x11, TCP_OVER_IPV6 = 0x21;
+
+/**
+ * Returns the header of the PROXY protocol, version 2, which tells a workload both ends of a client's TCP connection. IPv4 clients
+ * of an IPv6 listener are reported as IPv4. See section 2.2 of https://www.haproxy.org/download/2.9/doc/proxy-protocol.txt.
+ */
+export function proxyHeader(
+  { remoteAddr, localAddr }: Pick<Deno.TcpConn, "remoteAddr" | "localAddr">,
+): Uint8Array {
+  const [source, destination] = [remoteAddr, localAddr].map((end) => addressBytes(addressOf(end)));
+  const ends = [...source, ...destination, ...uint16(remoteAddr.port), ...uint16(localAddr.port)];
+  const family = source.length === 4 ? TCP_OVER_IPV4 : TCP_OVER_IPV6;
+  return Uint8Array.of(...SIGNATURE, VERSION_AND_COMMAND, family, ...uint16(ends.length), ...ends);
+}
+
+function addressBytes(address: string): number[] {
+  if (!address.includes(":")) return address.split(".").map(Number);
+  const [head, tail = []] = address.split("::").map((half) =>
+    half.split(":").filter((group) => group !== "").flatMap((group) => uint16(parseInt(group, 16)))
+  );
+  return [...head, ...new Uint8Array(16 - head.length - tail.length), ...tail];
+}
+
+function uint16(value: number): number[] {
+  return [value >> 8, value & 0xff];
+}
