@@ -28,6 +28,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     generation: BigInt(record.generation),
     restarts: record.restarts,
     url,
+    address: workload.address,
     createdAtMs: BigInt(record.createdAtMs),
     startedAtMs: BigInt(record.startedAtMs),
     exitCode: record.exitCode,

@@ -141,6 +141,15 @@ export class Workload {
     this.enter("running");
   }
 
+  /** Replaces the container without a change of the phase. */
+  setContainer(container: ContainerInfo): void {
+    const isMoved = container.address !== this.container?.address;
+    this.container = container;
+    if (!isMoved) return;
+    this.version++;
+    this.#changed(this);
+  }
+
   setHealth(health: WorkloadHealth): void {
     this.health = health;
     this.record = { ...this.record, health: health.status };
@@ -188,6 +197,13 @@ export class Workload {
   setTimer(cancel: (() => void) | undefined): void {
     this.#cancelTimer?.();
     this.#cancelTimer = cancel;
+  }
+
+  /** IP address of the workload's container; undefined before its first start, and once it has ended for good. */
+  get address(): string | undefined {
+    const hasEnded = this.record.outcome !== undefined || this.phase === "completed" ||
+      this.phase === "failed";
+    return hasEnded ? undefined : this.container?.address;
   }
 
   /**

@@ -273,7 +273,7 @@ export class Sleeper implements WorkloadSleeper {
     });
     const container = await engine.prepare(id, { signal, labels, ...secrets });
     signal.throwIfAborted();
-    workload.container = container;
+    workload.setContainer(container);
     this.#prepared.set(id, secrets);
   }
 
