@@ -139,6 +139,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         proxy,
         networks,
         nameServer,
+        sleepGates: networks.sleepGates,
         ballast,
         heldSpace: new HeldSpace(dataDir, log),
         identity,

@@ -14,6 +14,7 @@ import { NETNS_DIR, NETNS_PREFIX } from "./network/netns.ts";
 import { NetworkRecords } from "./network/records.ts";
 import { Routing, type WriteSysctl, writeSysctl } from "./network/routing.ts";
 import { tableName } from "./network/ruleset.ts";
+import { SleepRules } from "./network/sleep/rules.ts";
 import { parseSubnet } from "./network/subnet.ts";
 import { AppArmor } from "./oci/apparmor.ts";
 
@@ -82,6 +83,10 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
   const forwarding = new Forwarding({ subnet, run });
   if (await forwarding.exists().catch(() => false)) {
     add(`iptables rules of ${subnet.cidr}`, () => forwarding.remove());
+  }
+  const sleep = new SleepRules({ subnet, run });
+  if ((await sleep.presentQueueRules().catch(() => [])).length > 0) {
+    add("iptables rules for sleeping workloads", () => sleep.removeQueueRules());
   }
   const gateway = `${subnet.gateway}/32`;
   if (await succeeds("ip", "address", "show", "dev", "lo", "to", gateway)) {

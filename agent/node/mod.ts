@@ -78,6 +78,7 @@ export interface NodeOptions {
   /** Container network, on which the private networks of workloads are based. */
   networks: Pick<ContainerNetworks, "gateway" | "setVirtualAddresses">;
   nameServer: Pick<NameServer, "resolveBy">;
+  sleepGates: Pick<ContainerNetworks["sleepGates"], "open" | "start">;
   /** Disk space for the time when the disk is full. */
   ballast: Pick<Ballast, "isFull" | "makeRoom" | "requireRoom">;
   /** Holds a part of the disk's reserve. */
@@ -167,6 +168,7 @@ export async function startNode(
       config,
       engine,
       proxy,
+      sleepGates: options.sleepGates,
       policies: policies.gate,
       volumes,
       secrets: workloadSecrets,
@@ -189,6 +191,7 @@ export async function startNode(
   const proofs = add(openProofs({ config, identity, manager, engine, onProofs: onChange, registry, log }));
   proofs.recorder.start();
   await manager.start(signal);
+  stack.use(options.sleepGates.start());
   stack.use(manager.watchDisk({ reserve: config.diskReserve, heldSpace }));
   const discovery = stack.use(await openDiscovery({ config, networks, nameServer, manager, log }));
   manager.applyNetworkPolicies();

@@ -5,6 +5,7 @@ import { EventFanout } from "../../runtime/lib/channel.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import type { SleepGates } from "../../runtime/network/sleep/mod.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { OpenedSecrets, WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "../spec/limits.ts";
@@ -16,13 +17,15 @@ import { AdmissionLedger, type AdmissionPolicies, type Capacity, type NodeDevice
 import type { DependencyLookup } from "./boot_order.ts";
 import { HealthChecks } from "./health/mod.ts";
 import { encodeState } from "./labels.ts";
-import { planRelayed, planRoutes, type RouteSet, RouteSync, type UrlOptions } from "./routes.ts";
+import { isForwarded, planRelayed, planRoutes, type RouteSet, RouteSync, type UrlOptions } from "./routes.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
 
 /** Options of `WorkloadManager` (`agent/workloads/manager.ts`). */
 export interface WorkloadManagerOptions {
   engine: ContainerEngine;
   proxy: Pick<Proxy, "apply" | "applyRelays" | "checkPort" | "drain" | "reserve" | "sleeping">;
+  /** Holds the connections to sleeping workloads that bypass the proxy. */
+  sleepGates: Pick<SleepGates, "open">;
   log: Log;
   node: ParseContext & UrlOptions;
   /** Total CPU and memory that the workloads of this node can use. */
@@ -39,7 +42,7 @@ export interface WorkloadManagerOptions {
   random: () => number;
   /**
    * Delay between the withdrawal of a workload's routes and its stop, in milliseconds. Applies only to workloads in private
-   * networks: connections within such a network bypass the proxy, which therefore cannot drain them.
+   * networks or with published ports: these connections bypass the proxy, which therefore cannot drain them.
    */
   drainMs: number;
   /** Admission policies. */
@@ -237,8 +240,8 @@ export class WorkloadContext {
     await this.syncRoutes();
     if (address === undefined) return;
     const { proxy, drainMs } = this.options;
-    // Connections in private networks bypass the proxy, so they cannot be drained and get a fixed delay instead.
-    if (spec.networks.length > 0) await this.pause(drainMs);
+    // Forwarded connections bypass the proxy, so they cannot be drained and get a fixed delay instead.
+    if (isForwarded(spec)) await this.pause(drainMs);
     await untilAborted(proxy.drain(address, Math.min(graceMs, MAX_DRAIN_MS)), this.closing.signal);
   }
 

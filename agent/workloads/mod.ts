@@ -35,6 +35,7 @@ export interface WorkloadsOptions extends
       WorkloadManagerOptions,
       | "engine"
       | "proxy"
+      | "sleepGates"
       | "policies"
       | "volumes"
       | "secrets"
@@ -60,6 +61,7 @@ export async function openWorkloads(options: WorkloadsOptions): Promise<Workload
   const manager = new WorkloadManager({
     engine,
     proxy,
+    sleepGates: options.sleepGates,
     policies,
     volumes,
     secrets,

@@ -171,11 +171,16 @@ export function planRelayed(workloads: readonly Routable[]): RelayTable["workloa
   });
 }
 
-/** Reports whether clients or other workloads can reach a workload through the proxy. */
+/** Reports whether clients or other workloads can reach a workload. */
 export function isExposed(
   { ports, published, networks }: Pick<WorkloadSpec, "ports" | "published" | "networks">,
 ): boolean {
   return ports.length + published.length + networks.length > 0;
+}
+
+/** Reports whether the kernel forwards connections to a workload, which the proxy therefore does not see. */
+export function isForwarded({ published, networks }: Pick<WorkloadSpec, "published" | "networks">): boolean {
+  return published.length + networks.length > 0;
 }
 
 /** Settings of the proxy that determine the URLs of workloads. */

@@ -5,6 +5,7 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
+import type { SleepGate } from "../../runtime/network/sleep/mod.ts";
 import type {
   DomainCertificate,
   PortFailure,
@@ -79,6 +80,24 @@ export class FakeSleepingWorkloads implements SleepingWorkloads {
   refuse(_address: string, reason: string): Promise<void> {
     this.outcomes.push(reason);
     return Promise.resolve();
+  }
+}
+
+/** Fake of the kernel's gates, which tests drive like {@linkcode FakeSleepingWorkloads}. */
+export class FakeSleepGates extends FakeSleepingWorkloads {
+  open(address: string): SleepGate {
+    return {
+      address,
+      use: () => this.use(address),
+      hold: (onRequest) => this.hold(address, onRequest),
+      release: () => void this.release(address),
+      refuse: () => void this.refuse(address, "refused"),
+      [Symbol.dispose]: () => void this.held.delete(address),
+    };
+  }
+
+  start(): AsyncDisposable {
+    return new AsyncDisposableStack();
   }
 }
 
@@ -227,6 +246,7 @@ export async function startManager(
     setTimer: clock.setTimer,
     newId: () => given.ids?.shift() ?? (next++).toString(16).padStart(12, "0"),
     drainMs: DRAIN_MS,
+    sleepGates: new FakeSleepGates(),
     policies: given.policies ?? NO_POLICIES,
     volumes: given.volumes ?? UNCHECKED_VOLUMES,
     secrets: { open: () => Promise.resolve({ files: [], env: [] }) },

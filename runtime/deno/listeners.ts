@@ -19,8 +19,6 @@ const OPTIONS: readonly SocketOption[] = [
   [IPPROTO_TCP, TCP_KEEPINTVL, 15],
   [IPPROTO_TCP, TCP_KEEPCNT, 4],
 ];
-/** IP_TRANSPARENT of ip(7): the socket accepts connections to addresses that are not the host's. */
-const TRANSPARENT = [[0, 19, 1]] as const;
 const AF_INET = 2, AF_INET6 = 10;
 const INT_BYTES = 4;
 /** Size of `struct sockaddr_storage`, bytes. */
@@ -90,21 +88,6 @@ export function listenPlain(
     consequence: "quiet clients that have vanished are not noticed",
   });
   return listener;
-}
-
-/**
- * Listens for connections that the kernel redirects to this port by TPROXY. The `localAddr` of an accepted connection is its
- * original destination. Throws an Error without CAP_NET_ADMIN.
- */
-export function listenTransparent(options: Deno.TcpListenOptions): Deno.TcpListener {
-  const listener = listenPlain(options);
-  try {
-    setOptionsOnListeners(listener.addr.port, TRANSPARENT);
-    return listener;
-  } catch (error) {
-    listener.close();
-    throw error;
-  }
 }
 
 /**

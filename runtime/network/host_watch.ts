@@ -108,10 +108,13 @@ export class HostWatch implements AsyncDisposable {
 
 /**
  * Reports whether a change affects the firewall rules that all containers share. These are in the agent's nft table, whose name is
- * `own`, and in the iptables chains FORWARD and INPUT.
+ * `own`, and in the iptables chains FORWARD, INPUT and POSTROUTING.
  */
 function matters({ kind, family, table, chain }: RuleEvent, own: string): boolean {
   if (family === "ip") {
+    if (table === "mangle") {
+      return kind === "table-removed" || (kind === "rule-removed" && chain === "POSTROUTING");
+    }
     return table === "filter" && (kind === "table-removed" || chain === "FORWARD" || chain === "INPUT");
   }
   // The agent itself keeps changing the rules of its other tables.

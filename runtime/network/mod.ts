@@ -41,6 +41,7 @@ import { resetConnections } from "./resets.ts";
 import { Routing, type WriteSysctl, writeSysctl } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
+import { SleepGates } from "./sleep/mod.ts";
 import { parseSubnet, type Subnet } from "./subnet.ts";
 import { ManagedTable, type Table } from "./tables.ts";
 import {
@@ -82,6 +83,7 @@ export interface ContainerNetworksOptions {
 export class ContainerNetworks implements Network {
   /** Gateway address of all containers, at which they reach the host. */
   readonly gateway: string;
+  readonly sleepGates: SleepGates;
   readonly #subnet: Subnet;
   readonly #ipamDir: string;
   readonly #records: NetworkRecords;
@@ -115,6 +117,7 @@ export class ContainerNetworks implements Network {
     this.#isolation = new Isolation({ subnet: this.#subnet, proxyHosts: options.proxyHosts, run });
     this.#forwarding = new Forwarding({ subnet: this.#subnet, run });
     this.#log = options.log;
+    this.sleepGates = new SleepGates({ subnet: this.#subnet, run, log: options.log });
     const write = options.writeSysctl ?? writeSysctl;
     this.#routing = new Routing({ dataDir: options.dataDir, run, writeSysctl: write, log: options.log });
     this.#links = new VethLinks({ subnet: this.#subnet, run, writeSysctl: write });
@@ -129,7 +132,7 @@ export class ContainerNetworks implements Network {
       return await this.#routing.enable((routed) => this.#isolation.ensure(links, { routed, signal }));
     });
     if (restored) await this.#forwarding.forgetUnmasked();
-    const others = [await this.#forwarding.ensure(signal)];
+    const others = [await this.#forwarding.ensure(signal), await this.sleepGates.restore()];
     for (const table of this.#tables.values()) others.push(await table.restore());
     return restored || others.includes(true);
   }

@@ -93,7 +93,8 @@ export function viewOf(bytes: Uint8Array): DataView {
   return new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
-function parseMessages(bytes: Uint8Array): NetlinkMessage[] {
+/** Splits what one read of a netlink socket has returned. */
+export function parseMessages(bytes: Uint8Array): NetlinkMessage[] {
   const view = viewOf(bytes);
   const messages: NetlinkMessage[] = [];
   for (let at = 0; at + HEADER_BYTES <= bytes.length;) {

@@ -4,7 +4,8 @@ import { Semaphore } from "../lib/locks.ts";
 import { Nft } from "./nft.ts";
 
 /** Bits of the conntrack mark. */
-const ADMITTED_BIT = 0x0100_0000, PRIVATE_BIT = 0x0200_0000;
+export const ADMITTED_BIT = 0x0100_0000;
+const PRIVATE_BIT = 0x0200_0000;
 
 /**
  * nft statement that lets a connection reach a container or the tunnel. Use it in the hook prerouting up to the priority `dstnat + 5`, or
@@ -39,12 +40,15 @@ export interface Table {
 /** Keeps an nft table as it was set. Each rule has a digest of the whole table as its comment, which reveals foreign and outdated rules. */
 export class ManagedTable implements Table {
   readonly #nft: Nft;
+  readonly #sets: readonly string[];
   readonly #lock = new Semaphore(1);
   #wanted?: readonly Chain[];
   /** Digests of what the kernel has: of everything, and of the chains without their rules. */
   #written?: { all: string; declarations: string };
 
-  constructor(options: { table: string; run: RunCommand }) {
+  /** `sets` are declarations of nft sets that the rules fill. Their elements outlast changes of the rules. */
+  constructor(options: { table: string; run: RunCommand; sets?: readonly string[] }) {
+    this.#sets = options.sets ?? [];
     this.#nft = new Nft(options);
   }
 
@@ -66,7 +70,8 @@ export class ManagedTable implements Table {
   }
 
   async #has(chains: readonly Chain[]): Promise<boolean> {
-    const rules = (await this.#nft.list())?.match(/^\t\t(?!type \w+ hook )\S.*$/gm) ?? [];
+    const listing = (await this.#nft.list())?.replace(/^\tset [^]*?^\t\}/gm, "");
+    const rules = listing?.match(/^\t\t(?!type \w+ hook )\S.*$/gm) ?? [];
     const comment = `comment "${digestOf(chains)}"`;
     return rules.length === chains.flatMap(({ rules }) => rules).length &&
       rules.every((rule) => rule.endsWith(comment));
@@ -85,7 +90,11 @@ export class ManagedTable implements Table {
     ]);
     // A flush keeps the hooks, so that no packet passes while they are exchanged.
     const clear = declarations === before?.declarations ? "flush" : "delete";
-    const script = [table, `${clear} ${table}`, ...chains.length > 0 ? [`${table} {`, ...blocks, "}"] : []];
+    const script = [
+      table,
+      `${clear} ${table}`,
+      ...chains.length > 0 ? [`${table} {`, ...this.#sets, ...blocks, "}"] : [],
+    ];
     this.#written = undefined;
     await this.#nft.change(`${script.join("\n")}\n`);
     this.#written = { all, declarations };

@@ -24,7 +24,7 @@ import type { Scheduler } from "../../agent/schedules/scheduler.ts";
 import type { Registers } from "../../agent/volumes/registers.ts";
 import { MemoryFence } from "../../agent/volumes/testing.ts";
 import type { VolumeRecords } from "../../agent/volumes/volume_records.ts";
-import { FakeProxy } from "../../agent/workloads/testing.ts";
+import { FakeProxy, FakeSleepGates } from "../../agent/workloads/testing.ts";
 import { createSerf, type Serf } from "../../gossip/mod.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
@@ -245,6 +245,7 @@ export function fakeMachine(): NodeOptions {
     proxy: new FakeProxy(),
     networks: { gateway: "127.0.0.1", setVirtualAddresses: done },
     nameServer: { resolveBy() {} },
+    sleepGates: new FakeSleepGates(),
     ballast: { isFull: () => Promise.resolve(false), makeRoom: done, requireRoom: done },
     heldSpace: { hold: done, release: done },
     identity: memoryIdentity(),

@@ -1,5 +1,5 @@
 /**
- * Scale to zero: stops idle workloads, holds their requests in the proxy, and starts them again at the first one.
+ * Scale to zero: stops idle workloads, holds their requests in the proxy and their connections in the kernel, and starts them again at the first one.
  * A sleeping workload keeps a created task, so that waking it is one call to containerd.
  * `sleep_plan.ts` decides when a workload sleeps, and what stays allocated to it.
  */
@@ -9,13 +9,15 @@ import type { ContainerInfo } from "../../../runtime/engine.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
-import type { WorkloadActivity } from "../../proxy/mod.ts";
+import type { SleepGate } from "../../../runtime/network/sleep/mod.ts";
+import { DEFAULT_LIMITS, type WorkloadActivity } from "../../proxy/mod.ts";
 import type { OpenedSecrets } from "../../secrets/workload_secrets.ts";
 import { isVm } from "../../spec/vm.ts";
 import type { WorkloadContext, WorkloadSleeper } from "../context.ts";
 import { encodeState, type WorkloadRecord } from "../labels.ts";
+import { isForwarded } from "../routes.ts";
 import type { Workload } from "../workload.ts";
-import { allocationOf, CANNOT_WAKE, msUntilSleep } from "./sleep_plan.ts";
+import { allocationOf, CANNOT_WAKE, msUntilSleep, totalUse } from "./sleep_plan.ts";
 
 /** Maximum number of tasks that are created concurrently for sleeping workloads. */
 const MAX_CONCURRENT_PREPARATIONS = 2;
@@ -46,6 +48,8 @@ export class Sleeper implements WorkloadSleeper {
   readonly #watches = new Map<string, Watch>();
   /** IP addresses of the workloads whose requests the proxy holds, by workload id. */
   readonly #held = new Map<string, string>();
+  /** Gates of the running and sleeping workloads to which the kernel forwards connections, by workload id. */
+  readonly #gates = new Map<string, SleepGate>();
   /** Secrets that were passed to the created tasks of sleeping workloads, by workload id. */
   readonly #prepared = new Map<string, OpenedSecrets>();
   /** Limits how many tasks are created concurrently for sleeping workloads, so that other workloads start without delay. */
@@ -73,6 +77,7 @@ export class Sleeper implements WorkloadSleeper {
   follow(workload: Workload): void {
     const { id, phase, container, spec: { sleepAfterMs } } = workload;
     if (sleepAfterMs === undefined) return;
+    this.#updateGate(workload);
     if (phase !== "sleeping") this.#release(workload);
     const isAwake = phase === "running" && container !== undefined && workload.record.takenFrom === undefined;
     const watch = this.#watches.get(id);
@@ -152,6 +157,18 @@ export class Sleeper implements WorkloadSleeper {
     this.#watches.clear();
   }
 
+  #updateGate({ id, phase, spec, container }: Workload): void {
+    const hasGate = isForwarded(spec) && (phase === "running" || phase === "sleeping");
+    const address = hasGate ? container?.address : undefined;
+    const gate = this.#gates.get(id);
+    if (gate?.address === address) return;
+    gate?.[Symbol.dispose]();
+    this.#gates.delete(id);
+    if (address === undefined) return;
+    const { sleepGates } = this.#context.options;
+    this.#gates.set(id, sleepGates.open(address, { timeoutMs: DEFAULT_LIMITS.wakeTimeoutMs }));
+  }
+
   #checkIn(watch: Watch, delayMs: number): void {
     const { id } = watch.workload;
     watch.cancel = this.#context.options.setTimer(() => {
@@ -164,7 +181,11 @@ export class Sleeper implements WorkloadSleeper {
     const { id, spec: { sleepAfterMs = 0 } } = watch.workload;
     let delayMs = sleepAfterMs;
     try {
-      const untilMs = this.#msUntilSleep(watch, await proxy.sleeping.use(watch.container.address ?? ""));
+      const uses = await Promise.all([
+        proxy.sleeping.use(watch.container.address ?? ""),
+        this.#gates.get(id)?.use(),
+      ]);
+      const untilMs = this.#msUntilSleep(watch, totalUse(uses));
       if (untilMs > 0) {
         delayMs = untilMs;
         return;
@@ -197,7 +218,8 @@ export class Sleeper implements WorkloadSleeper {
     if (this.#watches.get(id) !== watch) return 0;
     const next = { ...record, isAsleep: true };
     try {
-      const delayMs = this.#msUntilSleep(watch, await this.#hold(workload));
+      const uses = await Promise.all([this.#hold(workload), this.#holdForwarded(id)]);
+      const delayMs = this.#msUntilSleep(watch, totalUse(uses));
       if (delayMs > 0) return delayMs;
       // Stored first, so that the next agent keeps the workload asleep if this one is killed.
       await engine.setLabels(id, encodeState(next));
@@ -232,6 +254,9 @@ export class Sleeper implements WorkloadSleeper {
   async #rest(workload: Workload): Promise<void> {
     await this.#hold(workload);
     this.#enter(workload);
+    this.#context.background("cannot hold the connections of a workload", workload.id, async () => {
+      await this.#holdForwarded(workload.id);
+    });
   }
 
   /** Enters the phase "sleeping", and releases the workload's CPU and most of its memory. */
@@ -381,14 +406,21 @@ export class Sleeper implements WorkloadSleeper {
   #hold({ id, container }: Workload) {
     const address = container?.address ?? "";
     this.#held.set(id, address);
-    return this.#context.options.proxy.sleeping.hold(address, () => {
-      this.wake(id).catch((error) => {
-        const isRefused = error instanceof RuntimeError && error.code === "exhausted";
-        const { closing, options: { log } } = this.#context;
-        if (!isRefused && !closing.signal.aborted) {
-          log.error("cannot wake a workload", { id, error: reasonOf(error) });
-        }
-      });
+    return this.#context.options.proxy.sleeping.hold(address, () => this.#requested(id));
+  }
+
+  /** Makes the kernel hold new connections for a workload, if it forwards any. Returns the activity of the earlier ones. */
+  #holdForwarded(id: string): Promise<WorkloadActivity> | undefined {
+    return this.#gates.get(id)?.hold(() => this.#requested(id));
+  }
+
+  #requested(id: string): void {
+    this.wake(id).catch((error) => {
+      const isRefused = error instanceof RuntimeError && error.code === "exhausted";
+      const { closing, options: { log } } = this.#context;
+      if (!isRefused && !closing.signal.aborted) {
+        log.error("cannot wake a workload", { id, error: reasonOf(error) });
+      }
     });
   }
 
@@ -399,6 +431,7 @@ export class Sleeper implements WorkloadSleeper {
     if (address === undefined) return;
     this.#held.delete(id);
     this.#prepared.delete(id);
+    this.#gates.get(id)?.release();
     if (phase === "running" || phase === "backing-off") {
       this.#context.ledger.adopt(id, allocationOf(workload));
     }
@@ -416,6 +449,7 @@ export class Sleeper implements WorkloadSleeper {
       workload.enter("sleeping", text);
       this.#context.emit("wake-failed", id, text);
     }
+    this.#gates.get(id)?.refuse();
     await this.#context.options.proxy.sleeping.refuse(
       this.#held.get(id) ?? "",
       `the workload is asleep, and ${text}`,

@@ -10,7 +10,7 @@ export const CANNOT_WAKE = "it cannot wake";
 export interface Usage {
   /** Idle time after which the workload sleeps. */
   sleepAfterMs: number;
-  /** Requests and connections that the proxy relays to the workload. */
+  /** Requests and connections of the workload, through the proxy and through the kernel. */
   use: WorkloadActivity;
   /** Number of `exec` and `attach` sessions. */
   sessions: number;
@@ -25,6 +25,14 @@ export interface Usage {
 export function msUntilSleep({ sleepAfterMs, use, sessions, awakeMs }: Usage): number {
   if (use.inUse + sessions > 0) return sleepAfterMs;
   return Math.max(0, sleepAfterMs - Math.min(use.idleMs, awakeMs));
+}
+
+/** Adds up the activity of a workload in the proxy and in the kernel. */
+export function totalUse(
+  [proxied, forwarded]: [WorkloadActivity, WorkloadActivity | undefined],
+): WorkloadActivity {
+  if (forwarded === undefined) return proxied;
+  return { inUse: proxied.inUse + forwarded.inUse, idleMs: Math.min(proxied.idleMs, forwarded.idleMs) };
 }
 
 /** Memory allocation of a sleeping workload, in bytes. It covers the created task, which is started when the workload wakes. */

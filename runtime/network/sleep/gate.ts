@@ -1,0 +1,150 @@
+import { setTimeout as delay } from "node:timers/promises";
+import type { QueuedPacket, Verdict } from "./packet_queue.ts";
+
+/** Maximum number of packets that wait for one workload. A further one drops the oldest, which a TCP client sends again. */
+export const MAX_HELD_PACKETS = 256;
+/** Longest delay between two probes, milliseconds. */
+const PROBE_DELAY_MS = 100;
+/** Delay between two probes, as a fraction of the time since the first. */
+const PROBE_DELAY_SHARE = 1 / 8;
+
+/** Use of a workload by the connections that the kernel forwards to it. */
+export interface ForwardedActivity {
+  /** Number of open TCP connections and waiting packets. */
+  inUse: number;
+  /** Time since the last packet of a client, milliseconds. */
+  idleMs: number;
+}
+
+/** Holds the connections that the kernel forwards to one workload while that sleeps. Disposal drops their packets. */
+export interface SleepGate extends Disposable {
+  readonly address: string;
+  /** Throws a RuntimeError if the kernel cannot tell, or could not hold connections. */
+  use(): Promise<ForwardedActivity>;
+  /** Holds new connections, of which the first triggers `onRequest`. The result includes all earlier ones. Throws like `use`. */
+  hold(onRequest: () => void): Promise<ForwardedActivity>;
+  /** Lets datagrams pass, and each TCP connection as soon as the workload listens on its port. */
+  release(): void;
+  /** Lets the held connections fail. New ones are held again. */
+  refuse(): void;
+}
+
+/** State of a gate. While it is `waking`, only TCP connections to other ports than `listening` are held. */
+export type GateState =
+  | { kind: "awake" }
+  | { kind: "asleep"; onRequest: () => void; isAsked: boolean }
+  | { kind: "waking"; listening: Set<number> };
+
+export interface GateOptions {
+  /** Longest wait of a packet, and duration of the state `waking`, milliseconds. */
+  timeoutMs: number;
+  /** Brings the firewall up to date, and then reads the kernel's part of the activity. */
+  measure(): Promise<ForwardedActivity>;
+  /** Returns those of the TCP ports on which the workload listens. Never throws. */
+  probe(ports: readonly number[]): Promise<number[]>;
+  /** Called when the firewall may hold fewer packets. */
+  onOpened(): void;
+  onDisposed(): void;
+}
+
+/** Decides on the packets that the firewall has queued for a workload. */
+export class Gate implements SleepGate {
+  state: GateState = { kind: "awake" };
+  /** Waiting packets with their timers, the oldest first. */
+  readonly #held = new Map<QueuedPacket, ReturnType<typeof setTimeout>>();
+  #wakingTimer?: ReturnType<typeof setTimeout>;
+  #isProbing = false;
+
+  constructor(readonly address: string, private readonly options: GateOptions) {}
+
+  async use(): Promise<ForwardedActivity> {
+    // Also counted before, because a packet that passes meanwhile may be missing in the kernel's figures.
+    const before = this.#held.size;
+    const { inUse, idleMs } = await this.options.measure();
+    return { inUse: inUse + Math.max(before, this.#held.size), idleMs };
+  }
+
+  hold(onRequest: () => void): Promise<ForwardedActivity> {
+    this.#enter({ kind: "asleep", onRequest, isAsked: false });
+    return this.use();
+  }
+
+  release(): void {
+    this.#enter({ kind: "waking", listening: new Set() });
+    this.#wakingTimer = setTimeout(() => {
+      this.#enter({ kind: "awake" });
+      this.#pass();
+    }, this.options.timeoutMs);
+    this.#pass();
+    void this.#probe();
+  }
+
+  refuse(): void {
+    if (this.state.kind === "asleep") this.state.isAsked = false;
+    this.#decide("accept"); // nothing listens, so the kernel refuses them
+  }
+
+  receive(packet: QueuedPacket): void {
+    if (this.#mayPass(packet)) return packet.decide("accept");
+    this.#decide("drop", (earlier) => isRepeated(earlier, packet));
+    const [oldest] = this.#held.keys();
+    if (this.#held.size >= MAX_HELD_PACKETS) this.#decide("drop", (each) => each === oldest);
+    const expire = () => this.#decide("accept", (each) => each === packet);
+    this.#held.set(packet, setTimeout(expire, this.options.timeoutMs));
+    if (this.state.kind === "asleep" && !this.state.isAsked) {
+      this.state.isAsked = true;
+      this.state.onRequest();
+    }
+    void this.#probe();
+  }
+
+  [Symbol.dispose](): void {
+    this.#enter({ kind: "awake" });
+    this.#decide("drop"); // when they are sent again, they may get to another replica
+    this.options.onDisposed();
+  }
+
+  #enter(state: GateState): void {
+    clearTimeout(this.#wakingTimer);
+    this.state = state;
+  }
+
+  #mayPass({ protocol, port }: QueuedPacket): boolean {
+    const { state } = this;
+    return state.kind === "waking" ? protocol === "udp" || state.listening.has(port) : state.kind === "awake";
+  }
+
+  #pass(): void {
+    this.#decide("accept", (packet) => this.#mayPass(packet));
+    this.options.onOpened();
+  }
+
+  #decide(verdict: Verdict, matches: (packet: QueuedPacket) => boolean = () => true): void {
+    for (const [packet, timer] of this.#held) {
+      if (!matches(packet)) continue;
+      clearTimeout(timer);
+      this.#held.delete(packet);
+      packet.decide(verdict);
+    }
+  }
+
+  async #probe(): Promise<void> {
+    if (this.#isProbing) return;
+    this.#isProbing = true;
+    const startedMs = performance.now();
+    while (this.state.kind === "waking" && this.#held.size > 0) {
+      const { listening } = this.state;
+      const ports = await this.options.probe([...new Set(this.#held.keys().map(({ port }) => port))]);
+      for (const port of ports) listening.add(port);
+      if (ports.length > 0) this.#pass();
+      else await delay(Math.min(PROBE_DELAY_MS, 1 + (performance.now() - startedMs) * PROBE_DELAY_SHARE));
+    }
+    this.#isProbing = false;
+  }
+}
+
+/** Reports whether two packets open the same TCP connection. */
+function isRepeated(one: QueuedPacket, other: QueuedPacket): boolean {
+  return one.protocol === "tcp" && other.protocol === "tcp" && one.client === other.client &&
+    one.port === other.port;
+}

@@ -1,0 +1,120 @@
+/**
+ * Connections that the kernel forwards to workloads that can sleep. The firewall (`rules.ts`) keeps their first packets in a queue
+ * (`packet_queue.ts`), until the workload's gate (`gate.ts`) finds that it listens (`port_probe.ts`). No connection passes through the agent.
+ */
+
+import type { RunCommand } from "../../lib/command.ts";
+import { reasonOf } from "../../lib/errors.ts";
+import { Semaphore } from "../../lib/locks.ts";
+import type { Log } from "../../lib/log.ts";
+import type { Subnet } from "../subnet.ts";
+import { type ForwardedActivity, Gate, type SleepGate } from "./gate.ts";
+import { PacketQueue } from "./packet_queue.ts";
+import { listeningPorts } from "./port_probe.ts";
+import { SleepRules } from "./rules.ts";
+
+export type { SleepGate } from "./gate.ts";
+
+/** Delay of the updates of the firewall for which nothing waits, so that they do not slow down a wake, milliseconds. */
+const UPDATE_DELAY_MS = 100;
+
+/** The gates of a node's workloads. A node that never had one has no rules and no queue for them. */
+export class SleepGates {
+  readonly #gates = new Map<string, Gate>();
+  readonly #rules: SleepRules;
+  readonly #log: Log;
+  readonly #lock = new Semaphore(1);
+  #queue?: PacketQueue;
+  #timer?: ReturnType<typeof setTimeout>;
+  #isStarted = false;
+  /** Time since which the table has noted all packets; monotonic, in milliseconds. */
+  #sinceMs = 0;
+
+  constructor(options: { subnet: Subnet; run: RunCommand; log: Log }) {
+    this.#rules = new SleepRules(options);
+    this.#log = options.log;
+  }
+
+  /** Begins to watch the workload at an address. Its connections wait at most `timeoutMs`. */
+  open(address: string, { timeoutMs }: { timeoutMs: number }): SleepGate {
+    const gate: Gate = new Gate(address, {
+      timeoutMs,
+      measure: () => this.#measure(address),
+      probe: (ports) => listeningPorts(address, ports).catch(() => []),
+      onOpened: () => this.#updateSoon(),
+      onDisposed: () => {
+        if (this.#gates.get(address) === gate) this.#gates.delete(address);
+        this.#updateSoon();
+      },
+    });
+    this.#gates.set(address, gate);
+    this.#updateSoon();
+    return gate;
+  }
+
+  /**
+   * Replaces the rules of the previous agent; call it once the sleeping workloads have their gates. After disposal the rules stay, and
+   * drop the packets for sleeping workloads, so that clients keep trying until the next agent runs.
+   */
+  start(): AsyncDisposable {
+    this.#isStarted = true;
+    this.#sinceMs = performance.now();
+    this.#updateSoon();
+    return {
+      [Symbol.asyncDispose]: async () => {
+        await this.#tryUpdate();
+        this.#isStarted = false;
+        clearTimeout(this.#timer);
+        for (const gate of this.#gates.values()) gate[Symbol.dispose]();
+        await this.#lock.run(async () => await this.#queue?.[Symbol.asyncDispose]());
+      },
+    };
+  }
+
+  /** Restores the rules that another program has removed; returns whether it did. Throws `failed`. */
+  async restore(): Promise<boolean> {
+    await this.#tryUpdate();
+    return await this.#lock.run(async () => {
+      if (!this.#isStarted || this.#queue === undefined) return false;
+      const wasDamaged = await this.#rules.restoreTable();
+      if (wasDamaged) this.#sinceMs = performance.now();
+      return await this.#rules.ensureQueueRules() || wasDamaged;
+    });
+  }
+
+  async #measure(address: string): Promise<ForwardedActivity> {
+    await this.#update();
+    if (!this.#isStarted || this.#gates.size === 0) return { inUse: 0, idleMs: 0 };
+    const { inUse, idleMs } = await this.#rules.activity(address);
+    return { inUse, idleMs: Math.min(idleMs, performance.now() - this.#sinceMs) };
+  }
+
+  #updateSoon(): void {
+    if (this.#isStarted) this.#timer ??= setTimeout(() => this.#tryUpdate(), UPDATE_DELAY_MS);
+  }
+
+  #tryUpdate(): Promise<void> {
+    return this.#update().catch((error) => {
+      this.#log.error("cannot hold the connections of sleeping workloads", { error: reasonOf(error) });
+    });
+  }
+
+  #update(): Promise<void> {
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
+    return this.#lock.run(async () => {
+      if (!this.#isStarted) return;
+      if (this.#gates.size > 0 && this.#queue === undefined) {
+        await this.#rules.ensureQueueRules();
+        // Before the queue is open, because the kernel empties it when a table is replaced.
+        await this.#rules.set([...this.#gates.values()]);
+        this.#queue = new PacketQueue(this.#rules.queue, (packet) => {
+          const gate = this.#gates.get(packet.address);
+          if (gate === undefined) packet.decide("accept");
+          else gate.receive(packet);
+        });
+      }
+      await this.#rules.set([...this.#gates.values()]);
+    });
+  }
+}

@@ -1,0 +1,160 @@
+import { errnoOf, openCLibrary } from "../../deno/c_library.ts";
+import { RuntimeError } from "../../lib/errors.ts";
+import { type NetlinkMessage, parseAttributes, parseMessages, viewOf } from "../netlink_socket.ts";
+
+/** Constants of linux/netlink.h and linux/netfilter/nfnetlink_queue.h. */
+const AF_NETLINK = 16,
+  SOCK_RAW = 3,
+  NONBLOCK = 0o4000,
+  CLOEXEC = 0o2000000,
+  NETLINK_NETFILTER = 12,
+  POLLIN = 1;
+const NLM_F_REQUEST = 1, NLMSG_ERROR = 2;
+const MSG_PACKET = 0x300, MSG_VERDICT = 0x301, MSG_CONFIG = 0x302;
+const CFG_CMD = 1, CFG_PARAMS = 2, CFG_QUEUE_MAXLEN = 3, CMD_BIND = 1, COPY_PACKET = 2;
+const PACKET_HDR = 1, VERDICT_HDR = 2, PAYLOAD = 10;
+const VERDICTS = { drop: 0, accept: 1 };
+const IPPROTO_TCP = 6;
+/** Sizes of `struct nlmsghdr` and `struct nfgenmsg`, bytes. */
+const HEADER_BYTES = 16, FIXED_BYTES = 4;
+/** Part of a packet that is read: the longest IPv4 header and both ports, bytes. */
+const COPIED_BYTES = 64;
+/** Length of the kernel's queue. It is long, so that the limits of single workloads apply first. */
+const QUEUE_LENGTH = 65_536;
+/** Number of packets that are read in one turn of the event loop. */
+const READS_PER_TURN = 256;
+
+const SYMBOLS = {
+  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
+  send: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
+  recv: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
+  poll: { parameters: ["buffer", "usize", "i32"], result: "i32", nonblocking: true },
+  eventfd: { parameters: ["u32", "i32"], result: "i32" },
+  eventfd_write: { parameters: ["i32", "u64"], result: "i32" },
+  close: { parameters: ["i32"], result: "i32" },
+  __errno_location: { parameters: [], result: "pointer" },
+} as const;
+
+export type Verdict = keyof typeof VERDICTS;
+
+/** A TCP or UDP packet that waits in the kernel. */
+export interface QueuedPacket {
+  protocol: "tcp" | "udp";
+  /** Source, as `address:port`. */
+  client: string;
+  /** Destination, after address translation. */
+  address: string;
+  port: number;
+  /** Lets the packet go on, or drops it. Must be called once. */
+  decide(verdict: Verdict): void;
+}
+
+/** Receives the IPv4 packets that the iptables target NFQUEUE holds in this process's network namespace. Disposal drops them. */
+export class PacketQueue implements AsyncDisposable {
+  readonly #library = openCLibrary(SYMBOLS);
+  readonly #socket = this.#library.symbols.socket(
+    AF_NETLINK,
+    SOCK_RAW | NONBLOCK | CLOEXEC,
+    NETLINK_NETFILTER,
+  );
+  /** Interrupts the wait for packets. */
+  readonly #event = this.#library.symbols.eventfd(0, CLOEXEC);
+  readonly #buffer = new Uint8Array(8_192);
+  readonly #reading: Promise<void>;
+  #isClosed = false;
+
+  /** Binds the queue with this number. Throws `precondition` if the kernel has no queues, or another program has this one. */
+  constructor(private readonly number: number, private readonly onPacket: (packet: QueuedPacket) => void) {
+    const isSent = this.#event >= 0 && this.#send(MSG_CONFIG, [
+      ...attribute(CFG_CMD, [CMD_BIND, 0, 0, 0]),
+      ...attribute(CFG_PARAMS, [...uint32(COPIED_BYTES), COPY_PACKET]),
+      ...attribute(CFG_QUEUE_MAXLEN, uint32(QUEUE_LENGTH)),
+    ]);
+    // The kernel has already reported a failure when `send` returns.
+    const first = isSent ? this.#receive() : [];
+    if (!isSent || first[0]?.type === NLMSG_ERROR) {
+      const errno = isSent ? -viewOf(first[0].body).getInt32(0, true) : errnoOf(this.#library);
+      this.#close();
+      throw new RuntimeError(
+        "precondition",
+        `Cannot open netfilter queue "${number}": error ${errno}; it needs the kernel module nfnetlink_queue, and no other program may use it`,
+      );
+    }
+    this.#deliver(first);
+    this.#reading = this.#read();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#isClosed = true;
+    this.#library.symbols.eventfd_write(this.#event, 1n);
+    await this.#reading;
+    this.#close();
+  }
+
+  async #read(): Promise<void> {
+    const descriptors = Int32Array.of(this.#socket, POLLIN, this.#event, POLLIN);
+    while (!this.#isClosed) {
+      await this.#library.symbols.poll(descriptors, 2n, -1);
+      for (let reads = 0; reads < READS_PER_TURN && !this.#isClosed; reads++) {
+        const messages = this.#receive();
+        if (messages.length === 0) break;
+        this.#deliver(messages);
+      }
+    }
+  }
+
+  #receive(): NetlinkMessage[] {
+    const length = this.#library.symbols.recv(this.#socket, this.#buffer, BigInt(this.#buffer.length), 0);
+    return parseMessages(this.#buffer.subarray(0, Math.max(0, Number(length))));
+  }
+
+  #deliver(messages: readonly NetlinkMessage[]): void {
+    for (const { type, body } of messages) {
+      if (type !== MSG_PACKET) continue; // a verdict came for a packet that the kernel had dropped
+      const attributes = parseAttributes(body.subarray(FIXED_BYTES));
+      const id = attributes.get(PACKET_HDR)!.slice(0, 4);
+      const decide = (verdict: Verdict) =>
+        void this.#send(MSG_VERDICT, attribute(VERDICT_HDR, [...uint32(VERDICTS[verdict]), ...id]));
+      const ends = parseEnds(attributes.get(PAYLOAD));
+      if (ends === undefined) decide("drop");
+      else this.onPacket({ ...ends, decide });
+    }
+  }
+
+  #send(type: number, attributes: readonly number[]): boolean {
+    if (this.#isClosed) return false;
+    const message = new Uint8Array(HEADER_BYTES + FIXED_BYTES + attributes.length), view = viewOf(message);
+    view.setUint32(0, message.length, true);
+    view.setUint16(4, type, true);
+    view.setUint16(6, NLM_F_REQUEST, true);
+    view.setUint16(HEADER_BYTES + 2, this.number);
+    message.set(attributes, HEADER_BYTES + FIXED_BYTES);
+    return this.#library.symbols.send(this.#socket, message, BigInt(message.length), 0) >= 0;
+  }
+
+  #close(): void {
+    for (const descriptor of [this.#socket, this.#event]) this.#library.symbols.close(descriptor);
+    this.#library.close();
+  }
+}
+
+/** Parses the start of an IPv4 packet; undefined if it ends before the ports. */
+function parseEnds(packet: Uint8Array = new Uint8Array()): Omit<QueuedPacket, "decide"> | undefined {
+  const portsAt = (packet[0] & 0xf) * 4, view = viewOf(packet);
+  if (packet.length < portsAt + 4) return undefined;
+  return {
+    protocol: packet[9] === IPPROTO_TCP ? "tcp" : "udp",
+    client: `${packet.subarray(12, 16).join(".")}:${view.getUint16(portsAt)}`,
+    address: packet.subarray(16, 20).join("."),
+    port: view.getUint16(portsAt + 2),
+  };
+}
+
+/** Encodes a short netlink attribute: length, type, value, and padding to four bytes. */
+function attribute(type: number, value: readonly number[]): number[] {
+  return [4 + value.length, 0, type, 0, ...value, ...new Uint8Array(-value.length & 3)];
+}
+
+function uint32(value: number): number[] {
+  return [24, 16, 8, 0].map((shift) => value >>> shift & 0xff);
+}

@@ -1,0 +1,141 @@
+import { createHash } from "node:crypto";
+import type { RunCommand } from "../../lib/command.ts";
+import { RuntimeError } from "../../lib/errors.ts";
+import { MAX_LISTING_BYTES } from "../nft.ts";
+import { tableName } from "../ruleset.ts";
+import type { Subnet } from "../subnet.ts";
+import { ADMITTED_BIT, type Chain, IS_ADMITTED, ManagedTable, setOf } from "../tables.ts";
+import type { ForwardedActivity, Gate, GateState } from "./gate.ts";
+
+const TIMEOUT_MS = 30_000;
+/** Bits of the packet mark that send a packet to the queue. Without an agent, the first drops it, and the second lets it pass. */
+const ASLEEP_MARK = "0x8000000", WAKING_MARK = "0x10000000";
+const UNIT_MS: Readonly<Record<string, number>> = { d: 86_400_000, h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
+/** Timeout of the nft set `used`, longer than the week that a workload may idle. Each packet restarts it, so the rest tells when the last one came. */
+const USED_DAYS = 8;
+const USED_SET = `set used { typeof ip daddr; flags dynamic, timeout; timeout ${USED_DAYS}d; }`;
+
+/**
+ * The firewall's part of sleep. An nft table notes when workloads were used, and marks the packets that must wait. iptables queues
+ * these, because some kernels lack nft's own statement for that. Both come after all filters. All methods throw `failed`.
+ */
+export class SleepRules {
+  /** Number of the netfilter queue. It depends on the subnet, so that several agents can share a machine. */
+  readonly queue: number;
+  readonly #run: RunCommand;
+  readonly #name: string;
+  readonly #table: ManagedTable;
+  /** Rules of the iptables table `mangle`, as `iptables -S` prints them, without `-A`. */
+  readonly #queueRules: readonly string[];
+
+  constructor({ subnet, run }: { subnet: Subnet; run: RunCommand }) {
+    this.queue = createHash("sha256").update(subnet.cidr).digest().readUint16BE() | 0x8000;
+    this.#run = run;
+    this.#name = `${tableName(subnet)}_sleep`;
+    this.#table = new ManagedTable({ table: this.#name, run, sets: [USED_SET] });
+    const rule = (mark: string) =>
+      `POSTROUTING -d ${subnet.cidr} -m mark --mark ${mark}/${mark} -j NFQUEUE --queue-num ${this.queue}`;
+    this.#queueRules = [rule(ASLEEP_MARK), `${rule(WAKING_MARK)} --queue-bypass`];
+  }
+
+  /** Replaces the nft table; without gates, removes it. */
+  set(gates: readonly Gate[]): Promise<void> {
+    return this.#table.set(gates.length === 0 ? [] : [chainOf(gates)]);
+  }
+
+  /** Restores the nft table; returns whether it was damaged. */
+  restoreTable(): Promise<boolean> {
+    return this.#table.restore();
+  }
+
+  /** Adds the missing iptables rules; returns whether there were any. */
+  async ensureQueueRules(): Promise<boolean> {
+    const present = await this.presentQueueRules();
+    const missing = this.#queueRules.filter((rule) => !present.includes(rule));
+    for (const rule of missing) await this.#iptables(`-A ${rule}`);
+    return missing.length > 0;
+  }
+
+  /** Returns the iptables rules that exist, once per copy. */
+  async presentQueueRules(): Promise<string[]> {
+    const lines = (await this.#iptables("-S POSTROUTING")).split("\n");
+    return lines.map((line) => line.slice("-A ".length)).filter((rule) => this.#queueRules.includes(rule));
+  }
+
+  async removeQueueRules(): Promise<void> {
+    for (const rule of await this.presentQueueRules()) await this.#iptables(`-D ${rule}`);
+  }
+
+  /** Returns the use of an address that has a gate. `idleMs` is Infinity if the table has seen no packet. */
+  async activity(address: string): Promise<ForwardedActivity> {
+    // In this order, a connection that ends in between is seen by its last packet.
+    const flows = await this.#output(
+      "conntrack",
+      `-L -p tcp --reply-src ${address} --mark ${ADMITTED_BIT}/${ADMITTED_BIT}`,
+    );
+    const used = await this.#output("nft", `list set inet ${this.#name} used`);
+    const rest = used.matchAll(/([\d.]+) (?:timeout \w+ )?expires (\w+)/g).find(([, each]) =>
+      each === address
+    )?.[2];
+    return {
+      inUse: flows.match(/ (ESTABLISHED|FIN_WAIT|CLOSE_WAIT) /g)?.length ?? 0,
+      idleMs: rest === undefined ? Infinity : Math.max(0, USED_DAYS * UNIT_MS.d - durationMs(rest)),
+    };
+  }
+
+  #iptables(args: string): Promise<string> {
+    return this.#output("iptables", `-w 20 -t mangle ${args}`);
+  }
+
+  async #output(program: string, args: string): Promise<string> {
+    const { code, stdout, stderr } = await this.#run({
+      program,
+      args: args.split(" "),
+      timeoutMs: TIMEOUT_MS,
+      maxOutputBytes: MAX_LISTING_BYTES,
+    });
+    if (code === 0) return stdout;
+    const reason = stderr.trim() || `${program} exits with ${code}`;
+    throw new RuntimeError("failed", `Cannot watch the connections of workloads that sleep: ${reason}`);
+  }
+}
+
+function chainOf(gates: readonly Gate[]): Chain {
+  const addresses = (kind: GateState["kind"]) =>
+    gates.filter(({ state }) => state.kind === kind).map(({ address }) => address);
+  const [asleep, waking] = [addresses("asleep"), addresses("waking")];
+  const listening = gates.flatMap(({ address, state }) =>
+    state.kind === "waking" ? Array.from(state.listening, (port) => `${address} . ${port}`) : []
+  );
+  const rule = (key: string, elements: string[], rest: string) =>
+    elements.length === 0 ? [] : [`${key} ${setOf(elements)} ${rest}`];
+  const mark = (bit: string) => `${IS_ADMITTED} meta mark set meta mark | ${bit}`;
+  return {
+    name: "gates",
+    hook: "type filter hook postrouting priority mangle - 1",
+    rules: [
+      // A UDP client that is told of a closed port gives up, instead of sending again.
+      ...rule(
+        "icmp type destination-unreachable icmp code port-unreachable ip saddr",
+        [...asleep, ...waking],
+        "drop",
+      ),
+      "ct direction reply accept",
+      ...rule("ip daddr !=", gates.map(({ address }) => address), "accept"),
+      "meta l4proto != { tcp, udp } accept",
+      `${IS_ADMITTED} update @used { ip daddr }`,
+      "tcp flags & syn == 0 accept",
+      ...rule("ip daddr", asleep, mark(ASLEEP_MARK)),
+      ...rule("ip daddr . tcp dport", listening, "accept"),
+      ...rule("meta l4proto tcp ip daddr", waking, mark(WAKING_MARK)),
+    ],
+  };
+}
+
+/** Parses a duration of nft, such as `1d2h30s40ms`. */
+function durationMs(text: string): number {
+  return text.matchAll(/(\d+)(ms|[dhms])/g).reduce(
+    (sum, [, count, unit]) => sum + Number(count) * UNIT_MS[unit],
+    0,
+  );
+}
