@@ -92,7 +92,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   stack.use(await lockAgent(config));
   const ballast = stack.use(await Ballast.open(dataDir, log));
   // Opened early to shorten the DNS outage of running containers while the agent restarts.
-  const nameServer = stack.use(await NameServer.open({ dataDir, stateDir, subnet, log }));
+  const nameServer = stack.use(await NameServer.open({ stateDir, subnet, log }));
   const token = config.insecure ? undefined : config.token ?? await loadToken(dataDir);
   const identity = await LiveIdentity.open(config.identityFile ?? `${dataDir}/${IDENTITY_FILE}`);
   const keys = await openKeys(config, { identity, log, signal });

@@ -1,122 +1,91 @@
 import { fnv1a } from "../../runtime/lib/text.ts";
-import { workloadNames } from "./dns/message.ts";
 
-/** Maximum number of names with a virtual address on a node. */
+/** Maximum number of virtual addresses in the networks of one workload. */
 export const MAX_VIRTUAL_ADDRESSES = 16_384;
+/** Maximum number of addresses that stay reserved for services and workloads that no longer exist. */
+export const MAX_UNUSED_ADDRESSES = 256;
 
 /** First two octets of all virtual addresses; see VIRTUAL_NETWORK of runtime/network/. */
 const PREFIX = "10.127";
 /** Number of usable virtual addresses in the /16 network. */
 const SPACE = 65_534;
+/** Number of hashes that a slot tries. Even in a full book, most addresses are free. */
+const ATTEMPTS = 64;
 
-interface Entry {
-  /** Offset of the virtual address in the /16 network, from 1 to {@linkcode SPACE}. */
-  index: number;
-  /** Whether a workload currently has the name. */
-  isUsed: boolean;
+/** What a virtual address stands for: the place of a replica in its service. See `NetworkMember`. */
+export interface Slot {
+  owner: string;
+  slot: number;
+  /** Whether the address leads only to the replica in this slot. Otherwise, another replica stands in while that is not ready. */
+  isExclusive: boolean;
 }
+
+/** Virtual addresses with their slots. */
+export type AddressEntries = readonly (readonly [address: string, slot: Slot])[];
 
 /**
- * Virtual addresses that this node has assigned to workload names, per private network. A name keeps its address even while no
- * workload has the name, and across restarts of the agent, because clients cache addresses.
+ * The virtual addresses that a group of workloads with the same networks sees.
+ *
+ * An address is a hash of its slot, so nodes agree without a message. If two slots have the same hash, both take their next one, because
+ * nodes may differ in which of them they have seen first. An address that was once given to a slot stays with it, because clients keep it.
  */
 export class AddressBook {
-  readonly #entries = new Map<string, Entry>();
-  readonly #taken = new Set<number>();
-
-  /** Restores the entries from the result of {@linkcode serialise}. Malformed entries are ignored. */
-  constructor(text = "[]") {
-    const entries: unknown = parseJson(text);
-    for (const entry of Array.isArray(entries) ? entries : []) {
-      const [key, index, isUsed] = Array.isArray(entry) ? entry : [];
-      const isIndex = Number.isInteger(index) && index >= 1 && index <= SPACE && !this.#taken.has(index);
-      if (typeof key !== "string" || !isIndex || this.#entries.has(key)) continue;
-      this.#entries.set(key, { index, isUsed: isUsed === true });
-      this.#taken.add(index);
-    }
-  }
-
-  /** Returns the virtual address of a name; undefined if no workload has the name. */
-  find(network: string, name: string): string | undefined {
-    const entry = this.#entries.get(keyOf(network, name));
-    return entry?.isUsed ? `${PREFIX}.${entry.index >> 8}.${entry.index & 255}` : undefined;
-  }
+  readonly #slots: Map<string, Slot>;
+  /** Address with which names are answered, by the key of the slot. */
+  readonly #current = new Map<string, string>();
 
   /**
-   * Resolves a name that a workload with the given search domains has queried: its private networks, or other parts of names in
-   * them, such as `shop.edge` for names that end with `.shop` in the network "edge". Returns the virtual address; undefined if no
-   * workload has the name.
+   * Assigns addresses to `slots`. `earlier` are the {@linkcode entries} of the previous book. At {@linkcode MAX_VIRTUAL_ADDRESSES}, new
+   * slots get none.
    */
-  resolve(domains: readonly string[], queried: string): string | undefined {
-    for (const wanted of workloadNames(queried)) {
-      for (const network of domains) {
-        if (wanted.network !== undefined && wanted.network !== network) continue;
-        const address = this.find(network, wanted.name);
-        if (address !== undefined) return address;
+  constructor(slots: readonly Slot[], earlier: AddressEntries = []) {
+    const owners = new Set(slots.map(({ owner }) => owner));
+    const used = earlier.filter(([, { owner }]) => owners.has(owner));
+    const unused = earlier.filter(([, { owner }]) => !owners.has(owner)).slice(-MAX_UNUSED_ADDRESSES);
+    // In this order, the addresses that have been unused for the longest time come first.
+    this.#slots = new Map([...unused, ...used]);
+    const known = new Set(used.map(([, slot]) => keyOf(slot)));
+    let room = MAX_VIRTUAL_ADDRESSES - known.size;
+    const distinct = new Map(slots.map((slot) => [keyOf(slot), slot]));
+    this.#assign([...distinct].filter(([key]) => known.has(key) || room-- > 0));
+  }
+
+  /** All addresses that clients may know, also those of slots that no longer exist. */
+  get entries(): AddressEntries {
+    return [...this.#slots];
+  }
+
+  /** Returns the address of a slot; undefined if it has none. */
+  addressOf(slot: Slot): string | undefined {
+    return this.#current.get(keyOf(slot));
+  }
+
+  /** Returns the slot of an address; undefined if it has none. */
+  slotAt(address: string): Slot | undefined {
+    return this.#slots.get(address);
+  }
+
+  #assign(pending: [key: string, slot: Slot][]): void {
+    const tried = new Set<string>();
+    for (let attempt = 0; pending.length > 0 && attempt < ATTEMPTS; attempt++) {
+      for (const [address, rivals] of Map.groupBy(pending, ([key]) => hashedAddress(`${attempt}/${key}`))) {
+        const [[key, slot]] = rivals;
+        if (rivals.length === 1 && !tried.has(address) && keyOf(this.#slots.get(address) ?? slot) === key) {
+          this.#slots.set(address, slot);
+          this.#current.set(key, address);
+        }
+        tried.add(address);
       }
+      pending = pending.filter(([key]) => !this.#current.has(key));
     }
-  }
-
-  /**
-   * Sets the names that workloads currently have, and assigns addresses to new names. Returns whether anything has changed.
-   *
-   * At the limit of {@linkcode MAX_VIRTUAL_ADDRESSES}, each new name evicts the name that has been unused for the longest time. If
-   * all names are in use, new names get no address.
-   */
-  use(names: Iterable<{ network: string; name: string }>): boolean {
-    const used = new Set(Array.from(names, ({ network, name }) => keyOf(network, name)));
-    let isChanged = false;
-    for (const [key, entry] of [...this.#entries]) {
-      if (entry.isUsed === used.has(key)) continue;
-      isChanged = true;
-      entry.isUsed = !entry.isUsed;
-      // Moves the entry to the end of the map, so that the name that became unused first is evicted first.
-      this.#entries.delete(key);
-      this.#entries.set(key, entry);
-    }
-    for (const key of used) {
-      if (this.#entries.has(key) || !this.#makeRoom()) continue;
-      isChanged = true;
-      const index = this.#freeIndex(key);
-      this.#taken.add(index);
-      this.#entries.set(key, { index, isUsed: true });
-    }
-    return isChanged;
-  }
-
-  serialise(): string {
-    return JSON.stringify(Array.from(this.#entries, ([key, { index, isUsed }]) => [key, index, isUsed]));
-  }
-
-  #makeRoom(): boolean {
-    if (this.#entries.size < MAX_VIRTUAL_ADDRESSES) return true;
-    for (const [key, { index, isUsed }] of this.#entries) {
-      if (isUsed) continue;
-      this.#entries.delete(key);
-      this.#taken.delete(index);
-      return true;
-    }
-    return false;
-  }
-
-  /** Returns a free index, derived from a hash of the name, so that the address is the same on most nodes. */
-  #freeIndex(key: string): number {
-    let index = fnv1a(key) % SPACE;
-    while (this.#taken.has(index + 1)) index = (index + 1) % SPACE;
-    return index + 1;
   }
 }
 
-function keyOf(network: string, name: string): string {
-  return `${name}.${network}`;
+function keyOf({ owner, slot, isExclusive }: Slot): string {
+  return `${isExclusive ? "only" : "any"}/${slot}/${owner}`;
 }
 
-/** Parses JSON; returns undefined if it is malformed. */
-export function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch (error) {
-    if (!(error instanceof SyntaxError)) throw error;
-    return undefined;
-  }
+function hashedAddress(text: string): string {
+  const index = fnv1a(text) % SPACE + 1;
+  return `${PREFIX}.${index >> 8}.${index & 255}`;
 }

@@ -1,6 +1,7 @@
 /**
  * Private networks: how workloads find each other by name, on any node.
- * private_networks.ts gives their members virtual addresses, and keeps the firewall and the proxy's relays up to date.
+ * private_networks.ts follows the cluster, and makes a new directory.ts for each change: the kernel's rules, and a zone.ts of names for
+ * each set of networks. address_book.ts gives virtual addresses to the slots of replicas; receivers.ts chooses where they lead.
  * name_server.ts answers the DNS queries of containers, already while the agent starts.
  */
 
@@ -16,9 +17,9 @@ export interface DiscoveryOptions extends Pick<PrivateNetworksOptions, "networks
 
 /** Opens the private networks of workloads, and enables name resolution in them. */
 export async function openDiscovery(
-  { config: { dataDir, stateDir, dns }, networks, nameServer, manager, log }: DiscoveryOptions,
+  { config: { stateDir, dns }, networks, nameServer, manager, log }: DiscoveryOptions,
 ): Promise<PrivateNetworks> {
-  const opened = await PrivateNetworks.open({ dataDir, stateDir, dns, networks, manager, log });
+  const opened = await PrivateNetworks.open({ stateDir, dns, networks, manager, log });
   nameServer.resolveBy(opened);
   return opened;
 }

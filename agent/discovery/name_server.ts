@@ -2,9 +2,9 @@ import type { Log } from "../../runtime/lib/log.ts";
 import { parseSubnet } from "../../runtime/network/mod.ts";
 import { untilAborted } from "../../runtime/lib/async.ts";
 import type { AgentConfig } from "../config.ts";
-import type { AddressBook } from "./address_book.ts";
+import type { Directory } from "./directory.ts";
+import { DirectoryFile } from "./directory_file.ts";
 import { DnsServer, type Resolution } from "./dns/dns_server.ts";
-import { NetworkFiles } from "./network_files.ts";
 import type { PrivateNetworks } from "./private_networks.ts";
 
 const DNS_PORT = 53;
@@ -14,7 +14,7 @@ const WAIT_MS = 5_000;
 type Resolver = Pick<PrivateNetworks, "resolve">;
 
 /** Options of {@linkcode NameServer.open}. */
-export interface NameServerOptions extends Pick<AgentConfig, "dataDir" | "stateDir" | "subnet"> {
+export interface NameServerOptions extends Pick<AgentConfig, "stateDir" | "subnet"> {
   log: Log;
 }
 
@@ -30,9 +30,8 @@ export class NameServer implements AsyncDisposable {
 
   private constructor(
     { subnet, log }: NameServerOptions,
-    private readonly book: AddressBook,
-    /** Search domains of each container that ran with the previous agent process, by the container's IP address. */
-    private readonly containers: ReadonlyMap<string, string[]>,
+    /** The networks as the previous agent process knew them. */
+    private readonly stored: Directory,
   ) {
     const { gateway: hostname } = parseSubnet(subnet);
     const resolve = (container: string, name: string) => this.#resolve(container, name);
@@ -42,8 +41,7 @@ export class NameServer implements AsyncDisposable {
   }
 
   static async open(options: NameServerOptions): Promise<NameServer> {
-    const files = new NetworkFiles(options);
-    return new NameServer(options, await files.readAddresses(), await files.readSearchDomains());
+    return new NameServer(options, await new DirectoryFile(options.stateDir).read());
   }
 
   /** Resolves all pending and future queries with `resolver`. */
@@ -64,8 +62,8 @@ export class NameServer implements AsyncDisposable {
 
   #resolve(container: string, name: string): Resolution | Promise<Resolution> {
     if (this.#resolver !== undefined) return this.#resolver.resolve(container, name);
-    const address = this.book.resolve(this.containers.get(container) ?? [], name);
-    if (address !== undefined) return { address, servers: [] };
+    const records = this.stored.resolve(container, name);
+    if (records !== undefined) return records;
     return untilAborted(this.#opened.promise, AbortSignal.timeout(WAIT_MS))
       .then((resolver) => resolver.resolve(container, name));
   }

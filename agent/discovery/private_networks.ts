@@ -1,17 +1,18 @@
+import { isIPv4 } from "node:net";
 import { isDeepStrictEqual } from "node:util";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import type { NetworkMember } from "../cluster/core/network_plan.ts";
-import type { PeerUpstream } from "../proxy/mod.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import type { MemberCopy, NetworkMember } from "../cluster/core/network_plan.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
-import type { AddressBook } from "./address_book.ts";
 import type { AgentConfig } from "../config.ts";
+import { Directory } from "./directory.ts";
+import { DirectoryFile } from "./directory_file.ts";
 import type { Resolution } from "./dns/dns_server.ts";
 import { NodeResolvers } from "./dns/node_resolvers.ts";
-import { NetworkFiles } from "./network_files.ts";
-import { type LocalNetwork, localNetworks, networkRules } from "./network_rules.ts";
+import { stillUnknown, withRemembered } from "./remembered_members.ts";
 
 /**
  * Timeout for DNS queries that wait until a newly started container is registered with the workload manager and the firewall, in
@@ -20,11 +21,13 @@ import { type LocalNetwork, localNetworks, networkRules } from "./network_rules.
 const START_MS = 2_000;
 /** Poll interval while waiting for a newly started container (see {@linkcode START_MS}), milliseconds. */
 const START_POLL_MS = 10;
+/** Interval at which the previous agent's members are compared with what this one has learned, milliseconds. */
+const REMEMBERED_POLL_MS = 500;
 
 /** Options of {@linkcode PrivateNetworks}. */
-export interface PrivateNetworksOptions extends Pick<AgentConfig, "dataDir" | "stateDir"> {
-  networks: Pick<ContainerNetworks, "gateway" | "setVirtualAddresses">;
-  manager: Pick<WorkloadManager, "find" | "at" | "syncRoutes">;
+export interface PrivateNetworksOptions extends Pick<AgentConfig, "stateDir"> {
+  networks: Pick<ContainerNetworks, "setPrivateNetworks">;
+  manager: Pick<WorkloadManager, "find" | "at">;
   /** DNS servers for workloads that specify none. If absent or empty, these workloads use the DNS servers of the node. */
   dns?: readonly string[];
   resolvers?: Pick<NodeResolvers, "list">;
@@ -34,92 +37,101 @@ export interface PrivateNetworksOptions extends Pick<AgentConfig, "dataDir" | "s
 /** Information about the cluster for {@linkcode PrivateNetworks}. */
 export interface NetworkCluster {
   selfId: string;
-  members: () => readonly NetworkMember[];
-  /** Returns the proxy of another node as an upstream; undefined if that proxy accepts no forwarded connections. */
-  peer: (nodeId: string) => PeerUpstream | undefined;
+  core: Pick<ClusterCore, "networkMembers" | "root" | "isStopped">;
+  /** Resolves once this node has had the time to receive the states of all live nodes. Rejects if `signal` aborts. */
+  joined: (signal: AbortSignal) => Promise<void>;
 }
 
 /**
- * Private networks of this node's workloads: assigns virtual addresses to their members, and updates the firewall and DNS when
- * members change. Until {@linkcode follow} is called, the addresses and rules of the previous agent process apply.
+ * Private networks of this node's workloads: updates the kernel's rules and the names when members change. What the previous agent process
+ * knew applies until {@linkcode follow} is called, and after that for each node whose state is still unknown.
  */
 export class PrivateNetworks implements AsyncDisposable {
   readonly #options: PrivateNetworksOptions;
-  readonly #files: NetworkFiles;
-  readonly #book: AddressBook;
+  readonly #file: DirectoryFile;
   readonly #resolvers: Pick<NodeResolvers, "list">;
+  readonly #closing = new AbortController();
   #cluster?: NetworkCluster;
-  /** Search domains of each container for which the firewall has rules, by the container's IP address. */
-  #containers: ReadonlyMap<string, readonly string[]> = new Map();
-  /** Whether this process has written {@linkcode PrivateNetworks.#containers} to the state directory. */
-  #hasStoredDomains = false;
-  /** Members to which this node's proxy relays connections, by virtual address. */
-  #relayed: ReadonlyMap<string, readonly NetworkMember[]> = new Map();
-  /** Port of the proxy's relay; 0 until the first update of the networks. */
-  #relayPort = 0;
+  /** The networks whose rules are in the kernel. */
+  #directory: Directory;
+  #remembered: readonly NetworkMember[];
+  #rememberedPoll?: ReturnType<typeof setInterval>;
+  #hasJoined = false;
   #isStale = false;
   #updating?: Promise<void>;
 
-  private constructor(options: PrivateNetworksOptions, files: NetworkFiles, book: AddressBook) {
+  private constructor(options: PrivateNetworksOptions, file: DirectoryFile, directory: Directory) {
     this.#options = options;
-    this.#files = files;
-    this.#book = book;
+    this.#file = file;
+    this.#directory = directory;
+    this.#remembered = directory.state.members;
     this.#resolvers = options.resolvers ?? new NodeResolvers();
   }
 
-  /** Restores the virtual addresses that an earlier run of the agent has stored. */
+  /** Restores the members and virtual addresses that an earlier run of the agent has stored. */
   static async open(options: PrivateNetworksOptions): Promise<PrivateNetworks> {
-    const files = new NetworkFiles(options);
-    return new PrivateNetworks(options, files, await files.readAddresses());
+    const file = new DirectoryFile(options.stateDir);
+    return new PrivateNetworks(options, file, await file.read());
   }
 
   /**
-   * Connects the private networks to the cluster, and applies their current members. Before this call, {@linkcode changed} has no
-   * effect.
+   * Connects the private networks to the cluster, which must know this node's workloads, and applies their current members. Before this
+   * call, {@linkcode changed} has no effect.
    */
   follow(cluster: NetworkCluster): void {
     this.#cluster = cluster;
+    cluster.joined(this.#closing.signal).then(() => this.#hasJoined = true, () => {}); // closed
+    // Nothing announces a state that lacks a remembered member.
+    this.#rememberedPoll = setInterval(() => {
+      if (this.#forgetKnown(cluster)) this.changed();
+    }, REMEMBERED_POLL_MS);
     this.changed();
   }
 
-  /** Updates addresses, firewall and relays after a change of the members. Calls during an update are coalesced. */
+  /** Updates rules and names after a change of the members. Calls during an update are coalesced. */
   changed(): void {
     this.#isStale = this.#cluster !== undefined;
     if (this.#isStale) this.#updating ??= this.#update();
   }
 
   /**
-   * Resolves a name for the container with the IP address `container`, synchronously if the virtual address is known. Returns the
-   * virtual address if a member of the container's networks has the name; otherwise the name servers to query. Returns undefined if
-   * there is no such container.
+   * Resolves a name for the container with the IP address `container`. Returns the records if a member of the container's networks has the
+   * name, as a rule synchronously; otherwise the name servers to query. Returns undefined if there is no such container.
    */
   resolve(container: string, name: string): Resolution | Promise<Resolution> {
-    const workload = this.#options.manager.at(container);
-    const address = workload && this.#isReady(workload, container) ? this.#find(workload, name) : undefined;
-    return address === undefined ? this.#resolveLater(container, name) : { address, servers: [] };
+    return this.#find(container, name) ?? this.#resolveLater(container, name);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#cluster = undefined;
+    this.#closing.abort();
+    clearInterval(this.#rememberedPoll);
+    await this.#updating;
   }
 
   async #resolveLater(container: string, name: string): Promise<Resolution> {
     const workload = await this.#known(container);
     if (workload === undefined) return undefined;
-    const find = () => this.#find(workload, name);
-    const address = find() ?? (await this.#updating, find());
-    if (address !== undefined) return { address, servers: [] };
+    const records = this.#find(container, name) ?? (await this.#updating, this.#find(container, name));
+    if (records !== undefined) return records;
     const own = workload.spec.dns;
     const { dns = [], manager } = this.#options;
     // The agent reaches every container, and must not do so for a workload.
-    if (own.length > 0) return { servers: own.filter((server) => manager.at(server) === undefined) };
-    return { servers: dns.length > 0 ? dns : await this.#resolvers.list() };
+    if (own.length > 0) {
+      return { type: "forward", servers: own.filter((server) => manager.at(server) === undefined) };
+    }
+    return { type: "forward", servers: dns.length > 0 ? dns : await this.#resolvers.list() };
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {
-    this.#cluster = undefined;
-    await this.#updating;
+  #find(container: string, name: string): Resolution {
+    return this.#memberAt(container) && this.#directory.resolve(container, name);
   }
 
-  /** Returns the IP address of a workload's container on this node. */
-  readonly #containerOf = (id: string): string | undefined =>
-    this.#options.manager.find(id)?.container?.address;
+  /** Returns the workload with an address if the kernel has the rules of its networks. */
+  #memberAt(container: string): Workload | undefined {
+    const workload = this.#options.manager.find(this.#directory.idAt(container) ?? "");
+    return workload?.address === container ? workload : undefined;
+  }
 
   /**
    * Returns the workload whose container has the IP address `container`. If the container has just started, first waits until its
@@ -128,123 +140,50 @@ export class PrivateNetworks implements AsyncDisposable {
   async #known(container: string): Promise<Workload | undefined> {
     const endMs = performance.now() + START_MS;
     for (;;) {
-      const workload = this.#options.manager.at(container);
-      const isReady = workload !== undefined && this.#isReady(workload, container);
+      const member = this.#memberAt(container), workload = member ?? this.#options.manager.at(container);
+      const isReady = member !== undefined || workload?.spec.networks.length === 0;
       if (isReady || performance.now() > endMs) return workload;
       await new Promise((resolve) => setTimeout(resolve, START_POLL_MS));
     }
   }
 
-  /** Whether the firewall lets a container connect to the members of its networks. */
-  #isReady({ spec }: Workload, container: string): boolean {
-    return spec.networks.length === 0 || this.#cluster === undefined || this.#containers.has(container);
-  }
-
-  #find(workload: Workload, name: string): string | undefined {
-    return this.#book.resolve(searchDomains(workload), name);
-  }
-
   async #update(): Promise<void> {
     while (this.#isStale && this.#cluster !== undefined) {
       this.#isStale = false;
-      try {
-        await this.#apply(this.#cluster);
-      } catch (error) {
-        this.#options.log.warn("private networks are updated with the next check of the firewall", {
-          error: reasonOf(error),
-        });
-      }
+      await this.#apply(this.#cluster);
     }
     this.#updating = undefined;
   }
 
-  /**
-   * Waits for a write of {@linkcode NetworkFiles}, and logs a failure. After a failed write, the next restart of the agent can
-   * change virtual addresses and delay the resolution of names.
-   */
-  async #save(write: Promise<void>): Promise<void> {
-    try {
-      await write;
-    } catch (error) {
-      this.#options.log.error("cannot store the addresses of private networks", { error: reasonOf(error) });
-    }
-  }
-
-  async #setSearchDomains(containers: ReadonlyMap<string, readonly string[]>): Promise<void> {
-    const isStored = this.#hasStoredDomains && isDeepStrictEqual(containers, this.#containers);
-    this.#containers = containers;
-    this.#hasStoredDomains = isStored;
-    if (isStored) return;
-    await this.#save(
-      this.#files.writeSearchDomains(containers).then(() => {
-        this.#hasStoredDomains = true;
-      }),
-    );
-  }
-
-  /** Returns the search domains of each container in a private network, by its IP address. */
-  #domainsOf(local: readonly LocalNetwork[]): Map<string, string[]> {
-    const containers = new Set(local.flatMap(({ containers }) => containers));
-    return new Map(Array.from(containers, (container) => {
-      const workload = this.#options.manager.at(container);
-      return [container, workload === undefined ? [] : searchDomains(workload)];
+  async #apply(cluster: NetworkCluster): Promise<void> {
+    const { networks, log } = this.#options, { selfId, core } = cluster;
+    this.#forgetKnown(cluster);
+    const members = withRemembered(core.networkMembers(), this.#remembered).map((member) => ({
+      ...member,
+      copies: member.copies.map((copy) => isRightful(copy) ? copy : { ...copy, address: "" }),
     }));
-  }
-
-  async #apply({ selfId, members }: NetworkCluster): Promise<void> {
-    const { manager, networks } = this.#options;
-    const containerOf = this.#containerOf;
-    const local = localNetworks(members(), { selfId, containerOf });
-    const names = local.flatMap(({ name: network, members }) =>
-      Array.from(members.keys(), (name) => ({ network, name }))
+    const directory = new Directory({ selfId, members, addresses: this.#directory.state.addresses });
+    await networks.setPrivateNetworks(directory.rules()).catch((error) =>
+      log.warn("private networks are updated with the next check of the firewall", { error: reasonOf(error) })
     );
-    if (this.#book.use(names)) await this.#save(this.#files.writeAddresses(this.#book));
-    // While the proxy relays nothing, its relay port is closed, and another process may have taken it. A new port is therefore
-    // chosen.
-    if (this.#relayed.size === 0) this.#relayPort = freePort(networks.gateway);
-    const { firewall, relayed } = networkRules(local, {
-      book: this.#book,
-      relayPort: this.#relayPort,
-      selfId,
-      containerOf,
+    this.#directory = directory;
+    await this.#file.write(directory).catch((error) =>
+      log.error("cannot store the addresses of private networks", { error: reasonOf(error) })
+    );
+  }
+
+  /** Drops the remembered members about which the cluster has informed this agent. Returns whether anything has changed. */
+  #forgetKnown({ core }: NetworkCluster): boolean {
+    const before = this.#remembered, { selfId } = this.#directory.state;
+    this.#remembered = stillUnknown(before, {
+      knows: (id, nodeId) => nodeId === selfId || core.root(nodeId) !== undefined || core.isStopped(id),
+      hasJoined: this.#hasJoined,
     });
-    const hadRelays = this.#relayed.size > 0;
-    this.#relayed = relayed;
-    if (hadRelays || relayed.size > 0) await manager.syncRoutes();
-    try {
-      await networks.setVirtualAddresses(firewall);
-    } finally {
-      await this.#setSearchDomains(this.#domainsOf(local));
-    }
+    if (this.#remembered.length === 0) clearInterval(this.#rememberedPoll);
+    return !isDeepStrictEqual(before, this.#remembered);
   }
 }
 
-/**
- * Returns the domains in which names are looked up for a workload: its private networks and, before them, its application in each of
- * them. Without the latter, the name of a service could lead to another application that has a service with the same name in the same
- * network.
- */
-export function searchDomains(
-  { spec: { networks }, record: { request: { replica } } }: {
-    spec: Pick<Workload["spec"], "networks">;
-    record: { request: Pick<Workload["record"]["request"], "replica"> };
-  },
-): string[] {
-  // Services have the names `SERVICE` and `SERVICE.APPLICATION` in their networks.
-  const own = replica === undefined ? [] : networks.map((network) => `${replica.application}.${network}`);
-  return [...own, ...networks];
-}
-
-/** Returns a port that is free for TCP on 127.0.0.1, and for UDP on `gateway`, the containers' gateway address. */
-function freePort(gateway: string): number {
-  for (;;) {
-    using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
-    const { port } = listener.addr;
-    try {
-      Deno.listenDatagram({ transport: "udp", hostname: gateway, port }).close();
-      return port;
-    } catch (error) {
-      if (!(error instanceof Deno.errors.AddrInUse)) throw error;
-    }
-  }
+function isRightful({ address }: MemberCopy): boolean {
+  return isIPv4(address);
 }

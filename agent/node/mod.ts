@@ -76,7 +76,7 @@ export interface NodeOptions {
   fence: Fence;
   proxy: Proxy;
   /** Container network, on which the private networks of workloads are based. */
-  networks: Pick<ContainerNetworks, "gateway" | "setVirtualAddresses">;
+  networks: Pick<ContainerNetworks, "gateway" | "setPrivateNetworks">;
   nameServer: Pick<NameServer, "resolveBy">;
   sleepGates: Pick<ContainerNetworks["sleepGates"], "open" | "start">;
   /** Disk space for the time when the disk is full. */
@@ -549,13 +549,9 @@ export async function startNode(
     }, GARBAGE_INTERVAL_MS),
     clearInterval,
   );
-  discovery.follow({
-    selfId: nodeId,
-    members: () => core.networkMembers(),
-    peer: (id) => cluster.routes.peer(id),
-  });
   isServing = true;
   for (const feature of features) await feature.start?.();
+  discovery.follow({ selfId: nodeId, core, joined: cluster.joined });
   await manager.syncRoutes();
   const api: Promise<Api> = openApi({
     config,

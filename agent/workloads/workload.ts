@@ -143,7 +143,7 @@ export class Workload {
 
   /** Replaces the container without a change of the phase. */
   setContainer(container: ContainerInfo): void {
-    const isMoved = container.address !== this.container?.address;
+    const isMoved = container.address !== this.address;
     this.container = container;
     if (!isMoved) return;
     this.version++;
@@ -199,11 +199,11 @@ export class Workload {
     this.#cancelTimer = cancel;
   }
 
-  /** IP address of the workload's container; undefined before its first start, and once it has ended for good. */
+  /** IP address of the workload's container; undefined before its first start since the machine's boot, and once it has ended for good. */
   get address(): string | undefined {
-    const hasEnded = this.record.outcome !== undefined || this.phase === "completed" ||
-      this.phase === "failed";
-    return hasEnded ? undefined : this.container?.address;
+    const { container, record, phase } = this;
+    const hasEnded = record.outcome !== undefined || phase === "completed" || phase === "failed";
+    return hasEnded || container?.status === "no-task" ? undefined : container?.address;
   }
 
   /**

@@ -243,7 +243,7 @@ export function fakeMachine(): NodeOptions {
     images: NO_IMAGES,
     fence: new MemoryFence(),
     proxy: new FakeProxy(),
-    networks: { gateway: "127.0.0.1", setVirtualAddresses: done },
+    networks: { gateway: "127.0.0.1", setPrivateNetworks: done },
     nameServer: { resolveBy() {} },
     sleepGates: new FakeSleepGates(),
     ballast: { isFull: () => Promise.resolve(false), makeRoom: done, requireRoom: done },

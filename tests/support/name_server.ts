@@ -2,5 +2,5 @@
 import { DnsServer } from "../../agent/discovery/dns/dns_server.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 
-const resolve = () => Promise.resolve({ address: "192.0.2.7", servers: [] });
+const resolve = () => ({ type: "A", data: ["192.0.2.7"] } as const);
 new DnsServer({ hostname: Deno.args[0], port: 53, resolve, log: silentLog }).start();

@@ -189,7 +189,7 @@ export class ClusterCore {
     return this.#input(nowMs, () => {
       if (!this.#serving.set(application, revision)) return;
       this.#routes.servingChanged();
-      this.#networks.servingChanged();
+      this.#networks.servingChanged(application);
     });
   }
 
@@ -273,7 +273,7 @@ export class ClusterCore {
     return this.#routes.list();
   }
 
-  /** Returns the workloads in private networks. A `networks` effect announces changes of the result. */
+  /** Returns the members of this node's private networks. A `networks` effect announces changes of the result. */
   networkMembers(): readonly NetworkMember[] {
     return this.#networks.list();
   }

@@ -140,6 +140,11 @@ export class CopyIndex {
     return best && { isLive: live.length > 0, place: this.#place(best) };
   }
 
+  /** Reports whether a node is reachable. */
+  isLive(nodeId: string): boolean {
+    return this.#lookups.isLive(nodeId);
+  }
+
   #place({ nodeId, state }: Copy): number {
     return placeOf(state.rank, this.#lookups.rank(nodeId));
   }

@@ -1,52 +1,61 @@
+import { isDeepStrictEqual } from "node:util";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type CopyIndex, isRunning, isServing } from "./copies.ts";
-import type { ServiceReplica, Serving } from "./service_plan.ts";
+import { type Copy, type CopyIndex, isRunning, isServing } from "./copies.ts";
+import type { Serving } from "./service_plan.ts";
 
-/** A workload that belongs to at least one private network. */
+/** A workload that belongs to at least one private network. It is plain JSON. */
 export interface NetworkMember {
   id: string;
-  /** Host names of the workload in its private networks, in lower case. */
-  names: readonly string[];
-  /** Owner of the names: the service (`APPLICATION/SERVICE`) of a replica, or the workload's own id. */
-  owner: string;
-  /**
-   * Whether the workload receives new connections to its names. False for a replica while its service sends them only to other
-   * replicas.
-   */
-  isServing: boolean;
-  /**
-   * Whether the workload can sleep. If so, even connections from the same node must go through the proxy, which wakes the workload.
-   */
-  canSleep: boolean;
   networks: readonly string[];
+  /** Host names that it shares with the other replicas of its service, in lower case. */
+  names: readonly string[];
+  /** Application of a replica; empty for other workloads, like `service` and `revision`. */
+  application: string;
+  service: string;
+  /** Key of the revision that started it. */
+  revision: string;
+  /**
+   * What it has in common with its successors: `APPLICATION/SERVICE`. For other workloads `NAME/NAME`, which stays if an update makes an
+   * application of them, or the id if they have no name.
+   */
+  owner: string;
+  /** Number of the replica within its service, from 1. */
+  slot: number;
+  /** Whether the rollout has selected it for new connections, has not, or has removed its service. */
+  role: "selected" | "standby" | "removed";
   /** Milliseconds since the epoch. */
   createdAtMs: number;
-  /**
-   * Ids of the nodes with a running copy, in order of preference: nodes with healthy copies first; among equals, this node first.
-   * Empty while the workload is not running.
-   */
-  nodeIds: readonly string[];
+  /** Highest rank first. */
+  copies: readonly MemberCopy[];
 }
 
-/**
- * A workload in private networks, with the properties that {@linkcode Serving} needs to choose between the replicas of a service.
- */
-interface PlannedMember extends NetworkMember, ServiceReplica {
-  /** Application to which a replica belongs; empty for other workloads. */
-  application: string;
+/** A node's copy of a {@linkcode NetworkMember}. */
+export interface MemberCopy {
+  nodeId: string;
+  /** Address of the container as the node has published it, not validated; empty if there is none. */
+  address: string;
+  /** A copy is ready if it sleeps, or runs and passes its health check. */
+  status: "ready" | "running" | "down" | "stopping";
+  /** Whether the node's agent is reachable. Containers keep running without it. */
+  isLive: boolean;
 }
 
+type PlannedMember = Omit<NetworkMember, "role">;
+
 /**
- * Maintains the list of all workloads in private networks, including those on other nodes. {@linkcode update} re-evaluates only the
- * workloads marked with {@linkcode touch}.
+ * Indexes the workloads of all nodes by private network. {@linkcode update} re-evaluates only the workloads marked with
+ * {@linkcode touch}, and nothing else depends on networks without a member on this node.
  */
 export class NetworkPlan {
   readonly #selfId: string;
   readonly #copies: CopyIndex;
   readonly #serving: Serving;
   readonly #members = new Map<string, PlannedMember>();
+  readonly #byNetwork = new Map<string, Set<PlannedMember>>();
+  /** Members with a copy on this node, by network. */
+  readonly #local = new Map<string, Set<PlannedMember>>();
   readonly #touched = new Set<string>();
-  #isServingChanged = false;
+  #isChanged = false;
 
   constructor(options: { selfId: string; copies: CopyIndex; serving: Serving }) {
     this.#selfId = options.selfId;
@@ -59,92 +68,93 @@ export class NetworkPlan {
     this.#touched.add(id);
   }
 
-  /** Makes the next {@linkcode update} report a change. Must be called when {@linkcode Serving} has selected other replicas. */
-  servingChanged(): void {
-    this.#isServingChanged = this.#members.size > 0;
+  /** Must be called when {@linkcode Serving} has selected other replicas of an application. */
+  servingChanged(application: string): void {
+    this.#isChanged ||= this.#neighbors().some((member) => member.application === application);
   }
 
-  /** Re-evaluates all marked workloads. Reports whether any member of a private network has changed. */
+  /** Re-evaluates all marked workloads. Reports whether the result of {@linkcode list} has changed. */
   update(): boolean {
-    let isChanged = this.#isServingChanged;
-    this.#isServingChanged = false;
     for (const id of this.#touched) {
-      const before = this.#members.get(id);
-      const after = this.#plan(id);
-      if (after === undefined ? before === undefined : before !== undefined && areSame(before, after)) {
-        continue;
-      }
-      isChanged = true;
-      if (after === undefined) this.#members.delete(id);
-      else this.#members.set(id, after);
+      const before = this.#members.get(id), after = this.#plan(id);
+      if (isDeepStrictEqual(before, after)) continue;
+      if (before !== undefined) this.#remove(before);
+      if (after !== undefined) this.#add(after);
     }
     this.#touched.clear();
+    const isChanged = this.#isChanged;
+    this.#isChanged = false;
     return isChanged;
   }
 
-  /** Returns all members of private networks, unordered. */
+  /** Returns the members, on all nodes, of the networks that have a member on this node. They are unordered. */
   list(): NetworkMember[] {
-    const receivers = new Set<PlannedMember>();
-    for (const [, replicas] of Map.groupBy(this.#members.values(), ({ owner }) => owner)) {
-      for (const each of this.#serving.choose(replicas[0].application, replicas)) receivers.add(each);
+    return Array.from(new Set(this.#neighbors()), (member) => ({ ...member, role: this.#roleOf(member) }));
+  }
+
+  #neighbors(): IteratorObject<PlannedMember> {
+    return this.#local.keys().flatMap((network) => this.#byNetwork.get(network)!);
+  }
+
+  #roleOf(member: PlannedMember): NetworkMember["role"] {
+    if (this.#serving.hasEnded(member.application, member)) return "removed";
+    return this.#serving.has(member.application, member.id) ? "selected" : "standby";
+  }
+
+  #add(member: PlannedMember): void {
+    this.#members.set(member.id, member);
+    const isLocal = member.copies.some(({ nodeId }) => nodeId === this.#selfId);
+    for (const network of member.networks) {
+      for (const index of isLocal ? [this.#byNetwork, this.#local] : [this.#byNetwork]) {
+        index.set(network, (index.get(network) ?? new Set<PlannedMember>()).add(member));
+      }
+      this.#isChanged ||= this.#local.has(network);
     }
-    const present = new Set(
-      this.#members.values().flatMap(({ application, networks }) =>
-        networks.map((each) => `${application}.${each}`)
-      ),
-    );
-    return Array.from(this.#members.values(), (member) => {
-      const { id, owner, canSleep, networks, createdAtMs, nodeIds } = member;
-      // The services of an application look up `NAME.APPLICATION` first, so such a name would get their connections to `NAME`.
-      const names = member.names.filter((name) => {
-        const last = name.slice(name.lastIndexOf(".") + 1);
-        return last === name || last === member.application ||
-          !networks.some((each) => present.has(`${last}.${each}`));
-      });
-      return { id, names, owner, canSleep, networks, createdAtMs, nodeIds, isServing: receivers.has(member) };
-    });
+  }
+
+  #remove(member: PlannedMember): void {
+    this.#members.delete(member.id);
+    for (const network of member.networks) {
+      this.#isChanged ||= this.#local.has(network);
+      for (const index of [this.#byNetwork, this.#local]) {
+        const members = index.get(network);
+        if (members?.delete(member) && members.size === 0) index.delete(network);
+      }
+    }
   }
 
   #plan(id: string): PlannedMember | undefined {
-    const live = this.#copies.live(id);
-    const state = (live[0] ?? this.#copies.ranked(this.#copies.of(id))[0])?.state;
+    const copies = this.#copies.ranked(this.#copies.of(id));
+    const state = (this.#copies.live(id)[0] ?? copies[0])?.state;
     const request = state?.sourceRequest;
     if (request === undefined || request.networks.length === 0) return undefined;
-    const running = live.filter((copy) => isRunning(copy.state));
-    const own = running.filter(({ nodeId }) => nodeId === this.#selfId);
-    const ordered = [...own, ...running.filter((copy) => !own.includes(copy))];
-    const healthy = ordered.filter((copy) => isServing(copy.state));
-    const { replica, networks } = request;
+    const { name, networks, replica } = request;
+    const { application = "", service = "", revision = "", slot = 1 } = replica ?? {};
     return {
       id,
-      names: namesOf(request),
-      owner: replica === undefined ? id : `${replica.application}/${replica.service}`,
-      application: replica?.application ?? "",
-      service: replica?.service ?? "",
-      revision: replica?.revision ?? "",
-      isServing: true,
-      isRunning: running.length > 0,
-      isHealthy: healthy.length > 0,
-      canSleep: request.sleepAfterMs > 0,
       networks,
+      names: namesOf(request),
+      application,
+      service,
+      revision,
+      owner: replica !== undefined ? `${application}/${service}` : name === "" ? id : `${name}/${name}`,
+      slot,
       createdAtMs: Number(state.createdAtMs),
-      nodeIds: [...new Set([...healthy, ...ordered].map(({ nodeId }) => nodeId))],
+      copies: copies.map(({ nodeId, state }) => (
+        { nodeId, address: state.address, status: statusOf(state), isLive: this.#copies.isLive(nodeId) }
+      )),
     };
   }
 }
 
-/**
- * Returns the host names of a workload: its name and its aliases. For a replica, the names of its service replace the workload's
- * name.
- */
-function namesOf({ name, aliases, replica }: VmSpawnRequest): string[] {
-  const own = replica === undefined ? [name] : [replica.service, `${replica.service}.${replica.application}`];
-  return [...new Set([...own, ...aliases].map((each) => each.toLowerCase()))].filter((each) => each !== "");
+function statusOf(state: Copy["state"]): MemberCopy["status"] {
+  if (isRunning(state)) return isServing(state) ? "ready" : "running";
+  return state.status === "stopping" ? "stopping" : "down";
 }
 
-function areSame(a: PlannedMember, b: PlannedMember): boolean {
-  return a.names.join() === b.names.join() && a.owner === b.owner && a.createdAtMs === b.createdAtMs &&
-    a.canSleep === b.canSleep && a.isRunning === b.isRunning && a.isHealthy === b.isHealthy &&
-    a.networks.join() === b.networks.join() &&
-    a.nodeIds.join() === b.nodeIds.join();
+/** Returns a workload's name or the names of its service, then its aliases and its host name. */
+function namesOf({ name, aliases, hostname, replica }: VmSpawnRequest): string[] {
+  const own = replica === undefined ? [name] : [replica.service, `${replica.service}.${replica.application}`];
+  const names = new Set([...own, ...aliases, hostname].map((each) => each.toLowerCase()));
+  return [...names].filter((each) => each !== "" && each !== "localhost");
 }

@@ -91,6 +91,7 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     replica,
     ownPorts,
     aliases,
+    hostname: source.hostname,
     publish: source.publish,
     http2Ports: source.http2Ports,
     domains,

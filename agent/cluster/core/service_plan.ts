@@ -181,7 +181,7 @@ export class Serving {
    * Returns an empty list if the service was removed or scaled to zero, even while its old replicas are running.
    */
   choose<T extends ServiceReplica>(application: string, replicas: readonly T[]): readonly T[] {
-    const candidates = replicas.filter((replica) => !this.#hasEnded(application, replica));
+    const candidates = replicas.filter((replica) => !this.hasEnded(application, replica));
     const groups = [
       candidates.filter(({ isHealthy }) => isHealthy),
       candidates.filter(({ isRunning }) => isRunning),
@@ -196,7 +196,10 @@ export class Serving {
    * Reports whether a replica is obsolete: the serving revision has no replicas of its service, and the replica is not newer than
    * this revision. A newer replica may belong to a revision that adds the service.
    */
-  #hasEnded(application: string, { service, revision }: ServiceReplica): boolean {
+  hasEnded(
+    application: string,
+    { service, revision }: Pick<ServiceReplica, "service" | "revision">,
+  ): boolean {
     const selection = this.#selections.get(application);
     return selection?.services.has(service) === false && numberOf(revision) <= selection.revision;
   }

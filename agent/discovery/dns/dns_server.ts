@@ -4,11 +4,13 @@ import { accept } from "../../proxy/io/accepting.ts";
 import { closeQuietly } from "../../proxy/io/conn.ts";
 import { forward } from "./forwarder.ts";
 import {
-  addressResponse,
   type DnsQuery,
   failureResponse,
+  type NameRecords,
   parseQuery,
   readMessage,
+  recordsResponse,
+  unknownResponse,
   writeMessage,
 } from "./message.ts";
 
@@ -22,23 +24,22 @@ const IDLE_MS = 10_000;
 const RETRY_MS = 1_000;
 const MAX_QUERY_BYTES = 4_096;
 
-/** Result of resolving a name for a container: a virtual address, or the name servers to which the query is forwarded. */
-export interface NameAnswer {
-  /** Virtual address of the name; absent if no workload has the name. */
-  address?: string;
-  /** Upstream name servers for the query if `address` is absent, in the order in which they are tried. */
-  servers: readonly string[];
-}
-
-/** Result for a name; undefined if the client is not a container of this node. */
-export type Resolution = NameAnswer | undefined;
+/**
+ * Result of resolving a name for a container: its records, that it does not exist, or the name servers to which the query is forwarded, in
+ * the order in which they are tried. Undefined if the client is not a container of this node.
+ */
+export type Resolution =
+  | NameRecords
+  | { type: "unknown" }
+  | { type: "forward"; servers: readonly string[] }
+  | undefined;
 
 /** Options of {@linkcode DnsServer}. */
 export interface DnsServerOptions {
   hostname: string;
   port: number;
   /**
-   * Resolves a lower-case name for the container with the IP address `container`, synchronously if the virtual address is known.
+   * Resolves a lower-case name for the container with the IP address `container`, synchronously if a workload has the name.
    * Returns undefined if there is no such container.
    */
   resolve: (container: string, name: string) => Resolution | Promise<Resolution>;
@@ -141,15 +142,15 @@ export class DnsServer implements AsyncDisposable {
   }
 
   /**
-   * Returns the response to a query, synchronously if the virtual address is known. Returns undefined if the query is malformed,
+   * Returns the response to a query, synchronously if a workload has the name. Returns undefined if the query is malformed,
    * the client has too many concurrent queries, or the client is not a container of this node.
    */
   #answer(bytes: Uint8Array, container: string, isTcp: boolean): DnsResponse | Promise<DnsResponse> {
     const query = parseQuery(bytes);
     if (query === undefined || this.#queries.isFull(container)) return undefined;
     const resolution = this.#options.resolve(container, query.name);
-    if (!(resolution instanceof Promise) && resolution?.address !== undefined) {
-      return addressResponse(query, resolution.address);
+    if (!(resolution instanceof Promise) && resolution?.type === "A") {
+      return recordsResponse(query, { ...ordered(resolution, container), isTcp });
     }
     return this.#answerLater(query, resolution, { bytes: bytes.slice(), container, isTcp });
   }
@@ -163,9 +164,9 @@ export class DnsServer implements AsyncDisposable {
     try {
       const known = await resolution;
       if (known === undefined) return undefined;
-      const { address, servers } = known;
-      if (address !== undefined) return addressResponse(query, address);
-      const { upstreamPort: port } = this.#options;
+      if (known.type === "unknown") return unknownResponse(query);
+      if (known.type !== "forward") return recordsResponse(query, { ...ordered(known, container), isTcp });
+      const { servers } = known, { upstreamPort: port } = this.#options;
       const response = await forward(bytes, { servers, port, isTcp, signal: this.#closing.signal });
       return response ?? failureResponse(query);
     } catch (error) {
@@ -175,6 +176,13 @@ export class DnsServer implements AsyncDisposable {
       this.#queries.remove(container);
     }
   }
+}
+
+/** Shuffles addresses, because most clients take the first. The client's own address stays first, so that it can listen there. */
+function ordered({ type, data }: NameRecords, client: string): NameRecords {
+  if (type !== "A") return { type, data };
+  const drawn = data.map((address) => ({ address, lot: address === client ? -1 : Math.random() }));
+  return { type, data: drawn.sort((a, b) => a.lot - b.lot).map(({ address }) => address) };
 }
 
 /** Encoded response to a query; undefined if the query is dropped. */

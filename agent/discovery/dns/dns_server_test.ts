@@ -7,9 +7,10 @@ import {
   type DnsServerOptions,
   MAX_CONTAINER_DNS_CONNECTIONS,
   MAX_CONTAINER_QUERIES,
+  type Resolution,
 } from "./dns_server.ts";
 import { forward } from "./forwarder.ts";
-import { addressResponse, parseQuery, readMessage, workloadNames, writeMessage } from "./message.ts";
+import { parseQuery, readMessage, recordsResponse, workloadNames, writeMessage } from "./message.ts";
 import { nameServers, NodeResolvers } from "./node_resolvers.ts";
 
 const HOST = "127.0.0.1";
@@ -29,11 +30,11 @@ function start(resolve: DnsServerOptions["resolve"], upstreamPort?: number) {
 }
 
 Deno.test("names of workloads are answered, others by a name server on loopback", async () => {
-  await using upstream = start(() => Promise.resolve({ address: "192.0.2.7", servers: [] }));
+  await using upstream = start(() => Promise.resolve({ type: "A", data: ["192.0.2.7"] }));
   await using server = start((container, name) => {
     assert.equal(container, HOST);
-    if (name === "db") return { address: "10.127.0.5", servers: [] };
-    return Promise.resolve({ servers: [HOST] });
+    if (name === "db") return { type: "A", data: ["10.127.0.5"] };
+    return Promise.resolve({ type: "forward", servers: [HOST] });
   }, upstream.port);
   assert.deepEqual(await server.ask("DB."), ["10.127.0.5"]);
   await assert.rejects(server.ask("db.", "AAAA"), /no records? found/i);
@@ -51,7 +52,7 @@ Deno.test("names of workloads are answered, others by a name server on loopback"
 });
 
 Deno.test("a name that no server answers is a failure, not a missing name", async () => {
-  await using server = start(() => Promise.resolve({ servers: [] }));
+  await using server = start(() => Promise.resolve({ type: "forward", servers: [] }));
   using socket = await Deno.connect({ hostname: HOST, port: server.port });
   await writeMessage(socket, QUERY);
   const response = await readMessage(socket);
@@ -98,7 +99,7 @@ Deno.test("responses of a name server are accepted however its IPv6 address is w
 });
 
 Deno.test("rule 8: queries and DNS connections of a container are limited", async () => {
-  const answer = Promise.withResolvers<{ address: string; servers: [] }>();
+  const answer = Promise.withResolvers<Resolution>();
   let asked = 0;
   await using server = start(() => {
     asked++;
@@ -122,7 +123,7 @@ Deno.test("rule 8: queries and DNS connections of a container are limited", asyn
     await socket.send(QUERY, to);
     if (before < MAX_CONTAINER_QUERIES) await until("the query arrives", () => asked > before);
   }
-  answer.resolve({ address: "10.127.0.5", servers: [] });
+  answer.resolve({ type: "A", data: ["10.127.0.5"] });
   await socket.receive();
   assert.equal(asked, MAX_CONTAINER_QUERIES);
   socket.close();
@@ -142,7 +143,7 @@ Deno.test("the name server retries until its port is free, and logs the reason o
     error: (message: string) => void errors.push(message),
     info: () => void (isRunning = true),
   };
-  const resolve = () => Promise.resolve({ address: "10.127.0.5", servers: [] });
+  const resolve = () => Promise.resolve({ type: "A", data: ["10.127.0.5"] });
   await using server = new DnsServer({ hostname: HOST, port, resolve, log });
   server.start();
   udp.close(); // the TCP port is still taken at the next attempt
@@ -158,7 +159,11 @@ Deno.test("malformed messages are ignored", () => {
   assert.equal(parseQuery(new Uint8Array(3)), undefined);
   const query = parseQuery(QUERY)!;
   assert.deepEqual([query.id, query.name, query.type, query.isRecursive], [0x1234, "db", "A", true]);
-  assert.equal(parseQuery(addressResponse(query, "10.127.0.5")), undefined, "a response");
+  assert.equal(
+    parseQuery(recordsResponse(query, { type: "A", data: ["10.127.0.5"], isTcp: false })),
+    undefined,
+    "a response",
+  );
 });
 
 Deno.test("a workload is named with its network, the search domain, both or neither", () => {
