@@ -13,6 +13,7 @@ import { joinBench } from "./join.ts";
 import { loadBench } from "./load.ts";
 import { moveBench } from "./move.ts";
 import { peerBench } from "./peer.ts";
+import { peersBench } from "./peers/mod.ts";
 import { honoBench, proxyBench } from "./proxy.ts";
 import { proxyMemoryBench } from "./proxy_memory.ts";
 import { pullsBench } from "./pulls.ts";
@@ -49,6 +50,7 @@ const BENCHES = {
   hop: { title: "Remote hop", run: () => hopBench() },
   relay: { title: "Relayed connections", run: relayBench },
   network: { title: "Connections in a private network", run: networkBench },
+  peers: { title: "Network beside Docker and Swarm", run: peersBench },
   dns: { title: "Names of workloads", run: dnsBench },
   cluster: { title: "Cluster", run: clusterBench },
   detection: { title: "Failure detection, simulated", run: () => Promise.resolve(detectionBench()) },

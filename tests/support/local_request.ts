@@ -58,7 +58,7 @@ export async function localRequest(host: TestHost, request: LocalRequest): Promi
 }
 
 /** Calls a function while this thread is in the network of a host, see setns(2). */
-function inNetwork<T>(host: TestHost, call: () => T): T {
+export function inNetwork<T>(host: Pick<TestHost, "netnsPath">, call: () => T): T {
   const [own, other] = ["/proc/thread-self/ns/net", host.netnsPath].map((path) =>
     libc.open(Buffer.from(`${path}\0`), O_CLOEXEC)
   );

@@ -14,17 +14,21 @@ const TICKS_PER_SECOND = 100;
 /** Loads `url` with wrk. Throws if it fails, or if a response was not 2xx or a connection failed. */
 export async function wrk(
   url: string,
-  { seconds, connections, headers = [], timeoutSeconds = 2 }: {
+  { seconds, connections, headers = [], timeoutSeconds = 2, wrapper = [] }: {
     seconds: number;
     connections: number;
     /** Timeout of a response; exceeding it is a failure. */
     timeoutSeconds?: number;
     /** Additional header lines of each request. */
     headers?: readonly string[];
+    /** Command that runs wrk, such as `nsenter`; none by default. */
+    wrapper?: readonly string[];
   },
 ): Promise<WrkResult> {
-  const { stdout, stderr } = await new Deno.Command("wrk", {
+  const [program, ...args] = [...wrapper, "wrk"];
+  const { stdout, stderr } = await new Deno.Command(program, {
     args: [
+      ...args,
       ...["-t1", `-c${connections}`, `-d${seconds}`, "--latency", `--timeout=${timeoutSeconds}s`],
       ...["Host: app.test", ...headers].flatMap((header) => ["-H", header]),
       url,

@@ -1,0 +1,125 @@
+/**
+ * Compares Hypercore's network with those of Docker and Swarm, with tunnels made by hand, and with an earlier build.
+ */
+
+import { machineFacts, startBenchAgent } from "../support/agent.ts";
+import { PORTS } from "./application.ts";
+import { tunnelByHand } from "./by_hand.ts";
+import { compare, type Comparison, TABLE_HEAD } from "./comparison.ts";
+import { bulk, connections, latency, type Load, type Path, requests, spawns } from "./loads.ts";
+import { deployOnDocker, deployOnHypercore } from "./systems.ts";
+
+/** Default number of rounds, and duration of a sample; overridden by ROUNDS and SAMPLE_SECONDS. */
+const [ROUNDS, SAMPLE_SECONDS] = [13, 0.4];
+
+/** Each row starts its systems, which `owned` disposes, and returns what to measure. */
+const ROWS: Record<string, (owned: AsyncDisposableStack) => Promise<Comparison[]>> = {
+  nginx: (owned) =>
+    besideDocker(owned, [
+      { title: "nginx's `proxy_pass`, requests/s", load: (path) => requests(path, PORTS.front), target: 0.9 },
+    ]),
+  port: (owned) =>
+    besideDocker(owned, [
+      { title: "published port, requests/s", load: (path) => requests(path, PORTS.web), target: 0.85 },
+      { title: "published port, new connections/s", load: connections, target: 0.8 },
+    ]),
+  vxlan: overVxlan,
+  wireguard: overWireGuard,
+  spawn: besideEarlierBuild,
+};
+
+/** Loads between two nodes, with the targets of VXLAN beside Swarm and by hand, and of WireGuard. */
+const ACROSS_NODES = [
+  { title: "latency, µs", load: latency, isTime: true, swarm: 1.1, vxlan: 1.1, wireguard: 1 / 0.9 },
+  { title: "new connections/s", load: connections, swarm: 0.8, vxlan: 0.9, wireguard: 0.9 },
+  { title: "bulk, Gbit/s", load: bulk, swarm: 0.75, vxlan: 0.9, wireguard: 0.9 },
+];
+
+/**
+ * Measures all rows, or those that $ROWS lists with commas. Returns Markdown. A row that fails sets the exit code, and the others still run.
+ * Throws for invalid settings.
+ */
+export async function peersBench(): Promise<string> {
+  const names = Deno.env.get("ROWS")?.split(",") ?? Object.keys(ROWS);
+  const unknown = names.find((name) => !Object.hasOwn(ROWS, name));
+  if (unknown !== undefined) {
+    throw new Error(`Cannot measure row "${unknown}": there are ${Object.keys(ROWS).join(", ")}`);
+  }
+  const rounds = setting("ROUNDS", ROUNDS), seconds = setting("SAMPLE_SECONDS", SAMPLE_SECONDS);
+  const lines = [`${machineFacts()}; ${rounds} rounds, ${seconds} s per sample`, "", ...TABLE_HEAD];
+  for (const name of names) {
+    const beganMs = performance.now();
+    try {
+      await using owned = new AsyncDisposableStack();
+      const comparisons = await ROWS[name](owned);
+      if (comparisons.length === 0) lines.push(`| ${name} | not measured | | | | | | |`);
+      for (const comparison of comparisons) lines.push(...await compare(comparison, { rounds, seconds }));
+    } catch (error) {
+      console.error(error);
+      lines.push(`| ${name} | | | | | | | **failed** |`);
+      Deno.exitCode = 1;
+    }
+    console.error(`${name} took ${((performance.now() - beganMs) / 1000).toFixed(0)} s`);
+  }
+  return lines.join("\n");
+}
+
+async function besideDocker(
+  owned: AsyncDisposableStack,
+  loads: readonly { title: string; load: (path: Path) => Load; target: number }[],
+): Promise<Comparison[]> {
+  const hypercore = await deployOnHypercore(owned), docker = await deployOnDocker(owned);
+  return loads.map(({ title, load, target }) => ({
+    title,
+    own: load(hypercore.published),
+    peers: [{ name: "Docker", load: load(docker.published), target }],
+  }));
+}
+
+async function overVxlan(owned: AsyncDisposableStack): Promise<Comparison[]> {
+  const deployment = await deployOnHypercore(owned, "vxlan");
+  const byHand = await tunnelByHand(owned, { tunnel: "vxlan", deployment });
+  const swarm = await deployOnDocker(owned, { isSwarm: true });
+  return ACROSS_NODES.map(({ title, load, isTime, ...targets }) => ({
+    title: `VXLAN, ${title}`,
+    isTime,
+    own: load(deployment.byName),
+    peers: [
+      { name: "Swarm", load: load(swarm.byName), target: targets.swarm },
+      { name: "by hand", load: load(byHand), target: targets.vxlan },
+    ],
+  }));
+}
+
+async function overWireGuard(owned: AsyncDisposableStack): Promise<Comparison[]> {
+  const deployment = await deployOnHypercore(owned, "wireguard");
+  const byHand = await tunnelByHand(owned, { tunnel: "wireguard", deployment });
+  return ACROSS_NODES.map(({ title, load, isTime, ...targets }) => ({
+    title: `WireGuard, ${title}`,
+    isTime,
+    own: load(deployment.byName),
+    peers: [{ name: "by hand", load: load(byHand), target: targets.wireguard }],
+  }));
+}
+
+async function besideEarlierBuild(owned: AsyncDisposableStack): Promise<Comparison[]> {
+  const bundle = Deno.env.get("HYPERCORE_BEFORE");
+  if (bundle === undefined || !Deno.env.has("HYPERCORE_BUNDLE")) {
+    console.error("spawn needs the bundles of two builds, in HYPERCORE_BUNDLE and HYPERCORE_BEFORE");
+    return [];
+  }
+  const now = owned.use(await startBenchAgent()), before = owned.use(await startBenchAgent({ bundle }));
+  return [{
+    title: "warm spawn into a private network, ms",
+    isTime: true,
+    turnsPerRound: 3,
+    own: await spawns(now),
+    peers: [{ name: "earlier build", load: await spawns(before), target: 1.05 }],
+  }];
+}
+
+function setting(variable: string, fallback: number): number {
+  const value = Number(Deno.env.get(variable) ?? fallback);
+  if (!(value > 0)) throw new Error(`Cannot use "${variable}": it must be a positive number`);
+  return value;
+}
