@@ -6,8 +6,9 @@ import { HeldSpace } from "../runtime/held_space.ts";
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
 import type { Log } from "../runtime/lib/log.ts";
 import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.ts";
+import { hostRoutes } from "../runtime/network/host_routes.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
-import { hasContainers } from "../runtime/traces.ts";
+import { hasContainers, removeSubnet } from "../runtime/traces.ts";
 import { loadToken, TOKEN_FILE } from "./api/token.ts";
 import { IDENTITY_FILE, LiveIdentity } from "./beacon/identity_file.ts";
 import { DOMAIN_NETWORK } from "./certificates/domain_check.ts";
@@ -20,6 +21,7 @@ import { collectPeriodically } from "./node/garbage.ts";
 import { openKeys } from "./node/keys.ts";
 import { type RunningNode, startNode } from "./node/mod.ts";
 import { AccessLogFile, openProxy } from "./proxy/mod.ts";
+import { checkSubnetSettings, OwnSubnet, subnetInUse } from "./subnets/own_subnet.ts";
 import { shutDownUnattended } from "./workloads/shutdown.ts";
 
 /** Methods of {@linkcode ImageStore} that the agent uses. */
@@ -43,6 +45,8 @@ export interface AgentOptions {
   isService?: boolean;
   /** For `openAgent`: called when the agent must stop, because the node has left the cluster or lost a name conflict. */
   stop?: () => void;
+  /** For `openAgent`: called when the agent must be opened again, because the node has a new subnet. */
+  restart?: () => void;
   /** Creates the image store; replaced in tests. */
   openImages?: (parts: OpenImagesOptions) => Promise<NodeImages>;
 }
@@ -52,50 +56,68 @@ export interface AgentOptions {
  * machine shuts down. Throws if the agent cannot start.
  */
 export async function runAgent(config: AgentConfig, options: AgentOptions): Promise<void> {
-  const { signal } = options;
   try {
-    const end = Promise.withResolvers<void>();
-    const checked = Promise.withResolvers<void>();
-    await using agent = await openAgent(config, {
-      ...options,
-      stop: end.resolve,
-      onRuntimeResult(failure) {
-        options.onRuntimeResult?.(failure);
-        checked.resolve();
-      },
-    });
-    if (signal.aborted) end.resolve();
-    signal.addEventListener("abort", () => end.resolve(), { once: true });
-    await Promise.race([checked.promise, end.promise]);
-    await options.onReady?.();
-    returnFreeMemory();
-    await end.promise;
-    if (await options.isMachineStopping?.()) {
-      options.log.info("the machine shuts down, stopping the workloads");
-      await agent.shutDown();
-    }
+    let { onReady } = options;
+    while (await runOnce(config, { ...options, onReady }) === "restart") onReady = undefined;
   } catch (error) {
     // An abort during startup is not an error.
-    if (!signal.aborted) throw error;
+    if (!options.signal.aborted) throw error;
     options.log.debug("stopped while starting", { error: String(error) });
   }
 }
 
+/** Runs an agent until it must stop, or start again in another subnet. */
+async function runOnce(config: AgentConfig, options: AgentOptions): Promise<"stop" | "restart"> {
+  const { signal } = options;
+  const end = Promise.withResolvers<"stop" | "restart">();
+  const stop = () => end.resolve("stop");
+  const checked = Promise.withResolvers<void>();
+  await using agent = await openAgent(config, {
+    ...options,
+    stop,
+    restart: () => end.resolve("restart"),
+    onRuntimeResult(failure) {
+      options.onRuntimeResult?.(failure);
+      checked.resolve();
+    },
+  });
+  if (signal.aborted) stop();
+  signal.addEventListener("abort", stop, { once: true });
+  await Promise.race([checked.promise, end.promise]);
+  await options.onReady?.();
+  returnFreeMemory();
+  if (await end.promise === "restart") {
+    signal.removeEventListener("abort", stop);
+    await agent.endWorkloads();
+    return signal.aborted ? "stop" : "restart";
+  }
+  if (await options.isMachineStopping?.()) {
+    options.log.info("the machine shuts down, stopping the workloads");
+    await agent.shutDown();
+  }
+  return "stop";
+}
+
 /** Starts an agent. Disposing of the returned node stops the agent, but not its containers. */
 export async function openAgent(config: AgentConfig, options: AgentOptions): Promise<RunningNode> {
-  const { signal, log, version, onReload = () => () => {}, stop = () => {} } = options;
-  const { dataDir, stateDir, subnet, containerdNamespace } = config;
+  const { signal, log, version, onReload = () => () => {}, stop = () => {}, restart = () => {} } = options;
+  const { dataDir, stateDir, containerdNamespace } = config;
   // containerd inherits this umask. With a stricter one, only root could enter the root directories of containers.
   Deno.umask(0o022);
   await using stack = new AsyncDisposableStack();
   // Acquired first and released last, because everything below uses the locked directories.
   stack.use(await lockAgent(config));
   const ballast = stack.use(await Ballast.open(dataDir, log));
-  // Opened early to shorten the DNS outage of running containers while the agent restarts.
-  const nameServer = stack.use(await NameServer.open({ stateDir, subnet, log }));
+  const routes = await hostRoutes();
+  checkSubnetSettings(config, routes);
   const token = config.insecure ? undefined : config.token ?? await loadToken(dataDir);
   const identity = await LiveIdentity.open(config.identityFile ?? `${dataDir}/${IDENTITY_FILE}`);
-  const keys = await openKeys(config, { identity, log, signal });
+  const keys = await openKeys(config, { identity, routes, log, signal });
+  const ownSubnet = await OwnSubnet.open(config, { routes, assigned: keys.enrolment?.subnet });
+  const subnet = ownSubnet.cidr;
+  await leaveFormerSubnet(config, { ...options, ownSubnet });
+  // Opened early to shorten the DNS outage of running containers while the agent restarts.
+  const nameServer = stack.use(await NameServer.open({ stateDir, subnet, log }));
   const own: { node?: RunningNode; access?: FirewallPorts } = {};
   const accessLog = config.accessLog && stack.use(new AccessLogFile(config.accessLog.file, { log }));
   const [proxy, { engine, images, networks, check: runtimeCheck }] = await openTogether(stack, [
@@ -117,7 +139,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       log,
     }),
     openRuntime<NodeImages>({
-      ...runtimeSettings(config),
+      ...runtimeSettings(config, subnet),
       diskReserve: config.diskReserve,
       isService: options.isService,
       log,
@@ -144,11 +166,13 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         heldSpace: new HeldSpace(dataDir, log),
         identity,
         keys,
+        ownSubnet,
         scheduleClock: Date.now,
         domainNetwork: DOMAIN_NETWORK,
         token,
         version,
         stop,
+        restart,
         log,
         onReload,
       },
@@ -177,19 +201,47 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
  */
 export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<void> {
   using _lock = await lockAgent(config);
+  await endProcesses(config, { log });
+}
+
+/** If the node has a new subnet, ends the processes of its workloads and removes the former one from the machine. */
+async function leaveFormerSubnet(
+  config: AgentConfig,
+  options: AgentOptions & { ownSubnet: OwnSubnet },
+): Promise<void> {
+  const { ownSubnet, log } = options, { cidr, former } = ownSubnet;
+  if (former === undefined) return;
+  log.warn("restarting the workloads in a new subnet", {
+    subnet: cidr,
+    former: former.cidr,
+    reason: former.reason,
+  });
+  await endProcesses(config, options);
+  await removeSubnet({ dataDir: config.dataDir, subnet: former.cidr });
+  await ownSubnet.forgetFormer();
+}
+
+async function endProcesses(
+  config: AgentConfig,
+  { isService, log }: Pick<AgentOptions, "isService" | "log">,
+): Promise<void> {
   if (!await hasContainers(config.containerdNamespace)) return;
-  await using runtime = await openRuntime({ ...runtimeSettings(config), log });
+  await using runtime = await openRuntime({
+    ...runtimeSettings(config, await subnetInUse(config)),
+    isService,
+    log,
+  });
   await shutDownUnattended(runtime.engine, log);
 }
 
-function runtimeSettings(config: AgentConfig) {
+function runtimeSettings(config: AgentConfig, subnet: string) {
   const logLimits = { maxBytes: config.logMaxBytes, maxFiles: config.logMaxFiles };
   const openImages = imageStore({
     mirrors: config.registryMirrors,
     insecureRegistries: config.insecureRegistries,
     credentials: dockerConfigCredentials(dockerConfigFile()),
   });
-  return { ...config, proxyHosts: config.proxyBindHosts, logLimits, openImages };
+  return { ...config, subnet, proxyHosts: config.proxyBindHosts, logLimits, openImages };
 }
 
 /**

@@ -7,6 +7,7 @@ import { existsSync } from "node:fs";
 import { cgroupHierarchies, cgroupTree, readIfThere, removeCgroup } from "./container/lost_processes.ts";
 import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import { RuntimeError } from "./lib/errors.ts";
+import { ignoreMissing } from "./lib/files.ts";
 import { silentLog } from "./lib/log.ts";
 import { type RunCommand, runCommand } from "./lib/command.ts";
 import { Forwarding } from "./network/forwarding.ts";
@@ -53,6 +54,35 @@ export async function hasContainers(containerdNamespace: string): Promise<boolea
 /** Returns the traces of an agent in the order of their removal. The agent and its containers must have ended before that. */
 export async function findTraces(options: TraceOptions): Promise<Trace[]> {
   const { dataDir, stateDir, containerdNamespace, run = runCommand, appArmor = new AppArmor() } = options;
+  const must = mustRun(run);
+  const traces = await findNetworkTraces(options);
+  const add = (name: string, remove: Trace["remove"]) => traces.push({ name, remove });
+  if (appArmor.isLoaded()) add("the AppArmor profile of containers", () => appArmor.unload());
+  // The containerd of an agent that was killed still runs in the second one.
+  for (const name of [containerdNamespace, shimCgroup(containerdNamespace)]) {
+    for (const parent of await parentCgroups(name)) add(`cgroup ${parent}`, () => removeCgroup(parent));
+  }
+  // A state directory elsewhere may contain files that are meant to last.
+  if (existsSync(stateDir)) {
+    const dir = Deno.realPathSync(stateDir);
+    const hasData = `${existsSync(dataDir) ? Deno.realPathSync(dataDir) : dataDir}/`.startsWith(`${dir}/`);
+    if (dir.startsWith("/run/") && !hasData) add(dir, () => removeWithMounts(dir, must));
+  }
+  return traces;
+}
+
+type NetworkTraceOptions = Pick<TraceOptions, "dataDir" | "subnet" | "run" | "writeSysctl">;
+
+/** Removes a subnet from the machine, with the networks and leases of its containers, whose processes must have ended. */
+export async function removeSubnet(options: NetworkTraceOptions): Promise<void> {
+  for (const trace of await findNetworkTraces(options)) await trace.remove();
+  for (const name of ["ipam", "records"]) {
+    await Deno.remove(`${options.dataDir}/network/${name}`, { recursive: true }).catch(ignoreMissing);
+  }
+}
+
+async function findNetworkTraces(options: NetworkTraceOptions): Promise<Trace[]> {
+  const { dataDir, run = runCommand } = options;
   const subnet = parseSubnet(options.subnet);
   const must = mustRun(run);
   const traces: Trace[] = [];
@@ -91,17 +121,6 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
   const gateway = `${subnet.gateway}/32`;
   if (await succeeds("ip", "address", "show", "dev", "lo", "to", gateway)) {
     add(`address ${subnet.gateway}`, () => must("ip", "address", "delete", gateway, "dev", "lo"));
-  }
-  if (appArmor.isLoaded()) add("the AppArmor profile of containers", () => appArmor.unload());
-  // The containerd of an agent that was killed still runs in the second one.
-  for (const name of [containerdNamespace, shimCgroup(containerdNamespace)]) {
-    for (const parent of await parentCgroups(name)) add(`cgroup ${parent}`, () => removeCgroup(parent));
-  }
-  // A state directory elsewhere may contain files that are meant to last.
-  if (existsSync(stateDir)) {
-    const dir = Deno.realPathSync(stateDir);
-    const hasData = `${existsSync(dataDir) ? Deno.realPathSync(dataDir) : dataDir}/`.startsWith(`${dir}/`);
-    if (dir.startsWith("/run/") && !hasData) add(dir, () => removeWithMounts(dir, must));
   }
   return traces;
 }

@@ -63,6 +63,7 @@ const AGENT_ORDER: readonly string[] = [
   "spec",
   "secrets",
   "members",
+  "subnets",
   "peer",
   "proxy",
   "records",

@@ -46,6 +46,8 @@ export interface AdminServiceOptions {
   events: Pick<ClusterEvents, "watch">;
   enrolled: EnrolledNodes;
   revocation: Pick<Revocation, "revoke" | "rotate" | "unconfirmed">;
+  /** Called before this node joins others. */
+  prepareJoin: () => Promise<void>;
   /** Stops the agent after it has left the cluster. */
   stop: () => void;
 }
@@ -64,7 +66,9 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
       };
     },
     async join({ addresses }, { signal }) {
-      return { joined: await membership.join(checkAddresses(addresses), signal) };
+      const checked = checkAddresses(addresses);
+      await options.prepareJoin();
+      return { joined: await membership.join(checked, signal) };
     },
     async leave() {
       await membership.leave();

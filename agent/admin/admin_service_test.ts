@@ -25,7 +25,7 @@ function start() {
       return Promise.resolve();
     },
   };
-  const options = { membership } as unknown as AdminServiceOptions;
+  const options = { membership, prepareJoin() {} } as unknown as AdminServiceOptions;
   const transport = createRouterTransport(
     ({ service }) => void service(ClusterAdminService, adminService(options)),
     { router: { interceptors: [translateErrors(silentLog)] } },

@@ -45,6 +45,8 @@ export interface AdminOptions {
   mover: Mover;
   /** Returns the pin of the API's certificate if that is self-signed. */
   apiPin: () => Promise<string | undefined>;
+  /** Called before this node joins others. */
+  prepareJoin: () => Promise<void>;
   /** Stops the agent. */
   stop: () => void;
   log: Log;
@@ -52,7 +54,17 @@ export interface AdminOptions {
 
 /** Opens the services for administrators. */
 export function openAdmin(options: AdminOptions): Feature & { revocation: Revocation } {
-  const { config: { nodeName }, network, records, requestRecords, recordKinds, mover, stop, log } = options;
+  const {
+    config: { nodeName },
+    network,
+    records,
+    requestRecords,
+    recordKinds,
+    mover,
+    prepareJoin,
+    stop,
+    log,
+  } = options;
   const { membership, core, events } = options.cluster;
   const { enrolled, keyring } = options.members;
   const { locks } = options.placement;
@@ -72,7 +84,7 @@ export function openAdmin(options: AdminOptions): Feature & { revocation: Revoca
   return {
     revocation,
     clientApis: [
-      adminApi(adminService({ membership, core, mover, events, enrolled, revocation, stop })),
+      adminApi(adminService({ membership, core, mover, events, enrolled, revocation, prepareJoin, stop })),
       clientApi(NodeService, {
         methods: { info: () => nodeInfo(options) },
         access: { info: { role: "read", scope: "any" } },

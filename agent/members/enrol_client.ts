@@ -7,8 +7,10 @@ import {
   type EnrolResponse,
   type EnrolResponse_Member,
   EnrolResponseSchema,
+  type SubnetRequestSchema,
 } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import type { Record } from "../../proto/gen/hypercore/v1/record_pb.ts";
+import { parseSubnet } from "../../runtime/network/subnet.ts";
 import type { HostPort } from "../config.ts";
 import {
   exportedBinding,
@@ -19,6 +21,7 @@ import {
   transcriptHash,
 } from "../peer/handshake/transcript.ts";
 import { PROTOCOL } from "../peer/handshake/dial.ts";
+import type { Claim } from "../subnets/core/claims.ts";
 import {
   ENROL_REFUSALS,
   ENROL_TIMEOUT_MS,
@@ -38,6 +41,8 @@ export interface Enrolment {
   records: Record[];
   /** Who enrolled them; only for a node that joins. */
   members: EnrolResponse_Member[];
+  /** Subnet of this node; only for a node that joins. */
+  subnet?: Claim;
   /** Id of the member that sent the keys and records. */
   nodeId: string;
   /** Address of the member that sent the keys and records. */
@@ -54,12 +59,19 @@ export class EnrolError extends Error {
   }
 }
 
+/** Thrown if a member does not enrol this node because it has no subnet for it. The message is complete. */
+export class NoSubnetError extends Error {
+  override readonly name = "NoSubnetError";
+}
+
 /** Options of {@linkcode requestEnrolment}. */
 export interface EnrolOptions {
   node: { id: string; name: string };
   identity: IdentityProver;
   /** Join token; absent if this node is already a member and only needs the current keys. */
   token?: JoinToken;
+  /** What this node needs of its subnet; only with a token. */
+  subnet?: MessageInitShape<typeof SubnetRequestSchema>;
   /** Digest of the member records that this node has; see `memberDigest`. */
   recordsDigest: bigint;
   /** Version and digest of this node's current cluster keys. */
@@ -73,11 +85,12 @@ export interface EnrolOptions {
  * Requests the cluster's keys from a member, with mutual authentication. Both ends prove their identities and, if there is a join
  * token, possession of the token. The proofs are bound to the TLS connection (channel binding).
  *
- * Throws an {@linkcode EnrolError} if the member refuses, and other errors if it cannot be reached or authenticated.
+ * Throws an {@linkcode EnrolError} or {@linkcode NoSubnetError} if the member refuses, and other
+ * errors if it cannot be reached or authenticated.
  */
 export async function requestEnrolment(
   address: HostPort,
-  { node, identity, token, recordsDigest, keysId, isMember, signal }: EnrolOptions,
+  { node, identity, token, subnet, recordsDigest, keysId, isMember, signal }: EnrolOptions,
 ): Promise<Enrolment> {
   const bounds = AbortSignal.any([signal, AbortSignal.timeout(ENROL_TIMEOUT_MS)]);
   const socket = tls.connect({
@@ -101,6 +114,7 @@ export async function requestEnrolment(
       nodeId: node.id,
       nodeName: node.name,
       recordsDigest,
+      subnet,
       keysVersion: keysId.version,
       keysDigest: keysId.digest,
       identity: identity.prove(inRole("client", transcript)),
@@ -115,11 +129,16 @@ export async function requestEnrolment(
     const isProved = key === undefined
       ? isMember(response.nodeId)
       : isSame(response.tokenProof, proveToken(key, "server", transcript));
+    if (isProved && isIdentified && response.subnetError !== "") {
+      throw new NoSubnetError(response.subnetError);
+    }
     if (!isProved || !isIdentified || response.keys === undefined) {
       throw new Error("it does not prove to be a member of the cluster");
     }
     const { keys, records, members, nodeId } = response;
-    return { keys, records, members, nodeId, address };
+    const claim = response.subnet &&
+      { cidr: parseSubnet(response.subnet.cidr).cidr, sinceMs: Number(response.subnet.sinceMs) };
+    return { keys, records, members, nodeId, address, subnet: claim };
   } finally {
     socket.destroy();
   }

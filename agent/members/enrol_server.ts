@@ -7,7 +7,7 @@ import {
   EnrolResponseSchema,
 } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import {
   exportedBinding,
   type IdentityProver,
@@ -16,6 +16,8 @@ import {
   transcriptHash,
 } from "../peer/handshake/transcript.ts";
 import type { RecordStore } from "../records/records.ts";
+import { toWire } from "../records/wire.ts";
+import type { SubnetRecords } from "../subnets/subnet_records.ts";
 import { type EnrolRefusal, MAX_REQUEST_BYTES, proveToken, readFrame, writeFrame } from "./enrol_protocol.ts";
 import type { KeysId } from "./cluster_keyring.ts";
 import type { EnrolledNodes, Joiner } from "./enrolled_nodes.ts";
@@ -29,7 +31,8 @@ const MAX_NAME_LENGTH = 128;
 export interface EnrolServerOptions {
   nodeId: string;
   identity: IdentityProver;
-  enrolled: Pick<EnrolledNodes, "isDenied" | "isMember" | "redeem">;
+  enrolled: Pick<EnrolledNodes, "isDenied" | "isMember" | "redeem" | "tokenKey">;
+  subnets: SubnetRecords;
   /** Returns the cluster's current keys; undefined if the cluster has no secret. */
   keys: () => MessageInitShape<typeof ClusterKeysSchema> | undefined;
   /**
@@ -72,7 +75,7 @@ export class EnrolServer {
     request: EnrolRequest,
     transcript: Uint8Array,
   ): Promise<MessageInitShape<typeof EnrolResponseSchema>> {
-    const { nodeId, identity, keys, enrollers, records, log } = this.#options;
+    const { nodeId, identity, keys, enrollers, records, subnets, log } = this.#options;
     const joiner = { id: printable(request.nodeId), name: printable(request.nodeName) };
     const refuse = (refusal: EnrolRefusal) => {
       // Requests without a token are routine checks for new keys, so their refusals are logged at debug level.
@@ -90,35 +93,53 @@ export class EnrolServer {
     if (keys() === undefined) return refuse("no-secret");
     const admission = await this.#admit(joiner, request, transcript);
     if (typeof admission === "string") return refuse(admission);
+    if (admission.subnetError !== undefined) return { ...own, ...admission };
     if (request.tokenId === "") {
       this.#options.onOtherKeys(joiner.id, { version: request.keysVersion, digest: request.keysDigest });
     }
+    const claim = request.tokenId === "" ? undefined : subnets.claims.get(joiner.id);
     return {
       ...own,
-      tokenProof: admission,
+      ...admission,
+      subnet: claim && { cidr: claim.cidr, sinceMs: BigInt(claim.sinceMs) },
       keys: keys(),
-      records: request.recordsDigest === memberDigest(records) ? [] : memberRecords(records),
+      records: [
+        ...request.recordsDigest === memberDigest(records) ? [] : memberRecords(records),
+        ...claim === undefined ? [] : subnets.recordsFor(joiner.id).map(toWire),
+      ],
       members: request.tokenId === "" ? [] : enrollers.all,
     };
   }
 
   /**
    * Decides whether a node may receive the cluster's keys. Returns this node's proof of possession of the join token (empty if the
-   * request contains no token), or the reason for the refusal.
+   * request contains no token), or the reason for the refusal. With `subnetError`, the token is good, but the node was not enrolled.
    */
   async #admit(
     joiner: Joiner,
-    { tokenId, tokenProof }: EnrolRequest,
+    { tokenId, tokenProof, subnet }: EnrolRequest,
     transcript: Uint8Array,
-  ): Promise<Uint8Array | EnrolRefusal> {
-    const { enrolled, log } = this.#options;
+  ): Promise<{ tokenProof?: Uint8Array; subnetError?: string } | EnrolRefusal> {
+    const { enrolled, subnets, log } = this.#options;
     if (enrolled.isDenied(joiner.id)) return "denied";
-    if (tokenId === "") return enrolled.isMember(joiner.id) ? new Uint8Array() : "not-enrolled";
+    if (tokenId === "") return enrolled.isMember(joiner.id) ? {} : "not-enrolled";
     const isProved = (key: Uint8Array) => isSame(tokenProof, proveToken(key, "client", transcript));
-    const key = await enrolled.redeem(tokenId, { joiner, isProved });
-    if (key === undefined) return "token";
+    const key = enrolled.tokenKey(tokenId);
+    if (key === undefined || !isProved(key)) return "token";
+    const proved = { tokenProof: proveToken(key, "server", transcript) };
+    const admit = async () => await enrolled.redeem(tokenId, { joiner, isProved }) !== undefined;
+    try {
+      if (!await (subnet ? subnets.assign(joiner.id, { request: subnet, admit }) : admit())) return "token";
+    } catch (error) {
+      if (!(error instanceof RuntimeError) || !["invalid", "exhausted"].includes(error.code)) throw error;
+      log.warn("has no subnet for a node that wants to join", {
+        node: joiner.name,
+        reason: printable(error.message),
+      });
+      return { ...proved, subnetError: error.message };
+    }
     log.info("enrolled a node", { node: joiner.name, id: joiner.id, token: tokenId });
-    return proveToken(key, "server", transcript);
+    return proved;
   }
 }
 

@@ -11,6 +11,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records, type RecordStore } from "../records/records.ts";
+import { SUBNET_PREFIX } from "../subnets/subnet_records.ts";
 import type { ClusterSecrets } from "./cluster_secrets.ts";
 import { type JoinToken, joinTokenKey, newJoinToken } from "./join_token.ts";
 
@@ -191,6 +192,7 @@ export class EnrolledNodes {
       await records.put(`${DENIED_PREFIX}${id}`, denial);
     }
     await records.remove(`${MEMBER_PREFIX}${id}`);
+    await records.remove(`${SUBNET_PREFIX}${id}`);
     // Those that the node has created are suspended by now, so `list` omits them.
     for (const { key } of records.table.withPrefix(TOKEN_PREFIX)) await records.remove(key);
   }
@@ -266,6 +268,11 @@ export class EnrolledNodes {
       await this.enrol(joiner, tokenId);
       return token.key;
     });
+  }
+
+  /** Returns the key of a join token; undefined if it is unknown or has expired. */
+  tokenKey(tokenId: string): Uint8Array | undefined {
+    return this.#token(tokenId)?.key;
   }
 
   /** Records one use of a join token by the node `nodeId`. Returns false if the token is used up. */

@@ -12,6 +12,7 @@ import type { IdentityProver } from "../peer/handshake/transcript.ts";
 import { DENIED_PREFIX, isMemberKey, MEMBER_PREFIX } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { takeOver } from "../records/take_over.ts";
+import { SubnetRecords } from "../subnets/subnet_records.ts";
 import { catchUp, type CaughtUp } from "./catch_up.ts";
 import { ClusterKeyring, isLater } from "./cluster_keyring.ts";
 import type { ClusterSecrets } from "./cluster_secrets.ts";
@@ -98,6 +99,7 @@ export interface MembersOptions {
 export class Members implements AsyncDisposable {
   readonly enrolled: EnrolledNodes;
   readonly server: EnrolServer;
+  readonly subnets: SubnetRecords;
   /** Secrets and gossip keys of the cluster; absent in a cluster without enrolment. */
   readonly keyring: ClusterKeyring | undefined;
   readonly #options: MembersOptions;
@@ -136,7 +138,9 @@ export class Members implements AsyncDisposable {
         await options.records.reseal();
       },
     });
+    this.subnets = new SubnetRecords(records);
     this.server = new EnrolServer({
+      subnets: this.subnets,
       nodeId: node.id,
       identity,
       enrolled: this.enrolled,

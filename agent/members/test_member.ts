@@ -14,6 +14,7 @@ import { DENIED_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { memoryStore } from "../records/testing.ts";
 import { toWire } from "../records/wire.ts";
+import { SubnetRecords } from "../subnets/subnet_records.ts";
 import { EnrolServer, type EnrolServerOptions } from "./enrol_server.ts";
 
 /** A node that has only an identity and records. It takes every node that it has not revoked for a member. */
@@ -43,9 +44,10 @@ export class TestMember {
   serve(changes: Partial<EnrolServerOptions> = {}): Promise<AsyncDisposable & { address: HostPort }> {
     const { id: nodeId, identity, records, isDenied, isMember } = this;
     const server = new EnrolServer({
+      subnets: new SubnetRecords(records),
       nodeId,
       identity,
-      enrolled: { isDenied, isMember, redeem: () => Promise.resolve(undefined) },
+      enrolled: { isDenied, isMember, tokenKey: () => undefined, redeem: () => Promise.resolve(undefined) },
       keys: () => ({ version: 1n, secrets: [new Uint8Array(32)] }),
       onOtherKeys() {},
       enrollers: { all: [] },

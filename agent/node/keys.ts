@@ -8,13 +8,16 @@ import { PinnedPeers } from "../beacon/identity_pins.ts";
 import { HandshakeIdentity } from "../beacon/pinned_identities.ts";
 import type { AgentConfig } from "../config.ts";
 import { ClusterSecrets, newSecret } from "../members/cluster_secrets.ts";
-import { EnrolError, type Enrolment, requestEnrolment } from "../members/enrol_client.ts";
+import { EnrolError, type Enrolment, NoSubnetError, requestEnrolment } from "../members/enrol_client.ts";
 import { gossipKeys, hasGossipKeys, KEYRING_FILE } from "../members/gossip_keys.ts";
 import { parseJoinToken } from "../members/join_token.ts";
 import type { NodeKeys } from "../members/mod.ts";
+import { prefixOf } from "../subnets/core/cidr.ts";
 
 /** Default gossip port of members. */
 const DEFAULT_PORT = 7_946;
+/** Number of routes that fit into a request for enrolment beside its other fields. */
+const SENT_ROUTES = 512;
 /** First and maximum delay of the exponential backoff between attempts to join, milliseconds. */
 const [FIRST_RETRY_MS, LAST_RETRY_MS] = [200, 10_000];
 
@@ -23,6 +26,8 @@ export interface NodeKeysOptions {
   identity: NodeIdentity;
   log: Log;
   signal: AbortSignal;
+  /** Networks that the cluster's pool of subnets must not overlap, IPv4 CIDR, the largest first; none by default. */
+  routes?: readonly string[];
   /** DNS resolver; the system's by default. */
   resolver?: Resolver;
 }
@@ -65,11 +70,16 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
 /** Asks the members one after the other until one enrols this node. */
 async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promise<Enrolment> {
   const { cluster: { joins, joinToken }, nodeName } = config;
-  const { identity, log, signal, resolver = systemResolver() } = options;
+  const { identity, log, signal, routes = [], resolver = systemResolver() } = options;
   const request = {
     node: { id: identity.nodeId, name: nodeName },
     identity: new HandshakeIdentity({ identity, pins: new PinnedPeers(), nowMs: Date.now, onPinned() {} }),
     token: parseJoinToken(joinToken!),
+    subnet: {
+      pool: config.subnetPool,
+      prefix: prefixOf(config.subnet),
+      routes: routes.slice(0, SENT_ROUTES),
+    },
     recordsDigest: 0n,
     keysId: { version: 0n, digest: 0n },
     isMember: () => false,
@@ -79,6 +89,7 @@ async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promis
     const reasons: string[] = [];
     const failed = (address: string, error: unknown) => {
       signal.throwIfAborted();
+      if (error instanceof NoSubnetError) throw error;
       if (error instanceof EnrolError) {
         throw new Error(`Cannot join "${address}": ${error.message}`, { cause: error });
       }

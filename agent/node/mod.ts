@@ -55,6 +55,8 @@ import { openRunVotes, openSchedules } from "../schedules/mod.ts";
 import { ScheduleRecords } from "../schedules/schedule_records.ts";
 import { openSecrets } from "../secrets/mod.ts";
 import { WorkloadSecrets } from "../secrets/workload_secrets.ts";
+import { Subnets } from "../subnets/mod.ts";
+import type { OwnSubnet } from "../subnets/own_subnet.ts";
 import { openRegisters, openVolumes, serveVolumes } from "../volumes/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { openWorkloads } from "../workloads/mod.ts";
@@ -85,6 +87,7 @@ export interface NodeOptions {
   heldSpace: Pick<HeldSpace, "hold" | "release">;
   identity: RotatableIdentity;
   keys: NodeKeys;
+  ownSubnet: OwnSubnet;
   /** Token that API clients must send; undefined if the API requires no authentication. */
   token: string | undefined;
   version: string;
@@ -96,6 +99,8 @@ export interface NodeOptions {
   onReload: (listener: () => void) => () => void;
   /** Stops the agent, for example after `hypercore leave`. */
   stop: () => void;
+  /** Stops the workloads and the agent, and starts them again, because the node has a new subnet. */
+  restart: () => void;
   log: Log;
 }
 
@@ -105,6 +110,7 @@ export interface RunningNode extends AsyncDisposable {
   readonly httpAddress: HostPort;
   readonly cluster: Cluster;
   readonly records: RecordStore;
+  readonly subnets: Subnets;
   /** All features, in the order of their opening. */
   readonly features: readonly Feature[];
   /**
@@ -112,6 +118,8 @@ export interface RunningNode extends AsyncDisposable {
    * agent starts these again. Never throws.
    */
   shutDown(): Promise<void>;
+  /** Like {@linkcode shutDown}, but moves none. */
+  endWorkloads(): Promise<void>;
 }
 
 /**
@@ -216,6 +224,15 @@ export async function startNode(
   );
   const { pins, durable, records, members, network, hop } = member, { enrolled, keyring } = members;
   add(serveRecords(records));
+  const subnets = await Subnets.open({
+    config,
+    nodeId,
+    own: options.ownSubnet,
+    records: members.subnets,
+    isEnforced: () => enrolled.isEnforced,
+    restart: options.restart,
+    log,
+  });
   const appStore = new AppStore(records);
   const imageRecords = new ImageRecords(records);
   const scheduleRecords = new ScheduleRecords(records);
@@ -442,6 +459,7 @@ export async function startNode(
     manager,
     placement,
     mover: moves.mover,
+    prepareJoin: () => subnets.prepareJoin(),
     apiPin: async () => await (await api).pin(),
     stop,
     log,
@@ -549,6 +567,7 @@ export async function startNode(
     }, GARBAGE_INTERVAL_MS),
     clearInterval,
   );
+  stack.use(subnets.follow(cluster));
   isServing = true;
   for (const feature of features) await feature.start?.();
   discovery.follow({ selfId: nodeId, core, joined: cluster.joined });
@@ -580,7 +599,9 @@ export async function startNode(
     httpAddress,
     cluster,
     records,
+    subnets,
     features,
+    endWorkloads,
     async shutDown() {
       await moves.handOver();
       await manager.shutDown();

@@ -21,6 +21,7 @@ import type { Offsite } from "../../agent/offsite/offsite.ts";
 import type { OffsiteRecords } from "../../agent/offsite/offsite_records.ts";
 import type { Placement } from "../../agent/placement/mod.ts";
 import type { Scheduler } from "../../agent/schedules/scheduler.ts";
+import { OwnSubnet } from "../../agent/subnets/own_subnet.ts";
 import type { Registers } from "../../agent/volumes/registers.ts";
 import { MemoryFence } from "../../agent/volumes/testing.ts";
 import type { VolumeRecords } from "../../agent/volumes/volume_records.ts";
@@ -194,6 +195,7 @@ async function startTestNode(
       },
       identity,
       keys,
+      ownSubnet: await OwnSubnet.open(config, { routes: [], assigned: keys.enrolment?.subnet }),
       ...options.parts,
     }, signal),
   );
@@ -235,7 +237,7 @@ function handlesOf({ features }: RunningNode): Handles {
 }
 
 /** Returns the options of a node that needs no token and no keys, on a machine of fakes whose disk is never full. */
-export function fakeMachine(): NodeOptions {
+export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
   const done = () => Promise.resolve();
   return {
     engine: new MemoryEngine(),
@@ -256,6 +258,7 @@ export function fakeMachine(): NodeOptions {
     domainNetwork: DOMAIN_NETWORK,
     onReload: () => () => {},
     stop() {},
+    restart() {},
     log: silentLog,
   };
 }

@@ -13,7 +13,10 @@ Deno.test("a record of one node reaches the others, also a secret one and its re
   await n1.put("note/a", bytes("one"));
   const secret = await n1.put("secret/a", bytes("key"), { isSecret: true });
   assert.notEqual(text(secret.value!), "key");
-  await until("all nodes have both", () => [n2, n3].every((each) => each.list("").length === 2));
+  await until(
+    "all nodes have both",
+    () => [n2, n3].every((each) => each.get("note/a") && each.get("secret/a")),
+  );
   assert.equal(text(n2.open(n2.get("secret/a")!)), "key");
   await n2.put("note/a", bytes("two"), { replaces: n2.get("note/a")!.version });
   await until("n3 has the change", () => text(n3.get("note/a")!.value!) === "two");

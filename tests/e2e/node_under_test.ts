@@ -1,4 +1,5 @@
 import { startNode } from "../../agent/node/mod.ts";
+import { OwnSubnet } from "../../agent/subnets/own_subnet.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { imageStore, openRuntime } from "../../runtime/mod.ts";
 import { fakeMachine, TEST_CONFIG } from "../cluster/nodes.ts";
@@ -56,7 +57,8 @@ export async function startNodeUnderTest(): Promise<NodeUnderTest> {
     for (const { id } of await engine.list()) await engine.remove(id, { graceMs: 0 });
   });
   const parts = { ...fakeMachine(), engine, images, token: TOKEN };
-  const node = undo.use(await startNode(config, parts, new AbortController().signal));
+  const ownSubnet = await OwnSubnet.open(config, { routes: [] });
+  const node = undo.use(await startNode(config, { ...parts, ownSubnet }, new AbortController().signal));
   const address = `127.0.0.1:${node.apiAddress.port}`;
   const owned = undo.move();
   return { url: `http://${address}`, address, dir, [Symbol.asyncDispose]: () => owned.disposeAsync() };

@@ -24,7 +24,14 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
   // Agents write these on their own, about things that exist.
   ...["member", "denied", "volume", "backup", "backup-key", "folder", "app-rollout", "schedule-run"]
     .map((kind) => [kind, "kept"] as const),
-  ...["certificate-order", "certificate-request", "offsite/progress", "offsite/recovery"]
+  ...[
+    "certificate-order",
+    "certificate-request",
+    "offsite/progress",
+    "offsite/recovery",
+    "subnet",
+    "subnet-pool",
+  ]
     .map((kind) => [kind, "kept"] as const),
 ]);
 

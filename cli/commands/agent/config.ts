@@ -58,6 +58,7 @@ export function agentConfig(
     identityFile: options.identityKey,
     cniPath: options.cniPath ?? DEFAULT_CNI_PATH,
     subnet: options.subnet,
+    ...options.subnetPool !== undefined && { subnetPool: options.subnetPool },
     dns: options.dns ?? [],
     allowedMounts: options.allowMount ?? [],
     allowedDevices: options.allowDevice ?? [],

@@ -4,6 +4,7 @@ import { parseJoin } from "../../../agent/members/join_address.ts";
 import { parseNetwork } from "../../../agent/proxy/routing/forwarded.ts";
 import { MAX_BOOT_MS } from "../../../agent/spec/limits.ts";
 import { DEFAULT_VM_SETTINGS } from "../../../runtime/vm/selection.ts";
+import { DEFAULT_POOL } from "../../../agent/subnets/core/claims.ts";
 import {
   collected,
   configOption,
@@ -138,7 +139,20 @@ function addContainerOptions(command: Command) {
         parseAbsolute,
       ),
     )
-    .addOption(parsed("--subnet <cidr>", "network of the workloads", parseSubnet).default(DEFAULT_SUBNET))
+    .addOption(
+      parsed(
+        "--subnet <cidr>",
+        "network of the first node's workloads; a node that joins gets one of this size",
+        parseSubnet,
+      ).default(DEFAULT_SUBNET),
+    )
+    .addOption(
+      parsed(
+        "--subnet-pool <cidr>",
+        `set the network from which joining nodes get their subnets (at first ${DEFAULT_POOL})`,
+        parseSubnet,
+      ),
+    )
     .addOption(
       collected(
         "--dns <address>",

@@ -4,6 +4,7 @@ import { parseEnv } from "node:util";
 import { runningAgent } from "../../../agent/node/agent_lock.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, syncDirectory, syncFile } from "../../../runtime/lib/files.ts";
+import { subnetInUse } from "../../../agent/subnets/own_subnet.ts";
 import { findTraces, hasContainers } from "../../../runtime/traces.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -224,7 +225,7 @@ export async function removeTraces(
     await io.out(`${user}, so firewall rules, addresses and cgroups remain until the next boot\n`);
     return true;
   }
-  const traces = await findTraces(settings);
+  const traces = await findTraces({ ...settings, subnet: await subnetInUse(settings) });
   for (const { name, remove } of traces) {
     try {
       if (!dryRun) await remove();

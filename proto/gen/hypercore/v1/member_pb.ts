@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/member.proto.
  */
 export const file_hypercore_v1_member: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvbWVtYmVyLnByb3RvEgxoeXBlcmNvcmUudjEiRwoMTWVtYmVyUmVjb3JkEgwKBG5hbWUYASABKAkSEgoKam9pbl90b2tlbhgCIAEoCRIVCg10b2tlbl9jcmVhdG9yGAMgASgJIhwKDERlbmlhbFJlY29yZBIMCgRuYW1lGAEgASgJIkMKD0pvaW5Ub2tlblJlY29yZBILCgNrZXkYASABKAwSFQoNZXhwaXJlc19hdF9tcxgCIAEoAxIMCgR1c2VzGAMgASgNIiUKEkpvaW5Ub2tlblVzZVJlY29yZBIPCgdub2RlX2lkGAEgASgJIkQKC0NsdXN0ZXJLZXlzEg8KB3ZlcnNpb24YASABKAQSDwoHc2VjcmV0cxgCIAMoDBITCgtnb3NzaXBfa2V5cxgDIAMoDCKuAQoMRW5yb2xSZXF1ZXN0Eg8KB25vZGVfaWQYASABKAkSEQoJbm9kZV9uYW1lGAIgASgJEhAKCGlkZW50aXR5GAMgASgMEhAKCHRva2VuX2lkGAQgASgJEhMKC3Rva2VuX3Byb29mGAUgASgMEhYKDnJlY29yZHNfZGlnZXN0GAYgASgGEhQKDGtleXNfdmVyc2lvbhgHIAEoBBITCgtrZXlzX2RpZ2VzdBgIIAEoBiKNAgoNRW5yb2xSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEAoIaWRlbnRpdHkYAyABKAwSEwoLdG9rZW5fcHJvb2YYBCABKAwSJwoEa2V5cxgFIAEoCzIZLmh5cGVyY29yZS52MS5DbHVzdGVyS2V5cxIlCgdyZWNvcmRzGAYgAygLMhQuaHlwZXJjb3JlLnYxLlJlY29yZBIzCgdtZW1iZXJzGAcgAygLMiIuaHlwZXJjb3JlLnYxLkVucm9sUmVzcG9uc2UuTWVtYmVyGi4KBk1lbWJlchIPCgdub2RlX2lkGAEgASgJEhMKC2Vucm9sbGVkX2J5GAIgAygJYgZwcm90bzM", [file_hypercore_v1_record]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvbWVtYmVyLnByb3RvEgxoeXBlcmNvcmUudjEiRwoMTWVtYmVyUmVjb3JkEgwKBG5hbWUYASABKAkSEgoKam9pbl90b2tlbhgCIAEoCRIVCg10b2tlbl9jcmVhdG9yGAMgASgJIhwKDERlbmlhbFJlY29yZBIMCgRuYW1lGAEgASgJIi4KDFN1Ym5ldFJlY29yZBIMCgRjaWRyGAEgASgJEhAKCHNpbmNlX21zGAIgASgDIj0KDVN1Ym5ldFJlcXVlc3QSDAoEcG9vbBgBIAEoCRIOCgZwcmVmaXgYAiABKA0SDgoGcm91dGVzGAMgAygJIkMKD0pvaW5Ub2tlblJlY29yZBILCgNrZXkYASABKAwSFQoNZXhwaXJlc19hdF9tcxgCIAEoAxIMCgR1c2VzGAMgASgNIiUKEkpvaW5Ub2tlblVzZVJlY29yZBIPCgdub2RlX2lkGAEgASgJIkQKC0NsdXN0ZXJLZXlzEg8KB3ZlcnNpb24YASABKAQSDwoHc2VjcmV0cxgCIAMoDBITCgtnb3NzaXBfa2V5cxgDIAMoDCLbAQoMRW5yb2xSZXF1ZXN0Eg8KB25vZGVfaWQYASABKAkSEQoJbm9kZV9uYW1lGAIgASgJEhAKCGlkZW50aXR5GAMgASgMEhAKCHRva2VuX2lkGAQgASgJEhMKC3Rva2VuX3Byb29mGAUgASgMEhYKDnJlY29yZHNfZGlnZXN0GAYgASgGEhQKDGtleXNfdmVyc2lvbhgHIAEoBBITCgtrZXlzX2RpZ2VzdBgIIAEoBhIrCgZzdWJuZXQYCSABKAsyGy5oeXBlcmNvcmUudjEuU3VibmV0UmVxdWVzdCLPAgoNRW5yb2xSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEAoIaWRlbnRpdHkYAyABKAwSEwoLdG9rZW5fcHJvb2YYBCABKAwSJwoEa2V5cxgFIAEoCzIZLmh5cGVyY29yZS52MS5DbHVzdGVyS2V5cxIlCgdyZWNvcmRzGAYgAygLMhQuaHlwZXJjb3JlLnYxLlJlY29yZBIzCgdtZW1iZXJzGAcgAygLMiIuaHlwZXJjb3JlLnYxLkVucm9sUmVzcG9uc2UuTWVtYmVyEioKBnN1Ym5ldBgIIAEoCzIaLmh5cGVyY29yZS52MS5TdWJuZXRSZWNvcmQSFAoMc3VibmV0X2Vycm9yGAkgASgJGi4KBk1lbWJlchIPCgdub2RlX2lkGAEgASgJEhMKC2Vucm9sbGVkX2J5GAIgAygJYgZwcm90bzM", [file_hypercore_v1_record]);
 
 /**
  * Value of the record "member/ID": the node may call the others.
@@ -67,6 +67,69 @@ export const DenialRecordSchema: GenMessage<DenialRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_member, 1);
 
 /**
+ * Value of the record "subnet/ID", a node's claim to the subnet of its workloads, and of the record "subnet-pool".
+ *
+ * @generated from message hypercore.v1.SubnetRecord
+ */
+export type SubnetRecord = Message<"hypercore.v1.SubnetRecord"> & {
+  /**
+   * IPv4 network, such as "10.48.7.0/24".
+   *
+   * @generated from field: string cidr = 1;
+   */
+  cidr: string;
+
+  /**
+   * Milliseconds since the epoch. Of two claims that overlap, the older one wins.
+   *
+   * @generated from field: int64 since_ms = 2;
+   */
+  sinceMs: bigint;
+};
+
+/**
+ * Describes the message hypercore.v1.SubnetRecord.
+ * Use `create(SubnetRecordSchema)` to create a new message.
+ */
+export const SubnetRecordSchema: GenMessage<SubnetRecord> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_member, 2);
+
+/**
+ * What a node that joins needs of its subnet.
+ *
+ * @generated from message hypercore.v1.SubnetRequest
+ */
+export type SubnetRequest = Message<"hypercore.v1.SubnetRequest"> & {
+  /**
+   * IPv4 network; empty for the cluster's pool.
+   *
+   * @generated from field: string pool = 1;
+   */
+  pool: string;
+
+  /**
+   * Prefix length of the subnet.
+   *
+   * @generated from field: uint32 prefix = 2;
+   */
+  prefix: number;
+
+  /**
+   * IPv4 networks to which the node has routes. The pool must not overlap them.
+   *
+   * @generated from field: repeated string routes = 3;
+   */
+  routes: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.SubnetRequest.
+ * Use `create(SubnetRequestSchema)` to create a new message.
+ */
+export const SubnetRequestSchema: GenMessage<SubnetRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_member, 3);
+
+/**
  * Value of the sealed record "join-token/ID".
  *
  * @generated from message hypercore.v1.JoinTokenRecord
@@ -99,7 +162,7 @@ export type JoinTokenRecord = Message<"hypercore.v1.JoinTokenRecord"> & {
  * Use `create(JoinTokenRecordSchema)` to create a new message.
  */
 export const JoinTokenRecordSchema: GenMessage<JoinTokenRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_member, 2);
+  messageDesc(file_hypercore_v1_member, 4);
 
 /**
  * Value of the record "join-token/ID/N": the use with number N, from 0.
@@ -118,7 +181,7 @@ export type JoinTokenUseRecord = Message<"hypercore.v1.JoinTokenUseRecord"> & {
  * Use `create(JoinTokenUseRecordSchema)` to create a new message.
  */
 export const JoinTokenUseRecordSchema: GenMessage<JoinTokenUseRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_member, 3);
+  messageDesc(file_hypercore_v1_member, 5);
 
 /**
  * Keys that every member has, the current one first.
@@ -149,7 +212,7 @@ export type ClusterKeys = Message<"hypercore.v1.ClusterKeys"> & {
  * Use `create(ClusterKeysSchema)` to create a new message.
  */
 export const ClusterKeysSchema: GenMessage<ClusterKeys> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_member, 4);
+  messageDesc(file_hypercore_v1_member, 6);
 
 /**
  * First message of a connection with the ALPN protocol hypercore-join/1.
@@ -207,6 +270,13 @@ export type EnrolRequest = Message<"hypercore.v1.EnrolRequest"> & {
    * @generated from field: fixed64 keys_digest = 8;
    */
   keysDigest: bigint;
+
+  /**
+   * Only with a token.
+   *
+   * @generated from field: hypercore.v1.SubnetRequest subnet = 9;
+   */
+  subnet?: SubnetRequest | undefined;
 };
 
 /**
@@ -214,7 +284,7 @@ export type EnrolRequest = Message<"hypercore.v1.EnrolRequest"> & {
  * Use `create(EnrolRequestSchema)` to create a new message.
  */
 export const EnrolRequestSchema: GenMessage<EnrolRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_member, 5);
+  messageDesc(file_hypercore_v1_member, 7);
 
 /**
  * @generated from message hypercore.v1.EnrolResponse
@@ -248,7 +318,7 @@ export type EnrolResponse = Message<"hypercore.v1.EnrolResponse"> & {
   keys?: ClusterKeys | undefined;
 
   /**
-   * Those below "member/" and "denied/", unless the node has the same.
+   * Those below "member/" and "denied/", unless the node has the same. For a node that joins also its subnet and the pool.
    *
    * @generated from field: repeated hypercore.v1.Record records = 6;
    */
@@ -260,6 +330,18 @@ export type EnrolResponse = Message<"hypercore.v1.EnrolResponse"> & {
    * @generated from field: repeated hypercore.v1.EnrolResponse.Member members = 7;
    */
   members: EnrolResponse_Member[];
+
+  /**
+   * For a node that joins: its subnet, or why there is none for it. In that case it was not enrolled, and receives no keys.
+   *
+   * @generated from field: hypercore.v1.SubnetRecord subnet = 8;
+   */
+  subnet?: SubnetRecord | undefined;
+
+  /**
+   * @generated from field: string subnet_error = 9;
+   */
+  subnetError: string;
 };
 
 /**
@@ -267,7 +349,7 @@ export type EnrolResponse = Message<"hypercore.v1.EnrolResponse"> & {
  * Use `create(EnrolResponseSchema)` to create a new message.
  */
 export const EnrolResponseSchema: GenMessage<EnrolResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_member, 6);
+  messageDesc(file_hypercore_v1_member, 8);
 
 /**
  * @generated from message hypercore.v1.EnrolResponse.Member
@@ -291,5 +373,5 @@ export type EnrolResponse_Member = Message<"hypercore.v1.EnrolResponse.Member"> 
  * Use `create(EnrolResponse_MemberSchema)` to create a new message.
  */
 export const EnrolResponse_MemberSchema: GenMessage<EnrolResponse_Member> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_member, 6, 0);
+  messageDesc(file_hypercore_v1_member, 8, 0);
 
