@@ -1,6 +1,7 @@
 import { RuntimeError } from "../lib/errors.ts";
 import type { VethLink } from "./cni.ts";
 import type { RunCommand } from "../lib/command.ts";
+import { ALLOW_RESOLVER_ROUTE, resolverRoute } from "./docker_resolver.ts";
 import { CONTAINER_INTERFACE } from "./interface_names.ts";
 import type { LinkEvent } from "./link_events.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
@@ -85,8 +86,9 @@ export class VethLinks {
       `route add ${gateway}/32 dev ${CONTAINER_INTERFACE} scope link src ${address}`,
       `route add ${cidr} via ${gateway} src ${address}`,
       `route add default via ${gateway}`,
+      resolverRoute(link),
     ];
-    await this.#ip(action, { commands, netnsPath, signal });
+    await this.#ip(action, { before: ALLOW_RESOLVER_ROUTE, commands, netnsPath, signal });
   }
 
   /** Sets the kernel parameters of the node's end of a link. */
@@ -162,16 +164,19 @@ export class VethLinks {
     action: string,
     options: {
       tool?: "ip" | "tc";
+      /** Shell command that runs first, in the same namespace. */
+      before?: string;
       commands: readonly string[];
       netnsPath?: string;
       mayBeMissing?: boolean;
       signal?: AbortSignal;
     },
   ): Promise<string> {
-    const { tool = "ip", commands, netnsPath, mayBeMissing, signal } = options;
+    const { tool = "ip", before, commands, netnsPath, mayBeMissing, signal } = options;
     // Not `ip -netns`, which also copies the mount namespace.
     const enter = netnsPath === undefined ? [] : ["nsenter", `--net=${netnsPath}`];
-    const [program, ...args] = [...enter, tool, "-json", "-batch", "-"];
+    const shell = before === undefined ? [] : ["sh", "-ec", `${before}; exec "$@"`, "sh"];
+    const [program, ...args] = [...enter, ...shell, tool, "-json", "-batch", "-"];
     const limits = { timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_LISTING_BYTES, signal };
     const { code, stdout, stderr } = await this.#run({
       program,

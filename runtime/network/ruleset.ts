@@ -5,6 +5,7 @@ import {
   type LimitedContainer,
   parseConnectionElements,
 } from "./connection_limits.ts";
+import { DOCKER_RESOLVER } from "./docker_resolver.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { PROBE_MARK } from "./resets.ts";
 import { type Routed, routingChain } from "./routing.ts";
@@ -90,7 +91,7 @@ export interface RulesetOptions {
 export function ruleset(options: RulesetOptions): string {
   const { subnet, proxyHosts, containers, access = NO_ACCESS, routed = [] } = options;
   const table = `inet ${tableName(subnet)}`;
-  const toDns = `ip daddr ${subnet.gateway} meta l4proto { tcp, udp } th dport 53`;
+  const toDns = `ip daddr { ${subnet.gateway}, ${DOCKER_RESOLVER} } meta l4proto { tcp, udp } th dport 53`;
   const toProxy = `${hostCondition(proxyHosts)}fib daddr type local tcp dport @open_ports`;
   const tunnel = `"${TUNNEL_INTERFACE}"`, ours = `"${INTERFACE_PREFIX}*"`;
   return `table ${table}
@@ -152,6 +153,10 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     ip daddr != ${subnet.gateway} accept
     icmp type echo-request accept
     drop
+  }
+  chain docker_resolver {
+    type nat hook prerouting priority dstnat - 5; policy accept;
+    ip daddr ${DOCKER_RESOLVER} iifname @veths meta l4proto { tcp, udp } th dport 53 dnat ip to ${subnet.gateway}
   }
   chain translated {
     type filter hook prerouting priority dstnat + 10; policy accept;

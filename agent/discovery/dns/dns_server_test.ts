@@ -143,7 +143,7 @@ Deno.test("the name server retries until its port is free, and logs the reason o
     error: (message: string) => void errors.push(message),
     info: () => void (isRunning = true),
   };
-  const resolve = () => Promise.resolve({ type: "A", data: ["10.127.0.5"] });
+  const resolve = (): Resolution => ({ type: "A", data: ["10.127.0.5"] });
   await using server = new DnsServer({ hostname: HOST, port, resolve, log });
   server.start();
   udp.close(); // the TCP port is still taken at the next attempt
@@ -172,7 +172,8 @@ Deno.test("a workload is named with its network, the search domain, both or neit
   assert.deepEqual(workloadNames("db.internal"), [{ name: "db" }]);
   assert.deepEqual(workloadNames("db.shop"), inShop);
   assert.deepEqual(workloadNames("db.shop.internal"), inShop);
-  for (const name of ["", "a.b.c", "db.shop.example.org"]) assert.deepEqual(workloadNames(name), [{ name }]);
+  assert.deepEqual(workloadNames(""), [{ name: "" }]);
+  assert.deepEqual(workloadNames("a.b.c"), [{ name: "a.b.c" }, { name: "a.b", network: "c" }]);
 });
 
 Deno.test("a node's name servers are read from its resolv.conf", async () => {

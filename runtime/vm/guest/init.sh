@@ -65,13 +65,16 @@ else
 fi
 
 # eth0 goes to the container's network namespace, from which the control link eth1 cannot be reached.
+# For 127.0.0.11, see runtime/network/docker_resolver.ts.
 : >/run/net
 unshare --net=/run/net sh -ec '
   nsenter -t 1 -n ip link set eth0 netns $$
   ip link set lo up
   ip link set eth0 up
   ip address add "$vm_address/32" dev eth0
-  ip route add default via "$vm_gateway" dev eth0 onlink'
+  ip route add default via "$vm_gateway" dev eth0 onlink
+  echo 1 >/proc/sys/net/ipv4/conf/eth0/route_localnet
+  ip route add 127.0.0.11/32 via "$vm_gateway" dev eth0 src "$vm_address" table 255 onlink'
 ifconfig eth1 "$vm_control" netmask 255.255.255.252
 
 nc -ll -p 23 -e /bin/control &
