@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs missing Debian packages without starting their services, and missing Deno and proto tools into .tools.
-# Usage: tools/setup.sh build|demo|test|machine|bench|guestbook|queue|site …   The last three are examples. Prints nothing if nothing is missing.
+# Usage: tools/setup.sh build|demo|test|machine|bench|quorums|guestbook|queue|site …   The last three are examples. Prints nothing if nothing is missing.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
 
@@ -13,13 +13,14 @@ vm_packages="qemu-system-x86 crun dropbear-bin openssh-client lz4 xz-utils zstd"
 test_packages="$run_packages crun runsc apparmor btrfs-progs docker-registry apache2-utils skopeo jq strace openssl serf procps util-linux postgresql-15 catatonit ruby-grpc redis-server python3-psycopg2 python3-redis python3-sqlalchemy python3-pycares musl-tools libc6-dev nginx-light chromium pebble tcpdump patchelf openssh-client openssh-server $vm_packages"
 machine_packages="qemu-system-x86 mmdebstrap debian-archive-keyring apt-utils e2fsprogs openssh-client iproute2 curl busybox-static docker-registry nginx-light"
 bench_packages="$run_packages nginx-light haproxy caddy wrk redis-server postgresql-15 $vm_packages"
+quorums_packages="$run_packages redis-server etcd-server etcd-client"
 
 guestbook_packages="busybox-static postgresql-15 python3-minimal python3-psycopg2"
 queue_packages="busybox-static redis-server python3-minimal python3-redis"
 site_packages="busybox-static nginx-light"
 
 packages="" need_deno=no need_proto=no
-[ $# -gt 0 ] || die "usage: tools/setup.sh build|demo|test|machine|bench|guestbook|queue|site …"
+[ $# -gt 0 ] || die "usage: tools/setup.sh build|demo|test|machine|bench|quorums|guestbook|queue|site …"
 for group in "$@"; do
   case $group in
     build) need_deno=yes ;;
@@ -27,6 +28,7 @@ for group in "$@"; do
     test) packages+=" $test_packages" need_deno=yes need_proto=yes ;;
     machine) packages+=" $machine_packages" need_deno=yes ;;
     bench) packages+=" $bench_packages" need_deno=yes ;;
+    quorums) packages+=" $quorums_packages" need_deno=yes ;;
     guestbook) packages+=" $guestbook_packages" ;;
     queue) packages+=" $queue_packages" ;;
     site) packages+=" $site_packages" ;;

@@ -21,6 +21,8 @@ import { type Address, type AddressOwners, applicationId, conflicts } from "../p
 import type { StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records } from "../records/records.ts";
 import type { ServiceGroup, ServiceGroups } from "../volumes/service_groups.ts";
+import { otherMembers, type SetReplica, statefulSets } from "../volumes/stateful_sets.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { applicationAddresses } from "./check_application.ts";
 import type { Origin } from "./core/apps_core.ts";
 import { allDependencies } from "./core/releases.ts";
@@ -154,6 +156,21 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
       services.some(({ name }) => name === service)
     );
     return group ?? { services: [], volumes: [], slotIds: [slotId] };
+  }
+
+  /** Returns the replicas that should run in the other members of the stateful sets that a replica's group is in. */
+  otherMembers(replica: Replica, volumes: Pick<VolumeRecords, "declaredBy">): SetReplica[] {
+    const { application } = replica;
+    const sets = statefulSets(
+      this.releases(application),
+      (service) => volumes.declaredBy(slotId({ application, service, slot: 1 })).length > 0,
+    );
+    const group = this.groupOf(replica).services.map(({ name }) => name);
+    const isOwn = ({ slot, release: { service } }: SetReplica) =>
+      group.includes(service!.name) || (service!.name === replica.service && slot === replica.slot);
+    const desired = this.#current(application).at(0)?.services.flatMap(({ replicaIds }) => replicaIds);
+    const wanted = new Set(desired).difference(new Set(this.rollout(application)?.value.completedIds));
+    return otherMembers(sets, isOwn).filter(({ id }) => wanted.has(id));
   }
 
   /** Returns the services of the revisions that count now. */

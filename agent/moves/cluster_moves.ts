@@ -1,5 +1,9 @@
 import { setTimeout } from "node:timers/promises";
-import type { VmSpawnRequest, WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type {
+  Replica,
+  VmSpawnRequest,
+  WorkloadState,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
@@ -64,6 +68,8 @@ export interface Movable {
   restarts: number;
   /** Same for all workloads of a group; see `groupKey`. */
   groupKey: string;
+  /** Absent unless it belongs to an application. */
+  replica?: Replica;
 }
 
 /** A workload of a group that is being moved. */
@@ -101,6 +107,8 @@ export interface MoveOptions extends OnBehalf {
   minUptimeMs?: number;
   /** Called if the move is canceled while its new copy is not healthy yet. Reports whether that copy stays; by default it does not. */
   keepsNewCopy?: () => boolean;
+  /** Whether a member of a stateful set moves only while the other members are healthy. */
+  needsHealthySet?: boolean;
 }
 
 /** Options for watching the new copy on the node `nodeId`. */
@@ -190,6 +198,7 @@ export class ClusterMoves {
       createdAtMs: Number(createdAtMs),
       restarts,
       groupKey: groupKey(id, sourceRequest?.replica, this.#options.apps),
+      replica: sourceRequest?.replica,
     };
   }
 

@@ -21,6 +21,7 @@ import type { WorkloadManager } from "../workloads/manager.ts";
 import { ClusterMoves } from "./cluster_moves.ts";
 import { handOver } from "./hand_over.ts";
 import { Mover } from "./mover.ts";
+import { SetMoves, type SetMovesOptions } from "./set_moves.ts";
 import { transferService } from "./transfer_service.ts";
 import { TransferCalls, VolumeReceiver, type VolumeReceiverOptions } from "./volume_receiver.ts";
 
@@ -67,6 +68,7 @@ export interface MovesOptions {
   manager: WorkloadManager;
   placement: Placement;
   apps: ServiceGroups & Adopters;
+  otherMembers: SetMovesOptions["otherMembers"];
   log: Log;
 }
 
@@ -80,7 +82,7 @@ export interface Moves {
 
 /** Opens moves, drains and the hand-over. */
 export function openMoves(
-  { identity, cluster, network, manager, placement, apps, log }: MovesOptions,
+  { identity, cluster, network, manager, placement, apps, otherMembers, log }: MovesOptions,
 ): Moves {
   const { nodeId } = identity;
   const { membership, core, view, states } = cluster;
@@ -98,7 +100,7 @@ export function openMoves(
     states,
     identity,
   });
-  const mover = new Mover(operations);
+  const mover = new Mover(operations, new SetMoves({ core, locks, otherMembers }));
   return {
     operations,
     mover,

@@ -16,6 +16,7 @@ import {
   type Target,
   type TargetNode,
 } from "./cluster_moves.ts";
+import type { SetMoves } from "./set_moves.ts";
 
 /** Maximum number of moves of a drain that copy data or start a container at the same time. */
 export const MOVES_AT_ONCE = 4;
@@ -30,12 +31,15 @@ export type MoveStep = MessageInitShape<typeof MoveEventSchema>;
 
 /**
  * Moves workloads between live nodes: starts a new copy, waits until it is healthy, switches the routes, and stops the old copy.
- * The workload keeps its id and URL. Workloads that share volumes move together, see {@linkcode GroupMove}.
+ * The workload keeps its id and URL. Workloads that share volumes move together, see {@linkcode GroupMove}. The members of a
+ * stateful set move one at a time.
  */
 export class Mover {
   readonly #cluster: MoveOperations;
+  readonly #sets: SetMoves;
 
-  constructor(cluster: MoveOperations) {
+  constructor(cluster: MoveOperations, sets: SetMoves) {
+    this.#sets = sets;
     this.#cluster = cluster;
   }
 
@@ -62,7 +66,10 @@ export class Mover {
   ): AsyncGenerator<MoveStep> {
     const { to, from, signal, by, minUptimeMs = MIN_UPTIME_MS } = options;
     let changed: string | undefined;
+    let turn: Lock | undefined;
     try {
+      turn = await this.#sets.lock(this.#cluster.find(id), signal);
+      if (options.needsHealthySet) yield* this.#awaitSet(id, options);
       // Another move may have ended just before.
       const workload = this.#cluster.find(id);
       if (from !== undefined && workload.nodeId !== from) return;
@@ -121,8 +128,20 @@ export class Mover {
       if (signal.aborted || isExplained || !this.#cluster.isStopped(id)) throw cause;
       throw refusal(id, "not-found", STOPPED, { cause });
     } finally {
-      await lock.release(changed);
+      await Promise.all([lock.release(changed), turn?.release(changed)]);
     }
+  }
+
+  /** Waits until the other members of a workload's stateful set are healthy, if it is still on the node `from`. Throws if one is not. */
+  async *#awaitSet(id: string, { from, signal }: MoveOptions & { from?: string }): AsyncGenerator<MoveStep> {
+    const workload = this.#cluster.find(id);
+    const awaited = this.#sets.unhealthy(workload);
+    if (awaited === undefined || workload.nodeId !== from) return;
+    yield { id, step: "waiting", detail: `${awaited} is not healthy` };
+    const name = await this.#sets.awaitOthers(workload, signal);
+    if (name === undefined) return;
+    const remedy = `repair it, or run "hypercore move ${id}" to have both down`;
+    throw refusal(id, "precondition", `${name} of its stateful set is not healthy; ${remedy}`);
   }
 
   /**
@@ -163,7 +182,7 @@ export class Mover {
     checkUptime(options);
     const nodeId = this.#cluster.node(node).id;
     await this.#cluster.cordon(nodeId, true, options);
-    yield* this.moveAll(nodeId, options);
+    yield* this.moveAll(nodeId, { ...options, needsHealthySet: true });
   }
 
   /** Like {@linkcode drain}, for a node that accepts no workloads already. With `only`, moves only the workloads with these ids. */

@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ReplicaSchema, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ServiceReleaseSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Movable, MoveOptions } from "./cluster_moves.ts";
 import { LONGEST_UPTIME_MS, type MoveOperations, Mover, MOVES_AT_ONCE } from "./mover.ts";
+import { SetMoves, type SetMovesOptions } from "./set_moves.ts";
 
 const { signal } = new AbortController();
 
@@ -18,10 +20,22 @@ const WEB: Movable = {
 };
 
 /** Creates a mover for a workload on node `a`, and records its steps. */
-function scene(node: MoveOperations["node"], parts: Partial<MoveOperations> = {}) {
+function scene(
+  node: MoveOperations["node"],
+  parts: Partial<MoveOperations> = {},
+  set: Partial<SetMovesOptions> = {},
+) {
   const deeds: string[] = [];
+  const take = () =>
+    Promise.resolve({ kind: "granted" as const, describe() {}, release: () => Promise.resolve() });
+  const sets = new SetMoves({
+    core: { replicas: () => [] },
+    locks: { take },
+    otherMembers: () => [],
+    ...set,
+  });
   const mover = new Mover({
-    lock: () => Promise.resolve({ kind: "granted", describe() {}, release: () => Promise.resolve() }),
+    lock: take,
     isStopped: () => false,
     find: () => WEB,
     members: () => [],
@@ -45,7 +59,7 @@ function scene(node: MoveOperations["node"], parts: Partial<MoveOperations> = {}
     },
     cordon: () => Promise.resolve(),
     ...parts,
-  });
+  }, sets);
   return {
     deeds,
     move: (minUptimeMs?: number) => Array.fromAsync(mover.move("web", { to: "there", minUptimeMs, signal })),
@@ -202,4 +216,18 @@ Deno.test("a drain starts further workloads while it waits for the health of oth
     if (counts.started === ids.length) healthy.resolve(undefined);
   }
   assert.equal(counts.moved, ids.length);
+});
+
+Deno.test("a drain leaves a member whose stateful set stays unhealthy, and a move takes it", async () => {
+  const replica = create(ReplicaSchema, { application: "kv", service: "etcd1", slot: 1 });
+  const release = create(ServiceReleaseSchema, { service: { name: "etcd2" } });
+  const { deeds, drain, move } = scene(
+    (name) => ({ id: name, name }),
+    { find: () => ({ ...WEB, replica }) },
+    { otherMembers: () => [{ id: "other", slot: 1, release }], waitMs: 0 },
+  );
+  const steps = await drain();
+  assert.deepEqual([steps.map(({ step }) => step), deeds], [["waiting", "failed"], []]);
+  assert.match(steps[1].detail!, /kv\/etcd2\.1 of its stateful set is not healthy; .* "hypercore move web"/);
+  assert.equal((await move()).at(-1)!.step, "moved");
 });

@@ -356,7 +356,16 @@ export async function startNode(
     log,
   }));
   const { placer, locks } = placement;
-  const moves = openMoves({ identity, cluster, network, manager, placement, apps: appStore, log });
+  const moves = openMoves({
+    identity,
+    cluster,
+    network,
+    manager,
+    placement,
+    apps: appStore,
+    otherMembers: (replica) => appStore.otherMembers(replica, volumeRecords),
+    log,
+  });
   add(
     serveVolumes({ nodeId, nodeName, manager, volumes, volumeRecords, core, view, network, locks, backups }),
   );

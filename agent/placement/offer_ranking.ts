@@ -36,7 +36,7 @@ export interface OfferRankingOptions {
   policy?: PlacementPolicy;
   /** Id of the node with the workload's standby. */
   standbyOn?: string;
-  /** For a replica: returns the current number of the other replicas of its service on each node, by node id. */
+  /** For a replica: returns the current number of its siblings on each node, by node id; see `Spread.counts`. */
   siblings?: () => ReadonlyMap<string, number>;
   random: Random;
 }

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { setTimeout } from "node:timers/promises";
 import { fromJson, type JsonValue } from "@bufbuild/protobuf";
 import { ApplicationSchema, AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
@@ -114,7 +115,7 @@ async function startShop() {
           .every(({ name, header }) => header?.cordoned === names.includes(name)),
     );
   };
-  return { ...cluster, engines, admin, cordon, deploy, scale, has, lists, idOf, move };
+  return { ...cluster, engines, apps, admin, finish, cordon, deploy, scale, has, lists, idOf, move };
 }
 
 const on = (node: string) => ({ constraints: [`node.name=${node}`] });
@@ -326,5 +327,76 @@ Deno.test("node lost ends undecided moves with the newest data, and creates no e
   await until("all four services run", async () => {
     const all = await Promise.all(["n1", "n2"].map((name) => engines.get(name)!.list()));
     return all.flat().filter(({ status }) => status === "running").length === 4;
+  });
+});
+
+Deno.test("a stateful set is spread over nodes, and is updated and drained one at a time", async (t) => {
+  await using shop = await startShop();
+  const { nodes, engines, apps, admin, finish, cordon, deploy, lists } = shop;
+  const members = (imageRef: string, names = ["etcd1", "etcd2", "etcd3"]): Services =>
+    Object.fromEntries(names.map((name) => [name, { volumes: [name], template: { imageRef } }]));
+  const counts = (prefix: string) =>
+    nodes.map(({ name }) =>
+      nodes[0].running.cluster.core.list().filter(({ nodeName, workload }) =>
+        nodeName === name && workload.sourceRequest!.replica!.service.startsWith(prefix)
+      ).length
+    );
+  // A member counts from its first health check on a node.
+  const checked = new Set<string>();
+  for (const [name, engine] of engines) {
+    engine.onExec = withoutShell((id) => {
+      checked.add(`${name} ${id}`);
+      return { output: "", exitCode: 0 };
+    });
+  }
+  const keepsQuorum = async (change: Promise<unknown>) => {
+    let [least, isOver] = [Infinity, false];
+    const watch = async () => {
+      for (; !isOver; await setTimeout(2)) {
+        const up = await Promise.all(
+          Array.from(
+            engines,
+            async ([name, engine]) =>
+              (await engine.list()).filter(({ id, status }) =>
+                status === "running" && checked.has(`${name} ${id}`)
+              ),
+          ),
+        );
+        least = Math.min(least, up.flat().length);
+      }
+    };
+    await Promise.all([watch(), change.finally(() => isOver = true)]);
+    assert.ok(least >= 2, `${least} members were up`);
+    await lists(3);
+  };
+
+  await t.step("each member gets a node", async () => {
+    await deploy(members("etcd:1"));
+    await lists(3);
+    assert.deepEqual(counts("etcd"), [1, 1, 1]);
+  });
+
+  await t.step("an update, a rollback and a restart stop one member at a time", async () => {
+    await keepsQuorum(deploy(members("other/etcd:2")));
+    await keepsQuorum(finish(apps.rollback({ application: "shop" })));
+    await keepsQuorum(finish(apps.restart({ application: "shop" })));
+  });
+
+  await t.step("so do the drains of two nodes at once, and of a node with all members", async () => {
+    const drain = (node: string) => Array.fromAsync(admin.drain({ node }));
+    await cordon("n2", "n3");
+    await keepsQuorum(Promise.all(["n2", "n3"].map(drain)));
+    assert.deepEqual(counts("etcd"), [3, 0, 0]);
+    await cordon("n1");
+    await keepsQuorum(drain("n1"));
+    assert.deepEqual(counts("etcd").sort(), [0, 1, 2]);
+  });
+
+  await t.step("members that are numbered alike get different nodes, also among others", async () => {
+    await cordon();
+    const names = ["sentinel1", "primary", "replica", "sentinel2", "sentinel3"];
+    await deploy({ ...members("etcd:1"), ...members("redis:1", names) });
+    await lists(8);
+    assert.deepEqual(counts("sentinel"), [1, 1, 1]);
   });
 });

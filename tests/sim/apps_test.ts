@@ -48,6 +48,50 @@ Deno.test("the rescheduler alone replaces a new replica whose node fails during 
   assert.deepEqual([node.starts, world.counts.reschedules], [6, lost]);
 });
 
+Deno.test("a simulated stateful set never has two members down, whatever becomes of its updates", () => {
+  for (let seed = 1; seed <= 3; seed++) {
+    const world = new ClusterWorld({ seed, nodes: 5, profile: "lan", quorum: "majority", skewMs: 10_000 });
+    const apps = new AppCluster(world);
+    const members = ["a", "b", "c"];
+    // The two other nodes control the rollouts, and fail.
+    for (const [at, name] of members.entries()) apps.homes.set(name, world.agents[at].id);
+    const deploy = (version: number, broken?: string) => {
+      const through = world.pick(world.agents.slice(members.length));
+      const services = [...members, "web"].map((name) => {
+        const mounts = name === "web" ? [] : [{ type: "volume", source: name, target: "/data" }];
+        const imageRef = `etcd:${name === broken ? "broken" : version}`;
+        return fromJson(ServiceSchema, { name, template: { imageRef, memory: 64, mounts } });
+      });
+      apps.lock("app/kv", through);
+      apps.nodes.get(through)!.deploy("kv", services);
+      return through;
+    };
+    const watch = (limitMs: number, isOver = () => false) =>
+      world.gossip.advanceUntil(() => {
+        apps.always();
+        const up = members.filter((name) => apps.running("kv", name) > 0);
+        assert.ok(up.length >= 2, `seed ${seed}: only [${up}] run at ${world.nowMs} ms`);
+        return isOver();
+      }, { stepMs: 50, limitMs });
+    world.startKnown();
+    world.gossip.advance(30_000);
+    apps.names.push("kv");
+    deploy(0);
+    world.gossip.advance(60_000);
+    for (let version = 1; version <= 8; version++) {
+      const through = deploy(version, world.pick([undefined, undefined, "b", "c", "web"]));
+      watch(world.random.float() * 40_000);
+      if (world.random.float() < 0.5) continue;
+      world.kill(through, { machine: false });
+      watch(world.random.float() * 60_000);
+      world.restart(through);
+      watch(10_000);
+    }
+    watch(600_000, () => apps.settled() === undefined);
+    assert.equal(apps.settled(), undefined, `seed ${seed}`);
+  }
+});
+
 /** Seeds of the runs with an injected bug. Not each run has the faults under which the bug does harm. */
 const SEEDS = Array.from({ length: 20 }, (_, i) => i + 1);
 

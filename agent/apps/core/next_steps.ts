@@ -76,7 +76,7 @@ function roll(situation: Situation): AppStep[] {
     if (isDesired.has(id) || serving.has(id) || isServing(copy.workload)) continue;
     starts.stop(copy, delayOf(situation, copy));
   }
-  let areReady = true;
+  let areReady = !starts.turns.isReturning;
   for (const replica of desired) {
     const { id, release: { service } } = replica;
     if (hasCompleted(situation, id)) continue;

@@ -22,11 +22,12 @@ import {
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupWith } from "../../volumes/service_groups.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
+import { SetTurns } from "./set_turns.ts";
 import { type AppStep, type DesiredReplica, desiredReplicas, type Situation, slotId } from "./situation.ts";
 
 /**
  * Collects the steps that start and stop replicas. A replica starts on the node that has its data, once the old replicas that use its
- * volumes or write to its pinned folders have stopped.
+ * volumes or write to its pinned folders have stopped. Members of a stateful set stop in turns.
  */
 export class StartPlan {
   /**
@@ -34,6 +35,7 @@ export class StartPlan {
    * blocked.
    */
   refusal: { replica: DesiredReplica; reason: string } | undefined;
+  readonly turns: SetTurns;
   readonly #steps: AppStep[] = [];
   readonly #situation: Situation;
   readonly #desired: ReadonlySet<string>;
@@ -52,6 +54,7 @@ export class StartPlan {
       ...desired.map(({ id }) => id),
       ...(rollout.phase === "failed" ? rollout.servingIds : []),
     ]);
+    this.turns = new SetTurns(situation, this.#desired);
     const { target, serving, memory } = situation;
     for (const { id, release: { service } } of [...desiredReplicas(serving), ...desiredReplicas(target)]) {
       this.#templates.set(id, service!.template!);
@@ -62,16 +65,20 @@ export class StartPlan {
   /** Returns all steps. A service with `stopFirst` stops as a whole, so it waits for the pulls of all its replicas. */
   finish(): AppStep[] {
     for (const { replica: { release: { service } }, others } of this.#blocked.splice(0)) {
-      if (!service!.stopFirst || !this.#pulling.has(service!.name)) this.#clear(others);
+      if (service!.stopFirst && this.#pulling.has(service!.name)) continue;
+      if (this.turns.take(others)) this.#clear(others);
     }
     return this.#steps;
   }
 
   /** Stops a replica permanently once it has been obsolete for `delayMs`. */
-  stop({ workload: { id, status } }: ListedCopy, delayMs: number): void {
+  stop(copy: ListedCopy, delayMs: number): void {
+    const { id, status } = copy.workload;
     const { memory, nowMs } = this.#situation;
     if (status === "stopping" || !memory.hasHeld(`unwanted ${id}`, delayMs, nowMs)) return;
-    if (!memory.isBackingOff(`stop ${id}`, nowMs)) this.#steps.push({ kind: "stop", id });
+    if (this.turns.take([copy]) && !memory.isBackingOff(`stop ${id}`, nowMs)) {
+      this.#steps.push({ kind: "stop", id });
+    }
   }
 
   /**

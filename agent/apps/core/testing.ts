@@ -54,6 +54,7 @@ export function servicesOf(services: Services): Service[] {
  * - `large`: is pulled for ten minutes
  * - `plain`: has no health check
  * - `initial`: has no health check, and needs a minute until it can be used
+ * - `voter`: becomes healthy once another replica with this tag runs
  * - `job`: completes
  */
 export class AppBench implements AppsView {
@@ -263,6 +264,7 @@ export class AppBench implements AppsView {
       createdAtMs: BigInt(this.nowMs),
     };
     const set = (init: Omit<Partial<WorkloadState>, "$typeName">) => {
+      if (this.stopped.has(id)) return;
       const current = this.copies.get(id);
       if (current !== undefined && (!current.isLive || current.workload.status === "stopping")) return;
       const workload = create(WorkloadStateSchema, { ...base, startedAtMs: BigInt(this.nowMs), ...init });
@@ -281,6 +283,12 @@ export class AppBench implements AppsView {
       set({ status: "backing-off", exitCode: 1, restarts });
       this.#after(1_000 * 2 ** restarts, () => run(restarts + 1));
     };
+    const vote = () => {
+      const hasQuorum = this.running.filter((name) => name.endsWith(" voter")).length > 1;
+      set({ status: "running", health: hasQuorum ? "healthy" : "starting" });
+      if (!hasQuorum) this.#after(HEALTHY_MS, vote);
+    };
+    if (tag === "voter") return this.#after(RUNNING_MS, vote);
     if (["crash", "needy"].includes(tag)) return this.#after(RUNNING_MS, () => run(0));
     this.#after(pullMs + RUNNING_MS, () => {
       if (tag === "exit") return set({ status: "failed", exitCode: 1 });

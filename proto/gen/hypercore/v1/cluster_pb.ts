@@ -1015,7 +1015,7 @@ export type MoveEvent = Message<"hypercore.v1.MoveEvent"> & {
   id: string;
 
   /**
-   * "placing", "copying", "started", "stopping", "moved" or "failed".
+   * "waiting", "placing", "copying", "started", "stopping", "moved" or "failed".
    *
    * @generated from field: string step = 2;
    */
@@ -1027,7 +1027,7 @@ export type MoveEvent = Message<"hypercore.v1.MoveEvent"> & {
   node: string;
 
   /**
-   * Reason of a failure, or name of the volume that is copied.
+   * Reason of a wait or failure, or name of the volume that is copied.
    *
    * @generated from field: string detail = 4;
    */
