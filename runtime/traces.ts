@@ -11,6 +11,7 @@ import { ignoreMissing } from "./lib/files.ts";
 import { silentLog } from "./lib/log.ts";
 import { type RunCommand, runCommand } from "./lib/command.ts";
 import { Forwarding } from "./network/forwarding.ts";
+import { portLoopNames } from "./network/interface_names.ts";
 import { NETNS_DIR, NETNS_PREFIX } from "./network/netns.ts";
 import { NetworkRecords } from "./network/records.ts";
 import { Routing, type WriteSysctl, writeSysctl } from "./network/routing.ts";
@@ -97,7 +98,7 @@ async function findNetworkTraces(options: NetworkTraceOptions): Promise<Trace[]>
     }
   }
   for (const line of (await must("nft", "list", "tables").catch(() => "")).split("\n")) {
-    if (line.startsWith(`table inet ${tableName(subnet)}_`)) {
+    if (line.includes(` ${tableName(subnet)}_`)) {
       add(`nft ${line}`, () => must("nft", "delete", line));
     }
   }
@@ -109,6 +110,10 @@ async function findNetworkTraces(options: NetworkTraceOptions): Promise<Trace[]>
         .disable();
       await must("nft", "delete", ...table);
     });
+  }
+  const loop = portLoopNames(subnet).entry;
+  if (await succeeds("ip", "link", "show", loop)) {
+    add(`interface ${loop}`, () => must("ip", "link", "delete", loop));
   }
   const forwarding = new Forwarding({ subnet, run });
   if (await forwarding.exists().catch(() => false)) {

@@ -59,6 +59,7 @@ const AGENT_ORDER: readonly string[] = [
   "discovery",
   "cluster",
   "workloads",
+  "ports",
   "volumes",
   "spec",
   "secrets",

@@ -18,6 +18,7 @@ import { serviceLabel } from "../cluster/core/service_plan.ts";
 import { pinnedFolders } from "../spec/folders.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
+import type { WorkloadSpec } from "../spec/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import { specOf } from "./check_application.ts";
@@ -170,20 +171,28 @@ export class AppUrls {
   }
 
   /**
-   * Returns the URLs of an application: one per domain, and one per service with HTTP ports. If only one service has HTTP ports,
+   * Returns the URLs of an application: one per domain, and one per service with TCP ports. If only one service has TCP ports,
    * its host name is the application's name.
    */
   of(application: string): string[] {
     const { store, manager } = this.#options;
     const revision = store.revision(application, store.record(application)?.revision ?? "");
     const services = (revision?.services ?? []).map(({ service }) => service!).filter((service) =>
-      replicaCount(service) > 0 && Object.keys(service.template!.ports).length > 0
+      replicaCount(service) > 0 && urlPorts(specOf(service)).ports.length > 0
     );
     return services.flatMap((service) => {
-      const { domains, ports, ownPorts } = specOf(service);
+      const spec = specOf(service), { domains } = spec, { ports, ownPorts } = urlPorts(spec);
       const host = services.length === 1 ? application : serviceLabel(application, service.name);
       const url = manager.url({ id: host, spec: { ports, ownPorts } });
       return [...domains.map((domain) => manager.domainUrl(domain, { ports, ownPorts })), url];
     });
   }
+}
+
+/** Returns the ports that a service's URL may have. Every host name of the nodes leads to a port that is published on all addresses. */
+function urlPorts({ ports, ownPorts, published }: WorkloadSpec): Pick<WorkloadSpec, "ports" | "ownPorts"> {
+  const open = published.filter(({ protocol, hostAddress }) =>
+    protocol === "tcp" && hostAddress === undefined
+  );
+  return { ports: [...ports, ...open], ownPorts: [...ownPorts, ...open.map(({ hostPort }) => hostPort)] };
 }

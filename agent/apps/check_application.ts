@@ -5,6 +5,7 @@ import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib
 import { serviceLabel } from "../cluster/core/service_plan.ts";
 import { ownerOfImage } from "../images/built_images.ts";
 import { type Address, addressesOf } from "../placement/uniqueness.ts";
+import { overlap, parseHostPorts } from "../spec/ports.ts";
 import { MAX_VALUE_BYTES } from "../records/core/limits.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { checkClientDigest, isWorkloadName, parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
@@ -129,7 +130,11 @@ export function applicationAddresses(name: string, services: readonly Service[])
     for (const address of addressesOf(spec)) add(address, service.name);
   }
   const shared = [...owners.values()].map(({ address }) => address);
-  const clash = shared.find(({ kind, value }) => kind === "HTTP port" && owners.has(`host port/${value}`));
+  const ports = shared.filter(({ kind }) => kind.endsWith("port")).map(({ value }) => ({
+    value,
+    ...parseHostPorts(value),
+  }));
+  const clash = ports.find((a) => ports.some((b) => a !== b && overlap(a, b)));
   if (clash !== undefined) {
     throw new Error(`port ${clash.value} belongs to one service, but another has it too`);
   }

@@ -1,4 +1,5 @@
 import { type Destination, HTTPS_PORT, PLAIN_HTTP_PORT } from "../proxy/mod.ts";
+import { overlap, tcpPort } from "../spec/ports.ts";
 import type { RouteSet } from "../workloads/routes.ts";
 
 /** Maximum number of domains that get certificates. If there are more, the first ones in alphabetical order take precedence. */
@@ -12,9 +13,11 @@ const SITE = /^[^.*]+\.(?:(?:ac|co|com|edu|gov|net|or|org)\.[a-z]{2}|[^.]+)$/;
  * Returns the domains that need a certificate: those of workloads and services on port 80 or 443. Empty if port 443 belongs to a
  * workload that terminates TLS itself.
  */
-export function domainsToSecure(set: Omit<RouteSet, "relays">): Set<string> {
+export function domainsToSecure(set: RouteSet): Set<string> {
   const all = destinationsOf(set);
-  if (all.some(({ hostPort, ownsPort }) => ownsPort && hostPort === HTTPS_PORT)) return new Set();
+  if (publishesHttps(set) || all.some(({ hostPort, ownsPort }) => ownsPort && hostPort === HTTPS_PORT)) {
+    return new Set();
+  }
   const domains = new Set(all.filter(isOnStandardPort).flatMap(({ domains = [] }) => domains));
   return domains.size <= MAX_SECURED_DOMAINS
     ? domains
@@ -46,7 +49,7 @@ export function withHttps(set: RouteSet, hasCertificate: (destination: Destinati
     all.filter((each) => each.hostPort === PLAIN_HTTP_PORT && !isServed.has(each.id) && hasCertificate(each))
       .map(({ id }) => id),
   );
-  if (isSecured.size === 0) return set;
+  if (isSecured.size === 0 || publishesHttps(set)) return set;
   const { routes, outages = [], services = [] } = set;
   // The replicas of a service have no domains of their own, so the service's certificate applies to them.
   for (const { id, replicas } of services) {
@@ -60,8 +63,12 @@ export function withHttps(set: RouteSet, hasCertificate: (destination: Destinati
   return { ...set, routes: withCopies(routes), outages: withCopies(outages), services: withCopies(services) };
 }
 
+function publishesHttps({ served = [] }: RouteSet): boolean {
+  return served.some((port) => overlap(port, tcpPort(HTTPS_PORT)));
+}
+
 function destinationsOf(
-  { routes, outages = [], services = [] }: Omit<RouteSet, "relays">,
+  { routes, outages = [], services = [] }: RouteSet,
 ): readonly Destination[] {
   return [...routes, ...outages, ...services];
 }

@@ -1,4 +1,4 @@
-import type { Outage, PeerUpstream, RelayTable, RelayTarget, Route, Upstream } from "../proxy/mod.ts";
+import type { Outage, PeerUpstream, Route, Upstream } from "../proxy/mod.ts";
 import type { RouteSet } from "../workloads/routes.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import type { PlannedOutage, RouteTarget } from "./core/route_plan.ts";
@@ -34,32 +34,12 @@ export class ClusterRoutes {
     const { core } = this.#options;
     const running = own.routes.filter(({ id }) => !core.isStopped(id));
     return {
+      ...own,
       routes: this.#routes(running),
       outages: core.routePlan.outages().map(outage),
       services: core.routePlan.services(),
-      relays: {
-        ...own.relays,
-        published: this.#published(own.relays),
-      },
+      served: core.routePlan.published(),
     };
-  }
-
-  #published({ workloads }: RelayTable): RelayTable["published"] {
-    const addresses = new Map(workloads.map(({ id, address }) => [id, address]));
-    const targetOf = (id: string, target: RouteTarget): RelayTarget[] => {
-      const address = target.kind === "local" ? addresses.get(id) : undefined;
-      return address === undefined ? [] : [{ id, address }];
-    };
-    const published = this.#options.core.routePlan.published().filter(({ isHttp }) => !isHttp);
-    // The replicas of a service have the same port, so they become targets of a single published port.
-    const ports = Map.groupBy(published, ({ hostPort, protocol, port }) => `${hostPort} ${protocol} ${port}`);
-    return Array.from(ports.values(), (replicas) => {
-      const { hostPort, protocol, port } = replicas[0];
-      const targets = replicas.flatMap(({ id, targets }) =>
-        targets.flatMap((target) => targetOf(id, target))
-      );
-      return { hostPort, protocol, port, targets };
-    });
   }
 
   /**

@@ -16,7 +16,7 @@ import { domainsOverlap, publishedDomains } from "../spec/domain.ts";
 import { isPinned } from "../spec/folders.ts";
 import { parseIdOrName } from "../spec/mod.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
-import { claimedPort } from "../spec/ports.ts";
+import { compete, type HostPorts, hostPortsOf, tcpPort } from "../spec/ports.ts";
 import { parseServiceName, replicaName, type ServiceName } from "../spec/replica_name.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import { hasEnded } from "./core/copies.ts";
@@ -173,7 +173,7 @@ export class ClusterView {
    * With `isPublished`, considers only ports that a workload uses exclusively. Otherwise, also considers HTTP ports that several
    * workloads share through the proxy.
    */
-  atPort(hostPort: number, { isPublished }: { isPublished: boolean }): ListedCopy | undefined {
+  atPort(wanted: HostPorts, { isPublished }: { isPublished: boolean }): ListedCopy | undefined {
     return this.#core.list().find(({ workload }) => {
       const { sourceRequest } = workload;
       if (sourceRequest === undefined || sourceRequest.replica !== undefined || hasEnded(workload)) {
@@ -181,8 +181,8 @@ export class ClusterView {
       }
       const { publish, ownPorts, ports } = sourceRequest;
       const shared = isPublished ? [] : Object.keys(ports).map(Number);
-      return [...publish.map((port) => port.hostPort), ...ownPorts, ...shared]
-        .some((port) => claimedPort(port) === claimedPort(hostPort));
+      return [...publish.map(hostPortsOf), ...[...ownPorts, ...shared].map(tcpPort)]
+        .some((held) => compete(wanted, held));
     });
   }
 

@@ -61,7 +61,10 @@ export const SPAWN_FIELDS: FieldRules = [
   }),
   rules(api.PublishedPortSchema, {
     hostPort: ({ hostPort }, scope) => scope.requirePort(hostPort, { isShared: false }),
-    ...all("free", "port protocol"),
+    count({ hostPort, count }, scope) {
+      for (let index = 1; index < count; index++) scope.requirePort(hostPort + index, { isShared: false });
+    },
+    ...all("free", "port protocol hostAddress proxyProtocol"),
   }),
   rules(api.ContentFileSchema, {
     record: ({ record }, scope) => scope.requireResource("secret", record.split("/")[1] ?? ""),

@@ -46,6 +46,7 @@ import { openPlacement, ownCandidate } from "../placement/mod.ts";
 import { VolumeMembers } from "../placement/volume_members.ts";
 import type { Candidate } from "../policy/candidates.ts";
 import { openPolicies } from "../policy/mod.ts";
+import { openPorts } from "../ports/mod.ts";
 import { openProofs } from "../proof/mod.ts";
 import type { Proxy } from "../proxy/types.ts";
 import { serveRecords } from "../records/mod.ts";
@@ -78,7 +79,7 @@ export interface NodeOptions {
   fence: Fence;
   proxy: Proxy;
   /** Container network, on which the private networks of workloads are based. */
-  networks: Pick<ContainerNetworks, "gateway" | "setPrivateNetworks">;
+  networks: Pick<ContainerNetworks, "gateway" | "ports" | "setPrivateNetworks">;
   nameServer: Pick<NameServer, "resolveBy">;
   sleepGates: Pick<ContainerNetworks["sleepGates"], "open" | "start">;
   /** Disk space for the time when the disk is full. */
@@ -171,12 +172,14 @@ export async function startNode(
   });
   const storage = await openBackupStorage(config), { restic } = storage;
   const workloadSecrets = new WorkloadSecrets();
+  const ports = openPorts(config, { proxy, kernel: networks.ports });
   const manager: WorkloadManager = stack.use(
     await openWorkloads({
       config,
       engine,
       proxy,
       sleepGates: options.sleepGates,
+      ports,
       policies: policies.gate,
       volumes,
       secrets: workloadSecrets,
@@ -577,6 +580,12 @@ export async function startNode(
     clearInterval,
   );
   stack.use(subnets.follow(cluster));
+  // Disposed before the node leaves, so that the kernel keeps the ports of other nodes' workloads.
+  stack.use(ports);
+  stack.defer(addresses.listen(() => {
+    ports.addressesChanged();
+    void manager.syncRoutes();
+  }));
   isServing = true;
   for (const feature of features) await feature.start?.();
   discovery.follow({ selfId: nodeId, core, joined: cluster.joined });

@@ -8,7 +8,7 @@ import type { ScheduleRecords } from "../schedules/schedule_records.ts";
 import { coversDomain, domainsOverlap, withoutWww } from "../spec/domain.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
-import { claimedPort, isWebPort } from "../spec/ports.ts";
+import { compete, hasWebPort, hostPortsText, parseHostPorts, tcpPort } from "../spec/ports.ts";
 import type { Lock, Locks } from "./locks.ts";
 
 /** Maximum wait for another spawn with the same request id, milliseconds. It is long, because that spawn may pull a large image. */
@@ -83,9 +83,9 @@ export class Uniqueness {
    */
   async *lockAll(addresses: readonly Address[], id: string, signal?: AbortSignal): AsyncGenerator<Lock> {
     this.#checkDomains(addresses);
-    await this.#check(addresses.filter(({ kind }) => kind === "HTTP port"), id);
+    await this.#check(addresses.filter(({ kind }) => kind.endsWith("port")), id);
     const exclusive = addresses.filter(({ kind }) => kind !== "HTTP port");
-    // Addresses with the same key have the same conflicts.
+    // Domains with the same key have the same conflicts, and all ports were checked above.
     for (const [address] of Map.groupBy(exclusive, lockKey).values()) {
       yield await this.lock(address, id, signal);
     }
@@ -189,9 +189,9 @@ export class Uniqueness {
       case "volume":
         return view.withVolume(value);
       case "host port":
-        return view.atPort(Number(value), { isPublished: false });
+        return view.atPort(parseHostPorts(value), { isPublished: false });
       case "HTTP port":
-        return view.atPort(Number(value), { isPublished: true });
+        return view.atPort(parseHostPorts(value), { isPublished: true });
     }
   }
 }
@@ -202,6 +202,7 @@ export class Uniqueness {
  */
 export interface Address {
   kind: "name" | "domain" | "volume" | "host port" | "HTTP port";
+  /** For ports, see {@linkcode hostPortsText}. */
   value: string;
 }
 
@@ -209,10 +210,10 @@ type Addressed = Pick<WorkloadSpec, "name" | "domains" | "mounts" | "ports" | "o
 
 /** Reports whether an address cannot be given to anyone while another owner has `held`, which has the form `KIND/VALUE`. */
 export function conflicts({ kind, value }: Address, held: string): boolean {
-  const [heldKind, heldValue] = held.split("/");
+  const [heldKind, heldValue] = held.split(/\/(.*)/);
   if (kind === "host port" || kind === "HTTP port") {
     return (heldKind === "host port" || heldKind === "HTTP port" && kind === "host port") &&
-      claimedPort(Number(value)) === claimedPort(Number(heldValue));
+      compete(parseHostPorts(value), parseHostPorts(heldValue));
   }
   return kind === heldKind && (kind === "domain" ? domainsOverlap(value, heldValue) : value === heldValue);
 }
@@ -220,7 +221,9 @@ export function conflicts({ kind, value }: Address, held: string): boolean {
 /** Returns the key of the lease that serializes concurrent locks of an address. */
 function lockKey({ kind, value }: Address): string {
   if (kind === "domain") return `${kind}/${withoutWww(value)}`;
-  return `${kind}/${kind === "host port" ? claimedPort(Number(value)) : value}`;
+  if (kind !== "host port") return `${kind}/${value}`;
+  const ports = parseHostPorts(value);
+  return `${kind}/${hasWebPort(ports) ? "web" : ports.hostPort}/${ports.protocol}`;
 }
 
 /** Returns the id with which an application locks its names, domains, volumes and ports. */
@@ -232,12 +235,12 @@ export function applicationId(name: string): string {
 export function addressesOf(
   { name, domains, mounts, published, ports: httpPorts, ownPorts }: Addressed,
 ): Address[] {
-  const ports = [...published.map(({ hostPort }) => hostPort), ...ownPorts].sort((a, b) => a - b);
+  const ports = [...published, ...ownPorts.map(tcpPort)].sort((a, b) => a.hostPort - b.hostPort);
   const shared = httpPorts.map(({ hostPort }) => hostPort).filter((port) => !ownPorts.includes(port));
   const addresses = [
     ...domains.toSorted().map((value): Address => ({ kind: "domain", value })),
     ...volumeNames(mounts).sort().map((value): Address => ({ kind: "volume", value })),
-    ...ports.map((port): Address => ({ kind: "host port", value: String(port) })),
+    ...ports.map((port): Address => ({ kind: "host port", value: hostPortsText(port) })),
     ...shared.map((port): Address => ({ kind: "HTTP port", value: String(port) })),
   ];
   return name === undefined ? addresses : [{ kind: "name", value: name }, ...addresses];
@@ -246,7 +249,7 @@ export function addressesOf(
 function taken({ kind, value }: Address, holder: string): RuntimeError {
   const rule = kind === "domain"
     ? " (a domain includes its www name, and a wildcard the names below it)"
-    : kind.endsWith("port") && isWebPort(Number(value))
+    : kind.endsWith("port") && hasWebPort(parseHostPorts(value))
     ? " (80 and 443 count as one port)"
     : "";
   return new RuntimeError(

@@ -59,7 +59,7 @@ export interface PlacementRequest {
   /** The keys of `secretEnv` are environment variables too. */
   secrets?: { secretEnv: Readonly<Record<string, string>> };
   ports: readonly { hostPort: number; containerPort: number }[];
-  published?: readonly { hostPort: number; containerPort: number }[];
+  published?: readonly { hostPort: number; containerPort: number; count?: number }[];
   runtime: { name: string };
   hasHostUsers?: boolean;
   security?: SecurityOptions;

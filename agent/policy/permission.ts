@@ -43,10 +43,10 @@ export function requestFindings(
     ...Object.keys(request.secrets?.secretEnv ?? {}),
   ];
   atMost("max_env", "environment variables", envKeys.length, permissions.maxEnv);
-  const ports = [...request.ports, ...request.published ?? []];
-  atMost("max_ports", "ports", ports.length, permissions.maxPorts);
-  const hostPorts = ports.map(({ hostPort }) => hostPort);
-  const containerPorts = ports.map(({ containerPort }) => containerPort);
+  const ports = [...request.ports, ...request.published ?? []].map((port) => ({ count: 1, ...port }));
+  atMost("max_ports", "ports", ports.reduce((sum, { count }) => sum + count, 0), permissions.maxPorts);
+  const hostPorts = ports.map(({ hostPort: from, count }) => ({ from, to: from + count - 1 }));
+  const containerPorts = ports.map(({ containerPort: from, count }) => ({ from, to: from + count - 1 }));
   for (const ranges of permissions.allowedHostPorts) {
     portFindings(
       ranges,
@@ -179,13 +179,15 @@ function securityFindings(
 
 function portFindings(
   ranges: readonly PortRange[],
-  asked: { ports: readonly number[]; what: string },
+  asked: { ports: readonly PortRange[]; what: string },
   add: (reason: string) => void,
 ): void {
-  for (const port of new Set(asked.ports)) {
-    if (!includesPort(ranges, port)) {
-      add(`${asked.what} ${port} is none of ${formatPorts(ranges) || "none"}`);
-    }
+  const refused = asked.ports.flatMap(({ from, to }) => {
+    for (let port = from; port <= to; port++) if (!includesPort(ranges, port)) return [port];
+    return [];
+  });
+  for (const port of new Set(refused)) {
+    add(`${asked.what} ${port} is none of ${formatPorts(ranges) || "none"}`);
   }
 }
 

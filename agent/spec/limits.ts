@@ -10,8 +10,10 @@ export const DEFAULT_MEMORY_MIB = 512;
 export const MIN_MEMORY_MIB = 4;
 /** Maximum memory limit of a workload, MiB (16 TiB). */
 export const MAX_MEMORY_MIB = 16_777_216;
-/** Maximum number of HTTP proxy ports of a workload. The same limit applies to its published ports, TCP and UDP together. */
+/** Maximum number of HTTP proxy ports of a workload. The same limit applies to its published ports, of which a range is one. */
 export const MAX_PORTS = 64;
+/** Maximum length of a published range for which the proxy listens too. Longer ones are only forwarded by the kernel. */
+export const MAX_RELAYED_RANGE = 128;
 /** Maximum length of an image reference. */
 export const MAX_IMAGE_REF_LENGTH = 512;
 /** Maximum number of labels of a workload. */

@@ -98,8 +98,8 @@ export interface WorkloadSpec extends ContainerOptions {
   /** Set if the workload belongs to a service of an application. */
   replica?: ReplicaSpec;
   /**
-   * Host ports in `ports` that are exclusive to this workload or its service. Connections to these ports are forwarded regardless
-   * of host name and protocol.
+   * Host ports in `ports` that are exclusive to this workload or its service. Requests to these ports are forwarded regardless
+   * of their host name.
    */
   ownPorts: readonly number[];
   /** Additional names of the workload in its private networks. */
@@ -130,7 +130,7 @@ export interface JobSpec {
 
 /** Properties of the node that requests are validated against. */
 export interface ParseContext {
-  /** Ports of the agent itself, which workloads cannot use. */
+  /** Ports of the agent itself, which the HTTP proxy cannot use. */
   reservedPorts: ReadonlySet<number>;
   /** Name of this node; requests for other nodes are rejected. */
   nodeName: string;
@@ -148,6 +148,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
   }
   checkPolicy(request);
   const ports = parsePorts(request, context.reservedPorts);
+  const published = parsePublished(request);
   const mounts = mountsOf(request);
   const folders = writtenFolders(request);
   const spec: WorkloadSpec = {
@@ -163,7 +164,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     usesFreeMemory: request.exceedsDefaults && request.memory === 0 && !isVm(request),
     ...parseContainerOptions(request),
     ports,
-    published: parsePublished(request, context.reservedPorts),
+    published,
     stopGraceMs: inRange(request.stopGraceMs ?? limits.DEFAULT_GRACE_MS, {
       field: "stop_grace_ms",
       min: 0,
@@ -173,7 +174,10 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     labels: parseLabels(request.labels),
     restart: parseRestart(request.restart),
     ...(request.job !== undefined && { job: parseJob(request.job, request.restart) }),
-    health: parseHealth(request.health, ports[0]?.containerPort),
+    health: parseHealth(
+      request.health,
+      (ports[0] ?? published.find(({ protocol }) => protocol === "tcp"))?.containerPort,
+    ),
     networks: parseNetworks(request.networks),
     domains: parseDomains(request.domains),
     responseTimeoutMs: parseTimeout("response_timeout_ms", request.responseTimeoutMs),

@@ -1,7 +1,8 @@
+import { isIP, isIPv4, isIPv6 } from "node:net";
 import { HTTPS_PORT, PLAIN_HTTP_PORT } from "../proxy/limits.ts";
-import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { PublishedPort, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { inRange, invalid } from "./invalid.ts";
-import { MAX_PORTS } from "./limits.ts";
+import { MAX_PORTS, MAX_RELAYED_RANGE } from "./limits.ts";
 
 /** Maps a port of the HTTP proxy to a port of the container. */
 export interface PortMapping {
@@ -11,9 +12,19 @@ export interface PortMapping {
   isHttp2?: boolean;
 }
 
-/** Maps a TCP or UDP port of every node to a port of the container. */
-export interface PublishedMapping extends PortMapping {
+/** `count` consecutive TCP or UDP ports of the nodes, from `hostPort`. */
+export interface HostPorts {
   protocol: "tcp" | "udp";
+  /** IP address in its canonical form; absent for all addresses. */
+  hostAddress?: string;
+  hostPort: number;
+  count: number;
+}
+
+/** Maps ports of every node to as many ports of the container. */
+export interface PublishedMapping extends HostPorts {
+  containerPort: number;
+  hasProxyProtocol?: boolean;
 }
 
 /** Validates the ports of a request that the HTTP proxy serves, and sorts them. `reserved` are those of the agent. Throws `invalid`. */
@@ -30,23 +41,108 @@ export function parsePorts(
   return checkPorts("ports", mappings, reserved).sort((a, b) => a.hostPort - b.hostPort);
 }
 
-/** Validates the published TCP and UDP ports of a request. `reserved` are those of the agent. Throws `invalid`. */
+/** Validates the published TCP and UDP ports of a request. Throws `invalid`. */
 export function parsePublished(
-  { publish, ports }: VmSpawnRequest,
-  reserved: ReadonlySet<number>,
+  { publish, ports }: Pick<VmSpawnRequest, "publish" | "ports">,
 ): PublishedMapping[] {
-  const seen = new Set(Object.keys(ports).map((port) => `${port}/tcp`));
-  const mappings = publish.map(({ hostPort, port, protocol: text }): PublishedMapping => {
-    const protocol = text === "" ? "tcp" : text;
-    if (protocol !== "tcp" && protocol !== "udp") {
-      throw invalid("publish", protocol, "the protocol must be tcp or udp");
+  const mappings = checkPorts("publish", publish.map(parseMapping), new Set());
+  const seen = Object.keys(ports).map(Number).map(tcpPort);
+  for (const mapping of mappings) {
+    if (seen.some((other) => overlap(mapping, other))) {
+      throw invalid("publish", `${mapping.hostPort}/${mapping.protocol}`, "the host port is listed twice");
     }
-    const key = `${hostPort}/${protocol}`;
-    if (seen.has(key)) throw invalid("publish", key, "the host port is listed twice");
-    seen.add(key);
-    return { hostPort, containerPort: port, protocol };
-  });
-  return checkPorts("publish", mappings, reserved);
+    seen.push(mapping);
+  }
+  return mappings;
+}
+
+function parseMapping(given: PublishedPort): PublishedMapping {
+  const { protocol, hostAddress: address, hostPort, port, count, proxyProtocol } = given;
+  if (!["", "tcp", "udp"].includes(protocol)) {
+    throw invalid("publish", protocol, "the protocol must be tcp or udp");
+  }
+  if (address !== "" && (!isIP(address) || /%|^::ffff:/i.test(address))) {
+    throw invalid("publish", address, "it is not a plain IPv4 or IPv6 address");
+  }
+  const hostPorts = hostPortsOf(given), { hostAddress } = hostPorts;
+  const refuse = (reason: string) => invalid("publish", hostPortsText(hostPorts), reason);
+  if (count > 1 && Math.max(hostPort, port) + count > 65_536) throw refuse("the range ends above port 65535");
+  if (proxyProtocol && protocol === "udp") throw refuse("the PROXY protocol is for TCP only");
+  const needsRelay = proxyProtocol ||
+    hostAddress !== undefined && (isLoopback(hostAddress) || !isIPv4(hostAddress));
+  if (needsRelay && count > MAX_RELAYED_RANGE) {
+    throw refuse(
+      `a range on loopback, on IPv6 or with the PROXY protocol has at most ${MAX_RELAYED_RANGE} ports`,
+    );
+  }
+  return { ...hostPorts, containerPort: port, ...(proxyProtocol && { hasProxyProtocol: true }) };
+}
+
+/** Returns the host ports of a published port, without validating them. */
+export function hostPortsOf({ protocol, hostAddress: given, hostPort, count }: PublishedPort): HostPorts {
+  const hostAddress = isIPv6(given) ? URL.parse(`http://[${given}]`)?.hostname.slice(1, -1) ?? given : given;
+  return {
+    protocol: protocol === "udp" ? "udp" : "tcp",
+    ...(!isAnyAddress(hostAddress) && { hostAddress }),
+    hostPort,
+    count: count || 1,
+  };
+}
+
+/** Returns one TCP port on all addresses, as the HTTP proxy uses it. */
+export function tcpPort(hostPort: number): HostPorts {
+  return { protocol: "tcp", hostPort, count: 1 };
+}
+
+/** Reports whether a packet could be meant for both `a` and `b`. */
+export function overlap(a: HostPorts, b: HostPorts): boolean {
+  return a.hostPort < b.hostPort + b.count && b.hostPort < a.hostPort + a.count &&
+    a.protocol === b.protocol &&
+    (a.hostAddress === undefined || b.hostAddress === undefined || a.hostAddress === b.hostAddress);
+}
+
+/** Returns the host ports of a range on which the proxy listens: all or none. */
+export function relayedPorts({ hostPort, count }: HostPorts): number[] {
+  return count > MAX_RELAYED_RANGE ? [] : Array.from({ length: count }, (_, index) => hostPort + index);
+}
+
+/** Formats host ports as `[ADDRESS:]FIRST[-LAST][/udp]`. */
+export function hostPortsText({ hostAddress, hostPort, count, protocol }: HostPorts): string {
+  const address = hostAddress === undefined
+    ? ""
+    : isIPv6(hostAddress)
+    ? `[${hostAddress}]:`
+    : `${hostAddress}:`;
+  return `${address}${rangeText(hostPort, count)}${protocol === "udp" ? "/udp" : ""}`;
+}
+
+/** Reverses {@linkcode hostPortsText}. Another text yields ports that overlap with none. */
+export function parseHostPorts(text: string): HostPorts {
+  const [, hostAddress, first, last = first, udp] =
+    /^(?:\[?([^[\]]+)\]?:)?(\d+)(?:-(\d+))?(\/udp)?$/.exec(text) ?? [];
+  return { protocol: udp ? "udp" : "tcp", hostAddress, hostPort: +first, count: +last - +first + 1 };
+}
+
+/** Formats a published port as `--publish` takes it, such as `127.0.0.1:8000-8009:9000-9009/tcp`. */
+export function publishedText(port: PublishedPort): string {
+  const host = hostPortsText({ ...hostPortsOf(port), protocol: "tcp" });
+  return `${host}:${rangeText(port.port, port.count)}/${
+    port.proxyProtocol ? "proxy" : port.protocol || "tcp"
+  }`;
+}
+
+function rangeText(first: number, count: number): string {
+  return count > 1 ? `${first}-${first + count - 1}` : `${first}`;
+}
+
+/** Reports whether a listen address stands for all addresses. */
+export function isAnyAddress(host: string): boolean {
+  return ["", "0.0.0.0", "::"].includes(host);
+}
+
+/** Reports whether only the node itself reaches a listen address. */
+export function isLoopback(host: string): boolean {
+  return host.startsWith("127.") || host === "::1" || host === "localhost";
 }
 
 /** Reports whether a host port is one of those on which the proxy serves all sites. */
@@ -54,12 +150,17 @@ export function isWebPort(port: number): boolean {
   return port === PLAIN_HTTP_PORT || port === HTTPS_PORT;
 }
 
+/** Reports whether host ports include TCP port 80 or 443. */
+export function hasWebPort(ports: HostPorts): boolean {
+  return [PLAIN_HTTP_PORT, HTTPS_PORT].some((port) => overlap(ports, tcpPort(port)));
+}
+
 /**
- * Returns the port under which a host port is claimed. 80 and 443 count as one, because sites on either need the other too: for HTTPS,
- * and for redirects and certificates.
+ * Reports whether host ports cannot have different owners. 80 and 443 count as one, because sites on either need the other too: for
+ * HTTPS, and for redirects and certificates.
  */
-export function claimedPort(port: number): number {
-  return isWebPort(port) ? PLAIN_HTTP_PORT : port;
+export function compete(a: HostPorts, b: HostPorts): boolean {
+  return overlap(a, b) || hasWebPort(a) && hasWebPort(b) && overlap(a, { ...b, hostPort: a.hostPort });
 }
 
 function checkPorts<T extends PortMapping>(field: string, mappings: T[], reserved: ReadonlySet<number>): T[] {

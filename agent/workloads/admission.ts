@@ -9,6 +9,7 @@ import { MAX_HOST_PORTS, MAX_WORKLOADS } from "../spec/limits.ts";
 import { allocatedBytes, askedMemoryText } from "../spec/memory_limit.ts";
 import type { ReplicaSpec, WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
+import { hostPortsText, overlap, relayedPorts, tcpPort } from "../spec/ports.ts";
 
 const NONE: ReadonlySet<string> = new Set();
 
@@ -259,16 +260,17 @@ function isSameApplication(
 type Sharer = Pick<ReplicaSpec, "application" | "service" | "slotId" | "sharers">;
 
 function hostPorts({ ports, published }: Allocation): number[] {
-  return [...ports, ...published].map(({ hostPort }) => hostPort);
+  return [...ports.map(({ hostPort }) => hostPort), ...published.flatMap(relayedPorts)];
 }
 
 /**
  * Returns a host port that the first workload needs exclusively, but `other` uses too; undefined if there is none. HTTP ports can
  * be shared unless a workload needs them exclusively.
  */
-function conflictingPort({ published, ownPorts }: Allocation, other: Allocation): number | undefined {
-  const used = hostPorts(other);
-  return [...ownPorts, ...published.map(({ hostPort }) => hostPort)].find((port) => used.includes(port));
+function conflictingPort({ published, ownPorts }: Allocation, other: Allocation): string | undefined {
+  const used = [...other.ports.map(({ hostPort }) => tcpPort(hostPort)), ...other.published];
+  const port = [...ownPorts.map(tcpPort), ...published].find((a) => used.some((b) => overlap(a, b)));
+  return port && hostPortsText(port);
 }
 
 function usageOf(allocations: Iterable<Allocation>): Usage {

@@ -6,6 +6,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { SleepGates } from "../../runtime/network/sleep/mod.ts";
+import type { PublishedPorts } from "../ports/mod.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { OpenedSecrets, WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "../spec/limits.ts";
@@ -17,13 +18,22 @@ import { AdmissionLedger, type AdmissionPolicies, type Capacity, type NodeDevice
 import type { DependencyLookup } from "./boot_order.ts";
 import { HealthChecks } from "./health/mod.ts";
 import { encodeState } from "./labels.ts";
-import { isForwarded, planRelayed, planRoutes, type RouteSet, RouteSync, type UrlOptions } from "./routes.ts";
+import {
+  isForwarded,
+  planPublishers,
+  planRelayed,
+  planRoutes,
+  type RouteSet,
+  RouteSync,
+  type UrlOptions,
+} from "./routes.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
 
 /** Options of `WorkloadManager` (`agent/workloads/manager.ts`). */
 export interface WorkloadManagerOptions {
   engine: ContainerEngine;
-  proxy: Pick<Proxy, "apply" | "applyRelays" | "checkPort" | "drain" | "reserve" | "sleeping">;
+  ports: Pick<PublishedPorts, "apply" | "check" | "isOpen">;
+  proxy: Pick<Proxy, "apply" | "drain" | "reserve" | "sleeping">;
   /** Holds the connections to sleeping workloads that bypass the proxy. */
   sleepGates: Pick<SleepGates, "open">;
   log: Log;
@@ -141,13 +151,15 @@ export class WorkloadContext {
     this.ledger = new AdmissionLedger(options.capacity);
     this.routes = new RouteSync({
       proxy: options.proxy,
+      ports: options.ports,
       setTimer: options.setTimer,
       log: options.log,
       routes: () => {
         const workloads = Array.from(this.workloads.values(), (workload) => workload.routable);
         const own = {
           routes: planRoutes(workloads),
-          relays: { published: [], workloads: planRelayed(workloads) },
+          publishers: planPublishers(workloads),
+          workloads: planRelayed(workloads),
         };
         return options.routes(own);
       },

@@ -36,6 +36,7 @@ export interface WorkloadsOptions extends
       | "engine"
       | "proxy"
       | "sleepGates"
+      | "ports"
       | "policies"
       | "volumes"
       | "secrets"
@@ -57,11 +58,12 @@ export interface WorkloadsOptions extends
 /** Opens the workload manager. Running containers are adopted later, by `WorkloadManager.start`. */
 export async function openWorkloads(options: WorkloadsOptions): Promise<WorkloadManager> {
   const { config, engine, proxy, policies, volumes, secrets, backupProgram, runtimeCheck, ballast } = options;
-  const { transfers, dependenciesOf, groupOf, routes, onChange, registry, log } = options;
+  const { ports, transfers, dependenciesOf, groupOf, routes, onChange, registry, log } = options;
   const manager = new WorkloadManager({
     engine,
     proxy,
     sleepGates: options.sleepGates,
+    ports,
     policies,
     volumes,
     secrets,

@@ -1,5 +1,6 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import type { PortTable, PublishedPorts, Publisher } from "../ports/mod.ts";
 import {
   type ApplyOptions,
   HTTPS_PORT,
@@ -16,15 +17,15 @@ export const PORT_RETRY_FIRST_MS = 1_000;
 /** Maximum delay of the exponential backoff after a host port could not be opened, milliseconds. */
 export const PORT_RETRY_MAX_MS = 60_000;
 
-/** Complete content of the proxy's tables: routes for HTTP, relays for TCP and UDP. */
-export interface RouteSet extends ApplyOptions {
+/** All ways to workloads: routes for HTTP, and published ports for TCP and UDP. */
+export interface RouteSet extends ApplyOptions, Partial<Omit<PortTable, "httpPorts">> {
   routes: readonly Route[];
-  relays: RelayTable;
 }
 
 /** Options of {@linkcode RouteSync}. */
 export interface RouteSyncOptions {
-  proxy: Pick<Proxy, "apply" | "applyRelays">;
+  proxy: Pick<Proxy, "apply">;
+  ports: Pick<PublishedPorts, "apply" | "isOpen">;
   /** Returns the desired content of the proxy's tables. */
   routes: () => RouteSet;
   /** Starts a timer. Returns a function that cancels it. */
@@ -72,11 +73,19 @@ export class RouteSync implements AsyncDisposable {
     this.#cancelRetry = undefined;
     let isWhole = false;
     try {
-      const { proxy } = this.#options;
-      const { routes, relays, ...options } = this.#options.routes();
+      const { proxy, ports } = this.#options;
+      const { routes, served, publishers = [], workloads = [], ...options } = this.#options.routes();
+      const httpPorts = new Set([...routes, ...options.outages ?? []].map(({ hostPort }) => hostPort));
+      const closed = await proxy.apply(routes, options);
+      const wasPublished = closed.some(({ hostPort }) => ports.isOpen({ hostPort, protocol: "tcp" }));
       const failures = [
-        ...await proxy.apply(routes, options),
-        ...await proxy.applyRelays(options.isInternal ? { ...relays, published: [] } : relays),
+        ...await ports.apply({
+          served: options.isInternal ? undefined : served,
+          publishers,
+          httpPorts,
+          workloads,
+        }),
+        ...wasPublished ? await proxy.apply(routes, options) : closed,
       ];
       for (const { hostPort, reason } of failures) {
         this.#options.log.warn("cannot open a host port", { hostPort, reason });
@@ -169,6 +178,13 @@ export function planRelayed(workloads: readonly Routable[]): RelayTable["workloa
     const isRelayed = published.length + ownPorts.length + networks.length > 0;
     return address !== undefined && isRelayed ? [{ id, address }] : [];
   });
+}
+
+/** Returns the running and sleeping workloads with published ports, even if they are unhealthy. */
+export function planPublishers(workloads: readonly Routable[]): Publisher[] {
+  return workloads.flatMap(({ id, spec: { published }, containerAddress: address }) =>
+    address !== undefined && published.length > 0 ? [{ id, address, published }] : []
+  );
 }
 
 /** Reports whether clients or other workloads can reach a workload. */

@@ -14,6 +14,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { OpenedSecrets } from "../secrets/workload_secrets.ts";
 import { memoryLimit } from "../spec/memory_limit.ts";
 import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
+import { overlap, tcpPort } from "../spec/ports.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
 import { isVm } from "../spec/vm.ts";
@@ -253,8 +254,10 @@ async function complete(
     // The request of a replica is stored again, because SlotVolumes can have added mounts to it.
     engine.setLabels(workload.id, workload.spec.replica ? encodeLabels(record) : encodeState(record)),
   ]);
-  const ports = [...workload.spec.ports, ...workload.spec.published];
-  const own = failures.find(({ hostPort }) => ports.some((port) => port.hostPort === hostPort));
+  const ports = [...workload.spec.ports.map(({ hostPort }) => tcpPort(hostPort)), ...workload.spec.published];
+  const own = failures.find(({ hostPort, protocol = "tcp" }) =>
+    ports.some((port) => overlap(port, { hostPort, protocol, count: 1 }))
+  );
   if (own !== undefined) {
     throw new RuntimeError("precondition", `Cannot open host port "${own.hostPort}": ${own.reason}`);
   }
@@ -264,8 +267,10 @@ async function complete(
 async function reservePorts(context: WorkloadContext, spec: WorkloadSpec): Promise<AsyncDisposable> {
   const stack = new AsyncDisposableStack();
   try {
-    for (const port of spec.published) await context.options.proxy.checkPort(port);
+    await context.options.ports.check(spec.published);
     for (const { hostPort } of spec.ports) {
+      // The previous revision publishes the port, and hands it over with the first route.
+      if (context.options.ports.isOpen({ hostPort, protocol: "tcp" })) continue;
       const reservation = await context.options.proxy.reserve(hostPort);
       stack.defer(() => reservation.release());
     }

@@ -15,6 +15,8 @@ import type {
   WorkloadActivity,
   WorkloadRequests,
 } from "../proxy/mod.ts";
+import { PublishedPorts } from "../ports/mod.ts";
+import { FakePortForwarding } from "../ports/testing.ts";
 import type { WorkloadManagerOptions } from "./context.ts";
 import { WorkloadManager } from "./manager.ts";
 
@@ -237,6 +239,13 @@ export async function startManager(
   const manager = new WorkloadManager({
     engine,
     proxy,
+    ports: new PublishedPorts({
+      proxy,
+      kernel: new FakePortForwarding(),
+      bindHosts: ["::"],
+      agentSockets: [],
+      interfaces: () => [],
+    }),
     log: silentLog,
     node: { nodeName: "n1", baseUrl: "example.com", tls: false, reservedPorts: new Set([8000, 8001]) },
     capacity: { milliCpus: (given.vcpus ?? 8) * 1000, memoryBytes: 8 * 2 ** 30 },

@@ -7,6 +7,7 @@ import type {
 import { listedName } from "../../agent/spec/replica_name.ts";
 import type { Member } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import type { Image } from "../../proto/gen/hypercore/v1/image_pb.ts";
+import { publishedText } from "../../agent/spec/ports.ts";
 
 /** A workload in `list --json`. */
 export interface WorkloadJson {
@@ -101,9 +102,7 @@ export function workloadJson(state: WorkloadState, node: string): WorkloadJson {
     ports: request?.ports ?? {},
     http2Ports: request?.http2Ports.length ? request.http2Ports : undefined,
     networks: request?.networks ?? [],
-    published: (request?.publish ?? []).map(({ hostPort, port, protocol }) =>
-      `${hostPort}:${port}/${protocol || "tcp"}`
-    ),
+    published: (request?.publish ?? []).map(publishedText),
     runtime: request?.runtime?.name || "runc",
     labels: request?.labels ?? {},
     generation: Number(state.generation),

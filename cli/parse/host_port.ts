@@ -59,3 +59,10 @@ export function isHostName(text: string): boolean {
   if (text.length > 253 || /^[0-9.]+$/.test(text)) return false;
   return text.split(".").every((label) => /^[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?$/.test(label));
 }
+
+/** Parses `PORT` or `FIRST-LAST`. */
+export function parsePortRange(text: string): { first: number; count: number } {
+  const [first, last = first, ...more] = text.split("-").map((part) => parsePort(part));
+  if (first > last || more.length > 0) throw new Error(`"${text}" is not FIRST-LAST`);
+  return { first, count: last - first + 1 };
+}

@@ -1,3 +1,4 @@
+import type { PublishedPort } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isIPv4 } from "node:net";
 import { domainToASCII } from "node:url";
 import { parseDomain } from "../../agent/spec/domain.ts";
@@ -13,7 +14,7 @@ import {
 import { parseServiceName } from "../../agent/spec/replica_name.ts";
 import { printable } from "../output/mod.ts";
 import { parseDuration } from "./duration.ts";
-import { isIpv4, parsePort } from "./host_port.ts";
+import { isIpv4, parsePort, parsePortRange } from "./host_port.ts";
 
 const MEBIBYTE = 1_048_576;
 /** Maximum number of CPUs in a request. */
@@ -59,14 +60,25 @@ export function parsePorts(
   return ports;
 }
 
-/** Parses a value of `--publish`: `5432:5432`, `53:53/udp`, or `5432` as a short form of `5432:5432`. */
-export function parsePublished(text: string): { hostPort: number; port: number; protocol: string } {
-  const [ports, protocol = "tcp", ...more] = text.split("/");
-  const [host, port = host, ...rest] = ports.split(":");
-  if (!["tcp", "udp"].includes(protocol) || more.length + rest.length > 0) {
-    throw new Error(`"${text}" is not HOST:PORT, HOST:PORT/tcp or HOST:PORT/udp`);
+/** Parses a value of `--publish`: `[[ADDRESS:]HOST:]PORT[/tcp|/udp|/proxy]`, where both ports may be ranges. */
+export function parsePublished(text: string): Omit<PublishedPort, "$typeName"> {
+  const match = /^(?:(?:(?:\[([^\]]+)\]|(\d+\.[\d.]+)):)?([^:/]*):)?([^:/]*)(?:\/(tcp|udp|proxy))?$/.exec(
+    text,
+  );
+  if (match === null) {
+    throw new Error(`"${text}" is not [ADDRESS:]HOST:PORT, optionally with /tcp, /udp or /proxy`);
   }
-  return { hostPort: parsePort(host), port: parsePort(port), protocol };
+  const [, ipv6, hostAddress = ipv6 ?? "", host, container, kind] = match;
+  const [from, to] = [host ?? container, container].map(parsePortRange);
+  if (from.count !== to.count) throw new Error("the two ranges have different lengths");
+  return {
+    hostAddress,
+    hostPort: from.first,
+    port: to.first,
+    count: to.count > 1 ? to.count : 0,
+    protocol: kind === "udp" ? "udp" : "tcp",
+    proxyProtocol: kind === "proxy",
+  };
 }
 
 /** Parses a number of CPUs, such as `2` or `0.5`. Returns milli-CPUs. */

@@ -1,8 +1,9 @@
 import type { CommandRequest, RunCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { TUNNEL_INTERFACE } from "./interface_names.ts";
+import { portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import type { Subnet } from "./subnet.ts";
+import { PUBLISHED_BIT } from "./tables.ts";
 
 const TIMEOUT_MS = 30_000;
 /** Timeout for acquiring the lock of iptables, in seconds. */
@@ -24,13 +25,17 @@ export class Forwarding {
     this.#run = options.run;
     const { cidr, gateway } = options.subnet;
     this.#cidr = cidr;
+    const published = `0x${PUBLISHED_BIT.toString(16)}`;
     const fromTunnel = `-i ${TUNNEL_INTERFACE} -j ACCEPT`;
     this.#rules = {
       FORWARD: [
         `-d ${cidr} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT`,
         `-s ${cidr} -j ACCEPT`,
         fromTunnel,
+        // The chain INPUT has accepted the first packet of these connections (published_ports.ts).
+        `-m connmark --mark ${published}/${published} -j ACCEPT`,
       ],
+      OUTPUT: [`-o ${portLoopNames(options.subnet).entry} -j ACCEPT`],
       INPUT: [
         ...["udp", "tcp"].map((name) =>
           `-s ${cidr} -d ${gateway}/32 -p ${name} -m ${name} --dport 53 -j ACCEPT`

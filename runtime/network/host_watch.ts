@@ -108,14 +108,15 @@ export class HostWatch implements AsyncDisposable {
 
 /**
  * Reports whether a change affects the firewall rules that all containers share. These are in the agent's nft table, whose name is
- * `own`, and in the iptables chains FORWARD, INPUT and POSTROUTING.
+ * `own`, and in the iptables chains FORWARD, INPUT, OUTPUT and POSTROUTING.
  */
 function matters({ kind, family, table, chain }: RuleEvent, own: string): boolean {
-  if (family === "ip") {
+  if (family === "ip" && !table.startsWith(own)) {
     if (table === "mangle") {
       return kind === "table-removed" || (kind === "rule-removed" && chain === "POSTROUTING");
     }
-    return table === "filter" && (kind === "table-removed" || chain === "FORWARD" || chain === "INPUT");
+    return table === "filter" &&
+      (kind === "table-removed" || ["FORWARD", "INPUT", "OUTPUT"].includes(chain!));
   }
   // The agent itself keeps changing the rules of its other tables.
   if (table.startsWith(`${own}_`)) return kind === "table-removed";

@@ -11,3 +11,12 @@ export function newVethName(): string {
 
 /** Name of the interface that leads to the subnets of other nodes. */
 export const TUNNEL_INTERFACE = `${INTERFACE_PREFIX}tunnel`;
+
+/** Name prefix of the veth pairs through which the first packets to published ports pass (published_ports.ts). */
+export const PORT_LOOP_PREFIX = `${INTERFACE_PREFIX}p`;
+
+/** Returns the names of that pair's ends for a subnet, such as `hc-pc0a87f01a`. */
+export function portLoopNames({ gateway }: { gateway: string }): { entry: string; exit: string } {
+  const name = PORT_LOOP_PREFIX + Uint8Array.from(gateway.split("."), Number).toHex();
+  return { entry: `${name}a`, exit: `${name}b` };
+}

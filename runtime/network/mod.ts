@@ -24,7 +24,7 @@ import {
 import { conntrack, Forwarding } from "./forwarding.ts";
 import type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
 import { HostWatch } from "./host_watch.ts";
-import { CONTAINER_INTERFACE } from "./interface_names.ts";
+import { CONTAINER_INTERFACE, PORT_LOOP_PREFIX } from "./interface_names.ts";
 import { Isolation } from "./isolation.ts";
 import {
   completeLink,
@@ -37,6 +37,7 @@ import {
 import { VethLinks } from "./links.ts";
 import { NetnsDriver } from "./netns.ts";
 import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
+import { PortForwarding } from "./published_ports.ts";
 import { resetConnections } from "./resets.ts";
 import { Routing, type WriteSysctl, writeSysctl } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
@@ -84,6 +85,8 @@ export class ContainerNetworks implements Network {
   /** Gateway address of all containers, at which they reach the host. */
   readonly gateway: string;
   readonly sleepGates: SleepGates;
+  readonly ports: Pick<PortForwarding, "set" | "foreignSockets">;
+  readonly #ports: PortForwarding;
   readonly #subnet: Subnet;
   readonly #ipamDir: string;
   readonly #records: NetworkRecords;
@@ -121,6 +124,10 @@ export class ContainerNetworks implements Network {
     const write = options.writeSysctl ?? writeSysctl;
     this.#routing = new Routing({ dataDir: options.dataDir, run, writeSysctl: write, log: options.log });
     this.#links = new VethLinks({ subnet: this.#subnet, run, writeSysctl: write });
+    // The family inet lacks the statement `dup`.
+    const table = new ManagedTable({ table: `${tableName(this.#subnet)}_ports`, family: "ip", run });
+    this.#tables.set("ports", table);
+    this.ports = this.#ports = new PortForwarding({ subnet: this.#subnet, table, run, writeSysctl: write });
   }
 
   async ensureHost(signal?: AbortSignal): Promise<boolean> {
@@ -146,7 +153,9 @@ export class ContainerNetworks implements Network {
       table: tableName(this.#subnet),
       ensure: () => this.ensureHost(),
       restoreLinks: () => this.#restoreLinks(),
-      harmsLinks: (event) => this.#links.isHarmedBy(event),
+      harmsLinks: (event) =>
+        this.#links.isHarmedBy(event) ||
+        event.kind === "interface" && event.name.startsWith(PORT_LOOP_PREFIX),
       log: this.#log,
     });
   }
@@ -294,6 +303,7 @@ export class ContainerNetworks implements Network {
 
   /** Restores the node's ends of all links and the gateway's address. Returns the names of what was damaged. */
   async #restoreLinks(): Promise<string[]> {
+    await this.#ports.restore();
     const listing = await this.#links.list();
     const restored = await this.#links.restoreGateway(listing) ? [this.gateway] : [];
     await this.#records.forEachId((id) =>

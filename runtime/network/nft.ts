@@ -8,13 +8,17 @@ export const MAX_LISTING_BYTES = 64 << 20;
 const MAX_SUSPECTS = 32;
 
 /**
- * Changes and lists one nft table of family `inet`.
+ * Changes and lists one nft table.
  *
  * If nft crashes, the thrown error names the table that causes the crash. This can be a table of another program: for any change,
  * nft reads the sets of all tables in the network namespace, and nft 1.0.6 crashes on some sets that nft 1.1.3 wrote.
  */
 export class Nft {
-  constructor(readonly options: { table: string; run: RunCommand }) {}
+  readonly family: "inet" | "ip";
+
+  constructor(readonly options: { table: string; family?: "ip"; run: RunCommand }) {
+    this.family = options.family ?? "inet";
+  }
 
   /** Runs an nft script as one transaction. Throws `failed`. */
   async change(script: string, signal?: AbortSignal): Promise<void> {
@@ -26,7 +30,7 @@ export class Nft {
   async list(options: { chain?: string; signal?: AbortSignal } = {}): Promise<string | undefined> {
     const { chain, signal } = options;
     const { table } = this.options;
-    const what = chain === undefined ? ["table", "inet", table] : ["chain", "inet", table, chain];
+    const what = chain === undefined ? ["table", this.family, table] : ["chain", this.family, table, chain];
     const result = await this.#run(["--stateless", "list", ...what], { signal });
     if (result.code === 0) return result.stdout;
     if (/No such file or directory/.test(result.stderr)) return undefined;

@@ -3,7 +3,7 @@ import type { RunCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { writeAtomically } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
-import { INTERFACE_PREFIX } from "./interface_names.ts";
+import { INTERFACE_PREFIX, PORT_LOOP_PREFIX } from "./interface_names.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import { IS_ADMITTED } from "./tables.ts";
 
@@ -28,6 +28,7 @@ export function routingChain(routed: Routed): string {
     meta nfproto ipv6 accept
     ct status snat,dnat accept
     ${IS_ADMITTED} accept
+    oifname "${PORT_LOOP_PREFIX}*" accept
     fib saddr type local accept
 ${routed.map((name) => `    iifname "${name}" accept\n`).join("")}    drop
   }

@@ -190,6 +190,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
   }
   chain host_to_containers {
     type filter hook output priority filter - 10; policy accept;
+    ct state new ct status dnat ip daddr vmap @ingress
     oifname != @veths oifname != ${tunnel} accept
     meta skuid != 0 jump other_users
     ct state established,related accept

@@ -1,11 +1,12 @@
 import { createHash } from "node:crypto";
-import type { RunCommand } from "../lib/command.ts";
 import { Semaphore } from "../lib/locks.ts";
 import { Nft } from "./nft.ts";
 
 /** Bits of the conntrack mark. */
 export const ADMITTED_BIT = 0x0100_0000;
 const PRIVATE_BIT = 0x0200_0000;
+/** Bit of the conntrack mark of connections that this node forwards from a published port. */
+export const PUBLISHED_BIT = 0x1000_0000;
 
 /**
  * nft statement that lets a connection reach a container or the tunnel. Use it in the hook prerouting up to the priority `dstnat + 5`, or
@@ -19,7 +20,7 @@ export const ADMIT_PRIVATE = `ct mark set ct mark | ${ADMITTED_BIT | PRIVATE_BIT
 /** nft condition that matches the packets of connections between two workloads. */
 export const IS_PRIVATE = `ct mark & ${PRIVATE_BIT} != 0`;
 
-/** A chain of an nft table of the family `inet`. */
+/** A chain of an nft table. */
 export interface Chain {
   name: string;
   /** Declaration of a base chain, such as `type nat hook prerouting priority dstnat`; absent for a regular chain. */
@@ -47,7 +48,7 @@ export class ManagedTable implements Table {
   #written?: { all: string; declarations: string };
 
   /** `sets` are declarations of nft sets that the rules fill. Their elements outlast changes of the rules. */
-  constructor(options: { table: string; run: RunCommand; sets?: readonly string[] }) {
+  constructor(options: Nft["options"] & { sets?: readonly string[] }) {
     this.#sets = options.sets ?? [];
     this.#nft = new Nft(options);
   }
@@ -81,7 +82,7 @@ export class ManagedTable implements Table {
     const chains = this.#wanted!, before = this.#written;
     const all = digestOf(chains), declarations = digestOf(chains.map((chain) => ({ ...chain, rules: [] })));
     if (all === before?.all) return;
-    const table = `table inet ${this.#nft.options.table}`;
+    const table = `table ${this.#nft.family} ${this.#nft.options.table}`;
     const blocks = chains.flatMap(({ name, hook, rules }) => [
       `chain ${name} {`,
       ...hook === undefined ? [] : [`${hook}; policy accept;`],

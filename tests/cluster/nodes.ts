@@ -26,6 +26,7 @@ import type { Registers } from "../../agent/volumes/registers.ts";
 import { MemoryFence } from "../../agent/volumes/testing.ts";
 import type { VolumeRecords } from "../../agent/volumes/volume_records.ts";
 import { FakeProxy, FakeSleepGates } from "../../agent/workloads/testing.ts";
+import { FakePortForwarding } from "../../agent/ports/testing.ts";
 import { createSerf, type Serf } from "../../gossip/mod.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
@@ -245,7 +246,7 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
     images: NO_IMAGES,
     fence: new MemoryFence(),
     proxy: new FakeProxy(),
-    networks: { gateway: "127.0.0.1", setPrivateNetworks: done },
+    networks: { gateway: "127.0.0.1", ports: new FakePortForwarding(), setPrivateNetworks: done },
     nameServer: { resolveBy() {} },
     sleepGates: new FakeSleepGates(),
     ballast: { isFull: () => Promise.resolve(false), makeRoom: done, requireRoom: done },

@@ -11,6 +11,7 @@ import {
   type ServiceRelease,
   ServiceSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { publishedText } from "../../spec/ports.ts";
 import { intervalText } from "../../../runtime/lib/text.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
 import { replicaCount } from "./releases.ts";
@@ -85,6 +86,7 @@ function settingsOf(service: Service): Record<string, string> {
     }
   }
   if (service.template!.backup !== undefined) settings.backup = backupText(service.template!.backup);
+  if ("publish" in settings) settings.publish = service.template!.publish.map(publishedText).join(" ");
   for (const entry of env) settings[`env ${entry.split("=", 1)[0]}`] = entry;
   for (const file of files) settings[`file ${file.target}`] = textOf(file);
   return settings;

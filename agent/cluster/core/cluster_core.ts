@@ -284,7 +284,7 @@ export class ClusterCore {
   }
 
   /** Services, published ports, and workloads that cannot receive requests (`outages`). A `routes` effect announces changes. */
-  get routePlan(): Pick<RoutePlan, "slowWakers" | "isServing" | "outages" | "published" | "services"> {
+  get routePlan(): Pick<RoutePlan, "isServing" | "outages" | "published" | "services"> {
     return this.#routes;
   }
 

@@ -1,6 +1,8 @@
+import { isIPv4 } from "node:net";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ServedPort } from "../../ports/mod.ts";
 import { publishedDomains } from "../../spec/domain.ts";
-import { isVm } from "../../spec/vm.ts";
+import { overlap, parsePublished, type PublishedMapping } from "../../spec/ports.ts";
 import { type Copy, type CopyIndex, isServing } from "./copies.ts";
 import {
   type PlannedReplica,
@@ -64,22 +66,14 @@ export interface PlannedOutage extends PlannedDestination {
   restartAtMs: number;
 }
 
-/**
- * Host port that the proxy forwards to a workload at the transport layer (TCP or UDP): a published port, or an HTTP port that the
- * workload uses exclusively.
- */
-export interface PlannedPort {
+/** A published port of one workload. */
+interface PlannedPort {
   id: string;
-  /** Whether the proxy also serves HTTP on the port. */
-  isHttp: boolean;
   /** Milliseconds since the epoch. */
   createdAtMs: number;
-  hostPort: number;
-  protocol: "tcp" | "udp";
-  /** Port on which the workload listens in its container. */
-  port: number;
-  /** Nodes with a healthy copy, in order of preference: this node first, then by rank. Empty during an outage. */
-  targets: readonly RouteTarget[];
+  mapping: PublishedMapping;
+  /** Healthy copies, in order of preference: that of this node first, then by rank. Empty during an outage. */
+  targets: ServedPort["targets"];
 }
 
 /** The plan for a workload: routes while it is running, outages while it is not, and published ports in both cases. */
@@ -101,14 +95,17 @@ const NOTHING: Plan = { routes: [], outages: [], published: [] };
 export class RoutePlan {
   readonly #selfId: string;
   readonly #copies: CopyIndex;
-  readonly #slowWakers = new Set<string>();
   readonly #serving: Serving;
   readonly #plans = new Map<string, Plan>();
+  /** Ids of the workloads with published ports. */
+  readonly #publishers = new Set<string>();
+  /** Owners of the ports from which `#published` was chosen. */
+  #portOwners: ReadonlySet<string> = new Set();
   readonly #touched = new Set<string>();
   #isServingChanged = false;
   #routes: readonly PlannedRoute[] | undefined = NOTHING.routes;
   #outages: readonly PlannedOutage[] | undefined = NOTHING.outages;
-  #published: readonly PlannedPort[] | undefined = NOTHING.published;
+  #published: readonly ServedPort[] | undefined;
   #services: ServicePlan | undefined;
 
   constructor(options: { selfId: string; copies: CopyIndex; serving: Serving }) {
@@ -134,22 +131,22 @@ export class RoutePlan {
   update(): boolean {
     let isChanged = this.#isServingChanged;
     this.#isServingChanged = false;
+    if (isChanged && this.#publishers.size > 0) this.#published = undefined;
     for (const id of this.#touched) {
       const before = this.#plans.get(id) ?? NOTHING;
       const after = this.#plan(id);
       if (areSame(before, after)) continue;
       isChanged = true;
+      if (after.published.length > 0) this.#publishers.add(id);
+      else this.#publishers.delete(id);
+      if (this.#publishers.has(id) || this.#portOwners.has(ownerOf(id, after.replica ?? before.replica))) {
+        this.#published = undefined;
+      }
       if (after === NOTHING) this.#plans.delete(id);
       else this.#plans.set(id, after);
     }
     this.#touched.clear();
-    if (isChanged) {
-      this.#routes =
-        this.#outages =
-        this.#published =
-        this.#services =
-          undefined;
-    }
+    if (isChanged) this.#routes = this.#outages = this.#services = undefined;
     return isChanged;
   }
 
@@ -179,45 +176,35 @@ export class RoutePlan {
   }
 
   /**
-   * Returns the ports on which the proxy relays TCP or UDP to workloads. The result is cached until a change.
-   *
-   * A service's port has one entry for each replica that receives connections. If a partition has led to several owners of the same
-   * host port, only the oldest one receives connections.
+   * Returns the published ports with the workloads that receive their connections. The result is cached until a change that can affect
+   * it. If a partition has led to several owners of the same host port, only the oldest one receives connections.
    */
-  published(): readonly PlannedPort[] {
+  published(): readonly ServedPort[] {
     if (this.#published !== undefined) return this.#published;
     const { receivers } = this.#servicePlan();
-    const owners = new Map<number, PlannedPort>();
-    const all = [...this.#plans.values()].filter(({ replica }) =>
-      replica === undefined || receivers.has(replica.id)
-    ).flatMap(({ published }) => published);
+    const owner = (id: string) => ownerOf(id, this.#plans.get(id)!.replica);
     const standby = ({ id }: PlannedPort) => Number(receivers.get(id)?.isStandby ?? false);
-    for (const port of all) {
-      const other = owners.get(port.hostPort);
-      const rank = other === undefined ? -1 : standby(port) - standby(other);
-      if (rank < 0 || (rank === 0 && isOlder(port, other!))) owners.set(port.hostPort, port);
-    }
-    return this.#published = all.filter((port) =>
-      this.#ownerOf(port) === this.#ownerOf(owners.get(port.hostPort)!)
+    const ranked = [...this.#publishers].flatMap((id) => {
+      const { replica, published } = this.#plans.get(id)!;
+      return replica === undefined || receivers.has(id) ? published : [];
+    }).sort((a, b) =>
+      standby(a) - standby(b) || a.createdAtMs - b.createdAtMs || +(a.id > b.id) - +(a.id < b.id)
     );
-  }
-
-  /** Returns the owner of a host port: for a replica, its service (`APPLICATION/SERVICE`); otherwise, the workload's id. */
-  #ownerOf({ id }: PlannedPort): string {
-    const { application, service } = this.#plans.get(id)?.replica ?? {};
-    return application === undefined ? id : `${application}/${service}`;
-  }
-
-  /** Returns the ids of the workloads that can sleep, and must boot a virtual machine to wake. */
-  slowWakers(): string[] {
-    return [...this.#slowWakers];
+    const served: ServedPort[] = [];
+    for (
+      const replicas of Map.groupBy(ranked, ({ id, mapping }) => JSON.stringify([owner(id), mapping]))
+        .values()
+    ) {
+      const { mapping } = replicas[0];
+      if (served.some((other) => overlap(mapping, other))) continue;
+      served.push({ ...mapping, targets: replicas.flatMap(({ targets }) => targets) });
+    }
+    this.#portOwners = new Set(this.#publishers.values().map(owner));
+    return this.#published = served;
   }
 
   #plan(id: string): Plan {
     const live = this.#copies.live(id);
-    const request = live[0]?.state.sourceRequest;
-    if (request?.sleepAfterMs && isVm(request)) this.#slowWakers.add(id);
-    else this.#slowWakers.delete(id);
     const running = live.filter(({ state }) => isServing(state));
     if (running.length > 0) return this.#route(id, running);
     const best = live[0] ??
@@ -233,7 +220,7 @@ export class RoutePlan {
       restartAtMs: Number(restartAtMs),
     }));
     const replica = replicaOf(id, best.state, { isHealthy: false });
-    return whole({ outages, routes: [], published: publishedPorts(id, best.state, []), replica });
+    return whole({ outages, routes: [], published: this.#ports(best, []), replica });
   }
 
   #route(id: string, running: readonly Copy[]): Plan {
@@ -255,7 +242,26 @@ export class RoutePlan {
       idleTimeoutMs,
     }));
     const replica = replicaOf(id, ordered[0].state, { isHealthy: true });
-    return whole({ outages: [], routes, published: publishedPorts(id, ordered[0].state, targets), replica });
+    return whole({ outages: [], routes, published: this.#ports(ordered[0], ordered), replica });
+  }
+
+  /** Returns the published ports of a workload, which lead to its `healthy` copies; none if its node has sent invalid ones. */
+  #ports({ state: { id, sourceRequest, createdAtMs } }: Copy, healthy: readonly Copy[]): PlannedPort[] {
+    if (!sourceRequest?.publish.length) return [];
+    const canSleep = sourceRequest.sleepAfterMs > 0;
+    const targets = healthy
+      .map(({ nodeId, state: { address } }) => ({ id, address, canSleep, isLocal: nodeId === this.#selfId }))
+      .filter(({ address, isLocal }) => isLocal || isIPv4(address));
+    try {
+      return parsePublished(sourceRequest).map((mapping) => ({
+        id,
+        createdAtMs: Number(createdAtMs),
+        mapping,
+        targets,
+      }));
+    } catch {
+      return [];
+    }
   }
 }
 
@@ -267,22 +273,9 @@ function whole(plan: Plan): Plan {
   return replica === undefined && routes.length + outages.length + published.length === 0 ? NOTHING : plan;
 }
 
-function publishedPorts(
-  id: string,
-  { sourceRequest, createdAtMs }: Copy["state"],
-  targets: readonly RouteTarget[],
-): PlannedPort[] {
-  if (sourceRequest === undefined) return [];
-  const { publish, ownPorts, ports } = sourceRequest;
-  const common = { id, createdAtMs: Number(createdAtMs), targets };
-  return [
-    ...publish.map(({ hostPort, port, protocol }): PlannedPort => {
-      return { ...common, hostPort, port, protocol: protocol === "udp" ? "udp" : "tcp", isHttp: false };
-    }),
-    ...ownPorts.map((hostPort): PlannedPort => {
-      return { ...common, hostPort, port: ports[hostPort], protocol: "tcp", isHttp: true };
-    }),
-  ];
+/** Returns the owner of a workload's host ports: for a replica, its service (`APPLICATION/SERVICE`); otherwise, its id. */
+function ownerOf(id: string, replica: PlannedReplica | undefined): string {
+  return replica === undefined ? id : `${replica.application}/${replica.service}`;
 }
 
 /** Describes a workload as a replica of its service; undefined if the workload belongs to no service. */
@@ -300,10 +293,6 @@ function replicaOf(
     ...{ id, application, service, revision, slot, isSticky, isRunning, isHealthy },
     ...{ createdAtMs: Number(createdAtMs), domains, hostPorts: Object.keys(ports).map(Number), ownPorts },
   };
-}
-
-function isOlder(a: PlannedPort, b: PlannedPort): boolean {
-  return a.createdAtMs === b.createdAtMs ? a.id < b.id : a.createdAtMs < b.createdAtMs;
 }
 
 /** Returns one destination for each HTTP host port of a workload, in ascending order of the ports. */

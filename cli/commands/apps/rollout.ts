@@ -170,6 +170,7 @@ const NAMES: Readonly<Record<string, string>> = {
   image_ref: "image",
   image_digest: "image version",
   own_ports: "reserved ports",
+  publish: "published ports",
 };
 /** Matches an image digest, and captures its first 12 digits, the short form that Docker shows. */
 const DIGEST = /\bsha256:([0-9a-f]{12})[0-9a-f]{52}\b/g;

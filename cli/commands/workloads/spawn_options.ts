@@ -393,8 +393,8 @@ function addRequestOptions(command: Command) {
     )
     .addOption(
       collected(
-        "-p, --publish <host:port[/udp]>",
-        "TCP or UDP port on every node that leads to a port of the workload, for any protocol",
+        "-p, --publish <[ip:]host:port[/udp]>",
+        "TCP or UDP port or range on every node that leads to the workload; /proxy for the PROXY protocol",
         parsePublished,
       ),
     )

@@ -1,15 +1,41 @@
+import { isIP } from "node:net";
 import { create } from "@bufbuild/protobuf";
-import { PublishedPortSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { MAX_PORTS } from "../../../agent/spec/limits.ts";
+import {
+  hasWebPort,
+  type HostPorts,
+  hostPortsOf,
+  isAnyAddress,
+  isLoopback,
+  overlap,
+  publishedText,
+  tcpPort,
+} from "../../../agent/spec/ports.ts";
+import {
+  type PublishedPort,
+  PublishedPortSchema,
+  type VmSpawnRequest,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { printable } from "../../output/mod.ts";
-import { parsePort } from "../../parse/host_port.ts";
+import { parsePortRange } from "../../parse/host_port.ts";
 import type { ReadService } from "../dependencies.ts";
-import { entryOf, invalid, itemsOf, type Notes, requiredEntry, textOf, type Value } from "../value.ts";
+import {
+  booleanOf,
+  entriesOf,
+  entryOf,
+  invalid,
+  itemsOf,
+  type Notes,
+  requiredEntry,
+  textOf,
+  type Value,
+} from "../value.ts";
 import type { ServiceDraft } from "./service_draft.ts";
 
 /** Host ports for HTTP and HTTPS. Several services can share them, because the proxies route by host name. */
 const URL_PORTS = [80, 443];
-/** Maximum number of ports in a range. */
-const MAX_RANGE = 64;
+/** Values of `app_protocol` with which a port goes through the HTTP proxy. */
+const HTTP_PROTOCOLS = ["http", "h2c", "http2", "grpc"];
 
 /** An entry of `ports` in its long form. `published` and `target` are single ports or ranges. */
 interface PortEntry {
@@ -19,10 +45,11 @@ interface PortEntry {
   protocol: string;
   /** Application protocol, such as `http` or `grpc`; empty if unknown. */
   application: string;
+  proxyProtocol?: boolean;
 }
 
 /**
- * Reads `ports`. A TCP host port is reserved for the service on all nodes, and accepts requests with any Host header. A container
+ * Reads `ports`. A host port is reserved for the service on all nodes, and forwarded unchanged unless it is declared as HTTP. A container
  * port without a host port is served at the service's URL.
  */
 export function readPorts(value: Value, draft: ServiceDraft): void {
@@ -31,14 +58,10 @@ export function readPorts(value: Value, draft: ServiceDraft): void {
     const entry = item.kind === "mapping" ? longForm(item) : shortForm(item);
     const { notes } = draft.project;
     if (!["tcp", "udp"].includes(entry.protocol)) throw invalid(item, "the protocol must be tcp or udp");
-    if (!["", "0.0.0.0", "::", "*"].includes(entry.address)) {
-      notes.add(
-        item,
-        `the port is not opened, because it would be open on all addresses of every node, not only on ${entry.address}; ` +
-          `other services reach it by the service's name`,
-      );
-    } else if (entry.published !== "") publish(item, entry, draft);
-    else if (entry.protocol === "udp") {
+    if (entry.address === "*" || isAnyAddress(entry.address)) entry.address = "";
+    else if (!isIP(entry.address)) throw invalid(item, `"${printable(entry.address)}" is not an IP address`);
+    if (entry.published !== "") publish(item, entry, draft);
+    else if (entry.protocol === "udp" || entry.address !== "" || entry.proxyProtocol) {
       notes.add(item, "the port is not opened, because no port of the nodes is given");
     } else served.push([item, entry]);
   }
@@ -46,44 +69,75 @@ export function readPorts(value: Value, draft: ServiceDraft): void {
   for (const [item, entry] of served) serveAtUrl(item, entry, draft);
 }
 
-function publish(
-  item: Value,
-  { published, target, protocol, application }: PortEntry,
-  { template, project }: ServiceDraft,
-) {
-  const hostPorts = rangeOf(item, published);
-  const ports = rangeOf(item, target);
-  if (ports.length === 1 && hostPorts.length > 1) {
-    project.notes.add(item, `port ${hostPorts[0]} is used, the first of the range`);
-    hostPorts.length = 1;
-  }
-  if (ports.length !== hostPorts.length) throw invalid(item, "the two ranges have different lengths");
-  ports.forEach((port, index) => {
-    const hostPort = hostPorts[index];
-    const other = protocol === "tcp"
-      ? template.ports[hostPort]
-      : template.publish.find((each) => each.hostPort === hostPort)?.port;
-    if (other !== undefined && other !== port) {
-      throw invalid(item, `port ${hostPort} also leads to port ${other}`);
-    }
-    if (other !== undefined) return;
-    if (protocol === "udp") {
-      template.publish.push(create(PublishedPortSchema, { hostPort, port, protocol }));
-      return;
-    }
-    template.ports[hostPort] = port;
-    template.ownPorts.push(hostPort);
-    if (/^(h2c|http2|grpc)$/.test(application)) template.http2Ports.push(hostPort);
+function publish(item: Value, entry: PortEntry, draft: ServiceDraft): void {
+  const { address: hostAddress, protocol, application, proxyProtocol } = entry,
+    { template, project: { notes } } = draft;
+  const host = rangeOf(item, entry.published), { first, count } = rangeOf(item, entry.target);
+  if (count === 1 && host.count > 1) notes.add(item, `port ${host.first} is used, the first of the range`);
+  else if (count !== host.count) throw invalid(item, "the two ranges have different lengths");
+  const port = create(PublishedPortSchema, {
+    ...{ hostAddress, protocol, proxyProtocol },
+    ...{ hostPort: host.first, port: first, count: count > 1 ? count : 0 },
   });
+  const other = ownedPorts(template).find((each) => overlap(hostPortsOf(each), hostPortsOf(port)));
+  if (other !== undefined) {
+    if (publishedText(other) === publishedText(port)) return;
+    const common = Math.max(other.hostPort, port.hostPort);
+    throw invalid(item, `port ${common} also leads to port ${other.port + common - other.hostPort}`);
+  }
+  if (hostAddress !== "" && !isLoopback(hostAddress)) {
+    notes.add(item, `the port is open only on a node that has the address ${hostAddress}`);
+  }
+  if (!HTTP_PROTOCOLS.includes(application)) template.publish.push(port);
+  else if (fitsHttpProxy(port)) serveAsHttp(template, { ...port, isHttp2: application !== "http" });
+  else {
+    notes.add(
+      item,
+      "the port is forwarded unchanged, because the HTTP proxy serves only plain TCP ports on all addresses",
+    );
+    template.publish.push(port);
+  }
+}
+
+function fitsHttpProxy({ protocol, hostAddress, proxyProtocol, count }: PublishedPort): boolean {
+  return protocol === "tcp" && hostAddress === "" && !proxyProtocol && count <= MAX_PORTS;
+}
+
+function serveAsHttp(
+  template: VmSpawnRequest,
+  { hostPort, port, count, isHttp2 }: PublishedPort & { isHttp2?: boolean },
+): void {
+  for (let index = 0; index < (count || 1); index++) {
+    template.ports[hostPort + index] = port + index;
+    template.ownPorts.push(hostPort + index);
+    if (isHttp2) template.http2Ports.push(hostPort + index);
+  }
+}
+
+/** Returns the ports that belong to a service alone: the published ones, and its own ports of the HTTP proxy. */
+function ownedPorts({ publish, ownPorts, ports }: VmSpawnRequest): PublishedPort[] {
+  return [
+    ...publish,
+    ...ownPorts.map((hostPort) => create(PublishedPortSchema, { hostPort, port: ports[hostPort] })),
+  ];
+}
+
+function owns(template: VmSpawnRequest, ports: HostPorts): boolean {
+  return ownedPorts(template).some((each) => overlap(hostPortsOf(each), ports));
+}
+
+/** Returns those of the ports 80 and 443 that a service does not use yet. */
+function freeUrlPorts(template: VmSpawnRequest): number[] {
+  return URL_PORTS.filter((port) => !(port in template.ports) && !owns(template, tcpPort(port)));
 }
 
 function serveAtUrl(item: Value, { target }: PortEntry, { template, project }: ServiceDraft): void {
-  const [port, ...others] = rangeOf(item, target);
-  const free = URL_PORTS.filter((hostPort) => template.ports[hostPort] === undefined);
+  const { first: port, count } = rangeOf(item, target);
+  const free = freeUrlPorts(template);
   for (const hostPort of free) template.ports[hostPort] = port;
   project.notes.add(
     item,
-    free.length === 0 || others.length > 0
+    free.length === 0 || count > 1
       ? "the port is not opened, because no port of the nodes is given"
       : "no port of the nodes is given, so it is served at the service's URL, for HTTP only",
   );
@@ -94,22 +148,22 @@ function serveAtUrl(item: Value, { target }: PortEntry, { template, project }: S
  * Throws if two services reserve the same port, or if a service needs a reserved port for its domains.
  */
 export function settlePorts(services: readonly ReadService[], notes: Notes): void {
-  const owners = new Map<string, ReadService>();
+  const ownerOf = (ports: HostPorts) => services.find(({ service }) => owns(service.template!, ports));
   for (const each of services) {
-    const { ownPorts, publish } = each.service.template!;
-    const keys = [...ownPorts.map((port) => `${port}/tcp`), ...publish.map((port) => `${port.hostPort}/udp`)];
-    for (const key of keys) {
-      const other = owners.get(key);
-      if (other !== undefined) {
-        throw invalid(portsOf(each), `port ${key} also belongs to the service ${other.key}`);
-      }
-      owners.set(key, each);
+    for (const ports of ownedPorts(each.service.template!).map(hostPortsOf)) {
+      const other = ownerOf(ports)!;
+      if (other === each) continue;
+      throw invalid(
+        portsOf(each),
+        `port ${ports.hostPort}/${ports.protocol} also belongs to the service ${other.key}`,
+      );
     }
+    notePorts(each, notes);
   }
   for (const each of services) {
     const { ports, ownPorts, domains } = each.service.template!;
     for (const port of URL_PORTS.filter((port) => port in ports && !ownPorts.includes(port))) {
-      const owner = owners.get(`${port}/tcp`);
+      const owner = ownerOf(tcpPort(port));
       if (owner === undefined) continue;
       if (domains.length > 0) {
         throw invalid(
@@ -123,20 +177,41 @@ export function settlePorts(services: readonly ReadService[], notes: Notes): voi
   }
 }
 
+/** Notes how the published ports of a service differ from those on a single machine. */
+function notePorts(read: ReadService, notes: Notes): void {
+  const template = read.service.template!, note = (text: string) => notes.add(portsOf(read), text);
+  if (template.publish.some(({ hostAddress, proxyProtocol }) => !proxyProtocol && !isLoopback(hostAddress))) {
+    note(
+      "clients keep their IPv4 address on a node with a replica; otherwise they appear under a private address of the node",
+    );
+  }
+  if (ownedPorts(template).map(hostPortsOf).some(hasWebPort)) {
+    note(
+      "no other application can have URLs or domains on the ports 80 and 443; to share them, give the container's port alone",
+    );
+  }
+  if (read.service.sticky && Object.keys(template.ports).length === 0) {
+    note("sticky has no effect without a domain or a port with app_protocol: http");
+  }
+}
+
 function portsOf({ section }: ReadService): Value {
   return entryOf(section, "ports") ?? section;
 }
 
 /**
  * Routes the service's domains to its first container port. For this purpose, forwards host ports 80 and 443 to it, unless the
- * service already uses them.
+ * service already uses them. Port 80 goes through the HTTP proxy even if it is published, because certificates need that.
  */
 export function servePortAtDomains(value: Value, { template }: ServiceDraft): void {
-  const [port] = Object.values(template.ports);
+  const plain = template.publish.findIndex((each) => each.hostPort === URL_PORTS[0] && fitsHttpProxy(each));
+  if (plain >= 0) serveAsHttp(template, template.publish.splice(plain, 1)[0]);
+  const port = Object.values(template.ports).at(0) ??
+    template.publish.find(({ protocol, proxyProtocol }) => protocol === "tcp" && !proxyProtocol)?.port;
   if (port === undefined) {
     throw invalid(value, "the service needs a TCP port in ports, which serves the domains");
   }
-  for (const hostPort of URL_PORTS) template.ports[hostPort] ??= port;
+  for (const hostPort of freeUrlPorts(template)) template.ports[hostPort] = port;
 }
 
 function shortForm(item: Value): PortEntry {
@@ -160,17 +235,21 @@ function longForm(item: Value): PortEntry {
     target: textOf(requiredEntry(item, "target")),
     protocol: text("protocol") || "tcp",
     application: text("app_protocol"),
+    proxyProtocol: wantsProxyProtocol(entryOf(item, "x-hypercore")),
   };
 }
 
-/** Parses `PORT` or `FIRST-LAST`. Returns all ports of the range. */
-function rangeOf(item: Value, text: string): number[] {
-  const [first, last = first, ...more] = text.split("-");
+function wantsProxyProtocol(extension: Value | undefined): boolean {
+  if (extension === undefined) return false;
+  return [...entriesOf(extension)].map(([key, value]) => {
+    if (key !== "proxy_protocol") throw invalid(value, "the only setting of a port is proxy_protocol");
+    return booleanOf(value);
+  }).includes(true);
+}
+
+function rangeOf(item: Value, text: string): { first: number; count: number } {
   try {
-    const [from, to] = [parsePort(first), parsePort(last)];
-    if (from > to || more.length > 0) throw new Error(`"${text}" is not FIRST-LAST`);
-    if (to - from >= MAX_RANGE) throw new Error(`"${text}" has more than ${MAX_RANGE} ports`);
-    return Array.from({ length: to - from + 1 }, (_, index) => from + index);
+    return parsePortRange(text);
   } catch (error) {
     throw invalid(item, (error as Error).message, { cause: error });
   }

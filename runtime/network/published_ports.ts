@@ -1,0 +1,317 @@
+import type { RunCommand } from "../lib/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { Semaphore } from "../lib/locks.ts";
+import { conntrack } from "./forwarding.ts";
+import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
+import { MAX_LISTING_BYTES } from "./nft.ts";
+import { vethSettings, type WriteSysctl } from "./routing.ts";
+import type { Subnet } from "./subnet.ts";
+import { ADMIT, type Chain, PUBLISHED_BIT, setOf, type Table } from "./tables.ts";
+
+const TIMEOUT_MS = 30_000;
+/** Both ends of the loop have this MAC address, so that they need no ARP. */
+const LOOP_MAC = "02:68:63:70:00:00";
+/** Address of the loop's exit. Reverse path filtering drops everything on an interface without one. */
+const LOOP_ADDRESS = "127.104.99.1";
+/** Next hop of packets that enter the loop: the dummy address of RFC 7600. */
+const LOOP_HOP = "192.0.0.8";
+const IS_PUBLISHED = `ct mark & ${PUBLISHED_BIT} != 0`;
+
+/** `count` consecutive ports of a container, from `containerPort`. */
+interface ContainerPorts {
+  protocol: "tcp" | "udp";
+  containerPort: number;
+  count: number;
+}
+
+/** Ports of this node, from `hostPort`, that lead to as many ports of containers. */
+export interface ForwardedPort extends ContainerPorts {
+  hostPort: number;
+  /** IPv4 addresses of the node, at least one; absent for all. Loopback addresses are never forwarded. */
+  hosts?: readonly string[];
+  /** Host ports within the range that are left to other programs. */
+  except: readonly number[];
+  /** IPv4 addresses of the containers on any node, which take turns. Without any, connections reach the node's own socket. */
+  targets: readonly string[];
+}
+
+/** All published ports of a node. The caller has validated the values. */
+export interface PortRules {
+  forwarded: readonly ForwardedPort[];
+  /** Ports of this node's containers to which other nodes may forward. */
+  exposed: readonly (ContainerPorts & { address: string })[];
+}
+
+/** A listening TCP socket or an unconnected UDP socket. */
+export interface ListeningSocket {
+  protocol: "tcp" | "udp";
+  /** IP address; absent for all addresses. */
+  address?: string;
+  port: number;
+  /** Name of the process; absent if unknown. */
+  program?: string;
+}
+
+/**
+ * Forwards published ports with DNAT (docs/decisions/published-ports.md).
+ *
+ * Firewalls of hosts filter the hook input, which forwarded packets do not pass. So the first packet of an outside client is not
+ * translated at once. If it gets to the end of that hook, it is sent through the loop, a veth pair, and translated when it arrives again.
+ */
+export class PortForwarding {
+  readonly #lock = new Semaphore(1);
+  #rules?: PortRules;
+  /** Interface index of the loop's entry; absent unless the loop is known to be ready. */
+  #loopIndex?: number;
+  /** The UDP ports for which stale flows were last removed, as JSON. */
+  #flushed?: string;
+
+  constructor(
+    private readonly options: { subnet: Subnet; table: Table; run: RunCommand; writeSysctl: WriteSysctl },
+  ) {}
+
+  /**
+   * Replaces the rules. Open TCP connections stay with their container; UDP clients leave one that is no target any more. Until the
+   * first call, the rules of an earlier agent apply. Throws `failed`.
+   */
+  set(rules: PortRules): Promise<void> {
+    return this.#lock.run(async () => {
+      const mayHaveLoop = this.#rules?.forwarded.length !== 0;
+      this.#rules = rules;
+      await this.#write(rules);
+      if (mayHaveLoop && rules.forwarded.length === 0) {
+        this.#loopIndex = undefined;
+        await removePortLoop(this.options.subnet, this.options.run);
+      }
+      await this.#forgetStaleFlows(rules.forwarded.filter(({ protocol }) => protocol === "udp"));
+    });
+  }
+
+  /** Restores the loop if another program has removed or changed it. Throws `failed`. */
+  restore(): Promise<void> {
+    return this.#lock.run(async () => {
+      this.#loopIndex = undefined;
+      if (this.#rules !== undefined) await this.#write(this.#rules);
+    });
+  }
+
+  /** Returns the sockets of other processes and of the kernel for which `matters` is true. Throws `failed`. */
+  async foreignSockets(matters: (socket: ListeningSocket) => boolean): Promise<ListeningSocket[]> {
+    const own = `,pid=${Deno.readLinkSync("/proc/self")},`;
+    const list = async (flags: string) => {
+      const lines = (await this.#run("ss", [flags])).split("\n");
+      return lines.filter((line) => !line.includes(own)).flatMap(parseSocket).filter(matters);
+    };
+    // To name the processes, ss reads all open files of the machine.
+    return (await list("-Hlntu")).length === 0 ? [] : await list("-Hlntup");
+  }
+
+  async #write(rules: PortRules): Promise<void> {
+    const { subnet, table } = this.options;
+    const chains = rules.exposed.length > 0 ? [exposingChain(rules.exposed)] : [];
+    if (rules.forwarded.length > 0) {
+      const loopIndex = this.#loopIndex ??= await this.#ensureLoop();
+      chains.push(...forwardingChains(rules.forwarded, { subnet, loopIndex }));
+    }
+    await table.set(chains);
+  }
+
+  /** Creates the loop unless it exists, and configures it. Returns the interface index of its entry. */
+  async #ensureLoop(): Promise<number> {
+    const { subnet, run, writeSysctl } = this.options;
+    const { entry, exit } = portLoopNames(subnet);
+    const { code } = await run({ program: "ip", args: ["link", "show", entry], timeoutMs: TIMEOUT_MS });
+    const settings = `address ${LOOP_MAC} mtu 65535`;
+    if (code !== 0) {
+      await this.#run(
+        "ip",
+        `link add ${entry} ${settings} type veth peer name ${exit} ${settings}`.split(" "),
+      );
+    }
+    for (const [name, value] of [entry, exit].flatMap(vethSettings)) {
+      // The packets come from all networks.
+      await writeSysctl(name, name.endsWith("rp_filter") ? "2" : value);
+    }
+    const commands = [
+      ...[entry, exit].map((name) => `link set ${name} arp off multicast off up`),
+      `address replace ${LOOP_ADDRESS}/32 dev ${exit} scope host`,
+      `link show ${entry}`,
+    ];
+    const listing = await this.#run("ip", ["-batch", "-"], `${commands.join("\n")}\n`);
+    return parseInt(listing);
+  }
+
+  /** Removes conntrack entries that would keep UDP clients from the targets for as long as they send. */
+  async #forgetStaleFlows(ports: readonly ForwardedPort[]): Promise<void> {
+    const { run, subnet } = this.options, text = JSON.stringify(ports);
+    if (text === this.#flushed) return;
+    const listing = await conntrack(run, ["-L", "-f", "ipv4", "-p", "udp"]);
+    const addresses = ports.length === 0 ? "" : await this.#run("ip", ["-4", "-o", "address"]);
+    const own = new Set(addresses.match(/(?<= inet )(?!127\.)[\d.]+/g));
+    for (const flows of staleFlows(listing, { ports, own, subnet })) {
+      await conntrack(run, ["-D", "-p", "udp", ...flows.split(" ")]);
+    }
+    this.#flushed = text;
+  }
+
+  async #run(program: string, args: string[], stdin?: string): Promise<string> {
+    const request = { program, args, stdin, timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_LISTING_BYTES };
+    const { code, stdout, stderr } = await this.options.run(request);
+    if (code === 0) return stdout;
+    throw new RuntimeError(
+      "failed",
+      `Cannot publish ports: ${program}: ${stderr.trim() || `exit code ${code}`}`,
+    );
+  }
+}
+
+/** Removes the loop of a subnet, if it exists. */
+async function removePortLoop(subnet: Subnet, run: RunCommand): Promise<void> {
+  await run({ program: "ip", args: ["link", "delete", portLoopNames(subnet).entry], timeoutMs: TIMEOUT_MS });
+}
+
+function exposingChain(exposed: PortRules["exposed"]): Chain {
+  return {
+    name: "from_nodes",
+    hook: "type nat hook prerouting priority dstnat - 2",
+    rules: [
+      `iifname != "${TUNNEL_INTERFACE}" return`,
+      ...exposed.map(({ address, protocol, containerPort, count }) =>
+        `ip daddr ${address} ${protocol} dport ${range(containerPort, count)} ${ADMIT}`
+      ),
+    ],
+  };
+}
+
+function forwardingChains(
+  ports: readonly ForwardedPort[],
+  { subnet, loopIndex }: { subnet: Subnet; loopIndex: number },
+): Chain[] {
+  const { entry, exit } = portLoopNames(subnet);
+  const ours = `"${INTERFACE_PREFIX}*"`, tunnel = `"${TUNNEL_INTERFACE}"`;
+  const fromContainer = `iifname ${ours} iifname != ${tunnel} ip saddr ${subnet.cidr}`;
+  const served = ports.filter(({ targets }) => targets.length > 0);
+  const toNodeOnly = [
+    "fib daddr type != local return",
+    "ip daddr 127.0.0.0/8 return",
+    `ip daddr ${subnet.gateway} meta l4proto { tcp, udp } th dport 53 return`,
+  ];
+  return [{
+    name: "translate",
+    rules: [
+      ...toNodeOnly,
+      ...served.map((port) => `${match(port)} ${ADMIT} ct mark set ct mark | ${PUBLISHED_BIT} ${dnat(port)}`),
+    ],
+  }, {
+    name: "admit",
+    rules: [...toNodeOnly, ...ports.map((port) => `${match(port)} ${ADMIT}`)],
+  }, {
+    name: "from_containers",
+    hook: "type filter hook prerouting priority mangle - 1",
+    rules: [`ct state new ${fromContainer} goto admit`],
+  }, {
+    name: "after_firewall",
+    hook: "type filter hook input priority 1000000",
+    rules: [
+      "ct state != new return",
+      "ct status confirmed,dnat return",
+      `iifname "lo" return`,
+      `iifname ${ours} return`,
+      ...toNodeOnly,
+      ...served.map((port) => `${match(port)} dup to ${LOOP_HOP} device ${loopIndex} drop`),
+    ],
+  }, {
+    // `dup` sets the flag "don't fragment", with which a large datagram would be lost.
+    name: "into_loop",
+    hook: "type filter hook output priority raw",
+    rules: [`oifname "${entry}" meta l4proto udp ip frag-off set 0`],
+  }, {
+    name: "arriving",
+    hook: "type nat hook prerouting priority dstnat - 1",
+    rules: [
+      `iifname "${exit}" fib saddr oifname ${tunnel} drop`,
+      `iifname "${exit}" goto translate`,
+      `${fromContainer} goto translate`,
+    ],
+  }, {
+    name: "from_programs",
+    hook: "type nat hook output priority -101",
+    rules: ["ip saddr != 127.0.0.0/8 goto translate"],
+  }, {
+    name: "leaving",
+    hook: "type nat hook postrouting priority srcnat - 1",
+    rules: [
+      // Without a route to the target, the packet would take the default route.
+      `${IS_PUBLISHED} oifname != ${ours} drop`,
+      `${IS_PUBLISHED} oifname ${tunnel} snat to ${subnet.gateway}`,
+      `${IS_PUBLISHED} ip saddr ${subnet.cidr} snat to ${subnet.gateway}`,
+    ],
+  }];
+}
+
+function match({ hosts, protocol, hostPort, count, except }: ForwardedPort): string {
+  return [
+    ...hosts === undefined ? [] : [`ip daddr ${setOf(hosts)}`],
+    `${protocol} dport ${range(hostPort, count)}`,
+    ...except.length === 0 ? [] : [`${protocol} dport != ${setOf(except)}`],
+  ].join(" ");
+}
+
+function dnat({ targets, protocol, hostPort, containerPort, count }: ForwardedPort): string {
+  const turns = targets.map((address, index) => `${index} : ${address}`);
+  const to = targets.length === 1 ? targets[0] : `numgen inc mod ${targets.length} map ${setOf(turns)}`;
+  if (hostPort === containerPort) return `dnat to ${to}`;
+  if (count === 1) return `dnat to ${to} : ${containerPort}`;
+  const shifted = Array.from(
+    { length: count },
+    (_, index) => `${hostPort + index} : ${containerPort + index}`,
+  );
+  return `dnat to ${to} : ${protocol} dport map ${setOf(shifted)}`;
+}
+
+function range(first: number, count: number): string {
+  return count === 1 ? `${first}` : `${first}-${first + count - 1}`;
+}
+
+/** Matches a line of `conntrack -L`. Captures the destination and its port, the source of replies and its port, and the mark. */
+const FLOW = /dst=(\S+) sport=\d+ dport=(\d+) .*?src=(\S+) dst=\S+ sport=(\d+) .*?mark=(\d+)/g;
+
+/**
+ * Returns filters for `conntrack -D` that cover the UDP flows which do not lead to a target of their port. They name no port of a range,
+ * because each filter costs a process. `own` are the node's addresses.
+ */
+function staleFlows(
+  listing: string,
+  { ports, own, subnet }: { ports: readonly ForwardedPort[]; own: ReadonlySet<string>; subnet: Subnet },
+): Set<string> {
+  const filters = new Set<string>();
+  for (const [, host, number, replier, replyPort, mark] of listing.matchAll(FLOW)) {
+    const port = ports.find(({ hosts, hostPort, count }) =>
+      +number >= hostPort && +number < hostPort + count && (hosts?.includes(host) ?? true)
+    );
+    const only = port?.count === 1 ? ` --orig-port-dst ${number}` : "";
+    if (+mark & PUBLISHED_BIT) {
+      if (port?.targets.includes(replier) && +replyPort - port.containerPort === +number - port.hostPort) {
+        continue;
+      }
+      filters.add(`--reply-src ${replier} --mark ${PUBLISHED_BIT}/${PUBLISHED_BIT}${only}`);
+    } else if (port?.targets.length && own.has(host) && !(host === subnet.gateway && +number === 53)) {
+      filters.add(`--orig-dst ${host} --reply-src ${host}${only}`);
+    }
+  }
+  return filters;
+}
+
+/** Parses a line of `ss -Hlntu`, with or without processes. */
+function parseSocket(line: string): ListeningSocket[] {
+  const [, protocol, host, port] = /^(tcp|udp) +\S+ +\d+ +\d+ +(\S+):(\d+) /.exec(line) ?? [];
+  if (protocol !== "tcp" && protocol !== "udp") return [];
+  const address = host.replace(/%.*|\[(::ffff:)?|\]/g, "");
+  const isAny = ["*", "0.0.0.0", "::"].includes(address);
+  return [{
+    protocol,
+    address: isAny ? undefined : address,
+    port: +port,
+    program: /\(\("([^"]*)"/.exec(line)?.[1],
+  }];
+}

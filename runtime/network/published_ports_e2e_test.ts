@@ -1,0 +1,225 @@
+import assert from "node:assert/strict";
+import type { TestHost } from "../../tests/support/host.ts";
+import { portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
+import type { ForwardedPort } from "./published_ports.ts";
+import { OUTSIDE, Site } from "./testing.ts";
+
+const NODE = "10.91.0.1", GATEWAY = "192.168.127.1";
+/** Timeouts for answers that must come, and for those that must not, seconds. */
+const PATIENT_S = 20, BRIEF_S = 0.5;
+
+/** Answers on TCP and UDP ports 80 and 81 with its name, the port and the client's address. */
+const SERVER = `
+import select, socket, sys
+tcp = [socket.create_server(("", port)) for port in (80, 81)]
+udp = [socket.socket(type=socket.SOCK_DGRAM) for _ in tcp]
+for index, each in enumerate(udp): each.bind(("", 80 + index))
+print("up", flush=True)
+connections = []
+while True:
+    for s in select.select(tcp + udp + connections, [], [])[0]:
+        if s in tcp: connections.append(s.accept()[0]); continue
+        data, peer = s.recvfrom(65535)
+        if not data: connections.remove(s); continue
+        peer = peer or s.getpeername()
+        s.sendto(f"{sys.argv[1]}:{s.getsockname()[1]} {peer[0]}".encode(), peer)
+`;
+/** Sends one request per line of its input, and prints the answer. Requests with the same session use the same socket. */
+const CLIENT = `
+import json, socket, sys
+sessions = {}
+for line in sys.stdin:
+    host, port, protocol, session, size, seconds = json.loads(line)
+    try:
+        if session not in sessions:
+            s = sessions[session] = socket.socket(type=socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM)
+            s.settimeout(seconds); s.connect((host, port))
+        s = sessions[session]; s.settimeout(seconds); s.send(b"x" * size); print(s.recv(99).decode(), flush=True)
+    except OSError: print("", flush=True)
+`;
+
+function python(stack: AsyncDisposableStack, netns: string, ...args: string[]) {
+  const child = stack.use(
+    new Deno.Command("nsenter", {
+      args: [`--net=${netns}`, "python3", "-Ic", ...args],
+      stdin: "piped",
+      stdout: "piped",
+    }).spawn(),
+  );
+  const input = stack.adopt(child.stdin.getWriter(), (writer) => writer.close());
+  const lines = child.stdout.pipeThrough(new TextDecoderStream());
+  const output = stack.adopt(lines.getReader(), (reader) => reader.cancel());
+  return { input, read: async () => (await output.read()).value?.trim() };
+}
+
+function client(stack: AsyncDisposableStack, netns: string) {
+  const { input, read } = python(stack, netns, CLIENT);
+  return async (
+    port: number,
+    { host = NODE, protocol = "tcp", session = `${crypto.randomUUID()}`, bytes = 1, seconds = PATIENT_S } =
+      {},
+  ) => {
+    await input.write(
+      new TextEncoder().encode(`${JSON.stringify([host, port, protocol, session, bytes, seconds])}\n`),
+    );
+    return await read();
+  };
+}
+
+const sh = (host: TestHost, script: string) => host.run("sh", "-ec", script);
+
+Deno.test("the kernel forwards published ports", async (t) => {
+  await using site = await Site.create();
+  await using far = await Site.create();
+  await using stack = new AsyncDisposableStack();
+  const { host } = site, networks = site.networks(), farNetworks = far.networks({ subnet: "10.48.1.0/24" });
+  await host.run("sysctl", "-w", "net.ipv4.conf.all.rp_filter=1");
+  await sh(
+    host,
+    `ip link add ${TUNNEL_INTERFACE} type veth peer name ${TUNNEL_INTERFACE} netns ${far.host.name}`,
+  );
+  for (
+    const [each, own, other] of [[host, "192.168.127", "10.48.1"], [
+      far.host,
+      "10.48.1",
+      "192.168.127",
+    ]] as const
+  ) {
+    await sh(
+      each,
+      `ip link set ${TUNNEL_INTERFACE} address 02:00:00:00:00:01 arp off mtu 1420 up
+      ip address add ${own}.1/32 dev ${TUNNEL_INTERFACE}; ip route add ${other}.0/24 dev ${TUNNEL_INTERFACE}
+      iptables -P FORWARD DROP`,
+    );
+  }
+  await Promise.all([networks.ensureHost(), farNetworks.ensureHost()]);
+  const [a, b, c] = await Promise.all(["a", "b", "c"].map(async (name) => {
+    const container = await (name === "c" ? farNetworks : networks).attach(site.id(name));
+    assert.equal(await python(stack, container.netnsPath, SERVER, name).read(), "up");
+    return container;
+  }));
+  const [outside, program, container] = [site.outside, host, a].map(({ netnsPath }) =>
+    client(stack, netnsPath)
+  );
+  const protocols = ["tcp", "udp"] as const, protocol = "udp", seconds = BRIEF_S;
+  const usual = { hostPort: 8080, containerPort: 80, count: 1, except: [], targets: [a.address] };
+  const publish = (fields: Partial<ForwardedPort> = {}, { ports } = networks) =>
+    ports.set({ forwarded: protocols.map((protocol) => ({ ...usual, protocol, ...fields })), exposed: [] });
+
+  await t.step("TCP and UDP share a number, and keep the client's address", async () => {
+    await publish();
+    assert.equal(await outside(8080), `a:80 ${OUTSIDE}`);
+    assert.equal(await outside(8080, { protocol, bytes: 60_000 }), `a:80 ${OUTSIDE}`);
+    assert.equal(await program(8080), `a:80 ${NODE}`);
+    assert.equal(await container(8080), `a:80 ${GATEWAY}`);
+    assert.equal(await container(8080, { protocol, host: GATEWAY }), `a:80 ${GATEWAY}`);
+  });
+
+  await t.step("a published port does not open the container's own address", async () => {
+    await sh(site.outside, `ip route add ${a.address} via ${NODE}`);
+    assert.equal(await outside(80, { host: a.address, seconds }), "");
+  });
+
+  await t.step("published ports obey the host's input rules and ingress_ports", async () => {
+    await sh(
+      host,
+      "iptables -P INPUT DROP; iptables -P OUTPUT DROP; iptables -A INPUT -p tcp --dport 80 -j ACCEPT",
+    );
+    assert.equal(await outside(8080, { seconds }), "");
+    await sh(host, `iptables -A INPUT -i up+ -s ${OUTSIDE} -d ${NODE} -p tcp --dport 8080 -j ACCEPT`);
+    assert.equal(await outside(8080), `a:80 ${OUTSIDE}`);
+    assert.equal(await outside(8080, { protocol, seconds }), "");
+    await sh(host, "iptables -P INPUT ACCEPT; iptables -P OUTPUT ACCEPT");
+    await host.run(
+      "nft",
+      "table inet own { chain in { type filter hook input priority filter + 10; policy drop; }; }",
+    );
+    assert.equal(await outside(8080, { seconds }), "");
+    await host.run("nft", "delete table inet own");
+    await networks.setRules(site.id("a"), { ingressPorts: [{ from: 81, to: 81 }] });
+    for (const ask of [outside, program]) assert.equal(await ask(8080, { seconds }), "");
+    await networks.setRules(site.id("a"), undefined);
+  });
+
+  await t.step("a range is one rule, and replicas take turns", async () => {
+    await publish({ count: 1000, targets: [a.address, b.address] });
+    assert.deepEqual([await outside(8081), await outside(8081)].sort(), [
+      `a:81 ${OUTSIDE}`,
+      `b:81 ${OUTSIDE}`,
+    ]);
+    assert.equal(
+      (await host.run("nft", "list", "ruleset")).stdout.match(/dnat to/g)?.length,
+      protocols.length,
+    );
+    await publish({ count: 2 });
+    assert.equal(await outside(8081, { protocol }), `a:81 ${OUTSIDE}`);
+    await publish({ hostPort: 80, count: 10_000, except: [80] });
+    assert.deepEqual([await outside(80), await outside(81)], ["", `a:81 ${OUTSIDE}`]);
+  });
+
+  await t.step("a port on one address is closed on the others", async () => {
+    await sh(host, "ip address add 10.91.0.3/32 dev lo");
+    await publish({ hosts: ["10.91.0.3"] });
+    assert.deepEqual([await outside(8080), await outside(8080, { host: "10.91.0.3" })], [
+      "",
+      `a:80 ${OUTSIDE}`,
+    ]);
+  });
+
+  await t.step("port 53 leaves the name servers of containers and of the host alone", async () => {
+    await publish({ hostPort: 53 });
+    assert.equal(await outside(53, { protocol }), `a:80 ${OUTSIDE}`);
+    assert.equal(await container(53, { host: GATEWAY }), "");
+    assert.equal(await program(53, { host: "127.0.0.53" }), "");
+  });
+
+  await t.step("open connections stay with their replica, and datagrams follow the port", async () => {
+    assert.equal(await outside(8080, { protocol, session: "flow", seconds }), "");
+    await publish();
+    assert.equal(await outside(8080, { session: "flow" }), `a:80 ${OUTSIDE}`);
+    assert.equal(await outside(8080, { session: "open" }), `a:80 ${OUTSIDE}`);
+    await publish({ targets: [b.address] });
+    assert.equal(await outside(8080), `b:80 ${OUTSIDE}`);
+    assert.equal(await outside(8080, { session: "flow" }), `b:80 ${OUTSIDE}`);
+    assert.equal(await outside(8080, { session: "open" }), `a:80 ${OUTSIDE}`);
+  });
+
+  await t.step("another node admits only published ports, and sees the first one's gateway", async () => {
+    await publish({ targets: [c.address], count: 2 });
+    await farNetworks.ports.set({
+      forwarded: [],
+      exposed: protocols.map((protocol) => ({ ...usual, protocol, address: c.address })),
+    });
+    for (const ask of [outside, program, container]) {
+      assert.equal(await ask(8080, { session: "far" }), `c:80 ${GATEWAY}`);
+    }
+    assert.equal(await outside(8080, { protocol, bytes: 60_000 }), `c:80 ${GATEWAY}`);
+    assert.equal(await outside(8081, { seconds }), "");
+    assert.equal(await container(80, { host: c.address, seconds }), "");
+  });
+
+  await t.step("the next agent keeps ports and connections, and restores what is missing", async () => {
+    const next = site.networks();
+    await next.ensureHost();
+    assert.equal(await outside(8080), `c:80 ${GATEWAY}`);
+    await host.run("ip", "link", "delete", portLoopNames(next).entry);
+    await publish({}, next);
+    assert.equal(await next.ensureHost(), false);
+    await host.run("nft", "delete table ip hypercore_192_168_127_0_24_ports");
+    assert.equal(await next.ensureHost(), true);
+    assert.equal(await outside(8080), `a:80 ${OUTSIDE}`);
+    await next.ports.set({ forwarded: [], exposed: [] });
+    assert.doesNotMatch((await sh(host, "ip link; nft list tables")).stdout, /hc-p|_ports/);
+    assert.equal(await outside(8080, { session: "far" }), `c:80 ${GATEWAY}`);
+  });
+
+  await t.step("the sockets of other programs are found", async () => {
+    await python(stack, host.netnsPath, SERVER, "host").read();
+    assert.deepEqual(
+      await networks.ports.foreignSockets((each) => each.port === 81 && each.protocol === protocol),
+      [
+        { protocol, address: undefined, port: 81, program: "python3" },
+      ],
+    );
+  });
+});
