@@ -7,6 +7,7 @@ import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.t
 import type { Log } from "../runtime/lib/log.ts";
 import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.ts";
 import { hostRoutes } from "../runtime/network/host_routes.ts";
+import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
 import { hasContainers, removeSubnet } from "../runtime/traces.ts";
 import { loadToken, TOKEN_FILE } from "./api/token.ts";
@@ -150,6 +151,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const access = own.access = new FirewallPorts({ networks, log });
   const cgroup = options.isService ? shimCgroup(containerdNamespace) : undefined;
   const fence = new WatchdogFence({ stateDir, containerdNamespace, cgroup });
+  const tunnel = stack.use(new KernelTunnel({ table: networks.table("tunnel"), cgroup, log }));
   const node = stack.use(
     await startNode(
       config,
@@ -160,6 +162,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         fence,
         proxy,
         networks,
+        tunnel,
         nameServer,
         sleepGates: networks.sleepGates,
         ballast,

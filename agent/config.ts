@@ -1,3 +1,4 @@
+import type { TunnelKind } from "../runtime/network/tunnel/contract.ts";
 import type { VmSettings } from "../runtime/vm/selection.ts";
 
 /** An address to listen on or connect to. IPv6 hosts have no brackets. */
@@ -122,6 +123,8 @@ export interface ClusterConfig {
   /** AES key that encrypts gossip, set by the operator; 16, 24 or 32 bytes. */
   key?: Uint8Array;
   profile: "hypercore" | "lan" | "wan" | "local";
+  /** Protocol for packets between the workloads of different nodes; WireGuard by default. */
+  tunnel?: TunnelKind;
   /** Tags of this node, set by the operator for placement policies. */
   tags: Readonly<Record<string, string>>;
   /** Whether this node also reschedules standalone workloads of failed nodes. It always replaces replicas of applications. */

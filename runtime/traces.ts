@@ -11,13 +11,14 @@ import { ignoreMissing } from "./lib/files.ts";
 import { silentLog } from "./lib/log.ts";
 import { type RunCommand, runCommand } from "./lib/command.ts";
 import { Forwarding } from "./network/forwarding.ts";
-import { portLoopNames } from "./network/interface_names.ts";
+import { portLoopNames, TUNNEL_INTERFACE } from "./network/interface_names.ts";
 import { NETNS_DIR, NETNS_PREFIX } from "./network/netns.ts";
 import { NetworkRecords } from "./network/records.ts";
 import { Routing, type WriteSysctl, writeSysctl } from "./network/routing.ts";
 import { tableName } from "./network/ruleset.ts";
 import { SleepRules } from "./network/sleep/rules.ts";
 import { parseSubnet } from "./network/subnet.ts";
+import { ROUTE_PROTOCOL } from "./network/tunnel/routes.ts";
 import { AppArmor } from "./oci/apparmor.ts";
 
 const TIMEOUT_MS = 30_000;
@@ -96,6 +97,14 @@ async function findNetworkTraces(options: NetworkTraceOptions): Promise<Trace[]>
     if (existsSync(`${NETNS_DIR}/${name}`)) {
       add(`network namespace ${name}`, () => must("ip", "netns", "delete", name));
     }
+  }
+  if (await succeeds("ip", "link", "show", TUNNEL_INTERFACE)) {
+    // This also ends wireguard-go.
+    add(`interface ${TUNNEL_INTERFACE}`, () => must("ip", "link", "delete", TUNNEL_INTERFACE));
+  }
+  const routes = ["proto", String(ROUTE_PROTOCOL)];
+  if (await succeeds("ip", "route", "show", ...routes)) {
+    add("routes of other nodes' subnets", () => must("ip", "route", "flush", ...routes));
   }
   for (const line of (await must("nft", "list", "tables").catch(() => "")).split("\n")) {
     if (line.includes(` ${tableName(subnet)}_`)) {

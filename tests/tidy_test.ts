@@ -57,6 +57,7 @@ const AGENT_ORDER: readonly string[] = [
   "backups",
   "images",
   "discovery",
+  "tunnel",
   "cluster",
   "workloads",
   "ports",

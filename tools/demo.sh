@@ -278,6 +278,7 @@ stop() {
   for node in $NODES; do
     end_process "$data/n$node/containerd/containerd.pid"
     end_lost "hc$id-n$node"
+    ip -n "$(netns "$node")" link delete hc-tunnel 2>/dev/null || true # ends wireguard-go
     end_process "$data/n$node/mounts.pid"
   done
   { grep -F -e " $data/" /proc/self/mountinfo || true; } | cut -d' ' -f5 | sort -r | while IFS= read -r dir; do

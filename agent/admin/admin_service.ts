@@ -21,6 +21,7 @@ import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../members/join_a
 import { joinTokenText } from "../members/join_token.ts";
 import type { Mover } from "../moves/mover.ts";
 import { clientName } from "../rpc/principal.ts";
+import type { NodeTunnel } from "../tunnel/mod.ts";
 import type { Revocation } from "./revocation.ts";
 
 /** Maximum timeout that a client may set for a Serf query, milliseconds. */
@@ -45,6 +46,7 @@ export interface AdminServiceOptions {
   mover: Pick<Mover, "cordon" | "drain" | "move">;
   events: Pick<ClusterEvents, "watch">;
   enrolled: EnrolledNodes;
+  tunnel?: Pick<NodeTunnel, "pathTo" | "failure">;
   revocation: Pick<Revocation, "revoke" | "rotate" | "unconfirmed">;
   /** Called before this node joins others. */
   prepareJoin: () => Promise<void>;
@@ -59,10 +61,12 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
     members() {
       const nodes = new Map(core.nodes().map((node) => [node.id, node]));
       return {
-        members: [...membership.participants().values()].map((member) =>
-          memberMessage(member, { membership, node: nodes.get(member.id) })
-        ),
+        members: [...membership.participants().values()].map((member) => ({
+          ...memberMessage(member, { membership, node: nodes.get(member.id) }),
+          tunnel: options.tunnel?.pathTo(member.id),
+        })),
         encrypted: membership.isEncrypted,
+        tunnelFailure: options.tunnel?.failure,
       };
     },
     async join({ addresses }, { signal }) {

@@ -21,6 +21,7 @@ import type { RecordStore } from "../records/records.ts";
 import { changes, type ClientApi, clientApi, READ } from "../rpc/access.ts";
 import type { Feature, RecordKinds } from "../rpc/mod.ts";
 import { all, ownWorkload, rules } from "../rpc/scope.ts";
+import type { NodeTunnel } from "../tunnel/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { adminService } from "./admin_service.ts";
 import { Revocation } from "./revocation.ts";
@@ -43,6 +44,7 @@ export interface AdminOptions {
   manager: WorkloadManager;
   placement: Placement;
   mover: Mover;
+  tunnel: NodeTunnel | undefined;
   /** Returns the pin of the API's certificate if that is self-signed. */
   apiPin: () => Promise<string | undefined>;
   /** Called before this node joins others. */
@@ -84,7 +86,19 @@ export function openAdmin(options: AdminOptions): Feature & { revocation: Revoca
   return {
     revocation,
     clientApis: [
-      adminApi(adminService({ membership, core, mover, events, enrolled, revocation, prepareJoin, stop })),
+      adminApi(
+        adminService({
+          membership,
+          core,
+          mover,
+          events,
+          enrolled,
+          revocation,
+          tunnel: options.tunnel,
+          prepareJoin,
+          stop,
+        }),
+      ),
       clientApi(NodeService, {
         methods: { info: () => nodeInfo(options) },
         access: { info: { role: "read", scope: "any" } },

@@ -28,6 +28,7 @@ export type SigningContext =
   | "hypercore/register/1"
   | "hypercore/rotate/1"
   | "hypercore/handshake/2"
+  | "hypercore/tunnel-key/1"
   | "hypercore/command/1";
 
 /** Identity of this node, which can sign with its private key. */

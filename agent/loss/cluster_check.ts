@@ -21,6 +21,7 @@ import type { Images } from "../images/images.ts";
 import { IMAGE_HOLDERS } from "../images/spare_images.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { ClusterPolicies } from "../placement/cluster_policies.ts";
+import type { NodeTunnel } from "../tunnel/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import {
   compareFindings,
@@ -200,6 +201,7 @@ export interface ProbeOptions {
   restic: Pick<Restic, "require">;
   membership: Pick<SerfMember, "members">;
   network: Pick<PeerNetwork, "peer">;
+  tunnel?: Pick<NodeTunnel, "check" | "failure">;
   log: Log;
 }
 
@@ -210,12 +212,13 @@ export async function probeNode(
 ): Promise<NodeProbe> {
   const { config, diskReserve, images, manager, restic } = options;
   const nowMs = BigInt(Date.now());
-  const [disk, stored, refusal, hasRestic, closed] = await Promise.all([
+  const [disk, stored, refusal, hasRestic, closed, tunnelPaths] = await Promise.all([
     fullestDisk(options),
     imageDigests.length === 0 ? [] : images.names().catch(fallBack(options, "images", [])),
     manager.checkNode().then(() => "", reasonOf),
     restic.require().then(() => true, fallBack(options, "restic", false)),
     Promise.all(peerIds.slice(0, MAX_TRIED_PEERS).map((nodeId) => closedPorts(options, nodeId))),
+    peerIds.length === 0 ? [] : options.tunnel?.check(peerIds),
   ]);
   const present = new Set(stored.map(({ digest }) => digest));
   return create(NodeProbeSchema, {
@@ -228,6 +231,8 @@ export async function probeNode(
     refusal,
     imageDigests: imageDigests.filter((digest) => present.has(digest)),
     closedPorts: closed.flat(),
+    tunnelPaths,
+    tunnelFailure: options.tunnel?.failure,
   });
 }
 

@@ -24,6 +24,7 @@ import type { RecordStore } from "../records/records.ts";
 import { clientApi, peerApi } from "../rpc/access.ts";
 import type { Feature } from "../rpc/mod.ts";
 import { ownApplication, rules } from "../rpc/scope.ts";
+import type { NodeTunnel } from "../tunnel/mod.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
@@ -53,6 +54,7 @@ export interface LossOptions {
   offsite: Offsite;
   placement: Placement;
   revocation: Revocation;
+  tunnel: NodeTunnel | undefined;
   log: Log;
 }
 
@@ -60,7 +62,7 @@ export interface LossOptions {
 export function openLoss(options: LossOptions): Feature {
   const { nodeId, network, enrolled, records, requestRecords, imageRecords, apps, engine, images, manager } =
     options;
-  const { volumes, registers, restic, offsite, revocation, log } = options;
+  const { volumes, registers, restic, offsite, revocation, tunnel, log } = options;
   const { nodeName, dataDir, diskReserve, cluster: config } = options.config;
   const { membership, core, driver, states, events, recordSync } = options.cluster;
   const { backupRecords, repositoryNodes, restorer } = options.backups;
@@ -89,6 +91,7 @@ export function openLoss(options: LossOptions): Feature {
     restic,
     membership,
     network,
+    tunnel,
     log,
     nodeId,
     snapshots,
@@ -139,6 +142,7 @@ export function openLoss(options: LossOptions): Feature {
         restic,
         membership,
         network,
+        tunnel,
         log,
         nodeId,
         registers,

@@ -19,6 +19,7 @@ import type { Placer } from "../placement/placer.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { type Audit, GOSSIP } from "../rpc/audit_entry.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
+import type { NodeTunnel } from "../tunnel/mod.ts";
 import { groupKey, type ServiceGroups } from "../volumes/service_groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { StopOptions } from "../workloads/stopper.ts";
@@ -43,6 +44,7 @@ export interface ClusterEffectsOptions {
   recordSync: Pick<RecordSync, "heard">;
   watcher: Pick<AppWatcher, "replicasChanged">;
   discovery: Pick<PrivateNetworks, "changed">;
+  tunnel?: Pick<NodeTunnel, "suspect">;
   signal: AbortSignal;
   log: Log;
 }
@@ -71,6 +73,7 @@ export class ClusterEffects {
       case "fetch-all":
         return this.#background(() => this.#options.states.fetchAll(effect));
       case "probe-machine":
+        this.#options.tunnel?.suspect(effect.nodeId);
         return this.#background(() => this.#probeMachine(effect.nodeId));
       case "ask-witness":
         return this.#background(() => this.#options.states.askWitness(effect));

@@ -12,6 +12,7 @@ import type { HeldSpace } from "../../runtime/held_space.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
+import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
 import { openAdmin } from "../admin/mod.ts";
 import { AuditLog } from "../api/audit/audit_log.ts";
 import { serveAudit } from "../api/audit/mod.ts";
@@ -58,6 +59,7 @@ import { openSecrets } from "../secrets/mod.ts";
 import { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { Subnets } from "../subnets/mod.ts";
 import type { OwnSubnet } from "../subnets/own_subnet.ts";
+import { NodeTunnel } from "../tunnel/mod.ts";
 import { openRegisters, openVolumes, serveVolumes } from "../volumes/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { openWorkloads } from "../workloads/mod.ts";
@@ -79,7 +81,9 @@ export interface NodeOptions {
   fence: Fence;
   proxy: Proxy;
   /** Container network, on which the private networks of workloads are based. */
-  networks: Pick<ContainerNetworks, "gateway" | "ports" | "setPrivateNetworks">;
+  networks: Pick<ContainerNetworks, "gateway" | "ports" | "resetConnections" | "setPrivateNetworks">;
+  /** Absent for nodes that share one network, as in one process. */
+  tunnel?: Tunnel;
   nameServer: Pick<NameServer, "resolveBy">;
   sleepGates: Pick<ContainerNetworks["sleepGates"], "open" | "start">;
   /** Disk space for the time when the disk is full. */
@@ -284,6 +288,23 @@ export async function startNode(
   // 3. The features of the cluster. None is awaited: their timers must not fire before step 4 has connected them.
   const signedCalls = new SignedCalls({ nodeId, enrolled, publicKeyOf: (id) => pins.publicKeyOf(id) });
   const users = { core, schedules: scheduleRecords, apps: appStore };
+  const tunnel = options.tunnel && hop.port
+    ? add(
+      new NodeTunnel({
+        config: config.cluster,
+        identity,
+        host: () => membership.self.address.host,
+        port: hop.port,
+        tunnel: options.tunnel,
+        networks,
+        subnets,
+        records,
+        enrolled,
+        core,
+        log,
+      }),
+    )
+    : undefined;
   const clusterProofs = add(proofs.join({ cluster, network, beacon }));
   const { attestations } = add(beacons.join({ cluster, manager, sampleProof: clusterProofs.sample }));
   const { registryLogins } = add(openSecrets({
@@ -472,6 +493,7 @@ export async function startNode(
     placement,
     mover: moves.mover,
     prepareJoin: () => subnets.prepareJoin(),
+    tunnel,
     apiPin: async () => await (await api).pin(),
     stop,
     log,
@@ -496,6 +518,7 @@ export async function startNode(
     offsite,
     placement,
     revocation,
+    tunnel,
     log,
   }));
   add(openMonitoring({
@@ -530,6 +553,7 @@ export async function startNode(
     beacon: beacons,
     recordSync,
     watcher: apps.watcher,
+    tunnel,
     discovery,
     signal: cluster.signal,
     log,

@@ -177,7 +177,12 @@ export function memberJson(member: Member) {
     workloads,
     rttMs,
     isSelf,
+    ...member.tunnel && { tunnel: pathJson(member.tunnel) },
   };
+}
+
+function pathJson({ kind, port, status, mtu, reason }: NonNullable<Member["tunnel"]>) {
+  return { kind, port, status, mtu: mtu || undefined, reason: reason || undefined };
 }
 
 /** Converts an image for `image list --json`. */

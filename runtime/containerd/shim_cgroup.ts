@@ -16,10 +16,15 @@ export function shimCgroup(containerdNamespace: string): string {
 
 /** Moves a process to the top-level cgroup `name`, which is created if necessary. Throws Deno's errors. */
 export async function moveToCgroup(pid: number, name: string): Promise<void> {
-  for (const path of pathsOf(name)) {
-    await Deno.mkdir(path, { recursive: true });
-    await Deno.writeTextFile(`${path}/cgroup.procs`, String(pid), { create: false });
+  for (const file of await cgroupEntries(name)) {
+    await Deno.writeTextFile(file, String(pid), { create: false });
   }
+}
+
+/** Creates the top-level cgroup `name` if necessary. Returns the files to which a pid is written to enter it. Throws Deno's errors. */
+export async function cgroupEntries(name: string): Promise<string[]> {
+  for (const path of pathsOf(name)) await Deno.mkdir(path, { recursive: true });
+  return pathsOf(name).map((path) => `${path}/cgroup.procs`);
 }
 
 /** Removes the top-level cgroup `name` if it exists and has no processes. */

@@ -246,7 +246,12 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
     images: NO_IMAGES,
     fence: new MemoryFence(),
     proxy: new FakeProxy(),
-    networks: { gateway: "127.0.0.1", ports: new FakePortForwarding(), setPrivateNetworks: done },
+    networks: {
+      gateway: "127.0.0.1",
+      ports: new FakePortForwarding(),
+      resetConnections: done,
+      setPrivateNetworks: done,
+    },
     nameServer: { resolveBy() {} },
     sleepGates: new FakeSleepGates(),
     ballast: { isFull: () => Promise.resolve(false), makeRoom: done, requireRoom: done },

@@ -130,6 +130,7 @@ export class TestHost implements AsyncDisposable {
       kill(child);
       await child.status;
     }
+    await this.#endTunnel();
     // Network namespaces that are mounted in a separate mount namespace are removed with it.
     const guests = this.#keeper === undefined ? await this.guestNetns({ isAll: true }) : [];
     if (this.#keeper !== undefined) {
@@ -139,6 +140,19 @@ export class TestHost implements AsyncDisposable {
     }
     for (const name of [...guests, this.name]) {
       await runCommand({ program: "ip", args: ["netns", "delete", name], timeoutMs: COMMAND_TIMEOUT_MS });
+    }
+  }
+
+  /** Ends an agent's wireguard-go, which would keep the namespace alive, by deleting its interface. */
+  async #endTunnel(): Promise<void> {
+    const ip = (...args: string[]) =>
+      runCommand({
+        program: "ip",
+        args: ["-n", this.name, "-brief", "link", ...args],
+        timeoutMs: COMMAND_TIMEOUT_MS,
+      });
+    for (const name of (await ip("show", "type", "tun")).stdout.match(/^hc-\S+/gm) ?? []) {
+      await ip("delete", name);
     }
   }
 

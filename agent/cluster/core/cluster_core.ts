@@ -227,6 +227,11 @@ export class ClusterCore {
     return this.#reads.nodes(this.#selfMember);
   }
 
+  /** Returns the reachability of another node; undefined if it is not in the member list. */
+  lifeOf(nodeId: string): NodeSummary["life"] | undefined {
+    return this.#context.table.get(nodeId)?.life;
+  }
+
   /** Returns the latest known version of a node's state, and the root hash of this state. */
   root(nodeId: string): (StateVersion & { root: Uint8Array }) | undefined {
     return this.#reads.root(nodeId);

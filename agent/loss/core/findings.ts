@@ -170,6 +170,7 @@ export function problemsOf(snapshot: Snapshot): Finding[] {
     ...clocks(live),
     ...versions(live),
     ...closedPorts(snapshot),
+    ...live.flatMap((node) => tunnelFindings(snapshot, node)),
     ...lateBackups(snapshot),
     ...lateOffsite(snapshot),
     ...volumeProblems(snapshot),
@@ -290,6 +291,39 @@ function closedPorts(snapshot: Snapshot): Finding[] {
     text: `its ${all[0].port} cannot be reached from ${someOf(all.map(({ from }) => from))}`,
     remedy: "open it for all members in the firewall",
   }));
+}
+
+/** Returns a node's paths through the tunnel: one finding for each result that they have. */
+function tunnelFindings(snapshot: Snapshot, { name, probe }: NodeInfo): Finding[] {
+  const line = { topic: "tunnel", subject: name };
+  if (probe?.tunnelFailure) {
+    return [{
+      ...line,
+      status: "critical",
+      text: probe.tunnelFailure,
+      remedy: "correct that; its agent keeps trying",
+    }];
+  }
+  const paths = (probe?.tunnelPaths ?? []).filter(({ nodeId, status }) =>
+    status !== "unknown" && !snapshot.nodes.get(nodeId)?.probe?.tunnelFailure
+  );
+  const alike = Map.groupBy(paths, ({ status, mtu, port, reason }) => `${status} ${mtu || reason || port}`);
+  return Array.from(alike.values(), (all): Finding => {
+    const [{ status, kind, mtu, port, reason }] = all;
+    const names = someOf(all.map(({ nodeId }) => nodeName(snapshot, nodeId)).sort());
+    if (status === "up") {
+      return { ...line, status: "ok", text: `${kind} to ${names}, MTU ${mtu}`, remedy: "" };
+    }
+    const [why, remedy] = status === "silent"
+      ? [`no answer on UDP port ${port}`, "open it for all members in the firewalls of both sides"]
+      : [reason, "give all nodes the same --tunnel, and each its own address and subnet"];
+    return {
+      ...line,
+      status: "critical",
+      text: `its workloads cannot reach those of ${names}: ${why}`,
+      remedy,
+    };
+  });
 }
 
 function lateBackups({ nowMs, nodes, workloads }: Snapshot): Finding[] {

@@ -31,6 +31,7 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "offsite/recovery",
     "subnet",
     "subnet-pool",
+    "tunnel",
   ]
     .map((kind) => [kind, "kept"] as const),
 ]);

@@ -132,6 +132,7 @@ function clusterConfig(
     requireSigned: options.requireSigned === true,
     respawn: options.respawnOnNodeFailure === true,
     quorum: options.respawnQuorum,
+    tunnel: options.tunnel,
   };
 }
 

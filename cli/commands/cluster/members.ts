@@ -30,7 +30,18 @@ export async function members(
     await io.out(`${JSON.stringify(wanted.map(memberJson), null, 2)}\n`);
     return exitCode.ok;
   }
-  const header = ["NAME", "ID", "ADDRESS", "STATUS", "KIND", "VERSION", "VERIFIED", "WORKLOADS", "RTT"];
+  const header = [
+    "NAME",
+    "ID",
+    "ADDRESS",
+    "STATUS",
+    "KIND",
+    "VERSION",
+    "VERIFIED",
+    "WORKLOADS",
+    "RTT",
+    "TUNNEL",
+  ];
   await io.out(formatTable(
     options.detailed ? [...header, "TAGS"] : header,
     wanted.map((member) => [
@@ -43,15 +54,25 @@ export async function members(
       member.verified ? "yes" : "no",
       String(member.workloads),
       member.rttMs === undefined ? "" : `${member.rttMs.toFixed(1)} ms`,
+      tunnelText(member),
       ...options.detailed ? [tagsText(member)] : [],
     ]),
     {
       width: options.detailed ? undefined : terminalWidth(io),
-      optional: ["ADDRESS", "WORKLOADS", "RTT", "VERSION", "VERIFIED", "KIND", "ID"],
+      optional: ["ADDRESS", "WORKLOADS", "TUNNEL", "RTT", "VERSION", "VERIFIED", "KIND", "ID"],
     },
   ));
   if (!answer.encrypted) await io.err("gossip is not encrypted\n");
+  if (answer.tunnelFailure) await io.err(`warning: ${printable(answer.tunnelFailure, MAX_LINE)}\n`);
   return exitCode.ok;
+}
+
+function tunnelText({ tunnel }: Member): string {
+  if (tunnel === undefined) return "";
+  const { status, kind, mtu, port, reason } = tunnel;
+  if (status === "up") return `${kind}, MTU ${mtu}`;
+  if (status === "silent") return `no answer on ${port}/udp`;
+  return status === "unusable" ? `none: ${reason}` : "not probed";
 }
 
 function tagsText({ tags }: Member): string {

@@ -1,0 +1,45 @@
+import type { RunCommand } from "../../lib/command.ts";
+import { RuntimeError } from "../../lib/errors.ts";
+import { MAX_LISTING_BYTES } from "../nft.ts";
+
+const TIMEOUT_MS = 30_000;
+
+/** Runs the programs that configure the tunnel. Methods throw `failed` with the last words of a program that fails. */
+export class Commands {
+  constructor(private readonly run: RunCommand) {}
+
+  /** Returns the output of a program. */
+  async output([program, ...args]: readonly string[], stdin?: string): Promise<string> {
+    const limits = { timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_LISTING_BYTES };
+    const { code, stdout, stderr } = await this.run({ program, args, stdin, cwd: "/", ...limits });
+    if (code === 0) return stdout;
+    // The kernel creates the routing table with its first route.
+    if (stderr.includes("FIB table does not exist")) return "";
+    // wireguard-go prints a framed banner first, and its errors to standard output.
+    const lines = `${stderr}${stdout}`.split("\n").filter((line) => /^(?!Command failed)\w/.test(line));
+    throw new RuntimeError("failed", `${program}: ${lines.at(-1) ?? `exit code ${code}`}`);
+  }
+
+  /** Returns a listing of iproute2. `words` are separated by spaces. */
+  async list<T>(program: "ip" | "bridge", words: string): Promise<T[]> {
+    return JSON.parse(await this.output([program, "-json", ...words.split(" ")]) || "[]");
+  }
+
+  /** Runs commands of iproute2 in one process, the others also if one fails. Returns whether there were any. */
+  async batch(program: "ip" | "bridge", lines: readonly string[]): Promise<boolean> {
+    if (lines.length > 0) await this.output([program, "-force", "-batch", "-"], `${lines.join("\n")}\n`);
+    return lines.length > 0;
+  }
+}
+
+/** Returns the commands that turn the `present` objects into the `wanted` ones. Both map an object's key to its other arguments. */
+export function changesOf(
+  object: "route" | "neighbour" | "fdb",
+  { present, wanted }: Record<"present" | "wanted", ReadonlyMap<string, string>>,
+): string[] {
+  return [
+    ...wanted.entries().filter(([key, rest]) => present.get(key) !== rest)
+      .map(([key, rest]) => `${object} replace ${key} ${rest}`),
+    ...present.keys().filter((key) => !wanted.has(key)).map((key) => `${object} delete ${key}`),
+  ];
+}

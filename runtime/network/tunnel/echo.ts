@@ -1,0 +1,77 @@
+import { setTimeout } from "node:timers/promises";
+import { cString, errnoOf, openCLibrary } from "../../deno/c_library.ts";
+import { RuntimeError } from "../../lib/errors.ts";
+import { TUNNEL_INTERFACE } from "../interface_names.ts";
+import type { Tunnel } from "./contract.ts";
+
+/** Requests are sent in rounds, so that a lost packet decides nothing. Polls are counted, so that a stall of this process does not either. */
+const ROUNDS = 5, POLLS_PER_ROUND = 10, POLL_MS = 30;
+/** Maximum number of packets that one poll reads. */
+const MAX_READS = 256;
+
+const AF_INET = 2, SOCK_RAW = 3, SOCK_NONBLOCK = 0o4000, SOCK_CLOEXEC = 0o2000000, IPPROTO_ICMP = 1;
+const SOL_SOCKET = 1, SO_BINDTODEVICE = 25, SOL_IP = 0, IP_MTU_DISCOVER = 10, IP_PMTUDISC_PROBE = 3;
+const MSG_TRUNC = 0x20;
+const IP_HEADER_BYTES = 20, ICMP_HEADER_BYTES = 8, ECHO_REQUEST = 8, ECHO_REPLY = 0, ID_AT = 4;
+const SYMBOLS = {
+  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
+  setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
+  connect: { parameters: ["i32", "buffer", "u32"], result: "i32" },
+  send: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
+  recv: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
+  close: { parameters: ["i32"], result: "i32" },
+  __errno_location: { parameters: [], result: "pointer" },
+} as const;
+
+/**
+ * Implements {@linkcode Tunnel.echo} (RFC 792). Requests are not fragmented, whatever the MTU of the route. Takes 1.5 s unless the largest
+ * is answered. Throws `failed` if this machine cannot send into the tunnel, and an AbortError.
+ */
+export const echo: Tunnel["echo"] = async (gateway, { sizes, signal }) => {
+  using stack = new DisposableStack();
+  const library = stack.adopt(openCLibrary(SYMBOLS), (library) => library.close());
+  const { socket, setsockopt, connect, send, recv, close } = library.symbols;
+  const must = (result: number) => {
+    if (result >= 0) return result;
+    throw new RuntimeError(
+      "failed",
+      `Cannot probe "${gateway}": a raw socket fails with error ${errnoOf(library)}`,
+    );
+  };
+  const raw = stack.adopt(
+    must(socket(AF_INET, SOCK_RAW | SOCK_NONBLOCK | SOCK_CLOEXEC, IPPROTO_ICMP)),
+    close,
+  );
+  must(setsockopt(raw, SOL_SOCKET, SO_BINDTODEVICE, cString(TUNNEL_INTERFACE), TUNNEL_INTERFACE.length));
+  must(setsockopt(raw, SOL_IP, IP_MTU_DISCOVER, Uint32Array.of(IP_PMTUDISC_PROBE), 4));
+  const address = new Uint8Array(16);
+  address.set([AF_INET, 0, 0, 0, ...gateway.split(".").map(Number)]);
+  must(connect(raw, address, address.length));
+
+  const [id] = crypto.getRandomValues(new Uint16Array(1));
+  const head = new Uint8Array(IP_HEADER_BYTES + ICMP_HEADER_BYTES);
+  const reply = new DataView(head.buffer, IP_HEADER_BYTES);
+  let largest = 0;
+  for (let poll = 0; poll < ROUNDS * POLLS_PER_ROUND && largest < Math.max(...sizes); poll++) {
+    for (const size of poll % POLLS_PER_ROUND === 0 ? sizes : []) {
+      if (size > largest) send(raw, request(id, size), BigInt(size - IP_HEADER_BYTES), 0);
+    }
+    await setTimeout(POLL_MS, undefined, { signal });
+    for (let reads = 0; reads < MAX_READS; reads++) {
+      const size = Number(recv(raw, head, BigInt(head.length), MSG_TRUNC));
+      if (size < 0) break;
+      const isOurs = reply.getUint8(0) === ECHO_REPLY && reply.getUint16(ID_AT) === id;
+      if (isOurs && sizes.includes(size)) largest = Math.max(largest, size);
+    }
+  }
+  return largest;
+};
+
+/** Returns an echo request, filled with zeros, for an IP packet of `size` bytes. */
+function request(id: number, size: number): Uint8Array<ArrayBuffer> {
+  const message = new Uint8Array(size - IP_HEADER_BYTES), view = new DataView(message.buffer);
+  view.setUint8(0, ECHO_REQUEST);
+  view.setUint16(2, 0xffff - ((ECHO_REQUEST << 8) + id) % 0xffff);
+  view.setUint16(ID_AT, id);
+  return message;
+}

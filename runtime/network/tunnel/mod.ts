@@ -1,0 +1,181 @@
+/**
+ * This node's end of the tunnel to the subnets of other nodes: one interface (wireguard.ts or vxlan.ts) and a route per peer (routes.ts).
+ * Setting it up, adopting it and repairing it are one operation, which reads the kernel's state and changes only what differs.
+ * agent/tunnel/ decides who the peers are, and probes them with echo.ts.
+ */
+
+import { helperEnvironment, type RunCommand, runCommand } from "../../lib/command.ts";
+import { reasonOf } from "../../lib/errors.ts";
+import { Semaphore } from "../../lib/locks.ts";
+import type { Log } from "../../lib/log.ts";
+import { findProgram } from "../../lib/programs.ts";
+import { CheckSchedule, IDLE_CHECK_MS } from "../host_watch.ts";
+import { TUNNEL_INTERFACE } from "../interface_names.ts";
+import { type LinkEvent, LinkEvents } from "../link_events.ts";
+import type { Table } from "../tables.ts";
+import { Commands } from "./commands.ts";
+import type { Link, Tunnel, TunnelDriver, TunnelKind, TunnelPlan } from "./contract.ts";
+import { echo } from "./echo.ts";
+import { reserveNetworks, type Route, routePeers } from "./routes.ts";
+import { Vxlan, vxlanChains } from "./vxlan.ts";
+import { WireGuard } from "./wireguard.ts";
+
+/** Interval for reading the kernel's change events, and maximum backoff between two repairs, milliseconds. */
+const POLL_MS = 500, MAX_REPAIR_PAUSE_MS = 4_000;
+const ETHERNET_MTU = 1_500;
+
+/** Options of {@linkcode KernelTunnel}. */
+export interface KernelTunnelOptions {
+  /** The tunnel's own nft table. */
+  table: Table;
+  /** Top-level cgroup for wireguard-go; that of this process by default. */
+  cgroup?: string;
+  log: Log;
+  run?: RunCommand;
+  hasProgram?: (name: string) => boolean;
+}
+
+/** The tunnel of this process's network namespace. Disposal ends its supervision, and leaves it working. */
+export class KernelTunnel implements Tunnel, AsyncDisposable {
+  mtu: number | undefined;
+  failure: string | undefined;
+  echo = echo;
+  readonly #options: KernelTunnelOptions;
+  readonly #commands: Commands;
+  readonly #drivers: Record<TunnelKind, TunnelDriver>;
+  readonly #lock = new Semaphore(1);
+  readonly #schedule = new CheckSchedule(performance.now(), IDLE_CHECK_MS, MAX_REPAIR_PAUSE_MS);
+  #supervision: DisposableStack | undefined;
+  #plan: TunnelPlan | undefined;
+  /** The plan of the last attempt. */
+  #tried: TunnelPlan | undefined;
+  #pending = 0;
+
+  constructor(options: KernelTunnelOptions) {
+    const { run = runCommand, cgroup, hasProgram = isInstalled } = options;
+    const commands = this.#commands = new Commands(run);
+    this.#options = options;
+    this.#drivers = {
+      wireguard: new WireGuard({ commands, cgroup, hasProgram }),
+      vxlan: new Vxlan(commands),
+    };
+  }
+
+  set(plan: TunnelPlan): Promise<void> {
+    if (JSON.stringify(plan) !== JSON.stringify(this.#plan)) this.#plan = plan;
+    if (plan.peers.length > 0) this.#supervision ??= this.#supervise();
+    return this.#reconcile({ isCheck: false });
+  }
+
+  verify(): void {
+    this.#schedule.changed(performance.now());
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#supervision?.dispose();
+    await this.#lock.run(() => Promise.resolve());
+  }
+
+  #supervise(): DisposableStack {
+    const stack = new DisposableStack();
+    let events: LinkEvents | undefined;
+    try {
+      events = stack.use(new LinkEvents());
+    } catch (error) {
+      this.#options.log.warn("the tunnel is checked periodically", { reason: reasonOf(error) });
+    }
+    const poll = () => {
+      if (this.#pending > 0) return;
+      if (events?.changed((event) => harms(event, this.#plan!))) this.verify();
+      if (this.#schedule.isDue(performance.now())) void this.#reconcile({ isCheck: true });
+    };
+    stack.adopt(setInterval(poll, POLL_MS), clearInterval);
+    return stack;
+  }
+
+  async #reconcile({ isCheck }: { isCheck: boolean }): Promise<void> {
+    const { log } = this.#options;
+    this.#pending++;
+    await this.#lock.run(async () => {
+      const plan = this.#plan!, isNew = plan !== this.#tried;
+      if (!isNew && !isCheck) return;
+      this.#tried = plan;
+      try {
+        const isRestored = await this.#apply(plan) && !isNew;
+        if (isRestored) log.warn("the tunnel to other nodes is restored");
+        this.failure = undefined;
+        this.#schedule.checked(performance.now(), isRestored ? "restored" : "intact");
+      } catch (error) {
+        const reason = `Cannot set up the tunnel on UDP port ${plan.port}: ${reasonOf(error)}`;
+        if (reason !== this.failure) log.error("workloads may not reach those of other nodes", { reason });
+        this.failure = reason;
+        this.#schedule.checked(performance.now(), "failed");
+      }
+    });
+    this.#pending--;
+  }
+
+  /** Returns whether anything differed from the plan. */
+  async #apply(plan: TunnelPlan): Promise<boolean> {
+    const commands = this.#commands, driver = this.#drivers[plan.kind], isNeeded = plan.peers.length > 0;
+    const changes = [await reserveNetworks(commands, plan.reserved)];
+    let link = await this.#link(TUNNEL_INTERFACE);
+    if (link === undefined) this.mtu = undefined;
+    if (link === undefined && !isNeeded) return changes[0];
+    if (link !== undefined && !(isNeeded && await driver.canAdopt(link, plan))) {
+      link = this.mtu = undefined;
+      await commands.batch("ip", [`link delete ${TUNNEL_INTERFACE}`]);
+    }
+    // In this order, VXLAN's port is never open without its rules.
+    await this.#options.table.set(isNeeded && plan.kind === "vxlan" ? vxlanChains(plan) : []);
+    if (!isNeeded) return true;
+    if (link === undefined) await driver.create(plan);
+    const mtu = driver.mtu(await this.#underlayMtu(plan.peers[0].host), plan);
+    changes.push(
+      await commands.batch("ip", linkChanges(link, { mtu, gateway: plan.gateway })),
+      await driver.configure(plan),
+      await routePeers(commands, { ...plan, mtu }),
+    );
+    this.mtu = mtu;
+    return changes.includes(true);
+  }
+
+  /** Returns an interface; undefined if it does not exist. */
+  async #link(name: string): Promise<Link | undefined> {
+    try {
+      return (await this.#commands.list<Link>("ip", `-details address show dev ${name}`))[0];
+    } catch (error) {
+      if (!reasonOf(error).includes("does not exist")) throw error;
+    }
+  }
+
+  /** Returns the MTU of the interface that leads to a host; that of Ethernet while there is no route. */
+  async #underlayMtu(host: string): Promise<number> {
+    const name = (await this.#commands.list<Route>("ip", `route get ${host}`).catch(() => [])).at(0)?.dev;
+    const link = name === undefined || name === TUNNEL_INTERFACE ? undefined : await this.#link(name);
+    return link?.mtu ?? ETHERNET_MTU;
+  }
+}
+
+/** Returns the commands of `ip` that set the interface up with the gateway as its only address. `link` is undefined for a new one. */
+function linkChanges(link: Link | undefined, { mtu, gateway }: { mtu: number; gateway: string }): string[] {
+  const addresses = link?.addr_info.flatMap(({ local }) => local?.includes(".") ? local : []) ?? [];
+  const device = `dev ${TUNNEL_INTERFACE}`;
+  return [
+    ...addresses.includes(gateway) ? [] : [`address add ${gateway}/32 ${device}`],
+    ...addresses.filter((each) => each !== gateway).map((each) => `address delete ${each} ${device}`),
+    ...link?.mtu === mtu && link.flags.includes("UP") ? [] : [`link set ${device} mtu ${mtu} up`],
+  ];
+}
+
+function harms(event: LinkEvent, { peers, reserved }: TunnelPlan): boolean {
+  if (event.kind !== "route") return event.kind === "interface" && event.name === TUNNEL_INTERFACE;
+  // The routes of containers come and go, and no network has the address of a container.
+  const prefix = `${event.destination}/`;
+  return reserved.some((cidr) => cidr.startsWith(prefix)) ||
+    peers.some(({ subnet }) => subnet.startsWith(prefix));
+}
+
+function isInstalled(program: string): boolean {
+  return findProgram(program, helperEnvironment().PATH.split(":")) !== undefined;
+}

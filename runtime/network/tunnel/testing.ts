@@ -1,0 +1,82 @@
+import type { TestHost } from "../../../tests/support/host.ts";
+import { cString, openCLibrary } from "../../deno/c_library.ts";
+import { silentLog } from "../../lib/log.ts";
+import { ManagedTable } from "../tables.ts";
+import type { TunnelPeer, TunnelPlan } from "./contract.ts";
+import { KernelTunnel, type KernelTunnelOptions } from "./mod.ts";
+
+/** The end of a tunnel on a test host. Number `n` has the subnet 10.48.n.0/24. */
+export class TestEnd implements AsyncDisposable {
+  /** The lines of all commands that have changed the tunnel since the last {@linkcode set}. */
+  changes: string[] = [];
+  tunnel = this.#open({});
+
+  private constructor(readonly machine: TestHost, public plan: TunnelPlan, readonly publicKey: string) {}
+
+  static async create(machine: TestHost, { n, ...given }: { n: number } & Pick<TunnelPlan, "kind" | "host">) {
+    const keys = await machine.run("sh", "-c", "key=$(wg genkey); echo $key; echo $key | wg pubkey");
+    const [privateKey, publicKey] = keys.stdout.split("\n");
+    const plan = { gateway: `10.48.${n}.1`, port: 7947 + n, isBehindNat: false, privateKey, ...given };
+    return new TestEnd(machine, { ...plan, reserved: ["10.48.0.0/12"], peers: [] }, publicKey);
+  }
+
+  get peer(): TunnelPeer {
+    const { gateway, host, port } = this.plan;
+    return { subnet: gateway.replace(/1$/, "0/24"), host, port, publicKey: this.publicKey };
+  }
+
+  /** Changes the plan. Throws the tunnel's failure. */
+  async set(change: Partial<TunnelPlan> = {}): Promise<void> {
+    this.changes = [];
+    await this.#inside(() => this.tunnel.set(this.plan = { ...this.plan, ...change }));
+    if (this.tunnel.failure !== undefined) throw new Error(this.tunnel.failure);
+  }
+
+  /** Forgets all that is not in the kernel, as a restart of the agent does. */
+  async restart(options: Partial<KernelTunnelOptions> = {}): Promise<void> {
+    await this.tunnel[Symbol.asyncDispose]();
+    this.tunnel = this.#open(options);
+  }
+
+  /** Returns the largest of the sizes that reaches another end, or 0. */
+  echo({ plan }: TestEnd, sizes = [this.tunnel.mtu ?? 576]): Promise<number> {
+    const { signal } = new AbortController();
+    return this.#inside(() => this.tunnel.echo(plan.gateway, { sizes, signal })).catch(() => 0);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.tunnel[Symbol.asyncDispose]();
+  }
+
+  #open(options: Partial<KernelTunnelOptions>): KernelTunnel {
+    const run: TestHost["runCommand"] = (request) => {
+      if (request.program !== "nft") this.changes.push(...request.stdin?.trim().split("\n") ?? []);
+      return this.machine.runCommand(request);
+    };
+    return new KernelTunnel({
+      table: new ManagedTable({ table: "tunnel_test", run }),
+      run,
+      log: silentLog,
+      ...options,
+    });
+  }
+
+  /** Calls a function in the host's network namespace. The sockets that it opens before it returns stay there. */
+  #inside<T>(call: () => T): T {
+    using stack = new DisposableStack();
+    const { open, setns, close } = stack.adopt(
+      openCLibrary({
+        open: { parameters: ["buffer", "i32"], result: "i32" },
+        setns: { parameters: ["i32", "i32"], result: "i32" },
+        close: { parameters: ["i32"], result: "i32" },
+      }),
+      (library) => library.close(),
+    ).symbols;
+    const O_CLOEXEC = 0o2000000;
+    const [home, inside] = ["/proc/thread-self/ns/net", this.machine.netnsPath]
+      .map((path) => stack.adopt(open(cString(path), O_CLOEXEC), close));
+    if (setns(inside, 0) !== 0) throw new Error(`cannot enter ${this.machine.name}`);
+    stack.defer(() => setns(home, 0));
+    return call();
+  }
+}

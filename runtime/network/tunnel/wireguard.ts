@@ -1,0 +1,143 @@
+import { isIPv6 } from "node:net";
+import { cgroupEntries } from "../../containerd/shim_cgroup.ts";
+import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "../interface_names.ts";
+import type { Commands } from "./commands.ts";
+import type { Link, TunnelDriver, TunnelPeer, TunnelPlan } from "./contract.ts";
+
+/** Maximum number of peers to which a node behind NAT sends keepalives. With more, the NAT must forward the tunnel's port. */
+export const MAX_KEPT_ALIVE = 256;
+/** Interval of keepalives, seconds, as wg(8) recommends. */
+const KEEPALIVE_S = "25";
+/** Lifetime of a session, seconds: Reject-After-Time in §6.1 of the WireGuard paper. */
+const SESSION_S = 180;
+/** Size of the headers of IPv6, UDP and WireGuard, the unit of its padding, and its usual MTU, bytes. */
+const OVERHEAD = 80, PADDING = 16, USUAL_MTU = 1_420;
+/** Enters the cgroups whose `cgroup.procs` are the arguments, and starts the daemon for the interface `$0` in its own session. */
+const START = 'for procs; do echo $$ >"$procs" || exit; done; exec setsid --wait wireguard-go "$0"';
+
+/** Options of {@linkcode WireGuard}. */
+export interface WireGuardOptions {
+  commands: Commands;
+  /** Top-level cgroup for wireguard-go; that of this process by default. */
+  cgroup?: string;
+  hasProgram: (name: string) => boolean;
+}
+
+/** The kernel's WireGuard, or else wireguard-go. That daemon ends when its interface is deleted, and the reverse. */
+export class WireGuard implements TunnelDriver {
+  readonly #options: WireGuardOptions;
+  /** Name by which `wg` finds the interface. */
+  #name = TUNNEL_INTERFACE;
+  #daemonName: string | undefined;
+  /** Endpoints of the previous plan, by public key. */
+  #announced = new Map<string, string>();
+
+  constructor(options: WireGuardOptions) {
+    this.#options = options;
+  }
+
+  mtu(underlay: number): number {
+    const room = underlay - OVERHEAD;
+    return room >= USUAL_MTU ? USUAL_MTU : room - room % PADDING;
+  }
+
+  async canAdopt({ linkinfo }: Link): Promise<boolean> {
+    const isDaemon = linkinfo?.info_kind === "tun";
+    this.#name = isDaemon ? await this.#nameOfDaemon() : TUNNEL_INTERFACE;
+    return isDaemon || linkinfo?.info_kind === "wireguard";
+  }
+
+  async create(): Promise<void> {
+    try {
+      await this.#options.commands.batch("ip", [`link add ${TUNNEL_INTERFACE} type wireguard`]);
+      this.#name = TUNNEL_INTERFACE;
+    } catch (error) {
+      if (!/Unknown device type|not supported/.test(reasonOf(error))) throw error;
+      await this.#startDaemon();
+    }
+  }
+
+  async configure(plan: TunnelPlan): Promise<boolean> {
+    const { commands } = this.#options;
+    this.#require({ "wg": "wireguard-tools" });
+    const dump = await commands.output(["wg", "show", this.#name, "dump"]);
+    const [[privateKey, , port], ...rows] = dump.trim().split("\n").map((line) => line.split("\t"));
+    const present = new Map(rows.map((row) => [row[0], row]));
+    const announced = new Map(plan.peers.map((peer) => [peer.publicKey, endpointOf(peer)]));
+    const removals = rows.flatMap(([key]) => announced.has(key) ? [] : ["peer", key, "remove"]);
+    if (removals.length > 0) await commands.output(["wg", "set", this.#name, ...removals]);
+
+    const keepalive = plan.isBehindNat && plan.peers.length <= MAX_KEPT_ALIVE ? KEEPALIVE_S : "off";
+    const lines = [
+      ...privateKey === plan.privateKey ? [] : [`PrivateKey=${plan.privateKey}`],
+      ...Number(port) === plan.port ? [] : [`ListenPort=${plan.port}`],
+      ...plan.peers.flatMap((peer) => this.#section(peer, { row: present.get(peer.publicKey), keepalive })),
+    ];
+    if (lines.length > 0) {
+      await commands.output(
+        ["wg", "addconf", this.#name, "/dev/stdin"],
+        `[Interface]\n${lines.join("\n")}\n`,
+      );
+    }
+    this.#announced = announced;
+    return removals.length + lines.length > 0;
+  }
+
+  /** Returns a peer's lines of the configuration; none if its `row` of `wg show dump` is right. */
+  #section(peer: TunnelPeer, { row = [], keepalive }: { row?: string[]; keepalive: string }): string[] {
+    const [, , endpoint, allowed, handshakeS, , , presentKeepalive] = row;
+    const wanted = endpointOf(peer);
+    const hasMoved = (this.#announced.get(peer.publicKey) ?? wanted) !== wanted;
+    // WireGuard learns where a peer's packets come from, which behind NAT is not what the peer announces.
+    const keepsEndpoint = endpoint === wanted ||
+      (!hasMoved && Date.now() / 1_000 - Number(handshakeS) < SESSION_S);
+    if (keepsEndpoint && allowed === peer.subnet && presentKeepalive === keepalive) return [];
+    return [
+      "[Peer]",
+      `PublicKey=${peer.publicKey}`,
+      `AllowedIPs=${peer.subnet}`,
+      `PersistentKeepalive=${keepalive}`,
+      ...keepsEndpoint ? [] : [`Endpoint=${wanted}`],
+    ];
+  }
+
+  async #startDaemon(): Promise<void> {
+    const { commands, cgroup } = this.#options;
+    this.#require({ "wg": "wireguard-tools", "wireguard-go": "wireguard-go" });
+    const name = this.#name = await this.#nameOfDaemon();
+    const ask = () => commands.output(["wg", "show", name, "listen-port"]);
+    // It runs already if an agent was killed before the renaming.
+    await ask().catch(async () => {
+      await commands.output(["sh", "-c", START, name, ...cgroup ? await cgroupEntries(cgroup) : []]);
+      // Once it answers, it has read the name of its interface.
+      await ask();
+    });
+    await commands.batch("ip", [`link set ${name} name ${TUNNEL_INTERFACE}`]);
+  }
+
+  /**
+   * Returns the name with which wireguard-go creates its interface. It also names the control socket in /run/wireguard, which all network
+   * namespaces share, so it contains the number of this one.
+   */
+  async #nameOfDaemon(): Promise<string> {
+    return this.#daemonName ??= `${INTERFACE_PREFIX}w${
+      (await this.#options.commands.output(["readlink", "/proc/self/ns/net"])).replace(/\D/g, "")
+    }`;
+  }
+
+  /** Throws `precondition` if a program is missing. `packages` has Debian's package of each. */
+  #require(packages: Record<string, string>): void {
+    const missing = Object.keys(packages).filter((name) => !this.#options.hasProgram(name));
+    if (missing.length === 0) return;
+    const names = missing.map((name) => packages[name]).join(" ");
+    throw new RuntimeError(
+      "precondition",
+      `this machine lacks ${missing.join(" and ")}; run "apt-get install --no-install-recommends ${names}"`,
+    );
+  }
+}
+
+function endpointOf({ host, port }: TunnelPeer): string {
+  return isIPv6(host) ? `[${host}]:${port}` : `${host}:${port}`;
+}
