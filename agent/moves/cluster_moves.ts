@@ -123,13 +123,15 @@ export interface PlaceMoved extends MoveOptions {
   workload: Movable;
   /** The other workloads of its group. The node must have room for them, and takes their volumes too. */
   companions?: readonly Moved[];
+  /** Whether it belongs to a stateful set. The node then takes it over before it is healthy. */
+  isSetMember?: boolean;
   /** Id of the target node; undefined if any node is allowed. */
   to: string | undefined;
   onTry: (nodeName: string) => void;
   onPull?: CreateOptions["onPull"];
 }
 
-type PutBack = MoveOptions & { workload: Movable; companions?: readonly Moved[] };
+type PutBack = MoveOptions & Pick<PlaceMoved, "workload" | "companions" | "isSetMember">;
 
 /** The operations on the cluster of which moves consist: finds and places workloads, and calls the nodes involved. */
 export class ClusterMoves {
@@ -241,7 +243,7 @@ export class ClusterMoves {
    */
   async place(
     request: VmSpawnRequest,
-    { workload, companions, to, onTry, onPull, minUptimeMs, signal, by }: PlaceMoved,
+    { workload, companions, isSetMember, to, onTry, onPull, minUptimeMs, signal, by }: PlaceMoved,
   ): Promise<Target> {
     const { placer, view } = this.#options;
     const { id, generation, createdAtMs, restarts, nodeId } = workload;
@@ -254,6 +256,7 @@ export class ClusterMoves {
       exclude: new Set([nodeId]),
       to,
       dataFrom: nodeId,
+      isSetMember,
       companions: companionsOf(companions),
       companionRequests: companions?.map(({ request }) => request),
       minUptimeMs,
@@ -269,7 +272,7 @@ export class ClusterMoves {
   /** Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. The `companions` that run beside it stop with it. */
   async putBack(
     request: VmSpawnRequest,
-    { workload: { id, nodeId: to }, companions, signal, by }: PutBack,
+    { workload: { id, nodeId: to }, companions, isSetMember, signal, by }: PutBack,
   ): Promise<void> {
     for (let attempt = 1;; attempt++) {
       const { nodeId: dataFrom, generation, createdAtMs, restarts } = this.find(id);
@@ -277,7 +280,11 @@ export class ClusterMoves {
       // Their application can start members of the group there at any time.
       const there = companions?.filter(({ id }) => this.on(dataFrom).some((each) => each.id === id));
       try {
-        await this.#options.placer.putBack(request, { ...start, companions: companionsOf(there) });
+        await this.#options.placer.putBack(request, {
+          ...start,
+          isSetMember,
+          companions: companionsOf(there),
+        });
         return await this.#catchUp(to);
       } catch (error) {
         const isRefused = error instanceof RuntimeError && error.code === "precondition";

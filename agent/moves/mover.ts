@@ -5,6 +5,8 @@ import { type Lock, patiently } from "../placement/locks.ts";
 import type { OnBehalf } from "../rpc/principal.ts";
 import { streamProgress } from "../rpc/progress.ts";
 import { MIN_UPTIME_MS } from "../spec/limits.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
+import { replicaName } from "../spec/replica_name.ts";
 import {
   type ClusterMoves,
   type Member,
@@ -83,8 +85,13 @@ export class Mover {
       const onTry = (name: string) => to?.name === name || lock.describe(movingTo(name));
       const placing = { workload, to: to?.id, onTry, minUptimeMs, signal, by };
       const members = this.#cluster.members(workload, request);
-      if (members.length > 1) {
-        const move = new GroupMove(this.#cluster, { ...placing, members });
+      const isSetMember = turn !== undefined && requestedVolumes(request).length > 0;
+      // The volumes that an image declares make no group.
+      if (isSetMember && members.length === 0) {
+        members.push({ ...workload, name: replicaName(workload.replica!), awaitedIds: [] });
+      }
+      if (members.length > 1 || isSetMember) {
+        const move = new GroupMove(this.#cluster, { ...placing, members, isSetMember });
         try {
           return yield* move.run();
         } finally {
@@ -279,6 +286,8 @@ interface GroupMoveOptions extends PlaceMoved {
 /**
  * The move of workloads that share volumes. The first one moves like a single workload, but all stop with it and it takes all volumes
  * along, in one step. The others then start where their data is. If this node fails in between, their application starts them there.
+ *
+ * A member of a stateful set moves like this too: what it confirms to the others before it is healthy must return with it.
  */
 class GroupMove {
   /** Id of the node to which the volumes have gone last; undefined if they have not moved. */
@@ -314,14 +323,15 @@ class GroupMove {
     const reason = failure ??
       await this.#cluster.groupHealthFailure(all, { nodeId: node.id, minUptimeMs, signal });
     if (reason !== undefined) {
+      const [subject, again] = all.length > 1 ? ["its group", "the group"] : ["it", "it"];
       const outcome = await this.#moveBack(all, node).then(
-        () => `the group runs on node "${nodeName}" again`,
-        (error) => `the group cannot run on node "${nodeName}" again: ${reasonOf(error)}`,
+        () => `${again} runs on node "${nodeName}" again`,
+        (error) => `${again} cannot run on node "${nodeName}" again: ${reasonOf(error)}`,
       );
       throw refusal(
         id,
         "precondition",
-        `its group is unhealthy on node "${node.name}": ${reason}; ${outcome}`,
+        `${subject} is unhealthy on node "${node.name}": ${reason}; ${outcome}`,
       );
     }
     for (const { id } of all) yield { id, step: "moved", node: node.name };
@@ -345,7 +355,7 @@ class GroupMove {
 
   /** Moves the members that have started on `node` back with the volumes, and starts the others on the old node too. */
   async #moveBack(all: readonly Moved[], node: Target): Promise<void> {
-    const { workload: { nodeId }, by } = this.#options;
+    const { workload: { nodeId }, isSetMember, by } = this.#options;
     const { signal } = new AbortController();
     const there = new Set(this.#cluster.on(node.id).map(({ id }) => id));
     const first = all.find(({ id }) => there.has(id));
@@ -353,7 +363,13 @@ class GroupMove {
       throw new Error(`none of its workloads can be reached on node "${node.name}", which has its data`);
     }
     const others = all.filter((each) => each !== first);
-    await this.#cluster.putBack(first.request, { workload: first, companions: others, signal, by });
+    await this.#cluster.putBack(first.request, {
+      workload: first,
+      companions: others,
+      isSetMember,
+      signal,
+      by,
+    });
     this.nodeId = nodeId;
     // A copy that has failed for good is still there, and would count as the replica.
     await Promise.all(others.map((each) => this.#evict(each, node.id)));

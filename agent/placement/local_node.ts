@@ -65,6 +65,8 @@ export interface LocalStart extends CreateOptions, WorkloadStart {
   /** Whether the workload returns to its node after a failed move. The node takes it even if it is cordoned. */
   isReturning?: boolean;
   siblings?: SiblingLimit;
+  /** In a move: whether it belongs to a stateful set. */
+  isSetMember?: boolean;
   /** In a move: the other workloads of its group. */
   companions?: readonly Companion[];
 }
@@ -335,7 +337,7 @@ function startOf({ generation, signal, volumes }: SourceLease, { dataFrom, compa
     signal,
     takenFrom: dataFrom,
     groupVolumes: volumes,
-    hasCompanions: companions.length > 0,
+    needsOthers: companions.length > 0 || options.isSetMember,
   };
 }
 

@@ -134,6 +134,7 @@ async function* place(
       lostNodeId: lostNodeId || undefined,
       minUptimeMs,
       isReturning: returning,
+      isSetMember: options.setMember,
       siblings,
       companions,
       signal,

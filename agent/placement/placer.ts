@@ -349,6 +349,7 @@ function placeRequest(
     records: options.records,
     minUptimeMs: options.minUptimeMs,
     returning: options.isReturning,
+    setMember: options.isSetMember,
     siblings: options.siblings,
     companions: [...options.companions ?? []],
   });

@@ -45,8 +45,8 @@ export interface WorkloadStart {
   takenFrom?: string;
   /** With `takenFrom`: see {@linkcode WorkloadRecord.groupVolumes}. */
   groupVolumes?: readonly string[];
-  /** With `takenFrom`: whether other workloads of its group start here after it. */
-  hasCompanions?: boolean;
+  /** With `takenFrom`: whether its health may depend on its group or its stateful set; see {@linkcode takeOver}. */
+  needsOthers?: boolean;
   /** In a move: see {@linkcode Workload.probationMs}. Ignored with `takenFrom`, because the old copy has stopped then. */
   minUptimeMs?: number;
 }
@@ -189,7 +189,7 @@ async function createAndRoute(
     else {
       // The container runs. Until it is healthy, which can take minutes, other workloads can start.
       place[Symbol.dispose]();
-      await takeOver(context, workload, { container, hasCompanions: options.hasCompanions, signal });
+      await takeOver(context, workload, { container, needsOthers: options.needsOthers, signal });
     }
   } catch (error) {
     if (error instanceof UndecidedMove) throw error;

@@ -332,7 +332,7 @@ Deno.test("node lost ends undecided moves with the newest data, and creates no e
 
 Deno.test("a stateful set is spread over nodes, and is updated and drained one at a time", async (t) => {
   await using shop = await startShop();
-  const { nodes, engines, apps, admin, finish, cordon, deploy, lists } = shop;
+  const { nodes, engines, apps, admin, finish, cordon, deploy, lists, idOf, move } = shop;
   const members = (imageRef: string, names = ["etcd1", "etcd2", "etcd3"]): Services =>
     Object.fromEntries(names.map((name) => [name, { volumes: [name], template: { imageRef } }]));
   const counts = (prefix: string) =>
@@ -382,7 +382,24 @@ Deno.test("a stateful set is spread over nodes, and is updated and drained one a
     await keepsQuorum(finish(apps.restart({ application: "shop" })));
   });
 
-  await t.step("so do the drains of two nodes at once, and of a node with all members", async () => {
+  await t.step("a member that is unhealthy on its new node returns with what it wrote there", async () => {
+    const { nodeName } = nodes[0].running.cluster.core.list().find(({ workload }) =>
+      workload.id === idOf("etcd1")
+    )!;
+    const [from, to] = [true, false].map((isOwn) => nodes.find(({ name }) => (name === nodeName) === isOwn)!);
+    const [engine, moved] = [engines.get(to.name)!, idOf("etcd1")];
+    const { onExec } = engine;
+    engine.onExec = withoutShell((id) => {
+      if (id === moved) Deno.writeTextFileSync(file(to, "etcd1"), "a vote");
+      return { output: "", exitCode: Number(id === moved) };
+    });
+    await assert.rejects(move("etcd1", to.name), /it is unhealthy on node .* it runs on node "n\d" again/);
+    engine.onExec = onExec;
+    assert.equal(await Deno.readTextFile(file(from, "etcd1")), "a vote");
+    await lists(3);
+  });
+
+  await t.step("members leave one at a time if two nodes are drained, or one with all of them", async () => {
     const drain = (node: string) => Array.fromAsync(admin.drain({ node }));
     await cordon("n2", "n3");
     await keepsQuorum(Promise.all(["n2", "n3"].map(drain)));

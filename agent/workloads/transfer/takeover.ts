@@ -25,8 +25,8 @@ export class UndecidedMove extends RuntimeError {}
 
 /**
  * Completes a move with volumes on the new node. Waits until the workload is healthy, then takes ownership of it from the former
- * node. The workload receives no requests before that. With companions it does not wait, because its health may depend on them, and
- * they start only afterwards.
+ * node. The workload receives no requests before that. With `needsOthers` it does not wait, because only afterwards its companions
+ * start, and the other members of its stateful set reach it.
  *
  * Throws if the former node keeps the workload. Throws {@linkcode UndecidedMove} if the former node does not respond;
  * {@linkcode decideLater} then completes or reverts the move in the background.
@@ -34,15 +34,15 @@ export class UndecidedMove extends RuntimeError {}
 export async function takeOver(
   context: WorkloadContext,
   workload: Workload,
-  { container, hasCompanions, signal }: {
+  { container, needsOthers, signal }: {
     container: ContainerInfo;
-    hasCompanions?: boolean;
+    needsOthers?: boolean;
     signal: AbortSignal;
   },
 ): Promise<void> {
   const request = pinImage(workload.record.request, container);
   workload.run(container, { ...workload.record, request, startedAtMs: context.options.nowMs() });
-  if (!hasCompanions) await requireUp(context, workload, signal);
+  if (!needsOthers) await requireUp(context, workload, signal);
   signal.throwIfAborted();
   // From here on, `signal` is ignored: only the former node and the volumes' voters decide the outcome of the move.
   let isGiven: boolean;
