@@ -331,13 +331,16 @@ export class LocalNode {
   }
 }
 
-function startOf({ generation, signal, volumes }: SourceLease, { dataFrom, companions = [] }: LocalStart) {
+function startOf(
+  { generation, signal, volumes }: SourceLease,
+  { dataFrom, companions = [], isSetMember }: LocalStart,
+) {
   return {
     generation,
     signal,
     takenFrom: dataFrom,
     groupVolumes: volumes,
-    needsOthers: companions.length > 0 || options.isSetMember,
+    needsOthers: companions.length > 0 || isSetMember,
   };
 }
 
