@@ -135,7 +135,11 @@ export function proxyText(stats: ProxyStats): string {
     "Connections to the hop port without a valid proof of membership, or beyond the limits",
     stats.hops.refused,
   );
-  metric("hypercore_proxy_open_relays", "gauge", "Relayed TCP connections open");
+  metric(
+    "hypercore_proxy_open_relays",
+    "gauge",
+    "Connections and UDP clients that the proxy relays, without those that the kernel forwards",
+  );
   lines.push(`hypercore_proxy_open_relays ${stats.relays.open}`);
   counter(
     "hypercore_proxy_relays_refused_total",

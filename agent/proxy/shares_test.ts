@@ -62,22 +62,12 @@ async function scene(
       { id, aliases: [], hostPort: port, upstream: via ?? local(upstream), isHttp2: isHttp2 && id === "slow" }
     ));
   await b?.proxy.apply(routes());
-  await b?.proxy.applyRelays({
-    services: [],
-    published: [],
-    workloads: [{ id: "slow", address: "127.0.0.1" }],
-  });
   const [slow, shop] = routes(b?.asUpstream());
   assert.deepEqual(await a.proxy.apply([slow, shop, { ...slow, hostPort: ownPort, ownsPort: true }]), []);
-  const targets = [{
-    id: "slow",
-    upstream: b?.asUpstream() ?? { kind: "local" as const, hostname: "127.0.0.1" },
-  }];
-  const relayed = { protocol: "tcp" as const, port: upstreams.slow.port, targets };
+  const targets = [{ id: "slow", address: "127.0.0.1" }];
   await a.proxy.applyRelays({
-    services: [],
     workloads: [],
-    published: [{ ...relayed, hostPort: ownPort, isHttp: true }, { ...relayed, hostPort: published }],
+    published: [{ hostPort: published, protocol: "tcp", port: upstreams.slow.port, targets }],
   });
   const open = async (to: number, text: string | Uint8Array, from = GREEDY) => {
     const client = owned.use(await RawConnection.open(to, from));
@@ -135,12 +125,9 @@ Deno.test("rule 8: a client that fills a pool with requests keeps nobody else ou
 
 Deno.test("rule 8: idle connections to an own port keep nobody from other sites", async () => {
   await using nodes = await scene({ a: { maxConnections: POOL } });
-  const clients = await nodes.fill(nodes.ownPort, "");
-  assert.match(await (await nodes.open(nodes.ownPort, "")).rest(), /^HTTP\/1\.1 503 /);
+  for (let n = 0; n < POOL; n++) await nodes.open(nodes.ownPort, "");
+  await until("the pool is full", async () => (await nodes.a.proxy.stats()).openConnections === POOL);
   assert.match(await (await nodes.open(nodes.port, request("shop"))).rest(), DONE);
-  await assert.rejects(clients.at(-1)!.conn.read(new Uint8Array(1)), Deno.errors.ConnectionReset);
-  await clients[0].send("PING");
-  assert.match(await clients[0].rest(), DONE);
   assert.equal((await nodes.a.proxy.stats()).evictedConnections, 1);
 });
 
@@ -151,12 +138,10 @@ Deno.test("rule 8: unfinished request heads keep nobody out", async () => {
 });
 
 Deno.test("rule 8: a client that fills the pool of relays keeps no other client out", async () => {
-  for (const limits of [{ a: { maxRelays: POOL } }, { b: { maxRelays: POOL } }]) {
-    await using nodes = await scene(limits);
-    await nodes.fill(nodes.published, "");
-    assert.equal(await (await nodes.open(nodes.published, "PING")).rest(), "");
-    assert.match(await (await nodes.open(nodes.published, "PING", VISITOR)).rest(), DONE);
-  }
+  await using nodes = await scene({ a: { maxRelays: POOL } });
+  await nodes.fill(nodes.published, "");
+  assert.equal(await (await nodes.open(nodes.published, "PING")).rest(), "");
+  assert.match(await (await nodes.open(nodes.published, "PING", VISITOR)).rest(), DONE);
 });
 
 Deno.test("rule 8: a client that fills the pool of UDP clients evicts only itself", async () => {
@@ -165,10 +150,10 @@ Deno.test("rule 8: a client that fills the pool of UDP clients evicts only itsel
   const udp = (hostname: string) =>
     sockets.adopt(Deno.listenDatagram({ transport: "udp", hostname, port: 0 }), (socket) => socket.close());
   const workload = udp("127.0.0.1");
-  const targets = [{ id: "dns", upstream: { kind: "local" as const, hostname: "127.0.0.1" } }];
+  const targets = [{ id: "dns", address: "127.0.0.1" }];
   const { port } = workload.addr as Deno.NetAddr;
   const published = [{ hostPort: nodes.published, protocol: "udp" as const, port, targets }];
-  assert.deepEqual(await nodes.a.proxy.applyRelays({ services: [], workloads: [], published }), []);
+  assert.deepEqual(await nodes.a.proxy.applyRelays({ workloads: [], published }), []);
   /** Sends a datagram, and returns the address of its relay. */
   const send = async (client: Deno.DatagramConn) => {
     await client.send(Uint8Array.of(1), { transport: "udp", hostname: "127.0.0.1", port: nodes.published });

@@ -110,6 +110,7 @@ export type Observation =
 export interface WorkloadSleeper {
   /** Called after each change of a workload's phase or container. */
   follow(workload: Workload): void;
+  forget(id: string): void;
   /** Takes over a workload that was already asleep when the agent started. */
   adopt(workload: Workload): Promise<void>;
 }
@@ -143,7 +144,7 @@ export class WorkloadContext {
   /** True once the machine shuts down. No workload starts from then on. */
   isShuttingDown = false;
   /** Puts idle workloads to sleep. Set by the manager. */
-  sleeper: WorkloadSleeper = { follow() {}, adopt: () => Promise.resolve() };
+  sleeper: WorkloadSleeper = { follow() {}, forget() {}, adopt: () => Promise.resolve() };
   /** Resumes a workload that the agent has stopped temporarily, regardless of its restart policy. Set by the supervisor. */
   resume: (workload: Workload) => Promise<void> = () => Promise.resolve();
 
@@ -294,6 +295,7 @@ export class WorkloadContext {
     workload.version++;
     if (this.workloads.get(workload.id) !== workload) return;
     this.workloads.delete(workload.id);
+    this.sleeper.forget(workload.id);
     this.ledger.release(workload.id);
     this.options.onChange();
   }

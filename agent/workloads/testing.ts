@@ -235,6 +235,7 @@ export async function startManager(
   const clock = given.clock ?? new FakeClock();
   const engine = given.engine ?? new MemoryEngine({ nowMs: () => clock.nowMs + clock.changedByMs });
   const proxy = given.proxy ?? new FakeProxy();
+  const sleepGates = new FakeSleepGates();
   let next = 1;
   const manager = new WorkloadManager({
     engine,
@@ -255,7 +256,7 @@ export async function startManager(
     setTimer: clock.setTimer,
     newId: () => given.ids?.shift() ?? (next++).toString(16).padStart(12, "0"),
     drainMs: DRAIN_MS,
-    sleepGates: new FakeSleepGates(),
+    sleepGates,
     policies: given.policies ?? NO_POLICIES,
     volumes: given.volumes ?? UNCHECKED_VOLUMES,
     secrets: { open: () => Promise.resolve({ files: [], env: [] }) },
@@ -270,7 +271,7 @@ export async function startManager(
   });
   given.beforeStart?.(manager);
   await manager.start(new AbortController().signal);
-  return { manager, engine, proxy, clock };
+  return { manager, engine, proxy, sleepGates, clock };
 }
 
 /** Waits until all operations that do not depend on the clock have completed. */

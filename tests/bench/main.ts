@@ -17,7 +17,6 @@ import { peersBench } from "./peers/mod.ts";
 import { honoBench, proxyBench } from "./proxy.ts";
 import { proxyMemoryBench } from "./proxy_memory.ts";
 import { pullsBench } from "./pulls.ts";
-import { relayBench } from "./relay.ts";
 import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
 import { standbyBench } from "./standby.ts";
@@ -48,7 +47,6 @@ const BENCHES = {
   load: { title: "First load of an image", run: () => loadBench() },
   pulls: { title: "An image for many nodes", run: () => pullsBench() },
   hop: { title: "Remote hop", run: () => hopBench() },
-  relay: { title: "Relayed connections", run: relayBench },
   network: { title: "Connections in a private network", run: networkBench },
   peers: { title: "Network beside Docker and Swarm", run: peersBench },
   dns: { title: "Names of workloads", run: dnsBench },

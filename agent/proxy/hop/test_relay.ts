@@ -1,17 +1,10 @@
 import { closeQuietly, writeAll } from "../io/conn.ts";
 
-/** Pace of a {@linkcode TestRelay}: size of the next read, and delay before its data is forwarded. */
-export interface Pace {
-  bytes: number;
-  delayMs: number;
-}
-
 const BUFFER_BYTES = 65_536;
 
-/** A TCP relay between two nodes that can slow down, stall or close its connections. */
+/** A TCP relay between two nodes that can stall or close its connections. */
 export class TestRelay implements AsyncDisposable {
   readonly port: number;
-  pace = (): Pace => ({ bytes: BUFFER_BYTES, delayMs: 0 });
   /** Number of accepted connections. */
   accepted = 0;
   readonly #listener: Deno.TcpListener;
@@ -72,10 +65,8 @@ export class TestRelay implements AsyncDisposable {
     const buffer = new Uint8Array(BUFFER_BYTES);
     try {
       for (;;) {
-        const { bytes, delayMs } = this.pace();
-        const count = await from.read(buffer.subarray(0, bytes));
+        const count = await from.read(buffer);
         if (count === null) break;
-        if (delayMs > 0) await new Promise((resolve) => setTimeout(resolve, delayMs));
         await this.#flowing.promise;
         await writeAll(to, buffer.subarray(0, count));
       }

@@ -16,8 +16,6 @@ const UNUSED = {
   maxConnections: 1,
   workers: 1,
   onCrowded: () => {},
-  relays: {} as never,
-  relayed: () => ({} as never),
 };
 const HOST = "127.0.0.1";
 

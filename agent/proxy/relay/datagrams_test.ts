@@ -1,31 +1,16 @@
 import assert from "node:assert/strict";
 import { until } from "../../../tests/support/until.ts";
 import { Deadlines } from "../io/deadlines.ts";
-import { pipe } from "../hop/mux/test_pipe.ts";
 import {
   DATAGRAM_IDLE_MS,
   type Datagrams,
   DatagramSender,
   exchangeDatagrams,
-  LocalDatagrams,
   MAX_PENDING_BYTES,
   PENDING_OVERHEAD_BYTES,
-  StreamDatagrams,
+  WorkloadDatagrams,
 } from "./datagrams.ts";
 import { MAX_UDP_CLIENTS, UdpPort } from "./udp_ports.ts";
-
-Deno.test("rule 8: datagrams for a stalled link are dropped beyond the limit, others stay whole", async () => {
-  const [near, far] = pipe();
-  const [sender, receiver] = [new StreamDatagrams(near), new StreamDatagrams(far)];
-  const datagram = new Uint8Array(50_000).fill(7);
-  for (let sent = 0; sent < 2 * MAX_PENDING_BYTES; sent += datagram.length) sender.send(datagram);
-  const accepted = Math.floor(MAX_PENDING_BYTES / (datagram.length + 2));
-  for (let i = 0; i < accepted; i++) assert.deepEqual(await receiver.receive(), datagram);
-  sender.send(Uint8Array.of(1));
-  assert.deepEqual(await receiver.receive(), Uint8Array.of(1));
-  sender.close();
-  receiver.close();
-});
 
 Deno.test("rule 8: empty datagrams for a slow link are limited too", async () => {
   const sizes: number[] = [];
@@ -58,7 +43,7 @@ Deno.test("rule 8: datagrams for a slow link are limited, and keep their order",
 
 Deno.test("a workload's datagram stays whole while later ones arrive", async () => {
   const workload = Deno.listenDatagram({ transport: "udp", hostname: "127.0.0.1", port: 0 });
-  const relay = new LocalDatagrams(workload.addr as Deno.NetAddr);
+  const relay = new WorkloadDatagrams(workload.addr as Deno.NetAddr);
   relay.send(Uint8Array.of(0));
   const [, from] = await workload.receive();
   const datagrams: (Uint8Array | undefined)[] = [];
@@ -75,8 +60,11 @@ Deno.test("a relay of datagrams ends a minute after the last one", async () => {
   let nowMs = 0;
   const deadlines = new Deadlines({ sweepMs: 1_000, now: () => nowMs });
   deadlines.stop(); // the test calls sweep() itself
-  const [[client, a], [workload, b]] = [pipe(), pipe()];
-  const relay = exchangeDatagrams(new StreamDatagrams(a), new StreamDatagrams(b), {
+  const peer = Deno.listenDatagram({ transport: "udp", hostname: "127.0.0.1", port: 0 });
+  const [client, workload] = [0, 1].map(() => new WorkloadDatagrams(peer.addr as Deno.NetAddr));
+  client.send(Uint8Array.of(0));
+  const [, clientAddress] = await peer.receive();
+  const relay = exchangeDatagrams(client, workload, {
     deadlines,
     onBytes: () => received++,
   });
@@ -90,13 +78,13 @@ Deno.test("a relay of datagrams ends a minute after the last one", async () => {
     await new Promise((resolve) => setTimeout(resolve, 0));
   };
   await pass(DATAGRAM_IDLE_MS - 1_000);
-  new StreamDatagrams(client).send(Uint8Array.of(1));
+  await peer.send(Uint8Array.of(1), clientAddress);
   await until("the datagram is relayed", () => received === 1);
   await pass(DATAGRAM_IDLE_MS - 1_000);
   assert.equal(isOver, false);
   await pass(3_000);
   await relay;
-  workload.close();
+  peer.close();
 });
 
 Deno.test("rule 8: the clients of a UDP port are limited, and the oldest is evicted", async () => {

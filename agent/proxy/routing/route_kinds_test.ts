@@ -163,7 +163,7 @@ interface PortKind {
   isTls?: boolean;
   /** Properties of the port's HTTP route; absent if it has none. */
   route?: Pick<Route, "isHttp2" | "ownsPort">;
-  /** Whether the port relays other protocols than HTTP. */
+  /** Whether the port is relayed. */
   isRelayed?: boolean;
 }
 
@@ -178,7 +178,7 @@ function portKinds(workloads: Record<"web" | "raw" | "greeting", { port: number 
   };
   const shared = { workload: web, clients: webClients, route: {} };
   const grpc = { workload: web, clients: { "HTTP/2": byHttp2 }, route: { isHttp2: true } };
-  const own = { route: { ownsPort: true }, isRelayed: true };
+  const own = { route: { ownsPort: true } };
   const waiting = { "a client that waits for a greeting": byTcp("HELO ", GREETING) };
   return [
     { name: "shared port", ...shared },
@@ -187,9 +187,7 @@ function portKinds(workloads: Record<"web" | "raw" | "greeting", { port: number 
     { name: "port of an HTTP/2 workload with TLS", ...grpc, isTls: true },
     { name: "own port", ...own, workload: web, clients: webClients },
     { name: "own port of an HTTP/2 workload", ...own, ...grpc, route: { ownsPort: true, isHttp2: true } },
-    { name: "own port", ...own, workload: raw, clients: rawClients },
-    { name: "own port", ...own, workload: greeting, clients: waiting },
-    { name: "published port", isRelayed: true, workload: raw, clients: { text: byTcp("hello") } },
+    { name: "published port", isRelayed: true, workload: raw, clients: rawClients },
     { name: "published port", isRelayed: true, workload: greeting, clients: waiting },
   ];
 }
@@ -203,13 +201,13 @@ async function openPorts(
   const routes = ports.filter(({ route }) => route).map(({ hostPort, workload, route }) => (
     { id: "app", aliases: [], hostPort, upstream: peer ?? local(workload), ...route }
   ));
-  const targets = [{ id: "app", upstream: peer ?? { kind: "local" as const, hostname: WORKLOAD_HOST } }];
-  const published = ports.filter(({ isRelayed }) => isRelayed).map(({ hostPort, workload, route }) => (
-    { hostPort, protocol: "tcp" as const, port: workload.port, isHttp: route !== undefined, targets }
+  const targets = [{ id: "app", address: WORKLOAD_HOST }];
+  const published = ports.filter(({ isRelayed }) => isRelayed).map(({ hostPort, workload }) => (
+    { hostPort, protocol: "tcp" as const, port: workload.port, targets }
   ));
   const workloads = peer ? [] : [{ id: "app", address: WORKLOAD_HOST }];
   assert.deepEqual(await proxy.apply(routes), []);
-  assert.deepEqual(await proxy.applyRelays({ services: [], published, workloads }), []);
+  assert.deepEqual(await proxy.applyRelays({ published, workloads }), []);
 }
 
 Deno.test(`every kind of port and route relays content unchanged, seed ${SEED}`, async (t) => {
@@ -239,9 +237,10 @@ Deno.test(`every kind of port and route relays content unchanged, seed ${SEED}`,
   const other = stack.use(await TestNode.open({ node: "a", address: nodes.remote, ...options }));
   await openPorts(owner, ports);
   await openPorts(other, ports, owner.asUpstream());
-  const kinds = ports.flatMap(({ name, clients, hostPort, isTls }) =>
+  const kinds = ports.flatMap(({ name, clients, hostPort, isTls, isRelayed }) =>
     Object.entries(clients).flatMap(([protocol, client]) =>
-      Object.entries(nodes).map(([node, hostname]) => (
+      // The relay takes no hop.
+      Object.entries(isRelayed ? { local: nodes.local } : nodes).map(([node, hostname]) => (
         { name: `${name}, ${protocol}, ${node}`, client, hostname, port: hostPort, isTls }
       ))
     )

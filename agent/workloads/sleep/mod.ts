@@ -157,13 +157,17 @@ export class Sleeper implements WorkloadSleeper {
     this.#watches.clear();
   }
 
+  /** Removes the gate of a workload, whose address may go to another one. */
+  forget(id: string): void {
+    this.#gates.get(id)?.[Symbol.dispose]();
+    this.#gates.delete(id);
+  }
+
   #updateGate({ id, phase, spec, container }: Workload): void {
     const hasGate = isForwarded(spec) && (phase === "running" || phase === "sleeping");
     const address = hasGate ? container?.address : undefined;
-    const gate = this.#gates.get(id);
-    if (gate?.address === address) return;
-    gate?.[Symbol.dispose]();
-    this.#gates.delete(id);
+    if (this.#gates.get(id)?.address === address) return;
+    this.forget(id);
     if (address === undefined) return;
     const { sleepGates } = this.#context.options;
     this.#gates.set(id, sleepGates.open(address, { timeoutMs: DEFAULT_LIMITS.wakeTimeoutMs }));

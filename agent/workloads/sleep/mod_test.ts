@@ -9,7 +9,7 @@ const SLEEP_AFTER_MS = 60_000;
 const ADDRESS = "192.168.127.2";
 
 /** Starts a manager with a workload that sleeps after a minute. */
-async function withWorkload(fields: { milliCpus?: number } = {}) {
+async function withWorkload(fields: { milliCpus?: number; networks?: string[] } = {}) {
   const given = await startManager();
   const workload = await given.manager.spawn(request({ sleepAfterMs: SLEEP_AFTER_MS, ...fields }));
   const events: string[] = [];
@@ -71,6 +71,30 @@ Deno.test("an unused workload sleeps without CPU and memory, keeps its route, an
   assert.equal(manager.usage.milliCpus, 1000);
   assert.deepEqual(proxy.sleeping.outcomes, [`to ${ADDRESS}`]);
   assert.deepEqual(events, ["sleeping", "woken"]);
+});
+
+Deno.test("connections that bypass the proxy keep a workload awake until the last moment, and wake it", async () => {
+  await using test = await withWorkload({ networks: ["shop"] });
+  const { sleepGates, workload } = test;
+  for (const use of [{ inUse: 1, idleMs: Infinity }, { inUse: 0, idleMs: 0 }]) {
+    sleepGates.uses.set(ADDRESS, use);
+    await test.pass(SLEEP_AFTER_MS);
+  }
+  sleepGates.uses.clear();
+  const checked = test.pass(SLEEP_AFTER_MS);
+  sleepGates.uses.set(ADDRESS, { inUse: 1, idleMs: 0 }); // between the check and the hold
+  await checked;
+  assert.deepEqual([test.events, sleepGates.outcomes], [[], [`to ${ADDRESS}`]]);
+  sleepGates.uses.clear();
+  await test.pass(SLEEP_AFTER_MS);
+  sleepGates.held.get(ADDRESS)!();
+  await settle();
+  assert.deepEqual([test.events, sleepGates.held.size], [["sleeping", "woken"], 0]);
+  await test.pass(SLEEP_AFTER_MS);
+  assert.equal(workload.phase, "sleeping");
+  const next = await startManager({ engine: test.engine });
+  await using _manager = next.manager;
+  assert.deepEqual([...next.sleepGates.held.keys()], [ADDRESS]);
 });
 
 Deno.test("a workload whose node has no room stays asleep with a reason until there is", async () => {

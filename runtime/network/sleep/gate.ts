@@ -36,7 +36,7 @@ export type GateState =
   | { kind: "waking"; listening: Set<number> };
 
 export interface GateOptions {
-  /** Longest wait of a packet, and duration of the state `waking`, milliseconds. */
+  /** Longest wait of a packet that is not sent again, and duration of the state `waking`, milliseconds. */
   timeoutMs: number;
   /** Brings the firewall up to date, and then reads the kernel's part of the activity. */
   measure(): Promise<ForwardedActivity>;

@@ -1,5 +1,4 @@
 import { HOP_SERVER_NAME } from "../../../agent/proxy/hop/protocol.ts";
-import { freePort } from "../../support/free_port.ts";
 
 /** A proxy under comparison, on its own port in front of a shared upstream. */
 export interface Peer extends AsyncDisposable {
@@ -105,44 +104,6 @@ backend b
 `,
   );
   return await start("HAProxy", ["/usr/sbin/haproxy", "-db", "-f", config], port);
-}
-
-/**
- * Starts HAProxy as two nodes that relay TCP connections to `upstreamPort`, with TLS between them. Returns the first one's
- * process, which clients connect to.
- */
-export async function startHaproxyRelay(
-  { dir, port, upstreamPort, tls }: PeerOptions & { tls: NonNullable<PeerOptions["tls"]> },
-): Promise<Peer> {
-  const pem = await Deno.readTextFile(tls.certFile) + await Deno.readTextFile(tls.keyFile);
-  await Deno.writeTextFile(`${dir}/relay.pem`, pem);
-  const hopPort = freePort();
-  const startNode = async (port: number, bind: string, server: string) => {
-    const config = `${dir}/relay-${port}.cfg`;
-    await Deno.writeTextFile(
-      config,
-      `global
-  nbthread 1
-  maxconn 4096
-defaults
-  mode tcp
-  timeout connect 5s
-  timeout client 60s
-  timeout server 60s
-frontend f
-  bind 127.0.0.1:${port} ${bind}
-  default_backend b
-backend b
-  server s 127.0.0.1:${server}
-`,
-    );
-    return await start("HAProxy", ["/usr/sbin/haproxy", "-db", "-f", config], port);
-  };
-  await using stack = new AsyncDisposableStack();
-  stack.use(await startNode(hopPort, `ssl crt ${dir}/relay.pem`, `${upstreamPort}`));
-  const first = stack.use(await startNode(port, "", `${hopPort} ssl verify none`));
-  const started = stack.move();
-  return { ...first, [Symbol.asyncDispose]: () => started.disposeAsync() };
 }
 
 export async function startCaddy(options: PeerOptions & { binary: string }): Promise<Peer> {

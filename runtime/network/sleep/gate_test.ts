@@ -1,0 +1,44 @@
+import assert from "node:assert/strict";
+import { until } from "../../../tests/support/until.ts";
+import { Gate, MAX_HELD_PACKETS } from "./gate.ts";
+
+/** Returns the gate of a sleeping workload that never listens, and the verdicts on its packets. */
+async function sleeping(timeoutMs: number) {
+  const gate = new Gate("10.0.0.2", {
+    timeoutMs,
+    measure: () => Promise.resolve({ inUse: 0, idleMs: Infinity }),
+    probe: () => Promise.resolve([]),
+    onOpened() {},
+    onDisposed() {},
+  });
+  await gate.hold(() => {});
+  const verdicts: string[] = [];
+  const connect = (from: number) =>
+    gate.receive({
+      protocol: "tcp",
+      client: `10.0.0.3:${from}`,
+      address: gate.address,
+      port: 80,
+      decide: (verdict) => verdicts.push(`${verdict} ${from}`),
+    });
+  return { gate, verdicts, connect, [Symbol.dispose]: () => gate[Symbol.dispose]() };
+}
+
+Deno.test("rule 8: the packets that wait for a workload are limited, and repeated ones count once", async () => {
+  using test = await sleeping(600_000);
+  for (let from = 1; from <= MAX_HELD_PACKETS; from++) test.connect(from);
+  test.connect(7);
+  test.connect(MAX_HELD_PACKETS + 1);
+  assert.deepEqual(test.verdicts, ["drop 7", "drop 1"]);
+  assert.equal((await test.gate.use()).inUse, MAX_HELD_PACKETS);
+});
+
+Deno.test("connections wait for a limited time, and a woken workload is no longer held after it", async () => {
+  using test = await sleeping(10);
+  test.connect(1);
+  await until("the wait ends", () => test.verdicts.length === 1);
+  test.gate.release();
+  await until("the gate is open", () => test.gate.state.kind === "awake");
+  test.connect(2);
+  assert.deepEqual(test.verdicts, ["accept 1", "accept 2"]);
+});

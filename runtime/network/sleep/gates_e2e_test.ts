@@ -1,0 +1,33 @@
+import assert from "node:assert/strict";
+import { Site } from "../testing.ts";
+
+Deno.test("the kernel holds connections for a sleeping workload until it listens", async () => {
+  await using site = await Site.create();
+  for (const chain of ["INPUT", "FORWARD"]) await site.host.run("iptables", "-P", chain, "DROP"); // as ufw does
+  await site.host.run("iptables", ..."-A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT".split(" "));
+  const networks = site.networks();
+  await networks.ensureHost();
+  const [server, client, stranger] = await Promise.all(
+    ["server", "client", "stranger"].map((name) => networks.attach(site.id(name))),
+  );
+  const virtual = "10.127.0.9";
+  await networks.setPrivateNetworks({
+    networks: [{ members: [server.address, client.address] }],
+    views: [{ containers: [client.address], targets: [{ address: virtual, container: server.address }] }],
+  });
+  const script = new URL("test_gates.ts", import.meta.url).pathname;
+  const args = [
+    "test",
+    "-A",
+    "--no-check",
+    script,
+    "--",
+    JSON.stringify({ server, client, stranger, virtual }),
+  ];
+  const { code, stdout, stderr } = await site.host.runCommand({
+    program: Deno.execPath(),
+    args,
+    timeoutMs: 300_000,
+  });
+  assert.equal(code, 0, stdout + stderr);
+});
