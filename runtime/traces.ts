@@ -77,6 +77,12 @@ type NetworkTraceOptions = Pick<TraceOptions, "dataDir" | "subnet" | "run" | "wr
 
 /** Removes a subnet from the machine, with the networks and leases of its containers, whose processes must have ended. */
 export async function removeSubnet(options: NetworkTraceOptions): Promise<void> {
+  // A namespace that is still in use keeps its link, which no table would isolate any more.
+  for (const { hostInterface } of await new NetworkRecords(`${options.dataDir}/network/records`).links()) {
+    await mustRun(options.run ?? runCommand)("ip", "link", "delete", hostInterface).catch((error) => {
+      if (!/Cannot find device|No such device/.test(String(error))) throw error;
+    });
+  }
   for (const trace of await findNetworkTraces(options)) await trace.remove();
   for (const name of ["ipam", "records"]) {
     await Deno.remove(`${options.dataDir}/network/${name}`, { recursive: true }).catch(ignoreMissing);

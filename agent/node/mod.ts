@@ -603,7 +603,7 @@ export async function startNode(
     }, GARBAGE_INTERVAL_MS),
     clearInterval,
   );
-  stack.use(subnets.follow(cluster));
+  stack.use(await subnets.follow(cluster));
   // Disposed before the node leaves, so that the kernel keeps the ports of other nodes' workloads.
   stack.use(ports);
   stack.defer(addresses.listen(() => {

@@ -58,10 +58,10 @@ export class Subnets {
   static async open(options: SubnetsOptions): Promise<Subnets> {
     const { config, nodeId, own, records, log } = options;
     const subnets = new Subnets(options);
+    records.ownRoutes = own.routes;
     try {
       if (config.cluster.joins.length > 0 && !options.isEnforced()) await subnets.prepareJoin();
       await records.put(nodeId, own.stored);
-      if (config.subnetPool !== undefined) await records.putPool(config.subnetPool);
     } catch (error) {
       log.warn("cannot publish this node's subnet", { reason: reasonOf(error) });
     }
@@ -105,9 +105,14 @@ export class Subnets {
     });
   }
 
-  /** Reviews the claims after each change, until the result is disposed. */
-  follow(cluster: SubnetCluster): AsyncDisposable {
-    const { own: { cidr, former }, records } = this.#options;
+  /** Sets the pool, and reviews the claims after each change until the result is disposed. Call it when the records are current. */
+  async follow(cluster: SubnetCluster): Promise<AsyncDisposable> {
+    const { config: { subnetPool }, own: { cidr, former }, records, log } = this.#options;
+    if (subnetPool !== undefined) {
+      await records.putPool(subnetPool).catch((error) =>
+        log.error("cannot set the subnet pool", { reason: reasonOf(error) })
+      );
+    }
     if (former !== undefined) {
       this.#note(
         cluster,

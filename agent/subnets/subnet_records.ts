@@ -14,6 +14,8 @@ const POOL_KEY = "subnet-pool";
 /** The claims of the members and the cluster's pool, as the records have them. Malformed records count as missing. */
 export class SubnetRecords {
   readonly claims = new Claims();
+  /** Networks to which this machine has routes of its own, IPv4 CIDR. It assigns nothing from a pool that overlaps them. */
+  ownRoutes: readonly string[] = [];
   readonly #records: RecordStore;
   readonly #listeners = new Set<() => void>();
   readonly #assigning = new Semaphore(1);
@@ -53,7 +55,12 @@ export class SubnetRecords {
 
   /** Returns a claim to a free subnet without storing it. Throws `invalid` or `exhausted`. */
   choose({ pool, prefix, routes }: Omit<SubnetRequest, "$typeName">): Claim {
-    const needs = { pool: parseSubnet(pool || (this.pool?.cidr ?? DEFAULT_POOL)).cidr, prefix, routes };
+    const needs = {
+      pool: parseSubnet(pool || (this.pool?.cidr ?? DEFAULT_POOL)).cidr,
+      prefix,
+      routes,
+      memberRoutes: this.ownRoutes,
+    };
     const claim = this.claims.choose(needs, { random: this.#random, nowMs: Date.now() });
     parseSubnet(claim.cidr); // the prefix length can be from another node
     return claim;

@@ -128,7 +128,7 @@ Deno.test("make demo, the command line on it, and demo-stop", async (t) => {
     for (const node of [1, 2, 3]) {
       const workload = JSON.parse((await demo.hc(node, "inspect", "demo", "--json")).out);
       assert.equal(workload.status, "running");
-      assert.match(workload.address, /^192\.168\.127\./);
+      assert.match(workload.address, /^(192\.168\.127|10\.(4[89]|5\d|6[0-3])\.\d+)\.\d+$/);
     }
   });
   await t.step("exec returns output and exit code from any node", async () => {

@@ -1,3 +1,5 @@
+import { subnetInUse } from "../../agent/subnets/own_subnet.ts";
+import { DEFAULT_SUBNET } from "../../cli/commands/agent/options.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
 import type { LiveAgent } from "./live_agent.ts";
 
@@ -46,6 +48,8 @@ async function everything(agent: LiveAgent): Promise<Inventory> {
   const run = async (program: string, ...args: string[]) => (await host.run(program, ...args)).stdout;
   const links = await run("ip", "-br", "link");
   const rules = await run("nft", "--stateless", "list", "ruleset");
+  const network = (await subnetInUse({ dataDir, subnet: DEFAULT_SUBNET })).replace(/\d+\/\d+$/, "");
+  const ofGuests = new RegExp(`hc-v[0-9a-f]{10}|${RegExp.escape(network)}\\d+(?![\\d/])`, "g");
   return {
     workloads: (await agent.list()).map(({ id }) => String(id)),
     containers: containers.map(({ id }) => id).sort(),
@@ -56,7 +60,7 @@ async function everything(agent: LiveAgent): Promise<Inventory> {
     links: [...links.matchAll(/^hc-v\w+/gm)].map(([name]) => name).sort(),
     addresses: fileNames(`${dataDir}/network/ipam`).filter((name) => /\/\d+\.\d+\.\d+\.\d+$/.test(name)),
     // Only rules of single guests, because the chains of the CNI plugins are permanent.
-    rules: [...rules.matchAll(/hc-v[0-9a-f]{10}|192\.168\.127\.\d+(?![\d/])/g)].map(([rule]) => rule).sort(),
+    rules: [...rules.matchAll(ofGuests)].map(([rule]) => rule).sort(),
     files: [
       ...withoutTimes(fileNames(`${dataDir}/logs`)),
       ...["containers", "network/records"].flatMap((name) => fileNames(`${dataDir}/${name}`)),

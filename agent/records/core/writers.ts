@@ -19,6 +19,7 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "domain-certificate",
     "acme-account",
     "certificate",
+    "subnet-pool",
   ]
     .map((kind) => [kind, "listed"] as const),
   // Agents write these on their own, about things that exist.

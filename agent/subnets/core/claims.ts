@@ -22,6 +22,8 @@ export interface SubnetNeeds {
   prefix: number;
   /** Networks to which the node's machine has routes of its own, IPv4 CIDR. */
   routes: readonly string[];
+  /** The same for the member that enrols the node. */
+  memberRoutes?: readonly string[];
 }
 
 type Entry = Claim & AddressRange & { nodeId: string };
@@ -99,10 +101,11 @@ export class Claims {
 }
 
 /** Throws `invalid` if a pool overlaps the node's routes or the virtual addresses, or is smaller than a subnet. */
-export function checkPool({ pool, prefix, routes }: SubnetNeeds): void {
+export function checkPool({ pool, prefix, routes, memberRoutes }: SubnetNeeds): void {
+  const route = memberRoutes?.find((each) => overlaps(pool, each));
   const reason = prefixOf(pool) > prefix
     ? `it is smaller than this node's /${prefix} subnet`
-    : describeOverlap(pool, routes);
+    : describeOverlap(pool, routes) ?? (route && `it overlaps a member's route to ${route}`);
   if (reason === undefined) return;
   throw new RuntimeError(
     "invalid",

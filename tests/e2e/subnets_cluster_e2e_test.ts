@@ -1,0 +1,75 @@
+import assert from "node:assert/strict";
+import { busyboxImage } from "../support/images.ts";
+import { TestLan } from "../support/lan.ts";
+import { until } from "../support/until.ts";
+import { LiveAgent } from "./live_agent.ts";
+import { step } from "./live_cluster.ts";
+
+Deno.test("a node with workloads restarts them in a new subnet", async (test) => {
+  await using undo = new AsyncDisposableStack();
+  const lan = undo.use(await TestLan.create(2));
+  const start = async (i: number, ...more: string[]) => {
+    const flags = ["--insecure", "--cluster-bind-addr", `${TestLan.address(i)}:7946`, ...more];
+    const agent = undo.use(await LiveAgent.prepare({ host: lan.hosts[i], name: `n${i + 1}`, flags }));
+    await agent.run();
+    await agent.load(busyboxImage(), "test/web:1");
+    return agent;
+  };
+  const n1 = await start(0, "--subnet-pool", "10.1.0.0/24"), n2 = await start(1);
+  const inNetwork = ["--image", "test/web:1", "--network", "shop"];
+  const client = await n1.spawn(...inNetwork, "--name", "client");
+  const web = await n2.spawn(...inNetwork, "--name", "web", "--ports", "8080:8080");
+  const [clientPid] = n1.workloadPids(client);
+  await n2.touch(web, "/kept");
+
+  /** Checks that n2 has changed from one /24 to another, each given by its first three numbers. */
+  const assertMoved = async ({ from, to, reason }: { from: string; to: string; reason: RegExp }) => {
+    await until("the workload of n1 reaches it at a new address", async () => {
+      const { out } = await n1.cli([
+        "exec",
+        client,
+        "--",
+        "sh",
+        "-c",
+        `nslookup ${web}; timeout 3 wget -qO- web:8080`,
+      ]);
+      return out.includes(`${to}.`) && /Hello/.test(out);
+    });
+    await until("n2 is ready", () => n2.isReady());
+    await until("n1 serves it", async () => /Hello/.test(await n1.page(web)));
+    await n2.ok("exec", web, "--", "sh", "-c", "test -e /kept && wget -qO- client:8080");
+    const log = (await Deno.readTextFile(n2.logFile)).split("\n");
+    assert.match(log.findLast((line) => line.includes("restarting the workloads in a new subnet"))!, reason);
+    const { stdout } = await n2.host.run(
+      "sh",
+      "-c",
+      `nft list tables; iptables -S; ip address; find ${n2.dataDir}/network`,
+    );
+    assert.doesNotMatch(stdout, new RegExp(`${from}.`.replaceAll(".", "[._]")));
+    assert(n1.workloadPids(client).includes(clientPid), "the first node keeps its subnet");
+  };
+
+  await step(test, "when it joins a cluster while it runs", async () => {
+    await n2.ok("join", TestLan.address(0));
+    await until(
+      "n2 has started again",
+      async () => (await Deno.readTextFile(n2.logFile)).match(/ info +ready/g)?.length === 2,
+    );
+    await assertMoved({ from: "192.168.127", to: "10.1.0", reason: /n1.* had it first/ });
+  });
+  await step(test, "not with a pool that overlaps its routes", async () => {
+    await n2.end("SIGKILL");
+    const { flags } = n2;
+    n2.flags = [...flags, "--subnet", "10.2.0.0/24", "--subnet-pool", "10.64.0.0/12"];
+    const { code, err } = await n2.runToEnd();
+    assert.deepEqual([code, err.match(/^\S+ error /gm)?.length], [1, 1], err);
+    assert.match(err, /Cannot use subnet pool .*route to 10\.77\.0\.0\/24; .*another --subnet-pool/);
+    assert.notDeepEqual(n2.workloadPids(web), []);
+    n2.flags = flags;
+  });
+  await step(test, "when its agent starts with another subnet", async () => {
+    n2.flags = [...n2.flags, "--subnet", "10.2.0.0/24"];
+    await n2.run();
+    await assertMoved({ from: "10.1.0", to: "10.2.0", reason: /--subnet has changed/ });
+  });
+});
