@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
 import { API_CERT_FILE } from "../../agent/api/tls/key_pin.ts";
+import { subnetInUse } from "../../agent/subnets/own_subnet.ts";
+import { parseSubnet } from "../../runtime/network/subnet.ts";
 import { busyboxImage } from "../support/images.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { findOn, LiveCluster, memberOf, step } from "./live_cluster.ts";
@@ -40,11 +42,18 @@ Deno.test("a node follows the address of its machine", async (test) => {
       const member = await memberOf(n1, "n2");
       return member?.status === "alive" && member.address === `${address}:7946`;
     });
-  /** Waits until requests and calls reach the workload of the other node, in both directions. */
+  /** Waits until requests, calls and packets reach the other node, in both directions. */
   const areConnected = async () => {
     for (const [agent, id] of [[n1, ids[1]], [n2, ids[0]]] as const) {
       await cluster.until(`${agent.name} serves it`, async () => /Hello/.test(await agent.page(id)));
       await cluster.until(`${agent.name} calls it`, async () => (await agent.cli(["logs", id])).code === 0);
+      const { gateway } = parseSubnet(
+        await subnetInUse({ dataDir: (agent === n1 ? n2 : n1).dataDir, subnet: "" }),
+      );
+      await cluster.until(
+        `the tunnel of ${agent.name} works`,
+        () => agent.host.run("busybox", "ping", "-c1", "-W1", gateway).catch(() => false),
+      );
       assert.equal((await findOn(agent, id))?.generation, 1);
     }
     assert.deepEqual(shims(), originals);

@@ -10,6 +10,7 @@ import { startRegistry } from "../support/registry.ts";
 import { GuestBook } from "./guest_book.ts";
 import { LAN_ADDRESS, Machine, ROOT } from "./machine.ts";
 import { VM_STEPS, vmPackages } from "./microvms.ts";
+import { TUNNEL_STEPS, tunnelPackages } from "./tunnel.ts";
 
 const SUITE = Deno.env.get("VM_SUITE")!;
 const BUILDS = Deno.env.get("HYPERCORE_BUILDS")!;
@@ -153,6 +154,8 @@ const STEPS: Record<string, Step> = {
     await machine.run("ufw disable");
   },
 
+  ...TUNNEL_STEPS,
+
   async "uninstall leaves only settings and data"(machine) {
     await machine.run(`hypercore remove guestbook
       for name in web stubborn polite fresh; do hypercore stop --grace 0 $name; done
@@ -177,7 +180,13 @@ Deno.test(`Hypercore works on Debian ${SUITE}`, async (t) => {
   await registry.push(busyboxImage({ text: "fresh\n" }), "library/fresh:1");
   await using machine = new Machine(SUITE);
   const packages = /apt-get install --no-install-recommends (.*)/.exec(README_COMMANDS)![1].split(" ");
-  await machine.create([...packages, "network-manager", "ufw", ...vmPackages(SUITE)]);
+  await machine.create([
+    ...packages,
+    "network-manager",
+    "ufw",
+    ...vmPackages(SUITE),
+    ...tunnelPackages(SUITE),
+  ]);
   await registry.serveOn(machine, REGISTRY);
   const book = new GuestBook(machine);
   for (const [name, step] of Object.entries(STEPS)) {

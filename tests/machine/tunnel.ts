@@ -74,8 +74,11 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
       "it is gone",
       async () => !/hc-tunnel|unreachable/.test(await machine.run("ip link; ip route")),
     );
-    await machine.run(`ip netns delete second; nft delete table ip second; ufw disable
-      systemctl disable --now docker.socket docker.service`);
+    await machine.run(
+      `for name in $(${ENTER} ip netns list-id | grep -o 'hc-[^)]*'); do ip netns delete $name; done
+      ip netns delete second; nft delete table ip second; ufw disable
+      systemctl disable --now docker.socket docker.service`,
+    );
   },
 };
 

@@ -1,5 +1,5 @@
 import { existsSync } from "node:fs";
-import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
+import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "../../../runtime/network/interface_names.ts";
 import { type AgentSettings, isActive, type Machine } from "./machine.ts";
 import type { InstalledFile } from "./layout.ts";
 
@@ -44,7 +44,12 @@ export async function networkAdvice(
   { read, settings }: { read: (path: string) => string | undefined; settings: AgentSettings },
 ): Promise<string> {
   const { clusterPort, subnet } = settings;
-  const cluster = [`${clusterPort}/tcp`, `${clusterPort}/udp`, `${clusterPort + 1}/tcp`];
+  const cluster = [
+    `${clusterPort}/tcp`,
+    `${clusterPort}/udp`,
+    `${clusterPort + 1}/tcp`,
+    `${clusterPort + 1}/udp`,
+  ];
   const published = "for each port that workloads publish, such as 8080:";
   const lines: string[] = [];
   if (/^ENABLED=yes$/m.test(read("/etc/ufw/ufw.conf") ?? "")) {
@@ -66,6 +71,7 @@ export async function networkAdvice(
       change("--add-port=8080/tcp"),
       "  for the other nodes of a cluster:",
       change(cluster.map((port) => `--add-port=${port}`).join(" ")),
+      change(`--zone=trusted --add-interface=${TUNNEL_INTERFACE}`),
     );
   }
   if (await isActive(machine, "dhcpcd.service") && !read("/etc/dhcpcd.conf")?.includes(INTERFACES)) {

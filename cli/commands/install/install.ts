@@ -40,7 +40,9 @@ export async function install(
   machine = thisMachine(options),
 ): Promise<number> {
   checkRoot(machine, options);
-  const missing = machine.root === "" ? missingPackages(existsSync) : [];
+  const read = reader(machine);
+  const needsWireGuard = options.join !== undefined && (await readAgentSettings(read)).tunnel !== "vxlan";
+  const missing = machine.root === "" ? missingPackages(existsSync, { needsWireGuard }) : [];
   if (missing.length > 0) {
     const names = missing.join(" ");
     throw new CommandError(
@@ -48,7 +50,6 @@ export async function install(
         `apt-get update && apt-get install --no-install-recommends ${names}`,
     );
   }
-  const read = reader(machine);
   const settings = read(SETTINGS_PATH);
   if (options.join !== undefined && settings?.includes(`HYPERCORE_JOIN=${options.join}\n`) === false) {
     throw new UsageError(`--join: ${SETTINGS_PATH} exists already; set HYPERCORE_JOIN there`);

@@ -163,7 +163,10 @@ Deno.test("install names the commands that open an active firewall", async () =>
   assert.doesNotMatch(await machine.run(install, { binary }), /ufw|firewall|dhcpcd/);
   Deno.mkdirSync(`${machine.root}/etc/ufw`);
   Deno.writeTextFileSync(`${machine.root}/etc/ufw/ufw.conf`, "ENABLED=yes\n");
-  assert.match(await machine.run(install, { binary }), /ufw allow 7946\/udp && ufw allow 7947\/tcp$/m);
+  assert.match(
+    await machine.run(install, { binary }),
+    /ufw allow 7946\/udp && ufw allow 7947\/tcp && ufw allow 7947\/udp$/m,
+  );
   machine.running.add("firewalld.service").add("dhcpcd.service");
   Deno.writeTextFileSync(`${machine.root}/etc/h.toml`, 'subnet = "10.5.0.0/24"\n');
   Deno.writeTextFileSync(
@@ -263,6 +266,9 @@ Deno.test("missing programs are reported by their Debian packages", () => {
     "conntrack",
     "rsync",
     "e2fsprogs",
+  ]);
+  assert.deepEqual(missingPackages((path) => !path.endsWith("/wg"), { needsWireGuard: true }), [
+    "wireguard-tools",
   ]);
 });
 

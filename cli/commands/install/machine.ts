@@ -168,9 +168,13 @@ function program(name: string): string[] {
   return PROGRAM_DIRS.map((dir) => `${dir}/${name}`);
 }
 
-/** Returns the names of the missing Debian packages. */
-export function missingPackages(exists: (path: string) => boolean): string[] {
-  return Object.keys(PACKAGES).filter((name) => !PACKAGES[name].some(exists));
+/** Returns the names of the missing Debian packages. A lone node needs no WireGuard. */
+export function missingPackages(
+  exists: (path: string) => boolean,
+  { needsWireGuard = false } = {},
+): string[] {
+  const needed = { ...PACKAGES, ...needsWireGuard && { "wireguard-tools": program("wg") } };
+  return Object.entries(needed).flatMap(([name, paths]) => paths.some(exists) ? [] : name);
 }
 
 /** Settings of the installed agent that say what it uses of the machine. */
@@ -181,6 +185,8 @@ export interface AgentSettings {
   subnet: string;
   /** Port of gossip and of calls between nodes. */
   clusterPort: number;
+  /** Value of `--tunnel`. */
+  tunnel?: string;
   /** Value of `--vm-kernel`. */
   vmKernel?: string;
 }
@@ -201,6 +207,7 @@ export async function readAgentSettings(read: (path: string) => string | undefin
       containerdNamespace: setting("containerd-ns", DEFAULT_CONTAINERD_NS),
       subnet: setting("subnet", DEFAULT_SUBNET),
       clusterPort: parseHostPort(setting("cluster-bind-addr", DEFAULT_CLUSTER_BIND)).port,
+      tunnel: setting("tunnel", "") || undefined,
       vmKernel: setting("vm-kernel", "") || undefined,
     };
   } catch (error) {

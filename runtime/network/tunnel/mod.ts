@@ -10,9 +10,9 @@ import { Semaphore } from "../../lib/locks.ts";
 import type { Log } from "../../lib/log.ts";
 import { findProgram } from "../../lib/programs.ts";
 import { CheckSchedule, IDLE_CHECK_MS } from "../host_watch.ts";
-import { TUNNEL_INTERFACE } from "../interface_names.ts";
+import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "../interface_names.ts";
 import { type LinkEvent, LinkEvents } from "../link_events.ts";
-import type { Table } from "../tables.ts";
+import { type Chain, setOf, type Table } from "../tables.ts";
 import { Commands } from "./commands.ts";
 import type { Link, Tunnel, TunnelDriver, TunnelKind, TunnelPlan } from "./contract.ts";
 import { echo } from "./echo.ts";
@@ -23,6 +23,8 @@ import { WireGuard } from "./wireguard.ts";
 /** Interval for reading the kernel's change events, and maximum backoff between two repairs, milliseconds. */
 const POLL_MS = 500, MAX_REPAIR_PAUSE_MS = 4_000;
 const ETHERNET_MTU = 1_500;
+/** Lowest port that a peer can close to containers. Otherwise it could take DNS from them. */
+const FIRST_UNPRIVILEGED_PORT = 1_024;
 
 /** Options of {@linkcode KernelTunnel}. */
 export interface KernelTunnelOptions {
@@ -127,7 +129,7 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
       await commands.batch("ip", [`link delete ${TUNNEL_INTERFACE}`]);
     }
     // In this order, VXLAN's port is never open without its rules.
-    await this.#options.table.set(isNeeded && plan.kind === "vxlan" ? vxlanChains(plan) : []);
+    await this.#options.table.set(isNeeded ? chainsOf(plan) : []);
     if (!isNeeded) return true;
     if (link === undefined) await driver.create(plan);
     const mtu = driver.mtu(await this.#underlayMtu(plan.peers[0].host), plan);
@@ -155,6 +157,23 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
     const link = name === undefined || name === TUNNEL_INTERFACE ? undefined : await this.#link(name);
     return link?.mtu ?? ETHERNET_MTU;
   }
+}
+
+/** Returns the tunnel's rules. They close its ports to containers also while gossip does not list the peers, as after a restart. */
+function chainsOf(plan: TunnelPlan): Chain[] {
+  const ports = [
+    plan.port,
+    ...plan.peers.map(({ port }) => port).filter((port) => port >= FIRST_UNPRIVILEGED_PORT),
+  ];
+  const outward = `iifname "${INTERFACE_PREFIX}*" oifname != "${INTERFACE_PREFIX}*" ct direction original`;
+  return [
+    {
+      name: "forward",
+      hook: "type filter hook forward priority filter",
+      rules: [`udp dport ${setOf(ports)} ${outward} drop`],
+    },
+    ...plan.kind === "vxlan" ? vxlanChains(plan) : [],
+  ];
 }
 
 /** Returns the commands of `ip` that set the interface up with the gateway as its only address. `link` is undefined for a new one. */

@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { TestHost } from "../../../tests/support/host.ts";
 import { until } from "../../../tests/support/until.ts";
+import { removeIfEmpty } from "../../containerd/shim_cgroup.ts";
+import { findTraces } from "../../traces.ts";
 import { TUNNEL_KINDS, type TunnelKind } from "./contract.ts";
 import { TestEnd } from "./testing.ts";
 import { MAX_KEPT_ALIVE } from "./wireguard.ts";
@@ -56,7 +58,7 @@ async function withRule(router: TestHost, type: string, rule: string): Promise<A
 }
 
 for (const kind of TUNNEL_KINDS) {
-  Deno.test(`${kind} connects two nodes`, async (t) => {
+  Deno.test(`two nodes are connected by ${kind}`, async (t) => {
     await using stack = new AsyncDisposableStack();
     const { a, b, router, uplinks } = await twoEnds(stack, kind);
     const full = { wireguard: 1420, vxlan: 1450 }[kind];
@@ -166,4 +168,39 @@ Deno.test("a missing package or a taken port is one error, and a lone node has n
   await sh(b.machine, "ip link delete other");
   await until("both ends work", () => (a.tunnel.failure ?? b.tunnel.failure) === undefined);
   await reaches(a, b);
+});
+
+Deno.test("wireguard-go has its own cgroup, is started again, and ends at uninstall", async () => {
+  await using stack = new AsyncDisposableStack();
+  const cgroup = stack.adopt(`hc-test-${crypto.randomUUID()}`, removeIfEmpty);
+  const { a, b, router } = await twoEnds(stack, "wireguard");
+  const daemons = async () =>
+    (await sh(
+      router,
+      `for pid in $(ip netns pids ${a.machine.name}); do ps -o pid=,comm= $pid || true; done`,
+    ))
+      .match(/\d+(?= wireguard-go)/g) ?? [];
+  await a.restart({ cgroup });
+  await join(a, b);
+  const pids = await daemons();
+  assert.equal(pids.length, /hc-tunnel/.test(await sh(a.machine, "ip link show type wireguard")) ? 0 : 1);
+  for (const pid of pids) {
+    assert.ok(Deno.readTextFileSync(`/proc/${pid}/cgroup`).includes(cgroup));
+    Deno.kill(Number(pid), "SIGKILL");
+    await until("another one runs", async () => (await daemons()).some((each) => each !== pid));
+  }
+  await reaches(a, b);
+
+  await a.restart();
+  const traces = await findTraces({
+    dataDir: `/${cgroup}`,
+    stateDir: `/${cgroup}`,
+    containerdNamespace: `${cgroup}-containers`,
+    subnet: a.peer.subnet,
+    run: a.machine.runCommand,
+    appArmor: { isLoaded: () => false, unload: () => Promise.resolve() },
+  });
+  for (const trace of traces) await trace.remove();
+  assert.doesNotMatch(await sh(a.machine, "ip link; ip route"), /tunnel|10\.48/);
+  await until("it has ended", async () => (await daemons()).length === 0);
 });

@@ -27,7 +27,13 @@ export const steps: Steps = async (test, trust) => {
   });
 
   await test.step("a revoked node reaches no member, and its token waits for a confirmation", async () => {
+    const gateway =
+      /inet ([\d.]+)/.exec((await n2.host.run("ip", "address", "show", "hc-tunnel")).stdout)![1];
+    const hasTunnel = () =>
+      n4.host.run("busybox", "ping", "-c1", "-W1", gateway).then(() => true, () => false);
+    await cluster.until("its tunnel works", hasTunnel);
     const printed = await n1.ok("members", "revoke", n4.name);
+    await cluster.until("its tunnel leads nowhere", async () => !await hasTunnel());
     assert.match(
       printed,
       /suspended until "hypercore members confirm members-n4":\n {2}api-token\/members-ci: role read/,
