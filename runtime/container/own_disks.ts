@@ -119,6 +119,7 @@ export class OwnDisks {
   async shrink(id: string): Promise<void> {
     if (!this.#isMounted(id)) return;
     try {
+      await dropPreallocations(this.#path(id));
       // ext4 trims freed blocks only after its journal has recorded them.
       await run("sync", "--file-system", this.#path(id));
       await run("fstrim", this.#path(id));
@@ -227,6 +228,13 @@ async function makeLayer(dir: string, { top, isTopVisible }: { top: string; isTo
   // A whiteout, which hides the image from the container.
   if (isTopVisible) await run("mknod", `${draft}/fs/${DISK_IMAGE}`, "c", "0", "0");
   await Deno.rename(draft, `${dir}/layer`);
+}
+
+/** Makes ext4 give up the 2 MiB that it sets aside per CPU for small files, which fstrim skips. It does so when it runs out of space. */
+async function dropPreallocations(dir: string): Promise<void> {
+  const args = [`--length=${(await diskLevelOf(dir)).total.bytes}`, `${dir}/filler`];
+  await runCommand({ program: "fallocate", args, timeoutMs: TIMEOUT_MS });
+  await removeIfThere(`${dir}/filler`);
 }
 
 function sparePaths(dir: string): string[] {

@@ -114,6 +114,12 @@ Deno.test("a container's own disk leaves nothing behind", async (t) => {
     await Deno.remove(image);
     assert.equal((await engine.restart(id)).isDiskNew, true);
     await shell(bench, id, "echo row >/table");
+    // ext4 sets space aside for each CPU that writes a small file.
+    await shell(
+      bench,
+      id,
+      "for cpu in 1 2; do busybox taskset $cpu busybox dd if=/table of=/$cpu conv=fsync; done",
+    );
     await engine.setLabels(id, { [KEEP_DISK_LABEL]: "kept" });
     await engine.remove(id, { graceMs: 0 });
     await until("the device is free", () => loopDevices(bench.containerd.dir).length === 0);
