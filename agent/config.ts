@@ -87,6 +87,8 @@ export interface AgentConfig {
    * the disk.
    */
   diskReserve: number;
+  /** Fraction that one workload may hold of the connection table's entries that all others leave free; 1 disables the check. */
+  connectionShare: number;
   /** Fraction of the disk above which unused images are deleted, 0 to 1; 1 disables it. */
   imageDiskLimit: number;
   /** Size at which a workload's log is rotated, bytes. */

@@ -40,6 +40,8 @@ export interface ProcessOptions {
 export interface SecurityOptions {
   /** Capabilities such as `CAP_CHOWN`. They replace the default set. */
   capabilities?: readonly string[];
+  /** Whether root has NET_RAW besides, as by default in Docker. Unlike with `capabilities`, other users do not get it. */
+  hasRawSockets?: boolean;
   /** Whether the root file system is read-only. */
   isReadOnly?: boolean;
   /** Whether processes can gain privileges through setuid programs. */

@@ -162,7 +162,7 @@ export interface ContainerSpec extends OciOptions {
   imageDigest?: string;
   /** Signature rules that the image must satisfy. They are checked only at creation, because restarts use the same digest. */
   signatures?: readonly SignatureRule[];
-  /** Maximum number of open connections; absent for the default. */
+  /** Maximum number of open connections; absent for no limit. */
   connectionsLimit?: number;
   /**
    * Size of a file system of the container's own, in bytes, for its writable layer and its files in /etc; none by default. Its space is

@@ -40,7 +40,7 @@ export const SPAWN_FIELDS: FieldRules = [
     ),
     ...all("free", "env args entrypoint user workingDir init tty stdin stopSignal stopGraceMs restart"),
     ...all("free", "dryRun node constraints spread onePerNode labels"),
-    ...all("free", "responseTimeoutMs idleTimeoutMs sleepAfterMs http2Ports"),
+    ...all("free", "responseTimeoutMs idleTimeoutMs sleepAfterMs http2Ports internal"),
     policyJson({ policyJson }) {
       const key = policyJson === "" ? undefined : keyAboutOthers(policyJson);
       if (key !== undefined) {

@@ -81,7 +81,10 @@ export interface NodeOptions {
   fence: Fence;
   proxy: Proxy;
   /** Container network, on which the private networks of workloads are based. */
-  networks: Pick<ContainerNetworks, "gateway" | "ports" | "resetConnections" | "setPrivateNetworks">;
+  networks: Pick<
+    ContainerNetworks,
+    "gateway" | "guardConnections" | "ports" | "resetConnections" | "setPrivateNetworks"
+  >;
   /** Absent for nodes that share one network, as in one process. */
   tunnel?: Tunnel;
   nameServer: Pick<NameServer, "resolveBy">;
@@ -207,6 +210,10 @@ export async function startNode(
   proofs.recorder.start();
   await manager.start(signal);
   stack.use(options.sleepGates.start());
+  stack.use(networks.guardConnections({
+    share: config.connectionShare,
+    onRefused: (address, reason) => manager.reportRefusedConnections(address, reason),
+  }));
   stack.use(manager.watchDisk({ reserve: config.diskReserve, heldSpace }));
   const discovery = stack.use(await openDiscovery({ config, networks, nameServer, manager, log }));
   manager.applyNetworkPolicies();

@@ -15,6 +15,7 @@ import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
 import { type PolicyObservation, ruleFamily } from "./observation.ts";
 import { MAX_SPAWN_POLICY_BYTES } from "../spec/limits.ts";
 import type { Admission } from "../workloads/admission.ts";
+import { deniesRawSockets } from "./permission.ts";
 import type { Policy } from "./policy.ts";
 import { requiredSignatures } from "./signatures.ts";
 import type { PolicyStore } from "./store.ts";
@@ -121,6 +122,7 @@ export class PolicyGate {
     const signatures = requiredSignatures(policy, request.image, this.#options);
     return {
       ...(networkRules !== undefined && { networkRules }),
+      ...(deniesRawSockets(policy) && { deniesRawSockets: true }),
       ...(signatures.length > 0 && { signatures }),
     };
   }

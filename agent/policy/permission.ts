@@ -161,6 +161,12 @@ function imageFindings(permissions: Permissions, text: string, add: Add): void {
   }
 }
 
+/** Reports whether an enforced policy would refuse `--cap-add NET_RAW`. */
+export function deniesRawSockets({ mode, permissions }: Policy): boolean {
+  return mode === "enforce" &&
+    permissions.allowedCapabilities.some((patterns) => !anyOf(patterns.map(glob))("NET_RAW"));
+}
+
 function securityFindings(
   { denySecurityOpt, allowedCapabilities }: Permissions,
   { capabilities, seccomp, appArmor, hasNewPrivileges }: SecurityOptions = {},

@@ -243,7 +243,9 @@ export function parseSecurity(request: VmSpawnRequest): SecurityOptions {
     throw invalid("apparmor", apparmor, "it must be unconfined, or the name of a profile");
   }
   const capabilities = parseCapabilities(request);
+  const dropsRaw = request.capDrop.some((name) => /^(ALL|(CAP_)?NET_RAW)$/i.test(name));
   const options: SecurityOptions = {
+    ...(request.replica !== undefined && !dropsRaw && { hasRawSockets: true }),
     ...(capabilities !== undefined && { capabilities }),
     ...(seccomp !== "" && { seccomp }),
     ...(apparmor !== "" && { appArmor: apparmor }),

@@ -79,6 +79,8 @@ export interface WorkloadSpec extends ContainerOptions {
   health: HealthSpec;
   /** Names of the private networks that the workload belongs to. */
   networks: readonly string[];
+  /** Whether the workload can connect only to the members of its networks. */
+  isInternal?: boolean;
   /** Custom domains in lower case, in addition to the host name below the cluster's base URL. */
   domains: readonly string[];
   /** Timeout for the workload's response headers, in milliseconds; absent for the proxy's default. */
@@ -179,6 +181,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
       (ports[0] ?? published.find(({ protocol }) => protocol === "tcp"))?.containerPort,
     ),
     networks: parseNetworks(request.networks),
+    ...(request.internal && { isInternal: true }),
     domains: parseDomains(request.domains),
     responseTimeoutMs: parseTimeout("response_timeout_ms", request.responseTimeoutMs),
     idleTimeoutMs: parseTimeout("idle_timeout_ms", request.idleTimeoutMs),

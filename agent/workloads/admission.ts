@@ -185,6 +185,8 @@ export function canShareData(a: Sharer | undefined, b: Sharer | undefined): bool
 export interface Admission {
   /** Restrictions of the workload's network; absent for none. */
   networkRules?: NetworkRules;
+  /** Whether `allowed_capabilities` forbids NET_RAW, which a replica then does not get. */
+  deniesRawSockets?: boolean;
   /** Signature rules that the image must satisfy, checked before the start. */
   signatures?: readonly SignatureRule[];
 }

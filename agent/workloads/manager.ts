@@ -25,7 +25,7 @@ import { domainUrl, workloadUrl } from "./routes.ts";
 import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/mod.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
-import { checkNode, dryRun, spawnWorkload, type WorkloadStart } from "./spawner.ts";
+import { checkNode, dryRun, networkRulesFor, spawnWorkload, type WorkloadStart } from "./spawner.ts";
 import { Standbys, type StandbyStart } from "./standbys.ts";
 import { type StopOptions, stopWorkload } from "./stopper.ts";
 import { Supervisor } from "./supervisor.ts";
@@ -112,6 +112,14 @@ export class WorkloadManager implements AsyncDisposable {
     return new DiskWatch(this.#context, options, this.#supervisor);
   }
 
+  /** Reports that the firewall drops new connections of the container with this address. */
+  reportRefusedConnections(address: string, reason: string): void {
+    const id = this.at(address)?.id;
+    if (id === undefined) return;
+    this.#context.options.log.warn("new connections of a workload are dropped", { id, reason });
+    this.#context.emit("connections-dropped", id, reason);
+  }
+
   /** Applies the network rules of the current policies to all workloads, in the background. */
   applyNetworkPolicies(): void {
     const context = this.#context;
@@ -127,7 +135,7 @@ export class WorkloadManager implements AsyncDisposable {
     const { id, record } = workload;
     if (workload.phase === "stopping" || this.find(id) !== workload) return;
     const { own } = await policies.choose(record.request);
-    const rules = policies.networkRules(own);
+    const rules = networkRulesFor(workload.spec, policies.networkRules(own));
     const { networkRules } = await engine.get(id);
     if (JSON.stringify(networkRules) === JSON.stringify(rules)) return;
     await engine.setNetworkRules(id, rules);

@@ -283,6 +283,14 @@ async function reservePorts(context: WorkloadContext, spec: WorkloadSpec): Promi
   return stack;
 }
 
+/** Returns a workload's network rules: those of the policies, and its own. */
+export function networkRulesFor(
+  { isInternal }: WorkloadSpec,
+  ofPolicies: Admission["networkRules"],
+): Admission["networkRules"] {
+  return isInternal ? { ...ofPolicies, isInternal } : ofPolicies;
+}
+
 /** Returns the spec of a workload's container, without labels: the options of its request, and what this node adds to them. */
 export function containerSpec(
   { id, spec, request }: Pick<Workload, "id" | "spec"> & { request: VmSpawnRequest },
@@ -302,7 +310,8 @@ export function containerSpec(
     image: spec.image,
     imageDigest: spec.imageDigest,
     signatures: admission.signatures,
-    networkRules: admission.networkRules,
+    networkRules: networkRulesFor(spec, admission.networkRules),
+    ...(admission.deniesRawSockets && { security: { ...spec.security, hasRawSockets: false } }),
     milliCpus: spec.milliCpus,
     memoryBytes: memoryLimit(spec, capacity),
     env: [...spec.env, ...secrets.env],

@@ -18,6 +18,7 @@ export interface WorkloadEvent {
     | "oom-killed"
     | "restart-scheduled"
     | "disk-nearly-full"
+    | "connections-dropped"
     | "completed"
     | "failed"
     | "stopped"

@@ -176,6 +176,7 @@ networks:
   assert.deepEqual(web.template!.networks, ["shop_back", "traefik_proxy", "nginx-proxy"]);
   assert.deepEqual(db.template!.aliases, ["shop_db", "database"]);
   assert.deepEqual(web.dependsOn.map(({ service }) => service), ["db"]);
+  assert.deepEqual([web.template!.internal, db.template!.internal], [false, true]);
 });
 
 Deno.test("each key that has no effect is noted, and each that cannot work is refused", async () => {

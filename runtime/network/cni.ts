@@ -1,6 +1,7 @@
 import type { RunCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { CONTAINER_INTERFACE, newVethName } from "./interface_names.ts";
+import type { AddressRange } from "./resting_addresses.ts";
 import type { Subnet } from "./subnet.ts";
 
 /** Version of the CNI specification; the newest that all plugins of Debian 12 support. */
@@ -178,12 +179,14 @@ export const NETWORK_NAME = "hypercore";
  * There are no plugins for masquerading and forwarding. Firewall rules for the whole subnet do both: they are faster, stay correct
  * if a network namespace disappears, and can be restored all at once.
  */
-export function ipamPlugin({ subnet, ipamDir }: { subnet: Subnet; ipamDir: string }): CniPlugin {
+export function ipamPlugin(
+  { subnet, ipamDir, ranges = [{}] }: { subnet: Subnet; ipamDir: string; ranges?: Partial<AddressRange>[] },
+): CniPlugin {
   return {
     type: "host-local",
     ipam: {
       type: "host-local",
-      ranges: [[{ subnet: subnet.cidr, gateway: subnet.gateway }]],
+      ranges: [ranges.map((range) => ({ ...range, subnet: subnet.cidr, gateway: subnet.gateway }))],
       routes: [{ dst: "0.0.0.0/0" }],
       dataDir: ipamDir,
     },

@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
 import { assertReaches, OUTSIDE, serve, Site, SUBNET } from "./testing.ts";
-import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";
 
 /** Watches the networks of a site from a process in its host's network namespace, whose events only such a process receives. */
 function watchInside(site: Site): AsyncDisposable {
@@ -13,8 +12,7 @@ function watchInside(site: Site): AsyncDisposable {
       dataDir: "${site.dir}", subnet: "${SUBNET}", cniPath: [], mounts: new MountCalls(), log: silentLog,
     });
     await networks.ensureHost();
-    networks.watch();
-    await networks.setVirtualAddresses({ networks: [], replicas: [], relay: { port: 1, addresses: [] } });`;
+    networks.watch();`;
   const child = site.host.spawn(Deno.execPath(), ["eval", "--no-config", script]);
   return {
     async [Symbol.asyncDispose]() {
@@ -33,7 +31,7 @@ Deno.test("links that another program changes are restored", async (t) => {
   const sh = async (script: string) => (await site.host.run("sh", "-c", script)).stdout;
   const name = /dev (\S+)/.exec(await sh(`ip route get ${container.address}`))![1];
   assert.match(name, /^hc-v[0-9a-f]{10}$/);
-  await sh(`ip link add bridge0 type bridge; ip route add local ${VIRTUAL_NETWORK} dev lo`);
+  await sh("ip link add bridge0 type bridge");
   const state = () =>
     sh(
       `ip -4 route show table all | sort; ip -4 -br address | sed 's/@[^ ]*//' | sort; ip -br link show master bridge0
@@ -60,7 +58,6 @@ Deno.test("links that another program changes are restored", async (t) => {
     `ip link delete ${name}`,
     `sysctl -qw net/ipv4/conf/${name}/forwarding=0`,
     `ip address delete ${container.gateway}/32 dev lo`,
-    `ip route delete local ${VIRTUAL_NETWORK} dev lo`,
   ];
   for (const change of changes) {
     await t.step(change.replaceAll(name, "LINK"), async () => {

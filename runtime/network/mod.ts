@@ -21,6 +21,7 @@ import {
   vethLink,
   withInterfaces,
 } from "./cni.ts";
+import { ConnectionGuard, type ConnectionGuardSettings } from "./connection_guard.ts";
 import { conntrack, Forwarding } from "./forwarding.ts";
 import type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
 import { HostWatch } from "./host_watch.ts";
@@ -39,6 +40,7 @@ import { NetnsDriver } from "./netns.ts";
 import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
 import { PortForwarding } from "./published_ports.ts";
 import { resetConnections } from "./resets.ts";
+import { RestingAddresses } from "./resting_addresses.ts";
 import { Routing, type WriteSysctl, writeSysctl } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
@@ -76,6 +78,8 @@ export interface ContainerNetworksOptions {
   writeSysctl?: WriteSysctl;
 }
 
+type CniContext = { cniId: string; netnsPath: string; signal?: AbortSignal };
+
 /**
  * Networks of containers. Each container has a network namespace with the interface `lo` and one end of a
  * veth pair. iptables rules permit the forwarding of packets, and an nft table isolates the containers. All state is on disk and in
@@ -93,6 +97,7 @@ export class ContainerNetworks implements Network {
   readonly #netns: NetnsDriver;
   readonly #cni: CniDriver;
   readonly #plugin: CniPlugin;
+  readonly #resting: RestingAddresses;
   readonly #links: VethLinks;
   readonly #isolation: Isolation;
   readonly #forwarding: Forwarding;
@@ -117,6 +122,7 @@ export class ContainerNetworks implements Network {
     this.#netns = new NetnsDriver({ mounts: options.mounts });
     this.#cni = new CniDriver({ cniPath: options.cniPath, run });
     this.#plugin = ipamPlugin({ subnet: this.#subnet, ipamDir: this.#ipamDir });
+    this.#resting = new RestingAddresses(this.#subnet);
     this.#isolation = new Isolation({ subnet: this.#subnet, proxyHosts: options.proxyHosts, run });
     this.#forwarding = new Forwarding({ subnet: this.#subnet, run });
     this.#log = options.log;
@@ -174,6 +180,18 @@ export class ContainerNetworks implements Network {
           await this.#create(id, { hasUserNamespace, signal });
         }, signal),
       remove: (id) => this.#containers.run(id, async () => void await this.#detach(id)),
+      log: this.#log,
+    });
+  }
+
+  /** Keeps containers from filling the kernel's connection table, and reports those that meet a limit, until disposal. */
+  guardConnections(settings: ConnectionGuardSettings): AsyncDisposable {
+    return new ConnectionGuard({
+      ...settings,
+      subnet: this.#subnet,
+      isolation: this.#isolation,
+      table: this.table("shares"),
+      run: this.#run,
       log: this.#log,
     });
   }
@@ -381,8 +399,7 @@ export class ContainerNetworks implements Network {
     const { signal } = options;
     await this.#records.write(record);
     const netnsPath = await this.#netns.create(id, { firstHostId: record.firstHostId });
-    const call = this.#caller({ cniId: id, netnsPath, signal });
-    const result = withInterfaces(await call({ verb: "ADD" }) as CniResult, netnsPath);
+    const result = withInterfaces(await this.#lease({ cniId: id, netnsPath, signal }), netnsPath);
     const link = vethLink(result);
     if (link === undefined) {
       throw new RuntimeError(
@@ -403,6 +420,19 @@ export class ContainerNetworks implements Network {
     }
     await this.#records.write({ ...record, result, complete: true });
     return container;
+  }
+
+  /** Leases an address: a resting one only if there is no other. */
+  async #lease(context: CniContext): Promise<CniResult> {
+    const ranges = this.#resting.others(performance.now());
+    const plugin = ipamPlugin({ subnet: this.#subnet, ipamDir: this.#ipamDir, ranges });
+    try {
+      return await this.#caller(context, plugin)({ verb: "ADD" }) as CniResult;
+    } catch (error) {
+      const isFull = error instanceof RuntimeError && error.code === "exhausted";
+      if (!isFull || ranges === undefined) throw error;
+      return await this.#caller(context)({ verb: "ADD" }) as CniResult;
+    }
   }
 
   async #setRules(id: string, rules: NetworkRules | undefined): Promise<void> {
@@ -457,6 +487,7 @@ export class ContainerNetworks implements Network {
     if (isUsable) await this.#links.remove(this.#netns.path(id));
     // Before the address is free, because the next container with it would inherit the admitted connections.
     if (link && !isPreparedId(id)) {
+      this.#resting.add(link.address, performance.now());
       await allDone(
         ["--orig-src", "--reply-src"].map((end) => conntrack(this.#run, ["-D", end, link.address])),
       );
@@ -483,11 +514,11 @@ export class ContainerNetworks implements Network {
     return readLeases(`${this.#ipamDir}/${NETWORK_NAME}`);
   }
 
-  #caller(context: { cniId: string; netnsPath: string; signal?: AbortSignal }) {
+  #caller(context: CniContext, plugin = this.#plugin) {
     return (call: Pick<CniCall, "verb" | "prevResult">) =>
       this.#cni.call({
         ...call,
-        plugin: this.#plugin,
+        plugin,
         ifName: CONTAINER_INTERFACE,
         network: NETWORK_NAME,
         containerId: context.cniId,

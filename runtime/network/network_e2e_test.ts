@@ -171,26 +171,34 @@ Deno.test("a container cannot fill the connection table of its host", async () =
   // By default, connections of a single packet end after 30 seconds.
   await site.host.run("sysctl", "-qw", "net/netfilter/nf_conntrack_udp_timeout=3600");
   const few = await networks.attach(site.id("a"), { connectionsLimit: 50 });
-  const many = await networks.attach(site.id("b"), { connectionsLimit: 60_000 });
+  const many = await networks.attach(site.id("b"));
+  let nextPort = 2_000;
   /** Sends a packet to each of the first `count` UDP ports of the outside machine; returns the new entries. */
   const open = async ({ netnsPath }: { netnsPath: string }, count: number): Promise<number> => {
     const entries = async () => Number((await site.host.run("conntrack", "-C")).stdout);
     const before = await entries();
-    const send = `const socket = Deno.listenDatagram({ transport: 'udp', port: 0, hostname: '0.0.0.0' });
+    const send =
+      `const socket = Deno.listenDatagram({ transport: 'udp', port: ${nextPort++}, hostname: '0.0.0.0' });
       for (let port = 1; port <= ${count}; port++) {
         await socket.send(new Uint8Array(1), { transport: 'udp', hostname: '${OUTSIDE}', port }).catch(() => {});
       }
       Deno.exit();`;
     const deno = [Deno.execPath(), "eval", "--no-lock", "--no-config", "--unstable-net", send];
-    // With high priority, because a slow sender would stay below the limit of new connections per second.
-    await site.host.run("nice", "-n", "-20", "nsenter", `--net=${netnsPath}`, ...deno);
+    await site.host.run("nsenter", `--net=${netnsPath}`, ...deno);
     return await entries() - before;
   };
   assert.equal(await open(many, 300), 300, "without a low limit");
   assert.equal(await open(few, 300), 50);
-  // The burst of 4,096 connections and 1,000 per second.
-  const flood = 10_000;
-  assert.ok(await open(many, flood) < flood);
+  assert.equal(await open(many, 10_000), 10_000, "the rate has no limit");
+  // The real maximum belongs to the whole machine.
+  let level = { count: 10_350, max: 16_000 };
+  const reasons = new Map<string, string>();
+  const onRefused = (address: string, reason: string) => reasons.set(address, reason);
+  await using _guard = networks.guardConnections({ share: 0.5, level: () => level, onRefused });
+  await until("both are reported", () => reasons.size === 2);
+  assert.match(reasons.get(few.address)!, /--connections-limit/);
+  assert.match(reasons.get(many.address)!, /holds 10300 of the 16000 entries/);
+  assert.equal(await open(many, 300), 0, "beyond its share");
   await using _outside = await serve(site.outside.netnsPath);
   await assertCutOff(few.netnsPath, { host: OUTSIDE, what: "a container beyond its limit" });
   await assertReaches((await networks.attach(site.id("c"))).netnsPath, {
@@ -198,6 +206,13 @@ Deno.test("a container cannot fill the connection table of its host", async () =
     what: "its neighbor",
   });
   assert.equal(await networks.ensureHost(), false, "the rules are recognized while the limits apply");
+  level = { count: 15_900, max: 16_000 };
+  await until(
+    "it loses its entries in a full table",
+    async () => Number((await site.host.run("conntrack", "-C")).stdout) < 100,
+  );
+  level = { count: 50, max: 16_000 };
+  await assertReaches(many.netnsPath, { host: OUTSIDE, what: "once there is room" });
 });
 
 Deno.test("containers reach the outside beside a firewall that drops forwarded packets", async () => {

@@ -1,69 +1,65 @@
 import assert from "node:assert/strict";
-import { freePort } from "../../tests/support/free_port.ts";
+import { until } from "../../tests/support/until.ts";
+import { TUNNEL_INTERFACE } from "./interface_names.ts";
+import type { ContainerNetwork } from "./mod.ts";
 import type { NetworkRules } from "./rules.ts";
-import { assertCutOff, assertReaches, serve, Site } from "./testing.ts";
-import type { VirtualAddresses } from "./virtual_addresses.ts";
+import { assertCutOff, assertReaches, OUTSIDE, serve, Site, SUBNET } from "./testing.ts";
+import type { PrivateNetworkRules } from "./virtual_addresses.ts";
 
-const DB = "10.127.0.5";
-const UNUSED = "10.127.0.6";
-const OF_OTHERS = "10.127.0.7";
+const [DB, UNUSED, OF_OTHERS] = ["10.127.0.5", "10.127.0.6", "10.127.0.7"];
+const FAR_SUBNET = "10.48.1.0/24";
+/** Timeouts for responses that should arrive, long enough for a busy machine, and for those that should not; seconds. */
+const [PATIENT_S, BRIEF_S] = [60, 1];
 
-/** Starts a program in a network namespace that returns each UDP packet to its sender. */
-function echoUdp(netns: string, port: number): Promise<AsyncDisposable> {
-  const script =
-    `const udp = Deno.listenDatagram({ transport: 'udp', hostname: '0.0.0.0', port: ${port} });` +
-    "console.log('up'); for await (const [data, from] of udp) await udp.send(data, from);";
-  return runScript(netns, script);
-}
+/** Answers each line on TCP port 7 and each datagram on UDP port 7 with its argument and the client's address. */
+const SERVER = `
+import socket, sys, threading
+def datagrams():
+    while True: peer = udp.recvfrom(65535)[1]; udp.sendto(f"{sys.argv[1]} {peer[0]}\\n".encode(), peer)
+def lines(conn, peer):
+    while conn.recv(99): conn.send(f"{sys.argv[1]} {peer[0]}\\n".encode())
+udp = socket.socket(type=socket.SOCK_DGRAM); udp.bind(("", 7)); tcp = socket.create_server(("", 7))
+threading.Thread(target=datagrams).start(); print("up", flush=True)
+while True: threading.Thread(target=lines, args=tcp.accept()).start()`;
 
-/** Starts a transparent listener that sends each client the address to which it connected. */
-function relay(netns: string, port: number): Promise<AsyncDisposable> {
-  const module = new URL("../deno/listeners.ts", import.meta.url);
-  const script = `import { listenTransparent } from "${module}";` +
-    `const listener = listenTransparent({ hostname: "127.0.0.1", port });` +
-    "console.log('up'); for await (const connection of listener) {" +
-    "  const { hostname, port } = connection.localAddr;" +
-    "  await connection.write(new TextEncoder().encode(`${hostname}:${port}\\n`)); connection.close(); }";
-  return runScript(netns, `const port = ${port};${script}`);
-}
-
-/** Receives redirected datagrams, and answers each with the address that it was sent to. */
-function relayUdp(netns: string, hostname: string, port: number): Promise<AsyncDisposable> {
-  const module = new URL("../deno/original_destination.ts", import.meta.url);
-  const script = `import { OriginalDestinations } from "${module}";` +
-    `const local = { hostname: "${hostname}", port: ${port} }, destinations = new OriginalDestinations();` +
-    "const socket = Deno.listenDatagram({ transport: 'udp', ...local }); console.log('up');" +
-    "for await (const [, from] of socket) {" +
-    "  const { hostname, port } = destinations.find(local, from) ?? {};" +
-    "  await socket.send(new TextEncoder().encode(`${hostname}:${port}\\n`), from); }";
-  return runScript(netns, script);
-}
-
-async function runScript(netns: string, script: string): Promise<AsyncDisposable> {
-  const child = new Deno.Command("nsenter", {
-    args: [`--net=${netns}`, Deno.execPath(), "eval", "--unstable-net", "--no-lock", "--no-config", script],
-    stdout: "piped",
-  }).spawn();
-  const reader = child.stdout.getReader();
-  assert.equal((await reader.read()).done, false, "the program must start");
+/** Starts a program in a container's network; it ends with the site. */
+function start(site: Site, { netnsPath }: ContainerNetwork, command: string[]) {
+  const pipes = { stdin: "piped", stdout: "piped", stderr: "null" } as const;
+  const child = site.host.spawn("nsenter", [`--net=${netnsPath}`, ...command], pipes);
+  const [output, input] = [child.stdout.getReader(), child.stdin.getWriter()];
   return {
+    read: async () => new TextDecoder().decode((await output.read()).value).trim(),
+    write: (line: string) => input.write(new TextEncoder().encode(`${line}\n`)),
     async [Symbol.asyncDispose]() {
-      child.kill("SIGKILL");
-      await child.status;
-      await reader.cancel();
+      await Promise.all([input.close(), output.cancel()]);
     },
   };
 }
 
-/** Timeouts for responses that should arrive, long enough for a busy machine, and for those that should not; seconds. */
-const [PATIENT_S, BRIEF_S] = [60, 2];
+async function answer(site: Site, container: ContainerNetwork, name: string): Promise<AsyncDisposable> {
+  const server = start(site, container, ["/usr/bin/python3", "-c", SERVER, name]);
+  assert.equal(await server.read(), "up");
+  return server;
+}
 
-/** Sends a line to `target`, which is `tcp/ADDRESS/PORT` or `udp/ADDRESS/PORT`. Returns the response; empty without one. */
-async function ask(netns: string, target: string, seconds = PATIENT_S): Promise<string> {
-  const script = `exec 3<>/dev/${target}; echo hello >&3; timeout ${seconds} head -n 1 <&3`;
-  const args = [`--net=${netns}`, "bash", "-c", script];
-  const { stdout } = await new Deno.Command("nsenter", { args, stderr: "null" }).output();
-  return new TextDecoder().decode(stdout).trim();
+/** Connects to port 7 of `target`, `tcp/ADDRESS` or `udp/ADDRESS`. `ask` returns the response, or "silence" or "reset". */
+function connect(site: Site, container: ContainerNetwork, target: string) {
+  const script = `exec 3<>/dev/${target}/7; while read seconds text; do printf %s "$text" >&3; ` +
+    "timeout $seconds head -n 1 <&3; case $? in 124) echo silence;; 1) echo reset;; esac; done";
+  const client = start(site, container, ["bash", "-c", script]);
+  const ask = (text = "hello", seconds = PATIENT_S) => client.write(`${seconds} ${text}`).then(client.read);
+  return { ...client, ask };
+}
+
+/** Returns the rules of one network, in which {@linkcode DB} leads to `target`. */
+function network(members: ContainerNetwork[], target: ContainerNetwork): PrivateNetworkRules {
+  const addresses = members.map(({ address }) => address);
+  const targets = [{ address: DB, container: target.address }];
+  return { networks: [{ members: addresses }], views: [{ containers: addresses, targets }] };
+}
+
+function inside(site: Site, { netnsPath }: ContainerNetwork, script: string) {
+  return site.host.run("nsenter", `--net=${netnsPath}`, "sh", "-ec", script);
 }
 
 Deno.test("only members of a private network reach each other at virtual addresses", async () => {
@@ -71,182 +67,162 @@ Deno.test("only members of a private network reach each other at virtual address
   const networks = site.networks();
   await networks.ensureHost();
   const attach = (name: string, rules?: NetworkRules) => networks.attach(site.id(name), { rules });
-  const db = await attach("db", { ingressPorts: [{ from: 8080, to: 8081 }] });
-  const app = await attach("app");
+  const db = await attach("db", { ingressPorts: [{ from: 7, to: 8080 }] });
+  const app = await attach("app", { isInternal: true });
   const narrow = await attach("narrow", { egress: [{ cidr: "10.0.0.0/8", protocol: "tcp" }] });
   const outsider = await attach("outsider");
-  const virtual: VirtualAddresses = {
-    networks: [
-      { containers: [db.address, app.address, narrow.address], addresses: [DB, UNUSED] },
-      { containers: [outsider.address], addresses: [OF_OTHERS] },
-    ],
-    replicas: [{ address: DB, container: db.address }, { address: OF_OTHERS, container: outsider.address }],
+  const shop = network([db, app, narrow], db);
+  const targets = [{ address: OF_OTHERS, container: outsider.address }];
+  const rules = {
+    networks: [...shop.networks, { members: [outsider.address] }],
+    views: [...shop.views, { containers: [outsider.address], targets }],
   };
-  await networks.setVirtualAddresses(virtual);
-  assert.equal(await networks.ensureHost(), false, "the table is as it should be");
-  await using _web = await serve(db.netnsPath, 8080);
-  await using _echo = await echoUdp(db.netnsPath, 8081);
-  await using _closed = await serve(db.netnsPath, 9090);
-  await using _own = await serve(outsider.netnsPath, 8080);
+  await networks.setPrivateNetworks(rules);
+  assert.equal(await networks.ensureHost(), false, "the tables are as they should be");
+  await using stack = new AsyncDisposableStack();
+  for (const { netnsPath } of [db, outsider, site.outside]) stack.use(await serve(netnsPath));
+  stack.use(await serve(db.netnsPath, 9090));
+  stack.use(await answer(site, db, "db"));
+  const udp = (from: ContainerNetwork, to: string) => stack.use(connect(site, from, `udp/${to}`));
 
   await assertReaches(app.netnsPath, { host: DB });
+  await assertReaches(app.netnsPath, { host: db.address });
   await assertReaches(db.netnsPath, { host: DB, what: "itself" });
-  assert.equal(await ask(app.netnsPath, `udp/${DB}/8081`), "hello");
+  await assertReaches(db.netnsPath, { host: OUTSIDE });
+  assert.equal(await udp(app, DB).ask(), `db ${app.address}`);
   await assertReaches(narrow.netnsPath, { host: DB, what: "as its policy allows" });
-  assert.equal(await ask(narrow.netnsPath, `udp/${DB}/8081`, BRIEF_S), "", "its policy allows no UDP");
-  await assertCutOff(app.netnsPath, { host: DB, port: 9090, what: "a port that the policy of db closes" });
-  await assertCutOff(app.netnsPath, { host: UNUSED, what: "an address that leads to no container" });
-  await assertCutOff(app.netnsPath, { host: db.address, what: "the container's own address" });
-  await assertCutOff(app.netnsPath, { host: OF_OTHERS, what: "another network" });
-  await assertCutOff(site.host.netnsPath, { host: DB, what: "from the host" });
-  await assertCutOff(outsider.netnsPath, { host: DB, what: "from outside the network" });
-  assert.equal(await ask(outsider.netnsPath, `udp/${DB}/8081`, BRIEF_S), "");
-  // A member's address as the source.
-  const inOutsider = (...command: string[]) =>
-    site.host.run("nsenter", `--net=${outsider.netnsPath}`, ...command);
-  await inOutsider("ip", "address", "add", `${app.address}/32`, "dev", "eth0");
-  await inOutsider("ip", "route", "replace", "default", "via", outsider.gateway, "src", app.address);
-  await assertCutOff(outsider.netnsPath, { host: DB, what: "with the source address of a member" });
+  assert.equal(await udp(narrow, DB).ask("hello", BRIEF_S), "silence", "its policy allows no UDP");
+  assert.equal(await udp(outsider, db.address).ask("hello", BRIEF_S), "silence");
+  await Promise.all([
+    assertCutOff(app.netnsPath, { host: OUTSIDE, what: "from an internal container" }),
+    assertCutOff(narrow.netnsPath, { host: db.address, what: "an address that its policy lacks" }),
+    assertCutOff(app.netnsPath, { host: DB, port: 9090, what: "a port that the policy of db closes" }),
+    assertCutOff(app.netnsPath, { host: UNUSED, what: "an address that leads to no container" }),
+    ...[OF_OTHERS, outsider.address].map((host) => assertCutOff(app.netnsPath, { host })),
+    ...[DB, db.address].map((host) => assertCutOff(outsider.netnsPath, { host })),
+    assertCutOff(site.host.netnsPath, { host: DB, what: "from the host" }),
+  ]);
+  // Neither a container nor another machine passes with a member's address as the source.
+  const forge = `ip address add ${app.address}/32 dev lo; ` +
+    `curl -s -m ${BRIEF_S} --interface ${app.address} http://${db.address}:8079/ || true`;
+  await inside(site, outsider, forge);
+  await site.outside.run("sh", "-ec", `ip route add ${SUBNET} via 10.91.0.1; ${forge}`);
+  assert.equal((await site.host.run("conntrack", "-L", "-p", "tcp", "--dport", "8079")).stdout, "");
 
-  // The next agent keeps the addresses until it knows the workloads.
   const next = site.networks();
   assert.equal(await next.ensureHost(), true);
-  await assertReaches(app.netnsPath, { host: DB, what: "after a restart of the agent" });
-  await site.host.run(
-    "nft",
-    "add",
-    "rule",
-    "inet",
-    "hypercore_192_168_127_0_24",
-    "private_networks",
-    "accept",
-  );
-  assert.equal(await next.ensureHost(), true, "a foreign rule is removed");
+  await assertReaches(app.netnsPath, { host: DB, what: "before a restarted agent knows the workloads" });
+  await next.setPrivateNetworks(rules);
+  for (
+    const damage of ["insert rule inet hypercore_192_168_127_0_24_private admit accept", "flush ruleset"]
+  ) {
+    await site.host.run("nft", damage);
+    assert.equal(await next.ensureHost(), true, damage);
+    await assertReaches(app.netnsPath, { host: DB, what: damage });
+  }
   await next.detach(site.id("db"));
   await assertCutOff(app.netnsPath, { host: DB, what: "after the end of db" });
   assert.equal(await next.ensureHost(), false);
 });
 
-Deno.test("connections and datagrams to relayed addresses arrive at transparent listeners", async () => {
+Deno.test("a freed address is used last, and its next holder inherits no access", async () => {
   await using site = await Site.create();
-  const networks = site.networks();
+  const networks = site.networks({ subnet: "192.168.127.0/28" });
   await networks.ensureHost();
-  const [member, outsider] = await Promise.all(["a", "b"].map((name) => networks.attach(site.id(name))));
-  const port = freePort();
-  await networks.setVirtualAddresses({
-    networks: [{ containers: [member.address], addresses: [DB, UNUSED] }],
-    replicas: [],
-    relay: { port, addresses: [DB] },
-  });
-  assert.equal(await networks.ensureHost(), false, "the table is as it should be");
-  assert.equal(await ask(member.netnsPath, `tcp/${DB}/5432`, BRIEF_S), "", "nothing listens");
-  assert.equal(await ask(member.netnsPath, `udp/${DB}/53`, BRIEF_S), "", "nothing listens");
-  await using _relay = await relay(site.host.netnsPath, port);
-  await using _relayUdp = await relayUdp(site.host.netnsPath, member.gateway, port);
-  await site.host.run("iptables", "-P", "INPUT", "DROP"); // as ufw does
-  assert.equal(await ask(member.netnsPath, `tcp/${DB}/5432`), `${DB}:5432`);
-  assert.equal(await ask(member.netnsPath, `tcp/${UNUSED}/5432`, BRIEF_S), "");
-  assert.equal(await ask(outsider.netnsPath, `tcp/${DB}/5432`, BRIEF_S), "");
-  assert.equal(await ask(member.netnsPath, `udp/${DB}/53`), `${DB}:53`);
-  assert.equal(await ask(member.netnsPath, `udp/${UNUSED}/53`, BRIEF_S), "");
-  assert.equal(await ask(outsider.netnsPath, `udp/${DB}/53`, BRIEF_S), "");
-  assert.equal(await site.networks().ensureHost(), true);
-  assert.equal(await ask(member.netnsPath, `tcp/${DB}/5432`), `${DB}:5432`, "after a restart of the agent");
+  const attach = (name: string | number) => networks.attach(site.id(`${name}`));
+  const [db, app] = [await attach("db"), await attach("app")];
+  await Promise.all(Array.from({ length: 11 }, (_, index) => attach(index)));
+  // Another agent frees an address that is after that of db in host-local's order.
+  await site.networks({ subnet: "192.168.127.0/28" }).detach(site.id("0"));
+  await networks.setPrivateNetworks(network([db, app], db));
+  await using _db = await answer(site, db, "db");
+  await using _app = await serve(app.netnsPath);
+  await using flow = connect(site, app, `udp/${DB}`);
+  assert.equal(await flow.ask(), `db ${app.address}`);
+  await networks.detach(site.id("db"));
+  assert.notEqual((await attach("first")).address, db.address);
+  const heir = await attach("heir");
+  assert.equal(heir.address, db.address);
+  await using _heir = await answer(site, heir, "heir");
+  assert.equal(await flow.ask("hello", BRIEF_S), "silence");
+  await assertCutOff(heir.netnsPath, { host: app.address });
 });
 
-Deno.test("connections to a virtual address end when it leads to another container", async () => {
-  await using site = await Site.create();
-  const networks = site.networks();
-  await networks.ensureHost();
-  const [client, first, second] = await Promise.all(
-    ["client", "first", "second"].map((name) => networks.attach(site.id(name))),
-  );
-  const leadTo = (container: string) =>
-    networks.setVirtualAddresses({
-      networks: [{ containers: [client.address], addresses: [DB] }],
-      replicas: [{ address: DB, container }],
-    });
-  await using _first = await serve(first.netnsPath);
-  await using _second = await serve(second.netnsPath);
-  await leadTo(first.address);
-  // Connects, and uses the connection after each line on stdin.
-  const script = `trap '' PIPE; exec 3<>/dev/tcp/${DB}/8080; echo open; ` +
-    "while read; do printf 'HEAD / HTTP/1.1\\r\\nHost: a\\r\\n\\r\\n' >&3; head -n 1 <&3 | grep . || echo reset; done";
-  const child = site.host.spawn("nsenter", [`--net=${client.netnsPath}`, "bash", "-c", script], {
-    stdin: "piped",
-    stdout: "piped",
-    stderr: "null",
-  });
-  const output = child.stdout.pipeThrough(new TextDecoderStream()).getReader();
-  const input = child.stdin.getWriter();
-  const use = async () => {
-    await input.write(new TextEncoder().encode("\n"));
-    return (await output.read()).value?.trim();
-  };
-  assert.equal((await output.read()).value, "open\n");
-  assert.equal(await use(), "HTTP/1.1 200 OK");
-  assert.equal(await site.networks().ensureHost(), true);
-  assert.equal(await use(), "HTTP/1.1 200 OK", "after a restart of the agent");
-  await leadTo(second.address);
-  assert.equal(await use(), "reset");
-  await assertReaches(client.netnsPath, { host: DB });
-  await input.close();
-  await output.cancel();
-});
-
-Deno.test("a virtual address spreads connections over containers; drained ones continue", async () => {
-  await using site = await Site.create();
-  const networks = site.networks();
-  await networks.ensureHost();
-  const names = ["client", "first", "second", "third"];
-  const [client, ...containers] = await Promise.all(names.map((name) => networks.attach(site.id(name))));
-  const lead = async (to: number[], draining: number[] = []) => {
-    const replicas = (indices: number[]) =>
-      indices.map((at) => ({ address: DB, container: containers[at].address }));
-    await networks.setVirtualAddresses({
-      networks: [{ containers: [client.address], addresses: [DB] }],
-      replicas: replicas(to),
-      draining: replicas(draining),
-    });
-    assert.equal(await networks.ensureHost(), false, "the table is as it should be");
-  };
-  const port = 8080;
-  const script = "const listener = Deno.listen({ hostname: '0.0.0.0', port: 8080 }); console.log('up');" +
-    "const encode = (text) => new TextEncoder().encode(text);" +
-    "for await (const connection of listener) { (async () => {" +
-    "  for await (const _ of connection.readable) {" +
-    "    await connection.write(encode(connection.localAddr.hostname + '\\n')); } })().catch(() => {}); }";
+Deno.test("workloads of two nodes connect through the tunnel", async (t) => {
+  await using near = await Site.create(), far = await Site.create();
+  const [here, there] = [near.networks(), far.networks({ subnet: FAR_SUBNET })];
+  const end = `${TUNNEL_INTERFACE} mtu 1380`;
+  await near.host.run("sh", "-c", `ip link add ${end} type veth peer name ${end} netns ${far.host.name}`);
+  for (
+    const [{ host }, own, other, cidr] of [[near, here, there, FAR_SUBNET], [
+      far,
+      there,
+      here,
+      SUBNET,
+    ]] as const
+  ) {
+    await own.ensureHost();
+    const route =
+      `ip route add ${cidr} via ${other.gateway} dev ${TUNNEL_INTERFACE} onlink src ${own.gateway}`;
+    // The policies are those of Docker and ufw.
+    const firewall = "iptables -P FORWARD DROP; iptables -P INPUT DROP";
+    await host.run("sh", "-ec", `ip link set ${TUNNEL_INTERFACE} up; ${route}; ${firewall}`);
+  }
+  const app = await here.attach(near.id("app"), { rules: { isInternal: true } });
+  const local = await here.attach(near.id("local")), outsider = await here.attach(near.id("outsider"));
+  const db = await there.attach(far.id("db"));
+  const members = [app, local, db];
+  for (const each of [here, there]) await each.setPrivateNetworks(network(members, db));
   await using stack = new AsyncDisposableStack();
-  for (const { netnsPath } of containers) stack.use(await runScript(netnsPath, script));
-  const reached = async () => {
-    const all = await Promise.all(
-      Array.from({ length: 48 }, () => ask(client.netnsPath, `tcp/${DB}/${port}`)),
-    );
-    return [...new Set(all)].sort();
-  };
-  const addresses = (...indices: number[]) => indices.map((at) => containers[at].address).sort();
-  await lead([0, 1, 2]);
-  assert.deepEqual(await reached(), addresses(0, 1, 2));
+  stack.use(await answer(far, db, "db"));
+  stack.use(await answer(near, local, "local"));
+  for (const { netnsPath } of [db, far.host]) stack.use(await serve(netnsPath));
+  const [tcp, udp] = ["tcp", "udp"].map((protocol) => stack.use(connect(near, app, `${protocol}/${DB}`)));
 
-  await lead([0]);
-  // Sends a line after each one on stdin.
-  const loop =
-    `exec 3<>/dev/tcp/${DB}/${port}; while read; do echo hello >&3; timeout ${PATIENT_S} head -n 1 <&3 || echo; done`;
-  const child = site.host.spawn("nsenter", [`--net=${client.netnsPath}`, "bash", "-c", loop], {
-    stdin: "piped",
-    stdout: "piped",
-    stderr: "null",
+  await t.step("with their own addresses, any protocol, and packets larger than the tunnel's", async () => {
+    assert.equal(await tcp.ask(), `db ${app.address}`);
+    assert.equal(await udp.ask("x".repeat(1_472)), `db ${app.address}`);
+    for (const to of [DB, db.address]) {
+      await inside(near, app, `busybox ping -c 1 -W ${PATIENT_S} -s 4000 ${to}`);
+    }
   });
-  const output = child.stdout.pipeThrough(new TextDecoderStream()).getReader();
-  const input = child.stdin.getWriter();
-  const use = async () => {
-    await input.write(new TextEncoder().encode("\n"));
-    return (await output.read()).value?.trim();
-  };
-  assert.equal(await use(), containers[0].address);
-  await lead([1, 2], [0]);
-  assert.equal(await use(), containers[0].address, "an open connection continues");
-  assert.deepEqual(await reached(), addresses(1, 2));
-  await input.close();
-  await output.cancel();
+
+  await t.step("only if both nodes admit them", async () => {
+    for (const [lax, strict] of [[here, there], [there, here]]) {
+      await lax.setPrivateNetworks(network([...members, outsider], db));
+      await strict.setPrivateNetworks(network(members, db));
+      await assertCutOff(outsider.netnsPath, { host: db.address });
+    }
+    await Promise.all([
+      assertCutOff(near.host.netnsPath, { host: db.address, what: "from the other node itself" }),
+      ...[near.host, local].map(({ netnsPath }) => assertCutOff(netnsPath, { host: there.gateway })),
+    ]);
+  });
+
+  await t.step(
+    "when a virtual address leads elsewhere, open connections stay and datagrams follow",
+    async () => {
+      await here.setPrivateNetworks(network(members, local));
+      assert.equal(await tcp.ask(), `db ${app.address}`);
+      assert.equal(await udp.ask(), `local ${app.address}`);
+      assert.equal(await stack.use(connect(near, app, `tcp/${DB}`)).ask(), `local ${app.address}`);
+    },
+  );
+
+  await t.step("clients and servers that wait for a dead node get a reset", async () => {
+    assert.equal(await stack.use(connect(far, db, `tcp/${local.address}`)).ask(), `local ${db.address}`);
+    const direct = stack.use(connect(near, app, `tcp/${db.address}`));
+    const unaffected = stack.use(connect(near, app, `tcp/${DB}`));
+    for (const each of [direct, unaffected]) await each.ask();
+    await far.host.run("ip", "link", "set", TUNNEL_INTERFACE, "down");
+    // In a process of its own, because its raw socket must be in the node's network namespace.
+    const reset = `import { resetConnections } from "${import.meta.resolve("./resets.ts")}";
+      import { runCommand } from "${import.meta.resolve("../lib/command.ts")}";
+      await resetConnections(runCommand, "${FAR_SUBNET}");`;
+    await near.host.run(Deno.execPath(), "eval", reset);
+    for (const each of [tcp, direct]) assert.equal(await each.ask(""), "reset");
+    const open = async () => (await inside(near, local, `ss -Hnt dst ${db.address}`)).stdout;
+    await until("the server's end is closed", async () => await open() === "");
+    assert.equal(await unaffected.ask(), `local ${app.address}`);
+  });
 });

@@ -65,6 +65,13 @@ export function selectCapabilities(
   return [...new Set([...kept, ...hasAll ? [] : added])].sort();
 }
 
+/** Returns the capabilities of root in a container. */
+export function rootCapabilities(
+  { capabilities = CONTAINER_CAPABILITIES, hasRawSockets }: SecurityOptions = {},
+): string[] {
+  return [...new Set([...capabilities, ...hasRawSockets ? ["CAP_NET_RAW"] : []])];
+}
+
 /** Returns a container's capabilities that are not among the default ones. */
 export function addedCapabilities(capabilities: readonly string[] = []): string[] {
   return capabilities.filter((name) => !CONTAINER_CAPABILITIES.includes(name));

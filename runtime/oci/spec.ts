@@ -1,7 +1,7 @@
 import type { SecurityOptions, Ulimit } from "../container_options.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { BlockDevice, CgroupInfo } from "./cgroup.ts";
-import { addedCapabilities, CONTAINER_CAPABILITIES } from "./capabilities.ts";
+import { addedCapabilities, rootCapabilities } from "./capabilities.ts";
 import type { ImageProcess } from "./image_config.ts";
 import { type Architecture, defaultSeccomp } from "./seccomp.ts";
 import { parseSeccompProfile, seccompFilter } from "./seccomp_profile.ts";
@@ -170,7 +170,7 @@ export function buildSpec(image: ImageProcess, request: OciOptions, context: Spe
       args: context.initProgram === undefined ? args : [INIT_PATH, "--", ...args],
       env,
       cwd: image.workingDir.startsWith("/") ? image.workingDir : `/${image.workingDir}`,
-      capabilities: capabilitySets(request.security?.capabilities, context.user),
+      capabilities: capabilitySets(request.security, context.user),
       rlimits: ulimitsOf(request, context).map(rlimit),
       noNewPrivileges: !request.security?.hasNewPrivileges,
       oomScoreAdj: OOM_SCORE_ADJ,
@@ -331,20 +331,21 @@ export function openFilesLimit(limits: string): number {
  * and ambient, because the process would lose them at exec otherwise.
  */
 function capabilitySets(
-  given: readonly string[] | undefined,
+  security: SecurityOptions | undefined,
   { uid }: SpecUser,
 ): SpecProcess["capabilities"] {
-  const all = () => [...given ?? CONTAINER_CAPABILITIES];
+  const all = () => rootCapabilities(security);
   const sets = { bounding: all(), effective: all(), permitted: all() };
-  const added = addedCapabilities(given);
+  const added = addedCapabilities(security?.capabilities);
   return uid === 0 || added.length === 0 ? sets : { ...sets, inheritable: added, ambient: [...added] };
 }
 
 /** Returns the container's seccomp filter; undefined if the container is unconfined. */
 function seccompOf(
-  { capabilities = CONTAINER_CAPABILITIES, seccomp }: SecurityOptions = {},
+  security: SecurityOptions = {},
   { architecture, appArmorProfile, kernel }: SpecContext,
 ): SpecSeccomp | undefined {
+  const { seccomp } = security, capabilities = rootCapabilities(security);
   if (seccomp === "unconfined") return undefined;
   if (seccomp !== undefined) {
     return seccompFilter(parseSeccompProfile(seccomp), { architecture, capabilities, kernel });

@@ -37,6 +37,7 @@ export async function startNodeUnderTest(): Promise<NodeUnderTest> {
     cniPath: ["/usr/lib/cni"],
     logMaxBytes: 1 << 20,
     diskReserve: 0.05,
+    connectionShare: 0.5,
     logMaxFiles: 2,
   };
   undo.defer(() => sweepContainerd({ dir, socket: config.containerdSocket, namespaces: [namespace] }));

@@ -92,6 +92,7 @@ const TONES: Readonly<Record<string, Tone>> = {
   "oom-killed": "bad",
   "restart-scheduled": "warn",
   "disk-nearly-full": "warn",
+  "connections-dropped": "warn",
   healthy: "good",
   unhealthy: "bad",
   "backup-failed": "bad",

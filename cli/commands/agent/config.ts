@@ -72,6 +72,7 @@ export function agentConfig(
     registryMirrors: groupMirrors(options.registryMirror ?? []),
     insecureRegistries: options.insecureRegistry ?? [],
     vcpuLimit: options.vcpuLimit,
+    connectionShare: options.connectionShare / 100,
     diskReserve: options.diskReserve / 100,
     imageDiskLimit: options.imageDiskLimit / 100,
     proofIntervalMs: options.proofInterval,

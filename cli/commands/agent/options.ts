@@ -210,6 +210,13 @@ function addCapacityOptions(command: Command) {
     )
     .addOption(
       parsed(
+        "--connection-share <percent>",
+        "share of the free connection table that one workload may hold; 100 for no check",
+        (text) => parseInteger(text, 1, 100),
+      ).default(50),
+    )
+    .addOption(
+      parsed(
         "--disk-reserve <percent>",
         "share of the disk that is kept free: a workload about to fill it is stopped; 0 for no check",
         (text) => parseInteger(text, 0, 50),

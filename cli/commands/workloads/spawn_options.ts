@@ -338,7 +338,7 @@ function addResourceOptions(command: Command) {
     .addOption(
       parsed(
         "--connections-limit <count>",
-        "maximum number of open connections to others (default: 4096)",
+        "maximum number of open connections to others (default: a share of the node)",
         (text) => parseInteger(text, 1, 32_768),
       ),
     )

@@ -80,12 +80,15 @@ export const NETWORK_KEYS: KeyReaders = {
 
 /**
  * Adds the default network to a service that names no network. Also adds the aliases that other services define for this service in
- * `links`.
+ * `links`. As in Docker, a service is internal if all its networks are.
  */
 export function completeNetworks({ section, project, template, service }: ServiceDraft, key: string): void {
   if (entryOf(section, "networks") === undefined && entryOf(section, "network_mode") === undefined) {
     template.networks = [networkOf(section, "default", project)];
   }
+  const keys = [...entriesOf(entryOf(section, "networks")).keys()];
+  template.internal = template.networks.length > 0 &&
+    (keys.length > 0 ? keys : ["default"]).every((key) => isInternal(key, project));
   for (const other of entriesOf(entryOf(project.model, "services")).values()) {
     for (const link of itemsOf(entryOf(other, "links"))) {
       const [name, alias] = textOf(link).split(":");
@@ -94,6 +97,11 @@ export function completeNetworks({ section, project, template, service }: Servic
   }
   if (key !== service.name) addAliases(template.aliases, [key]);
   template.aliases = template.aliases.filter((alias) => alias !== service.name);
+}
+
+function isInternal(key: string, { model }: Project): boolean {
+  const value = entryOf(entryOf(entryOf(model, "networks"), key), "internal");
+  return value !== undefined && booleanOf(value);
 }
 
 /** Returns the cluster-wide name of a network that the Compose file defines. */
@@ -107,15 +115,11 @@ function networkOf(value: Value, key: string, { name, model, notes }: Project): 
   const given = entryOf(definition, "name");
   for (const [option, entry] of entriesOf(definition)) {
     if (
-      ["name", "external", "attachable", "labels"].includes(option) || isNull(entry) ||
+      ["name", "external", "attachable", "labels", "internal"].includes(option) || isNull(entry) ||
       option.startsWith("x-")
     ) continue;
     if (option === "driver" && ["bridge", "overlay", "default"].includes(textOf(entry))) continue;
-    if (option === "internal") {
-      if (booleanOf(entry)) {
-        notes.add(entry, "its services can reach the internet nevertheless, unless a policy forbids it");
-      }
-    } else notes.add(entry, "it has no effect; services of a network reach each other by name");
+    notes.add(entry, "it has no effect; services of a network reach each other by name");
   }
   if (given !== undefined) return parsedName(given, textOf(given));
   return parsedName(definition, externalName(definition, key) ?? own);

@@ -664,7 +664,8 @@ export type WorkloadEvent = Message<"hypercore.v1.WorkloadEvent"> & {
   id: string;
 
   /**
-   * "spawned", "started", "exited", "oom-killed", "restart-scheduled", "disk-nearly-full", "completed", "failed", "stopped",
+   * "spawned", "started", "exited", "oom-killed", "restart-scheduled", "disk-nearly-full", "connections-dropped",
+   * "completed", "failed", "stopped",
    * "healthy", "unhealthy", "backup-failed", "backed-up" (after a failure), "sleeping", "woken", "wake-failed".
    *
    * @generated from field: string type = 3;

@@ -1,0 +1,123 @@
+import type { RunCommand } from "../lib/command.ts";
+import { reasonOf } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
+import { conntrack } from "./forwarding.ts";
+import type { Isolation } from "./isolation.ts";
+import type { Subnet } from "./subnet.ts";
+import { setOf, type Table } from "./tables.ts";
+
+/** Interval between two readings of the table's level, milliseconds. */
+const POLL_MS = 250;
+/** Interval between two counts by container while the level is steady, milliseconds. */
+const COUNT_MS = 5_000;
+/** Fraction of the table that each container may always hold. */
+const GUARANTEED = 0.01;
+/** Change of the level after which the entries are counted at once, as a fraction of the table. */
+const STEP = 0.05;
+/** Level at which the container that has caused it loses its connections, as a fraction of the table. */
+const NEARLY_FULL = 0.95;
+
+/** Used and possible entries of the kernel's connection table (conntrack). */
+export interface TableLevel {
+  count: number;
+  max: number;
+}
+
+/** Settings of {@linkcode ConnectionGuard}. */
+export interface ConnectionGuardSettings {
+  /** Fraction that a container may hold of the entries that all others leave free; 1 for no check. */
+  share: number;
+  /** Called when a container's new connections begin to be dropped. `reason` is a sentence for its owner. */
+  onRefused: (address: string, reason: string) => void;
+  /** Reads the level; that of this process's network namespace by default. */
+  level?: () => TableLevel;
+}
+
+interface ConnectionGuardOptions extends ConnectionGuardSettings {
+  subnet: Subnet;
+  isolation: Pick<Isolation, "interfaces" | "refused">;
+  table: Table;
+  run: RunCommand;
+  log: Log;
+}
+
+/**
+ * Keeps containers from filling the connection table, until disposal: drops the new connections of those that hold more than their share.
+ * It costs packets nothing while the table has room. See docs/decisions/connection-table.md.
+ */
+export class ConnectionGuard implements AsyncDisposable {
+  readonly #options: ConnectionGuardOptions;
+  readonly #timer: ReturnType<typeof setInterval>;
+  #checking?: Promise<void>;
+  #last = { atMs: -Infinity, count: 0 };
+  /** Reasons for the refused connections of containers, by address. */
+  #refused = new Map<string, string>();
+
+  constructor(options: ConnectionGuardOptions) {
+    this.#options = options;
+    this.#timer = setInterval(() => {
+      this.#checking ??= this.#check()
+        .catch((error) => options.log.warn("cannot guard the connection table", { error: reasonOf(error) }))
+        .finally(() => this.#checking = undefined);
+    }, POLL_MS);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    clearInterval(this.#timer);
+    await this.#checking;
+  }
+
+  async #check(): Promise<void> {
+    const { level: read = readLevel, isolation, onRefused } = this.#options;
+    const level = read(), atMs = performance.now();
+    const isSteady = Math.abs(level.count - this.#last.count) < STEP * level.max;
+    if (isSteady && atMs - this.#last.atMs < COUNT_MS) return;
+    this.#last = { atMs, count: level.count };
+    const refused = await this.#enforceShares(level);
+    for (const address of await isolation.refused()) {
+      refused.set(address, "it has as many open connections as --connections-limit permits");
+    }
+    for (const [address, reason] of refused) if (!this.#refused.has(address)) onRefused(address, reason);
+    this.#refused = refused;
+  }
+
+  /** Blocks exactly the containers above their share. Returns the reason for each, by address. */
+  async #enforceShares({ count, max }: TableLevel): Promise<Map<string, string>> {
+    const { share, subnet, isolation, table, run } = this.#options;
+    const isCrowded = share < 1 && count > share * max;
+    const held = countBySource(isCrowded ? await conntrack(run, ["-L", "--orig-src", subnet.cidr]) : "");
+    const interfaces = isolation.interfaces();
+    const over = [...held].filter(([address, own]) =>
+      interfaces.has(address) && own > Math.max(GUARANTEED * max, share * (max - count + own))
+    );
+    const veths = over.map(([address]) => `"${interfaces.get(address)}"`);
+    const hook = "type filter hook prerouting priority mangle - 10";
+    await table.set(
+      over.length === 0
+        ? []
+        : [{ name: "shares", hook, rules: [`ct state new iifname ${setOf(veths)} drop`] }],
+    );
+    for (const [address, own] of over) {
+      if (count > NEARLY_FULL * max && own > share * max) await conntrack(run, ["-D", "--orig-src", address]);
+    }
+    return new Map(over.map(([address, own]) => [
+      address,
+      `it holds ${own} of the ${max} entries of its node's connection table; ` +
+      "raise net.netfilter.nf_conntrack_max or agent --connection-share",
+    ]));
+  }
+}
+
+function countBySource(listing: string): Map<string, number> {
+  const counts = new Map<string, number>();
+  for (const [, source] of listing.matchAll(/^.*? src=(\S+)/gm)) {
+    counts.set(source, (counts.get(source) ?? 0) + 1);
+  }
+  return counts;
+}
+
+function readLevel(): TableLevel {
+  const read = (name: string) =>
+    Number(Deno.readTextFileSync(`/proc/sys/net/netfilter/nf_conntrack_${name}`));
+  return { count: read("count"), max: read("max") || Infinity };
+}
