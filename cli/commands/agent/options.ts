@@ -3,7 +3,6 @@ import { parseRegistryEndpoint } from "../../../agent/beacon/registry_endpoint.t
 import { parseJoin } from "../../../agent/members/join_address.ts";
 import { parseNetwork } from "../../../agent/proxy/routing/forwarded.ts";
 import { MAX_BOOT_MS } from "../../../agent/spec/limits.ts";
-import { TUNNEL_KINDS } from "../../../runtime/network/tunnel/contract.ts";
 import { DEFAULT_VM_SETTINGS } from "../../../runtime/vm/selection.ts";
 import { DEFAULT_POOL } from "../../../agent/subnets/core/claims.ts";
 import {
@@ -385,7 +384,7 @@ function addMembershipOptions(command: Command) {
         "--tunnel <kind>",
         "protocol between the workloads of different nodes, the same on all; vxlan is not encrypted",
       )
-        .choices(TUNNEL_KINDS).default("wireguard" as const),
+        .choices(["wireguard", "vxlan"] as const).default("wireguard" as const),
     )
     .addOption(
       new Option(
