@@ -179,7 +179,7 @@ export async function startNode(
   });
   const storage = await openBackupStorage(config), { restic } = storage;
   const workloadSecrets = new WorkloadSecrets();
-  const ports = openPorts(config, { proxy, kernel: networks.ports });
+  const ports = openPorts(config, { proxy, kernel: networks.ports, subnet: options.ownSubnet.cidr });
   const manager: WorkloadManager = stack.use(
     await openWorkloads({
       config,

@@ -56,7 +56,7 @@ Deno.test("the wait for a name is limited even if the holder of its lock keeps c
 
 Deno.test("wildcards, www names and the ports 80 and 443 conflict in both directions", () => {
   const conflict = (a: string, b: string) => {
-    const [kind, value] = a.split("/");
+    const [kind, value] = a.split(/\/(.*)/);
     return conflicts({ kind, value } as Address, b);
   };
   const pairs: [string, string, boolean][] = [
@@ -71,6 +71,12 @@ Deno.test("wildcards, www names and the ports 80 and 443 conflict in both direct
     ["domain/shop", "name/shop", false],
     ["host port/443", "HTTP port/80", true],
     ["host port/80", "host port/443", true],
+    ["host port/53", "host port/53/udp", false],
+    ["host port/443/udp", "HTTP port/443", false],
+    ["host port/400-500", "HTTP port/80", true],
+    ["host port/1-9/udp", "host port/9-20/udp", true],
+    ["host port/127.0.0.1:53", "host port/53", true],
+    ["host port/127.0.0.1:53", "host port/[::1]:53", false],
     ["host port/8080", "HTTP port/8080", true],
     ["host port/8080", "HTTP port/80", false],
     ["HTTP port/443", "HTTP port/443", false],

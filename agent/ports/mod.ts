@@ -3,7 +3,7 @@
  * listens on the same ports, which keeps other programs from taking them, and relays the rest: loopback, IPv6 and the PROXY protocol.
  */
 
-import { isIPv4 } from "node:net";
+import { BlockList, isIPv4 } from "node:net";
 import { INTERFACE_PREFIX } from "../../runtime/network/interface_names.ts";
 import type {
   ForwardedPort,
@@ -52,6 +52,8 @@ export interface PortTable {
 export interface PublishedPortsOptions {
   proxy: Pick<Proxy, "applyRelays" | "checkPort">;
   kernel: Pick<PortForwarding, "set" | "foreignSockets">;
+  /** Subnet of this node's containers, IPv4 CIDR. */
+  subnet: string;
   /** Addresses of the ports that name none; `::` for all. */
   bindHosts: readonly string[];
   /** Where the agent listens, or will once it has started. */
@@ -62,7 +64,7 @@ export interface PublishedPortsOptions {
 /** Returns the published ports of an agent's machine. */
 export function openPorts(
   config: AgentConfig,
-  parts: Pick<PublishedPortsOptions, "proxy" | "kernel">,
+  parts: Pick<PublishedPortsOptions, "proxy" | "kernel" | "subnet">,
 ): PublishedPorts {
   const { grpcBindAddr, httpBindAddr, cluster: { bind } } = config;
   const ofCluster = (...ports: number[]) =>
@@ -83,6 +85,7 @@ export function openPorts(
 /** The published ports of this node. After disposal the kernel keeps forwarding them as it did. */
 export class PublishedPorts implements Disposable {
   readonly #options: PublishedPortsOptions;
+  readonly #subnet = new BlockList();
   #applied?: { served: readonly ServedPort[]; publishers: string; atMs: number };
   #relayed: RelayTable["published"] = [];
   #httpPorts: ReadonlySet<number> = new Set();
@@ -93,6 +96,8 @@ export class PublishedPorts implements Disposable {
 
   constructor(options: PublishedPortsOptions) {
     this.#options = options;
+    const [network, prefix] = options.subnet.split("/");
+    this.#subnet.addSubnet(network, Number(prefix));
   }
 
   /** Throws an Error with port and reason if the agent or another program has one of the ports. */
@@ -136,7 +141,11 @@ export class PublishedPorts implements Disposable {
     const addresses = new Map(publishers.map(({ id, address }) => [id, address]));
     const ports = served.map((port, index) => ({
       ...port,
-      targets: nearest(port.targets, addresses),
+      // The address of another node's workload must not lead to a container of this one.
+      targets: nearest(
+        port.targets.filter(({ isLocal, address }) => isLocal || !this.#subnet.check(address)),
+        addresses,
+      ),
       except: conflicts[index].map(({ hostPort }) => hostPort),
     }));
     await this.#options.kernel.set({

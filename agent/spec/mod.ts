@@ -134,6 +134,8 @@ export interface JobSpec {
 export interface ParseContext {
   /** Ports of the agent itself, which the HTTP proxy cannot use. */
   reservedPorts: ReadonlySet<number>;
+  /** Those of `reservedPorts` that the agent has on one address only, so that they can be published on the others. */
+  publishablePorts?: ReadonlySet<number>;
   /** Name of this node; requests for other nodes are rejected. */
   nodeName: string;
   /** Whether the request can be that of a service, although it names no replica. */
@@ -150,7 +152,10 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
   }
   checkPolicy(request);
   const ports = parsePorts(request, context.reservedPorts);
-  const published = parsePublished(request);
+  const published = parsePublished(
+    request,
+    context.reservedPorts.difference(context.publishablePorts ?? new Set()),
+  );
   const mounts = mountsOf(request);
   const folders = writtenFolders(request);
   const spec: WorkloadSpec = {

@@ -79,6 +79,24 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ["the agent's own port", { ports: { 8000: 80 } }, /ports "8000": the agent itself/],
   ["a published port of the agent", { publish: [{ hostPort: 8000, port: 1 }] }, /publish "8000": the agent/],
   [
+    "a published name",
+    { publish: [{ hostAddress: "a; b", hostPort: 1, port: 1 }] },
+    /not a plain IPv4 or IPv6/,
+  ],
+  [
+    "a range beyond 65535",
+    { publish: [{ hostPort: 1, port: 65_535, count: 2 }] },
+    /"1-2": the range ends above/,
+  ],
+  [
+    "PROXY over UDP",
+    { publish: [{ hostPort: 1, port: 1, protocol: "udp", proxyProtocol: true }] },
+    /TCP only/,
+  ],
+  ["a long loopback range", {
+    publish: [{ hostAddress: "::1", hostPort: 100, port: 1, count: limits.MAX_RELAYED_RANGE + 1 }],
+  }, /a range on loopback/],
+  [
     "a published HTTP port",
     { ports: { 80: 80 }, publish: [{ hostPort: 80, port: 1 }] },
     /80\/tcp": .* listed twice/,

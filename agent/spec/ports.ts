@@ -41,11 +41,12 @@ export function parsePorts(
   return checkPorts("ports", mappings, reserved).sort((a, b) => a.hostPort - b.hostPort);
 }
 
-/** Validates the published TCP and UDP ports of a request. Throws `invalid`. */
+/** Validates the published TCP and UDP ports of a request. `reserved` are those that the agent has on all addresses. Throws `invalid`. */
 export function parsePublished(
   { publish, ports }: Pick<VmSpawnRequest, "publish" | "ports">,
+  reserved: ReadonlySet<number> = new Set(),
 ): PublishedMapping[] {
-  const mappings = checkPorts("publish", publish.map(parseMapping), new Set());
+  const mappings = checkPorts("publish", publish.map(parseMapping), reserved);
   const seen = Object.keys(ports).map(Number).map(tcpPort);
   for (const mapping of mappings) {
     if (seen.some((other) => overlap(mapping, other))) {

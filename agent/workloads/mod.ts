@@ -10,6 +10,7 @@ import { setTimer } from "../../runtime/lib/async.ts";
 import type { AgentConfig } from "../config.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
 import { allocatedMib } from "../spec/memory_limit.ts";
+import { isAnyAddress } from "../spec/ports.ts";
 import { NodeDevices } from "./admission.ts";
 import type { Capacity } from "./admission.ts";
 import type { Observation, WorkloadManagerOptions } from "./context.ts";
@@ -110,7 +111,14 @@ export function newId(): string {
 export function parseContext({ nodeName, grpcBindAddr, httpBindAddr, cluster: { bind } }: AgentConfig) {
   // The port after that of gossip is the proxy's, for requests from other nodes.
   const ofCluster = bind.port === 0 ? [] : [bind.port, bind.port + 1];
-  return { nodeName, reservedPorts: new Set([grpcBindAddr.port, httpBindAddr.port, ...ofCluster]) };
+  const publishablePorts = new Set(
+    [grpcBindAddr, httpBindAddr].filter(({ host }) => !isAnyAddress(host)).map(({ port }) => port),
+  );
+  return {
+    nodeName,
+    publishablePorts,
+    reservedPorts: new Set([grpcBindAddr.port, httpBindAddr.port, ...ofCluster]),
+  };
 }
 
 /**

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { publishedText } from "../../agent/spec/ports.ts";
 import { errorOf, readFiles } from "./testing.ts";
 
 const SHOP = `
@@ -27,9 +28,12 @@ Deno.test("a Compose file becomes spawn requests of an application", async () =>
   assert.equal(application.name, "shop");
   const [web, db] = application.services.map(({ template }) => template!);
   assert.equal(web.imageRef, "nginx:1.27");
-  assert.deepEqual(web.ports, { 8080: 80 });
-  assert.deepEqual(web.ownPorts, [8080]);
-  assert.deepEqual(web.publish.map(({ hostPort, protocol }) => [hostPort, protocol]), [[53, "udp"]]);
+  assert.deepEqual(web.ports, {});
+  assert.deepEqual(web.ownPorts, []);
+  assert.deepEqual(web.publish.map(({ hostPort, protocol }) => [hostPort, protocol]), [[8080, "tcp"], [
+    53,
+    "udp",
+  ]]);
   // YAML has no decimal numbers with a zero at the end, thus 1.1 in Docker Compose too.
   assert.deepEqual(web.env, ["DATABASE=postgres://db/shop", "VERSION=1.1"]);
   assert.deepEqual(web.args, ["nginx", "-g", "daemon off;"]);
@@ -43,7 +47,10 @@ Deno.test("a Compose file becomes spawn requests of an application", async () =>
   ]);
   assert.deepEqual(db.health!.test, ["CMD-SHELL", "pg_isready -U postgres"]);
   assert.equal(db.health!.intervalMs, 90_000);
-  assert.match(notes.join("\n"), /^without restart, .*: db\nwithout mem_limit or .*: web, db$/);
+  assert.match(
+    notes.join("\n"),
+    /^clients of published ports .*: web\nwithout restart, .*: db\nwithout mem_limit or .*: web, db$/,
+  );
 });
 
 Deno.test("errors in Compose files name file, line, column and key", async () => {
@@ -120,15 +127,15 @@ Deno.test("ports of the nodes belong to a service, other ports are served at its
     "volumes: [/data]",
     "x-hypercore: {domains: [shop.example.org], sticky: true, backup: {every: 15m, keep: 3}}",
   );
-  assert.deepEqual(template.ports, { 80: 3000, 443: 3000, 8000: 9000, 8001: 9001, 50051: 50051 });
-  assert.deepEqual([template.ownPorts, template.http2Ports], [[8000, 8001, 50051], [50051]]);
+  assert.deepEqual(template.ports, { 80: 3000, 443: 3000, 50051: 50051 });
+  assert.deepEqual([template.ownPorts, template.http2Ports], [[50051], [50051]]);
+  assert.deepEqual(template.publish.map(publishedText), [
+    "8000-8001:9000-9001/tcp",
+    "127.0.0.1:5432:5432/tcp",
+  ]);
   assert.deepEqual([template.domains, template.backup!.everySeconds], [["shop.example.org"], 900]);
   assert.match(
     notes[0],
-    /ports\[2\]: the port is not opened, because it would be open on all addresses of every node/,
-  );
-  assert.match(
-    notes[1],
     /ports\[3\]: no port of the nodes is given, so it is served at the service's URL, for HTTP only$/,
   );
 });
@@ -136,7 +143,31 @@ Deno.test("ports of the nodes belong to a service, other ports are served at its
 Deno.test("a service can publish port 80 and serve another port at its URL, in any order", async () => {
   for (const ports of ["3000, '80:8080'", "'80:8080', 3000"]) {
     const { template } = await serviceOf(`ports: [${ports}]`);
-    assert.deepEqual([template.ports, template.ownPorts], [{ 80: 8080, 443: 3000 }, [80]]);
+    assert.deepEqual([template.ports, template.publish.map(publishedText)], [{ 443: 3000 }, ["80:8080/tcp"]]);
+  }
+});
+
+Deno.test("a port is published per protocol and address", async () => {
+  const ports = [
+    "53:53/tcp",
+    "53:53/udp",
+    "127.0.0.1:54:1/tcp",
+    "[::1]:54:2/tcp",
+    "10000-20000:10000-20000/udp",
+  ];
+  const mail = { published: 25, target: 25, "x-hypercore": { proxy_protocol: true } };
+  const { template } = await serviceOf(
+    `ports: ${JSON.stringify([...ports, "0.0.0.0:53:53", "[::]:53:53", mail])}`,
+  );
+  assert.deepEqual(template.publish.map(publishedText), [...ports, "25:25/proxy"]);
+  await assert.rejects(serviceOf("ports: [1-9:11-19, '127.0.0.1:5:5']"), /port 5 also leads to port 15/);
+  await assert.rejects(serviceOf("ports: ['localhost:5:5']"), /"localhost" is not an IP address/);
+});
+
+Deno.test("the domains of a service with a published port go through the HTTP proxy", async () => {
+  for (const [port, published] of [["8080:3000", 1], ["80:3000", 0]]) {
+    const { template } = await serviceOf(`ports: ["${port}"]`, "x-hypercore: {domains: [example.org]}");
+    assert.deepEqual([template.ports, template.publish.length], [{ 80: 3000, 443: 3000 }, published]);
   }
 });
 
@@ -155,6 +186,10 @@ Deno.test("a port of the nodes belongs to one service", async () => {
   assert.deepEqual(application.services[1].template!.ports, { 443: 3000 });
   assert.match(
     notes[1],
+    /services\.web\.ports: no other application can have URLs or domains on the ports 80 and 443/,
+  );
+  assert.match(
+    notes[2],
     /services\.api\.ports: it is not served on port 80, which belongs to the service web$/,
   );
 });

@@ -8,12 +8,12 @@ import type { ComposeInput } from "./types.ts";
 async function servicesOf(files: TestFiles, input: Partial<ComposeInput> = {}) {
   const { application } = await readFiles(files, input);
   return Object.fromEntries(application.services.map(({ name, template, dependsOn }) => {
-    const { imageRef, env, args, ports, mounts, health } = template!;
+    const { imageRef, env, args, publish, mounts, health } = template!;
     const fields = {
       image: imageRef,
       env: env.toSorted().join(" "),
       command: args.join(" "),
-      ports: Object.entries(ports).map((pair) => pair.join(":")).join(" "),
+      ports: publish.map(({ hostPort, port }) => `${hostPort}:${port}`).sort().join(" "),
       volumes: mounts.map(({ source, target }) => `${source}:${target}`).join(" "),
       dependsOn: dependsOn.map(({ service, condition }) => `${service} ${condition}`).join(", "),
       health: health?.test.join(" ") ?? "",

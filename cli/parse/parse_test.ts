@@ -1,4 +1,7 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { publishedText } from "../../agent/spec/ports.ts";
+import { PublishedPortSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseBackupPolicy } from "./backup.ts";
 import { parseMoment } from "./duration.ts";
 import { parseSecurityOpt, parseUlimit } from "../commands/workloads/spawn_options.ts";
@@ -11,6 +14,7 @@ import {
   parseMemoryMib,
   parseMilliCpus,
   parsePorts,
+  parsePublished,
   parseStopTimeout,
   parseSubnet,
   parseWorkloadId,
@@ -182,4 +186,15 @@ Deno.test("a date means its local midnight, as a time without a zone does", () =
 Deno.test("a failed node's workloads are restored before the cluster forgets them", () => {
   assert.equal(parseBackupPolicy("every=1d,restore-after=23h").restoreAfterSeconds, 82_800);
   assert.throws(() => parseBackupPolicy("every=1d,restore-after=1d"), /"1d" is not between 1000ms and 23h/);
+});
+
+Deno.test("--publish takes addresses, ranges and protocols as they are listed", () => {
+  const listed = (text: string) => publishedText(create(PublishedPortSchema, parsePublished(text)));
+  for (const text of ["127.0.0.1:1:2/tcp", "[::1]:1-9:11-19/udp", "25:25/proxy"]) {
+    assert.equal(listed(text), text);
+  }
+  assert.equal(listed("53"), "53:53/tcp");
+  for (const text of ["1:2:3", "1-2:3", "2-1", "1/sctp", ":1"]) {
+    assert.throws(() => parsePublished(text), text);
+  }
 });

@@ -11,7 +11,7 @@ services:
       PGCONNECT_TIMEOUT: "5"
       PGPASSWORD: &password ${DB_PASSWORD:-change-me}
     ports:
-      - "8081:8080"
+      - { published: 8081, target: 8080, app_protocol: http }
     depends_on:
       db:
         condition: service_healthy

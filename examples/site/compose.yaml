@@ -5,7 +5,8 @@ services:
     volumes:
       - ./nginx.conf:/etc/nginx/nginx.conf:ro
       - ./public:/srv/site:ro
-    ports: ["8083:80"]
+    ports:
+      - { published: 8083, target: 80, app_protocol: http }
     healthcheck:
       test: wget -q -O /dev/null http://127.0.0.1/
       interval: 5s

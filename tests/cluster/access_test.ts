@@ -142,6 +142,11 @@ const CASES: [Fields, Fields[], RegExp][] = [
     })),
     /domains are limited to shop.example, \*.shop.example.org; see/,
   ],
+  [
+    { publish: [{ hostPort: 9000, port: 1 }] },
+    [{ publish: [{ hostPort: 9000, port: 1, count: 1000 }] }],
+    /use host port "9\d+"/,
+  ],
   [{ ports: { 80: 1, 443: 1, 9000: 1 }, ownPorts: [9000] }, [{ ports: { 8080: 1 } }], /use host port "8080"/],
   [
     { publish: [{ hostPort: 400 }, { hostPort: 500 }] },

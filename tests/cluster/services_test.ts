@@ -17,15 +17,25 @@ const MAX_CONTAINERS = 4;
 /** Deploys the application `shop` with two replicas of `web`, or another one. Returns the reason of a failure. */
 async function deploy(
   node: TestNode,
-  { name = "shop", imageRef, hostPort, port }: {
+  { name = "shop", imageRef, hostPort, port, published }: {
     name?: string;
     imageRef: string;
     hostPort: number;
     port: number;
+    /** A further host port, which is not for HTTP. */
+    published?: number;
   },
 ): Promise<string | undefined> {
   const health = { test: ["CMD", "true"] };
-  const template = { imageRef, memory: 64, health, ports: { [hostPort]: port }, ownPorts: [hostPort] };
+  const publish = published === undefined ? [] : [{ hostPort: published, port }];
+  const template = {
+    imageRef,
+    publish,
+    memory: 64,
+    health,
+    ports: { [hostPort]: port },
+    ownPorts: [hostPort],
+  };
   const application = create(ApplicationSchema, { name, services: [{ name: "web", replicas: 2, template }] });
   let problem: string | undefined;
   for await (const { event } of clientOf(node, AppService).deploy({ application })) {
@@ -87,8 +97,8 @@ Deno.test("an update under load fails no request, and each node switches to the 
     (await Promise.all(nodes.map(({ engine }) => engine.list()))).flat()
       .filter((each) => each.image === image && each.status === "running").map(({ address }) => address);
 
-  const hostPort = freePort();
-  assert.equal(await deploy(n1, { imageRef: "web:1", hostPort, port }), "");
+  const hostPort = freePort(), published = freePort();
+  assert.equal(await deploy(n1, { imageRef: "web:1", hostPort, port, published }), "");
   const old = await containers("web:1");
   assert.equal(old.length, 2);
   for (const [host] of HOSTS.values()) {
@@ -97,12 +107,16 @@ Deno.test("an update under load fails no request, and each node switches to the 
       () => load(host, hostPort, () => true).then(() => true, () => false),
     );
   }
-  for (const [host] of HOSTS.values()) {
-    await until("other protocols are distributed too", async () => {
-      const answers = await Promise.all(Array.from({ length: 16 }, () => ping(host, hostPort)));
-      return new Set(answers).size === old.length;
-    });
-  }
+  const pinged = async (port: number, replicas: typeof old) => {
+    for (const [host, network] of HOSTS.values()) {
+      const own = replicas.find((address) => address!.startsWith(network));
+      await until(
+        "the published port leads to the node's own replica",
+        async () => await ping(host, port).catch(() => "") === own,
+      );
+    }
+  };
+  await pinged(published, old);
   let isOver = false;
   const clients = [...HOSTS.values()].map(([host]) => ({ host, seen: [] as string[] }));
   const loads = Promise.all(clients.map(({ host, seen }) => load(host, hostPort, () => isOver, seen)));
@@ -112,7 +126,7 @@ Deno.test("an update under load fails no request, and each node switches to the 
       () => clients.every(({ seen }) => replicas.every((address) => seen.includes(address!))),
     );
   await reached(old);
-  assert.equal(await deploy(n2, { imageRef: "web:2", hostPort, port }), "");
+  assert.equal(await deploy(n2, { imageRef: "web:2", hostPort, port, published }), "");
   const next = await containers("web:2");
   await until("the old replicas are stopped", async () => (await containers("web:1")).length === 0);
   await reached(next);
@@ -123,6 +137,13 @@ Deno.test("an update under load fails no request, and each node switches to the 
     assert.deepEqual(new Set(seen.slice(0, switched)), new Set(old));
     assert.deepEqual(new Set(seen.slice(switched)), new Set(next));
   }
+
+  await pinged(published, next);
+
+  // An update can turn a published port into one for HTTP, and the reverse.
+  assert.equal(await deploy(n1, { imageRef: "web:3", hostPort: published, port, published: hostPort }), "");
+  await pinged(hostPort, await containers("web:3"));
+  for (const [host] of HOSTS.values()) await assert.rejects(ping(host, published), /400 Bad Request/);
 
   const taken = new RegExp(`port "${hostPort}" belongs to application "shop"$`);
   await assert.rejects(deploy(n1, { name: "blog", imageRef: "web:1", hostPort, port }), taken);

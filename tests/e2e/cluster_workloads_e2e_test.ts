@@ -14,6 +14,7 @@ import { fakeSystemd } from "./fake_systemd.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { findOn, listOn, LiveCluster, memberOf, step } from "./live_cluster.ts";
 import { Load } from "./load.ts";
+import { checkPublishedPorts } from "./published_ports.ts";
 import { type Refusal, refuses } from "./refusals.ts";
 
 /** An application with a service on every node, and one whose image only a single node needs. */
@@ -23,7 +24,7 @@ x-service: &service
   healthcheck: { test: [CMD, "true"] }
   stop_signal: SIGKILL
 services:
-  web: { <<: *service, image: test/web:1, ports: ["8080:8080"], deploy: { replicas: 3 } }
+  web: { <<: *service, image: test/web:1, ports: [{ published: 8080, target: 8080, app_protocol: http }], deploy: { replicas: 3 } }
   worker: { <<: *service, image: test/worker:1 }
 `;
 
@@ -545,6 +546,12 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
     ]);
     await n1.ok("remove", "blog");
   });
+
+  await step(
+    test,
+    "published ports pass bytes unchanged, and outlast the agents",
+    () => checkPublishedPorts(cluster),
+  );
 
   await step(test, "a machine that shuts down hands its replicas over, and no request fails", async () => {
     await n1.spawn("--image", "test/web:1", "--node", "n3");

@@ -72,7 +72,7 @@ class Database {
       image: IMAGE,
       command: isBroken ? ["false"] : [...DATABASE_COMMAND, ...this.#folders.map((folder) => `/${folder}`)],
       environment: { VERSION: `${++this.#version}` },
-      ports: [`${FIRST_PORT + this.index}:8080`],
+      ports: [{ published: FIRST_PORT + this.index, target: 8080, app_protocol: "http" }],
       volumes: this.#folders.map((folder) => `${folder}:/${folder}`),
       mem_limit: "64m",
       // Checks are rare once it is healthy, because each costs more CPU time than a hundred writes.

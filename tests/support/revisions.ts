@@ -6,7 +6,7 @@ services:
     entrypoint: [/usr/bin/python3, /web.py]
     environment: {REVISION: "\${REVISION}"}
     volumes: ["./web.py:/web.py:ro"]
-    ports: ["8080:8080"]
+    ports: [{ published: 8080, target: 8080, app_protocol: http }]
     mem_limit: 128m
     healthcheck: {test: "wget -qO- http://127.0.0.1:8080/", interval: 1s, timeout: 10s}
     depends_on: {db: {condition: service_healthy}}

@@ -72,7 +72,7 @@ interface PlannedPort {
   /** Milliseconds since the epoch. */
   createdAtMs: number;
   mapping: PublishedMapping;
-  /** Healthy copies, in order of preference: that of this node first, then by rank. Empty during an outage. */
+  /** Healthy copies, in order of preference: that of this node first, then by rank. */
   targets: ServedPort["targets"];
 }
 
@@ -220,7 +220,9 @@ export class RoutePlan {
       restartAtMs: Number(restartAtMs),
     }));
     const replica = replicaOf(id, best.state, { isHealthy: false });
-    return whole({ outages, routes: [], published: this.#ports(best, []), replica });
+    // The kernel of a node whose agent is away still forwards.
+    const published = this.#ports(best, isServing(best.state) ? [best] : []);
+    return whole({ outages, routes: [], published, replica });
   }
 
   #route(id: string, running: readonly Copy[]): Plan {

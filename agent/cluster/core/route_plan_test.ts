@@ -22,7 +22,7 @@ function planned() {
   });
   const plan = new RoutePlan({ selfId: "self", copies: index, serving });
   const set = (id: string, nodeId: string, init?: Parameters<typeof workload>[1] | null) => {
-    index.set(id, nodeId, init === null ? undefined : workload(id, init));
+    index.set(id, nodeId, init === null ? undefined : workload(id, { address: "10.48.0.2", ...init }));
     plan.touch(id);
   };
   return { dead, plan, serving, set };
@@ -111,40 +111,60 @@ Deno.test("a published port belongs to the oldest workload, also while that does
   const sourceRequest = spawnRequest({ ports: {}, publish: [create(PublishedPortSchema, port)] });
   const owner = () => {
     plan.update();
-    return plan.published().map(({ id, hostPort, port, targets }) => [id, hostPort, port, targets]);
+    return plan.published().map((
+      { hostPort, containerPort, targets },
+    ) => [hostPort, containerPort, targets.map(({ id, isLocal }) => [id, isLocal])]);
   };
   set("a", "self", { sourceRequest, createdAtMs: 2n });
-  assert.deepEqual(owner(), [["a", 5432, 5433, [{ kind: "local" }]]]);
+  assert.deepEqual(owner(), [[5432, 5433, [["a", true]]]]);
   set("b", "n1", { sourceRequest, createdAtMs: 1n });
-  assert.deepEqual(owner(), [["b", 5432, 5433, [{ kind: "node", nodeId: "n1" }]]]);
+  assert.deepEqual(owner(), [[5432, 5433, [["b", false]]]]);
   set("b", "n1", { sourceRequest, createdAtMs: 1n, status: "backing-off" });
-  assert.deepEqual(owner(), [["b", 5432, 5433, []]]);
+  assert.deepEqual(owner(), [[5432, 5433, []]]);
+});
+
+Deno.test("published ports ignore other workloads and invalid states, and outlast an agent", () => {
+  const { dead, plan, set } = planned();
+  const publishing = (hostAddress: string) =>
+    spawnRequest({ publish: [create(PublishedPortSchema, { hostAddress, hostPort: 1, port: 1 })] });
+  set("a", "n1", { sourceRequest: publishing("") });
+  plan.update();
+  const before = plan.published();
+  set("plain", "n2");
+  set("invalid", "n2", { sourceRequest: publishing("} drop") });
+  plan.update();
+  assert.equal(plan.published(), before);
+  dead.add("n1");
+  plan.touch("a");
+  plan.update();
+  assert.deepEqual(plan.published(), before);
+  set("a", "n1", { sourceRequest: publishing(""), address: "} drop" });
+  plan.update();
+  assert.deepEqual(plan.published()[0].targets, []);
 });
 
 Deno.test("a port of a service leads to the replicas that receive its requests, whatever the protocol", () => {
   const { plan, serving, set } = planned();
   const replica = create(ReplicaSchema, { application: "shop", service: "web", slot: 1 });
-  const publish = [create(PublishedPortSchema, { hostPort: 53, port: 53, protocol: "udp" })];
+  const publish = ["tcp", "udp"].map((protocol) =>
+    create(PublishedPortSchema, { hostPort: 53, port: 53, protocol })
+  );
   const sourceRequest = spawnRequest({ replica, publish, ports: { 80: 1, 8080: 2 }, ownPorts: [8080] });
   const leads = () => {
     plan.update();
-    return plan.published().map(({ id, hostPort, port, isHttp }) => [id, hostPort, port, isHttp]);
+    return plan.published().map(({ protocol, targets }) => `${protocol} ${targets.map(({ id }) => id)}`);
   };
   set("old", "self", { sourceRequest });
   set("next", "n1", { sourceRequest, createdAtMs: 2n });
   set("other", "n1", {
-    sourceRequest: spawnRequest({ ports: { 8080: 3 }, ownPorts: [8080] }),
+    sourceRequest: spawnRequest({ publish, ports: { 8080: 3 }, ownPorts: [8080] }),
     createdAtMs: 3n,
   });
-  const ports = [[53, 53, false], [8080, 2, true]];
-  assert.deepEqual(leads(), [
-    ...ports.map((port) => ["old", ...port]),
-    ...ports.map((port) => ["next", ...port]),
-  ]);
+  assert.deepEqual(leads(), ["tcp old,next", "udp old,next"]);
   serving.set("shop", servingRevision("next"));
   plan.servingChanged();
   assert.equal(plan.update(), true);
-  assert.deepEqual(leads(), ports.map((port) => ["next", ...port]));
+  assert.deepEqual(leads(), ["tcp next", "udp next"]);
   assert.deepEqual(plan.services().map(({ hostPort, ownsPort }) => [hostPort, ownsPort]), [[80, false], [
     8080,
     true,
@@ -159,14 +179,15 @@ Deno.test("a port that moves to another service of its application does so with 
   const { plan, serving, set } = planned();
   for (const [createdAtMs, service] of ["web", "front"].entries()) {
     const replica = create(ReplicaSchema, { application: "shop", service, slot: 1 });
-    const sourceRequest = spawnRequest({ replica, ports: { 8080: 1 }, ownPorts: [8080] });
+    const publish = [create(PublishedPortSchema, { hostPort: 25, port: 25 })];
+    const sourceRequest = spawnRequest({ replica, publish, ports: { 8080: 1 }, ownPorts: [8080] });
     set(service, "n1", { sourceRequest, createdAtMs: BigInt(createdAtMs) });
   }
   for (const service of ["web", "front"]) {
     serving.set("shop", servingRevision(service, ["web", "front"]));
     plan.servingChanged();
     plan.update();
-    assert.deepEqual(plan.published().map(({ id }) => id), [service]);
+    assert.deepEqual(plan.published().flatMap(({ targets }) => targets.map(({ id }) => id)), [service]);
     assert.deepEqual(plan.services().filter(({ isStandby }) => !isStandby).map(({ id }) => id), [
       `shop/${service}`,
     ]);

@@ -175,16 +175,21 @@ export function settlePorts(services: readonly ReadService[], notes: Notes): voi
       notes.add(portsOf(each), `it is not served on port ${port}, which belongs to the service ${owner.key}`);
     }
   }
+  const masked = services.filter(({ service }) =>
+    service.template!.publish.some(({ hostAddress, proxyProtocol }) =>
+      !proxyProtocol && !isLoopback(hostAddress)
+    )
+  );
+  if (masked.length === 0) return;
+  notes.addText(
+    "clients of published ports keep their IPv4 address only on a node with a replica; elsewhere they get that node's private " +
+      `address: ${masked.map(({ key }) => key).join(", ")}`,
+  );
 }
 
-/** Notes how the published ports of a service differ from those on a single machine. */
+/** Notes what a service's ports rule out. */
 function notePorts(read: ReadService, notes: Notes): void {
   const template = read.service.template!, note = (text: string) => notes.add(portsOf(read), text);
-  if (template.publish.some(({ hostAddress, proxyProtocol }) => !proxyProtocol && !isLoopback(hostAddress))) {
-    note(
-      "clients keep their IPv4 address on a node with a replica; otherwise they appear under a private address of the node",
-    );
-  }
   if (ownedPorts(template).map(hostPortsOf).some(hasWebPort)) {
     note(
       "no other application can have URLs or domains on the ports 80 and 443; to share them, give the container's port alone",

@@ -7,7 +7,7 @@ import { TestLan } from "../../support/lan.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
 const FLOOD = new URL("../../support/flood.ts", import.meta.url).pathname;
-const OWN_PORT = 9311;
+const HTTP_PORT = 9311, RELAYED_PORT = 9312;
 /** Address of a machine in a LAN behind n1. */
 const PRIVATE = "10.93.0.2";
 const REQUESTS = 50;
@@ -16,7 +16,9 @@ const COMPOSE = `services:
     image: ${IMAGE}
     command: [sleep, "3600"]
     stop_signal: SIGKILL
-    ports: ["${OWN_PORT}:8080"]
+    ports:
+      - { published: ${HTTP_PORT}, target: 8080, app_protocol: http }
+      - { published: ${RELAYED_PORT}, target: 8080, x-hypercore: { proxy_protocol: true } }
     deploy: { placement: { constraints: [node.hostname == n2] } }
 `;
 
@@ -65,9 +67,10 @@ export const steps: Steps = async (test, { agents: [n1, n2], cluster, stranger, 
       openFiles,
     });
     const floods = [
-      // Idle connections to the application's own port. Each has two places in the total, because it is relayed.
+      // Idle connections to the application's published port. Each has two places in the total, because it is relayed.
       {
         node: 1,
+        port: RELAYED_PORT,
         count: Math.min(maxConnections, maxTotal / 2),
         text: "",
         full: "(refused_connections|relays_refused)_total",
@@ -75,12 +78,13 @@ export const steps: Steps = async (test, { agents: [n1, n2], cluster, stranger, 
       // Unanswered requests, which take the streams to the neighbor's node.
       {
         node: 0,
+        port: HTTP_PORT,
         count: Math.min(maxUpstreamConnections, maxTotal),
         text: "GET / HTTP/1.1\r\nHost: sink\r\n\r\n",
         full: '(evicted_connections_total|refused_connections_total|requests_total\\{code="5xx"\\})',
       },
     ];
-    for (const { node, count, text, full } of floods) {
+    for (const { node, port, count, text, full } of floods) {
       const agent = [n1, n2][node], address = TestLan.address(node);
       const refusals = async () => {
         const metrics = await agent.metrics();
@@ -91,11 +95,11 @@ export const steps: Steps = async (test, { agents: [n1, n2], cluster, stranger, 
       };
       await cluster.until(
         "the port is open",
-        async () => (await agent.host.run("ss", "-Hltn", `sport = ${OWN_PORT}`)).stdout !== "",
+        async () => (await agent.host.run("ss", "-Hltn", `sport = ${port}`)).stdout !== "",
       );
       await cluster.until("earlier connections are closed", () => held() < 10);
       const before = await refusals();
-      await using _flood = await flood(stranger, [address, OWN_PORT, count, text]);
+      await using _flood = await flood(stranger, [address, port, count, text]);
       await cluster.until(
         "the client has all that it can get",
         async () => await refusals() > before && held() >= 0.9 * count,

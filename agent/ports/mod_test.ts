@@ -1,0 +1,100 @@
+import assert from "node:assert/strict";
+import { until } from "../../tests/support/until.ts";
+import { MAX_RELAYED_RANGE } from "../spec/limits.ts";
+import { FakeProxy } from "../workloads/testing.ts";
+import { type PortTable, PublishedPorts, type ServedPort } from "./mod.ts";
+import { FakePortForwarding } from "./testing.ts";
+
+const LAN = "192.0.2.1";
+const FAR = { id: "far", address: "10.48.1.2", isLocal: false },
+  NEAR = { id: "near", address: "10.48.0.2", isLocal: true };
+
+function port(fields: Partial<ServedPort> = {}): ServedPort {
+  return { protocol: "tcp", hostPort: 8080, containerPort: 80, count: 1, targets: [FAR], ...fields };
+}
+
+function node() {
+  const proxy = new FakeProxy(), kernel = new FakePortForwarding();
+  const ports = new PublishedPorts({
+    proxy,
+    kernel,
+    subnet: "10.48.0.0/24",
+    bindHosts: ["::"],
+    agentSockets: [{ protocol: "tcp", host: "127.0.0.1", port: 8000 }, {
+      protocol: "udp",
+      host: "::",
+      port: 7947,
+    }],
+    interfaces: () => [{ name: "lo", address: "::1" }, { name: "hc-tunnel", address: "10.48.0.1" }, {
+      name: "eth0",
+      address: LAN,
+    }],
+  });
+  return {
+    ports,
+    kernel,
+    apply: (served: PortTable["served"], more: Partial<PortTable> = {}) =>
+      ports.apply({ served, publishers: [], httpPorts: new Set(), workloads: [], ...more }),
+    forwarded: () => kernel.history.at(-1)!.forwarded,
+    relayed: () => proxy.relays.published.map(({ hostPort, hosts = "*" }) => `${hosts}:${hostPort}`),
+  };
+}
+
+Deno.test("a port leads to this node's replicas, and only without them to other nodes", async () => {
+  const { apply, forwarded } = node();
+  const served = [port({ targets: [FAR, NEAR, { id: "liar", address: "10.48.0.3", isLocal: false }] })];
+  await apply(served, { publishers: [{ ...NEAR, published: served }] });
+  assert.deepEqual(forwarded()[0].targets, [NEAR.address]);
+  await apply(served);
+  assert.deepEqual(forwarded()[0].targets, [FAR.address]);
+});
+
+Deno.test("the kernel's ports stay at an agent's start and end, and without a change", async () => {
+  const { apply, kernel, ports } = node(), served = [port()];
+  for (const each of [undefined, served, served]) await apply(each);
+  ports[Symbol.dispose]();
+  await apply([]);
+  assert.equal(kernel.history.length, 1);
+});
+
+Deno.test("loopback and the PROXY protocol are only relayed, long ranges only forwarded", async () => {
+  const { apply, forwarded, relayed } = node();
+  await apply([
+    port({ hostPort: 1, count: 2, hostAddress: "127.0.0.1" }),
+    port({ hostPort: 3, hasProxyProtocol: true }),
+    port({ hostPort: 4, hostAddress: "192.0.2.2" }),
+    port({ hostPort: 100, count: MAX_RELAYED_RANGE + 1 }),
+  ]);
+  assert.deepEqual(relayed(), ["127.0.0.1:1", "127.0.0.1:2", "*:3"]);
+  assert.deepEqual(forwarded().filter(({ targets }) => targets.length > 0).map(({ hostPort }) => hostPort), [
+    4,
+    100,
+  ]);
+});
+
+Deno.test("ports 53 and 8000 leave loopback to resolvers and the API", async () => {
+  const { apply, kernel, ports, relayed } = node();
+  kernel.sockets = [{ protocol: "udp", address: "127.0.0.53", port: 53 }];
+  assert.deepEqual(await apply([port({ hostPort: 53, protocol: "udp" }), port({ hostPort: 8000 })]), []);
+  assert.deepEqual(relayed(), [`${LAN}:53`, `${LAN}:8000`]);
+  await assert.rejects(
+    ports.check([port({ hostPort: 8000, hostAddress: "127.0.0.1" })]),
+    /the agent itself on 127.0.0.1/,
+  );
+});
+
+Deno.test("the agent and other programs keep their ports, also within a range", async () => {
+  const { apply, forwarded, kernel, ports } = node();
+  kernel.sockets = [{ protocol: "udp", port: 7500, program: "dnsmasq" }];
+  await assert.rejects(
+    ports.check([port({ hostPort: 7500, protocol: "udp" })]),
+    /"7500\/udp": .* another program \(dnsmasq\)/,
+  );
+  await ports.check([port({ hostPort: 7500 })]);
+  const served = [port({ hostPort: 7000, count: 1000, protocol: "udp" })];
+  await apply(served);
+  assert.deepEqual(forwarded()[0].except, [7947, 7500]);
+  kernel.sockets = [];
+  await until("the free port is opened", async () => (await apply(served)).length === 1);
+  assert.deepEqual(forwarded()[0].except, [7947]);
+});
