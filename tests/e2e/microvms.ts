@@ -6,6 +6,7 @@
 import assert from "node:assert/strict";
 import { vmFlags } from "../support/guest_kernel.ts";
 import { busyboxImage } from "../support/images.ts";
+import { TestLan } from "../support/lan.ts";
 import { postgresImage } from "../support/postgres.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { findOn, LiveCluster } from "./live_cluster.ts";
@@ -92,6 +93,22 @@ Deno.test("microVMs work in a cluster as containers do", async (t) => {
     await cluster.until("it sleeps", async () => (await findOn(n2, id))?.status === "sleeping");
     assert.equal((await n2.request({ port: 8080, headers: { host: `${id}.example.com` } })).status, 200);
     assert.match(await n1.ok("proof", "verify", id), /vm\/qemu\/(kvm|emulation)/);
+    await n1.ok("stop", "--grace", "0", id);
+  });
+
+  await t.step("a connection to a published port waits for the boot of a sleeping one", async () => {
+    const id = await n1.spawn(
+      WEB,
+      ...SMALL_VM,
+      "--node",
+      "n1",
+      "--publish",
+      "9080:8080",
+      "--sleep-after",
+      "5s",
+    );
+    await cluster.until("it sleeps", async () => (await findOn(n2, id))?.status === "sleeping");
+    assert.match(await n2.curl("-m", "60", `http://${TestLan.address(0)}:9080/`), /^Hello/);
     await n1.ok("stop", "--grace", "0", id);
   });
 

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
 import { busyboxImage } from "../support/images.ts";
+import { TestLan } from "../support/lan.ts";
 import { ECHO_COMMAND, echoImage } from "./echo_workload.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { findOn, LiveCluster, step } from "./live_cluster.ts";
@@ -92,6 +93,29 @@ Deno.test("the proxies of a cluster select the response by host name", async (te
     assert.equal(await n1.ok("exec", id, "ls", "/tmp/go"), "/tmp/go\n");
     await n1.ok("stop", id, "--grace", "0");
   });
+
+  await step(
+    test,
+    "connections through another node wake a workload, and wait until it listens",
+    async () => {
+      const member = ["--image", "test/web:1", "--network", "den", "--stop-timeout", "0"];
+      const sleeper = ["--name", "db", "--node", "n2", "--publish", "9432:5432", "--sleep-after", "1s"];
+      // Longer than the timeout for connecting to a workload that is awake.
+      const script = "sleep 6; echo awake >/tmp/index.html; exec busybox httpd -f -p 5432 -h /tmp";
+      const db = await n1.spawn(...member, ...sleeper, "--", "sh", "-c", script);
+      const web = await n1.spawn(...member, "--node", "n1");
+      await cluster.until("it sleeps", async () => (await findOn(n1, db))?.status === "sleeping");
+      const answers = await Promise.all([
+        n1.ok("exec", web, "busybox", "wget", "-qO-", "http://db:5432/"),
+        ...["127.0.0.1", TestLan.address(0), TestLan.address(1)].map((host) =>
+          n1.curl(`http://${host}:9432/`)
+        ),
+      ]);
+      assert.deepEqual(answers, Array(4).fill("awake\n"));
+      await cluster.until("it sleeps again", async () => (await findOn(n1, db))?.status === "sleeping");
+      for (const id of [db, web]) await n1.ok("stop", id, "--grace", "0");
+    },
+  );
 
   await step(
     test,
