@@ -52,7 +52,7 @@ Deno.test("a node follows the address of its machine", async (test) => {
       );
       await cluster.until(
         `the tunnel of ${agent.name} works`,
-        () => agent.host.run("busybox", "ping", "-c1", "-W1", gateway).catch(() => false),
+        () => agent.host.run("busybox", "ping", "-c1", "-W1", gateway).then(() => true, () => false),
       );
       assert.equal((await findOn(agent, id))?.generation, 1);
     }
