@@ -10,6 +10,11 @@ import { vethSettings, type WriteSysctl } from "./routing.ts";
 import { DATA_TAP, REDIRECT_COMMANDS, TAP_USER, tapCommands } from "./taps.ts";
 
 const TIMEOUT_MS = 30_000;
+/**
+ * MTU of a container's default route, as in runtime/vm/guest/init.sh: that of WireGuard on Ethernet. With a larger one, the first large
+ * datagram to each workload of another node would be lost.
+ */
+const ROUTE_MTU = 1_420;
 const LOOPBACK = "lo";
 /** Matches the error of `ip` for an interface that does not exist. */
 const NO_DEVICE = /Cannot find device|does not exist|No such device/;
@@ -85,7 +90,7 @@ export class VethLinks {
       `link set ${CONTAINER_INTERFACE} up`,
       `route add ${gateway}/32 dev ${CONTAINER_INTERFACE} scope link src ${address}`,
       `route add ${cidr} via ${gateway} src ${address}`,
-      `route add default via ${gateway}`,
+      `route add default via ${gateway} mtu ${ROUTE_MTU}`,
       resolverRoute(link),
     ];
     await this.#ip(action, { before: ALLOW_RESOLVER_ROUTE, commands, netnsPath, signal });

@@ -71,7 +71,7 @@ Deno.test("rules are removed with their container and do not affect later ones",
   assert.deepEqual(await chains(), []);
   // host-local assigns addresses in ascending order; without this file it starts with the first one again.
   await Deno.remove(`${site.dir}/network/ipam/hypercore/last_reserved_ip.0`);
-  const next = await networks.attach(site.id("b"));
+  const next = await site.networks().attach(site.id("b"));
   assert.equal(next.address, limited.address);
   await reaches(next, [8080, 9090]);
 });

@@ -84,7 +84,6 @@ export interface RulesetOptions {
  *   also apply to connections that a container opened while the table was missing.
  * - The maximum segment size that a container offers is reduced to fit the host's uplink, whose MTU is smaller in VPNs and some clouds.
  *   Otherwise, connections would hang if a firewall drops the ICMP messages of path MTU discovery.
- *   Packets of other protocols lose the flag "don't fragment" before the tunnel, or else the first large one would be lost.
  * - A TCP connection that is not tracked is reset, since its other end is gone (resets.ts).
  * - Sets are declared with `typeof`, so that nft 1.0 and 1.1 can read each other's sets.
  */
@@ -160,7 +159,6 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
   }
   chain translated {
     type filter hook prerouting priority dstnat + 10; policy accept;
-    meta l4proto != tcp ${IS_ADMITTED} fib daddr oifname ${tunnel} ip frag-off set 0
     ct state != new accept
     ${IS_ADMITTED} goto admitted
     iifname @veths ip daddr ${VIRTUAL_NETWORK} goto rejected

@@ -151,7 +151,7 @@ Deno.test("a freed address is used last, and its next holder inherits no access"
 Deno.test("workloads of two nodes connect through the tunnel", async (t) => {
   await using near = await Site.create(), far = await Site.create();
   const [here, there] = [near.networks(), far.networks({ subnet: FAR_SUBNET })];
-  const end = `${TUNNEL_INTERFACE} mtu 1380`;
+  const end = `${TUNNEL_INTERFACE} mtu 1420`;
   await near.host.run("sh", "-c", `ip link add ${end} type veth peer name ${end} netns ${far.host.name}`);
   for (
     const [{ host }, own, other, cidr] of [[near, here, there, FAR_SUBNET], [

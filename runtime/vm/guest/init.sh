@@ -72,7 +72,7 @@ unshare --net=/run/net sh -ec '
   ip link set lo up
   ip link set eth0 up
   ip address add "$vm_address/32" dev eth0
-  ip route add default via "$vm_gateway" dev eth0 onlink
+  ip route add default via "$vm_gateway" dev eth0 mtu 1420 onlink
   echo 1 >/proc/sys/net/ipv4/conf/eth0/route_localnet
   ip route add 127.0.0.11/32 via "$vm_gateway" dev eth0 src "$vm_address" table 255 onlink'
 ifconfig eth1 "$vm_control" netmask 255.255.255.252
