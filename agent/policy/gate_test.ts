@@ -243,3 +243,9 @@ Deno.test("a ranking ignores capacity and refuses requests that no node may run"
     /^Cannot place "web:1": policy "cluster" refuses it: permissions\.max_cores: /,
   );
 });
+
+Deno.test("a replica gets NET_RAW unless allowed_capabilities leaves it out", () => {
+  const denies = (allowed_capabilities?: string[]) =>
+    gateOf({ permissions: { allowed_capabilities } }).gate.admit(undefined, placement()).deniesRawSockets;
+  assert.deepEqual([denies(), denies(["NET_*"]), denies([])], [undefined, undefined, true]);
+});

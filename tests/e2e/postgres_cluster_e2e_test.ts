@@ -1,21 +1,35 @@
 import assert from "node:assert/strict";
+import type { TestHost } from "../support/host.ts";
+import { TestLan } from "../support/lan.ts";
 import { postgresImage } from "../support/postgres.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { findOn, listOn, LiveCluster, memberOf } from "./live_cluster.ts";
 import { DATA, IMAGE, SPAWN, Table } from "./postgres_table.ts";
 
-const CABLE_OUT_MS = 15_000;
+/** Size of a response that no buffer on its way can hold, bytes. */
+const DOWNLOAD_BYTES = 50_000_000;
 
-/** Opens a session with the database through the published port of a node. */
-function openSession({ host }: LiveAgent) {
-  const args = ["-h", "127.0.0.1", "-U", "postgres", "-qAt"];
-  const psql = host.spawn("psql", args, { stdin: "piped", stdout: "piped", stderr: "null" });
+/** Opens a session with the database at `address`, from a host or from the network namespace of one of its workloads. */
+function openSession(host: TestHost, { address, netns }: { address: string; netns?: string }) {
+  const enter = netns === undefined ? [] : ["nsenter", `--net=/run/netns/${netns}`];
+  const [program, ...args] = [...enter, "psql", "-h", address, "-U", "postgres", "-qAt"];
+  const psql = host.spawn(program, args, { stdin: "piped", stdout: "piped", stderr: "null" });
   const input = psql.stdin.getWriter(), output = psql.stdout.pipeThrough(new TextDecoderStream()).getReader();
   return {
     /** Returns the process id of the server's side, which differs between sessions; undefined if the session has ended. */
-    async serverPid(): Promise<string | undefined> {
-      await input.write(new TextEncoder().encode("select pg_backend_pid();\n"));
+    async serverPid({ afterS = 0 } = {}): Promise<string | undefined> {
+      await input.write(new TextEncoder().encode(`select pg_backend_pid() from pg_sleep(${afterS});\n`));
       return (await output.read()).value;
+    },
+    /** Begins a download. Returns a function that reads the rest, and returns the number of all bytes. */
+    async download(): Promise<() => Promise<number>> {
+      const rows = `select repeat('x', 999) from generate_series(1, ${DOWNLOAD_BYTES / 1_000})`;
+      await input.write(new TextEncoder().encode(`copy (${rows}) to stdout;\n`));
+      let bytes = (await output.read()).value!.length;
+      return async () => {
+        for (let part; bytes < DOWNLOAD_BYTES && (part = (await output.read()).value);) bytes += part.length;
+        return bytes;
+      };
     },
     async [Symbol.asyncDispose](): Promise<void> {
       await input.close();
@@ -28,6 +42,7 @@ function openSession({ host }: LiveAgent) {
 Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves", async () => {
   await using cluster = await LiveCluster.start(3, {
     flags: ["--profile", "lan", "--respawn-on-node-failure"],
+    spareHosts: 1,
   });
   const [n1, n2, n3] = cluster.agents;
   const image = await postgresImage();
@@ -57,21 +72,43 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
     const query = ["-h", "127.0.0.1", "-U", "postgres", "-Atc", "select count(*) from t"];
     return (await n3.host.run("psql", ...query).catch(() => undefined))?.stdout === "1\n";
   });
-  await using session = openSession(n3);
-  const serverPid = await session.serverPid();
-  assert.match(serverPid!, /^\d+\n$/);
   const countsAsDead = (name: string) =>
     cluster.until(`n3 counts ${name} as dead`, async () => (await memberOf(n3, name))?.status === "failed", {
       isUrgent: true,
     });
-  await cluster.lan.cut([2], [0, 1]);
-  const delayed = session.serverPid();
-  await Promise.all([countsAsDead("n1"), new Promise((resolve) => setTimeout(resolve, CABLE_OUT_MS))]);
+  const outside = cluster.lan.hosts[3];
+  const { address } = JSON.parse(await n1.ok("inspect", "db", "--json"));
+  const netns = (await n2.host.guestNetns()).find((name) => name.includes(shell));
+  await using session = openSession(n2.host, { address, netns });
+  await using direct = openSession(outside, { address: TestLan.address(0) });
+  await using forwarded = openSession(outside, { address: TestLan.address(1) });
+  await using watched = openSession(outside, { address: TestLan.address(2) });
+  const serverPids = () => Promise.all([session, watched].map((each) => each.serverPid()));
+  const pids = await serverPids();
+  assert.match(pids.join(""), /^\d+\n\d+\n$/);
+  const downloads = await Promise.all([direct, forwarded].map((each) => each.download()));
+  for (const signal of ["SIGKILL", "SIGTERM"] as const) {
+    await Promise.all([n1, n2].map((node) => node.end(signal)));
+    if (signal === "SIGKILL") await countsAsDead("n1");
+    assert.deepEqual(await serverPids(), pids, `the sessions continue after ${signal}`);
+    await Promise.all([n1, n2].map((node) => node.run()));
+    await cluster.isWhole();
+  }
+  for (const rest of downloads) assert.equal(await rest(), DOWNLOAD_BYTES);
+  assert.deepEqual(await serverPids(), pids, "the sessions continue with new agents");
+
+  // These clients send nothing while they wait, so only a reset ends them.
+  let waiting = 2;
+  for (const each of [session, watched]) void each.serverPid({ afterS: 3_600 }).then(() => waiting--);
+  await cluster.until("both queries run", async () => {
+    const query = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
+    return (await n1.host.run("psql", "-h", address, "-U", "postgres", "-Atc", query)).stdout === "2\n";
+  });
+  await cluster.lan.cut([0], [1, 2]);
+  await cluster.until("the connections to a dead node end", () => waiting === 0);
   await cluster.lan.heal();
-  assert.equal(await delayed, serverPid, "the session continues");
   await cluster.isWhole();
 
-  // This cut lasts as long as its checks take, which on a busy machine is longer than a session survives.
   await cluster.lan.cut([2], [0, 1]);
   for (const name of ["n1", "n2"]) await countsAsDead(name);
   const { reason } = JSON.parse(await n3.ok("inspect", "db", "--json"));

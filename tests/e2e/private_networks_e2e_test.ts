@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { debianLayer } from "../support/debian_layer.ts";
+import { TestHost } from "../support/host.ts";
 import { busyboxImage } from "../support/images.ts";
 import { until } from "../support/until.ts";
 import { LiveAgent } from "./live_agent.ts";
@@ -8,6 +9,7 @@ import { findOn } from "./live_cluster.ts";
 const IMAGE = "test/web:1";
 /** Address of the name server in the default subnet. */
 const NAME_SERVER = "192.168.127.1";
+const OUTSIDE = "10.91.0.2";
 /** Timeouts of requests that should succeed, long enough for a busy machine, and of those that should fail; seconds. */
 const [PATIENT_S, BRIEF_S] = [30, 5];
 
@@ -42,6 +44,31 @@ Deno.test("members of a private network reach each other by name, also while the
   assert.deepEqual(await pages(agent, outsider, ["db", "db.shop", address], BRIEF_S), ["", "", ""]);
   await until("wiki sleeps", async () => (await findOn(agent, wiki))?.status === "sleeping");
   assert.deepEqual(await pages(agent, app, ["wiki"]), ["Hello"]);
+
+  // BusyBox's ping needs NET_RAW.
+  const service = {
+    image: IMAGE,
+    healthcheck: { test: "true", interval: "1s" },
+    stop_signal: "SIGKILL",
+    mem_limit: "64m",
+  };
+  const services = {
+    front: { ...service, networks: ["default", "back"] },
+    back: { ...service, networks: ["back"] },
+  };
+  await Deno.writeTextFile(
+    `${agent.dir}/compose.yaml`,
+    JSON.stringify({ services, networks: { back: { internal: true } } }),
+  );
+  await agent.ok("deploy", "-p", "site", "-f", `${agent.dir}/compose.yaml`);
+  await using outside = await TestHost.create();
+  await agent.host.connect(outside, { address: "10.91.0.1", peerAddress: OUTSIDE, isDefault: false });
+  const pings = async (from: string, to: string, seconds = PATIENT_S) =>
+    (await agent.cli(["exec", `site/${from}`, "busybox", "ping", "-c1", `-W${seconds}`, to])).code === 0;
+  assert.deepEqual(
+    await Promise.all([pings("back", "front"), pings("front", OUTSIDE), pings("back", OUTSIDE, 1)]),
+    [true, true, false],
+  );
 
   const guest = (await agent.host.guestNetns()).find((name) => name.includes(app))!;
   const inApp = ["netns", "exec", guest];
