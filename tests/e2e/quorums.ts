@@ -231,6 +231,12 @@ Deno.test("Redis with three Sentinels fails over, and leaves another application
     assert.equal((await primary()).name, "cache/redis1.1");
   });
 
+  await step(t, "replicas and Sentinels find each other again after an update", async () => {
+    await deploy(alive[0], "cache", REDIS_FILE.replaceAll(/--replicaof|--sentinel/g, "--loglevel notice $&"));
+    await isWatched();
+    await clientsWrite(2);
+  });
+
   await step(t, "a replica takes over from a stopped primary", async () => {
     await run(alive[0], ["scale", "cache/redis1=0"]);
     await cluster.until("it has stopped", async () => (await replicas(alive[0], "cache/redis")).length === 2);
