@@ -9,7 +9,7 @@ import { type Claim, Claims, DEFAULT_POOL } from "./core/claims.ts";
 
 /** Key prefix of the claims, which the id of the node follows. */
 export const SUBNET_PREFIX = "subnet/";
-const POOL_KEY = "subnet-pool";
+const POOL_KEY = "pool/subnets";
 
 /** The claims of the members and the cluster's pool, as the records have them. Malformed records count as missing. */
 export class SubnetRecords {

@@ -43,7 +43,7 @@ export interface NodeTunnelOptions {
   port: number;
   tunnel: Tunnel;
   networks: Pick<ContainerNetworks, "gateway" | "resetConnections">;
-  subnets: Pick<Subnets, "of" | "pool" | "listen">;
+  subnets: Pick<Subnets, "of" | "pool" | "isPoolRouted" | "listen">;
   records: Pick<Records, "list" | "put" | "listen">;
   enrolled: Pick<EnrolledNodes, "isMember" | "listen">;
   core: Pick<ClusterCore, "lifeOf">;
@@ -207,7 +207,9 @@ export class NodeTunnel implements Feature {
       port,
       isBehindNat: config.advertise !== undefined && !addresses.has(host),
       privateKey,
-      reserved: remote.length === 0 ? [] : [subnets.pool, ...outsideOf(subnets.pool, remote)],
+      reserved: remote.length === 0 || subnets.isPoolRouted
+        ? remote
+        : [subnets.pool, ...outsideOf(subnets.pool, remote)],
       peers: Array.from(this.#peers, ([id, peer]) => ({ ...peer, mtu: this.#paths.mtuOf(id) })),
     });
     this.#paths.set(this.#peers);

@@ -56,6 +56,7 @@ async function setUp(stored: StoredRecord[]) {
       resetConnections: (cidr) => Promise.resolve(void world.resets.push(cidr)),
     },
     subnets: {
+      isPoolRouted: false,
       of: (id) => id === "1" ? "192.168.127.0/24" : `10.48.${id}.0/24`,
       pool: "10.48.0.0/12",
       listen: () => () => true,

@@ -19,7 +19,7 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "domain-certificate",
     "acme-account",
     "certificate",
-    "subnet-pool",
+    "pool/subnets",
   ]
     .map((kind) => [kind, "listed"] as const),
   // Agents write these on their own, about things that exist.
@@ -31,7 +31,6 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "offsite/progress",
     "offsite/recovery",
     "subnet",
-    "subnet-pool",
     "tunnel",
   ]
     .map((kind) => [kind, "kept"] as const),

@@ -1,5 +1,5 @@
 import { existsSync } from "node:fs";
-import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "../../../runtime/network/interface_names.ts";
+import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
 import { type AgentSettings, isActive, type Machine } from "./machine.ts";
 import type { InstalledFile } from "./layout.ts";
 
@@ -43,7 +43,7 @@ export async function networkAdvice(
   machine: Machine,
   { read, settings }: { read: (path: string) => string | undefined; settings: AgentSettings },
 ): Promise<string> {
-  const { clusterPort, subnet } = settings;
+  const { clusterPort } = settings;
   const cluster = [
     `${clusterPort}/tcp`,
     `${clusterPort}/udp`,
@@ -66,12 +66,11 @@ export async function networkAdvice(
     lines.push(
       "firewalld is active and keeps workloads in and other machines out until you open ports",
       "  for the connections of workloads:",
-      change(`--zone=trusted --add-source=${subnet}`),
+      change(`--zone=trusted --add-interface=${INTERFACE_PREFIX}+`),
       `  ${published}`,
       change("--add-port=8080/tcp"),
       "  for the other nodes of a cluster:",
       change(cluster.map((port) => `--add-port=${port}`).join(" ")),
-      change(`--zone=trusted --add-interface=${TUNNEL_INTERFACE}`),
     );
   }
   if (await isActive(machine, "dhcpcd.service") && !read("/etc/dhcpcd.conf")?.includes(INTERFACES)) {

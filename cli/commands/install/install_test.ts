@@ -168,13 +168,13 @@ Deno.test("install names the commands that open an active firewall", async () =>
     /ufw allow 7946\/udp && ufw allow 7947\/tcp && ufw allow 7947\/udp$/m,
   );
   machine.running.add("firewalld.service").add("dhcpcd.service");
-  Deno.writeTextFileSync(`${machine.root}/etc/h.toml`, 'subnet = "10.5.0.0/24"\n');
+  Deno.writeTextFileSync(`${machine.root}/etc/h.toml`, 'cluster-bind-addr = ":9000"\n');
   Deno.writeTextFileSync(
     `${machine.root}/etc/default/hypercore`,
-    "HYPERCORE_CLUSTER_BIND_ADDR=:9000\nHYPERCORE_CONFIG=/etc/h.toml\n",
+    "HYPERCORE_CONFIG=/etc/h.toml\n",
   );
   const out = await machine.run(install, { binary });
-  assert.match(out, /--zone=trusted --add-source=10\.5\.0\.0\/24 /);
+  assert.match(out, /--zone=trusted --add-interface=hc-\+ /);
   assert.match(out, /--add-port=9000\/tcp --add-port=9000\/udp --add-port=9001\/tcp /);
   assert.match(out, /denyinterfaces hc-\*/);
 });

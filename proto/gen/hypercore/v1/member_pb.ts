@@ -67,7 +67,7 @@ export const DenialRecordSchema: GenMessage<DenialRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_member, 1);
 
 /**
- * Value of the record "subnet/ID", a node's claim to the subnet of its workloads, and of the record "subnet-pool".
+ * Value of the record "subnet/ID", a node's claim to the subnet of its workloads, and of the record "pool/subnets".
  *
  * @generated from message hypercore.v1.SubnetRecord
  */
