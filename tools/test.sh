@@ -93,9 +93,9 @@ e2e_group() {
 # modules, an agent (tests/e2e/shared_agent.ts) and a containerd.
 e2e_groups() {
   local left
-  # `deno task clusters` runs the first two. Here, tests/faults and the test of an application have the same kinds of faults and moves.
+  # `deno task clusters` runs the first three. Here, tests/faults and the test of an application have the same kinds of faults and moves.
   left=$(git ls-files -co --exclude-standard "*_e2e_test.ts" ":!tests/e2e/cluster_faults_e2e_test.ts" \
-    ":!tests/e2e/postgres_cluster_e2e_test.ts" ":!tests/interop" | sort -r)
+    ":!tests/e2e/postgres_cluster_e2e_test.ts" ":!tests/e2e/subnets_cluster_e2e_test.ts" ":!tests/interop" | sort -r)
   # take COUNT REGEX: prints the remaining files that match, in groups of that size.
   take() {
     { grep -E "$2" <<<"$left" || true; } | xargs -r -n "$1"
