@@ -196,9 +196,12 @@ function forwardingChains(
     "ip daddr 127.0.0.0/8 return",
     `ip daddr ${subnet.gateway} meta l4proto { tcp, udp } th dport 53 return`,
   ];
+  // The node itself answers the packets of a connection that it has forgotten, with a reset.
+  const notForgotten = "tcp flags & syn == 0 return";
   return [{
     name: "translate",
     rules: [
+      notForgotten,
       ...toNodeOnly,
       ...served.map((port) => `${match(port)} ${ADMIT} ct mark set ct mark | ${PUBLISHED_BIT} ${dnat(port)}`),
     ],
@@ -215,6 +218,7 @@ function forwardingChains(
     rules: [
       "ct state != new return",
       "ct status confirmed,dnat return",
+      notForgotten,
       `iifname "lo" return`,
       `iifname ${ours} return`,
       ...toNodeOnly,
