@@ -2,6 +2,8 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { until } from "../tests/support/until.ts";
 import { runCommand } from "./lib/command.ts";
+import { SleepRules } from "./network/sleep/rules.ts";
+import { parseSubnet } from "./network/subnet.ts";
 import { Site, SUBNET } from "./network/testing.ts";
 import { findTraces, hasContainers } from "./traces.ts";
 
@@ -24,6 +26,7 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
     )
   );
   await host.run("sh", "-c", "iptables -A FORWARD -s 10.9.0.0/16 -j ACCEPT; iptables -A INPUT -j ACCEPT");
+  await host.run("sh", "-c", "iptables -A OUTPUT -j ACCEPT; iptables -t mangle -A POSTROUTING -j ACCEPT");
   const listings =
     "nft --stateless list ruleset; iptables -S; ip6tables -S; ip -4 -o address; ip -4 route show table all; ip -4 netconf";
   const network = async () =>
@@ -34,6 +37,7 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
   await networks.ensureHost();
   const guest = await networks.attach(site.id("a"));
   await networks.setPrivateNetworks({ networks: [{ members: [guest.address] }], views: [] });
+  await new SleepRules({ subnet: parseSubnet(SUBNET), run: host.runCommand }).ensureQueueRules();
   await sh(`mkdir -p '${stateDir}/a volume' ${cgroup}/a ${dir}/volume; echo kept >${dir}/volume/file
     mount --bind ${dir}/volume '${stateDir}/a volume'`);
   const process = host.spawn("sleep", ["600"]);

@@ -170,13 +170,12 @@ export function planRoutes(workloads: Iterable<Routable>): Route[] {
 }
 
 /**
- * Returns the targets of the proxy's TCP and UDP relays. These are running and sleeping workloads with published ports, exclusive
- * host ports or private networks, even if they are unhealthy.
+ * Returns the running and sleeping workloads whose use the proxy counts although they may have no route: those with published ports or
+ * private networks, even if they are unhealthy.
  */
 export function planRelayed(workloads: readonly Routable[]): RelayTable["workloads"] {
-  return workloads.flatMap(({ id, spec: { published, ownPorts, networks }, containerAddress: address }) => {
-    const isRelayed = published.length + ownPorts.length + networks.length > 0;
-    return address !== undefined && isRelayed ? [{ id, address }] : [];
+  return workloads.flatMap(({ id, spec, containerAddress: address }) => {
+    return address !== undefined && isForwarded(spec) ? [{ id, address }] : [];
   });
 }
 

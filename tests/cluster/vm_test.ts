@@ -23,6 +23,7 @@ Deno.test("VMs go to the nodes that can run them", async (t) => {
     name: "web",
     memory: 16,
     ports: { 8080: 80 },
+    publish: [{ hostPort: 5432, port: 5432 }],
     sleepAfterMs: 600_000,
     runtime,
   };
@@ -59,7 +60,10 @@ Deno.test("VMs go to the nodes that can run them", async (t) => {
     n2.engine.accelerator = "emulation";
     const { id, node } = await spawn();
     assert.equal(node, "n2");
-    await until("connections wait for its boot", () => proxy.relays.slowWakers?.includes(id));
+    await until(
+      "connections wait for its boot",
+      () => proxy.relays.published[0]?.targets.find((each) => each.id === id)?.canSleep,
+    );
     assert.equal((await inspect()).vm?.accelerator, "emulation");
     for (const reload of reloads) reload();
     await until(
