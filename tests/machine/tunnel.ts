@@ -6,6 +6,8 @@ const SECOND = { address: "10.78.0.2", router: "10.78.0.1", dir: "/var/lib/secon
 const ENTER = "nsenter --net=/run/netns/second";
 const ON_SECOND = `${ENTER} env HYPERCORE_DATA_DIR=${SECOND.dir}`;
 const SPAWN = "spawn busybox:1 --cpu 0.1 --mem 32 --network across";
+/** Sends a line per second to each client of port 9000. */
+const CLOCK = "nc -ll -p 9000 -e sh -c 'while echo tick; do sleep 1; done'";
 
 /** Returns the packages that {@linkcode TUNNEL_STEPS} need in a machine's mirror, besides ufw. */
 export function tunnelPackages(suite: string): string[] {
@@ -27,7 +29,7 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
     // It reaches the registry through the machine, and gets the mirror's settings from the installed service.
     await machine.run(`ufw route allow in on cable out on eth0
       nft 'table ip second { chain out { type nat hook postrouting priority srcnat; iifname "cable" oifname "eth0" masquerade; }; }'
-      systemd-run --unit second -p Type=notify -p TimeoutStartSec=600 -p Delegate=yes -p CacheDirectory=hypercore \\
+      systemd-run --unit second -p Type=notify -p TimeoutStartSec=600 -p Delegate=yes -p KillMode=process -p CacheDirectory=hypercore \\
         ${ON_SECOND} $(systemctl show --value -p Environment hypercore) hypercore agent --node-name second \\
         --state-dir ${SECOND.dir}/state --containerd-ns second --cluster-bind-addr ${SECOND.address}:7946 --join ${join}`);
     await prints(machine, "hypercore members", /^second .* wireguard, MTU 1420$/m);
@@ -65,6 +67,41 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
     await machine.run("systemctl start hypercore; systemctl restart docker; ufw reload");
     await areConnected(machine);
     assert.equal(await machine.run(index), before);
+  },
+
+  async "WireGuard: a connection and a download outlast an upgrade of both agents"(machine) {
+    await machine.run(
+      `hypercore ${SPAWN} --name clock --node second --publish 8087:9000 -- ${CLOCK}; ufw allow 8087/tcp`,
+    );
+    await prints(machine, "hypercore exec near timeout 10 nc clock 9000", /tick/);
+    await machine.run("hypercore exec near sh -c 'setsid nc clock 9000 >/tmp/ticks 2>&1 &'");
+    const download = machine.spawn("curl", ["-sN", "--http0.9", `http://${ADDRESS}:8087/`], {
+      stdout: "piped",
+    });
+    let downloaded = 0;
+    const reading = download.stdout.pipeTo(
+      new WritableStream({ write: ({ length }) => void (downloaded += length) }),
+    );
+    const sizes =
+      async () => [Number(await machine.run("hypercore exec near stat -c %s /tmp/ticks")), downloaded];
+    const bothGrow = async () => {
+      const before = await sizes();
+      await machine.until(
+        "both receive more",
+        async () => (await sizes()).every((size, at) => size > before[at]),
+      );
+    };
+    await bothGrow();
+    // An earlier step may have installed the next version already.
+    const suffix = /-next/.test(await machine.run("hypercore info")) ? "" : "-next";
+    await machine.run(
+      `hypercore upgrade --binary /opt/hypercore/hypercore${suffix}; systemctl restart second`,
+    );
+    await prints(machine, "hypercore members", new RegExp(`( alive +hypercore +[\\d.]+${suffix} [^]*){2}`));
+    await bothGrow();
+    download.kill();
+    await reading;
+    await machine.run("hypercore stop --grace 0 clock");
   },
 
   async "WireGuard: the tunnel ends with the revocation of the only peer"(machine) {
