@@ -6,7 +6,6 @@ import { HeldSpace } from "../runtime/held_space.ts";
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
 import type { Log } from "../runtime/lib/log.ts";
 import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.ts";
-import { hostRoutes } from "../runtime/network/host_routes.ts";
 import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
 import { hasContainers, removeSubnet } from "../runtime/traces.ts";
@@ -22,6 +21,7 @@ import { collectPeriodically } from "./node/garbage.ts";
 import { openKeys } from "./node/keys.ts";
 import { type RunningNode, startNode } from "./node/mod.ts";
 import { AccessLogFile, openProxy } from "./proxy/mod.ts";
+import { hostRoutes } from "./subnets/host_routes.ts";
 import { checkSubnetSettings, OwnSubnet, subnetInUse } from "./subnets/own_subnet.ts";
 import { shutDownUnattended } from "./workloads/shutdown.ts";
 

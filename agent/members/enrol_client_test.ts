@@ -12,7 +12,14 @@ const UNPROVED = /^Error: it does not prove to be a member of the cluster$/;
 
 /** Returns the part of a server that admits every node, and proves possession of the token with `key`. */
 function admitting(key: Uint8Array): Pick<EnrolServerOptions, "enrolled"> {
-  return { enrolled: { isDenied: () => false, isMember: () => true, redeem: () => Promise.resolve(key) } };
+  return {
+    enrolled: {
+      isDenied: () => false,
+      isMember: () => true,
+      provedKey: () => key,
+      redeem: () => Promise.resolve(key),
+    },
+  };
 }
 
 Deno.test("a node accepts no keys from an impostor", async (t) => {

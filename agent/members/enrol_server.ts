@@ -31,7 +31,7 @@ const MAX_NAME_LENGTH = 128;
 export interface EnrolServerOptions {
   nodeId: string;
   identity: IdentityProver;
-  enrolled: Pick<EnrolledNodes, "isDenied" | "isMember" | "redeem" | "tokenKey">;
+  enrolled: Pick<EnrolledNodes, "isDenied" | "isMember" | "redeem" | "provedKey">;
   subnets: SubnetRecords;
   /** Returns the cluster's current keys; undefined if the cluster has no secret. */
   keys: () => MessageInitShape<typeof ClusterKeysSchema> | undefined;
@@ -124,8 +124,8 @@ export class EnrolServer {
     if (enrolled.isDenied(joiner.id)) return "denied";
     if (tokenId === "") return enrolled.isMember(joiner.id) ? {} : "not-enrolled";
     const isProved = (key: Uint8Array) => isSame(tokenProof, proveToken(key, "client", transcript));
-    const key = enrolled.tokenKey(tokenId);
-    if (key === undefined || !isProved(key)) return "token";
+    const key = enrolled.provedKey(tokenId, isProved);
+    if (key === undefined) return "token";
     const proved = { tokenProof: proveToken(key, "server", transcript) };
     const admit = async () => await enrolled.redeem(tokenId, { joiner, isProved }) !== undefined;
     try {

@@ -270,9 +270,10 @@ export class EnrolledNodes {
     });
   }
 
-  /** Returns the key of a join token; undefined if it is unknown or has expired. */
-  tokenKey(tokenId: string): Uint8Array | undefined {
-    return this.#token(tokenId)?.key;
+  /** Returns the key of a join token; undefined if it is unknown or has expired, or if `isProved` returns false for it. */
+  provedKey(tokenId: string, isProved: (key: Uint8Array) => boolean): Uint8Array | undefined {
+    const key = this.#token(tokenId)?.key;
+    return key !== undefined && isProved(key) ? key : undefined;
   }
 
   /** Records one use of a join token by the node `nodeId`. Returns false if the token is used up. */

@@ -47,7 +47,7 @@ export class TestMember {
       subnets: new SubnetRecords(records),
       nodeId,
       identity,
-      enrolled: { isDenied, isMember, tokenKey: () => undefined, redeem: () => Promise.resolve(undefined) },
+      enrolled: { isDenied, isMember, provedKey: () => undefined, redeem: () => Promise.resolve(undefined) },
       keys: () => ({ version: 1n, secrets: [new Uint8Array(32)] }),
       onOtherKeys() {},
       enrollers: { all: [] },

@@ -1,6 +1,6 @@
-import { type RunCommand, runCommand } from "../lib/command.ts";
-import { RuntimeError } from "../lib/errors.ts";
-import { INTERFACE_PREFIX } from "./interface_names.ts";
+import { type RunCommand, runCommand } from "../../runtime/lib/command.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { INTERFACE_PREFIX } from "../../runtime/network/interface_names.ts";
 
 const TIMEOUT_MS = 30_000;
 /** Routes with a shorter prefix stand for the default route, such as `0.0.0.0/1` of a VPN. */
