@@ -2,15 +2,19 @@ import { isIPv4 } from "node:net";
 import { isDeepStrictEqual } from "node:util";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
+import { VIRTUAL_NETWORK } from "../../runtime/network/virtual_addresses.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { MemberCopy, NetworkMember } from "../cluster/core/network_plan.ts";
+import { overlaps } from "../subnets/core/cidr.ts";
+import type { Subnets } from "../subnets/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { AgentConfig } from "../config.ts";
 import { Directory } from "./directory.ts";
 import { DirectoryFile } from "./directory_file.ts";
 import type { Resolution } from "./dns/dns_server.ts";
+import { reversedAddress } from "./dns/message.ts";
 import { NodeResolvers } from "./dns/node_resolvers.ts";
 import { stillUnknown, withRemembered } from "./remembered_members.ts";
 
@@ -38,6 +42,7 @@ export interface PrivateNetworksOptions extends Pick<AgentConfig, "stateDir"> {
 export interface NetworkCluster {
   selfId: string;
   core: Pick<ClusterCore, "networkMembers" | "root" | "isStopped">;
+  subnets: Pick<Subnets, "own" | "of" | "covers" | "listen">;
   /** Resolves once this node has had the time to receive the states of all live nodes. Rejects if `signal` aborts. */
   joined: (signal: AbortSignal) => Promise<void>;
 }
@@ -80,6 +85,7 @@ export class PrivateNetworks implements AsyncDisposable {
    */
   follow(cluster: NetworkCluster): void {
     this.#cluster = cluster;
+    this.#closing.signal.addEventListener("abort", cluster.subnets.listen(() => this.changed()));
     cluster.joined(this.#closing.signal).then(() => this.#hasJoined = true, () => {}); // closed
     // Nothing announces a state that lacks a remembered member.
     this.#rememberedPoll = setInterval(() => {
@@ -114,13 +120,19 @@ export class PrivateNetworks implements AsyncDisposable {
     if (workload === undefined) return undefined;
     const records = this.#find(container, name) ?? (await this.#updating, this.#find(container, name));
     if (records !== undefined) return records;
-    const own = workload.spec.dns;
-    const { dns = [], manager } = this.#options;
+    const { dns: own, isInternal } = workload.spec, { dns = [] } = this.#options;
+    const reversed = reversedAddress(name);
+    if (isInternal || (reversed !== undefined && this.#isInside(reversed))) return { type: "unknown" };
     // The agent reaches every container, and must not do so for a workload.
-    if (own.length > 0) {
-      return { type: "forward", servers: own.filter((server) => manager.at(server) === undefined) };
-    }
+    if (own.length > 0) return { type: "forward", servers: own.filter((server) => !this.#isInside(server)) };
     return { type: "forward", servers: dns.length > 0 ? dns : await this.#resolvers.list() };
+  }
+
+  /** Reports whether an IP address may be that of a workload, real or virtual. */
+  #isInside(address: string): boolean {
+    if (!isIPv4(address)) return URL.parse(`http://[${address}]`)?.hostname.startsWith("[::ffff:") ?? false;
+    return overlaps(`${address}/32`, VIRTUAL_NETWORK) || this.#options.manager.at(address) !== undefined ||
+      this.#cluster?.subnets.covers(address) === true;
   }
 
   #find(container: string, name: string): Resolution {
@@ -160,7 +172,7 @@ export class PrivateNetworks implements AsyncDisposable {
     this.#forgetKnown(cluster);
     const members = withRemembered(core.networkMembers(), this.#remembered).map((member) => ({
       ...member,
-      copies: member.copies.map((copy) => isRightful(copy) ? copy : { ...copy, address: "" }),
+      copies: member.copies.map((copy) => isRightful(copy, cluster) ? copy : { ...copy, address: "" }),
     }));
     const directory = new Directory({ selfId, members, addresses: this.#directory.state.addresses });
     await networks.setPrivateNetworks(directory.rules()).catch((error) =>
@@ -173,10 +185,12 @@ export class PrivateNetworks implements AsyncDisposable {
   }
 
   /** Drops the remembered members about which the cluster has informed this agent. Returns whether anything has changed. */
-  #forgetKnown({ core }: NetworkCluster): boolean {
+  #forgetKnown({ core, subnets }: NetworkCluster): boolean {
     const before = this.#remembered, { selfId } = this.#directory.state;
     this.#remembered = stillUnknown(before, {
-      knows: (id, nodeId) => nodeId === selfId || core.root(nodeId) !== undefined || core.isStopped(id),
+      knows: (id, nodeId) =>
+        nodeId === selfId || core.root(nodeId) !== undefined || core.isStopped(id) ||
+        subnets.of(nodeId) === undefined,
       hasJoined: this.#hasJoined,
     });
     if (this.#remembered.length === 0) clearInterval(this.#rememberedPoll);
@@ -184,6 +198,8 @@ export class PrivateNetworks implements AsyncDisposable {
   }
 }
 
-function isRightful({ address }: MemberCopy): boolean {
-  return isIPv4(address);
+/** Reports whether a node has published a valid address of its own subnet. */
+function isRightful({ nodeId, address }: MemberCopy, { selfId, subnets }: NetworkCluster): boolean {
+  const subnet = nodeId === selfId ? subnets.own : subnets.of(nodeId);
+  return subnet !== undefined && isIPv4(address) && overlaps(`${address}/32`, subnet);
 }

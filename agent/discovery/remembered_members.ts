@@ -2,7 +2,7 @@ import type { NetworkMember } from "../cluster/core/network_plan.ts";
 
 /** What a restarted agent has learned so far. */
 export interface ClusterKnowledge {
-  /** Reports whether it knows the fate of a node's copy of a workload: it has the node's state, or the workload was stopped. */
+  /** Reports whether it knows the fate of a node's copy of a workload: it has the node's state, or the workload or the node is gone. */
   knows: (id: string, nodeId: string) => boolean;
   /** Whether it has had the time to hear of all live nodes. */
   hasJoined: boolean;

@@ -619,7 +619,7 @@ export async function startNode(
   }));
   isServing = true;
   for (const feature of features) await feature.start?.();
-  discovery.follow({ selfId: nodeId, core, joined: cluster.joined });
+  discovery.follow({ selfId: nodeId, core, subnets, joined: cluster.joined });
   await manager.syncRoutes();
   const api: Promise<Api> = openApi({
     config,

@@ -95,6 +95,11 @@ export class Subnets {
     return describeOverlap(cidr, [own.cidr, ...own.routes]) === undefined ? cidr : undefined;
   }
 
+  /** Reports whether an IPv4 address is in the subnet of any node. */
+  covers(address: string): boolean {
+    return this.#options.records.claims.covers(address);
+  }
+
   /** Calls `changed` whenever a subnet or the pool may have changed. Returns a function that removes the listener. */
   listen(changed: () => void): () => void {
     return this.#options.records.listen(changed);

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { busyboxImage } from "../support/images.ts";
 import { until } from "../support/until.ts";
 import { LiveAgent } from "./live_agent.ts";
+import { nameSteps } from "./name_steps.ts";
 
 const IMAGE = "test/web:1";
 
@@ -63,7 +64,7 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
   assert.equal(await agent.ok("exec", "shop/web", "cat", "/data/row"), "changed\n");
 });
 
-Deno.test("a rollback returns to the earlier version of an image that no registry has", async () => {
+Deno.test("a rollback returns to the earlier version of an image that no registry has", async (t) => {
   await using agent = await LiveAgent.start({ flags: ["--profile", "lan"] });
   const cwd = `${agent.dir}/shop`;
   await Deno.mkdir(cwd);
@@ -81,4 +82,5 @@ Deno.test("a rollback returns to the earlier version of an image that no registr
   await serves("two");
   await agent.ok("rollback", "shop");
   await serves("one");
+  await nameSteps(t, { agent, image: IMAGE });
 });

@@ -27,6 +27,8 @@ Deno.test("an agent runs workloads in microVMs", async (t) => {
   const id = await agent.spawn(
     IMAGE,
     ...vm,
+    "--network",
+    "lab",
     "--ports",
     "8080:8080",
     "--cap-add",
@@ -50,6 +52,10 @@ Deno.test("an agent runs workloads in microVMs", async (t) => {
     await agent.host.run("ip", "link", "delete", dev);
     await serves();
     assert.equal(agent.workloadPids(id)[0], before);
+  });
+
+  await t.step("a guest resolves names at 127.0.0.11", async () => {
+    assert.match(await agent.ok("exec", id, "nslookup", "-type=a", `${id}.`, "127.0.0.11"), /^Name:/m);
   });
 
   await t.step("a guest that babbles on its control link and console harms only itself", async () => {

@@ -61,6 +61,12 @@ export class Claims {
     this.#entries.set(nodeId, entry);
   }
 
+  /** Reports whether any node claims an IPv4 address. */
+  covers(address: string): boolean {
+    const at = rangeOf(`${address}/32`).start;
+    return this.#sorted.some(({ start, end }) => start <= at && at < end);
+  }
+
   /** Returns the id of a node whose claim wins over that of `nodeId`; undefined if there is none. */
   rivalOf(nodeId: string): string | undefined {
     return (this.#rivals ??= findRivals(this.#sorted)).get(nodeId);
