@@ -10,8 +10,8 @@ export async function nameSteps(
   t: Deno.TestContext,
   { agent, image }: { agent: LiveAgent; image: string },
 ): Promise<void> {
-  const cwd = `${agent.dir}/names`;
-  await Deno.mkdir(cwd);
+  const dir = `${agent.dir}/names`;
+  await Deno.mkdir(dir);
   const deploy = async (version: string, server = SERVER) => {
     const common = { image, stop_signal: "SIGKILL", environment: { VERSION: version } };
     const api = {
@@ -27,8 +27,8 @@ export async function nameSteps(
       healthcheck: { test: "wget -qO- http://web/seen", interval: "1s", retries: 30 },
       depends_on: { api: { condition: "service_healthy" } },
     };
-    await Deno.writeTextFile(`${cwd}/compose.yaml`, JSON.stringify({ services: { api, web } }));
-    return await agent.cli(["deploy", "--yes"], { cwd });
+    await Deno.writeTextFile(`${dir}/compose.yaml`, JSON.stringify({ services: { api, web } }));
+    return await agent.cli(["deploy", "--yes", "-f", `${dir}/compose.yaml`]);
   };
   const on = async (replica: string, script: string) =>
     (await agent.ok("exec", `names/${replica}`, "sh", "-c", script)).trim().split("\n");

@@ -10,6 +10,8 @@ Deno.test("a gVisor workload serves its page, supports exec and leaves nothing",
     IMAGE,
     "--runtime",
     "runsc",
+    "--network",
+    "lab",
     "--init",
     "--mem",
     "256",
@@ -22,6 +24,7 @@ Deno.test("a gVisor workload serves its page, supports exec and leaves nothing",
   const version = await agent.ok("exec", id, "cat", "/proc/version");
   assert.doesNotMatch(version, new RegExp(Deno.osRelease().replaceAll(".", "\\.")));
   assert.equal((await agent.cli(["exec", id, "sh", "-c", "exit 7"])).code, 7);
+  assert.match(await agent.ok("exec", id, "nslookup", "-type=a", `${id}.`, "127.0.0.11"), /^Name:/m);
   const piped = await agent.cli(["exec", "-i", id, "cat"], { stdin: "through the sandbox" });
   assert.deepEqual(piped, { code: 0, out: "through the sandbox", err: "" });
   await until("its line is in the log", async () => (await agent.ok("logs", id)).includes("serving on port"));
