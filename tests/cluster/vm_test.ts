@@ -58,6 +58,7 @@ Deno.test("VMs go to the nodes that can run them", async (t) => {
 
   await t.step("a prepared node takes them at once, and announces that after a reload", async () => {
     n2.engine.accelerator = "emulation";
+    n2.engine.network = n2.running.subnets.own.replace(/\.\d+\/\d+$/, "");
     const { id, node } = await spawn();
     assert.equal(node, "n2");
     await until(

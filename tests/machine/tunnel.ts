@@ -104,6 +104,13 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
     await machine.run("hypercore stop --grace 0 clock");
   },
 
+  async "WireGuard: a connection from the other node wakes a workload"(machine) {
+    await machine.run(`hypercore ${SPAWN} --name nap --node vm --sleep-after 5s --stop-timeout 0`);
+    await prints(machine, `${ON_SECOND} hypercore list`, /sleeping/);
+    assert.match(await machine.run("hypercore exec far wget -qO- nap:8080"), /^Hello/);
+    await machine.run("hypercore stop --grace 0 nap");
+  },
+
   async "WireGuard: the tunnel ends with the revocation of the only peer"(machine) {
     await machine.run(`hypercore stop --grace 0 near; hypercore stop --grace 0 far
       systemctl stop second; hypercore members revoke second`);
