@@ -179,7 +179,11 @@ export async function startNode(
   });
   const storage = await openBackupStorage(config), { restic } = storage;
   const workloadSecrets = new WorkloadSecrets();
-  const ports = openPorts(config, { proxy, kernel: networks.ports, subnet: options.ownSubnet.cidr });
+  const ports = openPorts(config, {
+    proxy,
+    kernel: networks.ports,
+    isAddressOf: (nodeId, address): boolean => subnets.isAddressOf(nodeId, address),
+  });
   const manager: WorkloadManager = stack.use(
     await openWorkloads({
       config,
@@ -613,10 +617,11 @@ export async function startNode(
   stack.use(await subnets.follow(cluster));
   // Disposed before the node leaves, so that the kernel keeps the ports of other nodes' workloads.
   stack.use(ports);
-  stack.defer(addresses.listen(() => {
-    ports.addressesChanged();
-    void manager.syncRoutes();
-  }));
+  for (const source of [addresses, subnets]) {
+    stack.defer(source.listen(() => {
+      if (ports.addressesChanged()) void manager.syncRoutes();
+    }));
+  }
   isServing = true;
   for (const feature of features) await feature.start?.();
   discovery.follow({ selfId: nodeId, core, subnets, joined: cluster.joined });

@@ -3,7 +3,7 @@
  * listens on the same ports, which keeps other programs from taking them, and relays the rest: loopback, IPv6 and the PROXY protocol.
  */
 
-import { BlockList, isIPv4 } from "node:net";
+import { isIPv4 } from "node:net";
 import { INTERFACE_PREFIX } from "../../runtime/network/interface_names.ts";
 import type {
   ForwardedPort,
@@ -28,7 +28,7 @@ const RECHECK_MS = 500;
 
 /** A published port with the workloads that are ready for its connections. */
 export interface ServedPort extends PublishedMapping {
-  targets: readonly (RelayTarget & { isLocal: boolean })[];
+  targets: readonly (RelayTarget & { nodeId: string; isLocal: boolean })[];
 }
 
 /** A workload of this node that has published ports and an address, whether it is ready or not. */
@@ -52,8 +52,8 @@ export interface PortTable {
 export interface PublishedPortsOptions {
   proxy: Pick<Proxy, "applyRelays" | "checkPort">;
   kernel: Pick<PortForwarding, "set" | "foreignSockets">;
-  /** Subnet of this node's containers, IPv4 CIDR. */
-  subnet: string;
+  /** Reports whether an IPv4 address is in the subnet that another node rightfully holds. */
+  isAddressOf: (nodeId: string, address: string) => boolean;
   /** Addresses of the ports that name none; `::` for all. */
   bindHosts: readonly string[];
   /** Where the agent listens, or will once it has started. */
@@ -64,7 +64,7 @@ export interface PublishedPortsOptions {
 /** Returns the published ports of an agent's machine. */
 export function openPorts(
   config: AgentConfig,
-  parts: Pick<PublishedPortsOptions, "proxy" | "kernel" | "subnet">,
+  parts: Pick<PublishedPortsOptions, "proxy" | "kernel" | "isAddressOf">,
 ): PublishedPorts {
   const { grpcBindAddr, httpBindAddr, cluster: { bind } } = config;
   const ofCluster = (...ports: number[]) =>
@@ -85,19 +85,17 @@ export function openPorts(
 /** The published ports of this node. After disposal the kernel keeps forwarding them as it did. */
 export class PublishedPorts implements Disposable {
   readonly #options: PublishedPortsOptions;
-  readonly #subnet = new BlockList();
   #applied?: { served: readonly ServedPort[]; publishers: string; atMs: number };
   #relayed: RelayTable["published"] = [];
   #httpPorts: ReadonlySet<number> = new Set();
   /** Host ports that no other program had when they were opened, as texts. */
   #free = new Set<string>();
   #failures: PortFailure[] = [];
+  #isStale = false;
   #isDisposed = false;
 
   constructor(options: PublishedPortsOptions) {
     this.#options = options;
-    const [network, prefix] = options.subnet.split("/");
-    this.#subnet.addSubnet(network, Number(prefix));
   }
 
   /** Throws an Error with port and reason if the agent or another program has one of the ports. */
@@ -122,9 +120,10 @@ export class PublishedPorts implements Disposable {
     return [...this.#failures, ...await this.#options.proxy.applyRelays({ published, workloads })];
   }
 
-  /** Makes the next {@linkcode apply} read the node's addresses again. */
-  addressesChanged(): void {
-    this.#applied = undefined;
+  /** Makes the next {@linkcode apply} read this node's addresses and the subnets of the others again. Returns whether that can matter. */
+  addressesChanged(): boolean {
+    this.#isStale = true;
+    return this.#applied?.served.length !== 0;
   }
 
   [Symbol.dispose](): void {
@@ -134,16 +133,18 @@ export class PublishedPorts implements Disposable {
   async #forward(served: readonly ServedPort[], publishers: readonly Publisher[]): Promise<void> {
     const before = this.#applied,
       now = { served, publishers: JSON.stringify(publishers), atMs: performance.now() };
-    const isSame = before?.served === served && before.publishers === now.publishers;
+    const isSame = !this.#isStale && before?.served === served && before.publishers === now.publishers;
     if (isSame && (this.#failures.length === 0 || now.atMs - before.atMs < RECHECK_MS)) return;
     this.#applied = undefined;
+    this.#isStale = false;
     const conflicts = await this.#conflicts(served);
     const addresses = new Map(publishers.map(({ id, address }) => [id, address]));
     const ports = served.map((port, index) => ({
       ...port,
-      // The address of another node's workload must not lead to a container of this one.
       targets: nearest(
-        port.targets.filter(({ isLocal, address }) => isLocal || !this.#subnet.check(address)),
+        port.targets.filter(({ isLocal, nodeId, address }) =>
+          isLocal || this.#options.isAddressOf(nodeId, address)
+        ),
         addresses,
       ),
       except: conflicts[index].map(({ hostPort }) => hostPort),

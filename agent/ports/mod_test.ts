@@ -6,8 +6,8 @@ import { type PortTable, PublishedPorts, type ServedPort } from "./mod.ts";
 import { FakePortForwarding } from "./testing.ts";
 
 const LAN = "192.0.2.1";
-const FAR = { id: "far", address: "10.48.1.2", isLocal: false },
-  NEAR = { id: "near", address: "10.48.0.2", isLocal: true };
+const FAR = { id: "far", nodeId: "n2", address: "10.48.1.2", isLocal: false },
+  NEAR = { id: "near", nodeId: "n1", address: "10.48.0.2", isLocal: true };
 
 function port(fields: Partial<ServedPort> = {}): ServedPort {
   return { protocol: "tcp", hostPort: 8080, containerPort: 80, count: 1, targets: [FAR], ...fields };
@@ -18,7 +18,7 @@ function node() {
   const ports = new PublishedPorts({
     proxy,
     kernel,
-    subnet: "10.48.0.0/24",
+    isAddressOf: (_, address) => address.startsWith("10.48.1."),
     bindHosts: ["::"],
     agentSockets: [{ protocol: "tcp", host: "127.0.0.1", port: 8000 }, {
       protocol: "udp",
@@ -42,7 +42,9 @@ function node() {
 
 Deno.test("a port leads to this node's replicas, and only without them to other nodes", async () => {
   const { apply, forwarded } = node();
-  const served = [port({ targets: [FAR, NEAR, { id: "liar", address: "10.48.0.3", isLocal: false }] })];
+  const served = [
+    port({ targets: [FAR, NEAR, { id: "liar", nodeId: "n2", address: "10.48.0.3", isLocal: false }] }),
+  ];
   await apply(served, { publishers: [{ ...NEAR, published: served }] });
   assert.deepEqual(forwarded()[0].targets, [NEAR.address]);
   await apply(served);

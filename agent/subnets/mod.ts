@@ -95,6 +95,12 @@ export class Subnets {
     return describeOverlap(cidr, [own.cidr, ...own.routes]) === undefined ? cidr : undefined;
   }
 
+  /** Reports whether an IPv4 address is in the subnet that {@linkcode of} returns for a node. */
+  isAddressOf(nodeId: string, address: string): boolean {
+    const subnet = this.of(nodeId);
+    return subnet !== undefined && overlaps(`${address}/32`, subnet);
+  }
+
   /** Reports whether an IPv4 address is in the subnet of any node. */
   covers(address: string): boolean {
     return this.#options.records.claims.covers(address);

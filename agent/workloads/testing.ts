@@ -243,7 +243,7 @@ export async function startManager(
     ports: new PublishedPorts({
       proxy,
       kernel: new FakePortForwarding(),
-      subnet: "10.0.0.0/24",
+      isAddressOf: () => false,
       bindHosts: ["::"],
       agentSockets: [],
       interfaces: () => [],

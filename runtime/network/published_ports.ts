@@ -187,7 +187,7 @@ function forwardingChains(
   ports: readonly ForwardedPort[],
   { subnet, loopIndex }: { subnet: Subnet; loopIndex: number },
 ): Chain[] {
-  const { entry, exit } = portLoopNames(subnet);
+  const { exit } = portLoopNames(subnet);
   const ours = `"${INTERFACE_PREFIX}*"`, tunnel = `"${TUNNEL_INTERFACE}"`;
   const fromContainer = `iifname ${ours} iifname != ${tunnel} ip saddr ${subnet.cidr}`;
   const served = ports.filter(({ targets }) => targets.length > 0);
@@ -224,11 +224,6 @@ function forwardingChains(
       ...toNodeOnly,
       ...served.map((port) => `${match(port)} dup to ${LOOP_HOP} device ${loopIndex} drop`),
     ],
-  }, {
-    // `dup` sets the flag "don't fragment", with which a large datagram would be lost.
-    name: "into_loop",
-    hook: "type filter hook output priority raw",
-    rules: [`oifname "${entry}" meta l4proto udp ip frag-off set 0`],
   }, {
     name: "arriving",
     hook: "type nat hook prerouting priority dstnat - 1",

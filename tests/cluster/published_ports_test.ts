@@ -24,6 +24,8 @@ Deno.test("a published port leads to its workload on every node, and to no other
   );
   // The containers of n2 are at 127.0.9.x, where the test answers for the first of them.
   n2.engine.network = "127.0.9";
+  // No node can have a subnet on loopback.
+  n1.running.subnets.isAddressOf = (nodeId) => nodeId === n2.identity.nodeId;
   const workload = stack.use(
     new TestUpstream(async (connection) => connection.send(await connection.until(/\n/)), {
       hostname: "127.0.9.2",

@@ -39,8 +39,8 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
   },
 
   async "WireGuard: a private network spans the nodes, and a capture shows no payload"(machine) {
-    await machine.run(`hypercore ${SPAWN} --name near --node vm --publish 8085:8080
-      ${ON_SECOND} hypercore ${SPAWN} --name far --node second --publish 8086:8080
+    await machine.run(`hypercore ${SPAWN} --name near --node vm --publish 8085:8080 --publish 8085:9/udp
+      ${ON_SECOND} hypercore ${SPAWN} --name far --node second --publish 8086:8080 --publish 8086:9/udp
       for link in cable hc-tunnel; do
         systemd-run --unit capture-$link tcpdump -i $link -U -Z root --immediate-mode -w /tmp/$link.pcap
         until [ -e /tmp/$link.pcap ]; do sleep 1; done
@@ -58,6 +58,21 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
     assert.equal(await machine.curl(8086, "-m", "10"), undefined);
     await machine.run("ufw allow 8086/tcp");
     assert.match(await machine.page(8086), /^Hello/);
+  },
+
+  async "WireGuard: a client's first datagram reaches a published port, also a large one"(machine) {
+    for (const [name, port] of [["near", 8085], ["far", 8086]]) {
+      // The second counter is that of datagrams for ports on which nothing listens.
+      const received = async () =>
+        Number(/^Udp: \d+ (\d+)/m.exec(await machine.run(`hypercore exec ${name} cat /proc/net/snmp`))![1]);
+      await machine.run(`ufw allow ${port}/udp`);
+      const before = await received();
+      await machine.until(`${name} receives it`, async () => {
+        const send = `dd if=/dev/zero bs=20000 count=1 >/dev/udp/${ADDRESS}/${port}`;
+        await machine.runCommand({ program: "bash", args: ["-c", send], timeoutMs: 60_000 });
+        return await received() > before;
+      });
+    }
   },
 
   async "WireGuard: the tunnel outlives the agent, and restarts of Docker and ufw"(machine) {

@@ -252,7 +252,13 @@ export class RoutePlan {
     if (!sourceRequest?.publish.length) return [];
     const canSleep = sourceRequest.sleepAfterMs > 0;
     const targets = healthy
-      .map(({ nodeId, state: { address } }) => ({ id, address, canSleep, isLocal: nodeId === this.#selfId }))
+      .map(({ nodeId, state: { address } }) => ({
+        id,
+        nodeId,
+        address,
+        canSleep,
+        isLocal: nodeId === this.#selfId,
+      }))
       .filter(({ address, isLocal }) => isLocal || isIPv4(address));
     try {
       return parsePublished(sourceRequest).map((mapping) => ({
