@@ -44,13 +44,14 @@ services:${
 volumes: { data1: {}, data2: {}, data3: {} }
 `;
 
+/** The Sentinels know redis1 by name, so it announces that name once it is a replica. They find the others at their own addresses. */
 const REDIS_FILE = `
 services:${
   numbered((n) => `
   redis${n}:
     image: test/redis:1
     command: redis-server --protected-mode no --dir /data --appendonly yes ${
-    n > 1 ? "--replicaof redis1 6379" : ""
+    n > 1 ? "--replicaof redis1 6379" : "--replica-announce-ip redis1"
   }
     volumes: ["redis${n}:/data"]
     healthcheck: { test: [CMD, redis-cli, ping], interval: 3s }
@@ -259,6 +260,15 @@ Deno.test("Redis with three Sentinels fails over, and leaves another application
     await cluster.lan.unplug([at]);
     await cluster.agents[at].killMachine();
     await clientsWrite(1);
+    // A server that is known under two addresses would be made a replica of itself.
+    for (const sentinel of await living("cache/sentinel")) {
+      const known = await shell(
+        sentinel,
+        "for of in master replicas; do redis-cli -p 26379 sentinel $of main; done",
+      );
+      const runIds = known.match(/^[0-9a-f]{40}$/gm) ?? [];
+      assert.deepEqual(runIds, [...new Set(runIds)]);
+    }
     await primary();
     await otherIsUntouched();
   });
