@@ -104,6 +104,7 @@ export class ContainerNetworks implements Network {
   readonly #tables = new Map<string, ManagedTable>();
   #privateRules?: PrivateNetworkRules;
   readonly #containers = new KeyedLock();
+  readonly #resets = new Semaphore(1);
   readonly #changes = new Semaphore(MAX_CONCURRENT_CHANGES);
   /** Lock of the nft table. Shared by changes for single containers. */
   readonly #tableLock = new SharedLock();
@@ -227,7 +228,7 @@ export class ContainerNetworks implements Network {
 
   /** Ends the connections with the addresses in `cidr`, whose machine is gone, at their remaining ends. Throws `failed`. */
   resetConnections(cidr: string): Promise<void> {
-    return resetConnections(this.#run, cidr);
+    return this.#resets.run(() => resetConnections(cidr, { run: this.#run, table: this.table("resets") }));
   }
 
   attach(id: string, options: NetworkAttachOptions = {}): Promise<ContainerNetwork> {

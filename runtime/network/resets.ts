@@ -3,6 +3,7 @@ import { errnoOf, openCLibrary } from "../deno/c_library.ts";
 import type { RunCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { conntrack } from "./forwarding.ts";
+import type { Table } from "./tables.ts";
 
 /** Packet mark of the segments that {@linkcode resetConnections} sends. They must not be tracked. */
 export const PROBE_MARK = 0x0400_0000;
@@ -27,20 +28,27 @@ interface Tuple {
 
 /**
  * Ends the connections with the addresses in `cidr`, whose machine is gone, at their remaining ends: containers, virtual machines and
- * clients of published ports. Throws `failed`.
+ * clients of published ports. Calls with the same `table` must not overlap. Throws `failed`.
  *
  * A reset counts only with the right sequence number, which an end that waits for a response does not reveal. So each end gets an
  * acknowledgment outside of its window in its peer's name, and answers it (RFC 9293 §3.10.7.4). By then the connection is no longer
  * tracked, and the firewall rejects that answer with a reset.
  */
-export async function resetConnections(run: RunCommand, cidr: string): Promise<void> {
+export async function resetConnections(
+  cidr: string,
+  { run, table }: { run: RunCommand; table: Table },
+): Promise<void> {
   const clients = await conntrack(run, ["-D", "--orig-src", cidr]);
   const ends = establishedIn(clients).map(({ reply }) => reply);
   for (const server of await serversIn(run, cidr)) {
     const deleted = await conntrack(run, ["-D", "--reply-src", server]);
     for (const { original } of establishedIn(deleted)) ends.push(original);
   }
-  if (ends.length > 0) send(ends);
+  if (ends.length === 0) return;
+  const rules = [`meta mark ${PROBE_MARK} notrack`];
+  await table.set([{ name: "probes", hook: "type filter hook output priority raw", rules }]);
+  send(ends);
+  await table.set([]);
 }
 
 /** Returns the addresses in `cidr` to which connections lead. conntrack takes no prefix for them. */

@@ -85,6 +85,7 @@ export interface RulesetOptions {
  * - The maximum segment size that a container offers is reduced to fit the host's uplink, whose MTU is smaller in VPNs and some clouds.
  *   Otherwise, connections would hang if a firewall drops the ICMP messages of path MTU discovery.
  * - A TCP connection that is not tracked is reset, since its other end is gone (resets.ts).
+ * - Chains of the type `nat` see only the first packet of a connection, and none that another one has translated.
  * - Sets are declared with `typeof`, so that nft 1.0 and 1.1 can read each other's sets.
  */
 export function ruleset(options: RulesetOptions): string {
@@ -118,11 +119,12 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
   }
   chain prerouting {
     type filter hook prerouting priority mangle; policy accept;
-    iifname @veths goto from_containers
     iifname ${tunnel} goto from_tunnel
-    ${IS_PRIVATE} iifname != "lo" drop
-    iifname != "lo" ${toDns} drop
-    iifname != "lo" ip daddr ${subnet.gateway} meta l4proto udp drop
+    iifname @veths goto from_containers
+    iifname "lo" accept
+    ${IS_PRIVATE} drop
+    ${toDns} drop
+    ip daddr ${subnet.gateway} meta l4proto udp drop
   }
   chain from_containers {
     meta nfproto ipv6 drop
@@ -157,21 +159,24 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     type nat hook prerouting priority dstnat - 5; policy accept;
     ip daddr ${DOCKER_RESOLVER} iifname @veths meta l4proto { tcp, udp } th dport 53 dnat ip to ${subnet.gateway}
   }
-  chain translated {
-    type filter hook prerouting priority dstnat + 10; policy accept;
-    ct state != new accept
-    ${IS_ADMITTED} goto admitted
-    iifname @veths ip daddr ${VIRTUAL_NETWORK} goto rejected
+  chain untranslated {
+    type nat hook prerouting priority dstnat + 10; policy accept;
+    ip daddr ${VIRTUAL_NETWORK} iifname @veths goto rejected
   }
   chain admitted {
+    ip saddr ${subnet.cidr} iifname != @veths drop
     tcp flags & syn == 0 goto rejected
     ct timeout set "closed"
-    ip daddr vmap @ingress
+    oifname @veths ip daddr vmap @ingress
+  }
+  chain clamp {
+    iifname @veths tcp option maxseg size set rt mtu return
+    oifname ${tunnel} tcp option maxseg size set rt mtu
   }
   chain to_containers {
     type filter hook forward priority filter - 10; policy accept;
-    tcp flags syn iifname @veths tcp option maxseg size set rt mtu
-    tcp flags syn oifname ${tunnel} tcp option maxseg size set rt mtu
+    tcp flags syn jump clamp
+    ct state new ${IS_ADMITTED} jump admitted
     ${IS_PRIVATE} oifname ${ours} accept
     ${IS_PRIVATE} goto rejected
     ip saddr ${subnet.cidr} iifname != @veths drop
@@ -182,13 +187,10 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     iifname ${ours} ct state new tcp flags & syn == 0 goto rejected
     drop
   }
-  chain probes {
-    type filter hook output priority raw; policy accept;
-    meta mark ${PROBE_MARK} notrack
-  }
   chain host_to_containers {
     type filter hook output priority filter - 10; policy accept;
     ct state new ct status dnat ip daddr vmap @ingress
+    oifname != ${ours} accept
     oifname != @veths oifname != ${tunnel} accept
     meta skuid != 0 jump other_users
     ct state established,related accept

@@ -9,8 +9,8 @@ const PRIVATE_BIT = 0x0200_0000;
 export const PUBLISHED_BIT = 0x1000_0000;
 
 /**
- * nft statement that lets a connection reach a container or the tunnel. Use it in the hook prerouting up to the priority `dstnat + 5`, or
- * in the hook output before `filter - 10`. Before `mangle`, it also lets a container connect to an address of its node.
+ * nft statement that lets a connection reach a container or the tunnel. Use it before the priority `filter - 10` of the hooks forward
+ * or output. In prerouting before `mangle`, it also lets a container connect to an address of its node.
  */
 export const ADMIT = `ct mark set ct mark | ${ADMITTED_BIT}`;
 /** nft condition that matches the packets of admitted connections. */

@@ -49,11 +49,11 @@ export function privateChains(
     rules: [`ip daddr != ${VIRTUAL_NETWORK} accept`, `iifname != ${setOf(veths)} accept`, ...translations],
   }, {
     name: "admit",
-    hook: "type filter hook prerouting priority dstnat + 5",
+    hook: "type filter hook forward priority filter - 20",
     rules: [
       "ct state != new accept",
       `iifname != ${setOf([...veths, `"${TUNNEL_INTERFACE}"`])} accept`,
-      `ip daddr ${subnet.cidr} fib daddr oifname != ${setOf(veths)} accept`,
+      `ip daddr ${subnet.cidr} oifname != ${setOf(veths)} accept`,
       ...admissions,
     ],
   }, {

@@ -217,8 +217,9 @@ Deno.test("workloads of two nodes connect through the tunnel", async (t) => {
     await far.host.run("ip", "link", "set", TUNNEL_INTERFACE, "down");
     // In a process of its own, because its raw socket must be in the node's network namespace.
     const reset = `import { resetConnections } from "${import.meta.resolve("./resets.ts")}";
-      import { runCommand } from "${import.meta.resolve("../lib/command.ts")}";
-      await resetConnections(runCommand, "${FAR_SUBNET}");`;
+      import { ManagedTable } from "${import.meta.resolve("./tables.ts")}";
+      import { runCommand as run } from "${import.meta.resolve("../lib/command.ts")}";
+      await resetConnections("${FAR_SUBNET}", { run, table: new ManagedTable({ table: "resets", run }) });`;
     await near.host.run(Deno.execPath(), "eval", reset);
     for (const each of [tcp, direct]) assert.equal(await each.ask(""), "reset");
     const open = async () => (await inside(near, local, `ss -Hnt dst ${db.address}`)).stdout;

@@ -165,11 +165,11 @@ function chainsOf(plan: TunnelPlan): Chain[] {
     plan.port,
     ...plan.peers.map(({ port }) => port).filter((port) => port >= FIRST_UNPRIVILEGED_PORT),
   ];
-  const outward = `iifname "${INTERFACE_PREFIX}*" oifname != "${INTERFACE_PREFIX}*" ct direction original`;
+  const outward = `iifname "${INTERFACE_PREFIX}*" oifname != "${INTERFACE_PREFIX}*"`;
   return [
     {
-      name: "forward",
-      hook: "type filter hook forward priority filter",
+      name: "leaving",
+      hook: "type nat hook postrouting priority srcnat - 10",
       rules: [`udp dport ${setOf(ports)} ${outward} drop`],
     },
     ...plan.kind === "vxlan" ? vxlanChains(plan) : [],
