@@ -68,7 +68,7 @@ export function parsePublished(text: string): Omit<PublishedPort, "$typeName"> {
   if (match === null) {
     throw new Error(`"${text}" is not [ADDRESS:]HOST:PORT, optionally with /tcp, /udp or /proxy`);
   }
-  const [, ipv6, hostAddress = ipv6 ?? "", host, container, kind] = match;
+  const [, ipv6, ipv4, host, container, kind] = match, hostAddress = ipv4 ?? ipv6 ?? "";
   const [from, to] = [host ?? container, container].map(parsePortRange);
   if (from.count !== to.count) throw new Error("the two ranges have different lengths");
   return {
