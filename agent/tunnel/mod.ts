@@ -28,8 +28,8 @@ import { Paths } from "./paths.ts";
 /** Maximum number of paths that a node probes for one `hypercore check`. */
 export const MAX_CHECKED_PATHS = 16;
 const TICK_MS = 250;
-/** Time for which new MTUs are collected into one update, milliseconds per peer. */
-const MTU_PAUSE_MS = 5;
+/** Time for which changes of paths are collected into one update, milliseconds per peer. */
+const PATH_PAUSE_MS = 5;
 /** Minimum interval between two writes of this node's record, milliseconds. Another node may keep replacing it. */
 const ANNOUNCE_MS = 2_000;
 
@@ -64,7 +64,7 @@ export class NodeTunnel implements Feature {
   #own: { end: TunnelEnd; privateKey: string; identityKey: Uint8Array };
   #isUpdateDue = false;
   #isAnnounced = false;
-  #hasNewMtu = false;
+  #havePathsChanged = false;
   /** Start of the last update, on the monotonic clock. */
   #updatedMs = 0;
   /** Earliest time for writing this node's record, on the monotonic clock. */
@@ -77,7 +77,7 @@ export class NodeTunnel implements Feature {
     this.#paths = new Paths({
       tunnel,
       lifeOf: (id) => core.lifeOf(id) ?? "left",
-      onMtu: () => this.#hasNewMtu = true,
+      onChange: () => this.#havePathsChanged = true,
       onDead: (subnet) => void this.#resets.run(() => this.#reset(subnet)),
       nowMs: () => performance.now(),
       signal,
@@ -146,7 +146,7 @@ export class NodeTunnel implements Feature {
       this.#changed();
       void this.#updates.run(() => Promise.resolve(this.#paths.probeAll()));
     }
-    if (this.#hasNewMtu && performance.now() > this.#updatedMs + this.#peers.size * MTU_PAUSE_MS) {
+    if (this.#havePathsChanged && performance.now() > this.#updatedMs + this.#peers.size * PATH_PAUSE_MS) {
       this.#changed();
     }
     void this.#announce();
@@ -180,7 +180,7 @@ export class NodeTunnel implements Feature {
     this.#updates.run(async () => {
       // Lets the caller finish its batch of records.
       await Promise.resolve();
-      this.#isUpdateDue = this.#hasNewMtu = false;
+      this.#isUpdateDue = this.#havePathsChanged = false;
       this.#updatedMs = performance.now();
       if (!this.#stack.disposed) await this.#update();
     }).catch((error) => this.#options.log.error("cannot update the tunnel", { reason: reasonOf(error) }));
@@ -210,7 +210,14 @@ export class NodeTunnel implements Feature {
       reserved: remote.length === 0 || subnets.isPoolRouted
         ? remote
         : [subnets.pool, ...outsideOf(subnets.pool, remote)],
-      peers: Array.from(this.#peers, ([id, peer]) => ({ ...peer, mtu: this.#paths.mtuOf(id) })),
+      peers: Array.from(
+        this.#peers,
+        ([id, peer]) => ({
+          ...peer,
+          mtu: this.#paths.mtuOf(id),
+          ...this.#paths.isDead(id) && { isDead: true },
+        }),
+      ),
     });
     this.#paths.set(this.#peers);
   }

@@ -38,8 +38,8 @@ interface Path {
 export interface PathsOptions {
   tunnel: Pick<Tunnel, "mtu" | "echo" | "verify">;
   lifeOf: (nodeId: string) => Life;
-  /** Called when the result of {@linkcode Paths.mtuOf} changes. */
-  onMtu: () => void;
+  /** Called when the result of {@linkcode Paths.mtuOf} or {@linkcode Paths.isDead} changes. */
+  onChange: () => void;
   /** Called once when a node is not live and its kernel does not answer either. */
   onDead: (subnet: string) => void;
   /** Monotonic clock, milliseconds. */
@@ -83,6 +83,11 @@ export class Paths {
     return this.#paths.get(id)?.mtu;
   }
 
+  /** Reports whether a node is not live and its kernel does not answer either. */
+  isDead(id: string): boolean {
+    return this.#paths.get(id)?.isDead === true;
+  }
+
   /** Makes all probes due. They also tell WireGuard's peers of this node's new address or sessions. */
   probeAll(): void {
     for (const path of this.#paths.values()) path.dueMs = 0;
@@ -117,9 +122,10 @@ export class Paths {
   }
 
   async #measure(path: Path, full: number): Promise<void> {
-    const { tunnel, onMtu, nowMs, signal, log } = this.#options;
+    const { tunnel, onChange, nowMs, signal, log } = this.#options;
     const { gateway } = parseSubnet(path.peer.subnet);
     let mtu = await tunnel.echo(gateway, { sizes: [full, MIN_MTU], signal });
+    if (mtu > 0 && path.isDead) onChange();
     if (mtu > 0) Object.assign(path, { misses: 0, isDead: false, hasAnswered: true });
     if (mtu > 0 && mtu < full) {
       const steps = Array.from(
@@ -137,13 +143,14 @@ export class Paths {
     if (mtu === path.mtu) return;
     if (mtu < full) log.warn("the network drops large packets to a node", { address: path.peer.host, mtu });
     path.mtu = mtu;
-    onMtu();
+    onChange();
   }
 
   #judge(id: string, path: Path): void {
-    const { lifeOf, onDead, nowMs } = this.#options;
+    const { lifeOf, onChange, onDead, nowMs } = this.#options;
     const life = lifeOf(id);
     if ((life === "live") !== (path.life === "live")) {
+      if (path.isDead) onChange();
       Object.assign(path, { dueMs: -1, hasAnswered: false, isDead: false });
     }
     path.life = life;
@@ -151,6 +158,7 @@ export class Paths {
     const needed = life === "left" || path.hasAnswered ? MISSES_WITHOUT_AGENT : 1;
     if (path.misses < needed || nowMs() - path.probedMs > EVIDENCE_MS) return;
     path.isDead = true;
+    onChange();
     onDead(path.peer.subnet);
   }
 }

@@ -17,7 +17,7 @@ function setUp(count = 1) {
       },
     },
     lifeOf: () => world.life,
-    onMtu() {},
+    onChange() {},
     onDead: (subnet) => world.dead.push(subnet),
     nowMs: () => world.nowMs,
     signal: new AbortController().signal,

@@ -240,12 +240,23 @@ function forwardingChains(
     name: "leaving",
     hook: "type nat hook postrouting priority srcnat - 1",
     rules: [
+      "ct direction reply return",
       // Without a route to the target, the packet would take the default route.
       `${IS_PUBLISHED} oifname != ${ours} drop`,
       `${IS_PUBLISHED} oifname ${tunnel} snat to ${subnet.gateway}`,
       `${IS_PUBLISHED} ip saddr ${subnet.cidr} snat to ${subnet.gateway}`,
+      `ip saddr != ${subnet.cidr} return`,
+      `oifname ${ours} return`,
+      `oifname "lo" return`,
+      ...ports.map(reserveSourcePorts),
     ],
   }];
+}
+
+/** Returns the rule that keeps other containers from sending from a published port of the node. Its clients' packets would count as replies. */
+function reserveSourcePorts({ protocol, hostPort, count, targets }: ForwardedPort): string {
+  const others = targets.length === 0 ? "" : `ip saddr != ${setOf(targets)} `;
+  return `${protocol} sport ${range(hostPort, count)} ${others}masquerade fully-random`;
 }
 
 function match({ hosts, protocol, hostPort, count, except }: ForwardedPort): string {

@@ -120,6 +120,16 @@ Deno.test("the kernel forwards published ports", async (t) => {
     assert.equal(await outside(80, { host: a.address, seconds }), "");
   });
 
+  await t.step("only the workload of a published port sends from it", async () => {
+    const send = `import socket; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(("", 8080))
+for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
+    for (const { netnsPath, address } of [b, a]) {
+      await host.run("nsenter", `--net=${netnsPath}`, "python3", "-c", send);
+      const { stdout } = await host.run("conntrack", "-D", "-s", address, "-d", OUTSIDE);
+      assert.equal(stdout.match(/dport=8080/g)?.length === 2, address === a.address, stdout);
+    }
+  });
+
   await t.step("published ports obey the host's input rules and ingress_ports", async () => {
     await sh(
       host,

@@ -84,6 +84,7 @@ export interface RulesetOptions {
  *   also apply to connections that a container opened while the table was missing.
  * - The maximum segment size that a container offers is reduced to fit the host's uplink, whose MTU is smaller in VPNs and some clouds.
  *   Otherwise, connections would hang if a firewall drops the ICMP messages of path MTU discovery.
+ * - A container sends ICMP errors only about its own connections.
  * - A TCP connection that is not tracked is reset, since its other end is gone (resets.ts).
  * - Chains of the type `nat` see only the first packet of a connection, and none that another one has translated.
  * - Sets are declared with `typeof`, so that nft 1.0 and 1.1 can read each other's sets.
@@ -130,6 +131,8 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     meta nfproto ipv6 drop
     iifname . ip saddr != @sources drop
     ct state established ${IS_ADMITTED} accept
+    ct state related iifname . ct original ip saddr != @sources iifname . ct reply ip saddr != @sources drop
+    ct state invalid meta l4proto icmp drop
     ct state established,related ct direction reply accept
     ct state established ct status snat accept
     ct state established ct mark ${OPEN_PORT_MARK} accept

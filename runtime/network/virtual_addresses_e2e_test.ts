@@ -22,6 +22,14 @@ udp = socket.socket(type=socket.SOCK_DGRAM); udp.bind(("", 7)); tcp = socket.cre
 threading.Thread(target=datagrams).start(); print("up", flush=True)
 while True: threading.Thread(target=lines, args=tcp.accept()).start()`;
 
+/** Sends the ICMP message "time exceeded" about a response of that server. Arguments: its address, and the client's address and port. */
+const TIME_EXCEEDED = `
+import socket, struct, sys
+server, client = map(socket.inet_aton, sys.argv[1:3])
+quote = struct.pack("!BBHIBBH4s4sHHHH", 0x45, 0, 28, 0, 64, 17, 0, server, client, 7, int(sys.argv[3]), 8, 0)
+checksum = 0xffff - (0x0b00 + sum(struct.unpack("!14H", quote))) % 0xffff
+socket.socket(type=socket.SOCK_RAW, proto=1).sendto(struct.pack("!HHI", 0x0b00, checksum, 0) + quote, (sys.argv[1], 0))`;
+
 /** Starts a program in a container's network; it ends with the site. */
 function start(site: Site, { netnsPath }: ContainerNetwork, command: string[]) {
   const pipes = { stdin: "piped", stdout: "piped", stderr: "null" } as const;
@@ -185,6 +193,30 @@ Deno.test("workloads of two nodes connect through the tunnel", async (t) => {
     for (const to of [DB, db.address]) {
       await inside(near, app, `busybox ping -c 1 -W ${PATIENT_S} -s 4000 ${to}`);
     }
+  });
+
+  await t.step("with the ICMP errors of their ends, and of nobody else", async () => {
+    const refused = ["bash", "-c", `exec 3<>/dev/udp/${DB}/9; echo >&3; head -n 1 <&3 2>&1`];
+    assert.match(await stack.use(start(near, app, refused)).read(), /refused/);
+    const port =
+      /sport=(\d+)/.exec((await near.host.run("conntrack", "-L", "-p", "udp", "--dport", "7")).stdout)![1];
+    await near.host.run(
+      "nft",
+      "table ip seen { chain out { type filter hook postrouting priority 0; icmp type 11 counter; }; }",
+    );
+    for (const { netnsPath } of [outsider, app]) {
+      await near.host.run(
+        "nsenter",
+        `--net=${netnsPath}`,
+        "python3",
+        "-c",
+        TIME_EXCEEDED,
+        DB,
+        app.address,
+        port,
+      );
+    }
+    assert.match((await near.host.run("nft", "list table ip seen")).stdout, /packets 1 /);
   });
 
   await t.step("only if both nodes admit them", async () => {

@@ -106,6 +106,9 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
   });
   await cluster.lan.cut([0], [1, 2]);
   await cluster.until("the connections to a dead node end", () => waiting === 0);
+  const connect = ["psql", "-U", "postgres", "-c", "", "-h"];
+  await assert.rejects(n2.host.run("nsenter", `--net=/run/netns/${netns}`, ...connect, address), /refused/);
+  await assert.rejects(outside.run("env", ...connect, TestLan.address(2)), /refused/);
   await cluster.lan.heal();
   await cluster.isWhole();
 

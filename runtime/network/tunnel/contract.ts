@@ -13,6 +13,8 @@ export interface TunnelPeer {
   publicKey: string;
   /** Size of the largest packet that reaches it, bytes; if absent, its route keeps the MTU that it has. */
   mtu?: number;
+  /** Whether its machine is gone. Connections to its workloads are then refused, so that their clients do not wait. */
+  isDead?: boolean;
 }
 
 /** The desired state of a node's end of the tunnel. */

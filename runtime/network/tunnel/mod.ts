@@ -172,8 +172,21 @@ function chainsOf(plan: TunnelPlan): Chain[] {
       hook: "type nat hook postrouting priority srcnat - 10",
       rules: [`udp dport ${setOf(ports)} ${outward} drop`],
     },
+    ...refusingChains(plan),
     ...plan.kind === "vxlan" ? vxlanChains(plan) : [],
   ];
+}
+
+function refusingChains({ peers }: TunnelPlan): Chain[] {
+  const dead = peers.filter(({ isDead }) => isDead).map(({ subnet }) => subnet);
+  if (dead.length === 0) return [];
+  const toDead = `ct state new ip daddr ${setOf(dead)}`;
+  const rules = [`${toDead} meta l4proto tcp reject with tcp reset`, `${toDead} meta l4proto udp reject`];
+  return ["forward", "output"].map((name) => ({
+    name: `dead_${name}`,
+    hook: `type filter hook ${name} priority filter`,
+    rules,
+  }));
 }
 
 /** Returns the commands of `ip` that set the interface up with the gateway as its only address. `link` is undefined for a new one. */
