@@ -19,6 +19,7 @@ import { fakeMachine, TEST_CONFIG } from "../../tests/cluster/nodes.ts";
 import { memoryIdentity, verifyBeacon } from "../beacon/testing.ts";
 import type { AgentConfig } from "../config.ts";
 import type { Images } from "../images/images.ts";
+import { OwnSubnet } from "../subnets/own_subnet.ts";
 import { FakeProxy } from "../workloads/testing.ts";
 import { startNode } from "./mod.ts";
 
@@ -62,7 +63,7 @@ async function start(overrides: Partial<AgentConfig> = {}, token: string | undef
   const node = undo.use(
     await startNode(
       { ...config, dataDir, stateDir: dataDir, ...overrides },
-      options,
+      { ...options, ownSubnet: await OwnSubnet.open({ ...config, dataDir }, { routes: [] }) },
       new AbortController().signal,
     ),
   );
