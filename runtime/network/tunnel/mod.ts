@@ -165,11 +165,12 @@ function chainsOf(plan: TunnelPlan): Chain[] {
     plan.port,
     ...plan.peers.map(({ port }) => port).filter((port) => port >= FIRST_UNPRIVILEGED_PORT),
   ];
-  const outward = `iifname "${INTERFACE_PREFIX}*" oifname != "${INTERFACE_PREFIX}*"`;
+  const outward = `iifname "${INTERFACE_PREFIX}*" oifname != "${INTERFACE_PREFIX}*" ct direction original`;
   return [
     {
-      name: "leaving",
-      hook: "type nat hook postrouting priority srcnat - 10",
+      // Not in postrouting, where the packets of the kernel's WireGuard have the tunnel as their incoming interface.
+      name: "forward",
+      hook: "type filter hook forward priority filter",
       rules: [`udp dport ${setOf(ports)} ${outward} drop`],
     },
     ...refusingChains(plan),
