@@ -93,8 +93,10 @@ Deno.test("missing containerd and an unwritable data directory are reported in o
     const errors = outcome.err.split("\n").filter((line) => / error /.test(line));
     assert.equal(errors.length, 1, outcome.err);
   };
-  // Hides containerd. The shell is already running, and Deno is in another directory.
-  fails(await start("mount -t tmpfs none /usr/bin"), /there is no program "containerd" on the PATH/);
+  fails(
+    await start("mount --bind /dev/null /usr/bin/containerd"),
+    /there is no program "containerd" on the PATH/,
+  );
   await Deno.mkdir(agent.dataDir, { recursive: true });
   fails(await start(`mount -t tmpfs -o ro none ${agent.dataDir}`), /Cannot .*"[^"]*data[^"]*".*[Rr]ead-only/);
   assert.deepEqual(await agent.host.guestNetns(), []);
