@@ -86,7 +86,7 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
 
   async "WireGuard: a connection and a download outlast an upgrade of both agents"(machine) {
     await machine.run(
-      `hypercore ${SPAWN} --name clock --node second --publish 8087:9000 -- ${CLOCK}; ufw allow 8087/tcp`,
+      `${ON_SECOND} hypercore ${SPAWN} --name clock --node second --publish 8087:9000 -- ${CLOCK}; ufw allow 8087/tcp`,
     );
     await prints(machine, "hypercore exec near timeout 10 nc clock 9000", /tick/);
     await machine.run("hypercore exec near sh -c 'setsid nc clock 9000 >/tmp/ticks 2>&1 &'");
