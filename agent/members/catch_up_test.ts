@@ -44,7 +44,12 @@ async function cluster() {
   return { n1, n2, n3, away, stranger, ask };
 }
 
-const ADMITS_ALL = { isDenied: () => false, isMember: () => true, redeem: () => Promise.resolve(undefined) };
+const ADMITS_ALL = {
+  isDenied: () => false,
+  provedKey: () => undefined,
+  isMember: () => true,
+  redeem: () => Promise.resolve(undefined),
+};
 const NOTHING = { keysOf: [], denied: [], disputed: [], isRevoked: false };
 const WITHOUT_N3 = { ...NOTHING, keysOf: ["n1", "n2"], denied: ["n3"] };
 
