@@ -8,7 +8,7 @@ services:
     volumes: ["./web.py:/web.py:ro"]
     ports: [{ published: 8080, target: 8080, app_protocol: http }]
     mem_limit: 128m
-    healthcheck: {test: "wget -qO- http://127.0.0.1:8080/", interval: 1s, timeout: 10s}
+    healthcheck: {test: "wget -qO- http://127.0.0.1:8080/", interval: 1s, timeout: 10s, start_period: 30s}
     depends_on: {db: {condition: service_healthy}}
     deploy: {replicas: 2}
   db:
