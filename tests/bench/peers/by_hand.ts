@@ -57,7 +57,11 @@ async function addWireGuard(hosts: readonly TestHost[], owned: AsyncDisposableSt
     const link = linkOf(host);
     const succeeds = (script: string) => host.run("sh", "-c", script).then(() => true, () => false);
     if (!await succeeds(`ip link add ${link} type wireguard`)) {
-      const daemon = host.spawn("wireguard-go", ["--foreground", link], { stdout: "null", stderr: "null" });
+      // Like the agent's, it has a session of its own, and thus its own group in the scheduler.
+      const daemon = host.spawn("setsid", ["wireguard-go", "--foreground", link], {
+        stdout: "null",
+        stderr: "null",
+      });
       owned.defer(async () => {
         daemon.kill("SIGTERM"); // lets it remove its socket
         await daemon.status;
