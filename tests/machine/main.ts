@@ -161,9 +161,10 @@ const STEPS: Record<string, Step> = {
       for name in web stubborn polite fresh; do hypercore stop --grace 0 $name; done
       rm -r /etc/systemd/system/hypercore.service.d
       hypercore uninstall`);
+    // The kernel's shared workers keep the name of their last job, which may have been the tunnel's.
     const state = await machine.run(`nft list ruleset; iptables-save; ip6tables-save
       ip address; ip route show table all; ip rule; ip netns
-      cat /sys/kernel/security/apparmor/profiles /proc/mounts; ps -eo args | grep -v 'grep\\|uninstall'
+      cat /sys/kernel/security/apparmor/profiles /proc/mounts; ps -eo args | grep -v 'grep\\|uninstall\\|kworker/[0-9]'
       find /sys/fs/cgroup -type d; systemctl list-units --all
       find /etc /run /usr/local /var/cache ! -path /etc/default/hypercore`);
     assert.deepEqual(
