@@ -196,8 +196,8 @@ Deno.test("workloads of two nodes connect through the tunnel", async (t) => {
   });
 
   await t.step("with the ICMP errors of their ends, and of nobody else", async () => {
-    const refused = ["bash", "-c", `exec 3<>/dev/udp/${DB}/9; echo >&3; head -n 1 <&3 2>&1`];
-    assert.match(await stack.use(start(near, app, refused)).read(), /refused/);
+    const refused = `bash -c 'exec 3<>/dev/udp/${DB}/9; echo >&3; head -n 1 <&3'`;
+    await assert.rejects(inside(near, app, refused), /Connection refused/);
     const port =
       /sport=(\d+)/.exec((await near.host.run("conntrack", "-L", "-p", "udp", "--dport", "7")).stdout)![1];
     await near.host.run(
