@@ -4,7 +4,6 @@
  * paths.ts probes the peers, and runtime/network/tunnel/ configures the kernel.
  */
 
-import { BlockList } from "node:net";
 import { isDeepStrictEqual } from "node:util";
 import { create } from "@bufbuild/protobuf";
 import { type TunnelPath, TunnelPathSchema } from "../../proto/gen/hypercore/v1/tunnel_pb.ts";
@@ -20,6 +19,7 @@ import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
 import type { Feature } from "../rpc/mod.ts";
+import { overlaps } from "../subnets/core/cidr.ts";
 import type { Subnets } from "../subnets/mod.ts";
 import { encodeEnd, isOnMachine, obstacleOf, parseEnd, TUNNEL_PREFIX, type TunnelEnd } from "./ends.ts";
 import { tunnelKeys } from "./keys.ts";
@@ -209,7 +209,7 @@ export class NodeTunnel implements Feature {
       privateKey,
       reserved: remote.length === 0 || subnets.isPoolRouted
         ? remote
-        : [subnets.pool, ...outsideOf(subnets.pool, remote)],
+        : [subnets.pool, ...remote.filter((subnet) => !overlaps(subnet, subnets.pool))],
       peers: Array.from(
         this.#peers,
         ([id, peer]) => ({
@@ -251,11 +251,4 @@ export class NodeTunnel implements Feature {
       log.warn("cannot end the connections with a node", { subnet, reason: reasonOf(error) });
     });
   }
-}
-
-/** Returns the subnets that are not part of the pool. */
-function outsideOf(pool: string, subnets: readonly string[]): string[] {
-  const [base, prefix] = pool.split("/"), inside = new BlockList();
-  inside.addSubnet(base, Number(prefix));
-  return subnets.filter((subnet) => !inside.check(subnet.split("/")[0]));
 }

@@ -1,5 +1,5 @@
-import { type Cidr, formatCidr, parseCidr } from "./rules.ts";
-import type { Subnet } from "./subnet.ts";
+import { type Cidr, parseCidr } from "./rules.ts";
+import { dotted, type Subnet } from "./subnet.ts";
 
 /** Time for which other nodes may still lead connections to a freed address, milliseconds. */
 const REST_MS = 10 * 60_000;
@@ -41,8 +41,4 @@ export class RestingAddresses {
     }
     return ranges;
   }
-}
-
-function dotted(base: number): string {
-  return formatCidr({ base, prefix: 32 }).split("/")[0];
 }

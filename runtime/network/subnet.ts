@@ -46,6 +46,7 @@ export function parseSubnet(text: string): Subnet {
   return { cidr: `${dotted(network)}/${prefix}`, gateway: dotted(network + 1) };
 }
 
-function dotted(address: number): string {
+/** Formats an IPv4 address that is given as a number. */
+export function dotted(address: number): string {
   return [24, 16, 8, 0].map((shift) => (address >>> shift) & 255).join(".");
 }

@@ -1,3 +1,5 @@
+import { dotted } from "../../../runtime/network/subnet.ts";
+
 /** The addresses of an IPv4 network as numbers, from `start` (inclusive) to `end` (exclusive). */
 export interface AddressRange {
   start: number;
@@ -17,7 +19,7 @@ export function rangeOf(cidr: string): AddressRange {
 
 /** Formats the network that begins at the address `start`. */
 export function cidrAt(start: number, prefix: number): string {
-  return `${[24, 16, 8, 0].map((shift) => (start >>> shift) & 255).join(".")}/${prefix}`;
+  return `${dotted(start)}/${prefix}`;
 }
 
 /** Reports whether two networks have an address in common. */
