@@ -75,7 +75,10 @@ export class ConnectionGuard implements AsyncDisposable {
     this.#last = { atMs, count: level.count };
     const refused = await this.#enforceShares(level);
     for (const address of await isolation.refused()) {
-      refused.set(address, "it has as many open connections as --connections-limit permits");
+      refused.set(
+        address,
+        "it has as many open connections as --connections-limit permits; raise or remove that limit",
+      );
     }
     for (const [address, reason] of refused) if (!this.#refused.has(address)) onRefused(address, reason);
     this.#refused = refused;

@@ -164,7 +164,7 @@ Deno.test("containers reach only the proxied ports of their host, at all its add
   await assertCutOff(a.netnsPath, { host: OUTSIDE, port: 9090, what: "also at the next agent's start" });
 });
 
-Deno.test("a container cannot fill the connection table of its host", async () => {
+Deno.test("a container is blocked at its limit, or at its share of the connection table", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
