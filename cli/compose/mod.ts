@@ -18,10 +18,16 @@ import { buildOf } from "./build.ts";
 import { Contents } from "./contents.ts";
 import { linkServices, type ReadService } from "./dependencies.ts";
 import { ModelReader } from "./model/mod.ts";
-import { findProjectFiles, nameOfFolder, parseApplicationName } from "./model/project_files.ts";
+import {
+  findProjectFiles,
+  nameOfFolder,
+  normalizedName,
+  parseApplicationName,
+} from "./model/project_files.ts";
 import { readService } from "./service/mod.ts";
 import { pinReaders } from "./service/pinned_folders.ts";
 import { settlePorts } from "./service/ports.ts";
+import { readProxyLabels } from "./service/proxy_labels.ts";
 import type { Project } from "./service/service_draft.ts";
 import { addServiceReaches } from "./service_reaches.ts";
 import type { ComposeApplication, ComposeInput, ImageBuild } from "./types.ts";
@@ -69,6 +75,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
   useBuiltImages(services, name);
   linkServices(services);
   pinReaders(services.map(({ service }) => service));
+  readProxyLabels(services, notes);
   settlePorts(services, notes);
   noteDefaults(services, notes);
   for (const name of variables.withheld) {
@@ -108,7 +115,9 @@ function readModel(input: ComposeInput) {
   const expected = given || nameOfFolder(folder);
   let result = read(expected);
   const own = entryOf(result.model, "name");
-  const name = given || own === undefined ? parsedName(expected) : parsedBy(own, parseApplicationName);
+  const name = given || own === undefined
+    ? parsedName(expected)
+    : parsedBy(own, (text) => parseApplicationName(normalizedName(text) || text));
   // The files may use COMPOSE_PROJECT_NAME, so they are read again if the final name differs from the expected one.
   if (name !== expected) result = read(name);
   for (const [key, value] of result.model.entries) {

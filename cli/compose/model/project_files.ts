@@ -122,9 +122,10 @@ export function parseApplicationName(text: string): string {
 
 /** Derives an application's name from the name of a folder; empty if no valid characters remain. */
 export function nameOfFolder(folder: string): string {
-  return basename(folder).toLowerCase().replace(/[^a-z0-9_-]/g, "").replace(/[_-]+/g, "-").slice(
-    0,
-    MAX_NAME_LENGTH,
-  )
-    .replace(/^-+|-+$/g, "");
+  return normalizedName(normalizedName(basename(folder)).slice(0, MAX_NAME_LENGTH));
+}
+
+/** Returns a text in lower case and without what an application's name cannot have, as Compose does with `name` and folders. */
+export function normalizedName(text: string): string {
+  return text.toLowerCase().replace(/[^a-z0-9_-]/g, "").replace(/[_-]+/g, "-").replace(/^-|-$/g, "");
 }

@@ -280,7 +280,7 @@ export const DEPLOY_KEYS: KeyReaders = {
   },
   endpoint_mode() {},
   labels(value, { project }) {
-    project.notes.add(value, "they have no effect; policies select by the service's own labels");
+    project.notes.add(value, "policies select by the service's own labels, not by these");
   },
   resources(value, draft) {
     for (const [key, entry] of entriesOf(entryOf(value, "limits"))) {
@@ -471,13 +471,6 @@ function readLabels(value: Value, { project, template }: ServiceDraft): void {
       continue;
     }
     Object.assign(template.labels, label);
-  }
-  const proxy = [...entriesOf(value).keys()].find((name) => /^(traefik\.|caddy|VIRTUAL_HOST)/.test(name));
-  if (proxy !== undefined) {
-    project.notes.add(
-      value,
-      "labels of a reverse proxy have no effect; x-hypercore: {domains: […]} gives a service its domains",
-    );
   }
 }
 

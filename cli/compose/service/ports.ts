@@ -33,7 +33,7 @@ import {
 import type { ServiceDraft } from "./service_draft.ts";
 
 /** Host ports for HTTP and HTTPS. Several services can share them, because the proxies route by host name. */
-const URL_PORTS = [80, 443];
+export const URL_PORTS = [80, 443];
 /** Values of `app_protocol` with which a port goes through the HTTP proxy. */
 const HTTP_PROTOCOLS = ["http", "h2c", "http2", "grpc"];
 
@@ -126,6 +126,11 @@ function owns(template: VmSpawnRequest, ports: HostPorts): boolean {
   return ownedPorts(template).some((each) => overlap(hostPortsOf(each), ports));
 }
 
+/** Reports whether a service has port 80 or 443 for itself, so that no domains can be served. */
+export function ownsUrlPort(template: VmSpawnRequest): boolean {
+  return ownedPorts(template).map(hostPortsOf).some(hasWebPort);
+}
+
 /** Returns those of the ports 80 and 443 that a service does not use yet. */
 function freeUrlPorts(template: VmSpawnRequest): number[] {
   return URL_PORTS.filter((port) => !(port in template.ports) && !owns(template, tcpPort(port)));
@@ -190,7 +195,7 @@ export function settlePorts(services: readonly ReadService[], notes: Notes): voi
 /** Notes what a service's ports rule out. */
 function notePorts(read: ReadService, notes: Notes): void {
   const template = read.service.template!, note = (text: string) => notes.add(portsOf(read), text);
-  if (ownedPorts(template).map(hostPortsOf).some(hasWebPort)) {
+  if (ownsUrlPort(template)) {
     note(
       "no other application can have URLs or domains on the ports 80 and 443; to share them, give the container's port alone",
     );
