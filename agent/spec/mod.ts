@@ -45,7 +45,7 @@ const utf8 = new TextEncoder();
 
 const SERVICE = /^[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}$/;
 const SLOT_ID = /^[0-9a-f]{12,24}$/;
-const ALIAS = /^[a-z0-9_]([a-z0-9_.-]{0,251}[a-z0-9_])?$/;
+const ALIAS = /^[a-z0-9_]([a-z0-9_.-]{0,251}[a-z0-9_-])?$/;
 
 /** Key of a record with the content of an application's file. */
 const CONTENT = /^content\/[a-z0-9][a-z0-9-]{0,62}\/[0-9a-f]{32}$/;
