@@ -19,7 +19,11 @@ const [hostname, port, count, text] = Deno.args;
 if (hostname === "sink") {
   const listener = Deno.listen({ port: Number(port), tcpBacklog: 4_096 });
   console.log("ready");
-  for await (const conn of listener) hold(conn);
+  for await (const conn of listener) {
+    // A reset is sent only once. If it is lost, only a probe shows that the peer has gone.
+    conn.setKeepAlive(true);
+    hold(conn);
+  }
 }
 
 async function open(): Promise<void> {

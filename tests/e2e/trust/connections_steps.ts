@@ -4,6 +4,7 @@ import { assertCutOff, assertReaches, serve } from "../../../runtime/network/tes
 import { openFilesLimit } from "../../../runtime/oci/spec.ts";
 import { TestHost } from "../../support/host.ts";
 import { TestLan } from "../../support/lan.ts";
+import { until } from "../../support/until.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
 const FLOOD = new URL("../../support/flood.ts", import.meta.url).pathname;
@@ -16,6 +17,7 @@ const COMPOSE = `services:
     image: ${IMAGE}
     command: [sleep, "3600"]
     stop_signal: SIGKILL
+    sysctls: { net.ipv4.tcp_keepalive_time: 30, net.ipv4.tcp_keepalive_intvl: 3, net.ipv4.tcp_orphan_retries: 3 }
     ports:
       - { published: ${HTTP_PORT}, target: 8080, app_protocol: http }
       - { published: ${RELAYED_PORT}, target: 8080, x-hypercore: { proxy_protocol: true } }
@@ -48,6 +50,12 @@ async function flood(
       await reader.cancel();
     },
   };
+}
+
+/** Describes the TCP sockets in the network namespace of a process, given as its folder in /proc. */
+function socketsOf(process: string): string {
+  const lines = Deno.readTextFileSync(`${process}/net/tcp`).trim().split("\n");
+  return `${lines.length - 1} sockets, such as\n${lines.slice(-5).join("\n")}`;
 }
 
 export const steps: Steps = async (test, { agents: [n1, n2], cluster, stranger, neighbor }) => {
@@ -97,7 +105,11 @@ export const steps: Steps = async (test, { agents: [n1, n2], cluster, stranger, 
         "the port is open",
         async () => (await agent.host.run("ss", "-Hltn", `sport = ${port}`)).stdout !== "",
       );
-      await cluster.until("earlier connections are closed", () => held() < 10);
+      await until(
+        () =>
+          `earlier connections are closed\nsink: ${socketsOf(sink)}\nnode: ${socketsOf(`/proc/${n2.pid}`)}`,
+        () => held() < 10,
+      );
       const before = await refusals();
       await using _flood = await flood(stranger, [address, port, count, text]);
       await cluster.until(
