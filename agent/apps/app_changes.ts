@@ -41,6 +41,7 @@ import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
 import { releasesOf, replicaCount, survivorsOf } from "./core/releases.ts";
 import { isSameBackups, joinProblem, tiedGroups, withBackups } from "./core/service_groups.ts";
+import type { Preflight } from "./preflight.ts";
 
 /** Length of the key for the names of contents, bytes. */
 const KEY_BYTES = 32;
@@ -56,6 +57,7 @@ export interface AppChangesOptions {
   uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageRecords: Pick<ImageRecords, "resolve">;
+  preflight: Pick<Preflight, "check">;
   nodeId: string;
   newId: () => string;
   /** Returns the current time, in milliseconds since the epoch. */
@@ -139,16 +141,27 @@ export class AppChanges {
 
   /**
    * Rolls back to revision `number`, by creating a new revision with the same settings. If `number` is 0, rolls back to the
-   * previous revision that received requests.
+   * previous revision that received requests. Throws `precondition` if that would have no effect.
    */
   async rollback(name: string, number: number, options: ChangeOptions & Restoring = {}): Promise<Change> {
     const action = `roll back "${name}"`;
-    return await this.#change(name, { action, ...options }, (current) => {
-      const earlier = this.#earlier(required(current, name), { name, number, action });
+    let before: Current | undefined;
+    const change = await this.#change(name, { action, ...options }, (current) => {
+      before = required(current, name);
+      const earlier = this.#earlier(before, { name, number, action });
       const services = earlier.services.map(({ service }) => service!);
       options.check?.(services, servicesOf(current!));
       return { services, cause: `rollback to ${earlier.number}` };
     });
+    if (!isNoChange(change.plan.changes)) return change;
+    const { key, rollout } = before!;
+    const reason = `revision ${numberOf(rollout?.serving ?? "")} serves already with these settings`;
+    const advice = `"hypercore apps ${name}" lists the other revisions`;
+    if (change.revision === rollout?.serving) throw refusal(action, "precondition", `${reason}; ${advice}`);
+    if (change.revision !== key) {
+      change.plan.notes.push(`${reason}, so this only drops the failed update; ${advice}`);
+    }
+    return change;
   }
 
   /** Changes the number of replicas of the services in `replicas`. */
@@ -211,7 +224,7 @@ export class AppChanges {
    * workload never starts again.
    */
   async replace(name: string, ids: readonly string[]): Promise<Change> {
-    return await this.#change(name, { action: `repair "${name}"` }, (current) => ({
+    return await this.#change(name, { action: `repair "${name}"`, isRepair: true }, (current) => ({
       services: servicesOf(required(current, name)),
       cause: "replacement of stopped replicas",
       isUsable: (id) => !ids.includes(id),
@@ -261,7 +274,7 @@ export class AppChanges {
 
   async #change(
     name: string,
-    options: ChangeOptions & { action: string },
+    options: ChangeOptions & { action: string; isRepair?: boolean },
     next: (current: Current | undefined) => Next,
   ): Promise<Change> {
     const { store, core, folders, nodeId } = this.#options;
@@ -289,6 +302,15 @@ export class AppChanges {
       });
       if (problem !== undefined) throw refusal(options.action, "precondition", problem);
       const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
+      if (!options.isRepair) {
+        const { plannedNodes, warnings } = await this.#options.preflight.check(name, {
+          key,
+          value: revision,
+          ...options,
+        });
+        revision.plannedNodes = plannedNodes;
+        plan.warnings.push(...warnings);
+      }
       if (options.isDryRun) return { plan, revision: key };
       isChanged = true;
       await store.addRevision(name, { key, value: revision }, contents);

@@ -1,5 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import {
+  type AppRecord,
   type AppRevision,
   type AppRollout,
   type AppState,
@@ -11,19 +12,19 @@ import {
   ServiceStateSchema,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
-import { isServing } from "../cluster/core/copies.ts";
-import type { ListedCopy } from "../cluster/core/reads.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
 import { serviceLabel } from "../cluster/core/service_plan.ts";
 import { pinnedFolders } from "../spec/folders.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import type { WorkloadSpec } from "../spec/mod.ts";
+import type { PublishedMapping } from "../spec/ports.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
+import { publishedUrl } from "../workloads/routes.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import { specOf } from "./check_application.ts";
 import { changesBetween } from "./core/plan.ts";
 import { replicaCount } from "./core/releases.ts";
+import { isAvailable, type Observed, TROUBLES, troublesOf } from "./core/troubles.ts";
 
 /** Dependencies of {@linkcode AppStates}. */
 export interface AppStatesOptions {
@@ -60,14 +61,16 @@ export class AppStates {
     const rollout = store.rollout(name)?.value;
     const shown = store.revision(name, rollout?.serving || record.revision);
     const copies = new Map(core.replicas(name).map((copy) => [copy.workload.id, copy]));
-    const services = (shown?.services ?? []).map((release) =>
-      this.#service(release, { copies, completedIds: rollout?.completedIds ?? [] })
-    );
-    const isDegraded = services.some(({ ready, replicas }) => ready < replicas);
+    const observed = { copies, completedIds: rollout?.completedIds ?? [] };
+    const services = (shown?.services ?? []).map((release) => this.#service(release, observed));
+    const status = statusOf(record, rollout);
+    const troubles = status === undefined ? troublesOf(shown?.services ?? [], observed) : [];
     return create(AppStateSchema, {
       name,
       revision: BigInt(numberOf(rollout?.serving ?? "")),
-      status: record.isRemoving ? "removing" : statusOf(rollout, { desired: record.revision, isDegraded }),
+      status: status ?? TROUBLES.find((worst) => troubles.some(({ status }) => status === worst)) ??
+        "running",
+      troubles: troubles.map(({ text }) => text),
       problem: rollout?.phase === "failed" ? rollout.problem : "",
       services,
       urls: urls.of(name),
@@ -76,15 +79,9 @@ export class AppStates {
 
   #service(
     { service, replicaIds }: ServiceRelease,
-    { copies, completedIds }: { copies: ReadonlyMap<string, ListedCopy>; completedIds: readonly string[] },
+    observed: Observed,
   ): ServiceState {
-    const template = service!.template!;
-    // A completed job needs no container, which a later rollout or the loss of its node can remove.
-    const isReady = (id: string) => {
-      const copy = copies.get(id);
-      return completedIds.includes(id) || copy?.workload.status === "completed" ||
-        (copy?.isLive === true && isServing(copy.workload));
-    };
+    const template = service!.template!, { copies } = observed;
     // Unlike the template, the spawn requests of running replicas include the volumes that the image declares (see `SlotVolumes`).
     const requests = replicaIds.map((id) => copies.get(id)?.workload.sourceRequest);
     const volumes = new Set([template, ...requests].flatMap((each) => each ? requestedVolumes(each) : []));
@@ -95,7 +92,7 @@ export class AppStates {
       name: service!.name,
       image: template.imageRef,
       replicas: replicaIds.length,
-      ready: replicaIds.filter(isReady).length,
+      ready: replicaIds.filter((id) => isAvailable(id, observed)).length,
       workloadIds: replicaIds,
       volumes: Object.fromEntries([...holders.map(({ name, nodeName }) => [name, nodeName]), ...folders]),
       restoredAtMs: Object.fromEntries(
@@ -129,13 +126,11 @@ export class AppStates {
   }
 }
 
-function statusOf(
-  rollout: AppRollout | undefined,
-  { desired, isDegraded }: { desired: string; isDegraded: boolean },
-): string {
-  if (rollout?.revision !== desired || rollout.phase === "rolling") return "rolling out";
-  if (rollout.phase === "failed") return "failed";
-  return isDegraded ? "degraded" : "running";
+/** Returns the status that an application has whatever its replicas do; undefined if they decide. */
+function statusOf(record: AppRecord, rollout: AppRollout | undefined): string | undefined {
+  if (record.isRemoving) return "removing";
+  if (rollout?.revision !== record.revision || rollout.phase === "rolling") return "rolling out";
+  return rollout.serving === "" ? "failed" : undefined;
 }
 
 /**
@@ -162,37 +157,47 @@ function revisionState(
   return create(RevisionStateSchema, { number, createdAtMs, createdBy, cause, status, problem, changes });
 }
 
+/** Dependencies of {@linkcode AppUrls}. */
+export interface AppUrlsOptions {
+  store: AppStore;
+  manager: Pick<WorkloadManager, "url" | "domainUrl">;
+  baseUrl: string;
+}
+
 /** Provides the URLs of applications. */
 export class AppUrls {
-  readonly #options: { store: AppStore; manager: Pick<WorkloadManager, "url" | "domainUrl"> };
+  readonly #options: AppUrlsOptions;
 
-  constructor(options: { store: AppStore; manager: Pick<WorkloadManager, "url" | "domainUrl"> }) {
+  constructor(options: AppUrlsOptions) {
     this.#options = options;
   }
 
   /**
-   * Returns the URLs of an application: one per domain, and one per service with TCP ports. If only one service has TCP ports,
-   * its host name is the application's name.
+   * Returns the URLs of the revision that serves, or of the first one during its rollout: one per domain, and one per service with TCP
+   * ports. If only one service has TCP ports, its host name is the application's name.
    */
   of(application: string): string[] {
     const { store, manager } = this.#options;
-    const revision = store.revision(application, store.record(application)?.revision ?? "");
-    const services = (revision?.services ?? []).map(({ service }) => service!).filter((service) =>
-      replicaCount(service) > 0 && urlPorts(specOf(service)).ports.length > 0
-    );
-    return services.flatMap((service) => {
-      const spec = specOf(service), { domains } = spec, { ports, ownPorts } = urlPorts(spec);
-      const host = services.length === 1 ? application : serviceLabel(application, service.name);
-      const url = manager.url({ id: host, spec: { ports, ownPorts } });
-      return [...domains.map((domain) => manager.domainUrl(domain, { ports, ownPorts })), url];
+    const rollout = store.rollout(application)?.value;
+    const key = rollout?.serving || (rollout?.phase === "failed" ? "" : store.record(application)?.revision);
+    const services = (store.revision(application, key ?? "")?.services ?? []).map(({ service }) => service!)
+      .filter((service) => replicaCount(service) > 0).map((service) => ({
+        ...specOf(service),
+        name: service.name,
+      }))
+      .filter(({ ports, published }) => ports.length > 0 || published.some(isOpenTcp));
+    return services.flatMap(({ name, domains, ports, ownPorts, published }) => {
+      const id = services.length === 1 ? application : serviceLabel(application, name);
+      if (ports.length === 0) {
+        return publishedUrl(`${id}.${this.#options.baseUrl}`, published.filter(isOpenTcp));
+      }
+      const spec = { ports, ownPorts };
+      return [...domains.map((domain) => manager.domainUrl(domain, spec)), manager.url({ id, spec })];
     });
   }
 }
 
-/** Returns the ports that a service's URL may have. Every host name of the nodes leads to a port that is published on all addresses. */
-function urlPorts({ ports, ownPorts, published }: WorkloadSpec): Pick<WorkloadSpec, "ports" | "ownPorts"> {
-  const open = published.filter(({ protocol, hostAddress }) =>
-    protocol === "tcp" && hostAddress === undefined
-  );
-  return { ports: [...ports, ...open], ownPorts: [...ownPorts, ...open.map(({ hostPort }) => hostPort)] };
+/** Every host name of the nodes leads to a port that is published on all addresses. */
+function isOpenTcp({ protocol, hostAddress }: PublishedMapping): boolean {
+  return protocol === "tcp" && hostAddress === undefined;
 }

@@ -126,6 +126,7 @@ function changesOf(store: AppStore): AppChanges {
     uniqueness: { lockAll: async function* () {} },
     imageRecords: { resolve: () => undefined },
     workloadSecrets: { check: () => Promise.resolve() },
+    preflight: { check: () => Promise.resolve({ plannedNodes: {}, warnings: [] }) },
     nodeId: "n1",
     newId: () => crypto.randomUUID().slice(0, 8),
     nowMs: () => 0,

@@ -60,6 +60,7 @@ import { AppStates } from "./app_states.ts";
 import type { AppStore } from "./app_store.ts";
 import { AppVolumes } from "./app_volumes.ts";
 import { AppWatcher } from "./app_watcher.ts";
+import { Preflight } from "./preflight.ts";
 import { ReplicaBackups } from "./replica_backups.ts";
 
 const CHANGE = {
@@ -122,7 +123,7 @@ export function openApps(options: AppsOptions): Apps {
   const { nodeId } = identity, { nodeName } = config, volumeRecords = registers.records, nowMs = Date.now;
   const appVolumes = new AppVolumes({ store, volumeRecords, view });
   const appLocks = new AppLocks({ store, locks, recordSync });
-  const urls = new AppUrls({ store, manager });
+  const urls = new AppUrls({ store, manager, baseUrl: config.baseUrl });
   const changes = new AppChanges({
     store,
     locks: appLocks,
@@ -131,6 +132,7 @@ export function openApps(options: AppsOptions): Apps {
     folders,
     volumeRecords,
     uniqueness,
+    preflight: new Preflight({ nodeId, store, core, placer, manager, network }),
     workloadSecrets,
     imageRecords,
     nodeId,

@@ -5,14 +5,17 @@ import {
   RolloutStepSchema,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import type { ListedCopy } from "../cluster/core/reads.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
 import type { Change } from "./app_changes.ts";
 import type { AppUrls } from "./app_states.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolume, Removal } from "./app_volumes.ts";
 import type { AppWatcher } from "./app_watcher.ts";
+import { isNoChange } from "./core/plan.ts";
 import { inOrder } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
+import { troublesOf } from "./core/troubles.ts";
 
 /** Message of the stream that reports the progress of a change to the client. */
 export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;
@@ -22,6 +25,8 @@ export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;
  * report.
  */
 const POLL_MS = 1_000;
+/** Time for which a change without effect waits for a service that is down, milliseconds. This node's view may be behind. */
+const RECOVERY_MS = 5_000;
 
 /** Dependencies of {@linkcode followRollout}. */
 export interface RolloutSources {
@@ -40,7 +45,7 @@ export async function* followRollout(
   { plan, revision }: Change,
   { sources, signal }: { sources: RolloutSources; signal: AbortSignal },
 ): AsyncGenerator<RolloutMessage> {
-  const { store, watcher, urls } = sources;
+  const { store, watcher } = sources;
   yield { event: { case: "plan", value: plan } };
   const known = new Map<string, string>();
   for (;;) {
@@ -48,16 +53,49 @@ export async function* followRollout(
     yield* newSteps(name, { revision, known, sources });
     const end = outcomeOf(name, revision, store);
     if (end !== undefined) {
-      const outcome = {
-        revision: plan.revision,
-        ...end,
-        urls: end.problem === undefined ? urls.of(name) : [],
-      };
-      return yield { event: { case: "outcome", value: create(RolloutOutcomeSchema, outcome) } };
+      const result = end.problem === undefined
+        ? await settle(name, { plan, revision }, { sources, signal })
+        : end;
+      const outcome = create(RolloutOutcomeSchema, { revision: plan.revision, ...result });
+      return yield { event: { case: "outcome", value: outcome } };
     }
     await changed;
     signal.throwIfAborted();
   }
+}
+
+/**
+ * Waits until the replicas that a successful rollout has scaled away have stopped, and returns how the application runs then. If there
+ * was nothing to change, a service that is down is a problem.
+ */
+async function settle(
+  name: string,
+  { plan, revision }: Change,
+  { sources: { store, core, watcher, urls }, signal }: { sources: RolloutSources; signal: AbortSignal },
+): Promise<{ problem?: string; warnings?: string[]; urls?: string[] }> {
+  const services = store.revision(name, revision)?.services ?? [];
+  const counts = new Map(services.map(({ service, replicaIds }) => [service!.name, replicaIds.length]));
+  const isSurplus = ({ isLive, workload: { sourceRequest } }: ListedCopy) => {
+    const { service = "", slot = 0 } = sourceRequest?.replica ?? {};
+    return isLive && slot > (counts.get(service) ?? Infinity);
+  };
+  const endMs = performance.now() + RECOVERY_MS;
+  while (store.record(name)?.revision === revision) {
+    const copies = new Map(core.replicas(name).map((copy) => [copy.workload.id, copy]));
+    const troubles = troublesOf(services, {
+      copies,
+      completedIds: store.rollout(name)?.value.completedIds ?? [],
+    });
+    const texts = troubles.map(({ text }) => text);
+    const isDown = isNoChange(plan.changes) && troubles.some(({ status }) => status === "down");
+    if (!isDown && !copies.values().some(isSurplus)) return { warnings: texts, urls: urls.of(name) };
+    if (isDown && performance.now() >= endMs) {
+      return { problem: `there is nothing to change, but ${texts.join("; ")}` };
+    }
+    await watcher.next(name, { signal, timeoutMs: POLL_MS });
+    signal.throwIfAborted();
+  }
+  return { urls: urls.of(name) };
 }
 
 /**

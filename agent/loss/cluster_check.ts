@@ -197,7 +197,7 @@ export interface ProbeOptions {
   diskReserve: number;
   engine: Pick<ContainerEngine, "diskSpace">;
   images: Pick<Images, "names">;
-  manager: Pick<WorkloadManager, "checkNode">;
+  manager: Pick<WorkloadManager, "checkNode" | "portFailures">;
   restic: Pick<Restic, "require">;
   membership: Pick<SerfMember, "members">;
   network: Pick<PeerNetwork, "peer">;
@@ -231,6 +231,9 @@ export async function probeNode(
     refusal,
     imageDigests: imageDigests.filter((digest) => present.has(digest)),
     closedPorts: closed.flat(),
+    portFailures: manager.portFailures.map(({ hostPort, protocol = "tcp", reason }) =>
+      `${hostPort}/${protocol}: ${reason}`
+    ),
     tunnelPaths,
     tunnelFailure: options.tunnel?.failure,
   });

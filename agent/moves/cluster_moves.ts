@@ -340,7 +340,9 @@ export class ClusterMoves {
           pending = name;
           continue;
         }
-        if (workload.health === "unhealthy") return `${name}: ${workload.healthReason}`;
+        if (workload.health === "unhealthy" && !isServing(workload)) {
+          return `${name}: ${workload.healthReason}`;
+        }
         if (!firstRestarts.has(id)) firstRestarts.set(id, workload.restarts);
         const isCrashing = workload.restarts - firstRestarts.get(id)! >= MAX_GROUP_RESTARTS;
         if (workload.status === "failed" || isCrashing) return `${name}: ${endOf(workload)}`;
@@ -373,7 +375,7 @@ export class ClusterMoves {
       if (copy !== undefined) {
         const { workload, isLive } = copy;
         if (!isLive) return "the node is unreachable";
-        if (workload.health === "unhealthy") return workload.healthReason;
+        if (workload.health === "unhealthy" && !isServing(workload)) return workload.healthReason;
         // A job can complete before its first health check.
         if (isServing(workload) || workload.status === "completed") return undefined;
         if (workload.status !== "starting" && workload.status !== "running") return endOf(workload);

@@ -200,6 +200,7 @@ export async function startNode(
       transfers: () => isMember ? transfers.calls : undefined,
       dependenciesOf: (replica) => isMember ? appStore.dependenciesOf(replica) : undefined,
       groupOf: (replica) => isMember ? appStore.groupOf(replica) : undefined,
+      isRemoving: ({ application }) => isMember && appStore.record(application)?.isRemoving === true,
       routes(own) {
         if (!isMember) return { ...own, isInternal: true };
         const all = certificates.complete(cluster.routes.table(own));

@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { FolderRecord } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { commonFolder, howToLeave, namedNode, pinnedFolders } from "../spec/folders.ts";
+import { commonFolder, howToLeave, namedNode, nodeSetting, pinnedFolders } from "../spec/folders.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import { brokenConstraint, type NodeAttributes, parseConstraints } from "./constraints.ts";
 
@@ -62,8 +62,7 @@ export function chooseByFolders<N extends NodeAttributes>(
     const place = `the data of folder "${folder}" is on ${[...nodes.values()].join(" and ")}`;
     const allowed = candidates.filter(({ id }) => nodes.has(id));
     if (nodes.size > 1) {
-      const choice = request.replica ? 'the placement constraint "node.hostname == NODE"' : "--node";
-      throw refusal(`${place}; choose one with ${choice}`);
+      throw refusal(`${place}; choose one with ${nodeSetting(request)}`);
     }
     if (allowed.length === 0) {
       const lack = requestedVolumes(request).length > 0 ? " or lacks its volumes" : "";

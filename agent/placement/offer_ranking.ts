@@ -128,6 +128,11 @@ export class OfferRanking {
     return chosen.map(({ id }) => id);
   }
 
+  /** Returns the nodes that meet the request's constraints and policies, and have not refused it. */
+  eligible(): string[] {
+    return this.#fit.map(({ id }) => id).filter((id) => !this.#refusals.has(id));
+  }
+
   /** Returns the nodes that were queried and have not responded. */
   silent(): string[] {
     return [...this.#asked].filter((id) => !this.#offers.has(id) && !this.#refusals.has(id));

@@ -150,7 +150,7 @@ async function callFor(
   const { request, answered } = options;
   using scope = new AbortScope([options.signal], { timeoutMs: CALL_WAIT_MS });
   try {
-    const { offer } = await options.call(member, whole(request), scope.signal);
+    const { offer } = await options.call(member, withoutSecrets(request), scope.signal);
     answered({ kind: "offer", member, offer });
   } catch (error) {
     if (scope.signal.aborted) return;
@@ -164,7 +164,7 @@ function withoutCommands(request: VmSpawnRequest): VmSpawnRequest {
 }
 
 /** Removes the commands and the values of environment variables from a request. */
-function whole(request: VmSpawnRequest): VmSpawnRequest {
+export function withoutSecrets(request: VmSpawnRequest): VmSpawnRequest {
   const env = request.env.map((entry) => `${entry.split("=", 1)[0]}=`);
   return create(VmSpawnRequestSchema, { ...withoutCommands(request), env });
 }

@@ -50,6 +50,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       yield* core.updates();
     },
     offer: (request) => local.offer(request),
+    preview: (request) => manager.preview(request),
     async *place(request, context) {
       const { id, generation, records } = request;
       signedCalls.require({ call: "PeerService/Place", id, generation: Number(generation) }, context);

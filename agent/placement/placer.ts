@@ -96,6 +96,16 @@ export interface Placed {
   response: VmSpawnResponse;
 }
 
+/** The nodes on which a workload may start. */
+export interface Eligibility {
+  /** The request as nodes receive it, with its policy. */
+  request: VmSpawnRequest;
+  /** Excludes a node. */
+  refuse(nodeId: string, reason: string): void;
+  /** Returns the nodes that are left. If there is none, throws the error of a failed placement. */
+  nodeIds(): string[];
+}
+
 /**
  * Places workloads: collects offers from all nodes, ranks them, and tries the nodes in order of preference until one starts the
  * workload.
@@ -167,6 +177,26 @@ export class Placer {
         node: round.nameOf(nodeId),
         offer: round.offers.get(nodeId),
       }),
+    };
+  }
+
+  /** Returns the nodes that a workload's data, constraints and policies allow. Throws if its data allows none. */
+  async eligibility(
+    request: VmSpawnRequest,
+    options: Pick<RoundOptions, "signal" | "to" | "id">,
+  ): Promise<Eligibility> {
+    const { nodes, reason } = await this.#candidates(request, options);
+    const round = await this.#round(request, { ...options, nodes });
+    return {
+      request: round.request,
+      refuse: (nodeId, refusal) => round.failed(nodeId, new Error(refusal)),
+      nodeIds() {
+        try {
+          return round.eligible();
+        } catch (error) {
+          throw withReason(error, reason);
+        }
+      },
     };
   }
 

@@ -147,6 +147,13 @@ export class Round {
     this.#ranking.refused(nodeId, reasonOf(error));
   }
 
+  /** Returns the nodes that may get the workload and have not refused it, without asking any. Throws like {@linkcode next} for none. */
+  eligible(): string[] {
+    const ids = this.#ranking.eligible();
+    if (ids.length === 0) throw new RuntimeError("exhausted", this.#ranking.error().message);
+    return ids;
+  }
+
   /** Returns the next node to try. Throws if there is none left. */
   async next(): Promise<string> {
     for (;;) {

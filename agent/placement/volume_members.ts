@@ -1,6 +1,7 @@
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { ClusterEvents } from "../cluster/cluster_events.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { minorityReason } from "../cluster/core/rank.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import type { ClusterConfig } from "../config.ts";
@@ -83,8 +84,7 @@ export class VolumeMembers implements VolumeCluster {
     const { config, core, recordSync } = this.#options;
     if (recordSync.isBehind) return "this node has not received the cluster's records yet";
     if (config.quorum === "any" || core.hasMajority) return undefined;
-    const { alive, known } = core.headcount;
-    return `only ${alive} of ${known} members can be reached`;
+    return minorityReason(core.headcount);
   }
 
   /**

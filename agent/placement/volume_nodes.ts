@@ -3,6 +3,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isOfSlot } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { isOfGroup, type ServiceGroups } from "../volumes/service_groups.ts";
+import { namedNode, nodeSetting } from "../spec/folders.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import { dataIsOn } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
@@ -30,7 +31,7 @@ export class VolumeNodes {
     request: VmSpawnRequest,
     candidates: readonly N[],
   ): readonly N[] {
-    const wanted = candidates.filter(({ id, name }) => ["", id, name].includes(request.node));
+    const wanted = candidates.filter(({ id, name }) => [undefined, id, name].includes(namedNode(request)));
     let left = wanted;
     for (const volume of this.#own(request)) {
       const holders = this.#holders(volume);
@@ -38,7 +39,7 @@ export class VolumeNodes {
       left = having(left, holders);
       if (left.length === 0) throw refusal(`Cannot use volume "${volume}" on another node`, holders);
       if (left.length > 1) {
-        throw refusal(`Cannot choose a node for volume "${volume}" without --node`, holders);
+        throw refusal(`Cannot choose a node for volume "${volume}" without ${nodeSetting(request)}`, holders);
       }
     }
     if (left !== wanted) return left;

@@ -5,6 +5,7 @@ import { writeAtomically } from "../../runtime/lib/files.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { NodeSummary } from "../cluster/core/reads.ts";
+import { minorityReason } from "../cluster/core/rank.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import { isForeign } from "../cluster/core/tags.ts";
 import type { ClusterConfig } from "../config.ts";
@@ -57,8 +58,7 @@ export class Electors {
   get obstacle(): string | undefined {
     const { config, core } = this.#options;
     if (config.quorum === "any" || core.hasMajority) return undefined;
-    const { alive, known } = core.headcount;
-    return `only ${alive} of ${known} members can be reached`;
+    return minorityReason(core.headcount);
   }
 
   /**

@@ -58,3 +58,8 @@ export function howToLeave({ replica }: Pick<VmSpawnRequest, "replica">): string
 export function isPortable(request: VmSpawnRequest): boolean {
   return namedNode(request) === undefined && pinnedFolders(request).length === 0;
 }
+
+/** Returns the setting with which the user names the node of a service or workload. */
+export function nodeSetting({ replica }: Pick<VmSpawnRequest, "replica">): string {
+  return replica ? 'the placement constraint "node.hostname == NODE"' : "--node";
+}

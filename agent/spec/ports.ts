@@ -132,7 +132,8 @@ export function publishedText(port: PublishedPort): string {
   }`;
 }
 
-function rangeText(first: number, count: number): string {
+/** Formats `count` ports as `FIRST-LAST`, or one as its number. */
+export function rangeText(first: number, count: number): string {
   return count > 1 ? `${first}-${first + count - 1}` : `${first}`;
 }
 

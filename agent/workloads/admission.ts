@@ -55,6 +55,16 @@ export class AdmissionLedger {
     return usageOf(this.#allocations.values());
   }
 
+  /** Returns what is left once the workloads with these ids have ended. */
+  room(without: ReadonlySet<string>): Usage {
+    const used = usageOf([...this.#allocations].filter(([id]) => !without.has(id)).map(([, other]) => other));
+    return {
+      milliCpus: Math.max(0, this.capacity.milliCpus - used.milliCpus),
+      memoryBytes: Math.max(0, this.capacity.memoryBytes - used.memoryBytes),
+      workloads: Math.max(0, MAX_WORKLOADS - used.workloads),
+    };
+  }
+
   /**
    * Returns the error if a workload cannot be admitted; otherwise undefined. `without` contains the ids of workloads that end
    * before the new one starts; their allocations are ignored.

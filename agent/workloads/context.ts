@@ -17,7 +17,7 @@ import type { ServiceGroup } from "../volumes/service_groups.ts";
 import { AdmissionLedger, type AdmissionPolicies, type Capacity, type NodeDevices } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
 import { HealthChecks } from "./health/mod.ts";
-import { encodeState } from "./labels.ts";
+import { encodeLabels, encodeState } from "./labels.ts";
 import {
   isForwarded,
   planPublishers,
@@ -86,6 +86,8 @@ export interface WorkloadManagerOptions {
   dependenciesOf: DependencyLookup;
   /** Returns the group of a replica; undefined until this node has joined its cluster. */
   groupOf: (replica: ReplicaSpec) => ServiceGroup | undefined;
+  /** Reports whether a replica's application is being removed. */
+  isRemoving: (replica: ReplicaSpec) => boolean;
   /** Receives events for the metrics. */
   observe: (observation: Observation) => void;
   /**
@@ -194,6 +196,7 @@ export class WorkloadContext {
     const { id, container, spec } = workload;
     const isChanged = workload.health?.status !== health.status;
     const mustEnd = health.status === "unhealthy" && spec.health.restarts;
+    const encode = workload.healthIsOptional ? encodeLabels : encodeState;
     if (isChanged) {
       workload.setHealth(health);
       if (health.status !== "starting") this.emit(health.status, id, health.reason);
@@ -204,7 +207,7 @@ export class WorkloadContext {
       this.queue.run(id, async () => {
         if (workload.phase !== "running" || workload.container !== container) return;
         const { engine, log } = this.options;
-        if (isChanged) await engine.setLabels(id, encodeState(workload.record));
+        if (isChanged) await engine.setLabels(id, encode(workload.record));
         if (!mustEnd) return;
         log.info("ending an unhealthy workload", { id });
         using scope = new AbortScope([workload.abort.signal, this.closing.signal]);
@@ -252,9 +255,10 @@ export class WorkloadContext {
   ): Promise<void> {
     await this.syncRoutes();
     if (address === undefined) return;
-    const { proxy, drainMs } = this.options;
-    // Forwarded connections bypass the proxy, so they cannot be drained and get a fixed delay instead.
-    if (isForwarded(spec)) await this.pause(drainMs);
+    const { proxy, drainMs, isRemoving } = this.options;
+    // Forwarded connections bypass the proxy, so they cannot be drained and get a fixed delay instead. It lets clients change to
+    // another replica, of which a removed application has none.
+    if (isForwarded(spec) && !(spec.replica && isRemoving(spec.replica))) await this.pause(drainMs);
     await untilAborted(proxy.drain(address, Math.min(graceMs, MAX_DRAIN_MS)), this.closing.signal);
   }
 

@@ -5,7 +5,7 @@ import { AdmissionLedger } from "./admission.ts";
 import { BACKOFF_MAX_MS, BACKOFF_RESET_MS, planRestart } from "../spec/restart_policy.ts";
 import { decodeLabels, encodeLabels, PAYLOAD_LABEL } from "./labels.ts";
 import { type Belief, reconcile } from "./reconcile.ts";
-import { planRoutes, workloadUrl } from "./routes.ts";
+import { planRoutes, publishedUrl, workloadUrl } from "./routes.ts";
 import { request } from "./testing.ts";
 import type { ReplicaSpec } from "../spec/mod.ts";
 
@@ -202,7 +202,20 @@ Deno.test("only running workloads are routed, by id and name", () => {
   assert.equal(idleTimeoutMs, 5000);
 });
 
-Deno.test("a URL uses port 443, else 80, else the lowest one", () => {
+Deno.test("a published port has a scheme only if its number is one of HTTP", () => {
+  const url = (...pairs: number[][]) =>
+    publishedUrl(
+      "a",
+      pairs.map(([hostPort, containerPort]) => ({ hostPort, containerPort, protocol: "tcp", count: 1 })),
+    );
+  assert.equal(url([6379, 6379]), "a:6379");
+  assert.equal(url([21, 21], [8081, 80]), "http://a:8081");
+  assert.equal(url([80, 3000]), "http://a");
+  assert.equal(url([80, 80], [443, 443]), "https://a");
+  assert.equal(url([443, 80]), "a:443");
+});
+
+Deno.test("a URL uses port 443 with TLS, else 80, else the lowest one", () => {
   const url = (hostPorts: number[], tls = false, ownPorts: number[] = []) => {
     const ports = hostPorts.map((hostPort) => ({ hostPort, containerPort: 1 }));
     return workloadUrl({ id: "a", ports, ownPorts }, { baseUrl: "x.io", tls });
@@ -210,7 +223,8 @@ Deno.test("a URL uses port 443, else 80, else the lowest one", () => {
   assert.equal(url([]), "");
   assert.equal(url([443, 80], true), "https://a.x.io");
   assert.equal(url([8080, 80], true), "http://a.x.io");
-  assert.equal(url([443]), "http://a.x.io:443");
+  assert.equal(url([443]), "a.x.io:443");
+  assert.equal(url([443, 80]), "http://a.x.io");
   assert.equal(url([8080, 80]), "http://a.x.io");
   assert.equal(url([9090, 8080], true), "https://a.x.io:8080");
   assert.equal(url([8080], true, [8080]), "http://a.x.io:8080", "TLS is not terminated there");

@@ -136,9 +136,9 @@ export async function awaitUsers(
   const { steadyMs } = context.options;
   const endMs = steadyMs() + SERVING_MS;
   for (;;) {
-    const others = usersOf(context, names).filter(({ phase, health }) =>
+    const others = usersOf(context, names).filter(({ phase, health, healthIsOptional }) =>
       phase === "running"
-        ? (health?.status ?? "healthy") !== "healthy"
+        ? !healthIsOptional && (health?.status ?? "healthy") !== "healthy"
         : ["starting", "backing-off", "failed"].includes(phase)
     );
     const bootMs = others.some(({ phase, spec }) => phase === "starting" && isVm(spec)) ? MAX_BOOT_MS : 0;

@@ -1,7 +1,9 @@
 import type { BackupPolicy, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { PreviewRequest, PreviewResponse } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
+import type { PortFailure } from "../proxy/mod.ts";
 import { parseBackup } from "../spec/backup_plan.ts";
 import { MAX_GRACE_MS } from "../spec/limits.ts";
 import { parseIdOrName, type WorkloadSpec } from "../spec/mod.ts";
@@ -21,6 +23,7 @@ import {
 } from "./interruptions.ts";
 import { backupLabels, UNNAMED_LABELS } from "./labels.ts";
 import { type PauseWork, whilePaused } from "./pause.ts";
+import { preview } from "./preview.ts";
 import { domainUrl, workloadUrl } from "./routes.ts";
 import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/mod.ts";
@@ -80,6 +83,11 @@ export class WorkloadManager implements AsyncDisposable {
   /** Checks whether this node would admit a spawn request, without creating anything. Rejects if it would not. */
   dryRun(request: VmSpawnRequest): Promise<void> {
     return dryRun(this.#context, request);
+  }
+
+  /** Checks several spawn requests at once; see {@linkcode preview}. */
+  preview(request: PreviewRequest): Promise<PreviewResponse> {
+    return preview(this.#context, request);
   }
 
   /**
@@ -368,6 +376,11 @@ export class WorkloadManager implements AsyncDisposable {
   /** Updates the proxy's routes. Must be called after changes to the routes of other nodes. */
   syncRoutes(): Promise<void> {
     return this.#context.syncRoutes();
+  }
+
+  /** Host ports of the cluster's workloads that this node cannot open. */
+  get portFailures(): readonly PortFailure[] {
+    return this.#context.routes.failures;
   }
 
   /** Yields workload events that occur after the call. */

@@ -47,6 +47,7 @@ export interface WorkloadsOptions extends
       | "transfers"
       | "dependenciesOf"
       | "groupOf"
+      | "isRemoving"
       | "routes"
       | "onChange"
       | "log"
@@ -74,6 +75,7 @@ export async function openWorkloads(options: WorkloadsOptions): Promise<Workload
     transfers,
     dependenciesOf,
     groupOf,
+    isRemoving: options.isRemoving,
     routes,
     onChange,
     devices: new NodeDevices({ allowed: config.allowedDevices ?? [], cdiDirs: config.cdiDirs }),

@@ -11,6 +11,7 @@ import {
   type Route,
 } from "../proxy/mod.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
+import type { PublishedMapping } from "../spec/ports.ts";
 
 /** Base delay of the exponential backoff after a host port could not be opened, milliseconds. */
 export const PORT_RETRY_FIRST_MS = 1_000;
@@ -38,6 +39,8 @@ export interface RouteSyncOptions {
  * until disposal.
  */
 export class RouteSync implements AsyncDisposable {
+  /** Host ports that the latest update could not open. */
+  failures: readonly PortFailure[] = [];
   readonly #options: RouteSyncOptions;
   #tail: Promise<unknown> = Promise.resolve();
   #next?: Promise<PortFailure[]>;
@@ -91,7 +94,7 @@ export class RouteSync implements AsyncDisposable {
         this.#options.log.warn("cannot open a host port", { hostPort, reason });
       }
       isWhole = failures.length === 0;
-      return failures;
+      return this.failures = failures;
     } finally {
       if (isWhole) this.#retries = 0;
       else if (!this.#isDisposed) this.#retryLater();
@@ -218,7 +221,8 @@ type ExposedPorts = Pick<WorkloadSpec, "ports" | "ownPorts">;
  *
  * - Host name: if only custom domains have certificates, the first one without a wildcard. Otherwise, or if there is none, a name
  *   below the base URL.
- * - Port: 443 if the workload exposes it, otherwise 80, otherwise the lowest host port.
+ * - Port: 443 if the workload has it with TLS, otherwise 80, otherwise the lowest host port. For 443 alone and without TLS, the result
+ *   is `HOST:443`.
  */
 export function workloadUrl(
   { id, domains = [], ...ports }: ExposedPorts & { id: string; domains?: readonly string[] },
@@ -241,13 +245,36 @@ function urlAt(
 ): string {
   const hostPorts = ports.map(({ hostPort }) => hostPort);
   if (hostPorts.length === 0) return "";
-  const port = [HTTPS_PORT, PLAIN_HTTP_PORT].find((each) => hostPorts.includes(each)) ??
-    Math.min(...hostPorts);
-  const isOwn = ownPorts.includes(port);
-  const isStandard = port === HTTPS_PORT || port === PLAIN_HTTP_PORT;
-  if (isSecured && isStandard && !isOwn) return `https://${host}`;
-  const isTls = isOwn ? port === HTTPS_PORT : tls && port !== PLAIN_HTTP_PORT;
-  const scheme = isTls ? "https" : "http";
+  const isTls = (port: number) =>
+    ownPorts.includes(port) ? port === HTTPS_PORT : tls && port !== PLAIN_HTTP_PORT;
+  const standard = [HTTPS_PORT, PLAIN_HTTP_PORT].filter((port) => hostPorts.includes(port));
+  if (isSecured && standard.length > 0 && !ownPorts.includes(standard[0])) return `https://${host}`;
+  const port = [...standard, ...hostPorts.sort((a, b) => a - b)].find((each) =>
+    each !== HTTPS_PORT || isTls(each)
+  );
+  return port === undefined ? `${host}:${HTTPS_PORT}` : urlText(host, { port, isTls: isTls(port) });
+}
+
+/** Ports that by convention serve HTTP, and HTTP over TLS. */
+const [HTTP_PORTS, HTTPS_PORTS] = [[PLAIN_HTTP_PORT, 8000, 8008, 8080], [HTTPS_PORT, 8443]];
+
+/**
+ * Returns the URL of one of these published TCP ports. Only their numbers tell the protocol, so the result is `HOST:PORT` unless the
+ * container's port is a conventional one of HTTP, or the host's port is 80.
+ */
+export function publishedUrl(host: string, ports: readonly PublishedMapping[]): string {
+  const sorted = ports.toSorted((a, b) => a.hostPort - b.hostPort);
+  const secure = sorted.find(({ containerPort }) => HTTPS_PORTS.includes(containerPort));
+  const plain = sorted.find(({ hostPort, containerPort }) =>
+    hostPort === PLAIN_HTTP_PORT || (hostPort !== HTTPS_PORT && HTTP_PORTS.includes(containerPort))
+  );
+  const web = secure?.hostPort === HTTPS_PORT ? secure : plain ?? secure;
+  return web === undefined
+    ? `${host}:${sorted[0].hostPort}`
+    : urlText(host, { port: web.hostPort, isTls: web === secure });
+}
+
+function urlText(host: string, { port, isTls }: { port: number; isTls: boolean }): string {
   const isImplied = port === (isTls ? HTTPS_PORT : PLAIN_HTTP_PORT);
-  return `${scheme}://${host}${isImplied ? "" : `:${port}`}`;
+  return `${isTls ? "https" : "http"}://${host}${isImplied ? "" : `:${port}`}`;
 }

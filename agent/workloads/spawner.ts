@@ -79,6 +79,15 @@ export async function spawnWorkload(
  * Validates a spawn request and checks whether this node would admit it. Creates nothing. Throws like {@linkcode spawnWorkload}.
  */
 export async function dryRun(context: WorkloadContext, request: VmSpawnRequest): Promise<void> {
+  await using _ports = await reservePorts(context, await checkAdmission(context, request));
+}
+
+/** Like {@linkcode dryRun}, but does not try the host ports, and ignores the workloads with the ids in `replacedIds`. Returns the spec. */
+export async function checkAdmission(
+  context: WorkloadContext,
+  request: VmSpawnRequest,
+  replacedIds: readonly string[] = [],
+): Promise<WorkloadSpec> {
   const { node, policies, volumes, devices } = context.options;
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
@@ -89,10 +98,10 @@ export async function dryRun(context: WorkloadContext, request: VmSpawnRequest):
   policies.admit(chosen.own, { ...spec, ...(workloadId !== "" && { id: workloadId }) }, { isDryRun: true });
   // Ignores the resources of workloads that end before this one starts: an older copy of it, and conflicting workloads that are
   // already stopping.
-  const ending = new Set([workloadId, ...endingNamesakes(context, spec).map(({ id }) => id)]);
+  const ending = new Set([workloadId, ...replacedIds, ...endingNamesakes(context, spec).map(({ id }) => id)]);
   const refusal = context.ledger.refusal(spec, ending);
   if (refusal !== undefined) throw refusal;
-  await using _ports = await reservePorts(context, spec);
+  return spec;
 }
 
 /**
@@ -264,7 +273,10 @@ async function complete(
 }
 
 /** Checks and reserves a workload's host ports, so that port conflicts are detected before the container is created. */
-async function reservePorts(context: WorkloadContext, spec: WorkloadSpec): Promise<AsyncDisposable> {
+export async function reservePorts(
+  context: WorkloadContext,
+  spec: Pick<WorkloadSpec, "ports" | "published">,
+): Promise<AsyncDisposable> {
   const stack = new AsyncDisposableStack();
   try {
     await context.options.ports.check(spec.published);

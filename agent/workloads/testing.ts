@@ -266,6 +266,7 @@ export async function startManager(
     devices: { check: done },
     dependenciesOf: given.dependenciesOf ?? (() => []),
     groupOf: () => undefined,
+    isRemoving: () => false,
     observe: given.observe ?? (() => {}),
     onChange() {},
     routes: (own) => own,

@@ -151,9 +151,19 @@ export class Workload {
     this.#changed(this);
   }
 
+  /** Whether it receives requests whatever its health. That ends with the first check that passes. */
+  get healthIsOptional(): boolean {
+    return this.record.request.replica?.healthIsOptional === true;
+  }
+
   setHealth(health: WorkloadHealth): void {
     this.health = health;
+    this.probationMs = 0;
     this.record = { ...this.record, health: health.status };
+    if (health.status === "healthy" && this.healthIsOptional) {
+      const { request } = this.record;
+      this.record.request = { ...request, replica: { ...request.replica!, healthIsOptional: false } };
+    }
     this.version++;
     this.#changed(this);
   }
@@ -217,7 +227,9 @@ export class Workload {
     const containerAddress = (phase === "running" || phase === "sleeping") && record.takenFrom === undefined
       ? this.container?.address
       : undefined;
-    const isServing = health === undefined || health.status === "healthy";
+    const isServing = health === undefined || health.status === "healthy" ||
+      // During a move, the old copy serves until the new one has a result.
+      (this.healthIsOptional && this.probationMs === 0);
     return {
       id,
       createdAtMs,

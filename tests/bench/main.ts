@@ -48,7 +48,7 @@ const BENCHES = {
   pulls: { title: "An image for many nodes", run: () => pullsBench() },
   hop: { title: "Remote hop", run: () => hopBench() },
   network: { title: "Connections in a private network", run: networkBench },
-  peers: { title: "Network beside Docker and Swarm", run: peersBench },
+  peers: { title: "Beside Docker and Swarm", run: peersBench },
   dns: { title: "Names of workloads", run: dnsBench },
   cluster: { title: "Cluster", run: clusterBench },
   detection: { title: "Failure detection, simulated", run: () => Promise.resolve(detectionBench()) },

@@ -14,6 +14,13 @@ export const MAX_REVISIONS = 10;
 /** Maximum time between the start of a replica and its first successful health check, milliseconds. */
 export const READY_MS = 300_000;
 /**
+ * Time after its start period for which a rollout waits for the result of an optional health check, milliseconds. A check with the
+ * default settings has failed by then.
+ */
+export const OPTIONAL_HEALTH_MS = 150_000;
+/** Uptime after which a replica without a health check is ready if it replaces nothing and has not crashed, milliseconds. */
+export const FIRST_UPTIME_MS = 1_500;
+/**
  * Time that a new service with a volume may need until others can use it, in milliseconds. Databases accept no connections while
  * they create their data.
  */

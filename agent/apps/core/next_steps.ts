@@ -16,7 +16,7 @@ import {
   READY_MS,
   UNKNOWN_MS,
 } from "./limits.ts";
-import { failureOf, hasCompleted, isReady, lossOf, waitOf } from "./readiness.ts";
+import { failureOf, hasCompleted, isReady, lossOf, neverHealthy, waitOf } from "./readiness.ts";
 import { survivorsOf } from "./releases.ts";
 import { type AppStep, type DesiredReplica, desiredReplicas, type Situation } from "./situation.ts";
 import { StartPlan } from "./start_plan.ts";
@@ -35,7 +35,7 @@ export function nextSteps(situation: Situation): AppStep[] {
 
 /** Returns the initial state of a revision's rollout. `before` is the state of the previous rollout. */
 export function begin(before: AppRollout | undefined, revision: string, nowMs: number): AppRollout {
-  const { serving = "", servingIds = [], servingServices = [] } = before ?? {};
+  const { serving = "", servingIds = [], servingServices = [], neverHealthy = [] } = before ?? {};
   const { halted = [], completedIds = [], failures = [] } = before ?? {};
   const isAbandoned = before !== undefined && before.phase === "rolling" && before.revision !== revision;
   const problem = `revision ${numberOf(revision)} replaced it during its rollout`;
@@ -45,6 +45,7 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
     serving,
     servingIds,
     servingServices,
+    neverHealthy,
     halted: halted.filter(({ id }) => servingIds.includes(id)),
     completedIds,
     failures: isAbandoned ? withFailure(failures, before.revision, problem) : failures,
@@ -171,6 +172,11 @@ function keep(
   const completedIds = desired.map(({ id }) => id).filter((id) => hasCompleted(situation, id));
   if (completedIds.some((id) => !rollout.completedIds.includes(id))) {
     steps.push({ kind: "write", rollout: { ...rollout, completedIds } });
+  } else if (rollout.phase === "done" && rollout.neverHealthy.length > 0) {
+    const left = neverHealthy(situation);
+    if (left.length < rollout.neverHealthy.length) {
+      steps.push({ kind: "write", rollout: { ...rollout, neverHealthy: left } });
+    }
   }
   return steps;
 }
@@ -199,6 +205,7 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
       serving: revision,
       servingIds,
       servingServices: [...new Set(desired.map(({ release }) => release.service!.name))],
+      neverHealthy: neverHealthy(situation),
       completedIds: servingIds.filter((id) => hasCompleted(situation, id)),
       changedAtMs: BigInt(nowMs),
     }),

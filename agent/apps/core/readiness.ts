@@ -1,37 +1,80 @@
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isRunning } from "../../cluster/core/copies.ts";
+import { isHealthy, isRunning, servesUnchecked } from "../../cluster/core/copies.ts";
 import { hasData } from "../../spec/folders.ts";
 import { MIN_UPTIME_MS } from "../../spec/limits.ts";
 import {
+  FIRST_UPTIME_MS,
   INITIAL_DATA_MS,
   MAX_LONE_RESTARTS,
   MAX_RESTARTS,
   MAX_STARTS,
+  OPTIONAL_HEALTH_MS,
   READY_MS,
   UNREACHABLE_MS,
 } from "./limits.ts";
 import { type DesiredReplica, desiredReplicas, type Situation } from "./situation.ts";
 
 /** Reports whether a service is a job, that is, whether another service depends on its completion. */
-function isJob({ target }: Situation, name: string): boolean {
+function isJob(situation: Situation, name: string): boolean {
+  return isAwaited(situation, { name, condition: "completed" });
+}
+
+function isAwaited({ target }: Situation, { name, condition }: { name: string; condition: string }): boolean {
   return target.services.some(({ service }) =>
-    service!.dependsOn.some((each) => each.service === name && each.condition === "completed")
+    service!.dependsOn.some((each) => each.service === name && each.condition === condition)
   );
 }
 
+/** Reports whether a service takes over from none that serves, not even from one with another name. */
+function replacesNothing({ target, rollout }: Situation, name: string): boolean {
+  const names = new Set(target.services.map(({ service }) => service!.name));
+  return rollout.servingServices.every((each) => each !== name && names.has(each));
+}
+
 /**
- * Reports whether a replica is ready: it has completed, it is healthy or, if it has no health check, it has run for
- * {@linkcode MIN_UPTIME_MS}.
+ * Reports whether the new replicas of a service serve even if their health check fails: nothing acts on its result, and there is no
+ * version for which it has passed. See docs/decisions/first-rollout.md.
+ */
+export function isHealthOptional(situation: Situation, { name, template }: Service): boolean {
+  return template!.health?.onFailure !== "restart" && !isAwaited(situation, { name, condition: "healthy" }) &&
+    (replacesNothing(situation, name) || situation.rollout.neverHealthy.includes(name));
+}
+
+/**
+ * Reports whether a replica is ready: it has completed, or it is healthy. If it has no health check or an optional one has failed, it
+ * must have run for {@linkcode MIN_UPTIME_MS} or {@linkcode FIRST_UPTIME_MS}.
  */
 export function isReady(situation: Situation, { id, release }: DesiredReplica): boolean {
   const { copies, memory, nowMs, rollout } = situation;
-  const copy = copies.get(id);
+  const copy = copies.get(id), { name, template } = release.service!;
   if (hasCompleted(situation, id)) return true;
-  if (copy === undefined || !copy.isLive || !isRunning(copy.workload)) return false;
-  if (isJob(situation, release.service!.name)) return false;
-  if (copy.workload.health !== "") return copy.workload.health === "healthy";
-  return rollout.servingIds.includes(id) || memory.isUpFor(copy, MIN_UPTIME_MS, nowMs);
+  if (copy === undefined || !copy.isLive || !isRunning(copy.workload) || isJob(situation, name)) return false;
+  const { health, restarts } = copy.workload;
+  if (health === "healthy") return true;
+  if (health !== "" && !mayFailChecks(situation, copy.workload)) return false;
+  if (health === "starting") {
+    return memory.isUpFor(copy, (template!.health?.startPeriodMs ?? 0) + OPTIONAL_HEALTH_MS, nowMs);
+  }
+  if (rollout.servingIds.includes(id)) return true;
+  const isFirst = restarts === 0 && replacesNothing(situation, name) &&
+    !isAwaited(situation, { name, condition: "healthy" });
+  return memory.isUpFor(copy, isFirst ? FIRST_UPTIME_MS : MIN_UPTIME_MS, nowMs);
+}
+
+/** A later revision can add a service that waits for a check that was optional. */
+function mayFailChecks(situation: Situation, workload: WorkloadState): boolean {
+  return servesUnchecked(workload) &&
+    !isAwaited(situation, { name: workload.sourceRequest!.replica!.service, condition: "healthy" });
+}
+
+/** Returns the names of the desired services whose replicas serve although none has ever passed its health check. */
+export function neverHealthy({ target, copies, rollout }: Situation): string[] {
+  return target.services.filter(({ service, replicaIds }) => {
+    const states = replicaIds.flatMap((id) => copies.get(id)?.workload ?? []);
+    return (rollout.neverHealthy.includes(service!.name) || states.some(servesUnchecked)) &&
+      !states.some((state) => state.status === "running" && isHealthy(state));
+  }).map(({ service }) => service!.name);
 }
 
 /** Reports whether a replica has completed its work. */
@@ -90,7 +133,9 @@ export function failureOf(situation: Situation, replica: DesiredReplica): string
   if (restarts >= MAX_RESTARTS || hasEndedAgain) {
     return `it was restarted ${restarts} times: ${endOf(copy.workload)}`;
   }
-  if (health === "unhealthy" && !mayCreateData(situation, replica)) return `it is unhealthy: ${healthReason}`;
+  if (
+    health === "unhealthy" && !mayFailChecks(situation, copy.workload) && !mayCreateData(situation, replica)
+  ) return `it is unhealthy: ${healthReason}`;
   if (isJob(situation, service!.name)) return undefined;
   // The limit begins with the container's start, because its image can be large.
   if (copy.isLive && copy.workload.startedAtMs === 0n) return undefined;
@@ -110,13 +155,17 @@ export function lossOf(situation: Situation, { id }: DesiredReplica): string | u
 
 /** Reports whether another service is still starting, which can explain crashes of replicas of `service`. */
 function mayNeedAnother(situation: Situation, service: string): boolean {
-  const { target, copies, memory } = situation;
+  const { target, copies, memory, nowMs, rollout } = situation;
   return desiredReplicas(target).some((replica) => {
     const { id, release } = replica;
     if (release.service!.name === service) return false;
-    const workload = copies.get(id)?.workload;
-    // Without a health check, it counts as ready before a new database accepts connections.
-    if (isReady(situation, replica)) return workload?.health === "" && mayCreateData(situation, replica);
+    const copy = copies.get(id), workload = copy?.workload;
+    if (isReady(situation, replica)) {
+      if (workload?.status !== "running" || workload.health === "healthy") return false;
+      // Without a health check that passes, it can count as ready before it accepts connections.
+      return mayCreateData(situation, replica) ||
+        (!rollout.servingIds.includes(id) && !memory.isUpFor(copy!, MIN_UPTIME_MS, nowMs));
+    }
     return memory.isBusy(`start ${id}`) || (workload?.restarts === 0 && workload.status !== "failed");
   });
 }
@@ -135,7 +184,8 @@ function mayCreateData(
     !rollout.servingServices.includes(release.service!.name) && !memory.isUpFor(copy, INITIAL_DATA_MS, nowMs);
 }
 
-function endOf({ exitCode, exitReason, reason }: WorkloadState): string {
+/** Returns how the last run of a replica has ended, as a clause. */
+export function endOf({ exitCode, exitReason, reason }: WorkloadState): string {
   if (exitReason !== "") return exitReason;
   // A workload with exit code 0 is restarted only with the restart policy "always".
   if (exitCode === 0) return "it ended with exit code 0; a job needs the restart policy on-failure";

@@ -6,8 +6,10 @@ import { Serving } from "../../cluster/core/service_plan.ts";
 import { AppMemory } from "./app_memory.ts";
 import {
   ARRIVAL_MS,
+  FIRST_UPTIME_MS,
   MAX_RETRY_MS,
   MISSING_MS,
+  OPTIONAL_HEALTH_MS,
   READY_MS,
   SWEEP_MS,
   UNREACHABLE_MS,
@@ -129,7 +131,8 @@ Deno.test("services may crash while a new database without a health check create
 });
 
 Deno.test("a new database may be unhealthy while it creates its data, but not forever", () => {
-  const services = { db: { image: "db:sick", volume: "shop_db" } };
+  const web = { image: "web:v1", dependsOn: [{ service: "db", condition: "healthy" }] };
+  const services = { db: { image: "db:sick", volume: "shop_db" }, web };
   const [slow, broken] = [new AppBench(), new AppBench()];
   for (const bench of [slow, broken]) {
     bench.deploy(services);
@@ -142,6 +145,46 @@ Deno.test("a new database may be unhealthy while it creates its data, but not fo
     bench.advance(90_000);
   }
   assert.deepEqual([slow.phase, broken.phase], ["done", "failed"]);
+});
+
+Deno.test("a health check that nothing waits for is optional until it has passed once", () => {
+  const bench = deployed({ web: { image: "web:sick", volume: "data" } });
+  const phaseAfter = (image: string) => {
+    bench.deploy({ web: { image, volume: "data" } });
+    bench.advance(SETTLED_MS);
+    return bench.phase;
+  };
+  assert.deepEqual(["a:sick", "a:crash", "b:sick"].map(phaseAfter), ["done", "failed", "done"]);
+  bench.copies.values().next().value!.workload.health = "healthy";
+  bench.changed();
+  bench.advance(1_000);
+  assert.equal(phaseAfter("c:sick"), "failed");
+});
+
+Deno.test("a renamed service must pass its health check", () => {
+  const bench = deployed({ web: { image: "web:v1" } });
+  bench.deploy({ site: { image: "web:sick" } });
+  bench.advance(SETTLED_MS);
+  assert.deepEqual([bench.phase, bench.running], ["failed", ["web.1 v1"]]);
+});
+
+Deno.test("a first rollout does not wait forever for the result of an optional check", () => {
+  const bench = new AppBench();
+  bench.deploy({ web: { image: "web:voter" } });
+  bench.advance(OPTIONAL_HEALTH_MS - 1_000);
+  assert.equal(bench.phase, "rolling");
+  bench.advance(SETTLED_MS);
+  assert.deepEqual([bench.phase, bench.latest!.value.neverHealthy], ["done", ["web"]]);
+});
+
+Deno.test("without a health check, only a replica that replaces nothing is ready early", () => {
+  const bench = new AppBench();
+  const phases = ["web:exit", "web:plain", "next:plain"].map((image) => {
+    bench.deploy({ web: { image } });
+    bench.advance(FIRST_UPTIME_MS + 1_000);
+    return bench.phase;
+  });
+  assert.deepEqual(phases, ["failed", "done", "rolling"]);
 });
 
 Deno.test("a new database outlives the failure of another service, for the next rollout", () => {

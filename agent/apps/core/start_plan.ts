@@ -7,7 +7,7 @@ import {
 import {
   type HaltedReplica,
   HaltedReplicaSchema,
-  type Service,
+  type ServiceRelease,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { hasEnded } from "../../cluster/core/copies.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
@@ -22,6 +22,7 @@ import {
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupWith } from "../../volumes/service_groups.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
+import { isHealthOptional } from "./readiness.ts";
 import { SetTurns } from "./set_turns.ts";
 import { type AppStep, type DesiredReplica, desiredReplicas, type Situation, slotId } from "./situation.ts";
 
@@ -132,7 +133,7 @@ export class StartPlan {
       id,
       request: this.#request(replica),
       generation: Number(halted?.generation ?? 0) + 1,
-      to: this.#nodeWithData(replica),
+      to: this.#nodeWithData(replica) ?? this.#plannedNode(replica),
       lostNodeId,
     });
   }
@@ -169,12 +170,9 @@ export class StartPlan {
     const haltedOn = hasRunAgain ? undefined : halt?.nodeId;
     // The placement knows whether the volumes of an unreachable node are still there, or were restored or given up.
     if (requestedVolumes(template).length > 0) return haltedOn && isLive(haltedOn) ? haltedOn : undefined;
-    const earlier = this.#templates.get(before)!;
-    const stays = [template, earlier].every((each) => pinnedFolders(each).length > 0) &&
-      namedNode(template) === undefined;
-    // Further replicas follow the first one, or get a node of their own.
-    const leads = replica.slot === 1 || (template.onePerNode && earlier.onePerNode);
-    return stays && leads ? haltedOn ?? copies.get(before)?.nodeId : undefined;
+    return followsFolders(replica, this.#templates.get(before)!)
+      ? haltedOn ?? copies.get(before)?.nodeId
+      : undefined;
   }
 
   /**
@@ -200,23 +198,10 @@ export class StartPlan {
     return false;
   }
 
-  /**
-   * Returns the old replicas that must stop before a replica starts: those that use its data and, if its service has
-   * `stopFirst`, all old replicas of the service.
-   */
-  #inTheWay({ id, slot, release: { service } }: DesiredReplica): ListedCopy[] {
+  #inTheWay(replica: DesiredReplica): ListedCopy[] {
     const { application, copies } = this.#situation;
-    const ownSlot = slotId({ application, service: service!.name, slot });
-    return [...copies.values()].filter(({ isLive, workload }) => {
-      if (!isLive || workload.id === id || this.#desired.has(workload.id)) return false;
-      const { sourceRequest } = workload;
-      const theirs = this.#templates.get(workload.id) ?? sourceRequest;
-      const isReplaced = service!.stopFirst && sourceRequest?.replica?.service === service!.name;
-      // Replicas in the same slot share the anonymous volumes that their image declares. A changed path can lead to the same folder.
-      const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
-        [sourceRequest, theirs!].some(hasData);
-      return isReplaced || isPredecessor || (theirs !== undefined && shareData(service!.template!, theirs));
-    });
+    const others = [...copies.values()].filter(({ workload }) => !this.#desired.has(workload.id));
+    return inTheWay(replica, { application, others, templates: this.#templates });
   }
 
   /**
@@ -283,24 +268,85 @@ export class StartPlan {
   #request(replica: DesiredReplica): VmSpawnRequest {
     const { application, rollout, revision, target, serving } = this.#situation;
     const hasFailed = rollout.phase === "failed";
-    const service: Service = replica.release.service!;
-    const { slot } = replica;
-    const sharers = (hasFailed ? serving! : target).services.map((release) => release.service!)
-      .filter(({ name, template }) => name !== service.name && shareData(service.template!, template!));
-    return create(VmSpawnRequestSchema, {
-      ...service.template!,
+    return replicaRequest(replica, {
+      application,
+      revision: hasFailed ? rollout.serving : revision,
+      services: (hasFailed ? serving! : target).services,
       imageDigest: this.#digest(replica),
-      replica: create(ReplicaSchema, {
-        application,
-        service: service.name,
-        slot,
-        slotId: slotId({ application, service: service.name, slot }),
-        sticky: service.sticky,
-        revision: hasFailed ? rollout.serving : revision,
-        sharers: sharers.map(({ name }) => name),
-      }),
+      healthIsOptional: isHealthOptional(this.#situation, replica.release.service!),
     });
   }
+
+  /** Returns the node that was planned for a new replica. After a failed start, the placement chooses. */
+  #plannedNode({ id }: DesiredReplica): string | undefined {
+    const { target, rollout, memory } = this.#situation;
+    const isFirstTry = rollout.phase === "rolling" && memory.failureOf(`start ${id}`) === undefined;
+    return isFirstTry ? target.plannedNodes[id] : undefined;
+  }
+}
+
+/** Reports whether pinned folders keep a replica on the node of its predecessor, which has the template `earlier`. */
+export function followsFolders({ slot, release }: DesiredReplica, earlier: VmSpawnRequest): boolean {
+  const template = release.service!.template!;
+  const stays = [template, earlier].every((each) => pinnedFolders(each).length > 0) &&
+    namedNode(template) === undefined;
+  // Further replicas follow the first one, or get a node of their own.
+  return stays && (slot === 1 || (template.onePerNode && earlier.onePerNode));
+}
+
+/** Returns the spawn request of a replica. `revision` is the key of the revision with these `services`. */
+export function replicaRequest(
+  { slot, release }: DesiredReplica,
+  { application, revision, services, imageDigest, healthIsOptional }: {
+    application: string;
+    revision: string;
+    services: readonly ServiceRelease[];
+    imageDigest?: string;
+    healthIsOptional?: boolean;
+  },
+): VmSpawnRequest {
+  const service = release.service!;
+  const sharers = services.map((release) => release.service!)
+    .filter(({ name, template }) => name !== service.name && shareData(service.template!, template!));
+  return create(VmSpawnRequestSchema, {
+    ...service.template!,
+    imageDigest: imageDigest ?? service.template!.imageDigest,
+    replica: create(ReplicaSchema, {
+      application,
+      service: service.name,
+      slot,
+      slotId: slotId({ application, service: service.name, slot }),
+      sticky: service.sticky,
+      revision,
+      sharers: sharers.map(({ name }) => name),
+      healthIsOptional,
+    }),
+  });
+}
+
+/**
+ * Returns those of the `others` that must stop before a replica starts: those that use its data and, if its service has `stopFirst`,
+ * all of the service. `templates` has their templates by workload id, because a published request may lack mounts.
+ */
+export function inTheWay(
+  { slot, release: { service } }: DesiredReplica,
+  { application, others, templates }: {
+    application: string;
+    others: readonly ListedCopy[];
+    templates: ReadonlyMap<string, VmSpawnRequest>;
+  },
+): ListedCopy[] {
+  const ownSlot = slotId({ application, service: service!.name, slot });
+  return others.filter(({ isLive, workload }) => {
+    if (!isLive) return false;
+    const { sourceRequest } = workload;
+    const theirs = templates.get(workload.id) ?? sourceRequest;
+    const isReplaced = service!.stopFirst && sourceRequest?.replica?.service === service!.name;
+    // Replicas in the same slot share the anonymous volumes that their image declares. A changed path can lead to the same folder.
+    const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
+      [sourceRequest, theirs!].some(hasData);
+    return isReplaced || isPredecessor || (theirs !== undefined && shareData(service!.template!, theirs));
+  });
 }
 
 /** Reports whether two workloads have a volume in common, or can write to the same files of pinned folders. */

@@ -267,6 +267,7 @@ export class AppBench implements AppsView {
       if (this.stopped.has(id)) return;
       const current = this.copies.get(id);
       if (current !== undefined && (!current.isLive || current.workload.status === "stopping")) return;
+      if (init.health === "healthy") request.replica!.healthIsOptional = false;
       const workload = create(WorkloadStateSchema, { ...base, startedAtMs: BigInt(this.nowMs), ...init });
       this.copies.set(id, { nodeId, nodeName: nodeId, isSelf: false, isLive: true, workload });
       this.changed();
@@ -283,9 +284,10 @@ export class AppBench implements AppsView {
       set({ status: "backing-off", exitCode: 1, restarts });
       this.#after(1_000 * 2 ** restarts, () => run(restarts + 1));
     };
+    const startedAtMs = BigInt(this.nowMs + RUNNING_MS);
     const vote = () => {
       const hasQuorum = this.running.filter((name) => name.endsWith(" voter")).length > 1;
-      set({ status: "running", health: hasQuorum ? "healthy" : "starting" });
+      set({ status: "running", health: hasQuorum ? "healthy" : "starting", startedAtMs });
       if (!hasQuorum) this.#after(HEALTHY_MS, vote);
     };
     if (tag === "voter") return this.#after(RUNNING_MS, vote);

@@ -26,9 +26,19 @@ export function isRunning({ status }: Pick<WorkloadState, "status">): boolean {
   return status === "running" || status === "sleeping" || status === "";
 }
 
-/** Reports whether a copy can receive requests: it is running, and healthy if it has a health check. */
-export function isServing(state: WorkloadState): boolean {
+/** Reports whether a copy is running, and healthy if it has a health check. */
+export function isHealthy(state: WorkloadState): boolean {
   return isRunning(state) && (state.health === "" || state.health === "healthy");
+}
+
+/** Reports whether a copy runs and receives requests although its health check has never passed. See docs/decisions/first-rollout.md. */
+export function servesUnchecked(state: WorkloadState): boolean {
+  return isRunning(state) && !isHealthy(state) && state.sourceRequest?.replica?.healthIsOptional === true;
+}
+
+/** Reports whether a copy has finished its start and receives requests: it is healthy, or its optional health check has failed. */
+export function isServing(state: WorkloadState): boolean {
+  return isHealthy(state) || (state.health === "unhealthy" && servesUnchecked(state));
 }
 
 /** Reports whether a workload has ended permanently: it is neither restarted nor rescheduled. */

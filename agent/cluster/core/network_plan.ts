@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type Copy, type CopyIndex, isRunning, isServing } from "./copies.ts";
+import { type Copy, type CopyIndex, isHealthy, isRunning } from "./copies.ts";
 import type { Serving } from "./service_plan.ts";
 
 /** A workload that belongs to at least one private network. It is plain JSON. */
@@ -148,7 +148,7 @@ export class NetworkPlan {
 }
 
 function statusOf(state: Copy["state"]): MemberCopy["status"] {
-  if (isRunning(state)) return isServing(state) ? "ready" : "running";
+  if (isRunning(state)) return isHealthy(state) ? "ready" : "running";
   return state.status === "stopping" ? "stopping" : "down";
 }
 

@@ -25,6 +25,13 @@ export function isMajority({ alive, known }: Headcount): boolean {
   return alive * 2 > known;
 }
 
+/** Returns why a node has no majority. After its start, it has none until it has found another member, whatever the count. */
+export function minorityReason(count: Headcount): string {
+  return isMajority(count)
+    ? "this node has not found the other members since its start"
+    : `only ${count.alive} of ${count.known} members can be reached`;
+}
+
 interface Mark {
   rank: Rank;
   sinceMs: number;

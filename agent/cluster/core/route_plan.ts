@@ -3,7 +3,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import type { ServedPort } from "../../ports/mod.ts";
 import { publishedDomains } from "../../spec/domain.ts";
 import { overlap, parsePublished, type PublishedMapping } from "../../spec/ports.ts";
-import { type Copy, type CopyIndex, isServing } from "./copies.ts";
+import { type Copy, type CopyIndex, isHealthy, isServing, servesUnchecked } from "./copies.ts";
 import {
   type PlannedReplica,
   type PlannedService,
@@ -205,7 +205,8 @@ export class RoutePlan {
 
   #plan(id: string): Plan {
     const live = this.#copies.live(id);
-    const running = live.filter(({ state }) => isServing(state));
+    const serving = live.filter(({ state }) => isServing(state));
+    const running = serving.length > 0 ? serving : live.filter(({ state }) => servesUnchecked(state));
     if (running.length > 0) return this.#route(id, running);
     const best = live[0] ??
       this.#copies.ranked(this.#copies.of(id).filter(({ state }) => state.status !== "stopping"))[0];
@@ -219,7 +220,7 @@ export class RoutePlan {
       exitCode,
       restartAtMs: Number(restartAtMs),
     }));
-    const replica = replicaOf(id, best.state, { isHealthy: false });
+    const replica = replicaOf(id, best.state, { isRunning: false, isHealthy: false });
     // The kernel of a node whose agent is away still forwards.
     const published = this.#ports(best, isServing(best.state) ? [best] : []);
     return whole({ outages, routes: [], published, replica });
@@ -243,7 +244,10 @@ export class RoutePlan {
       responseTimeoutMs,
       idleTimeoutMs,
     }));
-    const replica = replicaOf(id, ordered[0].state, { isHealthy: true });
+    const replica = replicaOf(id, ordered[0].state, {
+      isRunning: true,
+      isHealthy: isHealthy(ordered[0].state),
+    });
     return whole({ outages: [], routes, published: this.#ports(ordered[0], ordered), replica });
   }
 
@@ -290,13 +294,12 @@ function ownerOf(id: string, replica: PlannedReplica | undefined): string {
 function replicaOf(
   id: string,
   { sourceRequest, createdAtMs }: Copy["state"],
-  { isHealthy }: { isHealthy: boolean },
+  { isRunning, isHealthy }: Pick<PlannedReplica, "isRunning" | "isHealthy">,
 ): PlannedReplica | undefined {
   if (sourceRequest?.replica === undefined) return undefined;
   const { application, service, revision, slot, sticky: isSticky } = sourceRequest.replica;
   const { ports, ownPorts } = sourceRequest;
   const domains = publishedDomains(sourceRequest);
-  const isRunning = isHealthy;
   return {
     ...{ id, application, service, revision, slot, isSticky, isRunning, isHealthy },
     ...{ createdAtMs: Number(createdAtMs), domains, hostPorts: Object.keys(ports).map(Number), ownPorts },

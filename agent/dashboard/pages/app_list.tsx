@@ -55,7 +55,9 @@ export function Urls({ urls }: { urls: readonly string[] }) {
   return (
     <p class="urls">
       {urls.map((url) => (
-        <a key={url} href={url} rel="noreferrer" target="_blank">{url.replace(/^https?:\/\//, "")}</a>
+        /^https?:\/\//.test(url)
+          ? <a key={url} href={url} rel="noreferrer" target="_blank">{url.split("//")[1]}</a>
+          : <span key={url}>{url}</span>
       ))}
     </p>
   );

@@ -229,6 +229,16 @@ function ownProblems({ name: subject, probe, probeFailure }: NodeInfo): Finding[
     const remedy = `see "hypercore info" on ${subject}`;
     found.push({ status: "critical", topic: "runtime", subject, text: probe.refusal, remedy });
   }
+  for (const failure of new Set(probe.portFailures)) {
+    const remedy = `the agent opens it within a minute once it is free on ${subject}`;
+    found.push({
+      status: "warning",
+      topic: "port",
+      subject,
+      text: `it cannot open host port ${failure}`,
+      remedy,
+    });
+  }
   const free = Number(probe.diskFreeBytes) / Number(probe.diskTotalBytes);
   if (free < Math.max(LOW_DISK, 2 * probe.diskReserve)) {
     found.push({

@@ -192,14 +192,15 @@ async function isGiven(context: WorkloadContext, workload: Workload): Promise<bo
 }
 
 /**
- * Waits until the workload is healthy or, if it has no health check, has run for {@linkcode UP_MS}. Throws if the workload is
+ * Waits until the workload is healthy or, if its health check is absent or optional, has run for {@linkcode UP_MS}. Throws if the workload is
  * unhealthy or ends, and on timeout.
  */
 async function requireUp(context: WorkloadContext, workload: Workload, signal: AbortSignal): Promise<void> {
   const { engine, steadyMs } = context.options;
   const endMs = steadyMs() + MAX_HEALTH_WAIT_MS;
-  if (workload.health === undefined) await context.pause(UP_MS);
-  while (workload.health !== undefined && workload.health.status !== "healthy") {
+  const needsHealth = !workload.healthIsOptional;
+  if (workload.health === undefined || !needsHealth) await context.pause(UP_MS);
+  while (needsHealth && workload.health !== undefined && workload.health.status !== "healthy") {
     signal.throwIfAborted();
     const { status, reason } = workload.health;
     if (status === "unhealthy") throw refusal(workload, `it is unhealthy: ${reason}`);

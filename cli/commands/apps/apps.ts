@@ -35,12 +35,12 @@ export async function apps(
 function overview(applications: readonly AppState[]): string {
   const table = formatTable(
     ["NAME", "REVISION", "STATUS", "READY", "URL"],
-    applications.map(({ name, revision, status, services, urls }) => {
+    applications.map(({ name, revision, status, problem, services, urls }) => {
       const [ready, replicas] = [sum(services, "ready"), sum(services, "replicas")];
       return [
         name,
         revisionText(revision),
-        statusText({ status, services }),
+        statusText({ status, problem, services }),
         `${ready}/${replicas}`,
         urls.join(" "),
       ];
@@ -49,10 +49,14 @@ function overview(applications: readonly AppState[]): string {
   return table + formatLines(applications.flatMap(restoreLines));
 }
 
-function statusText({ status, services }: Pick<AppState, "status" | "services">): string {
-  return services.some(({ restoredAtMs }) => Object.keys(restoredAtMs).length > 0)
-    ? `${status}, restored`
-    : status;
+function statusText(
+  { status, problem, services }: Pick<AppState, "status" | "problem" | "services">,
+): string {
+  const isRestored = services.some(({ restoredAtMs }) => Object.keys(restoredAtMs).length > 0);
+  const hasFailedUpdate = problem !== "" && status !== "failed";
+  return [status, hasFailedUpdate && "last update failed", isRestored && "restored"].filter(Boolean).join(
+    ", ",
+  );
 }
 
 /** Returns a line for each volume of an application that went back to a backup. */
@@ -75,13 +79,11 @@ function revisionText(revision: bigint): string {
 }
 
 function details(application: AppState, nowMs: number): string {
-  const { name, revision, status, problem, services, revisions, urls } = application;
-  const isServing = status === "failed" && revision !== 0n;
+  const { name, problem, troubles, services, revisions, urls } = application;
   const head = [
-    isServing
-      ? `${name}: the last rollout failed, revision ${revision} still serves`
-      : `${name}: ${statusText(application)}`,
-    ...(problem === "" ? [] : [problem]),
+    `${name}: ${statusText(application)}`,
+    ...troubles,
+    ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
     ...restoreLines(application),
     ...urls,
   ];
@@ -115,12 +117,13 @@ function revisionRow(revision: RevisionState, nowMs: number): string[] {
   ];
 }
 
-function appJson({ name, revision, status, problem, services, revisions, urls }: AppState) {
+function appJson({ name, revision, status, problem, troubles, services, revisions, urls }: AppState) {
   return {
     name,
     revision: Number(revision),
     status,
     problem: problem || undefined,
+    troubles: troubles.length > 0 ? troubles : undefined,
     urls,
     services: services.map(({ name, image, replicas, ready, workloadIds, volumes, restoredAtMs }) => ({
       name,

@@ -46,11 +46,11 @@ Deno.test("apps lists applications, and the services, data and revisions of one"
   assert.match(out, /^shop: running\nhttp:/);
   assert.match(out, /^db +postgres:16 +1\/1 +d1 +shop_pg on n1$/m);
   assert.match(out, /^4 +5d +ann +deploy +serving +update web$/m);
-  const applications = [{ ...SHOP, status: "failed", problem: "it is unhealthy" }];
+  const applications = [{ ...SHOP, status: "down", troubles: ["db is down"], problem: "it is unhealthy" }];
   await using broken = await serveFakeApi({ apps: { list: () => ({ applications }) } });
   assert.match(
     (await runCli(["apps", "shop", "--api", broken.address])).out,
-    /^shop: the last rollout failed, revision 4 still serves\nit is unhealthy\n/,
+    /^shop: down, last update failed\ndb is down\nthe last rollout failed: it is unhealthy\n/,
   );
   const [service] = JSON.parse((await runCli(["apps", "shop", "--json", ...at])).out).services;
   assert.deepEqual(service.volumes, { shop_pg: "n1" });

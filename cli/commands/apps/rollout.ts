@@ -59,6 +59,7 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
     const text = `${failure.message}. The rollout continues; see "hypercore apps ${application}"`;
     throw new CommandError(text, failure.code, { cause: error });
   }
+  await io.err(labeled("warning", outcome?.warnings ?? []));
   if (rollout.json) await io.out(`${JSON.stringify(resultJson(rollout, { plan, outcome }), null, 2)}\n`);
   if (outcome !== undefined && outcome.problem !== "") return await reportFailure(rollout, outcome, io);
   if (outcome === undefined && !rollout.isDryRun) {
@@ -91,13 +92,14 @@ function resultJson(
   { application, reaches }: Rollout,
   { plan, outcome }: { plan?: Plan; outcome?: RolloutOutcome },
 ) {
+  const warnings = [...plan?.warnings ?? [], ...outcome?.warnings ?? []];
   return {
     application,
     revision: Number(outcome?.revision || plan?.revision || 0n),
     changes: changesJson(plan?.changes ?? []),
     reaches: reaches?.length ? reaches : undefined,
     notes: plan?.notes.length ? plan.notes : undefined,
-    warnings: plan?.warnings.length ? plan.warnings : undefined,
+    warnings: warnings.length > 0 ? warnings : undefined,
     problem: outcome?.problem || undefined,
     logs: outcome?.logs || undefined,
     urls: outcome?.urls ?? [],

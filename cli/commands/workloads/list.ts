@@ -1,3 +1,4 @@
+import { rangeText } from "../../../agent/spec/ports.ts";
 import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
@@ -52,11 +53,16 @@ function imageNames(workloads: readonly Pick<WorkloadJson, "image" | "imageDiges
   });
 }
 
-/** Formats the ports in the syntax of `--ports` and `--publish`. */
+/** Formats the ports in the syntax of `--ports` and `--publish`, and consecutive ones as ranges. */
 export function portsText({ ports, http2Ports = [], published }: WorkloadJson): string {
-  const http = Object.entries(ports).map(([host, container]) =>
-    `${host}:${container}${http2Ports.includes(Number(host)) ? "/h2c" : ""}`
-  );
+  const suffix = (host: number) => http2Ports.includes(host) ? "/h2c" : "";
+  const continues = (host: number) =>
+    ports[host] === ports[host - 1] + 1 && suffix(host) === suffix(host - 1);
+  const http = Object.keys(ports).map(Number).filter((host) => !continues(host)).map((host) => {
+    let count = 1;
+    while (continues(host + count)) count++;
+    return `${rangeText(host, count)}:${rangeText(ports[host], count)}${suffix(host)}`;
+  });
   return [...http, ...published].join(",");
 }
 

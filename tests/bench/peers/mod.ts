@@ -1,5 +1,5 @@
 /**
- * Compares Hypercore's network with those of Docker and Swarm, with tunnels made by hand, and with an earlier build.
+ * Compares Hypercore's network and rollouts with those of Docker and Swarm, with tunnels made by hand, and with an earlier build.
  */
 
 import { machineFacts, startBenchAgent } from "../support/agent.ts";
@@ -7,6 +7,7 @@ import { PORTS } from "./application.ts";
 import { tunnelByHand } from "./by_hand.ts";
 import { compare, type Comparison, TABLE_HEAD } from "./comparison.ts";
 import { bulk, connections, latency, type Load, type Path, requests, spawns } from "./loads.ts";
+import { rollouts } from "./rollouts.ts";
 import { deployOnDocker, deployOnHypercore } from "./systems.ts";
 
 /** Default number of rounds, and duration of a sample; overridden by ROUNDS and SAMPLE_SECONDS. */
@@ -25,6 +26,7 @@ const ROWS: Record<string, (owned: AsyncDisposableStack) => Promise<Comparison[]
     ]),
   vxlan: overVxlan,
   wireguard: overWireGuard,
+  rollouts,
   spawn: besideEarlierBuild,
 };
 

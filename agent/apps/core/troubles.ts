@@ -1,0 +1,65 @@
+import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isHealthy, servesUnchecked } from "../../cluster/core/copies.ts";
+import type { ListedCopy } from "../../cluster/core/reads.ts";
+import { endOf } from "./readiness.ts";
+
+/** Statuses of a service that does not run as it should, the worst first. */
+export const TROUBLES = ["down", "degraded", "unhealthy"] as const;
+
+/** What is wrong with a service now. `text` is a sentence that names it. */
+export interface Trouble {
+  status: typeof TROUBLES[number];
+  text: string;
+}
+
+/** The replicas of an application as the cluster knows them. */
+export interface Observed {
+  /** By workload id. */
+  copies: ReadonlyMap<string, ListedCopy>;
+  /** A completed job needs no container, which a later rollout or the loss of its node can remove. */
+  completedIds: readonly string[];
+}
+
+/** Returns the troubles of these services, at most one of each. */
+export function troublesOf(services: readonly ServiceRelease[], observed: Observed): Trouble[] {
+  return services.flatMap(({ service, replicaIds }): Trouble | [] => {
+    const { name } = service!;
+    const absent = replicaIds.filter((id) => !isAvailable(id, observed));
+    if (absent.length > 0) {
+      const reason = absenceOf(observed.copies.get(absent[0]));
+      return absent.length === replicaIds.length
+        ? { status: "down", text: `"${name}" is down: ${reason}` }
+        : {
+          status: "degraded",
+          text: `"${name}" lacks ${absent.length} of ${replicaIds.length} replicas: ${reason}`,
+        };
+    }
+    const unchecked = replicaIds.flatMap((id) => observed.copies.get(id)?.workload ?? []).find(
+      servesUnchecked,
+    );
+    if (unchecked === undefined) return [];
+    const reason = unchecked.healthReason && `: ${unchecked.healthReason}`;
+    return {
+      status: "unhealthy",
+      text: `"${name}" serves although its health check has never passed${reason}`,
+    };
+  });
+}
+
+/** Reports whether a replica can receive requests, or has completed. */
+export function isAvailable(id: string, { copies, completedIds }: Observed): boolean {
+  const copy = copies.get(id);
+  return completedIds.includes(id) || copy?.workload.status === "completed" ||
+    (copy?.isLive === true && (isHealthy(copy.workload) || servesUnchecked(copy.workload)));
+}
+
+function absenceOf(copy: ListedCopy | undefined): string {
+  if (copy === undefined) return "no node runs it";
+  if (!copy.isLive) return `its node "${copy.nodeName}" is unreachable`;
+  const { status, health, healthReason, reason } = copy.workload;
+  if (status === "failed" || status === "backing-off") return endOf(copy.workload);
+  if (status !== "running") return `it is ${status}${reason && `: ${reason}`}`;
+  return health === "unhealthy"
+    ? `it is unhealthy: ${healthReason}`
+    : "it has not passed its health check yet";
+}

@@ -1,0 +1,51 @@
+import { create } from "@bufbuild/protobuf";
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type PreviewRequest,
+  type PreviewResponse,
+  PreviewResponseSchema,
+} from "../../proto/gen/hypercore/v1/peer_pb.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { parsePorts, parsePublished } from "../spec/ports.ts";
+import type { WorkloadContext } from "./context.ts";
+import { checkAdmission, reservePorts } from "./spawner.ts";
+
+/** Returns which of several workloads this node would admit, by the checks of a spawn, and its room for them. Creates nothing. */
+export async function preview(
+  context: WorkloadContext,
+  { requests, replacedIds, endingIds }: PreviewRequest,
+): Promise<PreviewResponse> {
+  const stopping = [...context.workloads.values()].filter(({ phase }) => phase === "stopping").map(({ id }) =>
+    id
+  );
+  // A check of ports runs a program, so all are tried at once first.
+  const arePortsFree = await portRefusal(context, requests) === "";
+  const verdicts = [];
+  for (const request of requests) {
+    verdicts.push({
+      refusal: await checkAdmission(context, request, [...replacedIds, ...stopping]).then(() => "", reasonOf),
+      portRefusal: arePortsFree ? "" : await portRefusal(context, [request]),
+    });
+  }
+  const { milliCpus, memoryBytes, workloads } = context.ledger.room(new Set([...endingIds, ...stopping]));
+  return create(PreviewResponseSchema, {
+    verdicts,
+    freeMilliCpus: milliCpus,
+    freeMemoryBytes: BigInt(memoryBytes),
+    freeWorkloads: workloads,
+  });
+}
+
+/** Returns why this node cannot open one of the host ports of these requests; empty if it can open all. */
+async function portRefusal(context: WorkloadContext, requests: readonly VmSpawnRequest[]): Promise<string> {
+  const { reservedPorts } = context.options.node;
+  try {
+    await using _ports = await reservePorts(context, {
+      ports: requests.flatMap((request) => parsePorts(request, reservedPorts)),
+      published: requests.flatMap((request) => parsePublished(request)),
+    });
+    return "";
+  } catch (error) {
+    return reasonOf(error);
+  }
+}

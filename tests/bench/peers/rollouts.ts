@@ -1,0 +1,126 @@
+import { LiveCluster } from "../../e2e/live_cluster.ts";
+import { TestDocker } from "../../support/docker.ts";
+import { busyboxImage } from "../../support/images.ts";
+import { TestLan } from "../../support/lan.ts";
+import { until } from "../../support/until.ts";
+import type { Comparison } from "./comparison.ts";
+
+const IMAGE_NAME = "docker.io/bench/page:1";
+const PORT = 8100;
+/** Serves $VERSION, and ends at once on SIGTERM. */
+const SERVE = `trap 'exit 0' TERM; echo "$VERSION" >/tmp/index.html; httpd -f -p 80 -h /tmp & wait`;
+const HEALTH_CHECK = {
+  test: ["CMD", "wget", "-qO-", "http://127.0.0.1/"],
+  interval: "1s",
+  timeout: "5s",
+  retries: 30,
+};
+
+/** Hypercore or Docker Compose. Both functions return the duration of their command in seconds. */
+interface System {
+  /** Deploys the services, and then checks that the first port serves this version. */
+  up(services: object, version?: string): Promise<number>;
+  down(): Promise<number>;
+}
+
+/** Compares `deploy` and `remove` with `docker compose up --detach --wait` and `down`, each on one node that has the image. */
+export async function rollouts(owned: AsyncDisposableStack): Promise<Comparison[]> {
+  const systems = await startSystems(owned);
+  /** Returns a comparison for each duration that `run` returns. Only the first one runs it, and the others take their samples from that. */
+  const rows = (
+    targets: Record<string, number>,
+    run: (system: System) => Promise<number[]>,
+  ): Comparison[] => {
+    const results = systems.map((): number[][] => []);
+    return Object.entries(targets).map(([title, target], at) => {
+      const [own, load] = systems.map((system, i) => {
+        let turn = 0;
+        return async () => (results[i][turn++] ??= await run(system))[at];
+      });
+      return { title: `${title}, s`, isTime: true, own, peers: [{ name: "Docker Compose", load, target }] };
+    });
+  };
+  const twenty = Object.fromEntries(Array.from({ length: 20 }, (_, n) => [
+    `s${n}`,
+    service({ ports: [`${PORT + n}:80`], healthcheck: HEALTH_CHECK }),
+  ]));
+  return [
+    ...rows(
+      { "deploy of 3 services": 0.45, "update of one": 0.45, "removal of 3": 1 },
+      async ({ up, down }) => [await up(chain()), await up(chain({ version: "2" }), "2"), await down()],
+    ),
+    ...rows(
+      { "deploy of 20 services": 0.45, "removal of 20": 1 },
+      async ({ up, down }) => [await up(twenty), await down()],
+    ),
+    ...rows(
+      { "deploy of 3 without health checks": 2 },
+      async ({ up, down }) => [await up(chain({ hasChecks: false })), await down()],
+    ),
+  ];
+}
+
+async function startSystems(owned: AsyncDisposableStack): Promise<System[]> {
+  const { agents: [agent], lan } = owned.use(await LiveCluster.start(1, { spareHosts: 2 }));
+  const docker = owned.use(await TestDocker.start(lan.hosts[1]));
+  const image = await busyboxImage({ layers: [{ "etc/serve.sh": { content: SERVE } }] });
+  for (const each of [agent, docker]) await each.load(image, IMAGE_NAME);
+  const file = `${agent.dir}/compose.json`, project = ["--file", file, "--project-name", "bench"];
+  const commands = [
+    { up: () => agent.ok("deploy", ...project), down: () => agent.ok("remove", "bench") },
+    {
+      up: () => docker.ok("compose", ...project, "up", "--detach", "--wait"),
+      down: () => docker.ok("compose", ...project, "down"),
+    },
+  ];
+  return commands.map(({ up, down }, host) => ({
+    async up(services, version = "1") {
+      await Deno.writeTextFile(file, JSON.stringify({ services }));
+      const seconds = await timed(up);
+      const request = {
+        program: "curl",
+        args: ["--silent", `http://${TestLan.address(host)}:${PORT}`],
+        timeoutMs: 10_000,
+      };
+      await until(
+        `version ${version} answers`,
+        async () => (await lan.hosts[2].runCommand(request)).stdout === `${version}\n`,
+      );
+      return seconds;
+    },
+    down: () => timed(down),
+  }));
+}
+
+/** Returns three services, of which each depends on the one before. The last one has the version. */
+function chain({ version = "1", hasChecks = true } = {}): object {
+  const healthcheck = hasChecks ? HEALTH_CHECK : undefined;
+  const condition = hasChecks ? "service_healthy" : "service_started";
+  return {
+    db: service({ healthcheck }),
+    api: service({ healthcheck, depends_on: { db: { condition } } }),
+    web: service({
+      healthcheck,
+      depends_on: { api: { condition } },
+      ports: [`${PORT}:80`],
+      environment: { VERSION: version },
+    }),
+  };
+}
+
+function service(keys: object): object {
+  return {
+    image: IMAGE_NAME,
+    command: ["sh", "/etc/serve.sh"],
+    environment: { VERSION: "1" },
+    restart: "always",
+    deploy: { resources: { reservations: { memory: "32M" } } },
+    ...keys,
+  };
+}
+
+async function timed(command: () => Promise<unknown>): Promise<number> {
+  const beganMs = performance.now();
+  await command();
+  return (performance.now() - beganMs) / 1000;
+}
