@@ -45,7 +45,8 @@ bundle() {
   local kind=$1 dir=$work/$1
   "$2" "$dir" >"$work/log" 2>&1 &&
     deno bundle --frozen --quiet --platform deno -o "$dir/proxy_worker.js" agent/proxy/workers/worker.ts >>"$work/log" 2>&1 &&
-    deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/dashboard/mod.tsx >>"$work/log" 2>&1 || {
+    deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/dashboard/mod.tsx >>"$work/log" 2>&1 &&
+    deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.emulator.js" agent/dashboard/emulator.ts >>"$work/log" 2>&1 || {
     cat "$work/log" >&2
     die "cannot bundle"
   }

@@ -5,6 +5,8 @@ import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { CertificateService } from "../../proto/gen/hypercore/v1/certificate_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { DashboardService } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
+import { TerminalService } from "../../proto/gen/hypercore/v1/terminal_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 
@@ -27,6 +29,8 @@ export const api = {
   workloads: createClient(WorkloadService, transport),
   admin: createClient(ClusterAdminService, transport),
   apps: createClient(AppService, transport),
+  loss: createClient(LossService, transport),
+  terminals: createClient(TerminalService, transport),
   volumes: createClient(VolumeService, transport),
   certificates: createClient(CertificateService, transport),
 };

@@ -19,6 +19,7 @@ import {
   WriteFilesStartSchema,
 } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { ReadStatsRequestSchema, StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
+import { TerminalInputSchema, TerminalService } from "../../proto/gen/hypercore/v1/terminal_pb.ts";
 import {
   AttachRequestSchema,
   AttachStartSchema,
@@ -53,6 +54,7 @@ import { LogSearch } from "./log_search.ts";
 import { type QueryAnswerer, QueryAnswers } from "./query_answers.ts";
 import { SPAWN_FIELDS } from "./spawn_scope.ts";
 import { clusterStats, localStats } from "./stats_service.ts";
+import { terminalService } from "./terminal_service.ts";
 import { clusterWorkloads, WorkloadApi } from "./workload_service.ts";
 
 const SPAWN: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["name"] } };
@@ -63,6 +65,17 @@ const READ_CONTENT: AccessRule = { role: "operate", scope: "request" };
 const SESSION: Recorded = { fields: ["id"], isSession: true };
 const FILE_READ: Recorded = { fields: ["id", "path"] };
 const FILE_WRITE: Recorded = { fields: ["id", "path"], isSession: true };
+
+const SESSION_INPUT = { ...all("nested", "start resize"), ...all("free", "stdin stdinClosed signal detach") };
+const EXEC_FIELDS = [
+  rules(ExecRequestSchema, SESSION_INPUT),
+  rules(ExecStartSchema, {
+    id: ownWorkload,
+    window: "nested",
+    ...all("free", "args env workingDirectory user tty stdin"),
+  }),
+  rules(WindowSizeSchema, all("free", "columns rows")),
+];
 
 /** Options of {@linkcode openForwarding}. */
 export interface ForwardingOptions {
@@ -134,6 +147,7 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
     () => answers.dropped,
   );
   const workloads = new WorkloadApi({ localCalls, manager, engine }).service();
+  const forwarded = clusterWorkloads(workloads, { view, logs, core, network, placer, scheduleStates });
   const files = localFiles({ engine });
   const stats = localStats({ nodeName, manager, engine });
   return {
@@ -142,7 +156,8 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
     answers,
     clientApis: [
       clusterApi(calls),
-      workloadApi(clusterWorkloads(workloads, { view, logs, core, network, placer, scheduleStates })),
+      workloadApi(forwarded),
+      terminalApi(terminalService(forwarded.exec)),
       fileApi(clusterFiles({ local: files, view, network })),
       statsApi(clusterStats({ local: stats, core, view, network })),
     ],
@@ -213,17 +228,22 @@ function workloadApi(methods: ServiceImpl<typeof WorkloadService>): ClientApi {
         ...all("free", "follow tail after sinceMs untilMs timestamps"),
       }),
       rules(WatchEventsRequestSchema, { id: ownWorkload }),
-      ...[ExecRequestSchema, AttachRequestSchema].map((schema) =>
-        rules(schema, { ...all("nested", "start resize"), ...all("free", "stdin stdinClosed signal detach") })
-      ),
-      rules(ExecStartSchema, {
-        id: ownWorkload,
-        window: "nested",
-        ...all("free", "args env workingDirectory user tty stdin"),
-      }),
+      ...EXEC_FIELDS,
+      rules(AttachRequestSchema, SESSION_INPUT),
       rules(AttachStartSchema, { id: ownWorkload, window: "nested", ...all("free", "stdin tail") }),
-      rules(WindowSizeSchema, all("free", "columns rows")),
     ],
+  });
+}
+
+function terminalApi(methods: ServiceImpl<typeof TerminalService>): ClientApi {
+  return clientApi(TerminalService, {
+    methods,
+    access: {
+      open: { role: "operate", scope: "request", recorded: SESSION },
+      // The service accepts only the token that has opened the terminal.
+      send: { role: "operate", scope: "any" },
+    },
+    fields: [...EXEC_FIELDS, rules(TerminalInputSchema, { terminal: "free", message: "nested" })],
   });
 }
 

@@ -21,7 +21,9 @@ const LOCAL = "the-token-in-the-data-dir";
 const PACKAGES = ["hypercore.v1", "cluster.services.api"];
 
 /** Calls that need no token. These lists do not come from the access table, so that the test notices a change of it. */
-const PUBLIC = words("/ /dashboard.css /dashboard.js /dashboard.svg /healthz /logout /readyz");
+const PUBLIC = words(
+  "/ /dashboard.css /dashboard.emulator.js /dashboard.js /dashboard.svg /healthz /logout /readyz",
+);
 /** Calls that the role `read` permits. */
 const READ = words(`
   /list /login /metrics /openapi.json
@@ -57,6 +59,7 @@ const OPERATE = words(`
   OffsiteService/BackUp OffsiteService/Restore
   ScheduleService/Create
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set
+  TerminalService/Open TerminalService/Send
   VolumeService/Acknowledge VolumeService/Export VolumeService/Import VolumeService/Remove
   WorkloadService/Attach WorkloadService/Exec WorkloadService/Restart WorkloadService/Spawn WorkloadService/StreamLogs
 `);

@@ -62,6 +62,16 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     assert.doesNotMatch(await page.text(), /line 8/);
   });
 
+  await step(t, "a terminal runs a shell in the workload, and is recorded", async () => {
+    await page.click("Open a terminal");
+    await page.sees(/\/\s#/);
+    await page.type("echo $((6 * 7))x; exit 3");
+    await page.press("Enter", 13);
+    await page.sees(/42x[^]*ended with exit code 3/);
+    await accessible(page, "a terminal");
+    assert.match(await n1.ok("audit"), /TerminalService\/Open/);
+  });
+
   await step(t, "a deployment appears with its differences, and can be rolled back", async () => {
     await view(page, "Applications", /No application yet/);
     for (const release of ["one", "two"]) {
@@ -85,6 +95,30 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await view(page, "Events", /n3 failed/);
     await view(page, "Volumes", /There are no volumes/);
     await view(page, "Domains", /No workload has a domain/);
+  });
+
+  await step(t, "an application is backed up and restored, and its troubles come first", async () => {
+    const deploy = async (more: string) => {
+      const service = `image: "${IMAGE}", stop_signal: SIGKILL, volumes: ["data:/data"], ${more}`;
+      await Deno.writeTextFile(
+        `${n1.dir}/compose.yaml`,
+        `{services: {db: {${service}}}, volumes: {data: {}}}`,
+      );
+      return (await n1.cli(["deploy", "-p", "notes", "-f", `${n1.dir}/compose.yaml`])).code;
+    };
+    assert.equal(await deploy(""), 0);
+    await n1.ok("exec", "notes/db", "touch", "/data/before");
+    await page.run('location.hash = "#/apps/notes"');
+    await page.click("Back up");
+    await page.click("Back up now");
+    await page.sees(/Backups[^]*notes_data on n[^]*Deployments/);
+    await n1.ok("exec", "notes/db", "touch", "/data/after");
+    await page.click("Restore");
+    await page.click("Restore notes");
+    await page.sees(/notes has its data of/);
+    assert.equal(await n1.ok("exec", "notes/db", "ls", "/data"), "before\n");
+    assert.equal(await deploy("command: [/missing]"), 1);
+    await view(page, "Cluster", /Needs attention[^]*notes[^]*missing[^]*(warning|critical)[^]*Nodes\s+2/i);
   });
 
   await step(t, "the page follows an agent that restarts", async () => {

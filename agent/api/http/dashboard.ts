@@ -14,7 +14,14 @@ const FILES: Readonly<Record<string, { file: string; type: string }>> = {
   "/": { file: "dashboard.html", type: "text/html; charset=utf-8" },
   "/dashboard.css": { file: "dashboard.css", type: "text/css; charset=utf-8" },
   "/dashboard.js": { file: "dashboard.js", type: "text/javascript; charset=utf-8" },
+  "/dashboard.emulator.js": { file: "dashboard.emulator.js", type: "text/javascript; charset=utf-8" },
   "/dashboard.svg": { file: "dashboard.svg", type: "image/svg+xml" },
+};
+
+/** Entry points of the bundles among them. */
+const BUNDLES: Readonly<Record<string, string>> = {
+  "dashboard.js": "mod.tsx",
+  "dashboard.emulator.js": "emulator.ts",
 };
 
 /** Paths that {@linkcode Pages} serves. */
@@ -162,14 +169,14 @@ async function loadPage(path: string): Promise<Page> {
 }
 
 /**
- * Reads a dashboard file from the source tree, for an agent that runs from its sources. Bundles `dashboard.js` in the same way as
+ * Reads a dashboard file from the source tree, for an agent that runs from its sources. Bundles the scripts in the same way as
  * tools/build.sh.
  */
 async function readSource(file: string): Promise<Uint8Array> {
   const folder = new URL("../../dashboard/", import.meta.url);
-  if (file !== "dashboard.js") return await Deno.readFile(new URL(file, folder));
+  if (!(file in BUNDLES)) return await Deno.readFile(new URL(file, folder));
   const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
-    args: ["bundle", "--quiet", "--platform", "browser", "mod.tsx"],
+    args: ["bundle", "--quiet", "--platform", "browser", BUNDLES[file]],
     cwd: folder, // Deno looks there for its configuration.
   }).output();
   if (!success) throw new Error(`Cannot bundle the dashboard: ${Buffer.from(stderr)}`);

@@ -15,6 +15,9 @@ const TONES: Readonly<Record<string, Tone>> = {
   unhealthy: "bad",
   failed: "bad",
   unreachable: "bad",
+  // Results of the check
+  warning: "warn",
+  critical: "bad",
   // Nodes
   live: "good",
   cordoned: "warn",

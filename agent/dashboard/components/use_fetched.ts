@@ -35,3 +35,13 @@ export function useFetched<T>(call: (signal: AbortSignal) => Promise<T>, version
   }, [version]);
   return fetched;
 }
+
+/** Hook that returns a version for {@linkcode useFetched} that changes at an interval while the page is visible. */
+export function usePeriod(intervalMs: number): number {
+  const [period, setPeriod] = useState(0);
+  useEffect(() => {
+    const timer = setInterval(() => setPeriod((before) => document.hidden ? before : before + 1), intervalMs);
+    return () => clearInterval(timer);
+  }, [intervalMs]);
+  return period;
+}

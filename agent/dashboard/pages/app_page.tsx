@@ -7,6 +7,7 @@ import type {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ActionButton } from "../components/action.tsx";
 import { api } from "../api.ts";
+import { AppBackups } from "./app_backups.tsx";
 import { Urls, versionOf } from "./app_list.tsx";
 import type { Cluster } from "../cluster.ts";
 import { formatTime } from "../format.ts";
@@ -47,6 +48,9 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
       )}
       <h2>Replicas</h2>
       <WorkloadTable cluster={cluster} workloads={replicas} empty={<p>No replica runs.</p>} />
+      {app?.services.some(({ volumes }) => Object.keys(volumes).length > 0) && (
+        <AppBackups application={name} />
+      )}
       {app && app.revisions.length > 0 && (
         <>
           <h2>Deployments</h2>

@@ -1,13 +1,14 @@
 import type { ComponentChildren } from "preact";
 import type { NodeView } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
-import { type Cluster, titleOf } from "../cluster.ts";
+import type { Cluster } from "../cluster.ts";
 import { ClusterMap, MAX_MAP_NODES } from "./cluster_map.tsx";
 import { formatCount, formatCpus, formatMib, formatRate } from "../format.ts";
 import { linkTo } from "../route.ts";
-import { Meter, Status, statusOf, toneOf } from "../components/status.tsx";
+import { Meter, Status } from "../components/status.tsx";
+import { Problems } from "./problems.tsx";
 import { EventList } from "./timeline.tsx";
 
-/** Maximum number of entries in each list on the overview. */
+/** Maximum number of events on the overview. */
 const SHOWN = 8;
 
 /** Start page: state of the whole cluster at a glance. */
@@ -32,6 +33,7 @@ export function Overview({ cluster }: { cluster: Cluster }) {
   return (
     <>
       <h1>Cluster</h1>
+      <Problems cluster={cluster} />
       <dl class="tiles">
         <Tile
           title="Nodes"
@@ -41,7 +43,7 @@ export function Overview({ cluster }: { cluster: Cluster }) {
         <Tile
           title="Workloads"
           value={`${running.length}`}
-          detail={running.length < workloads.length ? `running of ${workloads.length}` : "all running"}
+          detail={`running of ${workloads.length}`}
         />
         <Tile
           title="CPU"
@@ -55,7 +57,6 @@ export function Overview({ cluster }: { cluster: Cluster }) {
           detail={errorShare === 0 ? "no errors" : `${(errorShare * 100).toPrecision(2)} % errors`}
         />
       </dl>
-      <Problems cluster={cluster} />
       {live.length > 1 && nodes.length <= MAX_MAP_NODES && (
         <section class="panel">
           <h2>Who reaches whom</h2>
@@ -87,42 +88,6 @@ function Tile({ title, value, detail }: { title: string; value: string; detail: 
         <strong>{value}</strong> <small>{detail}</small>
       </dd>
     </div>
-  );
-}
-
-/** List of failed or stale nodes, and of workloads that are unhealthy, failed, unreachable or backing off. */
-function Problems({ cluster }: { cluster: Cluster }) {
-  const nodes = [...cluster.nodes.values()].filter(({ status }) => status === "failed" || status === "stale");
-  const workloads = [...cluster.workloads.values()].filter((workload) =>
-    ["bad", "warn"].includes(toneOf(statusOf(workload)))
-  );
-  const problems = [
-    ...nodes.map(({ id, name, status }) => ({ id, name, status, reason: "", link: linkTo("nodes", name) })),
-    ...workloads.map((workload) => ({
-      id: workload.id,
-      name: titleOf(workload),
-      status: statusOf(workload),
-      reason: workload.reason,
-      link: linkTo("workloads", workload.id),
-    })),
-  ];
-  if (problems.length === 0) return null;
-  return (
-    <section class="panel problems">
-      <h2>Needs attention</h2>
-      <ul>
-        {problems.slice(0, SHOWN).map(({ id, name, status, reason, link }) => (
-          <li key={id}>
-            <a href={link}>{name}</a> <Status status={status} /> <small>{reason}</small>
-          </li>
-        ))}
-      </ul>
-      {problems.length > SHOWN && (
-        <p>
-          <a href={linkTo("workloads")}>{problems.length - SHOWN} more</a>
-        </p>
-      )}
-    </section>
   );
 }
 

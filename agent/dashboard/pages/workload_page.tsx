@@ -13,6 +13,7 @@ import {
   formatRate,
 } from "../format.ts";
 import { LogView } from "./log_view.tsx";
+import { TerminalSection } from "./terminal.tsx";
 import { linkTo } from "../route.ts";
 import { Status, statusOf } from "../components/status.tsx";
 
@@ -60,6 +61,7 @@ export function WorkloadPage({ cluster, id }: { cluster: Cluster; id: string }) 
       </div>
       <Attributes cluster={cluster} workload={workload} />
       <Requests cluster={cluster} id={id} />
+      <TerminalSection id={id} />
       <LogView id={id} />
     </>
   );
