@@ -52,8 +52,8 @@ function Moment(
   return (
     <li>
       <div class="head">
-        <time dateTime={date.toISOString()}>{date.toLocaleString()}</time>
         <span>{volumes.join(", ")} on {nodes.join(", ")}</span>
+        <time dateTime={date.toISOString()}>{date.toLocaleString()}</time>
         <ActionButton
           label="Restore"
           isDestructive

@@ -62,19 +62,21 @@ export function Problems({ cluster }: { cluster: Cluster }) {
   );
 }
 
-/** Returns the results of the check; none for a token with a scope, which may not see them. */
+/** Returns the results of the check, its forecasts last; none for a token with a scope, which may not see them. */
 async function findings(signal: AbortSignal): Promise<Finding[]> {
   try {
-    return (await api.loss.check({}, { signal })).findings;
+    const { findings } = await api.loss.check({}, { signal });
+    return findings.toSorted((a, b) => Number(a.outcome !== "") - Number(b.outcome !== ""));
   } catch (error) {
     if (ConnectError.from(error).code === Code.PermissionDenied) return [];
     throw error;
   }
 }
 
-function problemsOfApp({ name, status, problem }: AppState): Problem[] {
+function problemsOfApp({ name, status, problem, troubles }: AppState): Problem[] {
   if (problem === "" && !isTrouble(status)) return [];
-  return [{ name, status, reason: problem, link: linkTo("apps", name) }];
+  const reason = [...troubles, ...problem ? [`the last rollout failed: ${problem}`] : []].join("; ");
+  return [{ name, status, reason, link: linkTo("apps", name) }];
 }
 
 function isTrouble(status: string): boolean {
