@@ -1,4 +1,5 @@
 import { existsSync } from "node:fs";
+import { dirname } from "node:path";
 import { containerdConfig } from "../../runtime/containerd/private_containerd.ts";
 import type { CommandResult } from "../../runtime/lib/command.ts";
 import { sweepContainerd } from "./containerd.ts";
@@ -30,18 +31,24 @@ exec dockerd --config-file "$1/daemon.json"`;
  */
 export class TestDocker implements AsyncDisposable {
   /** Namespace of containerd, and parent of the containers' cgroups. */
-  readonly #namespace = `docker-${crypto.randomUUID().slice(0, 8)}`;
+  readonly namespace = `docker-${crypto.randomUUID().slice(0, 8)}`;
   /** dockerd, while it runs. */
   #process?: Deno.ChildProcess;
 
   private constructor(readonly host: TestHost, readonly dir: string, private readonly binDir: string) {}
 
-  /** Resolves once the engine responds. The caller disposes the host. Throws if Docker cannot be downloaded or does not start. */
-  static async start(host: TestHost, { hostname = "n1" } = {}): Promise<TestDocker> {
+  /**
+   * Resolves once the engine responds. The caller disposes the host. `compose` is the path of a program named `docker-compose` to use
+   * instead of Debian's. Throws if Docker cannot be downloaded or does not start.
+   */
+  static async start(
+    host: TestHost,
+    { hostname = "n1", compose }: { hostname?: string; compose?: string } = {},
+  ): Promise<TestDocker> {
     const binDir = await downloadDocker();
     await using undo = new AsyncDisposableStack();
     const docker = undo.use(new TestDocker(host, await makeStateDir("hc-docker-"), binDir));
-    await docker.#configure();
+    await docker.#configure(compose === undefined ? binDir : dirname(compose));
     await docker.#run(hostname);
     undo.move();
     return docker;
@@ -81,7 +88,7 @@ export class TestDocker implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#process?.kill("SIGKILL");
     await this.#process?.status;
-    await sweepContainerd({ dir: this.dir, socket: this.#containerdSocket, namespaces: [this.#namespace] });
+    await sweepContainerd({ dir: this.dir, socket: this.#containerdSocket, namespaces: [this.namespace] });
   }
 
   get #socket(): string {
@@ -92,7 +99,7 @@ export class TestDocker implements AsyncDisposable {
     return `${this.dir}/containerd.sock`;
   }
 
-  async #configure(): Promise<void> {
+  async #configure(pluginDir: string): Promise<void> {
     const { dir } = this, socket = this.#containerdSocket;
     const files = {
       "containerd.toml": containerdConfig({
@@ -105,10 +112,10 @@ export class TestDocker implements AsyncDisposable {
         "data-root": `${dir}/data`,
         "hosts": [`unix://${this.#socket}`],
         "containerd": socket,
-        "containerd-namespace": this.#namespace,
-        "cgroup-parent": `/${this.#namespace}`,
+        "containerd-namespace": this.namespace,
+        "cgroup-parent": `/${this.namespace}`,
       }),
-      "config.json": JSON.stringify({ cliPluginsExtraDirs: [this.binDir] }),
+      "config.json": JSON.stringify({ cliPluginsExtraDirs: [pluginDir] }),
     };
     for (const [name, text] of Object.entries(files)) await Deno.writeTextFile(`${dir}/${name}`, text);
   }
