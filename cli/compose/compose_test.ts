@@ -274,6 +274,36 @@ services:
   assert.deepEqual(application.services.map(({ template }) => template!.imageRef), [web, job, job, "job:1"]);
 });
 
+Deno.test("a command ends at an operator of a shell, with a note", async () => {
+  const { application, notes } = await readFiles({
+    "compose.yaml": "services: {web: {image: web, command: sleep 999 > /dev/null 2>&1}}",
+  });
+  assert.deepEqual(application.services[0].template!.args, ["sleep", "999"]);
+  assert.match(notes.join(), /services.web.command: it ends before its first ">"/);
+});
+
+Deno.test("an empty text counts as not given where it does in Docker Compose", async () => {
+  const read = async (keys: string[]) => {
+    const empty = keys.map((key) => `${key}: "\${UNSET:-}"`);
+    const { application, notes } = await readFiles({
+      "compose.yaml": `services: {web: {image: web, ${empty}}}`,
+    });
+    return { application, notes };
+  };
+  const keys = [
+    "platform",
+    "restart",
+    "runtime",
+    "userns_mode",
+    "network_mode",
+    "pid",
+    "ipc",
+    "dns",
+    "cpuset",
+  ];
+  assert.deepEqual(await read(keys), await read([]));
+});
+
 Deno.test("a service with the runtime vm takes its provider and kernel from x-hypercore", async () => {
   const file = (keys: string) => `services: {web: {image: web, ${keys}}}`;
   const { application, notes } = await readFiles({

@@ -31,7 +31,17 @@ import { readProxyLabels } from "./service/proxy_labels.ts";
 import type { Project } from "./service/service_draft.ts";
 import { addServiceReaches } from "./service_reaches.ts";
 import type { ComposeApplication, ComposeInput, ImageBuild } from "./types.ts";
-import { entriesOf, entryOf, invalid, type Mapping, Notes, parsedBy, textsOf, type Value } from "./value.ts";
+import {
+  entriesOf,
+  entryOf,
+  invalid,
+  type Mapping,
+  Notes,
+  parsedBy,
+  plain,
+  textsOf,
+  type Value,
+} from "./value.ts";
 
 /** Keys at the root of a Compose file. */
 export const ROOT_KEYS = [
@@ -149,7 +159,21 @@ function activeServices(model: Mapping, profiles: readonly string[]): [string, V
     throw invalid(services ?? model, "there is no service, or none whose profile is active");
   }
   if (active.length > MAX_SERVICES) throw invalid(services!, `there are more than ${MAX_SERVICES} services`);
-  return active;
+  return active.map(([key, section]) => [key, withoutEmptyTexts(section)]);
+}
+
+/** Keys of a service for which Docker Compose takes an empty text, such as that of `${PLATFORM:-}`, as not given. */
+const OPTIONAL_TEXTS = new Set(
+  ("cgroup_parent cpuset dns domainname hostname image ipc isolation mac_address network_mode pid platform restart runtime " +
+    "stop_signal user userns_mode uts working_dir").split(" "),
+);
+
+function withoutEmptyTexts(section: Value): Value {
+  if (section.kind !== "mapping") return section;
+  const entries = [...section.entries].filter(([key, value]) =>
+    !(OPTIONAL_TEXTS.has(key) && [plain(value)].flat().join() === "")
+  );
+  return { ...section, entries: new Map(entries) };
 }
 
 /** Adds notes about defaults that differ from those of Docker Compose. */

@@ -95,8 +95,17 @@ Deno.test("files with variables are read as in Docker Compose", () => {
   assert.throws(() => parseVariableFile('A=1\n\nB="2', lookup), /^Error: 3: a quote is not closed/);
 });
 
-Deno.test("a command in one text is split as by a shell", () => {
+Deno.test("a command in one text is split as by Docker Compose", () => {
   const text = `sh -c "echo 'a b' $X \\"q\\"" a\\ b '' c"d"'e' \\; x`;
-  assert.deepEqual(shellWords(text), ["sh", "-c", "echo 'a b' $X \"q\"", "a b", "", "cde", ";", "x"]);
+  assert.deepEqual(shellWords(text).words, ["sh", "-c", "echo 'a b' $X \"q\"", "a b", "", "cde", ";", "x"]);
+  const rows: [string, string[], string?][] = [
+    [String.raw`"x\ny\tz\.w" '\n'`, ["x\ny\tz.w", "\\n"]],
+    ["$(b c; d) `e f|g` #h a\u00a0b", ["$(b c; d)", "`e f|g`", "#h", "a\u00a0b"]],
+    ["a 2>&1 'b", ["a"], ">"],
+    ["a 10s>x", ["a", "10s"], ">"],
+    ["a 2<x", ["a", "2"], "<"],
+    ["http://x?a=1&b=2 c", ["http://x?a=1"], "&"],
+  ];
+  for (const [text, words, operator] of rows) assert.deepEqual(shellWords(text), { words, operator });
   assert.throws(() => shellWords("a 'b"), /a quote is not closed/);
 });

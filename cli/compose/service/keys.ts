@@ -36,6 +36,7 @@ import {
   invalid,
   isNull,
   itemsOf,
+  type Notes,
   parsedBy,
   requiredEntry,
   textOf,
@@ -68,11 +69,11 @@ export const PROCESS_KEYS: KeyReaders = {
   image(value, { template }) {
     template.imageRef = parsedBy(value, parseImageRef);
   },
-  command(value, { template }) {
-    template.args = wordsOf(value);
+  command(value, { project, template }) {
+    template.args = wordsOf(value, project.notes);
   },
-  entrypoint(value, { template }) {
-    const words = wordsOf(value);
+  entrypoint(value, { project, template }) {
+    const words = wordsOf(value, project.notes);
     template.entrypoint = words.length === 0 ? [""] : words;
   },
   environment: readEnvironment,
@@ -402,9 +403,17 @@ export const OTHER_KEYS: KeyReaders = {
   },
 };
 
-/** Returns the words of a command. A string is split as a shell does; a list is used unchanged. */
-function wordsOf(value: Value): string[] {
-  return value.kind === "list" ? value.items.map(textOf) : parsedBy(value, shellWords);
+/** Returns the words of a command. A string is split as Docker Compose does; a list is used unchanged. */
+function wordsOf(value: Value, notes: Notes): string[] {
+  if (value.kind === "list") return value.items.map(textOf);
+  const { words, operator } = parsedBy(value, shellWords);
+  if (operator !== undefined) {
+    notes.add(
+      value,
+      `it ends before its first "${operator}", as in Docker Compose; quote that, or run a shell: sh -c '…'`,
+    );
+  }
+  return words;
 }
 
 /** Reads `env_file` and `environment`. Variables in `environment` take precedence. */
@@ -423,7 +432,10 @@ function readEnvironment(_: Value, { section, project, template }: ServiceDraft)
   for (const [name, value] of own) {
     const text = isNull(value) ? project.variables.get(name, value.path) : textOf(value);
     if (text !== undefined) variables.set(name, text);
-    else variables.delete(name);
+    else {
+      variables.delete(name);
+      project.notes.add(value, "a variable without a value keeps that of the image, if there is one");
+    }
     try {
       parseEnvEntry(`${name}=${text ?? ""}`);
     } catch (error) {

@@ -1,22 +1,36 @@
+/** A part of a command: an escaped character, quoted text, a command substitution, or any other character. */
+const PART = /\\[^]|'[^']*'|"(?:[^"\\]|\\[^])*"|`[^`]*`|\$\([^)]*\)|[^]/g;
+
 /**
- * Splits a command into words as a shell does: at spaces, unless they are quoted or escaped with a backslash. Does not expand
- * variables or patterns. Throws an Error if a quote is not closed.
+ * Splits a command into words as Docker Compose does: at spaces, unless they are quoted or escaped with a backslash. Expands nothing.
+ * The command ends at the first `operator` of a shell, if it has one. Throws an Error if a quote is not closed.
  */
-export function shellWords(text: string): string[] {
+export function shellWords(text: string): { words: string[]; operator?: string } {
   const words: string[] = [];
-  let word: string | undefined;
-  for (
-    const [part, escaped, single, double] of text.matchAll(/\\([^])|'([^']*)'|"((?:[^"\\]|\\[^])*)"|\s+|[^]/g)
-  ) {
-    if (/^\s+$/.test(part)) {
+  let word: string | undefined, operator: string | undefined;
+  for (const [part] of text.matchAll(PART)) {
+    if (/^['"]$/.test(part)) throw new Error("a quote is not closed");
+    if (/^[;&|<>]$/.test(part)) {
+      operator = part;
+      // The number in `2>` belongs to the operator.
+      if (part === ">" && /^\d+$/.test(word ?? "")) word = undefined;
+      break;
+    }
+    if (/^[ \t\r\n]$/.test(part)) {
       if (word !== undefined) words.push(word);
       word = undefined;
-      continue;
-    }
-    if (part === "'" || part === '"') throw new Error("a quote is not closed");
-    const content = single ?? double?.replace(/\\(["\\$`\n])/g, "$1") ?? escaped ?? part;
-    word = (word ?? "") + content;
+    } else word = (word ?? "") + contentOf(part);
   }
-  if (word !== undefined) words.push(word);
-  return words;
+  return { words: word === undefined ? words : [...words, word], operator };
+}
+
+function contentOf(part: string): string {
+  if (part.startsWith("'")) return part.slice(1, -1);
+  if (part.startsWith('"')) return unescaped(part.slice(1, -1));
+  return part.startsWith("\\") ? unescaped(part) : part;
+}
+
+/** Unlike a shell, Compose removes each backslash also between double quotes, and knows `\n` and `\t`. */
+function unescaped(text: string): string {
+  return text.replace(/\\([^])/g, (_, next) => next === "n" ? "\n" : next === "t" ? "\t" : next);
 }
