@@ -128,6 +128,17 @@ Deno.test("files are copied to and from a container, whatever links it makes mea
     }
     assert.ok(swapping.pid > 0);
     assert.deepEqual([...Deno.readDirSync(secrets)].map(({ name }) => name), ["file"]);
+
+    const { process } = await bench.client.tasks.get({ containerId: id });
+    await shell(bench, id, "busybox rm /etc/group");
+    Deno.kill(process!.pid, "SIGKILL");
+    await bench.client.tasks.wait({ containerId: id });
+    assert.match(await read(id, "/tmp/new"), /^new\/\0.*new\/a\0.*0000041\x000000042.*hello/s);
+    assert.match(await read(id, "/tmp/up/etc/passwd"), /web:x:33/);
+    for (const path of ["/tmp/out/file", "/tmp/magic/etc/passwd", "/etc/group"]) {
+      await assert.rejects(read(id, path), { code: "not-found" });
+    }
+    await assert.rejects(write(id, "/tmp", { late: "" }), /it is not running/);
   }
 });
 

@@ -1,5 +1,6 @@
 /**
- * Access to the files of running containers. Paths are absolute paths in the container. A container cannot cause path traversal
+ * Access to the files of containers; one that has ended can only be read.
+ * Paths are absolute paths in the container. A container cannot cause path traversal
  * to files of the host, not even by changing symbolic links concurrently.
  */
 export interface FileAccess {
@@ -21,7 +22,7 @@ export interface FileAccess {
   ): Promise<void>;
 }
 
-/** The root directory of a running container. Its methods throw a `PathError` for a path that they cannot resolve. */
+/** The root directory of a container. Its methods throw a `PathError` for a path that they cannot resolve. */
 export interface ContainerRoot extends Disposable {
   /** Follows symbolic links. */
   stat(path: string): Promise<{ isDirectory: boolean; isFile: boolean }>;

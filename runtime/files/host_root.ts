@@ -32,7 +32,8 @@ export async function openHostRoot(
   throw new RuntimeError("precondition", `Cannot copy files of container "${id}": it has ended`);
 }
 
-function hostRoot(
+/** Returns a root directory in which `open` resolves paths. Its disposal disposes `opened`. */
+export function hostRoot(
   open: (path: string) => FileReference,
   { userNamespace, opened }: { userNamespace?: string; opened: Disposable },
 ): ContainerRoot {
@@ -155,7 +156,7 @@ class ConfinedTar implements AsyncDisposable {
 }
 
 /** Throws `precondition` if this machine lacks a program that {@linkcode ConfinedTar} needs. */
-async function requireTar(): Promise<void> {
+export async function requireTar(): Promise<void> {
   for (const name of ["tar", "setpriv"]) {
     await Deno.stat(`/usr/bin/${name}`).catch((error) => {
       throw new RuntimeError("precondition", `Cannot copy files: the node has no /usr/bin/${name}`, {

@@ -1,13 +1,16 @@
 /**
- * Files in containers: copies from and to running containers ({@linkcode ContainerFiles}),
+ * Files in containers: copies from and to containers ({@linkcode ContainerFiles}),
  * and files that exist only in memory, such as secrets (`ram_files.ts`).
  * `file_references.ts` opens paths safely although a container can change them.
  */
 
 import { type EngineContext, findContainer, findTask, isAlive } from "../container/context.ts";
-import { decodeJson, decodeRecord } from "../container/record.ts";
+import { decodeJson, decodeRecord, type EngineRecord } from "../container/record.ts";
+import { findSnapshot } from "../container/snapshot.ts";
 import { originalSpec } from "../container/task_namespace.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";
+import { openEndedRoot } from "./ended_root.ts";
 import type { ContainerRoot, FileAccess } from "./file_access.ts";
 import { FileReferences, PathError } from "./file_references.ts";
 import { guestRoot } from "./guest_root.ts";
@@ -18,17 +21,19 @@ const MAX_PATH_LENGTH = 4095;
 /** Options of tar that exclude the kernel's file systems from an archive of a container's root directory. */
 const KERNEL_FILES = ["proc", "sys", "dev"].map((name) => `--exclude=./${name}/*`);
 
+type Context = Pick<EngineContext, "client" | "folders" | "io" | "vms" | "snapshotter" | "ownDisks">;
+
 interface Root extends ContainerRoot {
   /** Whether the container can write to a directory of the node. */
   writesToNode: boolean;
 }
 
-/** Copies files from and to running containers, with GNU tar on the node (`host_root.ts`) or in their guests (`guest_root.ts`). */
+/** Copies files from and to containers, with GNU tar on the node (`host_root.ts`, `ended_root.ts`) or in their guests (`guest_root.ts`). */
 export class ContainerFiles implements FileAccess, Disposable {
-  readonly #context: Pick<EngineContext, "client" | "folders" | "io" | "vms">;
+  readonly #context: Context;
   readonly #references = new FileReferences();
 
-  constructor(context: Pick<EngineContext, "client" | "folders" | "io" | "vms">) {
+  constructor(context: Context) {
     this.#context = context;
   }
 
@@ -50,7 +55,7 @@ export class ContainerFiles implements FileAccess, Disposable {
     path: string,
     { signal }: { signal?: AbortSignal } = {},
   ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
-    using root = await this.#enter(id, path);
+    using root = await this.#enter(id, path, { mayHaveEnded: true });
     const { parent, name } = splitPath(path);
     // A slash at the end of a path follows a symbolic link to a directory.
     const isFollowed = name !== "." && path.endsWith("/");
@@ -89,7 +94,7 @@ export class ContainerFiles implements FileAccess, Disposable {
   }
 
   /** Checks a path and the state of the container, and opens the container's root directory. Throws RuntimeError. */
-  async #enter(id: string, path: string): Promise<Root> {
+  async #enter(id: string, path: string, { mayHaveEnded = false } = {}): Promise<Root> {
     if (!path.startsWith("/") || path.length > MAX_PATH_LENGTH || path.includes("\0")) {
       throw new RuntimeError("invalid", `Cannot use "${path.slice(0, 256)}": it is no absolute path`);
     }
@@ -104,17 +109,42 @@ export class ContainerFiles implements FileAccess, Disposable {
       throw new RuntimeError("precondition", `Cannot copy files of container "${id}": ${reason}`);
     }
     const task = await findTask(this.#context, id);
+    const spec = originalSpec(decodeJson(container!.spec!) as Record<string, unknown>);
     if (task === undefined || !isAlive(task)) {
-      throw new RuntimeError("precondition", `Cannot copy files of container "${id}": it is not running`);
+      if (mayHaveEnded) return await this.#enterEnded(id, { record, spec });
+      throw new RuntimeError("precondition", `Cannot copy files to container "${id}": it is not running`);
     }
-    const folders = this.#context.folders.of(
-      originalSpec(decodeJson(container!.spec!) as Record<string, unknown>),
-    );
+    const folders = this.#context.folders.of(spec);
     const writesToNode = folders.some(({ options }) => !options.includes("ro"));
     const root = record.vm
       ? guestRoot(id, this.#context)
       : await openHostRoot(id, { pid: task.pid, references: this.#references });
     return { ...root, writesToNode };
+  }
+
+  /** Opens the files of a container that has ended. Throws `precondition`. */
+  async #enterEnded(
+    id: string,
+    { record, spec }: { record: EngineRecord; spec: Record<string, unknown> },
+  ): Promise<Root> {
+    const { folders, ownDisks } = this.#context;
+    try {
+      await folders.check(spec);
+      const snapshot = await findSnapshot(this.#context, id);
+      if (snapshot === undefined) throw new Error("its writable layer is missing");
+      if (record.options.diskBytes !== undefined && await ownDisks.level(id) === undefined) {
+        throw new Error("its disk is not mounted until it restarts");
+      }
+      const parts = {
+        snapshot: ownDisks.rootOf(id, snapshot),
+        mounts: mountsOf(spec).filter(isDirectoryMount),
+        folders: folders.of(spec),
+      };
+      return { ...await openEndedRoot(parts, this.#references), writesToNode: false };
+    } catch (error) {
+      const message = `Cannot copy files of container "${id}": ${reasonOf(error)}`;
+      throw new RuntimeError("precondition", message, { cause: error });
+    }
   }
 }
 
