@@ -57,7 +57,7 @@ export const SPAWN_FIELDS: FieldRules = [
       if (type === "volume") scope.requireResource("volume", source);
       else if (type !== "tmpfs") throw denied("mount", source, "no directories of a node can be used");
     },
-    ...all("free", "type target readOnly sizeBytes pinned"),
+    ...all("free", "type target readOnly sizeBytes pinned subpath noCopy createSource propagation tmpfsOptions"),
   }),
   rules(api.PublishedPortSchema, {
     hostPort: ({ hostPort }, scope) => scope.requirePort(hostPort, { isShared: false }),

@@ -10,6 +10,7 @@ import { allocatedBytes, askedMemoryText } from "../spec/memory_limit.ts";
 import type { ReplicaSpec, WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { hostPortsText, overlap, relayedPorts, tcpPort } from "../spec/ports.ts";
+import { type Allowlist, deviceEntry, notAllowed } from "../../runtime/allowlist.ts";
 
 const NONE: ReadonlySet<string> = new Set();
 
@@ -221,35 +222,27 @@ export interface AdmissionPolicies<Policy = unknown> {
   networkRules(own: Policy | undefined): NetworkRules | undefined;
 }
 
-/** Allowlist of the devices that workloads can use on this node. */
+/** The devices that workloads can use on this node. */
 export class NodeDevices {
-  readonly #allowed: readonly string[];
+  readonly #allowlist: Allowlist;
   readonly #cdiDirs: readonly string[] | undefined;
 
-  /**
-   * `allowed` lists paths of devices, directories of devices, and device names or kinds of the Container Device Interface (CDI).
-   * `cdiDirs` are the directories with CDI specifications.
-   */
-  constructor({ allowed, cdiDirs }: { allowed: readonly string[]; cdiDirs?: readonly string[] }) {
-    this.#allowed = allowed;
+  /** `cdiDirs` are the directories with specifications of the Container Device Interface (CDI). */
+  constructor({ allowlist, cdiDirs }: { allowlist: Allowlist; cdiDirs?: readonly string[] }) {
+    this.#allowlist = allowlist;
     this.#cdiDirs = cdiDirs;
   }
 
   /** Checks that this node has the requested devices and allows their use. Otherwise throws `precondition` with the reason. */
   async check({ devices, hasHostUsers }: Pick<WorkloadSpec, "devices" | "hasHostUsers">): Promise<void> {
-    for (const { source } of devices) {
-      if (
-        this.#allowed.some((each) =>
-          source === each || source.startsWith(`${each}${isCdiName(source) ? "=" : "/"}`)
-        )
-      ) {
-        continue;
-      }
-      const allowed = this.#allowed.length === 0 ? "none" : `only ${this.#allowed.join(", ")}`;
-      throw new RuntimeError(
-        "precondition",
-        `Cannot use device "${source}": this node allows ${allowed} (agent --allow-device)`,
-      );
+    const refused = devices.map(({ source }) => source).filter((source) =>
+      !this.#allowlist.devices().some((each) =>
+        source === each || source.startsWith(`${each}${isCdiName(source) ? "=" : "/"}`)
+      )
+    );
+    if (refused.length > 0) {
+      const reason = notAllowed(...refused.map(deviceEntry));
+      throw new RuntimeError("precondition", `Cannot use device "${refused[0]}": ${reason}`);
     }
     await cdiChanges(devices.map(({ source }) => source).filter(isCdiName), this.#cdiDirs);
     await deviceMounts(devices.filter(({ source }) => !isCdiName(source)), {

@@ -28,6 +28,7 @@ import {
   type UrlOptions,
 } from "./routes.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
+import type { Allowlist } from "../../runtime/allowlist.ts";
 
 /** Options of `WorkloadManager` (`agent/workloads/manager.ts`). */
 export interface WorkloadManagerOptions {
@@ -80,6 +81,8 @@ export interface WorkloadManagerOptions {
   runtimeCheck?: { readonly failure: string | undefined };
   /** Disk space for removals while the disk is full; absent for none. */
   ballast?: Pick<Ballast, "isFull" | "makeRoom" | "requireRoom">;
+  /** What workloads may use of this node. */
+  allowlist: Pick<Allowlist, "require">;
   /** Devices of this node. */
   devices: Pick<NodeDevices, "check">;
   /** Dependencies between the services of applications. */

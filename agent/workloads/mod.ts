@@ -17,6 +17,7 @@ import type { Observation, WorkloadManagerOptions } from "./context.ts";
 import { decodeLabels } from "./labels.ts";
 import { WorkloadManager } from "./manager.ts";
 import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
+import { Allowlist } from "../../runtime/allowlist.ts";
 
 /**
  * Delay between removing a workload's routes in private networks and stopping its container, in milliseconds. Until the firewall is
@@ -61,6 +62,8 @@ export interface WorkloadsOptions extends
 export async function openWorkloads(options: WorkloadsOptions): Promise<WorkloadManager> {
   const { config, engine, proxy, policies, volumes, secrets, backupProgram, runtimeCheck, ballast } = options;
   const { ports, transfers, dependenciesOf, groupOf, routes, onChange, registry, log } = options;
+  const allowlist = new Allowlist(config);
+  await allowlist.recordFlags();
   const manager = new WorkloadManager({
     engine,
     proxy,
@@ -78,7 +81,8 @@ export async function openWorkloads(options: WorkloadsOptions): Promise<Workload
     isRemoving: options.isRemoving,
     routes,
     onChange,
-    devices: new NodeDevices({ allowed: config.allowedDevices ?? [], cdiDirs: config.cdiDirs }),
+    allowlist,
+    devices: new NodeDevices({ allowlist, cdiDirs: config.cdiDirs }),
     node: {
       ...parseContext(config),
       baseUrl: config.baseUrl,

@@ -263,6 +263,7 @@ export async function startManager(
     secrets: { open: () => Promise.resolve({ files: [], env: [] }) },
     transfers: () => undefined,
     backupProgram: { require: done },
+    allowlist: { require() {} },
     devices: { check: done },
     dependenciesOf: given.dependenciesOf ?? (() => []),
     groupOf: () => undefined,

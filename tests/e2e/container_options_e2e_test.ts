@@ -139,7 +139,7 @@ Deno.test("a workload runs as Docker's options say, also after a restart", async
     const refused = await agent.cli(["spawn", ...SMALL, "--device", `${devices.dir}/fuse:/dev/fuse`]);
     assert.match(
       refused.err,
-      /^hypercore: Cannot use device ".*\/fuse": this node allows only .*--allow-device\)\n$/,
+      /^hypercore: Cannot use device ".*\/fuse": the node does not allow it; .* node allow device:\S+\n$/,
     );
     await using containerd = agent.containerd();
     const { container } = await containerd.containers.get({ id });

@@ -1,0 +1,141 @@
+import { posix } from "node:path";
+import { RuntimeError } from "./lib/errors.ts";
+import { ignoreMissing, writeAtomically } from "./lib/files.ts";
+
+/** What a container can share with its node, besides paths and devices. */
+export const HOST_PRIVILEGES = ["host-network", "host-pid", "privileged"] as const;
+export type HostPrivilege = typeof HOST_PRIVILEGES[number];
+
+/** A folder of the node with everything in it, or a file. With the access `suid`, containers may also leave setuid files there. */
+export interface AllowedPath {
+  path: string;
+  access: "ro" | "rw" | "suid";
+}
+
+/** Settings of an {@linkcode Allowlist}. */
+export interface AllowlistOptions {
+  dataDir: string;
+  /** Values of the agent's flags `--allow-mount` and `--allow-device`. */
+  allowedMounts?: readonly string[];
+  allowedDevices?: readonly string[];
+}
+
+const DEVICE = "device:";
+
+/**
+ * What workloads may use of this node. The entries are lines of a file in the data directory, which is read at each check, so a change
+ * needs no restart. No call of the API changes it; see docs/decisions/allowlist.md.
+ */
+export class Allowlist {
+  readonly #file: string;
+  readonly #flags: readonly string[];
+
+  constructor({ dataDir, allowedMounts = [], allowedDevices = [] }: AllowlistOptions) {
+    this.#file = `${dataDir}/allowed`;
+    this.#flags = [...allowedMounts.map(parseAllowance), ...allowedDevices.map(deviceEntry)];
+  }
+
+  /** Throws `precondition`, with the command that allows it, unless this node allows a privilege. */
+  require(privilege: HostPrivilege): void {
+    if (this.#entries().includes(privilege)) return;
+    throw new RuntimeError("precondition", `Cannot use "${privilege}": ${notAllowed(privilege)}`);
+  }
+
+  paths(): AllowedPath[] {
+    return this.#entries().flatMap((entry) => allowedPath(entry) ?? []);
+  }
+
+  /** Returns paths of devices, directories of devices, and names or kinds of the Container Device Interface. */
+  devices(): string[] {
+    return this.#entries().flatMap((entry) => entry.startsWith(DEVICE) ? entry.slice(DEVICE.length) : []);
+  }
+
+  /** Returns the entries of the file, and those that the agent had as flags at its last start. */
+  list(): { stored: string[]; flags: string[] } {
+    return { stored: readLines(this.#file), flags: readLines(`${this.#file}-by-flags`) };
+  }
+
+  /** Records the agent's flags for {@linkcode list}. Writes only after a change, so that an agent can start on a full disk. */
+  async recordFlags(): Promise<void> {
+    if (this.list().flags.join("\n") === this.#flags.join("\n")) return;
+    await writeLines(`${this.#file}-by-flags`, this.#flags);
+  }
+
+  /** Stores results of {@linkcode parseAllowance}. An entry replaces an earlier one for the same path. */
+  add(entries: readonly string[]): Promise<void> {
+    return this.#replace(entries, entries);
+  }
+
+  /** Removes entries; those of paths whatever their access is. */
+  remove(entries: readonly string[]): Promise<void> {
+    return this.#replace(entries, []);
+  }
+
+  async #replace(removed: readonly string[], added: readonly string[]): Promise<void> {
+    using lock = await Deno.open(`${this.#file}.lock`, { create: true, write: true, mode: 0o600 });
+    await lock.lock(true);
+    const subjects = new Set(removed.map(subjectOf));
+    const kept = readLines(this.#file).filter((entry) => !subjects.has(subjectOf(entry)));
+    await writeLines(this.#file, [...new Set([...kept, ...added])].sort());
+  }
+
+  #entries(): string[] {
+    return [...this.#flags, ...readLines(this.#file)];
+  }
+}
+
+/** Returns an entry in its shortest form: `/PATH[:ro|:suid]`, `device:NAME` or a privilege. Throws an Error with the reason. */
+export function parseAllowance(text: string): string {
+  if (/\p{Cc}/u.test(text)) throw new Error("it has a control character");
+  const path = allowedPath(text);
+  if (path !== undefined) return pathEntry(path);
+  if (/^device:./.test(text) || HOST_PRIVILEGES.some((each) => each === text)) return text;
+  throw new Error(`it is none of /PATH, /PATH:ro, /PATH:suid, device:NAME, ${HOST_PRIVILEGES.join(", ")}`);
+}
+
+/** Returns the path that an entry allows; undefined for other entries. */
+export function allowedPath(entry: string): AllowedPath | undefined {
+  const [, path, access = "rw"] = /^(\/.*?)(?::(ro|rw|suid))?$/.exec(entry) ?? [];
+  if (path === undefined) return undefined;
+  return { path: posix.resolve(path), access: access as AllowedPath["access"] };
+}
+
+/** Returns the entry that allows a path. */
+export function pathEntry({ path, access }: AllowedPath): string {
+  return access === "rw" ? path : `${path}:${access}`;
+}
+
+/** Returns the entry that allows a device. */
+export function deviceEntry(name: string): string {
+  return `${DEVICE}${name}`;
+}
+
+/** Returns an entry without the access to its path. */
+export function subjectOf(entry: string): string {
+  return allowedPath(entry)?.path ?? entry;
+}
+
+/** Returns the reason of a refusal for lack of these entries, with the way out. */
+export function notAllowed(...entries: string[]): string {
+  return `the node does not allow it; run there: ${allowCommand(...entries)}`;
+}
+
+/** Returns the shell command that adds entries. They are quoted, because root will paste what a Compose file has chosen. */
+export function allowCommand(...entries: string[]): string {
+  const words = entries.map((each) =>
+    /^[\w/.:=@+-]+$/.test(each) ? each : `'${each.replaceAll("'", "'\\''")}'`
+  );
+  return `sudo hypercore node allow ${words.join(" ")}`;
+}
+
+function readLines(file: string): string[] {
+  try {
+    return Deno.readTextFileSync(file).split("\n").filter((line) => line !== "");
+  } catch (error) {
+    return ignoreMissing(error) ?? [];
+  }
+}
+
+function writeLines(file: string, lines: readonly string[]): Promise<void> {
+  return writeAtomically(file, lines.map((line) => `${line}\n`).join(""));
+}
