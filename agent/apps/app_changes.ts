@@ -303,12 +303,13 @@ export class AppChanges {
       if (problem !== undefined) throw refusal(options.action, "precondition", problem);
       const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
       if (!options.isRepair) {
-        const { plannedNodes, warnings } = await this.#options.preflight.check(name, {
+        const { plannedNodes, volumeNodes, warnings } = await this.#options.preflight.check(name, {
           key,
           value: revision,
           ...options,
         });
         revision.plannedNodes = plannedNodes;
+        plan.volumeNodes = volumeNodes;
         plan.warnings.push(...warnings);
       }
       if (options.isDryRun) return { plan, revision: key };

@@ -1,6 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { AppRevision, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { PreviewRequestSchema, type PreviewResponse } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
@@ -16,7 +16,7 @@ import type { Usage } from "../workloads/admission.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import { refusal, specOf } from "./check_application.ts";
-import { type NewReplica, planRoom } from "./core/room_plan.ts";
+import { type NewReplica, planRoom, type RoomPlan } from "./core/room_plan.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import { followsFolders, inTheWay, replicaRequest } from "./core/start_plan.ts";
 
@@ -59,15 +59,15 @@ export class Preflight {
   }
 
   /**
-   * Returns the revision's planned nodes, and warnings about nodes that do not answer or cannot open a port. Throws `RuntimeError`
+   * Returns where they find room, and warnings about nodes that do not answer or cannot open a port. Throws `RuntimeError`
    * if no node takes a replica, or if they do not fit together.
    */
   async check(
     application: string,
     subject: Subject,
-  ): Promise<Pick<AppRevision, "plannedNodes"> & { warnings: string[] }> {
+  ): Promise<RoomPlan & { warnings: string[] }> {
     const turnover = await this.#turnover(application, subject);
-    if (turnover.starts.length === 0) return { plannedNodes: {}, warnings: [] };
+    if (turnover.starts.length === 0) return { plannedNodes: {}, volumeNodes: {}, warnings: [] };
     const nodes = this.#options.core.nodes().filter((node) => couldTake(node) && node.kind === "hypercore");
     const names = new Map(nodes.map(({ id, name }) => [id, name]));
     const scarcestFirst = newReplicas(turnover.starts, subject).map(({ nodeIds }) => nodeIds).sort((a, b) =>
@@ -181,7 +181,7 @@ function newReplicas(starts: readonly Start[], { action }: Subject): NewReplica[
     const spec = specOf(service);
     const needs = { milliCpus: spec.milliCpus, memoryBytes: allocatedBytes(spec), workloads: 1 };
     try {
-      return { id, service, needs, nodeIds: eligibility.nodeIds() };
+      return { id, service, needs, nodeIds: eligibility.nodeIds(), preferenceOf: eligibility.preferenceOf };
     } catch (error) {
       throw serviceError(error, { service, action });
     }

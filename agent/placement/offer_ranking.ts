@@ -133,6 +133,11 @@ export class OfferRanking {
     return this.#fit.map(({ id }) => id).filter((id) => !this.#refusals.has(id));
   }
 
+  /** Returns how much the policies prefer a candidate; more is better. */
+  preferenceOf(nodeId: string): number {
+    return this.#preference(this.#byId.get(nodeId)!);
+  }
+
   /** Returns the nodes that were queried and have not responded. */
   silent(): string[] {
     return [...this.#asked].filter((id) => !this.#offers.has(id) && !this.#refusals.has(id));

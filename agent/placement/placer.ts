@@ -104,6 +104,8 @@ export interface Eligibility {
   refuse(nodeId: string, reason: string): void;
   /** Returns the nodes that are left. If there is none, throws the error of a failed placement. */
   nodeIds(): string[];
+  /** Returns how much the policies prefer one of them; more is better. */
+  preferenceOf: (nodeId: string) => number;
 }
 
 /**
@@ -190,6 +192,7 @@ export class Placer {
     return {
       request: round.request,
       refuse: (nodeId, refusal) => round.failed(nodeId, new Error(refusal)),
+      preferenceOf: (nodeId) => round.preferenceOf(nodeId),
       nodeIds() {
         try {
           return round.eligible();

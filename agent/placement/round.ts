@@ -154,6 +154,11 @@ export class Round {
     return ids;
   }
 
+  /** See {@linkcode OfferRanking.preferenceOf}. */
+  preferenceOf(nodeId: string): number {
+    return this.#ranking.preferenceOf(nodeId);
+  }
+
   /** Returns the next node to try. Throws if there is none left. */
   async next(): Promise<string> {
     for (;;) {

@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
 import { fromJson, type JsonValue } from "@bufbuild/protobuf";
+import { FakePortForwarding } from "../../agent/ports/testing.ts";
+import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import {
   type Application,
   ApplicationSchema,
@@ -8,10 +10,11 @@ import {
   type RolloutEvent,
   type RolloutOutcome,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { clientOf, isolate, startNodes, type TestNode } from "./nodes.ts";
+import { clientOf, fakeMachine, isolate, startNodes, type TestNode } from "./nodes.ts";
 
 const SPAWN = "cluster.services.api.ClusterService/Spawn";
 const STOP = "cluster.services.api.ClusterService/Stop";
@@ -35,19 +38,23 @@ function application(
 async function follow(events: AsyncIterable<RolloutEvent>) {
   const changes: string[] = [];
   const steps: string[] = [];
+  const warnings: string[] = [];
   let outcome: RolloutOutcome | undefined;
   for await (const { event } of events) {
     if (event.case === "plan") {
+      warnings.push(...event.value.warnings);
       changes.push(...event.value.changes.map(({ service, action }) => `${service} ${action}`));
     }
     if (event.case === "step") steps.push(`${event.value.service}.${event.value.slot} ${event.value.text}`);
     if (event.case === "outcome") outcome = event.value;
   }
-  return { changes, steps, problem: outcome?.problem, outcome };
+  return { changes, steps, warnings, problem: outcome?.problem, outcome };
 }
 
 Deno.test("an application is deployed, updated and removed through any node", async (t) => {
-  await using cluster = await startNodes(["n1", "n2", "n3"]);
+  const portsOfN3 = new FakePortForwarding();
+  const parts = { networks: { ...fakeMachine().networks, ports: portsOfN3 } };
+  await using cluster = await startNodes(["n1", "n2", "n3"], (name) => name === "n3" ? { parts } : {});
   const { nodes } = cluster;
   const [n1] = nodes;
   const [first, second, third] = nodes.map((node) => clientOf(node, AppService));
@@ -98,7 +105,8 @@ Deno.test("an application is deployed, updated and removed through any node", as
     assert.match(failed.problem!, /^replica 1 of "web": Cannot pull image "web:3": not found/);
     await settled(["db:1", "web:2", "web:2"]);
     const shop = async () => (await first.list({ application: "shop" })).applications[0];
-    await until("the first node knows the result", async () => (await shop()).status === "failed");
+    await until("the first node knows the result", async () => (await shop()).problem !== "");
+    await until("the old revision counts as running", async () => (await shop()).status === "running");
     const { revision, revisions } = await shop();
     assert.equal(revision, 2n);
     assert.deepEqual(revisions.map((each) => each.status), ["failed", "serving", "replaced"]);
@@ -128,6 +136,10 @@ Deno.test("an application is deployed, updated and removed through any node", as
     await assert.rejects(
       follow(third.rollback({ application: "shop", revision: 99n })),
       /no revision 99, only 6, 5/,
+    );
+    await assert.rejects(
+      follow(third.rollback({ application: "shop", revision: 1n })),
+      /revision 6 serves already/,
     );
   });
 
@@ -252,6 +264,82 @@ Deno.test("an application is deployed, updated and removed through any node", as
     // No service has used this one since the rollback.
     assert.deepEqual((volumes as { name: string }[]).map(({ name }) => name), ["shop_data"]);
     await assert.rejects(follow(first.restart({ application: "shop" })), /none has this name/);
+  });
+
+  const blog = (services: Parameters<typeof application>[1], dryRun = false) =>
+    follow(first.deploy({ application: application("blog", services), dryRun }));
+
+  await t.step("replicas that a dry run accepts fit together, and others are refused", async () => {
+    const { memoryBytes } = n1.running.cluster.core.nodes()[0].header!.capacity!;
+    const taking = (share: number, replicas: number) => {
+      const template = { milliCpus: 100, memory: Math.floor(Number(memoryBytes >> 20n) * share) };
+      return { image: "web:1", replicas, template };
+    };
+    for (const dryRun of [true, false]) {
+      await assert.rejects(
+        blog({ a: taking(0.6, 2), b: taking(0.6, 2) }, dryRun),
+        /"a", "b" need .* do not fit/,
+      );
+      const web = { image: "web:1", template: { constraints: ["disk=ssd"] } };
+      await assert.rejects(
+        blog({ web }, dryRun),
+        /service "web": .*n1, n2, n3: constraint "disk=ssd" does not hold/,
+      );
+    }
+    await assert.rejects(first.list({ application: "blog" }), /none has this name/);
+    // Spread over all nodes, the small ones would leave no room.
+    const large = { ...taking(0.9, 2), dependsOn: [{ service: "small", condition: "started" }] };
+    const small = taking(0.3, 3);
+    assert.equal((await blog({ small, large })).problem, "");
+    await assert.rejects(
+      blog({ small, large: { ...large, image: "web:2" } }, true),
+      /do not fit.*stop-first/,
+    );
+    assert.equal((await blog({ small, large: { ...large, image: "web:2", stopFirst: true } })).problem, "");
+    await follow(first.remove({ application: "blog" }));
+  });
+
+  const publish = [{ hostPort: 6379, port: 6379 }];
+  const db = { image: "db:1", template: { publish, health: { test: ["CMD", "true"], intervalMs: 100 } } };
+
+  await t.step("a dry run and a check name the node on which a program has a port", async () => {
+    portsOfN3.sockets = [{ protocol: "tcp", port: 6379, program: "redis" }];
+    const pinned = { ...db, template: { publish, constraints: ["node.name=n3"] } };
+    await assert.rejects(blog({ db: pinned }, true), /n3: Cannot publish host port "6379\/tcp".*redis/);
+    assert.match((await blog({ db }, true)).warnings.join(), /^n3: clients will not reach "db" there.*redis/);
+    assert.deepEqual((await blog({ db })).outcome!.urls, ["blog.example.com:6379"]);
+    await until("the check reports it", async () => {
+      const { findings } = await clientOf(n1, LossService).check({});
+      return findings.some(({ subject, text }) => subject === "n3" && /host port 6379.*redis/.test(text));
+    });
+  });
+
+  await t.step("a deploy that changes nothing fails while a service is down", async () => {
+    for (const { engine } of nodes) engine.onExec = withoutShell(() => ({ output: "", exitCode: 1 }));
+    await until(
+      "it is down",
+      async () => (await first.list({ application: "blog" })).applications[0].status === "down",
+    );
+    assert.match((await blog({ db })).problem!, /nothing to change, but "db" is down: it is unhealthy/);
+  });
+
+  await t.step("a service whose check has never passed is deployed and moved", async () => {
+    const { health } = db.template;
+    const mounts = [{ type: "volume", source: "blog_files", target: "/files" }];
+    const added = {
+      web: { image: "web:1", template: { health } },
+      files: { image: "web:1", template: { health, mounts } },
+    };
+    const { problem, outcome } = await blog({ db, ...added });
+    assert.equal(problem, "");
+    assert.match(
+      outcome!.warnings.join(),
+      /"db" is down.*"web" serves although its health check has never passed/,
+    );
+    for (const id of ["blog/web", "blog/files"]) {
+      const steps = await Array.fromAsync(clientOf(n1, ClusterAdminService).move({ id }));
+      assert.deepEqual(steps.filter(({ step }) => step === "failed"), []);
+    }
   });
 });
 

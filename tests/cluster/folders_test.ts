@@ -99,6 +99,14 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     assert.deepEqual(services[0].volumes, { [`${dir}/db`]: home });
   });
 
+  await t.step("a dry run finds a folder that no node allows", async () => {
+    const web = service("web", "web:1", { mounts: [{ type: "bind", source: "/var/lib", target: "/data" }] });
+    await assert.rejects(
+      follow(apps.deploy({ ...shop(db("1"), web), dryRun: true })),
+      /service "web": no node takes it.*\/var\/lib/,
+    );
+  });
+
   await t.step("after a failed update", async () => {
     const broken = db("broken", { restart: "no", health: { test: ["NONE"] } });
     assert.notEqual((await follow(apps.deploy(shop(broken)))).problem, "");
@@ -108,7 +116,7 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
   await t.step("an update stops nothing on a node that could start no replica again", async () => {
     const before = await containers(nodes);
     runtimeCheck.failure = "runc is out of order";
-    const { problem } = await follow(apps.deploy(shop(db("2"))));
+    const problem = await follow(apps.deploy(shop(db("2")))).then(() => "", String);
     const after = await containers(nodes);
     runtimeCheck.failure = undefined;
     assert.match(problem, /runc is out of order/);
@@ -123,6 +131,7 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
 
   await t.step("after it was scaled to zero or removed", async () => {
     await succeeds(apps.scale({ application: "shop", replicas: { db: 0 } }));
+    assert.deepEqual(await containers(nodes), [`filler:1 on ${home}`], "it has stopped when the call ends");
     await succeeds(apps.scale({ application: "shop", replicas: { db: 1 } }));
     await succeeds(apps.remove({ application: "shop", removeVolumes: true }));
     await succeeds(apps.deploy(shop(db("5"))));
@@ -145,7 +154,10 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     await assert.rejects(Array.fromAsync(admin.move({ id, to: away })), reason);
     const steps = await Array.fromAsync(admin.drain({ node: home }));
     assert.match(steps.find((step) => step.id === id && step.step === "failed")!.detail, reason);
-    assert.match((await follow(apps.deploy(shop(db("7"))))).problem, /is cordoned; uncordon it or, to use/);
+    await assert.rejects(
+      follow(apps.deploy(shop(db("7")))),
+      /is cordoned.*to use the folder of another node/,
+    );
     const { notes } = await succeeds(apps.deploy(shop(db("8", { constraints: [`node.name=${away}`] }))));
     assert.match(notes[0], new RegExp(`of ${away}; what it wrote on ${home} is not copied`));
     await admin.cordon({ node: home, cordoned: false });

@@ -23,6 +23,11 @@ services:
     command: nc -ll -p 25 -e echo 220 ready
     ports: ["2525:25"]
     healthcheck: {test: "true", interval: 1s}
+  bare:
+    image: ${IMAGE}
+    command: httpd -f -p 80 -h /www
+    ports: ["8081:80", {published: 8082, target: 80, app_protocol: http}]
+    healthcheck: {test: [CMD, curl, localhost], interval: 1s, retries: 1}
 secrets: {token: {environment: TOKEN}}
 `;
 
@@ -41,12 +46,14 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
   const deploy = async () => {
     const { code, out, err } = await agent.cli(["deploy", "--yes"], { cwd, env: { TOKEN: "token" } });
     assert.equal(code, 0, err);
+    assert.match(err, /^warning: "bare" serves although its health check has never passed: .*curl/m);
     return out;
   };
   const page = () => agent.curl("-H", "Host: shop--web.example.com", "http://127.0.0.1:8080/");
 
   await deploy();
   assert.equal(await page(), "first");
+  for (const port of [8081, 8082]) assert.match(await agent.curl(`http://127.0.0.1:${port}/`), /^Hello/);
   const print = "cat /etc/site.conf /data/row /run/secrets/token; echo changed >/data/row";
   assert.equal(await agent.ok("exec", "shop/web", "sh", "-c", print), "site row token");
   const cgroup = "cat /sys/fs/cgroup/cpu.max /sys/fs/cgroup/cpu/cpu.cfs_quota_us 2>/dev/null; true";

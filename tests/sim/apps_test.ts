@@ -31,12 +31,10 @@ Deno.test("the rescheduler alone replaces a new replica whose node fails during 
   const template = { imageRef: "web:1", memory: 64 };
   node.deploy("shop", [
     fromJson(ServiceSchema, { name: "web", replicas: 5, template }),
-    // Keeps the rollout going until the failure is detected.
-    fromJson(ServiceSchema, {
-      name: "last",
-      template,
-      dependsOn: [{ service: "web", condition: "healthy" }],
-    }),
+    // They keep the rollout going until the failure is detected.
+    ...[["next", "web"], ["last", "next"]].map(([name, service]) =>
+      fromJson(ServiceSchema, { name, template, dependsOn: [{ service, condition: "healthy" }] })
+    ),
   ]);
   until(() => node.replicas("shop").filter(({ workload }) => workload.status === "running").length === 5);
   world.gossip.advance(world.nowMs + 8_000);
@@ -45,7 +43,7 @@ Deno.test("the rescheduler alone replaces a new replica whose node fails during 
   world.kill(failed, { machine: true });
   until(() => node.rollout("shop")!.value.phase !== "rolling");
   assert.deepEqual([node.rollout("shop")!.value.phase, apps.running("shop", "web")], ["done", 5]);
-  assert.deepEqual([node.starts, world.counts.reschedules], [6, lost]);
+  assert.deepEqual([node.starts, world.counts.reschedules], [7, lost]);
 });
 
 Deno.test("a simulated stateful set never has two members down, whatever becomes of its updates", () => {

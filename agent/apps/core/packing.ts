@@ -15,6 +15,8 @@ export interface Bundle {
   needs: Usage;
   /** Nodes that would admit each of them. */
   nodeIds: readonly string[];
+  /** Returns how much the policies prefer one of these nodes; more is better. */
+  preferenceOf: (nodeId: string) => number;
 }
 
 /** What is left on each node, by id. */
@@ -49,7 +51,11 @@ function search(
       free = (id: string) => left.get(id)!.memoryBytes;
     const nodeIds = bundle.nodeIds
       .filter((id) => fits(bundle.needs, left.get(id)!) && !(bundle.isOnePerNode && siblings(id) > 0))
-      .sort((a, b) => spreads ? siblings(a) - siblings(b) || free(b) - free(a) : free(a) - free(b));
+      .sort((a, b) =>
+        spreads
+          ? bundle.preferenceOf(b) - bundle.preferenceOf(a) || siblings(a) - siblings(b) || free(b) - free(a)
+          : free(a) - free(b)
+      );
     for (const id of nodeIds) {
       if (++tries > MAX_TRIES) return false;
       const room = left.get(id)!;

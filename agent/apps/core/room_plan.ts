@@ -15,16 +15,23 @@ export interface NewReplica {
   needs: Usage;
   /** Nodes that would admit it if it were the only one. */
   nodeIds: readonly string[];
+  /** Returns how much the policies prefer one of these nodes; more is better. */
+  preferenceOf: (nodeId: string) => number;
 }
 
-/**
- * Decides whether all new replicas find room together. Returns why they do not, or the node ids by workload id that the rollout must
- * keep to. Usually there are none, because the replicas fit wherever the placement puts them.
- */
+/** Where new replicas find room together. */
+export interface RoomPlan {
+  /** Node ids by workload id, to which the rollout must keep. Usually empty, because the replicas fit wherever they are placed. */
+  plannedNodes: Record<string, string>;
+  /** Node names by the names of the replicas' volumes. */
+  volumeNodes: Record<string, string>;
+}
+
+/** Returns where all new replicas find room together, or why they do not. */
 export function planRoom(
   replicas: readonly NewReplica[],
   { rooms, nameOf }: { rooms: Rooms; nameOf: (nodeId: string) => string },
-): { problem: string } | { plannedNodes: Record<string, string> } {
+): { problem: string } | RoomPlan {
   const bundles = bundlesOf(replicas);
   const torn = bundles.find(({ nodeIds }) => nodeIds.length === 0);
   if (torn !== undefined) {
@@ -56,11 +63,13 @@ export function planRoom(
     ids.length > 1 &&
     ids.some((id) => choices.get(id)! > nodeIds.filter((node) => fits(needs, rooms.get(node)!)).length);
   const planned = fitInAnyOrder(bundles, rooms) ? bundles.filter(canStray) : bundles;
-  return {
-    plannedNodes: Object.fromEntries(
-      planned.flatMap((bundle) => bundle.ids.map((id) => [id, chosen.get(bundle)!])),
-    ),
-  };
+  const nodesOf = (some: Bundle[]) =>
+    Object.fromEntries(some.flatMap((bundle) => bundle.ids.map((id) => [id, chosen.get(bundle)!])));
+  const nodes = nodesOf(bundles);
+  const volumes = replicas.flatMap(({ id, service }) =>
+    requestedVolumes(service.template!).map((name) => [name, nameOf(nodes[id])])
+  );
+  return { plannedNodes: nodesOf(planned), volumeNodes: Object.fromEntries(volumes) };
 }
 
 function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
@@ -76,6 +85,7 @@ function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
     isOnePerNode: members.some(({ service: { template } }) =>
       template!.onePerNode && pinnedFolders(template!).length > 0
     ),
+    preferenceOf: members[0].preferenceOf,
     needs: total(members.map((member) => lastingNeeds(member, replicas))),
     nodeIds: [...members.map(({ nodeIds }) => new Set(nodeIds)).reduce((a, b) => a.intersection(b))],
   }));

@@ -62,7 +62,7 @@ export class Consent {
     const allowed = [...new Set([...this.given, ...[...reaches, ...ownIfNew].map(keyOf)])];
     if (allowed.length === this.given.size) return;
     try {
-      const path = pathOf(this.project, io);
+      const path = statePath(this.project, { kind: "consent", io });
       if (path === undefined) throw new Error("HOME is not set");
       await io.writePrivateFile(
         path,
@@ -100,17 +100,21 @@ function keyOf({ kind, name }: Reach): string {
   return `${kind} ${name}`;
 }
 
-function pathOf({ folder, application }: Project, io: Io): string | undefined {
+/** Returns the file in which this machine remembers something about a project; undefined if the user has no home. */
+export function statePath(
+  { folder, application }: Pick<Project, "folder" | "application">,
+  { kind, io }: { kind: "consent" | "notes"; io: Io },
+): string | undefined {
   const home = io.env("HOME");
   const state = io.env("XDG_STATE_HOME") || (home && `${home}/.local/state`);
   // A relative path could lead into the project.
   if (!state?.startsWith("/")) return undefined;
   const hash = createHash("sha256").update(folder).digest("hex").slice(0, 32);
-  return `${state}/hypercore/consent/${application.name}.${hash}.json`;
+  return `${state}/hypercore/${kind}/${application.name}.${hash}.json`;
 }
 
 async function readConsent(project: Project, io: Io): Promise<Set<string>> {
-  const path = pathOf(project, io);
+  const path = statePath(project, { kind: "consent", io });
   try {
     return new Set(path === undefined ? [] : JSON.parse(io.readTextFile(path)).allowed);
   } catch (error) {

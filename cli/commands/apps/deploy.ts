@@ -8,6 +8,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
 import { printForecast } from "../cluster/check.ts";
 import { Consent, reachesText } from "./consent.ts";
+import { ProjectNotes } from "./notes.ts";
 import { followRollout } from "./rollout.ts";
 
 /** Options of `hypercore deploy`. */
@@ -39,7 +40,8 @@ export async function deploy(options: DeployOptions, io: Io): Promise<number> {
   const { backup } = options;
   const declaring = application.services.filter(({ template }) => backup && template!.backup);
   const kept = declaring.map(({ name }) => `${name} keeps the backup settings of its x-hypercore`);
-  await io.err([...notes, ...kept].map((note) => `note: ${note}\n`).join(""));
+  const shown = new ProjectNotes(project, { io, printsAll: options.dryRun === true });
+  await shown.print([...notes, ...kept]);
   const api = connectApi(options, io);
   const action = `Cannot deploy "${application.name}"`;
   const isDryRun = options.dryRun === true;
@@ -65,6 +67,9 @@ export async function deploy(options: DeployOptions, io: Io): Promise<number> {
     isDryRun,
     reaches: consent.reaches,
   }, io);
-  if (code === exitCode.ok && !isDryRun) await printForecast(application.name, api, io);
+  if (code === exitCode.ok && !isDryRun) {
+    await printForecast(application.name, { api, io, notes: shown });
+    await shown.remember();
+  }
   return code;
 }

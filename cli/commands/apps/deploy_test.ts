@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { serveFakeApi } from "../../testing/fake_api.ts";
 import { runCli } from "../../testing/run_cli.ts";
-import { reservedMemoryMib } from "../../../agent/spec/memory_limit.ts";
 
 const COMPOSE = `
 services:
@@ -84,17 +83,8 @@ Deno.test("deploy creates the volume of a folder on a node that can run its serv
   await using api = await serveFakeApi({
     apps: {
       async *deploy() {
+        yield { event: { case: "plan" as const, value: { volumeNodes: { "shop.rows": "n3" } } } };
         yield await Promise.resolve({ event: { case: "outcome" as const, value: {} } });
-      },
-    },
-    workloads: {
-      async *spawn({ constraints, ports, mounts, dryRun, ...request }) {
-        // Otherwise the node refuses a reservation of more than its default limit.
-        assert.equal(reservedMemoryMib(request), 1_024);
-        calls.push(
-          `${constraints} ${Object.keys(ports).length} ${mounts.map(({ source }) => source)} ${dryRun}`,
-        );
-        yield await Promise.resolve({ event: { case: "result" as const, value: { node: "n3" } } });
       },
     },
     volumes: {
@@ -118,6 +108,6 @@ Deno.test("deploy creates the volume of a folder on a node that can run its serv
     api.address,
   ]);
   assert.equal(code, 0, err);
-  assert.deepEqual(calls, ["disk=ssd 0 /srv/a true", "import shop.rows n3"]);
+  assert.deepEqual(calls, ["import shop.rows n3"]);
   await Deno.remove(dir, { recursive: true });
 });

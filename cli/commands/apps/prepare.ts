@@ -1,10 +1,8 @@
 import { join } from "node:path";
 import { requestedVolumes } from "../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../agent/volumes/service_groups.ts";
-import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type Application, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type Application, AppService, type Plan } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
 import type { ComposeApplication, ImageBuild, VolumeSeed } from "../../compose/types.ts";
 import { CommandError } from "../../exit.ts";
@@ -32,13 +30,16 @@ export async function prepare(
 ): Promise<void> {
   const { api, action, application, interrupt } = preparation;
   const call = { signal: interrupt.signal, timeoutMs: CALL_TIMEOUT_MS };
+  let volumeNodes = {};
   try {
-    for await (const _event of api.client(AppService).deploy({ application, dryRun: true }, call));
+    for await (const { event } of api.client(AppService).deploy({ application, dryRun: true }, call)) {
+      if (event.case === "plan") volumeNodes = event.value.volumeNodes;
+    }
   } catch (error) {
     throw interrupt.error(action, () => apiError(action, api, error));
   }
   if (builds.length > 0) await build(builds, preparation);
-  if (seeds.length > 0) await fillVolumes(seeds, preparation);
+  if (seeds.length > 0) await fillVolumes(seeds, { ...preparation, volumeNodes });
 }
 
 /** Builds and pushes images. Adds their digests to the application, so that services with changed images are updated. */
@@ -124,30 +125,14 @@ export async function buildImage(
 
 /** Maximum number of local files whose time of change is compared with that of their volume. */
 const MAX_CHECKED = 10_000;
-/**
- * Fields of a spawn request that determine which nodes can run it. Without the others, such as ports, it is valid while an earlier
- * revision of the application runs.
- */
-const PLACEMENT_FIELDS = [
-  "imageRef",
-  "memory",
-  "memoryReservationBytes",
-  "cores",
-  "milliCpus",
-  "exceedsDefaults",
-  "devices",
-  "runtime",
-  "constraints",
-  "labels",
-] as const;
 
 /**
  * Creates the volumes that are initialized from local folders, unless they exist. Each volume is created on the node with another
- * volume of its group. If there is none, it is created on a node that suits the group or, failing that, the first service that mounts it.
+ * volume of its group. If there is none, it is created on the node that the dry run has planned for it.
  */
 async function fillVolumes(
   seeds: readonly VolumeSeed[],
-  { api, application, interrupt, io }: Preparation,
+  { api, application, interrupt, io, volumeNodes }: Preparation & Pick<Plan, "volumeNodes">,
 ): Promise<void> {
   const { signal } = interrupt;
   const listed = await api.client(VolumeService).list({}, { signal })
@@ -155,7 +140,7 @@ async function fillVolumes(
   // A deleted volume whose backups remain is listed without a node.
   const volumes = listed.volumes.filter(({ node }) => node !== "");
   const nodes = new Map(volumes.map(({ name, node }) => [name, node]));
-  for (const { volume, folder, services } of seeds) {
+  for (const { volume, folder } of seeds) {
     const existing = volumes.find(({ name }) => name === volume);
     if (existing !== undefined) {
       if (hasNewerFile(folder, Number(existing.createdAtMs))) {
@@ -169,17 +154,13 @@ async function fillVolumes(
       continue;
     }
     await io.err(`creating volume ${volume} from ${printable(folder)}\n`);
-    const first = application.services.find(({ name }) => services.includes(name))!.template!;
     const group = groupWith(
       [volume],
       application.services.map(({ template }) => template!),
       requestedVolumes,
     );
     const wanted = group.volumes.map((name) => nodes.get(name)).find((node) => node !== undefined) ??
-      (group.members.length > 1
-        ? await nodeFor(withNeedsOf(first, group.members), { api, signal })
-        : undefined) ??
-      await nodeFor(first, { api, signal });
+      volumeNodes[volume];
     const archive = pack(folder, { name: ".", isDirectory: true, keepsOwners: true, signal });
     nodes.set(volume, await importVolume({ name: volume, node: wanted, archive }, { api, interrupt }));
   }
@@ -198,33 +179,5 @@ function hasNewerFile(folder: string, sinceMs: number): boolean {
     return visit(folder);
   } catch {
     return false; // another user's folder, or one in which a program deletes files
-  }
-}
-
-/** Returns a request that has the constraints and the folders of all services of a group. */
-function withNeedsOf(template: VmSpawnRequest, members: readonly VmSpawnRequest[]): VmSpawnRequest {
-  return {
-    ...template,
-    constraints: [...new Set(members.flatMap(({ constraints }) => constraints))],
-    mounts: members.flatMap(({ mounts }) => mounts).map((mount, i) => ({ ...mount, target: `/mnt/${i}` })),
-  };
-}
-
-/** Returns the name of a node that meets a service's constraints. Returns undefined if none has offered to run the service. */
-async function nodeFor(
-  template: VmSpawnRequest,
-  { api, signal }: { api: Api; signal: AbortSignal },
-): Promise<string | undefined> {
-  const needs = Object.fromEntries(PLACEMENT_FIELDS.map((field) => [field, template[field]]));
-  // A node can lack or forbid a bind-mounted folder. The volumes do not exist yet.
-  const mounts = template.mounts.filter(({ type }) => type === "bind");
-  try {
-    const events = api.client(WorkloadService).spawn({ ...needs, mounts, dryRun: true }, {
-      signal,
-      timeoutMs: CALL_TIMEOUT_MS,
-    });
-    for await (const { event } of events) if (event.case === "result") return event.value.node;
-  } catch {
-    signal.throwIfAborted(); // the rollout reports why no node accepts the service
   }
 }

@@ -4,6 +4,7 @@ import { checkCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
+import type { ProjectNotes } from "../apps/notes.ts";
 
 /** Maximum number of lines with the same status and topic, unless `--all` is given. */
 const MAX_SIMILAR = 10;
@@ -33,14 +34,16 @@ export async function check(
 }
 
 /** Prints to standard error what happens to an application if a node dies. A failure is only a note: the deployment has succeeded. */
-export async function printForecast(application: string, api: Api, io: Io): Promise<void> {
+export async function printForecast(
+  application: string,
+  { api, io, notes }: { api: Api; io: Io; notes: Pick<ProjectNotes, "print"> },
+): Promise<void> {
   try {
     const { findings } = await api.client(LossService).check({ application });
-    await io.err(
-      findings.map((finding) => `${finding.status === "ok" ? "note" : "warning"}: ${textOf(finding)}\n`).join(
-        "",
-      ),
-    );
+    for (const finding of findings) {
+      if (finding.status === "ok") await notes.print([textOf(finding)]);
+      else await io.err(`warning: ${textOf(finding)}\n`);
+    }
   } catch (error) {
     await io.err(`note: ${apiError(`Cannot check "${application}"`, api, error).message}\n`);
   }

@@ -54,7 +54,9 @@ function imageNames(workloads: readonly Pick<WorkloadJson, "image" | "imageDiges
 }
 
 /** Formats the ports in the syntax of `--ports` and `--publish`, and consecutive ones as ranges. */
-export function portsText({ ports, http2Ports = [], published }: WorkloadJson): string {
+export function portsText(
+  { ports, http2Ports = [], published }: Pick<WorkloadJson, "ports" | "http2Ports" | "published">,
+): string {
   const suffix = (host: number) => http2Ports.includes(host) ? "/h2c" : "";
   const continues = (host: number) =>
     ports[host] === ports[host - 1] + 1 && suffix(host) === suffix(host - 1);

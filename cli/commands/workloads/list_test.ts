@@ -3,6 +3,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { type FakeApi, serveFakeApi } from "../../testing/fake_api.ts";
 import { against } from "../../testing/against.ts";
 import { runCli } from "../../testing/run_cli.ts";
+import { portsText } from "./list.ts";
 
 Deno.test("list prints a table, ids, or a JSON array", async () => {
   const cluster: FakeApi["cluster"] = {
@@ -131,4 +132,12 @@ Deno.test("info reports when workloads of failed nodes are rescheduled", async (
     const node: FakeApi["node"] = { info: () => ({ respawn, respawnsAll, quorumMembers, quorumAlive }) };
     assert.match((await against({ node }, ["info"])).out, text);
   }
+});
+
+Deno.test("consecutive ports are listed as a range", () => {
+  const ports = { 80: 3000, 8000: 9000, 8001: 9001, 8002: 9002 };
+  assert.equal(
+    portsText({ ports, http2Ports: [8002], published: [] }),
+    "80:3000,8000-8001:9000-9001,8002:9002/h2c",
+  );
 });
