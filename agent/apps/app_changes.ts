@@ -16,7 +16,6 @@ import {
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { numberOf, revisionKey } from "../cluster/core/revision_key.ts";
-import type { ImageRecords } from "../images/image_records.ts";
 import type { FolderUse } from "../placement/folder_choice.ts";
 import type { FolderRecords } from "../placement/folder_records.ts";
 import type { Lock } from "../placement/locks.ts";
@@ -33,6 +32,7 @@ import {
   applicationAddresses,
   checkApplication,
   checkImages,
+  checkPullPolicy,
   checkSecrets,
   notFound,
   refusal,
@@ -41,6 +41,7 @@ import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
 import { releasesOf, replicaCount, survivorsOf } from "./core/releases.ts";
 import { isSameBackups, joinProblem, tiedGroups, withBackups } from "./core/service_groups.ts";
+import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
 import type { Preflight } from "./preflight.ts";
 
 /** Length of the key for the names of contents, bytes. */
@@ -56,7 +57,7 @@ export interface AppChangesOptions {
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy">;
   uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
-  imageRecords: Pick<ImageRecords, "resolve">;
+  imageChoice: Pick<ImageChoice, "choose">;
   preflight: Pick<Preflight, "check">;
   nodeId: string;
   newId: () => string;
@@ -80,7 +81,7 @@ export interface Change {
  * Input for the next revision of an application: its services and file contents, the cause of the change, and which replicas can be
  * reused.
  */
-interface Next {
+interface Next extends Pick<ChoiceRequest, "policyOf"> {
   services: readonly Service[];
   contents?: readonly Content[];
   cause: string;
@@ -121,21 +122,30 @@ export class AppChanges {
   /** Deploys an application. Replicas of unchanged services are kept. */
   async deploy(
     application: Application,
-    { backup, ...options }: ChangeOptions & Pick<Next, "backup"> = {},
+    { backup, pullPolicy = "", ...options }: ChangeOptions & Pick<Next, "backup"> & { pullPolicy?: string } =
+      {},
   ): Promise<Change> {
     const { name, contents } = application;
     const action = `deploy "${name.slice(0, 64)}"`;
-    const services = checkApplication(application, action).map((service) =>
-      this.#withLoadedImage({ ...service, declaredBackup: service.template!.backup })
-    );
+    const services = checkApplication(application, action).map((service) => ({
+      ...service,
+      declaredBackup: service.template!.backup,
+    }));
     checkImages(application, action);
     parseBackup(backup);
+    checkPullPolicy(pullPolicy);
     const { workloadSecrets } = this.#options;
     await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
     return await this.#change(
       name,
       { action, ...options },
-      () => ({ services, contents, backup, cause: "deploy" }),
+      () => ({
+        services,
+        contents,
+        backup,
+        cause: "deploy",
+        policyOf: (service) => pullPolicy || service.pullPolicy,
+      }),
     );
   }
 
@@ -195,10 +205,9 @@ export class AppChanges {
       const services = servicesOf(required(current, name));
       if (service !== "") findService(services, service, action);
       const isRenewed = (each: string) => service === "" || each === service;
-      const fresh = services.map((each) =>
-        isRenewed(each.name) ? this.#withLoadedImage(unpinned(each)) : each
-      );
-      return { services: fresh, cause: `restart ${service}`.trim(), isRenewed };
+      const fresh = services.map((each) => isRenewed(each.name) ? unpinned(each) : each);
+      const policyOf = (each: Service) => isRenewed(each.name) ? updatePolicy(each) : undefined;
+      return { services: fresh, policyOf, cause: `restart ${service}`.trim(), isRenewed };
     });
   }
 
@@ -211,11 +220,12 @@ export class AppChanges {
     return await this.#change(name, { action, ...options }, (current) => {
       const services = servicesOf(required(current, name)).map((each) =>
         each.name === service
-          ? this.#withLoadedImage({ ...each, template: { ...each.template!, imageRef, imageDigest: "" } })
+          ? ({ ...each, template: { ...each.template!, imageRef, imageDigest: "" } })
           : each
       );
       checkApplication({ name, services, contents: [] }, action);
-      return { services, cause: `update ${service}` };
+      const policyOf = (each: Service) => each.name === service ? updatePolicy(each) : undefined;
+      return { services, policyOf, cause: `update ${service}` };
     });
   }
 
@@ -285,7 +295,13 @@ export class AppChanges {
       if (current === undefined && store.names.size >= MAX_APPLICATIONS) {
         throw refusal(options.action, "exhausted", `there are ${MAX_APPLICATIONS} applications, the limit`);
       }
-      const { revision, key, contents, isNew } = this.#revise(name, { current, ...next(current) }, options);
+      const wanted = next(current), before = current === undefined ? [] : servicesOf(current);
+      const images = await this.#options.imageChoice.choose(name, { ...options, ...wanted, before });
+      const { revision, key, contents, isNew } = this.#revise(name, {
+        current,
+        ...wanted,
+        services: images.services,
+      }, options);
       const changes = changesBetween(current?.bases[0]?.services ?? [], revision.services);
       const notes = dataNotes(revision.services.map(({ service }) => service!), {
         changes,
@@ -293,10 +309,14 @@ export class AppChanges {
         isReachable: (id) => core.unreachable([id]).length === 0,
       });
       const plan = create(PlanSchema, { revision: revision.number, changes, ...notes });
-      if (!isNew) return { plan, revision: key };
+      plan.warnings.push(...images.warnings);
+      if (!isNew) {
+        isChanged = !options.isDryRun && await images.commit();
+        return { plan, revision: key };
+      }
       const problem = joinProblem(revision.services.map(({ service }) => service!), {
         application: name,
-        before: current === undefined ? [] : servicesOf(current),
+        before,
         nodesOf: (volume) => this.#options.volumeRecords.holders(volume).map(({ nodeName }) => nodeName),
         declaredBy: (slotId) => this.#options.volumeRecords.declaredBy(slotId),
       });
@@ -324,6 +344,7 @@ export class AppChanges {
         byMinority,
         addresses,
       });
+      await images.commit();
       return { plan, revision: key };
     } finally {
       await Promise.all(locks.map((lock) => lock.release(isChanged ? nodeId : undefined)));
@@ -437,17 +458,11 @@ export class AppChanges {
     if (before !== undefined) return before;
     throw refusal(action, "precondition", "no earlier revision with other settings has received requests");
   }
+}
 
-  /**
-   * Pins a service's image to its digest if the image was loaded on a node. For images from a registry, returns the service
-   * unchanged.
-   */
-  #withLoadedImage(service: Service): Service {
-    const template = service.template!;
-    if (template.imageDigest !== "" || template.imageRef.includes("@")) return service;
-    const imageDigest = this.#options.imageRecords.resolve(template.imageRef);
-    return imageDigest === undefined ? service : { ...service, template: { ...template, imageDigest } };
-  }
+/** Returns the pull policy for a command that asks for the newest image. */
+function updatePolicy({ pullPolicy }: Service): string {
+  return pullPolicy === "never" ? pullPolicy : "always";
 }
 
 function unpinned(service: Service): Service {

@@ -8,10 +8,13 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { SPAWN_FIELDS } from "../forwarding/spawn_scope.ts";
 import { clientName, scopeOf } from "../rpc/principal.ts";
 import { limitRequest, Scope } from "../rpc/scope.ts";
+import { parseImage } from "../spec/mod.ts";
 import type { Adoption } from "./adoption.ts";
 import type { AppBackups } from "./app_backups.ts";
 import type { AppChanges, Change } from "./app_changes.ts";
 import type { AppStates } from "./app_states.ts";
+import { checkAppName } from "./check_application.ts";
+import type { ImageUpdates } from "./image_updates.ts";
 import { followRemoval, followRollout, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
 
 /** Dependencies of {@linkcode appService}. */
@@ -20,6 +23,7 @@ export interface AppServiceOptions {
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
   backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge">;
+  imageUpdates: Pick<ImageUpdates, "pull">;
   rollouts: RolloutSources;
 }
 
@@ -32,11 +36,16 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
   const follow = (name: string, change: Change, { signal }: HandlerContext) =>
     followRollout(name, change, { sources: rollouts, signal });
   return {
-    async *deploy({ application, dryRun, backup }, context) {
+    async *deploy({ application, dryRun, pullPolicy, backup }, context) {
       if (application === undefined) {
         throw new RuntimeError("invalid", "Cannot deploy: there is no application");
       }
-      const change = await changes.deploy(application, { ...optionsOf(context), isDryRun: dryRun, backup });
+      const change = await changes.deploy(application, {
+        ...optionsOf(context),
+        isDryRun: dryRun,
+        pullPolicy,
+        backup,
+      });
       if (dryRun) yield { event: { case: "plan", value: change.plan } } satisfies RolloutMessage;
       else yield* follow(application.name, change, context);
     },
@@ -66,6 +75,11 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     async *remove({ application, removeVolumes: removesVolumes }, context) {
       const removal = await changes.remove(application, { ...optionsOf(context), removesVolumes });
       yield* followRemoval(application, removal, { sources: rollouts, signal: context.signal });
+    },
+    pull(request, context) {
+      checkAppName(request.application, `pull for "${request.application.slice(0, 64)}"`);
+      parseImage(request.imageRef);
+      return options.imageUpdates.pull(request, optionsOf(context));
     },
     async backup({ application }, { signal }) {
       const { folders, ...moment } = await backups.backUp(application, signal);

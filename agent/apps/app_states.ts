@@ -25,6 +25,7 @@ import { specOf } from "./check_application.ts";
 import { changesBetween } from "./core/plan.ts";
 import { replicaCount } from "./core/releases.ts";
 import { isAvailable, type Observed, TROUBLES, troublesOf } from "./core/troubles.ts";
+import type { ImageChoice } from "./image_choice.ts";
 
 /** Dependencies of {@linkcode AppStates}. */
 export interface AppStatesOptions {
@@ -32,6 +33,7 @@ export interface AppStatesOptions {
   core: Pick<ClusterCore, "replicas">;
   volumeRecords: Pick<VolumeRecords, "holders">;
   urls: AppUrls;
+  imageChoice: Pick<ImageChoice, "newerImage">;
 }
 
 /** Provides the state of applications for the API, based on this node's records and view of the cluster. */
@@ -62,7 +64,10 @@ export class AppStates {
     const shown = store.revision(name, rollout?.serving || record.revision);
     const copies = new Map(core.replicas(name).map((copy) => [copy.workload.id, copy]));
     const observed = { copies, completedIds: rollout?.completedIds ?? [] };
-    const services = (shown?.services ?? []).map((release) => this.#service(release, observed));
+    const services = (shown?.services ?? []).map((release) => ({
+      ...this.#service(release, observed),
+      newerImage: this.#options.imageChoice.newerImage(name, release.service!),
+    }));
     const status = statusOf(record, rollout);
     const troubles = status === undefined ? troublesOf(shown?.services ?? [], observed) : [];
     return create(AppStateSchema, {

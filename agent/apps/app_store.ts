@@ -28,6 +28,7 @@ import type { Origin } from "./core/apps_core.ts";
 import { allDependencies } from "./core/releases.ts";
 import { serviceGroups } from "./core/service_groups.ts";
 import { slotId } from "./core/situation.ts";
+import { VERSIONS_PREFIX } from "./image_version_records.ts";
 
 const APP = "app/";
 const REVISION = "app-revision/";
@@ -302,7 +303,7 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
 
   /** Returns the keys of an application's mutable records. */
   keysOf(name: string): string[] {
-    return [`${APP}${name}`, `${ROLLOUT}${name}`];
+    return [`${APP}${name}`, `${ROLLOUT}${name}`, `${VERSIONS_PREFIX}${name}`];
   }
 
   /** Returns the record keys of the desired and the serving revision, without those that this node has already received. */

@@ -25,7 +25,16 @@ import {
   MAX_SERVICES,
 } from "./core/limits.ts";
 import { begin } from "./core/next_steps.ts";
+import { ImageChoice } from "./image_choice.ts";
+import { ImageVersionRecords } from "./image_version_records.ts";
 
+const imageChoice = new ImageChoice(
+  {
+    versions: new ImageVersionRecords(await memoryStore()),
+    imageRecords: { get: () => undefined },
+    nowMs: () => 0,
+  } as never,
+);
 const template = { imageRef: "web:1" };
 const granted = () =>
   Promise.resolve({ kind: "granted" as const, describe() {}, release: () => Promise.resolve() });
@@ -109,7 +118,7 @@ Deno.test("rule 8: the number of applications is limited", async () => {
   const changes = new AppChanges({
     store: { names, record: () => undefined } as unknown as AppStore,
     locks: { take: granted },
-    imageRecords: { resolve: () => undefined },
+
     workloadSecrets: { check: () => Promise.resolve() },
   } as unknown as AppChangesOptions);
   const deploy = changes.deploy(application([{ name: "web", template }]));
@@ -124,7 +133,7 @@ function changesOf(store: AppStore): AppChanges {
     folders: { uses: () => [] },
     volumeRecords: { declaredBy: () => [] },
     uniqueness: { lockAll: async function* () {} },
-    imageRecords: { resolve: () => undefined },
+    imageChoice,
     workloadSecrets: { check: () => Promise.resolve() },
     preflight: { check: () => Promise.resolve({ plannedNodes: {}, warnings: [] }) },
     nodeId: "n1",
@@ -260,7 +269,9 @@ Deno.test("rule 8: the newest revisions of an application are kept, with their c
   const kept = store.revisions("shop").map(({ value }) => Number(value.number));
   assert.deepEqual(kept, [12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 1]);
   assert.equal(records.list("content/shop/").length, kept.length);
-  const states = new AppStates({ store, core: { replicas: () => [] }, urls: { of: () => [] } } as never);
+  const states = new AppStates(
+    { store, imageChoice, core: { replicas: () => [] }, urls: { of: () => [] } } as never,
+  );
   const changes = states.list("shop")[0].revisions.slice(-3).map(({ changes }) =>
     changes.map(({ action }) => action).join()
   );
@@ -275,7 +286,13 @@ Deno.test("a completed job is ready after the removal of its container", async (
   await store.putRecord("shop", { revision: "1-a" } as never);
   const done = { revision: "1-a", serving: "1-a", phase: "done", servingIds: ["a"], completedIds: ["a"] };
   await store.putRollout("shop", create(AppRolloutSchema, done), undefined);
-  const parts = { store, core: { replicas: () => [] }, volumeRecords: {}, urls: { of: () => [] } };
+  const parts = {
+    store,
+    imageChoice,
+    core: { replicas: () => [] },
+    volumeRecords: {},
+    urls: { of: () => [] },
+  };
   const [{ status, services }] = new AppStates(parts as never).list("shop");
   assert.deepEqual([status, services[0].ready], ["running", 1]);
 });

@@ -25,11 +25,7 @@ export function checkApplication(
 ): Service[] {
   const { name, services, contents } = application;
   const refuse = (reason: string) => refusal(action, "invalid", reason);
-  if (!isWorkloadName(name)) {
-    throw refuse(
-      "a name is 1 to 63 of a-z, 0-9 and -, with no - at either end and no --, and not 12 hexadecimal digits",
-    );
-  }
+  checkAppName(name, action);
   if (services.length === 0) throw refuse("it has no services");
   if (services.length > MAX_SERVICES) throw refuse(`it has more than ${MAX_SERVICES} services`);
   if (contents.length > MAX_CONTENTS) throw refuse(`it has more than ${MAX_CONTENTS} configs and files`);
@@ -51,6 +47,7 @@ export function checkApplication(
   for (const service of services) {
     try {
       checkService(service, names);
+      checkPullPolicy(service.pullPolicy);
     } catch (error) {
       throw refuse(`service "${service.name}": ${reasonOf(error).replace(/^Cannot accept /, "")}`);
     }
@@ -61,6 +58,26 @@ export function checkApplication(
     throw refuse(reasonOf(error));
   }
   return [...services];
+}
+
+/** Throws `invalid` unless an application can have this name. */
+export function checkAppName(name: string, action: string): void {
+  if (isWorkloadName(name)) return;
+  throw refusal(
+    action,
+    "invalid",
+    "a name is 1 to 63 of a-z, 0-9 and -, with no - at either end and no --, and not 12 hexadecimal digits",
+  );
+}
+
+/** Throws `invalid` for an unknown pull policy. */
+export function checkPullPolicy(policy: string): void {
+  if (["", "always", "missing", "never", "refresh"].includes(policy)) return;
+  throw refusal(
+    `accept pull_policy "${policy.slice(0, 64)}"`,
+    "invalid",
+    "it is none of always, missing, never and refresh",
+  );
 }
 
 /** Throws `denied` if a service has an image that another application has built, and like {@linkcode checkClientDigest}. */

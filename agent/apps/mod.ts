@@ -60,6 +60,9 @@ import { AppStates } from "./app_states.ts";
 import type { AppStore } from "./app_store.ts";
 import { AppVolumes } from "./app_volumes.ts";
 import { AppWatcher } from "./app_watcher.ts";
+import { ImageChoice } from "./image_choice.ts";
+import { IMAGE_CHECK_MS, ImageUpdates } from "./image_updates.ts";
+import { ImageVersionRecords } from "./image_version_records.ts";
 import { Preflight } from "./preflight.ts";
 import { ReplicaBackups } from "./replica_backups.ts";
 
@@ -100,6 +103,8 @@ export interface Apps extends Feature {
   replicaBackups: ReplicaBackups;
   volumes: AppVolumes;
   urls: AppUrls;
+  states: AppStates;
+  imageUpdates: ImageUpdates;
 }
 
 /** Starts this node's application controller, and opens the service for applications. */
@@ -124,6 +129,23 @@ export function openApps(options: AppsOptions): Apps {
   const appVolumes = new AppVolumes({ store, volumeRecords, view });
   const appLocks = new AppLocks({ store, locks, recordSync });
   const urls = new AppUrls({ store, manager, baseUrl: config.baseUrl });
+  const workloadCalls = replicaCalls({ nodeId, calls, driver, manager, images, network, signal });
+  const versions = new ImageVersionRecords(records);
+  const imageChoice = new ImageChoice({ versions, images, imageRecords, nowMs });
+  const imageUpdates = new ImageUpdates({
+    nodeId,
+    store,
+    versions,
+    choice: imageChoice,
+    images,
+    locks: appLocks,
+    core,
+    calls: workloadCalls,
+    nowMs,
+    log,
+  });
+  cluster.afterLeave.adopt(setInterval(() => void imageUpdates.check(signal), IMAGE_CHECK_MS), clearInterval);
+  const appStates = new AppStates({ store, core, volumeRecords, urls, imageChoice });
   const changes = new AppChanges({
     store,
     locks: appLocks,
@@ -134,7 +156,7 @@ export function openApps(options: AppsOptions): Apps {
     uniqueness,
     preflight: new Preflight({ nodeId, store, core, placer, manager, network }),
     workloadSecrets,
-    imageRecords,
+    imageChoice,
     nodeId,
     newId,
     nowMs,
@@ -159,7 +181,7 @@ export function openApps(options: AppsOptions): Apps {
       placer: new StandbyPlacer({ nodeId, placer, local, network, identity, records, log }),
       moves,
       states,
-      calls: replicaCalls({ nodeId, calls, driver, manager, images, network, signal }),
+      calls: workloadCalls,
       events,
       signal,
       log,
@@ -180,7 +202,8 @@ export function openApps(options: AppsOptions): Apps {
       newId,
       nowMs,
     }),
-    states: new AppStates({ store, core, volumeRecords, urls }),
+    states: appStates,
+    imageUpdates,
     backups: new AppBackups({
       nodeId,
       recordSync,
@@ -207,6 +230,8 @@ export function openApps(options: AppsOptions): Apps {
     replicaBackups,
     volumes: appVolumes,
     urls,
+    states: appStates,
+    imageUpdates,
     clientApis: [appApi(service)],
     recordKinds: { "app": describe, "app-revision": describe, "content": describe },
   };
@@ -224,6 +249,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       remove: { ...CHANGE, freesSpace: true },
       backup: changes("operate", "application"),
       listBackups: READ,
+      pull: { ...changes("operate", "application", "imageRef"), stores: "pull the image" },
       restore: changes("operate", "application"),
       acknowledge: changes("operate", "application"),
       list: {
@@ -237,12 +263,17 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
     },
     fields: [
       ...SPAWN_FIELDS,
-      rules(DeployRequestSchema, { ...all("nested", "application backup"), dryRun: "free" }),
+      rules(DeployRequestSchema, {
+        ...all("nested", "application backup"),
+        dryRun: "free",
+        pullPolicy: "free",
+      }),
       rules(ApplicationSchema, {
         name: ({ name }, scope) => scope.requireName("use application", name),
         ...all("nested", "services contents"),
       }),
       rules(ServiceSchema, {
+        ...all("free", "pullPolicy pullRefreshSeconds"),
         ...all("nested", "template dependsOn declaredBackup"),
         ...all("free", "name replicas isDisabled stopFirst sticky externalVolumes"),
       }),

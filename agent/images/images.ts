@@ -29,6 +29,8 @@ export interface Images {
     ref: string,
     options: { digest?: string; signal?: AbortSignal; onProgress?: (progress: PullProgress) => void },
   ): Promise<unknown>;
+  /** Returns the digest that a tag refers to in its registry. */
+  resolve(ref: string, signal?: AbortSignal): Promise<string>;
   list(signal?: AbortSignal): Promise<Image[]>;
   /** Like {@linkcode list}, but much cheaper on a node with many images. */
   names(): Promise<Pick<Image, "name" | "digest">[]>;

@@ -32,6 +32,7 @@ async function scene(registry: { digest?: string } = {}, users: readonly string[
       },
       ensure: () => Promise.resolve(),
       list: () => Promise.resolve([]),
+      resolve: () => Promise.reject(new Error("there is no registry")),
       names: () => Promise.resolve([]),
     };
     return new SharedImages({ images, imageRecords, node: { id, name: id }, usersOf: () => [...users] });

@@ -48,6 +48,7 @@ const images: Images = {
   },
   ensure: () => Promise.resolve(),
   list: () => Promise.resolve([image]),
+  resolve: () => Promise.resolve(image.digest),
   names: () => Promise.resolve([image]),
   remove: (ref) => Promise.reject(new RuntimeError("not-found", `Cannot remove image "${ref}": not found`)),
 };

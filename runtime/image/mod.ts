@@ -41,7 +41,7 @@ import { RegistryClient } from "./registry.ts";
 import { type Wait, waitMs } from "./retry.ts";
 import { saveImage } from "./save.ts";
 import { selectImage } from "./select.ts";
-import { SingleFlight } from "../lib/async.ts";
+import { AbortScope, SingleFlight } from "../lib/async.ts";
 import { findLayer, unpackLayer } from "./unpack.ts";
 
 export { type Credentials, type CredentialStore, dockerConfigCredentials } from "./auth.ts";
@@ -52,6 +52,9 @@ export type { RemoveUnusedOptions } from "./records.ts";
 export { isInRepository, parseReference, parseRegistry, type Reference, repositoryOf } from "./reference.ts";
 export { StallGuard } from "./retry.ts";
 export type * from "./types.ts";
+
+/** Time for a registry to resolve a tag, milliseconds. Less than other changes wait for the lock of an application. */
+const RESOLVE_MS = 8_000;
 
 export interface ImageStoreOptions {
   client: ContainerdClient;
@@ -202,6 +205,21 @@ export class ImageStore implements AsyncDisposable {
       if (image !== undefined) return { ...image, name };
     }
     return { ...await this.#pullVersion(reference, digest, options), name };
+  }
+
+  /** Returns the digest that a tag refers to in its registry. Throws `unavailable` if that does not answer in time. */
+  async resolve(text: string, signal?: AbortSignal): Promise<string> {
+    const reference = parseReference(text);
+    using deadline = new AbortScope([signal], { timeoutMs: RESOLVE_MS, ignoresStalls: true });
+    try {
+      return await this.#context.registry.resolve(reference, deadline.signal);
+    } catch (cause) {
+      if (signal?.aborted || !deadline.signal.aborted) throw cause;
+      const reason = `no usable answer within ${RESOLVE_MS / 1000} s`;
+      throw new RuntimeError("unavailable", `Cannot reach registry "${reference.registry}": ${reason}`, {
+        cause,
+      });
+    }
   }
 
   /** Returns the digest that a tag refers to on this node or, if the image is missing here, in the registry. */

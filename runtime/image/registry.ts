@@ -14,6 +14,7 @@ import {
   type Descriptor,
   digestOf,
   INDEX_TYPES,
+  isDigest,
   MANIFEST_TYPES,
   manifestType,
   MAX_MANIFEST_BYTES,
@@ -33,6 +34,7 @@ import {
 /** Default stall timeout: time without received data after which a connection counts as lost, milliseconds. */
 const STALL_TIMEOUT_MS = 30_000;
 const MAX_REDIRECTS = 5;
+const MANIFEST_HEADERS = { accept: [...INDEX_TYPES, ...MANIFEST_TYPES].join(", ") };
 /** Maximum size of a token response, bytes. */
 const MAX_TOKEN_BYTES = 1 << 20;
 /** Maximum number of cached tokens. There is one token per repository; when the cache is full, the oldest token is evicted. */
@@ -120,6 +122,35 @@ export class RegistryClient implements Disposable {
   }
 
   /**
+   * Returns the digest to which a tag refers. Asks with HEAD, which registries do not count as a pull, and fetches the manifest if the
+   * answers name no digest. Throws `unavailable` without retries if no endpoint responds.
+   */
+  async resolve(reference: Reference, signal?: AbortSignal): Promise<string> {
+    const request = { method: "HEAD", headers: MANIFEST_HEADERS, signal };
+    let silence: TransientError | undefined;
+    for (const endpoint of endpointsOf(reference, this.#options)) {
+      try {
+        using exchange = await this.#get(reference, endpoint, `manifests/${reference.tag}`, request);
+        const digest = exchange.response.headers.get("docker-content-digest") ?? "";
+        if (isDigest(digest)) return digest;
+      } catch (error) {
+        if (signal?.aborted) throw error;
+        if (error instanceof TransientError && !error.isAnswer) {
+          silence = error;
+          continue;
+        }
+        // If the refusal is not only about the method, the GET below reports it.
+      }
+      return (await this.manifest(reference, reference.tag!, { signal })).digest;
+    }
+    throw new RuntimeError(
+      "unavailable",
+      `Cannot reach registry "${reference.registry}": ${silence?.message}`,
+      { cause: silence },
+    );
+  }
+
+  /**
    * Fetches a page of a digest's referrers, i.e. an index of the manifests that refer to it (OCI distribution spec, "Listing
    * Referrers"). `page` is the `nextPage` of the previous page. Throws `not-found` if the registry has no referrers API.
    */
@@ -144,7 +175,7 @@ export class RegistryClient implements Disposable {
       try {
         return await withRetries(async () => {
           using exchange = await this.#get(reference, endpoint, path, {
-            headers: { accept: [...INDEX_TYPES, ...MANIFEST_TYPES].join(", ") },
+            headers: MANIFEST_HEADERS,
             signal,
           });
           const { headers } = exchange.response;
@@ -247,14 +278,14 @@ export class RegistryClient implements Disposable {
   }
 
   /**
-   * Sends a GET request for a path of the repository. Authenticates, follows redirects, and throws for every
+   * Sends a GET or HEAD request for a path of the repository. Authenticates, follows redirects, and throws for every
    * status except 200 and 206.
    */
   async #get(
     reference: Reference,
     endpoint: Endpoint,
     path: string,
-    options: { headers: Record<string, string>; signal?: AbortSignal },
+    options: { method?: string; headers: Record<string, string>; signal?: AbortSignal },
   ): Promise<Exchange> {
     const base = repositoriesUrl(endpoint);
     const url = new URL(reference.repository === "" ? base : `${base}${reference.repository}/${path}`);
@@ -265,6 +296,7 @@ export class RegistryClient implements Disposable {
     let token = cached !== undefined && cached.expiresAtMs > Date.now() ? cached : undefined;
     for (let isFresh = false;;) {
       const exchange = await this.#follow(url, {
+        method: options.method,
         headers: { ...options.headers, ...(token === undefined ? {} : { authorization: token.value }) },
         signal: options.signal,
       });
@@ -351,12 +383,12 @@ export class RegistryClient implements Disposable {
 
   async #follow(
     start: URL,
-    init: { headers: Record<string, string>; signal?: AbortSignal },
+    init: { method?: string; headers: Record<string, string>; signal?: AbortSignal },
   ): Promise<Exchange> {
     let url = start;
     let headers = init.headers;
     for (let hops = 0;; hops++) {
-      const exchange = await this.#send(url, { headers, signal: init.signal });
+      const exchange = await this.#send(url, { ...init, headers });
       const location = exchange.response.headers.get("location");
       if (![301, 302, 303, 307, 308].includes(exchange.response.status) || location === null) return exchange;
       using _ = exchange;

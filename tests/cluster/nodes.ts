@@ -311,6 +311,7 @@ const notFound = (ref: string) => new RuntimeError("not-found", `Cannot pull ima
 
 const NO_IMAGES: Images = {
   pull: (ref) => Promise.reject(notFound(ref)),
+  resolve: (ref) => Promise.reject(notFound(ref)),
   load: () => Promise.resolve([]),
   ensure: () => Promise.resolve(),
   list: () => Promise.resolve([]),

@@ -48,7 +48,7 @@ const READ = words(`
 /** Calls that the role `operate` permits in addition. All others need the role `admin`. */
 const OPERATE = words(`
   /logs /spawn /stop
-  AppService/Acknowledge AppService/Backup AppService/Restore
+  AppService/Acknowledge AppService/Backup AppService/Pull AppService/Restore
   AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
   BackupService/Create BackupService/RemoveAll BackupService/Restore
   CertificateService/Renew

@@ -46,7 +46,9 @@ function actionOf(
   fields: readonly FieldChange[],
 ): string {
   if (before === undefined) return "create";
-  const others = fields.filter(({ field }) => field !== "backup");
+  const others = fields.filter(({ field }) =>
+    !["backup", "pull_policy", "pull_refresh_seconds"].includes(field)
+  );
   if (others.length > 0) return others.every(({ field }) => field === "replicas") ? "scale" : "update";
   if (after.replicaIds.some((id) => !before.replicaIds.includes(id))) return "restart";
   return fields.length > 0 ? "configure" : "keep";

@@ -46,7 +46,7 @@ function overview(applications: readonly AppState[]): string {
       ];
     }),
   );
-  return table + formatLines(applications.flatMap(restoreLines));
+  return table + formatLines([...applications.flatMap(restoreLines), ...applications.flatMap(imageLines)]);
 }
 
 function statusText(
@@ -70,6 +70,13 @@ function restoreLines({ name, services }: AppState): string[] {
   );
 }
 
+/** Returns a line for each service whose tag has moved in its registry. */
+function imageLines({ name, services }: AppState): string[] {
+  return services.filter(({ newerImage }) => newerImage !== "").map((service) =>
+    `a newer ${service.image} exists; update with: hypercore restart ${name}/${service.name}`
+  );
+}
+
 function sum(services: readonly ServiceState[], field: "ready" | "replicas"): number {
   return services.reduce((total, service) => total + service[field], 0);
 }
@@ -85,6 +92,7 @@ function details(application: AppState, nowMs: number): string {
     ...troubles,
     ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
     ...restoreLines(application),
+    ...imageLines(application),
     ...urls,
   ];
   return [
@@ -125,9 +133,12 @@ function appJson({ name, revision, status, problem, troubles, services, revision
     problem: problem || undefined,
     troubles: troubles.length > 0 ? troubles : undefined,
     urls,
-    services: services.map(({ name, image, replicas, ready, workloadIds, volumes, restoredAtMs }) => ({
+    services: services.map((
+      { name, image, newerImage, replicas, ready, workloadIds, volumes, restoredAtMs },
+    ) => ({
       name,
       image,
+      newerImage: newerImage || undefined,
       replicas,
       ready,
       workloadIds,

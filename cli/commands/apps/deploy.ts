@@ -1,6 +1,7 @@
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { readApplication } from "../../compose/mod.ts";
+import type { ComposeApplication } from "../../compose/types.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -18,6 +19,7 @@ export interface DeployOptions extends ClientOptions {
   profile?: string[];
   envFile?: string[];
   backup?: BackupFields;
+  pull?: string;
   dryRun?: true;
   yes?: true;
   json?: true;
@@ -28,16 +30,9 @@ export interface DeployOptions extends ClientOptions {
  * and creates the volumes that they require, then calls `AppService.Deploy` and follows the rollout.
  */
 export async function deploy(options: DeployOptions, io: Io): Promise<number> {
-  const project = await readApplication({
-    files: options.file ?? [],
-    projectName: options.projectName,
-    profiles: options.profile ?? [],
-    envFiles: options.envFile ?? [],
-    environment: io.environment(),
-    cwd: Deno.cwd(),
-  });
+  const project = await readProject(options, io);
   const { application, notes, seeds, builds } = project;
-  const { backup } = options;
+  const { backup, pull: pullPolicy } = options;
   const declaring = application.services.filter(({ template }) => backup && template!.backup);
   const kept = declaring.map(({ name }) => `${name} keeps the backup settings of its x-hypercore`);
   const shown = new ProjectNotes(project, { io, printsAll: options.dryRun === true });
@@ -55,14 +50,14 @@ export async function deploy(options: DeployOptions, io: Io): Promise<number> {
   if (!isDryRun && builds.length + seeds.length > 0) {
     using interrupt = untilInterrupted(io);
     const { prepare } = await import("./prepare.ts");
-    await prepare({ seeds, builds }, { api, action, application, interrupt, io });
+    await prepare({ seeds, builds }, { api, action, application, pullPolicy, interrupt, io });
   }
   const code = await followRollout({
     api,
     application: application.name,
     action,
     call: (callOptions) =>
-      api.client(AppService).deploy({ application, backup, dryRun: isDryRun }, callOptions),
+      api.client(AppService).deploy({ application, backup, pullPolicy, dryRun: isDryRun }, callOptions),
     json: options.json,
     isDryRun,
     reaches: consent.reaches,
@@ -72,4 +67,16 @@ export async function deploy(options: DeployOptions, io: Io): Promise<number> {
     await shown.remember();
   }
   return code;
+}
+
+/** Reads the Compose files that the options select. */
+export function readProject(options: DeployOptions, io: Io): Promise<ComposeApplication> {
+  return readApplication({
+    files: options.file ?? [],
+    projectName: options.projectName,
+    profiles: options.profile ?? [],
+    envFiles: options.envFile ?? [],
+    environment: io.environment(),
+    cwd: Deno.cwd(),
+  });
 }

@@ -29,16 +29,7 @@ const text = (text: string) => text;
 
 /** Adds the commands for applications. */
 export function addAppCommands(program: Command, io: Io, finish: Finish): void {
-  clientCommand(program, "deploy").description("create or update an application from its Compose file")
-    // Not set by HYPERCORE_ variables, because Compose defines its own for these options, such as COMPOSE_FILE.
-    .addOption(onlyFlag(collected("-f, --file <file>", "Compose file (default: compose.yaml)", text)))
-    .addOption(
-      onlyFlag(new Option("-p, --project-name <name>", "name of the application (default: its folder's)")),
-    )
-    .addOption(onlyFlag(collected("--profile <name>", "also the services with this profile", text)))
-    .addOption(
-      onlyFlag(collected("--env-file <file>", "variables of the Compose file (default: .env)", text)),
-    )
+  composeCommand(program, "deploy").description("create or update an application from its Compose file")
     .addOption(
       onlyFlag(parsed(
         "--backup <every=…,copies=…,keep=…,restore-after=…>",
@@ -46,14 +37,24 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
         parseAppBackup,
       )),
     )
-    .option("--dry-run", "print the changes, and change nothing")
     .addOption(
-      onlyFlag(new Option("-y, --yes", "allow what it reaches outside the project or the application")),
+      onlyFlag(
+        new Option("--pull [policy]", "ask the registries for newer images, whatever pull_policy says")
+          .choices(["always", "missing", "never"]).preset("always"),
+      ),
     )
+    .option("--dry-run", "print the changes, and change nothing")
     .addOption(jsonOption())
     .action(async (options) => {
       const { deploy } = await import("./deploy.ts");
       finish(await deploy(options, io));
+    });
+  composeCommand(program, "pull").description("download the newest images of services, for the next deploy")
+    .argument("[services...]", "all without them")
+    .addOption(jsonOption())
+    .action(async (services, options) => {
+      const { pull } = await import("./pull.ts");
+      finish(await pull(services, options, io));
     });
   clientCommand(program, "apps").description("list applications, or show the services and revisions of one")
     .addArgument(argument("[app]", "name of an application", parseName))
@@ -106,6 +107,23 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       finish(await remove(app, options, io));
     });
   addBackupCommands(program, io, finish);
+}
+
+/** Adds a command that reads Compose files. */
+function composeCommand(program: Command, name: string) {
+  return clientCommand(program, name)
+    // Not set by HYPERCORE_ variables, because Compose defines its own for these options, such as COMPOSE_FILE.
+    .addOption(onlyFlag(collected("-f, --file <file>", "Compose file (default: compose.yaml)", text)))
+    .addOption(
+      onlyFlag(new Option("-p, --project-name <name>", "name of the application (default: its folder's)")),
+    )
+    .addOption(onlyFlag(collected("--profile <name>", "also the services with this profile", text)))
+    .addOption(
+      onlyFlag(collected("--env-file <file>", "variables of the Compose file (default: .env)", text)),
+    )
+    .addOption(
+      onlyFlag(new Option("-y, --yes", "allow what it reaches outside the project or the application")),
+    );
 }
 
 function addBackupCommands(program: Command, io: Io, finish: Finish): void {

@@ -19,6 +19,7 @@ export interface Preparation {
   api: Api;
   action: string;
   application: Application;
+  pullPolicy?: string;
   interrupt: Interrupt;
   io: Io;
 }
@@ -28,11 +29,13 @@ export async function prepare(
   { seeds, builds }: Pick<ComposeApplication, "seeds" | "builds">,
   preparation: Preparation,
 ): Promise<void> {
-  const { api, action, application, interrupt } = preparation;
+  const { api, action, application, pullPolicy, interrupt } = preparation;
   const call = { signal: interrupt.signal, timeoutMs: CALL_TIMEOUT_MS };
   let volumeNodes = {};
   try {
-    for await (const { event } of api.client(AppService).deploy({ application, dryRun: true }, call)) {
+    for await (
+      const { event } of api.client(AppService).deploy({ application, pullPolicy, dryRun: true }, call)
+    ) {
       if (event.case === "plan") volumeNodes = event.value.volumeNodes;
     }
   } catch (error) {

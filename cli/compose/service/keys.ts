@@ -120,18 +120,6 @@ export const PROCESS_KEYS: KeyReaders = {
     }
     template.constraints.push(`node.arch=${architecture}`);
   },
-  pull_policy(value, { project }) {
-    const text = textOf(value);
-    if (
-      !/^(always|never|build|if_not_present|missing|refresh|daily|weekly|every_([0-9]+[wdhms])+)$/.test(text)
-    ) {
-      throw invalid(
-        value,
-        `"${printable(text)}" is none of always, never, missing, build, daily, weekly and every_TIME`,
-      );
-    }
-    if (text === "never") project.notes.add(value, "an image that no node has is pulled nevertheless");
-  },
   labels: readLabels,
 };
 
@@ -366,7 +354,6 @@ const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
   memswap_limit: "services do not swap",
   oom_kill_disable: "it has no effect",
   oom_score_adj: "it has no effect; mem_reservation keeps memory for a service",
-  pull_refresh_after: "it has no effect",
   storage_opt: "it has no effect",
 };
 

@@ -16,6 +16,7 @@ import { readHealthCheck } from "./health.ts";
 import { completeNetworks, NETWORK_KEYS } from "./network_keys.ts";
 import { OTHER_KEYS, PROCESS_KEYS, RESOURCE_KEYS, SECURITY_KEYS } from "./keys.ts";
 import { completeFolders } from "./pinned_folders.ts";
+import { PULL_KEYS } from "./pull_policy.ts";
 import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
 import { entriesOf, entryOf, invalid, isNull, type Value } from "../value.ts";
 import { readTmpfs, readVolumes } from "./volumes.ts";
@@ -27,6 +28,7 @@ export const SERVICE_KEYS: KeyReaders = {
   ...RESOURCE_KEYS,
   ...NETWORK_KEYS,
   ...CONTENT_KEYS,
+  ...PULL_KEYS,
   ...OTHER_KEYS,
   healthcheck: readHealthCheck,
   volumes: readVolumes,

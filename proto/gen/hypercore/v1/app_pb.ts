@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/app.proto.
  */
 export const file_hypercore_v1_app: GenFile = /*@__PURE__*/
-  fileDesc("ChZoeXBlcmNvcmUvdjEvYXBwLnByb3RvEgxoeXBlcmNvcmUudjEibQoLQXBwbGljYXRpb24SDAoEbmFtZRgBIAEoCRInCghzZXJ2aWNlcxgCIAMoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEicKCGNvbnRlbnRzGAMgAygLMhUuaHlwZXJjb3JlLnYxLkNvbnRlbnQinwIKB1NlcnZpY2USDAoEbmFtZRgBIAEoCRI2Cgh0ZW1wbGF0ZRgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhAKCHJlcGxpY2FzGAMgASgNEhMKC2lzX2Rpc2FibGVkGAQgASgIEiwKCmRlcGVuZHNfb24YBSADKAsyGC5oeXBlcmNvcmUudjEuRGVwZW5kZW5jeRISCgpzdG9wX2ZpcnN0GAYgASgIEg4KBnN0aWNreRgHIAEoCBIYChBleHRlcm5hbF92b2x1bWVzGAggAygJEjsKD2RlY2xhcmVkX2JhY2t1cBgJIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeSJTCgpEZXBlbmRlbmN5Eg8KB3NlcnZpY2UYASABKAkSEQoJY29uZGl0aW9uGAIgASgJEg8KB3Jlc3RhcnQYAyABKAgSEAoIb3B0aW9uYWwYBCABKAgiJwoHQ29udGVudBIOCgZkaWdlc3QYASABKAkSDAoEZGF0YRgCIAEoDCKEAQoNRGVwbG95UmVxdWVzdBIuCgthcHBsaWNhdGlvbhgBIAEoCzIZLmh5cGVyY29yZS52MS5BcHBsaWNhdGlvbhIPCgdkcnlfcnVuGAIgASgIEjIKBmJhY2t1cBgDIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeSI4Cg9Sb2xsYmFja1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEAoIcmV2aXNpb24YAiABKAQikAEKDFNjYWxlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRI6CghyZXBsaWNhcxgCIAMoCzIoLmh5cGVyY29yZS52MS5TY2FsZVJlcXVlc3QuUmVwbGljYXNFbnRyeRovCg1SZXBsaWNhc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEiOQoRUmVzdGFydEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDwoHc2VydmljZRgCIAEoCSIzChJVcGRhdGVJbWFnZVJlcXVlc3QSCgoCaWQYASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJIj8KEFJlbW92ZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSFgoOcmVtb3ZlX3ZvbHVtZXMYAiABKAgiJwoQQmFja3VwQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSJNChFCYWNrdXBBcHBSZXNwb25zZRInCgZtb21lbnQYASABKAsyFy5oeXBlcmNvcmUudjEuQXBwTW9tZW50Eg8KB2ZvbGRlcnMYAiADKAkiOgoJQXBwTW9tZW50Eg0KBWF0X21zGAEgASgDEg8KB3ZvbHVtZXMYAiADKAkSDQoFbm9kZXMYAyADKAkiLAoVTGlzdEFwcEJhY2t1cHNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIlcKFkxpc3RBcHBCYWNrdXBzUmVzcG9uc2USKAoHbW9tZW50cxgBIAMoCzIXLmh5cGVyY29yZS52MS5BcHBNb21lbnQSEwoLdW5yZWFjaGFibGUYAiADKAkiNwoRUmVzdG9yZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDQoFYXRfbXMYAiABKAMidwoSUmVzdG9yZUFwcFJlc3BvbnNlEg0KBWF0X21zGAEgASgDEi0KB3ZvbHVtZXMYAiADKAsyHC5oeXBlcmNvcmUudjEuUmVwbGFjZWRWb2x1bWUSEQoJdW5jaGFuZ2VkGAMgAygJEhAKCHByb2JsZW1zGAQgAygJIj0KDlJlcGxhY2VkVm9sdW1lEgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIPCgdrZXB0X2FzGAMgASgJIiwKFUFja25vd2xlZGdlQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSIpChZBY2tub3dsZWRnZUFwcFJlc3BvbnNlEg8KB3ZvbHVtZXMYASADKAkilwEKDFJvbGxvdXRFdmVudBIiCgRwbGFuGAEgASgLMhIuaHlwZXJjb3JlLnYxLlBsYW5IABIpCgRzdGVwGAIgASgLMhkuaHlwZXJjb3JlLnYxLlJvbGxvdXRTdGVwSAASLwoHb3V0Y29tZRgDIAEoCzIcLmh5cGVyY29yZS52MS5Sb2xsb3V0T3V0Y29tZUgAQgcKBWV2ZW50ItYBCgRQbGFuEhAKCHJldmlzaW9uGAEgASgEEiwKB2NoYW5nZXMYAiADKAsyGy5oeXBlcmNvcmUudjEuU2VydmljZUNoYW5nZRINCgVub3RlcxgDIAMoCRIQCgh3YXJuaW5ncxgEIAMoCRI5Cgx2b2x1bWVfbm9kZXMYCCADKAsyIy5oeXBlcmNvcmUudjEuUGxhbi5Wb2x1bWVOb2Rlc0VudHJ5GjIKEFZvbHVtZU5vZGVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJbCg1TZXJ2aWNlQ2hhbmdlEg8KB3NlcnZpY2UYASABKAkSDgoGYWN0aW9uGAIgASgJEikKBmZpZWxkcxgDIAMoCzIZLmh5cGVyY29yZS52MS5GaWVsZENoYW5nZSI7CgtGaWVsZENoYW5nZRINCgVmaWVsZBgBIAEoCRIOCgZiZWZvcmUYAiABKAkSDQoFYWZ0ZXIYAyABKAkiOgoLUm9sbG91dFN0ZXASDwoHc2VydmljZRgBIAEoCRIMCgRzbG90GAIgASgNEgwKBHRleHQYAyABKAkilwEKDlJvbGxvdXRPdXRjb21lEhAKCHJldmlzaW9uGAEgASgEEg8KB3Byb2JsZW0YAiABKAkSDAoEbG9ncxgDIAEoCRIMCgR1cmxzGAQgAygJEjQKB3ZvbHVtZXMYBSADKAsyIy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Wb2x1bWVPdXRjb21lEhAKCHdhcm5pbmdzGAYgAygJIiYKD0xpc3RBcHBzUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSJAChBMaXN0QXBwc1Jlc3BvbnNlEiwKDGFwcGxpY2F0aW9ucxgBIAMoCzIWLmh5cGVyY29yZS52MS5BcHBTdGF0ZSLJAQoIQXBwU3RhdGUSDAoEbmFtZRgBIAEoCRIQCghyZXZpc2lvbhgCIAEoBBIOCgZzdGF0dXMYAyABKAkSDwoHcHJvYmxlbRgEIAEoCRIsCghzZXJ2aWNlcxgFIAMoCzIaLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUSLgoJcmV2aXNpb25zGAYgAygLMhsuaHlwZXJjb3JlLnYxLlJldmlzaW9uU3RhdGUSDAoEdXJscxgHIAMoCRIQCgh0cm91YmxlcxgKIAMoCSLHAgoMU2VydmljZVN0YXRlEgwKBG5hbWUYASABKAkSDQoFaW1hZ2UYAiABKAkSEAoIcmVwbGljYXMYAyABKA0SDQoFcmVhZHkYBCABKA0SFAoMd29ya2xvYWRfaWRzGAUgAygJEjgKB3ZvbHVtZXMYBiADKAsyJy5oeXBlcmNvcmUudjEuU2VydmljZVN0YXRlLlZvbHVtZXNFbnRyeRJECg5yZXN0b3JlZF9hdF9tcxgHIAMoCzIsLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUuUmVzdG9yZWRBdE1zRW50cnkaLgoMVm9sdW1lc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEaMwoRUmVzdG9yZWRBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ASKoAQoNUmV2aXNpb25TdGF0ZRIOCgZudW1iZXIYASABKAQSFQoNY3JlYXRlZF9hdF9tcxgCIAEoAxISCgpjcmVhdGVkX2J5GAMgASgJEg0KBWNhdXNlGAQgASgJEg4KBnN0YXR1cxgFIAEoCRIPCgdwcm9ibGVtGAYgASgJEiwKB2NoYW5nZXMYByADKAsyGy5oeXBlcmNvcmUudjEuU2VydmljZUNoYW5nZSKHAQoJQXBwUmVjb3JkEhAKCHJldmlzaW9uGAEgASgJEhMKC2lzX3JlbW92aW5nGAIgASgIEhcKD3JlbW92ZXNfdm9sdW1lcxgDIAEoCBITCgtieV9taW5vcml0eRgEIAEoCBIRCglhZGRyZXNzZXMYBSADKAkSEgoKYWRvcHRlZF9pZBgGIAEoCSLbAgoLQXBwUmV2aXNpb24SDgoGbnVtYmVyGAEgASgEEi4KCHNlcnZpY2VzGAIgAygLMhwuaHlwZXJjb3JlLnYxLlNlcnZpY2VSZWxlYXNlEhUKDWNyZWF0ZWRfYXRfbXMYAyABKAMSEgoKY3JlYXRlZF9ieRgEIAEoCRINCgVjYXVzZRgFIAEoCRIQCghwcmV2aW91cxgGIAEoCRIyCgZiYWNrdXAYByABKAsyIi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5CYWNrdXBQb2xpY3kSEwoLY29udGVudF9rZXkYCCABKAwSQgoNcGxhbm5lZF9ub2RlcxgMIAMoCzIrLmh5cGVyY29yZS52MS5BcHBSZXZpc2lvbi5QbGFubmVkTm9kZXNFbnRyeRozChFQbGFubmVkTm9kZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIk0KDlNlcnZpY2VSZWxlYXNlEiYKB3NlcnZpY2UYASABKAsyFS5oeXBlcmNvcmUudjEuU2VydmljZRITCgtyZXBsaWNhX2lkcxgCIAMoCSKuAgoKQXBwUm9sbG91dBIQCghyZXZpc2lvbhgBIAEoCRINCgVwaGFzZRgCIAEoCRIPCgdwcm9ibGVtGAMgASgJEgwKBGxvZ3MYBCABKAkSDwoHc2VydmluZxgFIAEoCRITCgtzZXJ2aW5nX2lkcxgGIAMoCRIVCg1jaGFuZ2VkX2F0X21zGAcgASgDEisKBmhhbHRlZBgIIAMoCzIbLmh5cGVyY29yZS52MS5IYWx0ZWRSZXBsaWNhEhUKDWNvbXBsZXRlZF9pZHMYCSADKAkSLgoIZmFpbHVyZXMYCiADKAsyHC5oeXBlcmNvcmUudjEuRmFpbGVkUmV2aXNpb24SGAoQc2VydmluZ19zZXJ2aWNlcxgLIAMoCRIVCg1uZXZlcl9oZWFsdGh5GA8gAygJIkAKDUhhbHRlZFJlcGxpY2ESCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIPCgdub2RlX2lkGAMgASgJIjMKDkZhaWxlZFJldmlzaW9uEhAKCHJldmlzaW9uGAEgASgJEg8KB3Byb2JsZW0YAiABKAkyzQYKCkFwcFNlcnZpY2USQwoGRGVwbG95EhsuaHlwZXJjb3JlLnYxLkRlcGxveVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRwoIUm9sbGJhY2sSHS5oeXBlcmNvcmUudjEuUm9sbGJhY2tSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkEKBVNjYWxlEhouaHlwZXJjb3JlLnYxLlNjYWxlUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJICgdSZXN0YXJ0Eh8uaHlwZXJjb3JlLnYxLlJlc3RhcnRBcHBSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkgKBlVwZGF0ZRIgLmh5cGVyY29yZS52MS5VcGRhdGVJbWFnZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRgoGUmVtb3ZlEh4uaHlwZXJjb3JlLnYxLlJlbW92ZUFwcFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRQoETGlzdBIdLmh5cGVyY29yZS52MS5MaXN0QXBwc1JlcXVlc3QaHi5oeXBlcmNvcmUudjEuTGlzdEFwcHNSZXNwb25zZRJJCgZCYWNrdXASHi5oeXBlcmNvcmUudjEuQmFja3VwQXBwUmVxdWVzdBofLmh5cGVyY29yZS52MS5CYWNrdXBBcHBSZXNwb25zZRJYCgtMaXN0QmFja3VwcxIjLmh5cGVyY29yZS52MS5MaXN0QXBwQmFja3Vwc1JlcXVlc3QaJC5oeXBlcmNvcmUudjEuTGlzdEFwcEJhY2t1cHNSZXNwb25zZRJMCgdSZXN0b3JlEh8uaHlwZXJjb3JlLnYxLlJlc3RvcmVBcHBSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLlJlc3RvcmVBcHBSZXNwb25zZRJYCgtBY2tub3dsZWRnZRIjLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZUFwcFJlcXVlc3QaJC5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VBcHBSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster]);
+  fileDesc("ChZoeXBlcmNvcmUvdjEvYXBwLnByb3RvEgxoeXBlcmNvcmUudjEibQoLQXBwbGljYXRpb24SDAoEbmFtZRgBIAEoCRInCghzZXJ2aWNlcxgCIAMoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEicKCGNvbnRlbnRzGAMgAygLMhUuaHlwZXJjb3JlLnYxLkNvbnRlbnQi0gIKB1NlcnZpY2USDAoEbmFtZRgBIAEoCRI2Cgh0ZW1wbGF0ZRgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhAKCHJlcGxpY2FzGAMgASgNEhMKC2lzX2Rpc2FibGVkGAQgASgIEiwKCmRlcGVuZHNfb24YBSADKAsyGC5oeXBlcmNvcmUudjEuRGVwZW5kZW5jeRISCgpzdG9wX2ZpcnN0GAYgASgIEg4KBnN0aWNreRgHIAEoCBITCgtwdWxsX3BvbGljeRgUIAEoCRIcChRwdWxsX3JlZnJlc2hfc2Vjb25kcxgVIAEoDRIYChBleHRlcm5hbF92b2x1bWVzGAggAygJEjsKD2RlY2xhcmVkX2JhY2t1cBgJIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeSJTCgpEZXBlbmRlbmN5Eg8KB3NlcnZpY2UYASABKAkSEQoJY29uZGl0aW9uGAIgASgJEg8KB3Jlc3RhcnQYAyABKAgSEAoIb3B0aW9uYWwYBCABKAgiJwoHQ29udGVudBIOCgZkaWdlc3QYASABKAkSDAoEZGF0YRgCIAEoDCKZAQoNRGVwbG95UmVxdWVzdBIuCgthcHBsaWNhdGlvbhgBIAEoCzIZLmh5cGVyY29yZS52MS5BcHBsaWNhdGlvbhIPCgdkcnlfcnVuGAIgASgIEhMKC3B1bGxfcG9saWN5GAogASgJEjIKBmJhY2t1cBgDIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeSI4Cg9Sb2xsYmFja1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEAoIcmV2aXNpb24YAiABKAQikAEKDFNjYWxlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRI6CghyZXBsaWNhcxgCIAMoCzIoLmh5cGVyY29yZS52MS5TY2FsZVJlcXVlc3QuUmVwbGljYXNFbnRyeRovCg1SZXBsaWNhc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEiOQoRUmVzdGFydEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDwoHc2VydmljZRgCIAEoCSIzChJVcGRhdGVJbWFnZVJlcXVlc3QSCgoCaWQYASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJIj0KE1B1bGxBcHBJbWFnZVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJIi0KC1B1bGxlZEltYWdlEg4KBnN0YXR1cxgBIAEoCRIOCgZkaWdlc3QYAiABKAkiPwoQUmVtb3ZlQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIWCg5yZW1vdmVfdm9sdW1lcxgCIAEoCCInChBCYWNrdXBBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIk0KEUJhY2t1cEFwcFJlc3BvbnNlEicKBm1vbWVudBgBIAEoCzIXLmh5cGVyY29yZS52MS5BcHBNb21lbnQSDwoHZm9sZGVycxgCIAMoCSI6CglBcHBNb21lbnQSDQoFYXRfbXMYASABKAMSDwoHdm9sdW1lcxgCIAMoCRINCgVub2RlcxgDIAMoCSIsChVMaXN0QXBwQmFja3Vwc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiVwoWTGlzdEFwcEJhY2t1cHNSZXNwb25zZRIoCgdtb21lbnRzGAEgAygLMhcuaHlwZXJjb3JlLnYxLkFwcE1vbWVudBITCgt1bnJlYWNoYWJsZRgCIAMoCSI3ChFSZXN0b3JlQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRINCgVhdF9tcxgCIAEoAyJ3ChJSZXN0b3JlQXBwUmVzcG9uc2USDQoFYXRfbXMYASABKAMSLQoHdm9sdW1lcxgCIAMoCzIcLmh5cGVyY29yZS52MS5SZXBsYWNlZFZvbHVtZRIRCgl1bmNoYW5nZWQYAyADKAkSEAoIcHJvYmxlbXMYBCADKAkiPQoOUmVwbGFjZWRWb2x1bWUSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEg8KB2tlcHRfYXMYAyABKAkiLAoVQWNrbm93bGVkZ2VBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIikKFkFja25vd2xlZGdlQXBwUmVzcG9uc2USDwoHdm9sdW1lcxgBIAMoCSKXAQoMUm9sbG91dEV2ZW50EiIKBHBsYW4YASABKAsyEi5oeXBlcmNvcmUudjEuUGxhbkgAEikKBHN0ZXAYAiABKAsyGS5oeXBlcmNvcmUudjEuUm9sbG91dFN0ZXBIABIvCgdvdXRjb21lGAMgASgLMhwuaHlwZXJjb3JlLnYxLlJvbGxvdXRPdXRjb21lSABCBwoFZXZlbnQi1gEKBFBsYW4SEAoIcmV2aXNpb24YASABKAQSLAoHY2hhbmdlcxgCIAMoCzIbLmh5cGVyY29yZS52MS5TZXJ2aWNlQ2hhbmdlEg0KBW5vdGVzGAMgAygJEhAKCHdhcm5pbmdzGAQgAygJEjkKDHZvbHVtZV9ub2RlcxgIIAMoCzIjLmh5cGVyY29yZS52MS5QbGFuLlZvbHVtZU5vZGVzRW50cnkaMgoQVm9sdW1lTm9kZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIlsKDVNlcnZpY2VDaGFuZ2USDwoHc2VydmljZRgBIAEoCRIOCgZhY3Rpb24YAiABKAkSKQoGZmllbGRzGAMgAygLMhkuaHlwZXJjb3JlLnYxLkZpZWxkQ2hhbmdlIjsKC0ZpZWxkQ2hhbmdlEg0KBWZpZWxkGAEgASgJEg4KBmJlZm9yZRgCIAEoCRINCgVhZnRlchgDIAEoCSI6CgtSb2xsb3V0U3RlcBIPCgdzZXJ2aWNlGAEgASgJEgwKBHNsb3QYAiABKA0SDAoEdGV4dBgDIAEoCSKXAQoOUm9sbG91dE91dGNvbWUSEAoIcmV2aXNpb24YASABKAQSDwoHcHJvYmxlbRgCIAEoCRIMCgRsb2dzGAMgASgJEgwKBHVybHMYBCADKAkSNAoHdm9sdW1lcxgFIAMoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZvbHVtZU91dGNvbWUSEAoId2FybmluZ3MYBiADKAkiJgoPTGlzdEFwcHNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIkAKEExpc3RBcHBzUmVzcG9uc2USLAoMYXBwbGljYXRpb25zGAEgAygLMhYuaHlwZXJjb3JlLnYxLkFwcFN0YXRlIskBCghBcHBTdGF0ZRIMCgRuYW1lGAEgASgJEhAKCHJldmlzaW9uGAIgASgEEg4KBnN0YXR1cxgDIAEoCRIPCgdwcm9ibGVtGAQgASgJEiwKCHNlcnZpY2VzGAUgAygLMhouaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZRIuCglyZXZpc2lvbnMYBiADKAsyGy5oeXBlcmNvcmUudjEuUmV2aXNpb25TdGF0ZRIMCgR1cmxzGAcgAygJEhAKCHRyb3VibGVzGAogAygJItwCCgxTZXJ2aWNlU3RhdGUSDAoEbmFtZRgBIAEoCRINCgVpbWFnZRgCIAEoCRITCgtuZXdlcl9pbWFnZRgPIAEoCRIQCghyZXBsaWNhcxgDIAEoDRINCgVyZWFkeRgEIAEoDRIUCgx3b3JrbG9hZF9pZHMYBSADKAkSOAoHdm9sdW1lcxgGIAMoCzInLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUuVm9sdW1lc0VudHJ5EkQKDnJlc3RvcmVkX2F0X21zGAcgAygLMiwuaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZS5SZXN0b3JlZEF0TXNFbnRyeRouCgxWb2x1bWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARozChFSZXN0b3JlZEF0TXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAM6AjgBIqgBCg1SZXZpc2lvblN0YXRlEg4KBm51bWJlchgBIAEoBBIVCg1jcmVhdGVkX2F0X21zGAIgASgDEhIKCmNyZWF0ZWRfYnkYAyABKAkSDQoFY2F1c2UYBCABKAkSDgoGc3RhdHVzGAUgASgJEg8KB3Byb2JsZW0YBiABKAkSLAoHY2hhbmdlcxgHIAMoCzIbLmh5cGVyY29yZS52MS5TZXJ2aWNlQ2hhbmdlIocBCglBcHBSZWNvcmQSEAoIcmV2aXNpb24YASABKAkSEwoLaXNfcmVtb3ZpbmcYAiABKAgSFwoPcmVtb3Zlc192b2x1bWVzGAMgASgIEhMKC2J5X21pbm9yaXR5GAQgASgIEhEKCWFkZHJlc3NlcxgFIAMoCRISCgphZG9wdGVkX2lkGAYgASgJItsCCgtBcHBSZXZpc2lvbhIOCgZudW1iZXIYASABKAQSLgoIc2VydmljZXMYAiADKAsyHC5oeXBlcmNvcmUudjEuU2VydmljZVJlbGVhc2USFQoNY3JlYXRlZF9hdF9tcxgDIAEoAxISCgpjcmVhdGVkX2J5GAQgASgJEg0KBWNhdXNlGAUgASgJEhAKCHByZXZpb3VzGAYgASgJEjIKBmJhY2t1cBgHIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeRITCgtjb250ZW50X2tleRgIIAEoDBJCCg1wbGFubmVkX25vZGVzGAwgAygLMisuaHlwZXJjb3JlLnYxLkFwcFJldmlzaW9uLlBsYW5uZWROb2Rlc0VudHJ5GjMKEVBsYW5uZWROb2Rlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiTQoOU2VydmljZVJlbGVhc2USJgoHc2VydmljZRgBIAEoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEhMKC3JlcGxpY2FfaWRzGAIgAygJIq4CCgpBcHBSb2xsb3V0EhAKCHJldmlzaW9uGAEgASgJEg0KBXBoYXNlGAIgASgJEg8KB3Byb2JsZW0YAyABKAkSDAoEbG9ncxgEIAEoCRIPCgdzZXJ2aW5nGAUgASgJEhMKC3NlcnZpbmdfaWRzGAYgAygJEhUKDWNoYW5nZWRfYXRfbXMYByABKAMSKwoGaGFsdGVkGAggAygLMhsuaHlwZXJjb3JlLnYxLkhhbHRlZFJlcGxpY2ESFQoNY29tcGxldGVkX2lkcxgJIAMoCRIuCghmYWlsdXJlcxgKIAMoCzIcLmh5cGVyY29yZS52MS5GYWlsZWRSZXZpc2lvbhIYChBzZXJ2aW5nX3NlcnZpY2VzGAsgAygJEhUKDW5ldmVyX2hlYWx0aHkYDyADKAkiQAoNSGFsdGVkUmVwbGljYRIKCgJpZBgBIAEoCRISCgpnZW5lcmF0aW9uGAIgASgEEg8KB25vZGVfaWQYAyABKAkiMwoORmFpbGVkUmV2aXNpb24SEAoIcmV2aXNpb24YASABKAkSDwoHcHJvYmxlbRgCIAEoCSI5CglBcHBJbWFnZXMSLAoIdmVyc2lvbnMYASADKAsyGi5oeXBlcmNvcmUudjEuSW1hZ2VWZXJzaW9uInIKDEltYWdlVmVyc2lvbhIRCglpbWFnZV9yZWYYASABKAkSDgoGZGlnZXN0GAIgASgJEhQKDHB1bGxlZF9hdF9tcxgDIAEoAxISCgppc19wZW5kaW5nGAQgASgIEhUKDWxhdGVzdF9kaWdlc3QYBSABKAkykwcKCkFwcFNlcnZpY2USQwoGRGVwbG95EhsuaHlwZXJjb3JlLnYxLkRlcGxveVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRwoIUm9sbGJhY2sSHS5oeXBlcmNvcmUudjEuUm9sbGJhY2tSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkEKBVNjYWxlEhouaHlwZXJjb3JlLnYxLlNjYWxlUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJICgdSZXN0YXJ0Eh8uaHlwZXJjb3JlLnYxLlJlc3RhcnRBcHBSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkgKBlVwZGF0ZRIgLmh5cGVyY29yZS52MS5VcGRhdGVJbWFnZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRgoGUmVtb3ZlEh4uaHlwZXJjb3JlLnYxLlJlbW92ZUFwcFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRQoETGlzdBIdLmh5cGVyY29yZS52MS5MaXN0QXBwc1JlcXVlc3QaHi5oeXBlcmNvcmUudjEuTGlzdEFwcHNSZXNwb25zZRJECgRQdWxsEiEuaHlwZXJjb3JlLnYxLlB1bGxBcHBJbWFnZVJlcXVlc3QaGS5oeXBlcmNvcmUudjEuUHVsbGVkSW1hZ2USSQoGQmFja3VwEh4uaHlwZXJjb3JlLnYxLkJhY2t1cEFwcFJlcXVlc3QaHy5oeXBlcmNvcmUudjEuQmFja3VwQXBwUmVzcG9uc2USWAoLTGlzdEJhY2t1cHMSIy5oeXBlcmNvcmUudjEuTGlzdEFwcEJhY2t1cHNSZXF1ZXN0GiQuaHlwZXJjb3JlLnYxLkxpc3RBcHBCYWNrdXBzUmVzcG9uc2USTAoHUmVzdG9yZRIfLmh5cGVyY29yZS52MS5SZXN0b3JlQXBwUmVxdWVzdBogLmh5cGVyY29yZS52MS5SZXN0b3JlQXBwUmVzcG9uc2USWAoLQWNrbm93bGVkZ2USIy5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VBcHBSZXF1ZXN0GiQuaHlwZXJjb3JlLnYxLkFja25vd2xlZGdlQXBwUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster]);
 
 /**
  * What `hypercore deploy` creates from a Compose file.
@@ -93,6 +93,19 @@ export type Service = Message<"hypercore.v1.Service"> & {
    * @generated from field: bool sticky = 7;
    */
   sticky: boolean;
+
+  /**
+   * When a deployment asks the registry about the tag: "missing" (also if empty), "always", "never", or "refresh" if the last
+   * pull is at least `pull_refresh_seconds` old.
+   *
+   * @generated from field: string pull_policy = 20;
+   */
+  pullPolicy: string;
+
+  /**
+   * @generated from field: uint32 pull_refresh_seconds = 21;
+   */
+  pullRefreshSeconds: number;
 
   /**
    * Names of volumes that a removal of the application never deletes, because they are declared as external.
@@ -195,6 +208,13 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
    * @generated from field: bool dry_run = 2;
    */
   dryRun: boolean;
+
+  /**
+   * Replaces the pull policies of the services for this deployment.
+   *
+   * @generated from field: string pull_policy = 10;
+   */
+  pullPolicy: string;
 
   /**
    * Backup settings of the services that declare none. They remain for later revisions; a zero interval removes them.
@@ -306,6 +326,52 @@ export const UpdateImageRequestSchema: GenMessage<UpdateImageRequest> = /*@__PUR
   messageDesc(file_hypercore_v1_app, 8);
 
 /**
+ * @generated from message hypercore.v1.PullAppImageRequest
+ */
+export type PullAppImageRequest = Message<"hypercore.v1.PullAppImageRequest"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+
+  /**
+   * @generated from field: string image_ref = 2;
+   */
+  imageRef: string;
+};
+
+/**
+ * Describes the message hypercore.v1.PullAppImageRequest.
+ * Use `create(PullAppImageRequestSchema)` to create a new message.
+ */
+export const PullAppImageRequestSchema: GenMessage<PullAppImageRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 9);
+
+/**
+ * @generated from message hypercore.v1.PulledImage
+ */
+export type PulledImage = Message<"hypercore.v1.PulledImage"> & {
+  /**
+   * "pulled", "current" (all replicas run it already) or "skipped" (built, loaded, or given by its digest).
+   *
+   * @generated from field: string status = 1;
+   */
+  status: string;
+
+  /**
+   * @generated from field: string digest = 2;
+   */
+  digest: string;
+};
+
+/**
+ * Describes the message hypercore.v1.PulledImage.
+ * Use `create(PulledImageSchema)` to create a new message.
+ */
+export const PulledImageSchema: GenMessage<PulledImage> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 10);
+
+/**
  * @generated from message hypercore.v1.RemoveAppRequest
  */
 export type RemoveAppRequest = Message<"hypercore.v1.RemoveAppRequest"> & {
@@ -327,7 +393,7 @@ export type RemoveAppRequest = Message<"hypercore.v1.RemoveAppRequest"> & {
  * Use `create(RemoveAppRequestSchema)` to create a new message.
  */
 export const RemoveAppRequestSchema: GenMessage<RemoveAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 9);
+  messageDesc(file_hypercore_v1_app, 11);
 
 /**
  * @generated from message hypercore.v1.BackupAppRequest
@@ -344,7 +410,7 @@ export type BackupAppRequest = Message<"hypercore.v1.BackupAppRequest"> & {
  * Use `create(BackupAppRequestSchema)` to create a new message.
  */
 export const BackupAppRequestSchema: GenMessage<BackupAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 10);
+  messageDesc(file_hypercore_v1_app, 12);
 
 /**
  * @generated from message hypercore.v1.BackupAppResponse
@@ -368,7 +434,7 @@ export type BackupAppResponse = Message<"hypercore.v1.BackupAppResponse"> & {
  * Use `create(BackupAppResponseSchema)` to create a new message.
  */
 export const BackupAppResponseSchema: GenMessage<BackupAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 11);
+  messageDesc(file_hypercore_v1_app, 13);
 
 /**
  * Backups of an application's volumes as of one time.
@@ -399,7 +465,7 @@ export type AppMoment = Message<"hypercore.v1.AppMoment"> & {
  * Use `create(AppMomentSchema)` to create a new message.
  */
 export const AppMomentSchema: GenMessage<AppMoment> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 12);
+  messageDesc(file_hypercore_v1_app, 14);
 
 /**
  * @generated from message hypercore.v1.ListAppBackupsRequest
@@ -416,7 +482,7 @@ export type ListAppBackupsRequest = Message<"hypercore.v1.ListAppBackupsRequest"
  * Use `create(ListAppBackupsRequestSchema)` to create a new message.
  */
 export const ListAppBackupsRequestSchema: GenMessage<ListAppBackupsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 13);
+  messageDesc(file_hypercore_v1_app, 15);
 
 /**
  * @generated from message hypercore.v1.ListAppBackupsResponse
@@ -442,7 +508,7 @@ export type ListAppBackupsResponse = Message<"hypercore.v1.ListAppBackupsRespons
  * Use `create(ListAppBackupsResponseSchema)` to create a new message.
  */
 export const ListAppBackupsResponseSchema: GenMessage<ListAppBackupsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 14);
+  messageDesc(file_hypercore_v1_app, 16);
 
 /**
  * @generated from message hypercore.v1.RestoreAppRequest
@@ -466,7 +532,7 @@ export type RestoreAppRequest = Message<"hypercore.v1.RestoreAppRequest"> & {
  * Use `create(RestoreAppRequestSchema)` to create a new message.
  */
 export const RestoreAppRequestSchema: GenMessage<RestoreAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 15);
+  messageDesc(file_hypercore_v1_app, 17);
 
 /**
  * @generated from message hypercore.v1.RestoreAppResponse
@@ -504,7 +570,7 @@ export type RestoreAppResponse = Message<"hypercore.v1.RestoreAppResponse"> & {
  * Use `create(RestoreAppResponseSchema)` to create a new message.
  */
 export const RestoreAppResponseSchema: GenMessage<RestoreAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 16);
+  messageDesc(file_hypercore_v1_app, 18);
 
 /**
  * @generated from message hypercore.v1.ReplacedVolume
@@ -533,7 +599,7 @@ export type ReplacedVolume = Message<"hypercore.v1.ReplacedVolume"> & {
  * Use `create(ReplacedVolumeSchema)` to create a new message.
  */
 export const ReplacedVolumeSchema: GenMessage<ReplacedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 17);
+  messageDesc(file_hypercore_v1_app, 19);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeAppRequest
@@ -550,7 +616,7 @@ export type AcknowledgeAppRequest = Message<"hypercore.v1.AcknowledgeAppRequest"
  * Use `create(AcknowledgeAppRequestSchema)` to create a new message.
  */
 export const AcknowledgeAppRequestSchema: GenMessage<AcknowledgeAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 18);
+  messageDesc(file_hypercore_v1_app, 20);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeAppResponse
@@ -569,7 +635,7 @@ export type AcknowledgeAppResponse = Message<"hypercore.v1.AcknowledgeAppRespons
  * Use `create(AcknowledgeAppResponseSchema)` to create a new message.
  */
 export const AcknowledgeAppResponseSchema: GenMessage<AcknowledgeAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 19);
+  messageDesc(file_hypercore_v1_app, 21);
 
 /**
  * @generated from message hypercore.v1.RolloutEvent
@@ -610,7 +676,7 @@ export type RolloutEvent = Message<"hypercore.v1.RolloutEvent"> & {
  * Use `create(RolloutEventSchema)` to create a new message.
  */
 export const RolloutEventSchema: GenMessage<RolloutEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 20);
+  messageDesc(file_hypercore_v1_app, 22);
 
 /**
  * Differences between the desired and the current revision.
@@ -657,7 +723,7 @@ export type Plan = Message<"hypercore.v1.Plan"> & {
  * Use `create(PlanSchema)` to create a new message.
  */
 export const PlanSchema: GenMessage<Plan> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 21);
+  messageDesc(file_hypercore_v1_app, 23);
 
 /**
  * @generated from message hypercore.v1.ServiceChange
@@ -669,7 +735,7 @@ export type ServiceChange = Message<"hypercore.v1.ServiceChange"> & {
   service: string;
 
   /**
-   * "create", "update", "scale", "configure" (only its backup settings change), "restart", "remove" or "keep".
+   * "create", "update", "scale", "configure" (only its backup settings or pull policy change), "restart", "remove" or "keep".
    *
    * @generated from field: string action = 2;
    */
@@ -686,7 +752,7 @@ export type ServiceChange = Message<"hypercore.v1.ServiceChange"> & {
  * Use `create(ServiceChangeSchema)` to create a new message.
  */
 export const ServiceChangeSchema: GenMessage<ServiceChange> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 22);
+  messageDesc(file_hypercore_v1_app, 24);
 
 /**
  * A changed setting. Values of environment variables are not included.
@@ -715,7 +781,7 @@ export type FieldChange = Message<"hypercore.v1.FieldChange"> & {
  * Use `create(FieldChangeSchema)` to create a new message.
  */
 export const FieldChangeSchema: GenMessage<FieldChange> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 23);
+  messageDesc(file_hypercore_v1_app, 25);
 
 /**
  * @generated from message hypercore.v1.RolloutStep
@@ -744,7 +810,7 @@ export type RolloutStep = Message<"hypercore.v1.RolloutStep"> & {
  * Use `create(RolloutStepSchema)` to create a new message.
  */
 export const RolloutStepSchema: GenMessage<RolloutStep> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 24);
+  messageDesc(file_hypercore_v1_app, 26);
 
 /**
  * @generated from message hypercore.v1.RolloutOutcome
@@ -796,7 +862,7 @@ export type RolloutOutcome = Message<"hypercore.v1.RolloutOutcome"> & {
  * Use `create(RolloutOutcomeSchema)` to create a new message.
  */
 export const RolloutOutcomeSchema: GenMessage<RolloutOutcome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 25);
+  messageDesc(file_hypercore_v1_app, 27);
 
 /**
  * @generated from message hypercore.v1.ListAppsRequest
@@ -815,7 +881,7 @@ export type ListAppsRequest = Message<"hypercore.v1.ListAppsRequest"> & {
  * Use `create(ListAppsRequestSchema)` to create a new message.
  */
 export const ListAppsRequestSchema: GenMessage<ListAppsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 26);
+  messageDesc(file_hypercore_v1_app, 28);
 
 /**
  * @generated from message hypercore.v1.ListAppsResponse
@@ -832,7 +898,7 @@ export type ListAppsResponse = Message<"hypercore.v1.ListAppsResponse"> & {
  * Use `create(ListAppsResponseSchema)` to create a new message.
  */
 export const ListAppsResponseSchema: GenMessage<ListAppsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 27);
+  messageDesc(file_hypercore_v1_app, 29);
 
 /**
  * @generated from message hypercore.v1.AppState
@@ -897,7 +963,7 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
  * Use `create(AppStateSchema)` to create a new message.
  */
 export const AppStateSchema: GenMessage<AppState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 28);
+  messageDesc(file_hypercore_v1_app, 30);
 
 /**
  * @generated from message hypercore.v1.ServiceState
@@ -912,6 +978,13 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
    * @generated from field: string image = 2;
    */
   image: string;
+
+  /**
+   * Digest that the registry had for the tag when it was last asked; empty if the service has this one.
+   *
+   * @generated from field: string newer_image = 15;
+   */
+  newerImage: string;
 
   /**
    * @generated from field: uint32 replicas = 3;
@@ -950,7 +1023,7 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
  * Use `create(ServiceStateSchema)` to create a new message.
  */
 export const ServiceStateSchema: GenMessage<ServiceState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 29);
+  messageDesc(file_hypercore_v1_app, 31);
 
 /**
  * @generated from message hypercore.v1.RevisionState
@@ -1001,7 +1074,7 @@ export type RevisionState = Message<"hypercore.v1.RevisionState"> & {
  * Use `create(RevisionStateSchema)` to create a new message.
  */
 export const RevisionStateSchema: GenMessage<RevisionState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 30);
+  messageDesc(file_hypercore_v1_app, 32);
 
 /**
  * Record "app/NAME", written by each change. Removed with the application.
@@ -1055,7 +1128,7 @@ export type AppRecord = Message<"hypercore.v1.AppRecord"> & {
  * Use `create(AppRecordSchema)` to create a new message.
  */
 export const AppRecordSchema: GenMessage<AppRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 31);
+  messageDesc(file_hypercore_v1_app, 33);
 
 /**
  * Record "app-revision/NAME/NUMBER-RANDOM"; sealed, because environment variables can be secrets. Never
@@ -1125,7 +1198,7 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
  * Use `create(AppRevisionSchema)` to create a new message.
  */
 export const AppRevisionSchema: GenMessage<AppRevision> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 32);
+  messageDesc(file_hypercore_v1_app, 34);
 
 /**
  * @generated from message hypercore.v1.ServiceRelease
@@ -1149,7 +1222,7 @@ export type ServiceRelease = Message<"hypercore.v1.ServiceRelease"> & {
  * Use `create(ServiceReleaseSchema)` to create a new message.
  */
 export const ServiceReleaseSchema: GenMessage<ServiceRelease> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 33);
+  messageDesc(file_hypercore_v1_app, 35);
 
 /**
  * Record "app-rollout/NAME", written by the application's controller. Not sealed, because every node reads it at each change.
@@ -1241,7 +1314,7 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
  * Use `create(AppRolloutSchema)` to create a new message.
  */
 export const AppRolloutSchema: GenMessage<AppRollout> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 34);
+  messageDesc(file_hypercore_v1_app, 36);
 
 /**
  * @generated from message hypercore.v1.HaltedReplica
@@ -1270,7 +1343,7 @@ export type HaltedReplica = Message<"hypercore.v1.HaltedReplica"> & {
  * Use `create(HaltedReplicaSchema)` to create a new message.
  */
 export const HaltedReplicaSchema: GenMessage<HaltedReplica> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 35);
+  messageDesc(file_hypercore_v1_app, 37);
 
 /**
  * @generated from message hypercore.v1.FailedRevision
@@ -1292,7 +1365,71 @@ export type FailedRevision = Message<"hypercore.v1.FailedRevision"> & {
  * Use `create(FailedRevisionSchema)` to create a new message.
  */
 export const FailedRevisionSchema: GenMessage<FailedRevision> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 36);
+  messageDesc(file_hypercore_v1_app, 38);
+
+/**
+ * Record "app-images/NAME". It outlives the application.
+ *
+ * @generated from message hypercore.v1.AppImages
+ */
+export type AppImages = Message<"hypercore.v1.AppImages"> & {
+  /**
+   * Most recently changed first.
+   *
+   * @generated from field: repeated hypercore.v1.ImageVersion versions = 1;
+   */
+  versions: ImageVersion[];
+};
+
+/**
+ * Describes the message hypercore.v1.AppImages.
+ * Use `create(AppImagesSchema)` to create a new message.
+ */
+export const AppImagesSchema: GenMessage<AppImages> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 39);
+
+/**
+ * @generated from message hypercore.v1.ImageVersion
+ */
+export type ImageVersion = Message<"hypercore.v1.ImageVersion"> & {
+  /**
+   * @generated from field: string image_ref = 1;
+   */
+  imageRef: string;
+
+  /**
+   * The version that was last pulled, and when.
+   *
+   * @generated from field: string digest = 2;
+   */
+  digest: string;
+
+  /**
+   * @generated from field: int64 pulled_at_ms = 3;
+   */
+  pulledAtMs: bigint;
+
+  /**
+   * Set by Pull, until all services with this tag were deployed with it.
+   *
+   * @generated from field: bool is_pending = 4;
+   */
+  isPending: boolean;
+
+  /**
+   * The registry's latest answer.
+   *
+   * @generated from field: string latest_digest = 5;
+   */
+  latestDigest: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ImageVersion.
+ * Use `create(ImageVersionSchema)` to create a new message.
+ */
+export const ImageVersionSchema: GenMessage<ImageVersion> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 40);
 
 /**
  * Applications: services that are deployed, updated and removed together. Implemented in agent/apps/.
@@ -1365,6 +1502,16 @@ export const AppService: GenService<{
     methodKind: "unary";
     input: typeof ListAppsRequestSchema;
     output: typeof ListAppsResponseSchema;
+  },
+  /**
+   * Downloads the current version of an image tag, which the application's next deployment uses. It need not exist yet.
+   *
+   * @generated from rpc hypercore.v1.AppService.Pull
+   */
+  pull: {
+    methodKind: "unary";
+    input: typeof PullAppImageRequestSchema;
+    output: typeof PulledImageSchema;
   },
   /**
    * Backs up all volumes of an application as of one moment. Returns when the backup is complete.

@@ -1,0 +1,53 @@
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { apiError, connectApi } from "../../client/mod.ts";
+import { exitCode, UsageError } from "../../exit.ts";
+import { untilInterrupted } from "../../interrupt.ts";
+import type { Io } from "../../io.ts";
+import { formatLines, printable } from "../../output/mod.ts";
+import { Consent } from "./consent.ts";
+import { type DeployOptions, readProject } from "./deploy.ts";
+
+const STATUS_TEXTS: Readonly<Record<string, string>> = {
+  pulled: "pulled; the next deploy uses it",
+  current: "up to date",
+  skipped: "skipped (built, loaded, given by digest, or never pulled)",
+};
+
+/** Runs `hypercore pull [SERVICE…]`. If an image fails, pulls the others, and then fails. */
+export async function pull(names: readonly string[], options: DeployOptions, io: Io): Promise<number> {
+  const project = await readProject(options, io);
+  const { name: application, services } = project.application;
+  const wanted = names.length === 0 ? services : names.map((name) => {
+    const found = services.find((service) => service.name === name.toLowerCase().replace(/[._]+/g, "-"));
+    if (found !== undefined) return found;
+    throw new UsageError(
+      `"${application}" has no service "${printable(name)}", only ${
+        services.map(({ name }) => name).join(", ")
+      }`,
+    );
+  });
+  const api = connectApi(options, io);
+  // The name of an image can carry a variable to a registry.
+  const consent = await Consent.of(project, { api, io });
+  if (consent.isNeeded && !options.yes) await consent.ask(`Cannot pull the images of "${application}"`, io);
+  await consent.remember(io);
+  using interrupt = untilInterrupted(io);
+  const results = [];
+  for (const [image, users] of Map.groupBy(wanted, ({ template }) => template!.imageRef)) {
+    const action = `Cannot pull image "${image}"`;
+    try {
+      const { status, digest } = users.every(({ pullPolicy }) => pullPolicy === "never")
+        ? { status: "skipped", digest: "" }
+        : await api.client(AppService).pull({ application, imageRef: image }, interrupt.callOptions);
+      results.push({ image, status, digest });
+      if (!options.json) await io.out(formatLines([`${image}: ${STATUS_TEXTS[status]}`]));
+    } catch (error) {
+      const failure = interrupt.error(action, () => apiError(action, api, error));
+      if (interrupt.signal.aborted) throw failure;
+      results.push({ image, status: "failed", digest: "" });
+      await io.err(`hypercore: ${failure.message}\n`);
+    }
+  }
+  if (options.json) await io.out(`${JSON.stringify(results, null, 2)}\n`);
+  return results.some(({ status }) => status === "failed") ? exitCode.failed : exitCode.ok;
+}
