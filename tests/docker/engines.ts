@@ -1,3 +1,4 @@
+import { Allowlist } from "../../runtime/allowlist.ts";
 import { LiveAgent, type Outcome } from "../e2e/live_agent.ts";
 import { TestDocker } from "../support/docker.ts";
 import { TestHost } from "../support/host.ts";
@@ -39,8 +40,9 @@ export async function startHypercore(owned: AsyncDisposableStack): Promise<Engin
   const agent = owned.use(await LiveAgent.prepare());
   const dir = `${agent.dir}/projects`;
   await Deno.mkdir(dir);
-  agent.flags = ["--profile", "lan", "--allow-mount", dir];
+  agent.flags = ["--profile", "lan"];
   await agent.run();
+  await new Allowlist({ dataDir: agent.dataDir }).add([dir, "host-network", "host-pid", "privileged"]);
   return {
     host: agent.host,
     registry: await registryOn(agent.host, owned),
