@@ -26,6 +26,7 @@ const TONES: Readonly<Record<string, Tone>> = {
   // Applications and their revisions
   "rolling out": "busy",
   degraded: "warn",
+  down: "bad",
   removing: "busy",
   serving: "good",
   replaced: "idle",

@@ -40,6 +40,7 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
       </div>
       {problem && <p class="problem" role="alert">{problem}</p>}
       {app && app.problem !== "" && <p class="problem">{app.problem}</p>}
+      {app?.troubles.map((text) => <p key={text} class="problem">{text}</p>)}
       {app && <Urls urls={app.urls} />}
       {app && (
         <ul class="cards">

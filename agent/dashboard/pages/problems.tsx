@@ -74,7 +74,7 @@ async function findings(signal: AbortSignal): Promise<Finding[]> {
 }
 
 function problemsOfApp({ name, status, problem, troubles }: AppState): Problem[] {
-  if (problem === "" && !isTrouble(status)) return [];
+  if (problem === "" && troubles.length === 0 && !isTrouble(status)) return [];
   const reason = [...troubles, ...problem ? [`the last rollout failed: ${problem}`] : []].join("; ");
   return [{ name, status, reason, link: linkTo("apps", name) }];
 }
