@@ -42,6 +42,7 @@ const AGENT_ORDER: readonly string[] = [
   "dashboard",
   "api",
   "monitoring",
+  "alerts",
   "loss",
   "admin",
   "offsite",

@@ -59,7 +59,7 @@ export interface LossOptions {
 }
 
 /** Opens the services that forecast and declare the loss of nodes. */
-export function openLoss(options: LossOptions): Feature {
+export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots } {
   const { nodeId, network, enrolled, records, requestRecords, imageRecords, apps, engine, images, manager } =
     options;
   const { volumes, registers, restic, offsite, revocation, tunnel, log } = options;
@@ -122,6 +122,7 @@ export function openLoss(options: LossOptions): Feature {
     manager,
   });
   return {
+    snapshots,
     clientApis: [clientApi(LossService, {
       methods: lossService({ check, loss }),
       access: {

@@ -14,6 +14,7 @@ import type { Log } from "../../runtime/lib/log.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
 import { openAdmin } from "../admin/mod.ts";
+import { openAlerts } from "../alerts/mod.ts";
 import { AuditLog } from "../api/audit/audit_log.ts";
 import { serveAudit } from "../api/audit/mod.ts";
 import { recordPeerCalls } from "../api/audit/record_calls.ts";
@@ -510,7 +511,7 @@ export async function startNode(
     stop,
     log,
   }));
-  add(openLoss({
+  const { snapshots } = add(openLoss({
     config,
     nodeId,
     cluster,
@@ -533,6 +534,7 @@ export async function startNode(
     tunnel,
     log,
   }));
+  add(openAlerts({ config, nodeId, cluster, records, snapshots, appStates: apps.states, log }));
   add(openMonitoring({
     nodeId,
     cluster,

@@ -23,6 +23,7 @@ import { addSecretCommands } from "./secrets/mod.ts";
 import { addTrustCommands } from "./trust/mod.ts";
 import { versionInfo, versionText } from "../version.ts";
 import { addVolumeCommands } from "./volumes/mod.ts";
+import { addWebhookCommands } from "./webhook/mod.ts";
 
 /** Creates the command tree of `hypercore`. The code of each command is imported lazily. `finish` receives the exit code. */
 export function buildProgram(io: Io, finish: Finish): Command {
@@ -45,6 +46,7 @@ export function buildProgram(io: Io, finish: Finish): Command {
   addAccessCommands(program, io, finish);
   addVolumeCommands(program, io, finish);
   addOffsiteCommands(program, io, finish);
+  addWebhookCommands(program, io, finish);
   addSecretCommands(program, io, finish);
   addClusterCommands(program, io, finish);
   addContextCommands(program, io, finish);

@@ -4,6 +4,7 @@ import { freePort } from "../../tests/support/free_port.ts";
 import { buildIndex } from "../../tests/support/images.ts";
 import { MAX_MANIFEST_BYTES } from "./manifest.ts";
 import { parseReference } from "./reference.ts";
+import { RegistryClient } from "./registry.ts";
 import { MAX_ATTEMPTS, MAX_BLOB_ATTEMPTS } from "./retry.ts";
 import { refusal, REGISTRY_IMAGE, TestRegistryClient } from "./testing.ts";
 
@@ -25,6 +26,27 @@ Deno.test("a manifest is fetched by tag and by digest, in plain HTTP from loopba
   assert.match(headers.accept, /image\.index/);
   assert.equal(headers["accept-encoding"], "identity");
   assert.deepEqual(client.waits, [], "the HTTPS that is not there costs no waiting");
+});
+
+Deno.test("a tag is resolved with HEAD, and without retries if nothing answers", async () => {
+  const { digest, bytes, mediaType } = REGISTRY_IMAGE.manifest;
+  const methods: string[] = [],
+    headers = new Headers({ "content-type": mediaType, "docker-content-digest": digest });
+  await using server = Deno.serve({ hostname: "127.0.0.1", port: 0, onListen() {} }, ({ method }) => {
+    methods.push(method);
+    return new Response(new Uint8Array(bytes), { headers });
+  });
+  using client = new RegistryClient({
+    mirrors: {},
+    insecureRegistries: [],
+    credentials: () => Promise.resolve(undefined),
+    wait: () => assert.fail("it retries"),
+  });
+  const resolve = (port: number) => client.resolve(parseReference(`127.0.0.1:${port}/a:1`));
+  assert.deepEqual([await resolve(server.addr.port), methods.splice(0)], [digest, ["HEAD"]]);
+  headers.delete("docker-content-digest");
+  assert.deepEqual([await resolve(server.addr.port), methods], [digest, ["HEAD", "GET"]]);
+  await assert.rejects(resolve(freePort()), /Cannot reach registry/);
 });
 
 Deno.test("a blob is read completely, from any offset", async () => {

@@ -7,6 +7,8 @@ import {
   type ServiceImpl,
 } from "@connectrpc/connect";
 import { createConnectTransport } from "@connectrpc/connect-node";
+import type { Notifier } from "../../agent/alerts/notifier.ts";
+import type { ImageUpdates } from "../../agent/apps/image_updates.ts";
 import type { RotatableIdentity } from "../../agent/beacon/identity_file.ts";
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
 import { DOMAIN_NETWORK } from "../../agent/certificates/domain_check.ts";
@@ -65,6 +67,8 @@ interface Handles {
   placement: Placement;
   volumeRecords: VolumeRecords;
   scheduler: Scheduler;
+  notifier: Notifier;
+  imageUpdates: ImageUpdates;
   offsite: Offsite;
   offsiteRecords: OffsiteRecords;
   /** Returns the methods of an API service, to call them without a connection; see {@linkcode callContext}. */
@@ -228,6 +232,8 @@ function handlesOf({ features }: RunningNode): Handles {
     calls: having<Handles>("answers").calls,
     placement: having("placer"),
     volumeRecords: having<{ registers: Registers }>("registers").registers.records,
+    notifier: having<Handles>("notifier").notifier,
+    imageUpdates: having<Handles>("imageUpdates").imageUpdates,
     scheduler: having<Handles>("scheduler").scheduler,
     offsite,
     offsiteRecords,

@@ -336,7 +336,8 @@ function tunnelFindings(snapshot: Snapshot, { name, probe }: NodeInfo): Finding[
   });
 }
 
-function lateBackups({ nowMs, nodes, workloads }: Snapshot): Finding[] {
+/** Reports the workloads of live nodes whose backups are late or fail. */
+export function lateBackups({ nowMs, nodes, workloads }: Snapshot): Finding[] {
   return workloads.flatMap(({ name, nodeId = "", state, request, volumes }): Finding[] => {
     const { backup } = state.sourceRequest!;
     if (backup === undefined || volumes.length === 0 || nodes.get(nodeId)?.life !== "live") return [];
@@ -358,7 +359,8 @@ function lateBackups({ nowMs, nodes, workloads }: Snapshot): Finding[] {
   });
 }
 
-function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
+/** Reports offsite backups that are late or fail. */
+export function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
   if (offsite === undefined || (!offsite.isLate && offsite.problem === "")) return [];
   const { completeAtMs, everyMs, problem } = offsite;
   const age = completeAtMs === undefined

@@ -26,6 +26,8 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
   ...["member", "denied", "volume", "backup", "backup-key", "folder", "app-rollout", "schedule-run"]
     .map((kind) => [kind, "kept"] as const),
   ...[
+    "alert",
+    "webhook/problem",
     "certificate-order",
     "certificate-request",
     "offsite/progress",

@@ -75,7 +75,7 @@ export async function secretRemove(
  * Reads a secret's value from the terminal or standard input. If the input is a single line of text, removes its trailing line
  * feed, because `echo` and editors add one.
  */
-async function readValue(name: string, io: Io): Promise<Uint8Array> {
+export async function readValue(name: string, io: Io): Promise<Uint8Array> {
   if (io.stdinIsTerminal) return new TextEncoder().encode(await readHidden(`Value of ${name}: `, io));
   const value = await readAll(io, { what: "the value", maxBytes: MAX_SECRET_BYTES });
   const text = new TextDecoder().decode(value);

@@ -1,0 +1,27 @@
+import type { Payload } from "./webhook.ts";
+
+/** An HTTP server that collects the messages of a webhook, unless `status` refuses them. */
+export class Receiver implements AsyncDisposable {
+  readonly messages: Payload[] = [];
+  status = 200;
+  readonly #server = Deno.serve({ hostname: "127.0.0.1", port: 0, onListen() {} }, async (request) => {
+    const payload = await request.json();
+    const isValid = request.method === "POST" && request.headers.get("content-type") === "application/json" &&
+      payload.text;
+    const status = isValid ? this.status : 400;
+    if (status === 200) this.messages.push(payload);
+    return new Response("ok", { status });
+  });
+  readonly url = `http://127.0.0.1:${this.#server.addr.port}/hook/s3cret`;
+
+  /** Each alert so far, as `STATE KIND SUBJECT`. */
+  get alerts(): string[] {
+    return this.messages.flatMap(({ alerts }) =>
+      alerts.map(({ state, kind, subject }) => `${state} ${kind} ${subject}`)
+    );
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#server.shutdown();
+  }
+}

@@ -1,0 +1,54 @@
+import { toJsonString } from "@bufbuild/protobuf";
+import {
+  AlertService,
+  type WebhookStatus,
+  WebhookStatusSchema,
+} from "../../../proto/gen/hypercore/v1/alert_pb.ts";
+import { connectApi } from "../../client/mod.ts";
+import { exitCode } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { formatLines } from "../../output/mod.ts";
+import { readValue } from "../secrets/secret.ts";
+
+type Options = ClientOptions & { json?: true };
+
+/** Runs `hypercore webhook set`. `after` is in milliseconds. */
+export async function webhookSet(options: Options & { after: number }, io: Io): Promise<number> {
+  const url = new TextDecoder().decode(await readValue("the webhook's URL", io)).trim();
+  const api = connectApi(options, io);
+  const status = await api.client(AlertService).setWebhook({
+    url,
+    afterSeconds: Math.round(options.after / 1000),
+  })
+    .catch(api.failure("Cannot set the webhook"));
+  await io.out(statusText(status, options));
+  return exitCode.ok;
+}
+
+/** Runs `hypercore webhook status`. Fails without a webhook, and if the latest message was not delivered. */
+export async function webhookStatus(options: Options, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  const status = await api.client(AlertService).getWebhook({}).catch(api.failure("Cannot show the webhook"));
+  await io.out(statusText(status, options));
+  return status.problem === "" ? exitCode.ok : exitCode.failed;
+}
+
+/** Runs `hypercore webhook remove`. */
+export async function webhookRemove(options: Options, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  await api.client(AlertService).removeWebhook({}).catch(api.failure("Cannot remove the webhook"));
+  await io.out(options.json ? "{}\n" : "no webhook is set now\n");
+  return exitCode.ok;
+}
+
+function statusText(status: WebhookStatus, { json }: Options): string {
+  if (json) {
+    return `${toJsonString(WebhookStatusSchema, status, { alwaysEmitImplicit: true, prettySpaces: 2 })}\n`;
+  }
+  return formatLines([
+    `${status.sender} reports what lasts ${status.afterSeconds}s`,
+    status.problem || "the last message was delivered",
+    ...status.reported.map(({ kind, subject, text }) => `reported: ${kind} ${subject}: ${text}`),
+  ]);
+}
