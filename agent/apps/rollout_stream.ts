@@ -27,6 +27,8 @@ export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;
 const POLL_MS = 1_000;
 /** Time for which a change without effect waits for a service that is down, milliseconds. This node's view may be behind. */
 const RECOVERY_MS = 5_000;
+/** The same while a replica is starting or about to, as after a failed update. */
+const START_MS = 60_000;
 
 /** Dependencies of {@linkcode followRollout}. */
 export interface RolloutSources {
@@ -79,7 +81,7 @@ async function settle(
     const { service = "", slot = 0 } = sourceRequest?.replica ?? {};
     return isLive && slot > (counts.get(service) ?? Infinity);
   };
-  const endMs = performance.now() + RECOVERY_MS;
+  const beganMs = performance.now();
   while (store.record(name)?.revision === revision) {
     const copies = new Map(core.replicas(name).map((copy) => [copy.workload.id, copy]));
     const troubles = troublesOf(services, {
@@ -89,7 +91,9 @@ async function settle(
     const texts = troubles.map(({ text }) => text);
     const isDown = isNoChange(plan.changes) && troubles.some(({ status }) => status === "down");
     if (!isDown && !copies.values().some(isSurplus)) return { warnings: texts, urls: urls.of(name) };
-    if (isDown && performance.now() >= endMs) {
+    const isStarting = desiredReplicas({ services }).map(({ id }) => copies.get(id)?.workload)
+      .some((state) => state === undefined || state.status === "starting" || state.health === "starting");
+    if (isDown && performance.now() - beganMs >= (isStarting ? START_MS : RECOVERY_MS)) {
       return { problem: `there is nothing to change, but ${texts.join("; ")}` };
     }
     await watcher.next(name, { signal, timeoutMs: POLL_MS });

@@ -156,14 +156,21 @@ export class Workload {
     return this.record.request.replica?.healthIsOptional === true;
   }
 
+  /** Ends {@linkcode healthIsOptional}. The caller publishes the change. */
+  requireHealth(): void {
+    if (!this.healthIsOptional) return;
+    const { request } = this.record;
+    this.record = {
+      ...this.record,
+      request: { ...request, replica: { ...request.replica!, healthIsOptional: false } },
+    };
+  }
+
   setHealth(health: WorkloadHealth): void {
     this.health = health;
     this.probationMs = 0;
     this.record = { ...this.record, health: health.status };
-    if (health.status === "healthy" && this.healthIsOptional) {
-      const { request } = this.record;
-      this.record.request = { ...request, replica: { ...request.replica!, healthIsOptional: false } };
-    }
+    if (health.status === "healthy") this.requireHealth();
     this.version++;
     this.#changed(this);
   }

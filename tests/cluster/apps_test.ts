@@ -300,7 +300,10 @@ Deno.test("an application is deployed, updated and removed through any node", as
   });
 
   const publish = [{ hostPort: 6379, port: 6379 }];
-  const db = { image: "db:1", template: { publish, health: { test: ["CMD", "true"], intervalMs: 100 } } };
+  const db = {
+    image: "db:1",
+    template: { publish, health: { test: ["CMD", "true"], intervalMs: 1_000, retries: 1 } },
+  };
 
   await t.step("a dry run and a check name the node on which a program has a port", async () => {
     portsOfN3.sockets = [{ protocol: "tcp", port: 6379, program: "redis" }];

@@ -213,7 +213,7 @@ export class Databases implements AsyncDisposable {
       const listed = views.map((view) => view.find(({ name }) => name === database.name));
       const isOff = (each?: Listed) =>
         each === undefined ||
-        ["running", "failed"].includes(each.status) &&
+        !["rolling out", "removing"].includes(each.status) &&
           !(each.revision && each.services?.every((s) => s.replicas));
       if (database.mayBeOff && listed.every(isOff)) {
         this.#log(`deploy ${database.name} again → ${await this.#run(0, database.deploy(this.#dir))}`);
@@ -381,7 +381,7 @@ function findFalseReport(
     return `n1 lists ${name} as ${summary(first)}, ${nodeName(other)} as ${summary(listed[other])}`;
   }
   // After a failed update, the revision before it serves.
-  const isReady = ["running", "failed"].includes(first?.status ?? "") &&
+  const isReady = first?.status === "running" &&
     first?.services?.every((s) => s.ready);
   if (!isReady) return `${name} is ${summary(first)} ${first?.problem ?? ""}`;
   database.ids = first!.services!.flatMap(({ workloadIds = [] }) => workloadIds);

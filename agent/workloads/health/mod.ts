@@ -59,7 +59,11 @@ export class HealthChecks implements AsyncDisposable {
     this.end(workload);
     if (!isRunning) return;
     const check = healthCheck(spec.health, container.healthcheck);
-    if (check === undefined) return this.#beginProbation(workload, container);
+    if (check === undefined) {
+      // Otherwise its probation in a move would count as an optional check.
+      workload.requireHealth();
+      return this.#beginProbation(workload, container);
+    }
     const status = record.health ?? "starting";
     workload.health = { status, reason: "" };
     const { engine, nowMs, steadyMs, setTimer, random, onResult } = this.#options;
