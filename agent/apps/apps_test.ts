@@ -32,6 +32,7 @@ const imageChoice = new ImageChoice(
   {
     versions: new ImageVersionRecords(await memoryStore()),
     imageRecords: { get: () => undefined },
+    images: { resolve: () => Promise.resolve("") },
     nowMs: () => 0,
   } as never,
 );

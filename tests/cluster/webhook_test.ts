@@ -16,7 +16,7 @@ Deno.test("a webhook reports once per cluster, also when its sender fails", asyn
       return some.every(({ running: { records } }) =>
         records.get("webhook/settings") && records.list("alert/").length === count
       );
-    }, { timeoutMs: 180_000 });
+    }, 180_000);
 
   await t.step("a URL that fails is neither stored nor shown", async () => {
     await assert.rejects(alerts.setWebhook({ url: "file:///etc/passwd" }), /begins with https/);
