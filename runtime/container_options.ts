@@ -1,11 +1,41 @@
-/** A volume, host directory or tmpfs that is mounted into a container at the path `target`. */
-export type ContainerMount =
-  /** A volume, which must exist; see `VolumeStore`. */
-  | { type: "volume"; name: string; target: string; isReadOnly: boolean }
-  /** Bind mount of a host directory. The path `source` must not contain symbolic links. */
-  | { type: "bind"; source: string; target: string; isReadOnly: boolean }
-  /** tmpfs mount. `sizeBytes` is half of the container's memory limit by default. */
-  | { type: "tmpfs"; sizeBytes?: number; target: string; isReadOnly: boolean };
+/** A volume, path of the host or tmpfs that is mounted into a container at the path `target`. */
+export type ContainerMount = VolumeMount | BindMount | TmpfsMount;
+
+interface MountPoint {
+  target: string;
+  isReadOnly: boolean;
+}
+
+/** Mount of a volume, which must exist; see `VolumeStore`. */
+export interface VolumeMount extends MountPoint {
+  type: "volume";
+  name: string;
+  /**
+   * Relative path of the part that is mounted; a missing one becomes a folder. If the container has a {@linkcode RamFile} with the
+   * same target, the part is a file that begins with that content.
+   */
+  subpath?: string;
+  /** Whether it stays empty instead of being filled with the image's files. */
+  isNoCopy?: boolean;
+}
+
+/** Mount of a directory, file or socket of the host. The path `source` must not contain symbolic links. */
+export interface BindMount extends MountPoint {
+  type: "bind";
+  source: string;
+  /** Whether a missing source is created as a folder. Never at a restart: its disk may just not be mounted yet. */
+  createsSource?: boolean;
+  /** See mount_namespaces(7); none by default. */
+  propagation?: "rslave" | "rshared";
+}
+
+/** Mount of a tmpfs. Its files count as the container's memory. */
+export interface TmpfsMount extends MountPoint {
+  type: "tmpfs";
+  sizeBytes?: number;
+  /** Options as for mount(8). */
+  options?: readonly string[];
+}
 
 /**
  * Read-only file for a container, held in memory and never written to a disk. If `isDirectory` is set, `data` is a tar archive with

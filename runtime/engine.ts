@@ -194,6 +194,8 @@ export interface ContainerSpec extends OciOptions {
   /** Mounts in addition to the volumes that the image declares. */
   mounts?: readonly ContainerMount[];
   files?: readonly RamFile[];
+  /** Containers of one group have the same host ids in their user namespaces, so that they see each other's users on a Unix socket. */
+  idGroup?: string;
   /**
    * Whether to run without a user namespace, so that root in the container is root on the host. By default, the container has a
    * user namespace if the node and the runtime support it.

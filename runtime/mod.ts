@@ -32,6 +32,7 @@ import { DEFAULT_VM_SETTINGS, type VmSettings } from "./vm/selection.ts";
 import { ContainerMounts } from "./volumes/container_mounts.ts";
 import { FolderMounts } from "./volumes/folder_mounts.ts";
 import { VOLUMES_DIR, VolumeStore } from "./volumes/mod.ts";
+import { Allowlist } from "./allowlist.ts";
 
 /** Options of {@linkcode openRuntime}. */
 export interface RuntimeOptions<I extends Images & AsyncDisposable> {
@@ -58,7 +59,7 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   proxyHosts?: readonly string[];
   /** Whether to run containers in user namespaces, on machines that support them; true by default. */
   hasUserNamespaces?: boolean;
-  /** Directories of this machine that containers can mount, with everything in them; none by default. */
+  /** Paths of this machine that containers can mount, besides those of the data directory's {@linkcode Allowlist}. */
   allowedMounts?: readonly string[];
   /** Fraction of the disk that the file systems of containers with a disk limit must leave free; none by default. */
   diskReserve?: number;
@@ -194,7 +195,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
     }),
   );
   const folderMounts = stack.use(
-    new FolderMounts({ allowed: options.allowedMounts ?? [], volumesDir: volumes.dir, calls: mountCalls }),
+    new FolderMounts({ allowlist: new Allowlist(options), volumesDir: volumes.dir, calls: mountCalls }),
   );
   const engine = stack.use(
     new ContainerdEngine({
@@ -207,7 +208,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       runtimeStateRoot,
       specs,
       io,
-      mounts: new ContainerMounts(volumes, layerFiles),
+      mounts: new ContainerMounts(volumes, { layerFiles, folders: folderMounts }),
       folders: folderMounts,
       ownDisks,
       dataDir,

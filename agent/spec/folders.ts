@@ -1,12 +1,13 @@
 import { posix } from "node:path";
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { requestedVolumes } from "./mounts.ts";
+import { isSystemPath } from "../../runtime/volumes/names.ts";
 
 type Mounting = Pick<VmSpawnRequest, "mounts">;
 
 /** Reports whether a mount is a folder of the node that counts as data, and thus keeps its workload on that node. */
-export function isPinned({ type, readOnly, pinned = !readOnly }: Mount): boolean {
-  return type === "bind" && pinned;
+export function isPinned({ type, source, readOnly, pinned }: Mount): boolean {
+  return type === "bind" && (pinned ?? (!readOnly && !isSystemPath(posix.resolve("/", source))));
 }
 
 /** Returns the normalized paths of the folders that keep a workload on its node. */

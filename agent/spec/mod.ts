@@ -22,6 +22,7 @@ import { checkFileTarget, parseMounts } from "./mounts.ts";
 import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
 import { checkVm, isVm } from "./vm.ts";
+import { isVolumeName } from "../../runtime/volumes/names.ts";
 
 const MEBIBYTE = 1_048_576;
 const ID = /^[0-9a-f]{12}$/;
@@ -405,7 +406,15 @@ function parseSecrets({ files, secretEnv, env, mounts }: VmSpawnRequest): Secret
   if (files.length > limits.MAX_FILES) {
     throw invalid("files", String(files.length), `at most ${limits.MAX_FILES} files`);
   }
-  const targets = new Set(mounts.map(({ target }) => target));
+  // A file of an application can be the first content of a file in a volume. A secret cannot, because it must not reach a disk.
+  const seeded = files.filter(({ record, isDirectory }) => CONTENT.test(record) && !isDirectory).map((
+    { target },
+  ) => target);
+  const targets = new Set(
+    mounts.filter(({ subpath, target }) => !(isVolumeName(subpath) && seeded.includes(target))).map((
+      { target },
+    ) => target),
+  );
   const variables = Object.keys(secretEnv);
   parseEnv([...env, ...variables.map((variable) => `${variable}=`)]);
   for (const name of Object.values(secretEnv)) {

@@ -1,39 +1,132 @@
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { ContainerMount } from "../../runtime/engine.ts";
-import { isVolumeName, MAX_MOUNTS, targetProblem, VOLUME_NAME_RULE } from "../../runtime/volumes/names.ts";
+import type { ContainerMount, ContainerSpec } from "../../runtime/engine.ts";
+import {
+  isOfSlot,
+  isPublicPath,
+  isSystemPath,
+  isVolumeName,
+  MAX_MOUNTS,
+  targetProblem,
+  VOLUME_NAME_RULE,
+} from "../../runtime/volumes/names.ts";
 import { invalid } from "./invalid.ts";
+import type { Containment } from "../../runtime/volumes/node_paths.ts";
+import { isVm } from "./vm.ts";
 
 /** Fields of a mount in a spawn request. */
-export type MountFields = Pick<Mount, "type" | "source" | "target" | "readOnly" | "sizeBytes" | "pinned">;
+export type MountFields =
+  & Pick<Mount, "type" | "source" | "target" | "readOnly" | "sizeBytes">
+  & Partial<Pick<Mount, "pinned" | "subpath" | "noCopy" | "createSource" | "propagation" | "tmpfsOptions">>;
+
+/** Options of a tmpfs besides `ro` and a size in bytes. */
+const TMPFS_OPTION =
+  /^((no)?(exec|suid|dev|atime|diratime|relatime|strictatime)|a?sync|mode=0?[0-7]{1,4}|[ug]id=\d{1,10}|size=\d{1,3}%|nr_(inodes|blocks)=\d{1,10}[kmg]?)$/;
 
 /** Validates the mounts of a spawn request. Throws an Error with the reason. */
 export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
   if (mounts.length > MAX_MOUNTS) throw new Error(`at most ${MAX_MOUNTS} mounts`);
   const targets = new Set<string>();
-  return mounts.map(({ type, source, target, readOnly: isReadOnly, sizeBytes, pinned }) => {
-    const problem = targetProblem(target);
+  return mounts.map((mount) => {
+    const { type, source, target } = mount;
+    const problem = targetProblem(target, type === "bind" ? source : undefined);
     if (problem !== undefined) throw new Error(`nothing can be mounted at "${target}": ${problem}`);
     if (targets.has(target)) throw new Error(`"${target}" is listed twice`);
     targets.add(target);
-    if (type !== "tmpfs" && sizeBytes !== 0n) throw new Error("only a tmpfs has a size");
-    if (type !== "bind" && pinned !== undefined) throw new Error("only a bind mount has the option pinned");
+    if (type !== "tmpfs" && (mount.sizeBytes !== 0n || mount.tmpfsOptions?.length)) {
+      throw new Error("only a tmpfs has a size or mode");
+    }
+    if (type !== "bind" && mount.pinned !== undefined) {
+      throw new Error("only a bind mount has the option pinned");
+    }
+    if (type !== "bind" && (mount.propagation || mount.createSource)) {
+      throw new Error("only a bind mount has a propagation, or creates its source");
+    }
+    if (type !== "volume" && (mount.subpath || mount.noCopy)) {
+      throw new Error("only a volume has the options subpath and nocopy");
+    }
     switch (type) {
       case "volume":
-        if (!isVolumeName(source)) throw new Error(`"${source}" is no name of a volume: ${VOLUME_NAME_RULE}`);
-        return { type, name: source, target, isReadOnly };
+        return volumeMount(mount);
       case "bind":
-        if (!source.startsWith("/") || /\p{Cc}/u.test(source)) {
-          throw new Error(`"${source}" is no absolute path`);
-        }
-        return { type, source, target, isReadOnly };
+        return bindMount(mount);
       case "tmpfs":
-        if (source !== "") throw new Error("a tmpfs has no source");
-        if (sizeBytes > BigInt(Number.MAX_SAFE_INTEGER)) throw new Error("the size of a tmpfs is too large");
-        return { type, target, isReadOnly, ...(sizeBytes !== 0n && { sizeBytes: Number(sizeBytes) }) };
+        return tmpfsMount(mount);
       default:
         throw new Error(`the type "${type}" is none of volume, bind and tmpfs`);
     }
   });
+}
+
+function volumeMount({ source: name, target, readOnly, subpath, noCopy }: MountFields): ContainerMount {
+  if (!isVolumeName(name)) throw new Error(`"${name}" is no name of a volume: ${VOLUME_NAME_RULE}`);
+  if (subpath && targetProblem(`/volume/${subpath}`) !== undefined) {
+    throw new Error(`the subpath "${subpath}" is no relative path within the volume, in its shortest form`);
+  }
+  return {
+    type: "volume",
+    name,
+    target,
+    isReadOnly: readOnly,
+    ...subpath && { subpath },
+    ...noCopy && { isNoCopy: true },
+  };
+}
+
+function bindMount(
+  { source, target, readOnly, createSource, propagation = "" }: MountFields,
+): ContainerMount {
+  if (!source.startsWith("/") || /\p{Cc}/u.test(source)) throw new Error(`"${source}" is no absolute path`);
+  if (propagation !== "" && propagation !== "rslave" && propagation !== "rshared") {
+    throw new Error(`the propagation "${propagation}" is none of rprivate, rslave and rshared`);
+  }
+  return {
+    type: "bind",
+    source,
+    target,
+    isReadOnly: readOnly || isPublicPath(source),
+    ...createSource && { createsSource: true },
+    ...propagation && { propagation },
+  };
+}
+
+function tmpfsMount({ source, target, readOnly, sizeBytes, tmpfsOptions = [] }: MountFields): ContainerMount {
+  if (source !== "") throw new Error("a tmpfs has no source");
+  if (sizeBytes > BigInt(Number.MAX_SAFE_INTEGER)) throw new Error("the size of a tmpfs is too large");
+  const other = tmpfsOptions.find((option) => !TMPFS_OPTION.test(option));
+  if (other !== undefined) {
+    throw new Error(`"${other}" is no option of a tmpfs, such as exec, size=64m, mode=0750 or uid=1000`);
+  }
+  // The last of `exec` and `noexec`, or of two modes, counts.
+  const options = [
+    ...new Map(tmpfsOptions.map((option) => [option.replace(/^no|=.*/g, ""), option])).values(),
+  ];
+  return {
+    type: "tmpfs",
+    target,
+    isReadOnly: readOnly,
+    ...sizeBytes !== 0n && { sizeBytes: Number(sizeBytes) },
+    ...options.length > 0 && { options },
+  };
+}
+
+/** Returns what a request tells of the containment that decides about its folders. The runtime decides again at each start. */
+export function containmentOf(
+  { runtime, security, hasHostUsers }: Pick<ContainerSpec, "runtime" | "security" | "hasHostUsers">,
+): Containment {
+  const hasUserNamespace = !hasHostUsers;
+  if (isVm({ runtime })) return { hasUserNamespace };
+  const canRemount = security?.capabilities?.includes("CAP_SYS_ADMIN");
+  if (!["runc", "crun"].includes(runtime.name)) return { obstacle: canRemount ? "SYS_ADMIN" : "its runtime" };
+  if (!hasUserNamespace) return {};
+  if (canRemount) return { hasUserNamespace, obstacle: "SYS_ADMIN" };
+  return { hasUserNamespace, ...security?.seccomp === "unconfined" && { obstacle: "its seccomp profile" } };
+}
+
+/** Reports whether a workload has a volume or folder in which another one could have a Unix socket. */
+export function canShareSockets(mounts: readonly ContainerMount[]): boolean {
+  return mounts.some((mount) =>
+    mount.type === "volume" ? !isOfSlot(mount.name) : mount.type === "bind" && !isSystemPath(mount.source)
+  );
 }
 
 /** Returns the names of the volumes among these mounts. */

@@ -1,5 +1,7 @@
 import type { ContainerSpec } from "../../runtime/engine.ts";
 import { checkVmNeeds, parseVmSelection, VM_PROVIDERS, VM_RUNTIME } from "../../runtime/vm/selection.ts";
+import { isKernelPath } from "../../runtime/volumes/names.ts";
+import { invalid } from "./invalid.ts";
 
 /** Reports whether a request or spec asks for a virtual machine. */
 export function isVm({ runtime }: { runtime?: { name: string } }): boolean {
@@ -18,6 +20,12 @@ export function checkVm(
     "runtime" | "memoryBytes" | "mounts" | "diskBytes"
   >,
 ): void {
+  for (const mount of mounts.filter((each) => each.type === "bind")) {
+    if (mount.propagation === undefined && !isKernelPath(mount.source)) continue;
+    const reason =
+      "a microVM has its own kernel, which sees neither the node's /proc, /sys and /dev nor its later mounts; use a container";
+    throw invalid("mounts", mount.source, reason);
+  }
   checkVmNeeds(parseVmSelection(runtime.options).provider, {
     memoryBytes,
     directories: mounts.filter(({ type }) => type !== "tmpfs").map(({ target }) => target),

@@ -25,6 +25,7 @@ import {
   type LocalVolumesOptions,
 } from "./volume_service.ts";
 import { VoteStore } from "./vote_store.ts";
+import { Allowlist } from "../../runtime/allowlist.ts";
 
 const VOTES_FILE = "volume-votes";
 
@@ -42,7 +43,7 @@ export function openVolumes(
     store: new VolumeStore(`${config.dataDir}/${VOLUMES_DIR}`),
     nodeId,
     nodeName: config.nodeName,
-    allowedDirs: config.allowedMounts ?? [],
+    allowlist: new Allowlist(config),
     diskReserve: config.diskReserve,
     fence,
     leaseMs: LEASE_MS,

@@ -2,7 +2,12 @@ import { statfs } from "node:fs/promises";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../runtime/lib/files.ts";
-import { checkSource } from "../../runtime/volumes/folder_mounts.ts";
+import {
+  checkOwners,
+  checkSetuid,
+  type Containment,
+  resolveSources,
+} from "../../runtime/volumes/node_paths.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import { TakenVolumes } from "../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../runtime/volumes/file_tools.ts";
@@ -15,11 +20,11 @@ import { noMajority } from "./registers.ts";
 import { Replacements } from "./replacements.ts";
 import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./volume_copies.ts";
 import type { VolumeHolder } from "./volume_records.ts";
+import type { Allowlist } from "../../runtime/allowlist.ts";
 
 /** Options of {@linkcode NodeVolumes}. */
 export interface NodeVolumesOptions extends VolumeCopiesOptions, LeasesOptions {
-  /** Directories of this node that workloads can bind-mount, including their subdirectories. */
-  allowedDirs: readonly string[];
+  allowlist: Pick<Allowlist, "paths">;
   /** Fraction of the disk that must stay free when volumes are copied to this node. */
   diskReserve: number;
 }
@@ -85,12 +90,18 @@ export class NodeVolumes implements AsyncDisposable {
     await this.#copies[Symbol.asyncDispose]();
   }
 
-  /** Checks that this node can provide these mounts, without creating anything. Otherwise throws `precondition` with the reason. */
-  async check(mounts: readonly ContainerMount[]): Promise<void> {
+  /**
+   * Checks that this node can provide these mounts to a workload with this containment, without creating anything. Otherwise throws
+   * `precondition` with the reason.
+   */
+  async check(
+    mounts: readonly ContainerMount[],
+    { obstacle, hasUserNamespace }: Containment = {},
+  ): Promise<void> {
     for (const name of namesIn(mounts)) await this.#find(name);
-    for (const mount of mounts) {
-      if (mount.type === "bind") await checkSource(mount.source, this.#options.allowedDirs);
-    }
+    const binds = (await this.resolve(mounts)).filter((mount) => mount.type === "bind");
+    if (obstacle !== undefined) checkSetuid(binds, { allowed: this.#options.allowlist.paths(), obstacle });
+    if (hasUserNamespace) checkOwners(binds);
   }
 
   /**
@@ -169,15 +180,14 @@ export class NodeVolumes implements AsyncDisposable {
     await this.#copies.require(name, { signal });
   }
 
-  /** Returns the mounts with the sources of bind mounts normalized. Throws `precondition` for a forbidden source. */
-  resolve(mounts: readonly ContainerMount[]): Promise<ContainerMount[]> {
-    return Promise.all(
-      mounts.map(async (mount) =>
-        mount.type === "bind"
-          ? { ...mount, source: await checkSource(mount.source, this.#options.allowedDirs) }
-          : mount
-      ),
-    );
+  /** Returns the mounts with the sources of bind mounts resolved. Throws like {@linkcode resolveSources}. */
+  async resolve(mounts: readonly ContainerMount[]): Promise<ContainerMount[]> {
+    const binds = mounts.filter((mount) => mount.type === "bind");
+    if (binds.length === 0) return [...mounts];
+    return [
+      ...mounts.filter(({ type }) => type !== "bind"),
+      ...await resolveSources(binds, this.#options.allowlist.paths()),
+    ];
   }
 
   /**

@@ -12,6 +12,7 @@ import { Registers } from "./registers.ts";
 import type { VolumeCluster } from "./volume_copies.ts";
 import { VolumeRecords } from "./volume_records.ts";
 import { VoteStore } from "./vote_store.ts";
+import { Allowlist } from "../../runtime/allowlist.ts";
 
 /** A fence that only stores its deadlines. Its clock is ahead by `skewMs`. */
 export class MemoryFence implements Fence {
@@ -129,7 +130,7 @@ export async function volumeScene() {
       ...common,
       nodeName: nodeId,
       store,
-      allowedDirs: [`${dir}/open`],
+      allowlist: new Allowlist({ dataDir: dir, allowedMounts: [`${dir}/open`] }),
       diskReserve: 0,
       fence: new MemoryFence(),
       leaseMs: 1_000,

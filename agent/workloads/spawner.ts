@@ -15,7 +15,7 @@ import type { OpenedSecrets } from "../secrets/workload_secrets.ts";
 import { memoryLimit } from "../spec/memory_limit.ts";
 import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { overlap, tcpPort } from "../spec/ports.ts";
-import { volumeNames } from "../spec/mounts.ts";
+import { canShareSockets, containmentOf, volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
 import { isVm } from "../spec/vm.ts";
 import { type Admission, canShareData, type Capacity } from "./admission.ts";
@@ -92,7 +92,7 @@ export async function checkAdmission(
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
   const chosen = await policies.choose(request);
-  await Promise.all([volumes.check(spec.mounts), devices.check(spec)]);
+  await Promise.all([volumes.check(spec.mounts, containmentOf(spec)), devices.check(spec)]);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   const { workloadId } = request;
   policies.admit(chosen.own, { ...spec, ...(workloadId !== "" && { id: workloadId }) }, { isDryRun: true });
@@ -328,6 +328,7 @@ export function containerSpec(
     memoryBytes: memoryLimit(spec, capacity),
     env: [...spec.env, ...secrets.env],
     files: secrets.files,
+    ...spec.replica && !isVm(spec) && canShareSockets(spec.mounts) && { idGroup: spec.replica.application },
     mounts,
     isPiped: spec.job?.isAttached ?? false,
     hasShortSlices: isExposed(spec),

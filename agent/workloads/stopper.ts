@@ -4,7 +4,7 @@ import { planRestart } from "../spec/restart_policy.ts";
 import type { WorkloadContext } from "./context.ts";
 import { stoppingLabels } from "./labels.ts";
 import { isExposed } from "./routes.ts";
-import { discardVolumes, withdrawVolumes } from "./workload_volumes.ts";
+import { discardVolumes, removeVolumesOfRun, withdrawVolumes } from "./workload_volumes.ts";
 import type { Workload } from "./workload.ts";
 
 /** Options of a stop. */
@@ -60,6 +60,7 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
       if (workload.record.givenTo !== undefined) await discardVolumes(context, workload);
       await engine.remove(id, { graceMs, signal: context.closing.signal });
       if (workload.record.takenFrom !== undefined) await withdrawVolumes(context, workload);
+      await removeVolumesOfRun(context, workload);
     });
   } catch (error) {
     workload.stopping = undefined;

@@ -112,3 +112,13 @@ export class SlotVolumes {
     return this.#undo();
   }
 }
+
+/** Deletes the anonymous volumes of a removed `run --rm` or run of a schedule. Those of other workloads stay, as in Docker. */
+export async function removeVolumesOfRun(
+  { options: { volumes } }: WorkloadContext,
+  { id, record }: Workload,
+): Promise<void> {
+  const { job } = record.request;
+  if (!job?.temporary && !job?.scheduleId) return;
+  for (const name of await volumes.of({ id, mounts: [] })) await volumes.remove(name);
+}

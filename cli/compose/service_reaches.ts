@@ -5,6 +5,7 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import type { ReadService } from "./dependencies.ts";
 import type { Reaches } from "./reaches.ts";
 import type { Reach } from "./types.ts";
+import { isPublicPath } from "../../runtime/volumes/names.ts";
 
 /**
  * Adds what services use in the cluster and on their nodes, beyond their application. This depends on their spawn requests only, so it
@@ -40,7 +41,7 @@ function* usesOf(template: VmSpawnRequest): Generator<[kind: Reach["kind"], name
   for (const name of template.networks) yield ["network", name];
   for (const { type, source, readOnly } of template.mounts) {
     if (type === "volume") yield ["volume", source];
-    if (type === "bind") yield ["folder", `${source}:${readOnly ? "ro" : "rw"}`];
+    if (type === "bind" && !isPublicPath(source)) yield ["folder", `${source}:${readOnly ? "ro" : "rw"}`];
   }
   for (const device of template.devices) yield ["device", device];
   // A profile is named by its checksum, so that another one needs a new consent.

@@ -1,3 +1,4 @@
+import { posix } from "node:path";
 import { entryOf, invalid, textOf, type Value } from "./value.ts";
 
 /** Parts of a volume in the short form `[SOURCE:]TARGET[:OPTION,…]`. */
@@ -22,8 +23,8 @@ export function splitVolume(value: Value): VolumeText {
 
 /** Returns the path in the container at which a volume is mounted. */
 export function targetOf(value: Value): string {
-  if (value.kind === "scalar") return splitVolume(value).target.replace(/(.)\/+$/, "$1");
+  if (value.kind === "scalar") return posix.normalize(splitVolume(value).target).replace(/(.)\/+$/, "$1");
   const target = entryOf(value, "target");
   if (target === undefined) throw invalid(value, "target is missing");
-  return textOf(target).replace(/(.)\/+$/, "$1");
+  return posix.normalize(textOf(target)).replace(/(.)\/+$/, "$1");
 }

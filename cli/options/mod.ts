@@ -137,7 +137,7 @@ export function tokenOption() {
 }
 
 /** `--data-dir`: data directory of the agent, which contains its API token. */
-function dataDirOption() {
+export function dataDirOption() {
   return new Option("--data-dir <dir>", "data directory of the agent; contains its token").default(
     DEFAULT_DATA_DIR,
   );

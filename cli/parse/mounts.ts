@@ -4,18 +4,63 @@ import { parseBytes } from "./values.ts";
 
 const NONE: MountFields = { type: "volume", source: "", target: "", readOnly: false, sizeBytes: 0n };
 
-/** Parses a value of `--volume`: `NAME:/path[:ro]`. */
+/** Options of the short syntax that change nothing here: SELinux labels, the consistency of Docker Desktop, and Podman's `U`. */
+const IGNORED_OPTIONS = ["", "rw", "z", "Z", "cached", "delegated", "consistent", "U"];
+const PROPAGATION = /^r?(private|slave|shared)$/;
+
+/** Parses a value of `--volume`: `NAME:/path[:OPTION,…]`, or the same with a path of the node. */
 export function parseVolume(text: string): MountFields {
-  const [source, target = "", mode = "rw", ...more] = text.split(":");
-  if (/^[./~]/.test(source)) {
-    throw new Error(
-      `"${printable(source)}" is a directory, which --mount type=bind,source=…,target=… mounts`,
-    );
+  const [source, target = "", options = "", ...more] = text.split(":");
+  if (/^[.~]/.test(source)) {
+    throw new Error(`"${printable(source)}" is neither a volume nor an absolute path of the node`);
   }
-  if (!["ro", "rw"].includes(mode) || more.length > 0 || target === "") {
+  if (more.length > 0 || target === "") {
     throw new Error(`"${printable(text)}" is not NAME:/path or NAME:/path:ro`);
   }
-  return checked({ ...NONE, source, target, readOnly: mode === "ro" });
+  const bind = source.startsWith("/") && { type: "bind", createSource: true };
+  return checked({ ...NONE, ...bind, source, target, ...parseVolumeOptions(options.split(",")) });
+}
+
+/** Parses the options after the target in the short syntax of a volume. */
+export function parseVolumeOptions(
+  options: readonly string[],
+): Pick<MountFields, "readOnly" | "noCopy" | "propagation"> {
+  const other = options.find((each) =>
+    !["ro", "nocopy", ...IGNORED_OPTIONS].includes(each) && !PROPAGATION.test(each)
+  );
+  if (other !== undefined) throw new Error(`"${printable(other)}" is no option of a volume, such as ro`);
+  const propagation = options.findLast((each) => PROPAGATION.test(each));
+  return {
+    readOnly: options.includes("ro"),
+    ...options.includes("nocopy") && { noCopy: true },
+    ...propagation && { propagation: parsePropagation(propagation) },
+  };
+}
+
+/** Parses the propagation of a bind mount. It always includes the mounts below. */
+export function parsePropagation(text: string): string {
+  const [, kind] = PROPAGATION.exec(text) ?? [];
+  if (kind === undefined) throw new Error(`"${printable(text)}" is none of rprivate, rslave and rshared`);
+  return kind === "private" ? "" : `r${kind}`;
+}
+
+/** Parses a value of `--tmpfs`: `/path[:OPTION,…]`, with the options of mount(8). */
+export function parseTmpfs(text: string): MountFields {
+  const [path, options = "", ...more] = text.split(":");
+  if (more.length > 0) throw new Error("it must be /path or /path:size=SIZE");
+  const mount = {
+    ...NONE,
+    type: "tmpfs",
+    target: path.replace(/(.)\/+$/, "$1"),
+    tmpfsOptions: [] as string[],
+  };
+  for (const option of options.split(",")) {
+    const [, size] = /^size=(.*[^%])$/.exec(option) ?? [];
+    if (size !== undefined) mount.sizeBytes = BigInt(parseBytes(size));
+    else if (option === "ro" || option === "rw") mount.readOnly = option === "ro";
+    else if (!["", "defaults"].includes(option)) mount.tmpfsOptions.push(option);
+  }
+  return checked(mount);
 }
 
 /** Parses a value of `--mount` as Docker does: `type=TYPE,source=PATH,target=PATH[,readonly][,pinned=false][,size=BYTES]`. */
@@ -48,8 +93,24 @@ export function parseMount(text: string): MountFields {
       case "tmpfs-size":
         mount.sizeBytes = BigInt(parseBytes(value));
         break;
+      case "tmpfs-mode":
+        mount.tmpfsOptions = [`mode=${value}`];
+        break;
+      case "volume-subpath":
+        mount.subpath = value;
+        break;
+      case "volume-nocopy":
+        mount.noCopy = parseSwitch(key, value);
+        break;
+      case "bind-propagation":
+        mount.propagation = parsePropagation(value);
+        break;
       default:
-        throw new Error(`"${printable(key)}" is none of type, source, target, readonly, pinned and size`);
+        throw new Error(
+          `"${
+            printable(key)
+          }" is none of type, source, target, readonly, pinned, size, tmpfs-mode, volume-subpath, volume-nocopy and bind-propagation`,
+        );
     }
   }
   return checked(mount);

@@ -11,7 +11,7 @@ import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
 import { userNamespaceNeed } from "../oci/capabilities.ts";
-import type { MountRequest, PreparedMounts } from "../volumes/container_mounts.ts";
+import { filesInMemory, type MountRequest, type PreparedMounts } from "../volumes/container_mounts.ts";
 import { type EngineContext, findContainer, snapshotKey, type UnpackedImage } from "./context.ts";
 import { EarlyMounts } from "./early_mounts.ts";
 import { endLostProcesses } from "./lost_processes.ts";
@@ -305,6 +305,7 @@ export class Creation {
       tap: this.#runtime.vm !== undefined,
       rules: this.#spec.networkRules,
       connectionsLimit: this.#spec.connectionsLimit,
+      idGroup: this.#spec.idGroup,
       hasUserNamespace: this.#hasUserNamespace && this.#context.userNamespaces.obstacle === undefined,
       signal,
       onAddress: reachable.resolve,
@@ -321,7 +322,7 @@ export class Creation {
     const request = { ...this.#mountRequest, snapshot: mounts };
     const own = this.#early ?? (this.#ownMounts = await this.#context.mounts.prepare(request));
     const files = this.#files = await this.#context.ramFiles.mount(this.#spec.id, {
-      files: this.#spec.files ?? [],
+      files: filesInMemory(this.#spec),
       firstHostId,
     });
     // The default filter protects the node's kernel, so it applies to the VMM instead of its guest.

@@ -24,6 +24,7 @@ import { findSnapshot, prepareSnapshot, syncSnapshot } from "./snapshot.ts";
 import { runOrRollBack, type Step } from "./steps.ts";
 import { createTask, endTask, startTask } from "./task.ts";
 import { checkUserNamespace, originalSpec, TaskNamespace } from "./task_namespace.ts";
+import { filesInMemory } from "../volumes/container_mounts.ts";
 
 /** Result of {@linkcode restartContainer}. */
 export interface Restarted {
@@ -214,6 +215,7 @@ class Restart {
       tap: vm !== null,
       rules: networkRules ?? undefined,
       connectionsLimit,
+      idGroup: this.#record.options.idGroup,
       hasUserNamespace: hasUserNamespace && userNamespaces.obstacle === undefined,
       signal,
     });
@@ -239,7 +241,8 @@ class Restart {
       extraHosts,
       ...diskBytes !== undefined && { dir: this.#context.ownDisks.filesDir(id) },
     });
-    const { files = [], env = [] } = this.#options;
+    const { env = [] } = this.#options;
+    const files = filesInMemory({ files: this.#options.files, mounts: this.#record.options.mounts });
     this.#files = await this.#context.ramFiles.mount(id, { files, firstHostId });
     this.#spec = renewed(this.#spec, { mounts: this.#files.mounts, env });
   }

@@ -11,6 +11,8 @@ import { checkUserIds, inUserNamespace } from "../oci/user_namespace.ts";
 import { planDirectoryMounts, planLayerMounts } from "../userns/second_mounts.ts";
 import type { EngineContext } from "./context.ts";
 import { ENGINE_PREFIX } from "./record.ts";
+import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";
+import { needsOwners } from "../volumes/node_paths.ts";
 
 /** Key of the annotation in which {@linkcode TaskNamespace.adapt} stores the original mounts of a spec. */
 const MOUNTS = `${ENGINE_PREFIX}mounts`;
@@ -122,7 +124,7 @@ export class TaskNamespace implements AsyncDisposable {
     this.#rootfs = snapshot;
     this.#hasSetuid = !runtime.vm && (original as Spec).process?.noNewPrivileges === false;
     const { userNamespaces, folders, vms } = this.#context;
-    if (firstHostId === undefined && folders.of(original).length === 0 && !runtime.vm) return original;
+    if (firstHostId === undefined && !folders.isNeeded(original) && !runtime.vm) return original;
     userNamespaces.release(this.#id);
     this.#isAdapted = true;
     this.#mounted = Promise.resolve();
@@ -150,7 +152,8 @@ export class TaskNamespace implements AsyncDisposable {
     const firstHostId = this.#firstHostId;
     const { userNamespaces, folders } = this.#context;
     const dir = userNamespaces.mountDir(this.#id);
-    const opened = marked(folders.mount(original, { dir, hasHostKernel }), original);
+    const hasHostUsers = firstHostId === undefined;
+    const opened = marked(folders.mount(original, { dir, hasHostKernel, hasHostUsers }), original);
     if (firstHostId === undefined) return opened;
     const { process, mounts = [] } = opened as Spec;
     this.#user = process?.user?.uid ?? 0;
@@ -161,7 +164,13 @@ export class TaskNamespace implements AsyncDisposable {
       path: userNamespaces.namespaceFile(this.#id),
       firstHostId,
     });
-    const seconds = [...root.layers, ...own.directories];
+    const ofNode = folders.of(original);
+    const isOptional = mountsOf(original).filter(isDirectoryMount).map((mount) =>
+      ofNode.includes(mount) &&
+      !needsOwners({ source: mount.source, isReadOnly: mount.options.includes("ro") })
+    );
+    const directories = own.directories.map((each, at) => ({ ...each, isMappingOptional: isOptional[at] }));
+    const seconds = [...root.layers, ...directories];
     this.#mounted = userNamespaces.mount(this.#id, {
       mounts: seconds,
       ids: this.#ids!,

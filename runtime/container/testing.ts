@@ -27,6 +27,7 @@ import { type EngineContext, type Images, listContainers } from "./context.ts";
 import { shimSocket } from "./lost_processes.ts";
 import { ContainerdEngine } from "./mod.ts";
 import { OwnDisks } from "./own_disks.ts";
+import { Allowlist } from "../allowlist.ts";
 
 /** Reference of the only image that test engines have. */
 export const TEST_IMAGE = "test/busybox:1";
@@ -146,6 +147,8 @@ export class EngineBench implements AsyncDisposable {
       await userNamespaces.enable(`${this.containerd.dir}/root`, { log: this.#log });
       assert.equal(userNamespaces.obstacle, undefined);
     }
+    const allowlist = new Allowlist({ dataDir: scratch, allowedMounts: this.allowedMounts ?? [scratch] });
+    const folders = new FolderMounts({ allowlist, volumesDir: this.volumes.dir, calls: mountCalls });
     this.engine = new ContainerdEngine({
       userNamespaces,
       ownDisks: new OwnDisks(scratch, { reserve: 0.05, log: this.#log }),
@@ -156,12 +159,8 @@ export class EngineBench implements AsyncDisposable {
       images: this.#images,
       network,
       specs: this.#specs,
-      mounts: new ContainerMounts(this.volumes, this.#layerFiles),
-      folders: new FolderMounts({
-        allowed: this.allowedMounts ?? [scratch],
-        volumesDir: this.volumes.dir,
-        calls: mountCalls,
-      }),
+      mounts: new ContainerMounts(this.volumes, { layerFiles: this.#layerFiles, folders }),
+      folders,
       runtimes: this.#runtimes,
       vms: new VirtualMachines({ stateDir: scratch, dataDir: scratch, bootTimeoutMs: 0, calls: mountCalls }),
       io: this.io,

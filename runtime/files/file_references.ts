@@ -19,7 +19,7 @@ const RESOLVE_IN_ROOT = 0x10n;
 const RESOLVE_NO_MAGICLINKS = 0x02n;
 /** Flags that reject all symbolic links, and paths that leave the given directory. */
 const [RESOLVE_NO_SYMLINKS, RESOLVE_BENEATH] = [0x04n, 0x08n];
-const EAGAIN = 11;
+const [ENOENT, EAGAIN] = [2, 11];
 /**
  * Maximum number of attempts to resolve a path. openat2(2) fails with EAGAIN if the path contains `..` and another process moves
  * directories at the same time.
@@ -73,6 +73,25 @@ export class FileReferences implements Disposable {
     return parent === undefined
       ? this.#open(AT_FDCWD, path, RESOLVE_NO_SYMLINKS)
       : this.#open(BigInt(parent.fd), path, RESOLVE_NO_SYMLINKS | RESOLVE_BENEATH);
+  }
+
+  /**
+   * Opens a relative path without symbolic links beneath `root`, which no container can change. Creates what is missing as
+   * directories with mode 0755. Throws {@linkcode PathError}.
+   */
+  makeBeneath(root: string, path: string): FileReference {
+    let current = this.openPath(root);
+    for (const name of path.split("/").filter((each) => each !== "")) {
+      using parent = current;
+      try {
+        current = this.openWithoutLinks(name, parent);
+      } catch (error) {
+        if (!(error instanceof PathError && error.errno === ENOENT)) throw error;
+        Deno.mkdirSync(`${parent.path}/${name}`, { recursive: true, mode: 0o755 });
+        current = this.openWithoutLinks(name, parent);
+      }
+    }
+    return current;
   }
 
   /** Opens a path as a process with this root directory would. Throws {@linkcode PathError}. */

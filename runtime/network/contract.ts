@@ -22,6 +22,8 @@ export interface NetworkAttachOptions {
   connectionsLimit?: number;
   /** Whether to create a user namespace that owns the network namespace and has its own id range. */
   hasUserNamespace?: boolean;
+  /** Name of the containers with which it shares that id range; none by default. */
+  idGroup?: string;
   signal?: AbortSignal;
   /**
    * Called once a new network has a namespace and an address, but before it is isolated. The container can be created from then on,

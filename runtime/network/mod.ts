@@ -358,11 +358,11 @@ export class ContainerNetworks implements Network {
 
   /** Creates a network. Rolls back if this fails. */
   async #create(id: string, options: NetworkAttachOptions): Promise<ContainerNetwork> {
-    const { tap = false, rules, connectionsLimit, hasUserNamespace = false } = options;
+    const { tap = false, rules, connectionsLimit, idGroup, hasUserNamespace = false } = options;
     try {
-      const firstHostId = hasUserNamespace ? (await this.#records.idRanges()).take(id) : undefined;
+      const firstHostId = hasUserNamespace ? (await this.#records.idRanges()).take(id, idGroup) : undefined;
       const cniId = isPreparedId(id) ? id : undefined;
-      const record = { id, cniId, tap, complete: false, rules, connectionsLimit, firstHostId };
+      const record = { id, cniId, tap, complete: false, rules, connectionsLimit, firstHostId, idGroup };
       return await this.#attach(record, options);
     } catch (error) {
       await this.#detach(id).catch((cause) =>

@@ -55,9 +55,9 @@ export class PreparedNetworks implements AsyncDisposable {
    * none.
    */
   take(
-    { tap = false, connectionsLimit, hasUserNamespace = false }: NetworkAttachOptions,
+    { tap = false, connectionsLimit, idGroup, hasUserNamespace = false }: NetworkAttachOptions,
   ): string | undefined {
-    const isUsual = !tap && connectionsLimit === undefined;
+    const isUsual = !tap && connectionsLimit === undefined && idGroup === undefined;
     return isUsual && hasUserNamespace === this.#options.hasUserNamespace ? this.#ready.shift() : undefined;
   }
 

@@ -26,6 +26,8 @@ export interface NetworkRecord {
   connectionsLimit?: number;
   /** Host uid and gid of the container's root; absent without a user namespace. */
   firstHostId?: number;
+  /** Name of the containers that share these ids. */
+  idGroup?: string;
 }
 
 /**
@@ -115,8 +117,8 @@ export class NetworkRecords {
 
   async #readRanges(): Promise<IdRanges> {
     const ranges = new IdRanges();
-    for (const { id, firstHostId } of await this.#all()) {
-      if (firstHostId !== undefined) ranges.adopt(id, firstHostId);
+    for (const { id, firstHostId, idGroup } of await this.#all()) {
+      if (firstHostId !== undefined) ranges.adopt(id, { firstHostId, group: idGroup });
     }
     return ranges;
   }

@@ -216,7 +216,9 @@ function withMounts(mounts: readonly SpecMount[], own: readonly SpecMount[] = []
   // The mount of a parent directory must come first.
   const ordered = own.toSorted((a, b) => a.destination < b.destination ? -1 : 1);
   const targets = new Set(own.map(({ destination }) => destination));
-  const isKept = ({ destination }: SpecMount) => !targets.has(destination);
+  // The node's /dev or /sys comes with its own mounts.
+  const isKept = ({ destination, type }: SpecMount) =>
+    !targets.has(destination) && (type === "bind" || !targets.has(destination.split("/", 2).join("/")));
   const files = mounts.findIndex(({ type }) => type === "bind");
   return [...mounts.slice(0, files).filter(isKept), ...ordered, ...mounts.slice(files).filter(isKept)];
 }

@@ -13,21 +13,29 @@ const LAST_HOST_ID = 1_879_048_191;
 /** Number of id ranges on a node, and thus the maximum number of its containers with user namespaces. */
 export const MAX_ID_RANGES = (LAST_HOST_ID + 1 - FIRST_HOST_ID) / IDS_PER_CONTAINER;
 
-/** Assigns a separate range of host user and group ids to each container, so that containers never share a host user. */
+/** Assigns a separate range of host user and group ids to each container or group of containers, so that no others share a host user. */
 export class IdRanges {
   readonly #indexes = new Map<string, number>();
-  readonly #taken = new Set<number>();
+  /** Number of containers by range. */
+  readonly #taken = new Map<number, number>();
+  readonly #groups = new Map<string, number>();
 
   /**
-   * Returns the first host id of a container's range. Assigns a free range if the container has none. Throws `exhausted` if no
+   * Returns the first host id of a container's range. Assigns its group's range, or a free one, if the container has none. Throws `exhausted` if no
    * range is free.
    *
    * A container that is recreated usually gets the same range again, because the search for a free range starts at a hash of its
    * id.
    */
-  take(containerId: string): number {
+  take(containerId: string, group?: string): number {
     const own = this.#indexes.get(containerId);
     if (own !== undefined) return firstId(own);
+    const index = (group === undefined ? undefined : this.#groups.get(group)) ?? this.#freeIndex(containerId);
+    this.#add(containerId, { index, group });
+    return firstId(index);
+  }
+
+  #freeIndex(containerId: string): number {
     if (this.#taken.size === MAX_ID_RANGES) {
       throw new RuntimeError(
         "exhausted",
@@ -36,13 +44,12 @@ export class IdRanges {
     }
     let index = fnv1a(containerId) % MAX_ID_RANGES;
     while (this.#taken.has(index)) index = (index + 1) % MAX_ID_RANGES;
-    this.#add(containerId, index);
-    return firstId(index);
+    return index;
   }
 
   /** Records a range that an earlier agent process assigned to a container. */
-  adopt(containerId: string, firstHostId: number): void {
-    this.#add(containerId, (firstHostId - FIRST_HOST_ID) / IDS_PER_CONTAINER);
+  adopt(containerId: string, { firstHostId, group }: { firstHostId: number; group?: string }): void {
+    this.#add(containerId, { index: (firstHostId - FIRST_HOST_ID) / IDS_PER_CONTAINER, group });
   }
 
   /** Transfers a container's range to another container. */
@@ -58,12 +65,16 @@ export class IdRanges {
     const index = this.#indexes.get(containerId);
     if (index === undefined) return;
     this.#indexes.delete(containerId);
+    const others = this.#taken.get(index)! - 1;
+    if (others > 0) return void this.#taken.set(index, others);
     this.#taken.delete(index);
+    for (const [group, each] of this.#groups) if (each === index) this.#groups.delete(group);
   }
 
-  #add(containerId: string, index: number): void {
+  #add(containerId: string, { index, group }: { index: number; group?: string }): void {
     this.#indexes.set(containerId, index);
-    this.#taken.add(index);
+    this.#taken.set(index, (this.#taken.get(index) ?? 0) + 1);
+    if (group !== undefined) this.#groups.set(group, index);
   }
 }
 

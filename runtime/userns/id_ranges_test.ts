@@ -16,7 +16,7 @@ Deno.test("each container has an id range of its own, and usually the same again
 Deno.test("an adopted id range is not assigned again, and the number of ranges is limited", () => {
   const wanted = new IdRanges().take("x");
   const ranges = new IdRanges();
-  ranges.adopt("old", wanted);
+  ranges.adopt("old", { firstHostId: wanted });
   assert.notEqual(ranges.take("x"), wanted);
   for (let i = 2; i < MAX_ID_RANGES; i++) ranges.take(String(i));
   assert.throws(
@@ -25,4 +25,15 @@ Deno.test("an adopted id range is not assigned again, and the number of ranges i
   );
   ranges.free("old");
   assert.equal(ranges.take("y"), wanted);
+});
+
+Deno.test("a group keeps its range until its last container is gone", () => {
+  const ranges = new IdRanges(), firstHostId = new IdRanges().take("x");
+  ranges.adopt("db", { firstHostId, group: "shop" });
+  assert.equal(ranges.take("web", "shop"), firstHostId);
+  ranges.free("db");
+  assert.notEqual(ranges.take("x", "blog"), firstHostId);
+  for (const id of ["x", "web"]) ranges.free(id);
+  assert.equal(ranges.take("x"), firstHostId);
+  assert.notEqual(ranges.take("db", "shop"), firstHostId);
 });

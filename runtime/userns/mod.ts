@@ -134,11 +134,11 @@ export class UserNamespaces {
   release(id: string): void {
     const dir = `${this.#dir}/${id}`;
     try {
-      for (const { name } of Deno.readDirSync(dir)) {
-        this.#calls.unmount(`${dir}/${name}`);
-        // Not recursive: if the directory is still mounted, the removal must fail instead of deleting the layers.
-        Deno.removeSync(`${dir}/${name}`);
-      }
+      const paths = Array.from(Deno.readDirSync(dir), ({ name }) => `${dir}/${name}`);
+      // All first, because a copy of the node's root contains the other mount points.
+      for (const path of paths) this.#calls.unmountCopy(path);
+      // Not recursive: if a directory is still mounted, the removal must fail instead of deleting the layers.
+      for (const path of paths) Deno.removeSync(path);
       Deno.removeSync(dir);
     } catch (error) {
       if (!(error instanceof Deno.errors.NotFound)) throw error;
@@ -154,10 +154,7 @@ export class UserNamespaces {
   }
 
   #mount(mounts: readonly SecondMount[], ids: OpenNamespace): void {
-    for (const mount of mounts) {
-      Deno.mkdirSync(mount.target, { recursive: true, mode: 0o700 });
-      this.#calls.mountMapped(mount, ids);
-    }
+    for (const mount of mounts) this.#calls.mountMapped(mount, ids);
   }
 }
 

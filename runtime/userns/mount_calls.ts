@@ -1,4 +1,4 @@
-import { basename } from "node:path";
+import { basename, dirname } from "node:path";
 import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { SecondMount } from "./second_mounts.ts";
@@ -36,7 +36,8 @@ const [MOUNT_ATTR_RDONLY, MOUNT_ATTR_NOSUID, MOUNT_ATTR_NODEV] = [1n, 2n, 4n];
 const MOUNT_ATTR_IDMAP = 0x100000n;
 const MNT_DETACH = 2;
 const [MS_NOSUID, MS_NODEV, MS_BIND, MS_REC, MS_SHARED] = [2n, 4n, 4096n, 16384n, 1n << 20n];
-const MS_PRIVATE = 1n << 18n;
+const [MS_PRIVATE, MS_SLAVE] = [1n << 18n, 1n << 19n];
+const PROPAGATIONS = { rprivate: MS_PRIVATE, rslave: MS_SLAVE, rshared: MS_SHARED };
 const NS_GET_USERNS = 0xb701n;
 const [CLONE_VM, CLONE_FILES, CLONE_NEWUSER, CLONE_NEWNET] = [0x100, 0x400, 0x10000000, 0x40000000];
 /** Option of waitpid(2): also waits for child processes that do not send SIGCHLD. */
@@ -170,50 +171,75 @@ export class MountCalls implements Disposable {
   }
 
   /**
-   * Creates a bind mount of a directory with the mounts below it. Unlike with {@linkcode bind}, `isReadOnly` applies to all of them,
-   * and unmounting the copies never unmounts the originals.
+   * Creates a mount point, and there a bind mount of a file or of a directory with the mounts below it. Unlike with {@linkcode bind},
+   * `isReadOnly` applies to all of them.
    */
-  mountCopy(source: string, { target, isReadOnly }: Pick<SecondMount, "target" | "isReadOnly">): void {
-    this.#mountTree({ source, target, isReadOnly, isRecursive: true });
+  mountCopy(source: string, mount: Pick<SecondMount, "target" | "isReadOnly" | "propagation">): void {
+    this.#mountTree({ ...mount, source, isRecursive: true });
   }
 
-  /** Gives a mount and those below it the options `nosuid` and `nodev`. */
-  disableSetuid(target: string): void {
-    const attributes = new Uint8Array(
-      BigUint64Array.of(MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV, 0n, 0n, 0n).buffer,
-    );
-    const { syscall } = this.#library.symbols;
-    const size = BigInt(attributes.length);
-    if (syscall(SYS_MOUNT_SETATTR, AT_FDCWD, cString(target), AT_RECURSIVE, attributes, size) === 0n) return;
+  /** Gives a mount and those below it the options `nosuid` and, unless `keepsDevices` is set, `nodev`. */
+  disableSetuid(target: string, { keepsDevices = false } = {}): void {
+    const set = MOUNT_ATTR_NOSUID | (keepsDevices ? 0n : MOUNT_ATTR_NODEV);
+    if (this.#setAttributes(target, { set, isRecursive: true })) return;
     throw this.#error(`change the options of the mount "${target}"`);
   }
 
-  #mountTree({ source, target, isReadOnly, isRecursive }: SecondMount, users?: OpenNamespace): void {
+  /** Unmounts the result of {@linkcode mountCopy} or {@linkcode mountMapped}, without passing that on to the original or to containers. */
+  unmountCopy(target: string): void {
+    if (this.#library.symbols.mount(NONE, cString(target), NONE, MS_PRIVATE | MS_REC, NONE) !== 0) {
+      const errno = errnoOf(this.#library);
+      if (errno !== EINVAL && errno !== ENOENT) throw this.#error(`unmount "${target}"`, errno);
+    }
+    this.unmount(target);
+  }
+
+  /** Calls mount_setattr(2) for a path or descriptor, and returns whether it has succeeded. */
+  #setAttributes(
+    mount: string | number,
+    { set, propagation = 0n, users, isRecursive }: {
+      set: bigint;
+      propagation?: bigint;
+      users?: OpenNamespace;
+      isRecursive?: boolean;
+    },
+  ): boolean {
+    const attributes = new Uint8Array(BigUint64Array.of(set, 0n, propagation, BigInt(users?.fd ?? 0)).buffer);
+    const [fd, path] = typeof mount === "string" ? [AT_FDCWD, mount] : [BigInt(mount), ""];
+    const flags = AT_EMPTY_PATH | (isRecursive ? AT_RECURSIVE : 0n);
+    const { syscall } = this.#library.symbols;
+    return syscall(SYS_MOUNT_SETATTR, fd, cString(path), flags, attributes, BigInt(attributes.length)) === 0n;
+  }
+
+  #mapOwners(
+    tree: number,
+    { source, isRecursive, isMappingOptional, users }: SecondMount & { users: OpenNamespace },
+  ): void {
+    const mapping = { set: MOUNT_ATTR_IDMAP, users };
+    if (this.#setAttributes(tree, { ...mapping, isRecursive })) return;
+    if (!isMappingOptional) throw this.#error(`map the file owners of "${source}"`);
+    // One mount such as /proc fails the call for all. The topmost may still work.
+    this.#setAttributes(tree, mapping);
+  }
+
+  #mountTree(mount: SecondMount, users?: OpenNamespace): void {
+    const { source, target, isReadOnly, isRecursive } = mount;
     const { syscall, close } = this.#library.symbols;
-    const recursive = isRecursive ? AT_RECURSIVE : 0n;
-    const flags = BigInt(OPEN_TREE_CLONE | O_CLOEXEC) | recursive;
+    const flags = BigInt(OPEN_TREE_CLONE | O_CLOEXEC) | (isRecursive ? AT_RECURSIVE : 0n);
     const tree = Number(syscall(SYS_OPEN_TREE, AT_FDCWD, cString(source), flags, NONE, 0n));
-    if (tree < 0) throw this.#error(`open directory "${source}"`);
+    if (tree < 0) throw this.#error(`open "${source}"`);
     try {
-      const set = (users === undefined ? 0n : MOUNT_ATTR_IDMAP) | (isReadOnly ? MOUNT_ATTR_RDONLY : 0n);
-      // Private, because the copy of a shared mount would pass unmounts on to the original.
-      const attributes = new Uint8Array(
-        BigUint64Array.of(set, 0n, MS_PRIVATE, BigInt(users?.fd ?? 0)).buffer,
-      );
-      const size = BigInt(attributes.length);
-      const changed = syscall(
-        SYS_MOUNT_SETATTR,
-        BigInt(tree),
-        cString(""),
-        AT_EMPTY_PATH | recursive,
-        attributes,
-        size,
-      );
-      if (changed !== 0n) {
-        throw this.#error(
-          users ? `map the file owners of "${source}"` : `set the options of the mount "${target}"`,
-        );
+      if (users !== undefined) this.#mapOwners(tree, { ...mount, users });
+      // Private by default, because the copy of a shared mount would pass unmounts on to the original.
+      const propagation = PROPAGATIONS[mount.propagation ?? "rprivate"];
+      if (
+        !this.#setAttributes(tree, { set: isReadOnly ? MOUNT_ATTR_RDONLY : 0n, propagation, isRecursive })
+      ) {
+        throw this.#error(`set the options of the mount "${target}"`);
       }
+      const { isDirectory } = Deno.statSync(source);
+      Deno.mkdirSync(isDirectory ? target : dirname(target), { recursive: true, mode: 0o700 });
+      if (!isDirectory) Deno.writeTextFileSync(target, "", { createNew: true, mode: 0o600 });
       const moved = syscall(
         SYS_MOVE_MOUNT,
         BigInt(tree),

@@ -11,6 +11,18 @@ export interface SecondMount {
   isReadOnly: boolean;
   /** Whether to include the mounts below the directory. */
   isRecursive?: boolean;
+  /** `rprivate` by default. */
+  propagation?: Propagation;
+  /** Whether the mount is of use also if its file system cannot translate owners. Its files then belong to `nobody`. */
+  isMappingOptional?: boolean;
+}
+
+/** How mounts and unmounts below a mount reach its copy; see mount_namespaces(7). */
+export type Propagation = "rprivate" | "rslave" | "rshared";
+
+/** Returns the propagation among the options of a mount. */
+export function propagationOf(options: readonly string[] = []): Propagation {
+  return options.find((each) => each === "rslave" || each === "rshared") ?? "rprivate";
 }
 
 /**
@@ -51,7 +63,7 @@ export function planLayerMounts<M extends SnapshotMount>(
  * Plans ID-mapped bind mounts of the directories that a container mounts, such as volumes, with mount points in `dir`. Returns
  * these bind mounts, and a copy of the container's mounts that uses them as sources.
  *
- * Directories are recognized by the mount option `rbind`. Mounts of single files are not changed.
+ * They are recognized by the mount option `rbind`, and can be single files too.
  */
 export function planDirectoryMounts<M extends { source: string; options?: readonly string[] }>(
   mounts: readonly M[],
@@ -66,6 +78,7 @@ export function planDirectoryMounts<M extends { source: string; options?: readon
       target,
       isReadOnly: mount.options.includes("ro"),
       isRecursive: true,
+      propagation: propagationOf(mount.options),
     });
     return { ...mount, source: target };
   });

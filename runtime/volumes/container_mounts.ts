@@ -1,22 +1,25 @@
-import { dirname, posix } from "node:path";
+import { posix } from "node:path";
 import type { ContainerMount, ContainerSpec, CreateOptions } from "../engine.ts";
-import { runCommand } from "../lib/command.ts";
+import type { RamFile, VolumeMount } from "../container_options.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { ignoreMissing, removeAll, syncDirectory, syncTree } from "../lib/files.ts";
+import { exists, makeDirectory } from "../lib/files.ts";
 import { KeyedLock } from "../lib/locks.ts";
-import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
+import type { LayerAccess } from "../oci/layered_fs.ts";
 import { snapshotLayers, type SnapshotMount } from "../oci/rootfs.ts";
 import type { SpecMount } from "../oci/spec.ts";
 import type { VolumeStore } from "./mod.ts";
-import { anonymousName, kernelDirectory, MAX_MOUNTS, targetProblem } from "./names.ts";
+import { anonymousName, kernelDirectory, MAX_MOUNTS, targetProblem, volumePart } from "./names.ts";
 import { TakenVolumes } from "./taken_volumes.ts";
+import { fnv1a } from "../lib/text.ts";
+import { fillIfEmpty, fillVolume, seedFile } from "./fill.ts";
+import type { FolderMounts } from "./folder_mounts.ts";
 
 /** Flags of all mounts that a workload requests: device files and setuid bits have no effect there. */
 const FLAGS = ["nosuid", "nodev"];
 
 /** Options for {@linkcode ContainerMounts.prepare}. */
 export interface MountRequest {
-  container: Pick<ContainerSpec, "id" | "name" | "hostname" | "memoryBytes" | "mounts">;
+  container: Pick<ContainerSpec, "id" | "name" | "hostname" | "mounts" | "files">;
   /** Paths that the image declares as volumes. */
   declared: readonly string[];
   mountDeclared?: CreateOptions["mountDeclared"];
@@ -41,16 +44,21 @@ export interface PreparedMounts {
 export class ContainerMounts {
   readonly #volumes: VolumeStore;
   readonly #layerFiles: LayerAccess;
-  /** Serializes the first mount per volume, because services of an application that share a new volume can start together. */
+  readonly #folders: FolderMounts;
+  /** Serializes the filling per volume, because services of an application that share a new volume can start together. */
   readonly #filling = new KeyedLock();
 
-  constructor(volumes: VolumeStore, layerFiles: LayerAccess) {
+  constructor(
+    volumes: VolumeStore,
+    { layerFiles, folders }: { layerFiles: LayerAccess; folders: FolderMounts },
+  ) {
+    this.#folders = folders;
     this.#volumes = volumes;
     this.#layerFiles = layerFiles;
   }
 
   /**
-   * Returns the mounts of a new container for its OCI spec. A volume that is mounted for the first time is filled with the
+   * Returns the mounts of a new container for its OCI spec. An empty volume is filled with the
    * image's files at the mount path. Throws `not-found` for a volume that does not exist.
    */
   async prepare(request: MountRequest): Promise<PreparedMounts> {
@@ -83,7 +91,7 @@ export class ContainerMounts {
     const volumes = request.isIncoming ? new TakenVolumes(this.#volumes) : this.#volumes;
     const found: SpecMount[] = [];
     for (const mount of (await allMounts(request)).mounts) {
-      const resolved = await resolveMount(mount, request.container, ({ name }) => volumes.dataPath(name));
+      const resolved = await resolveMount(mount, ({ name }) => volumes.dataPath(name));
       if (isDirectoryMount(resolved) && !await exists(resolved.source)) return undefined;
       found.push(resolved);
     }
@@ -93,25 +101,29 @@ export class ContainerMounts {
   /** Returns the directories of the writable volumes among these mounts, each once. */
   writableVolumes(mounts: readonly SpecMount[]): string[] {
     const writable = mounts.filter((mount) => isDirectoryMount(mount) && !mount.options.includes("ro"));
-    const sources = new Set(writable.map(({ source }) => source));
-    return [...sources].filter((source) => source.startsWith(`${this.#volumes.dir}/`));
+    return [
+      ...new Set(writable.flatMap(({ source }) => volumePart(source, this.#volumes.dir)?.dataPath ?? [])),
+    ];
   }
 
-  #prepare(mount: ContainerMount, request: VolumeRequest): Promise<SpecMount> {
-    const { container, signal } = request;
-    return resolveMount(mount, container, (volume) => {
-      return this.#filling.run(volume.name, () => this.#volume(volume, request), { signal });
+  async #prepare(mount: ContainerMount, request: VolumeRequest): Promise<SpecMount> {
+    if (mount.type === "bind" && mount.createsSource && !await exists(mount.source)) {
+      this.#folders.create(mount.source);
+    }
+    return await resolveMount(mount, (volume) => {
+      return this.#filling.run(volume.name, () => this.#volume(volume, request), { signal: request.signal });
     });
   }
 
   /**
-   * Returns the path of a volume's data. If the volume is missing, creates it, or throws `not-found` if `created` is false. Fills a
-   * new volume with the image's files.
+   * Returns the path of a volume's data. If the volume is missing, creates it, or throws `not-found` if `created` is false. Fills an
+   * empty volume with the image's files.
    */
   async #volume(
-    { name, target }: ContainerMount & { type: "volume" },
-    { container, snapshot, signal, created }: VolumeRequest,
+    mount: VolumeMount,
+    request: VolumeRequest,
   ): Promise<string> {
+    const { name, target } = mount, { container, created } = request;
     let volume = await this.#volumes.get(name);
     if (volume === undefined) {
       if (!created) {
@@ -122,21 +134,39 @@ export class ContainerMounts {
       await this.#volumes.put(volume);
     }
     const path = this.#volumes.dataPath(name);
-    if (!await exists(path)) {
-      if (volume.workload !== "") {
-        throw new RuntimeError(
-          "precondition",
-          `Cannot mount volume "${name}": its data is missing at "${path}"`,
-        );
-      }
-      const layers = snapshotLayers(snapshot) ?? [];
-      await fillVolume(path, { layers, source: target, layerFiles: this.#layerFiles, signal });
+    const isNew = !await exists(path);
+    if (isNew && volume.workload !== "") {
+      throw new RuntimeError(
+        "precondition",
+        `Cannot mount volume "${name}": its data is missing at "${path}"`,
+      );
     }
+    await this.#fill(mount, { ...request, isNew });
     const workload = container.name ?? container.hostname;
     // The write waits for the disk, which would prolong the gap between a replica and its successor.
     const isRecorded = volume.workload === workload && volume.target === target && !volume.isProvisional;
     if (!isRecorded) await this.#volumes.put({ ...volume, workload, target });
     return path;
+  }
+
+  /** Gives the mounted part of a volume its first content. `isNew` is whether the volume has no data directory yet. */
+  async #fill(
+    { name, target, subpath = "", isNoCopy }: VolumeMount,
+    { container, snapshot, signal, isNew }: MountRequest & { isNew: boolean },
+  ): Promise<void> {
+    const path = this.#volumes.dataPath(name);
+    const image = {
+      layers: snapshotLayers(snapshot) ?? [],
+      source: target,
+      layerFiles: this.#layerFiles,
+      signal,
+    };
+    if (isNew && subpath === "" && !isNoCopy) return await fillVolume(path, image);
+    if (isNew) await makeDirectory(path, { mode: 0o755 });
+    const file = container.files?.find((each) => each.target === target);
+    if (file !== undefined) return await seedFile(path, { name: subpath, file });
+    using part = this.#folders.openPart(path, subpath);
+    if (!isNoCopy) await fillIfEmpty(part.path, { ...image, draft: `${path}.fill-${fnv1a(subpath)}` });
   }
 }
 
@@ -155,7 +185,7 @@ async function allMounts(
   if (given.length + targets.length > MAX_MOUNTS) {
     throw refusal(container.id, `it has more than ${MAX_MOUNTS} mounts`);
   }
-  const problem = targets.map(targetProblem).find((each) => each !== undefined);
+  const problem = targets.map((target) => targetProblem(target)).find((each) => each !== undefined);
   if (problem !== undefined) {
     throw refusal(container.id, `a volume of the image has no valid path: ${problem}`);
   }
@@ -173,16 +203,33 @@ async function allMounts(
 /** Returns a mount for the OCI spec. `volumePath` returns the directory of a volume's data. */
 async function resolveMount(
   mount: ContainerMount,
-  { memoryBytes }: MountRequest["container"],
-  volumePath: (volume: ContainerMount & { type: "volume" }) => Promise<string> | string,
+  volumePath: (volume: VolumeMount) => Promise<string> | string,
 ): Promise<SpecMount> {
-  const { target, isReadOnly } = mount;
-  if (mount.type === "tmpfs") {
-    const size = `size=${mount.sizeBytes ?? Math.floor(memoryBytes / 2)}`;
-    return specMount("tmpfs", { source: "tmpfs", target, isReadOnly }, ["noexec", "mode=1777", size]);
+  const specMount = (type: string, source: string, options: readonly string[]) => (
+    { destination: mount.target, type, source, options: [...options, ...mount.isReadOnly ? ["ro"] : []] }
+  );
+  switch (mount.type) {
+    case "tmpfs": {
+      const { options = [], sizeBytes } = mount;
+      const defaults = ["noexec", ...FLAGS].filter((flag) => !options.includes(flag.slice("no".length)));
+      return specMount("tmpfs", "tmpfs", [
+        ...defaults,
+        ...options,
+        ...sizeBytes === undefined ? [] : [`size=${sizeBytes}`],
+      ]);
+    }
+    case "bind": {
+      // The container's cgroup decides which of the node's devices it can open.
+      const flags = kernelDirectory(mount.source) === "/dev" ? ["nosuid"] : FLAGS;
+      return specMount("bind", mount.source, ["rbind", mount.propagation ?? "rprivate", ...flags]);
+    }
+    case "volume":
+      return specMount("bind", posix.join(await volumePath(mount), mount.subpath ?? ""), [
+        "rbind",
+        "rprivate",
+        ...FLAGS,
+      ]);
   }
-  const source = mount.type === "bind" ? mount.source : await volumePath(mount);
-  return specMount("bind", { source, target, isReadOnly }, ["rbind", "rprivate"]);
 }
 
 interface VolumeRequest extends MountRequest {
@@ -195,85 +242,18 @@ export function mountsOf(spec: Record<string, unknown>): readonly SpecMount[] {
   return (spec as { mounts?: SpecMount[] }).mounts ?? [];
 }
 
-/** Reports whether a mount is a volume or a directory of the host, and not a tmpfs or one of the default mounts. */
+/** Reports whether a mount is a volume or a path of the host, and not a tmpfs or one of the default mounts. */
 export function isDirectoryMount({ options }: Partial<SpecMount>): boolean {
   return options?.includes("rbind") ?? false;
 }
 
-function specMount(
-  type: string,
-  { source, target, isReadOnly }: { source: string; target: string; isReadOnly: boolean },
-  options: readonly string[],
-): SpecMount {
-  return {
-    destination: target,
-    type,
-    source,
-    options: [...options, ...FLAGS, ...isReadOnly ? ["ro"] : []],
-  };
-}
-
-async function exists(path: string): Promise<boolean> {
-  return await Deno.lstat(path).catch(ignoreMissing) !== undefined;
+/** Returns the files of a container that are held in memory: all but those that are the first content of a file in a volume. */
+export function filesInMemory(
+  { files = [], mounts = [] }: Pick<ContainerSpec, "files" | "mounts">,
+): RamFile[] {
+  return files.filter((file) => !mounts.some(({ target }) => target === file.target));
 }
 
 function refusal(id: string, reason: string): RuntimeError {
   return new RuntimeError("invalid", `Cannot create container "${id}": ${reason}`);
-}
-
-const COPY_TIMEOUT_MS = 10 * 60_000;
-/**
- * Shell script that mounts the layers $2, relative to the directory $1, at $3, and copies their files to $4, with owners, modes and
- * attributes. It runs in a mount namespace of its own, so the mount ends with the script.
- *
- * mount(8) of util-linux 2.39 and later must use mount(2), because fsconfig(2) limits each option to 255 bytes.
- */
-const COPY =
-  'cd -- "$1" && LIBMOUNT_FORCE_MOUNT2=always mount -t overlay -o "ro,lowerdir=$2" overlay "$3" && ' +
-  'cp -aT -- "$3" "$4"';
-
-/** Options of {@linkcode fillVolume}. */
-export interface FillOptions {
-  /** Directories of the image's layers, topmost first. */
-  layers: readonly string[];
-  /** Path of the directory in the image. */
-  source: string;
-  layerFiles: LayerAccess;
-  signal?: AbortSignal;
-}
-
-/**
- * Creates the data directory `path` of a volume atomically and durably. It contains a copy of the image's directory `source`, or is empty if
- * the image has no such directory.
- */
-export async function fillVolume(path: string, options: FillOptions): Promise<void> {
-  const { layers, source, layerFiles, signal } = options;
-  const [draft, image, links] = [`${path}.new`, `${path}.image`, `${path}.layers`];
-  for (const each of [draft, image, links]) await removeAll(each);
-  const found = await findLayeredDirectory(layers, source, layerFiles);
-  if (found === undefined) await Deno.mkdir(draft, { mode: 0o755 });
-  else {
-    await Deno.mkdir(image);
-    await Deno.mkdir(links);
-    // The kernel limits the length of mount options, so the layers get short names. A read-only overlay needs at least two layers, so an
-    // empty one is added.
-    for (const [index, directory] of [...found, image].entries()) {
-      await Deno.symlink(directory, `${links}/${index}`);
-    }
-    const names = Array.from({ length: found.length + 1 }, (_, index) => index).join(":");
-    const args = ["--mount", "sh", "-c", COPY, "sh", links, names, image, draft];
-    const { code, stderr } = await runCommand({
-      program: "unshare",
-      args,
-      timeoutMs: COPY_TIMEOUT_MS,
-      signal,
-    });
-    if (code !== 0) {
-      throw new RuntimeError("failed", `Cannot copy "${source}" of the image to a volume: ${stderr.trim()}`);
-    }
-    await syncTree(draft, signal);
-  }
-  await Deno.rename(draft, path);
-  await syncDirectory(dirname(path));
-  for (const each of [image, links]) await removeAll(each);
 }

@@ -2,12 +2,19 @@ import assert from "node:assert/strict";
 import type { LayerAccess } from "../oci/layered_fs.ts";
 import { ContainerMounts } from "./container_mounts.ts";
 import { VolumeStore } from "./mod.ts";
+import type { MountCalls } from "../userns/mount_calls.ts";
+import { FolderMounts } from "./folder_mounts.ts";
+
+function foldersOf(volumesDir: string): FolderMounts {
+  return new FolderMounts({ volumesDir, allowlist: { paths: () => [] }, calls: {} as MountCalls });
+}
 
 Deno.test("containers that start together can share a new volume", async () => {
   const dir = await Deno.makeTempDir({ prefix: "hc-mounts-" });
   try {
     const store = new VolumeStore(dir);
-    const mounts = new ContainerMounts(store, {} as LayerAccess);
+    using folders = foldersOf(dir);
+    const mounts = new ContainerMounts(store, { layerFiles: {} as LayerAccess, folders });
     for (const name of Array.from({ length: 20 }, (_, i) => `files-${i}`)) {
       await store.put({ name, createdAtMs: 1, workload: "", target: "" });
       await Promise.all(["a", "b", "c"].map(async (id) => {
@@ -25,7 +32,11 @@ Deno.test("containers that start together can share a new volume", async () => {
 });
 
 Deno.test("volumes that an image declares among the kernel's files are ignored", async () => {
-  const mounts = new ContainerMounts(new VolumeStore("/nonexistent"), {} as LayerAccess);
+  using folders = foldersOf("/nonexistent");
+  const mounts = new ContainerMounts(new VolumeStore("/nonexistent"), {
+    layerFiles: {} as LayerAccess,
+    folders,
+  });
   const container = { id: "a", hostname: "a", memoryBytes: 1 };
   const declared = ["/sys/fs/cgroup", "/dev/snd/", "proc"];
   assert.deepEqual((await mounts.prepare({ container, declared, snapshot: [] })).mounts, []);

@@ -75,7 +75,7 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
       const create = () => bench.engine.create(spec);
       const refused = async (step: string, start: () => Promise<unknown>) => {
         using _link = linkAt(step);
-        await assert.rejects(start(), /Cannot mount directory .* symbolic link/);
+        await assert.rejects(start(), /Cannot mount .* symbolic link/);
       };
       await refused("spec", () => bench.engine.createStandby(spec));
       // The source is opened in the step `opening`, and the runtime mounts it in the step "task".
@@ -133,7 +133,7 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
     bench.allowedMounts = ["/usr"];
     await bench.newAgent();
     await bench.engine.end(id, { graceMs: 0 });
-    await assert.rejects(bench.engine.restart(id), /it is no directory within \/usr/);
+    await assert.rejects(bench.engine.restart(id), /the node does not allow it/);
     await bench.engine.remove(id, { graceMs: 0 });
   });
   await assertClean(bench, "containers had folders");

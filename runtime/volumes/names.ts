@@ -72,19 +72,73 @@ const MAX_TARGET_LENGTH = 1_024;
 /** Paths at and below which nothing can be mounted, except for /dev/shm. */
 const RESERVED = ["/proc", "/sys", "/dev"];
 
-/** Validates a mount path in a container. Returns the reason if nothing can be mounted there; undefined if the path is valid. */
-export function targetProblem(path: string): string | undefined {
+/** Files of the kernel's directories that a file of the node can replace. Those in /proc are the ones that runc permits. */
+const REPLACEABLE =
+  /^\/(proc\/(cpuinfo|diskstats|meminfo|stat|swaps|uptime|loadavg|slabinfo|net\/dev)|dev\/(log|u?random))$/;
+
+/** Paths of the node that tell nothing about it but its time zone. Every container can mount them, always read-only. */
+export const PUBLIC_PATHS = [
+  "/etc/localtime",
+  "/etc/timezone",
+  "/usr/share/zoneinfo",
+  "/dev/null",
+  "/dev/zero",
+  "/dev/random",
+  "/dev/urandom",
+];
+
+/** Reports whether a normalized path is a folder or lies in it. */
+export function isWithin(path: string, folder: string): boolean {
+  return `${path}/`.startsWith(posix.join(folder, "/"));
+}
+
+/** Reports whether a path is within {@linkcode PUBLIC_PATHS}. */
+export function isPublicPath(path: string): boolean {
+  return PUBLIC_PATHS.some((each) => isWithin(posix.normalize(path), each));
+}
+
+/** Reports whether the kernel provides the files at a path. */
+export function isKernelPath(path: string): boolean {
+  return kernelDirectory(path) !== undefined;
+}
+
+/** Reports whether a path of the node belongs to its operating system, and thus holds no data of a workload. */
+export function isSystemPath(path: string): boolean {
+  const folders = [...PUBLIC_PATHS, "/lib/modules", "/usr/lib/modules", "/etc/machine-id"];
+  return ["/", "/dev/shm", "/run", "/var/run"].includes(path) ||
+    /^(\/var)?\/run\/(dbus|udev|systemd)(\/|$)/.test(path) ||
+    isKernelPath(path) || folders.some((folder) => isWithin(path, folder));
+}
+
+/** Splits a path in the data of a volume; `subpath` is empty for all of it. Returns undefined for other paths. */
+export function volumePart(
+  path: string,
+  volumesDir: string,
+): { dataPath: string; subpath: string } | undefined {
+  const [name, data, ...rest] = posix.relative(volumesDir, path).split("/");
+  if (name === ".." || data !== "data") return undefined;
+  return { dataPath: `${volumesDir}/${name}/data`, subpath: rest.join("/") };
+}
+
+/**
+ * Validates a mount path in a container. Returns the reason if nothing can be mounted there; undefined if the path is valid. `source`
+ * is that of a bind mount: /sys and /dev can be the node's, but not files of a workload, which runtimes would trust.
+ */
+export function targetProblem(path: string, source?: string): string | undefined {
   if (!path.startsWith("/") || /\p{Cc}/u.test(path)) return "it is not an absolute path";
   if (path.length > MAX_TARGET_LENGTH) return `it is longer than ${MAX_TARGET_LENGTH} characters`;
   if (path === "/" || posix.normalize(path) !== path || path.endsWith("/")) {
     return "it is the root, or not written in its shortest form";
   }
   const reserved = kernelDirectory(path);
+  if (source !== undefined && (REPLACEABLE.test(path) || (source === path && reserved !== "/proc"))) {
+    return undefined;
+  }
   return reserved === undefined ? undefined : `${reserved} belongs to the kernel`;
 }
 
 /** Returns the directory of the kernel's files that contains a path at which nothing can be mounted; undefined for other paths. */
 export function kernelDirectory(path: string): string | undefined {
-  if (path === "/dev/shm") return undefined;
+  if (isWithin(path, "/dev/shm")) return undefined;
   return RESERVED.find((each) => path === each || path.startsWith(`${each}/`));
 }

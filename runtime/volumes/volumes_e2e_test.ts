@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { EngineBench } from "../container/testing.ts";
 import type { ContainerMount } from "../engine.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
-import { fillVolume } from "./container_mounts.ts";
+import { fillVolume } from "./fill.ts";
 
 async function shell(bench: EngineBench, id: string, script: string): Promise<string> {
   await using session = await bench.engine.exec(id, { args: ["sh", "-c", `exec 2>&1; ${script}`] });

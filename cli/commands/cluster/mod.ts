@@ -7,7 +7,7 @@
 import { Argument, type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, collected, jsonOption, parsed } from "../../options/mod.ts";
+import { clientCommand, collected, dataDirOption, jsonOption, parsed } from "../../options/mod.ts";
 import { parseDuration } from "../../parse/duration.ts";
 import { parseInteger, parsePair } from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
@@ -247,7 +247,23 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
       const { check } = await import("./check.ts");
       finish(await check(app, options, io));
     });
-  clientCommand(program.command("node").description("decide about nodes"), "lost")
+  const node = program.command("node").description("decide about nodes");
+  const allowances = "/PATH, /PATH:ro, /PATH:suid, device:NAME, host-network, host-pid or privileged";
+  node.command("allow").description("let workloads use something of this machine, and list what they may use")
+    .argument("[what...]", allowances)
+    .addOption(dataDirOption())
+    .action(async (texts, options) => {
+      const { nodeAllow } = await import("./node_allow.ts");
+      finish(await nodeAllow(texts, options, io));
+    });
+  node.command("disallow").description("take back what workloads may use of this machine")
+    .argument("<what...>", allowances)
+    .addOption(dataDirOption())
+    .action(async (texts, options) => {
+      const { nodeDisallow } = await import("./node_allow.ts");
+      finish(await nodeDisallow(texts, options, io));
+    });
+  clientCommand(node, "lost")
     .description("give up nodes that will not return, and continue their workloads from backups")
     .argument("<node...>", "names or ids")
     // Not set by a variable or a file, which would confirm every later loss too.

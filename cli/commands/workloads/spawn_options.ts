@@ -11,7 +11,7 @@ import type { Io } from "../../io.ts";
 import { accumulated, collected, jsonOption, type OptionsOf, parsed } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
 import { parseBackupPolicy } from "../../parse/backup.ts";
-import { parseMount, parseVolume } from "../../parse/mounts.ts";
+import { parseMount, parseTmpfs, parseVolume } from "../../parse/mounts.ts";
 import { parseSecret, secretFields } from "../../parse/secrets.ts";
 import {
   parseBytes,
@@ -116,7 +116,7 @@ export function spawnRequest(
     health: healthRequest(options),
     shmSizeBytes: BigInt(options.shmSize ?? 0),
     dns: options.dns,
-    mounts: [...(options.volume ?? []), ...(options.mount ?? [])],
+    mounts: [...(options.volume ?? []), ...(options.mount ?? []), ...(options.tmpfs ?? [])],
     userns: options.userns,
     backup: options.backup,
     ...secretFields(options.secret),
@@ -372,6 +372,7 @@ function addResourceOptions(command: Command) {
         parseMount,
       ),
     )
+    .addOption(collected("--tmpfs <path[:options]>", "folder in memory, e.g. /run:exec,size=64m", parseTmpfs))
     .addOption(
       parsed(
         "--backup <every=…,copies=…,keep=…,restore-after=…>",

@@ -19,7 +19,8 @@ import { completeFolders } from "./pinned_folders.ts";
 import { PULL_KEYS } from "./pull_policy.ts";
 import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
 import { entriesOf, entryOf, invalid, isNull, type Value } from "../value.ts";
-import { readTmpfs, readVolumes } from "./volumes.ts";
+import { readTmpfs } from "./volume_entry.ts";
+import { readVolumes } from "./volumes.ts";
 
 /** Readers for the keys of a service in Compose. */
 export const SERVICE_KEYS: KeyReaders = {

@@ -1,9 +1,8 @@
 import { createHash } from "node:crypto";
-import { relative, resolve } from "node:path";
-import { create } from "@bufbuild/protobuf";
-import { MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { join, relative, resolve } from "node:path";
+import { isPublicPath } from "../../../runtime/volumes/names.ts";
 import { printable } from "../../output/mod.ts";
-import { parseBytes } from "../../parse/values.ts";
+import { parseTmpfs } from "../../parse/mounts.ts";
 import { accessOf } from "../contents.ts";
 import { MAX_CONTENT_BYTES } from "../limits.ts";
 import { fileProblem, readBytes, statOf } from "../local_files.ts";
@@ -19,68 +18,63 @@ import {
   textOf,
   type Value,
 } from "../value.ts";
-import { splitVolume, targetOf } from "../volume_syntax.ts";
 import { externalName } from "./external.ts";
 import type { Project, ServiceDraft } from "./service_draft.ts";
+import { addMount, type VolumeEntry, volumeEntry } from "./volume_entry.ts";
 
-/** Options that every tmpfs has by default. They are ignored without a note. */
-const USUAL_TMPFS_OPTIONS = ["rw", "noexec", "nosuid", "nodev", "mode=1777"];
+/** Sockets of container engines. Through one, a service would control its node. */
+const ENGINE_SOCKET = /\/(docker|podman|containerd|crio)\.sock(\.raw)?$/;
+/** Paths in /dev that are no devices. */
+const NO_DEVICE = /^\/dev\/(shm|log|disk|hugepages|mqueue)(\/|$)/;
 
 /** Adds the mounts that a service defines in `volumes`. */
 export async function readVolumes(value: Value, draft: ServiceDraft): Promise<void> {
-  for (const item of itemsOf(value)) {
-    const entry = volumeEntry(item);
-    switch (entry.type) {
-      case "tmpfs":
-        addMount(draft, entry, { type: "tmpfs", source: "" });
-        break;
-      case "bind":
-        await mountPath(entry, draft);
-        break;
-      case "volume":
-        await mountVolume(entry, draft);
-        break;
-      default:
-        throw invalid(item, `the type "${printable(entry.type)}" is none of volume, bind and tmpfs`);
-    }
+  // As in Compose, the last entry for a target counts.
+  const entries = new Map(itemsOf(value).map(volumeEntry).map((entry) => [entry.target, entry]));
+  for (const entry of entries.values()) await mountEntry(entry, { draft, owner: draft.service.name });
+}
+
+/** Adds the mount of one entry of `volumes`. `owner` is the name of the service that lists it. */
+export async function mountEntry(
+  entry: VolumeEntry,
+  { draft, owner }: { draft: ServiceDraft; owner: string },
+): Promise<void> {
+  switch (entry.type) {
+    case "tmpfs":
+      return addMount(draft, entry, { type: "tmpfs", ...entry.tmpfs });
+    case "bind":
+      return await mountPath(entry, draft);
+    case "volume":
+      return await mountVolume(entry, { draft, owner });
+    default:
+      throw invalid(entry.item, `the type "${printable(entry.type)}" is none of volume, bind and tmpfs`);
   }
 }
 
-/** Adds the tmpfs mounts that a service defines in `tmpfs`, such as `/run:size=64m`. */
-export function readTmpfs(value: Value, draft: ServiceDraft): void {
-  for (const item of itemsOf(value)) {
-    const [target, options = "", ...more] = textOf(item).split(":");
-    if (more.length > 0) throw invalid(item, "it must be /path or /path:size=SIZE");
-    let sizeBytes = 0;
-    for (const option of options.split(",").filter((each) => each !== "")) {
-      const [, size] = /^size=(.+)$/.exec(option) ?? [];
-      if (size !== undefined) sizeBytes = parsedBy({ ...item, kind: "scalar", value: size }, parseBytes);
-      else if (!USUAL_TMPFS_OPTIONS.includes(option)) {
-        draft.project.notes.add(item, `the option ${option} has no effect`);
-      }
-    }
-    const entry = { item, type: "tmpfs", target, isReadOnly: false, sizeBytes };
-    addMount(draft, entry, { type: "tmpfs", source: "" });
-  }
-}
-
-async function mountVolume(entry: VolumeEntry, draft: ServiceDraft): Promise<void> {
+async function mountVolume(
+  entry: VolumeEntry,
+  { draft, owner }: { draft: ServiceDraft; owner: string },
+): Promise<void> {
   const { item, source, target } = entry;
   const { name } = draft.project;
   if (source === undefined) {
     // Two dots prevent collisions with the volumes of local folders, whose names contain only single dots.
     const path = target.slice(1).replace(/[^A-Za-z0-9_-]/g, ".");
-    return addMount(draft, entry, { type: "volume", source: `${name}.${draft.service.name}..${path}` });
+    return addMount(draft, entry, { type: "volume", source: `${name}.${owner}..${path}`, ...entry.volume });
   }
   const definition = entriesOf(entryOf(draft.project.model, "volumes")).get(source);
   if (definition === undefined) {
     throw invalid(item, `there is no volume "${printable(source)}" below volumes`);
   }
   const folder = boundFolder(definition);
-  if (folder !== undefined) return await mountPath({ ...entry, source: folder }, draft);
+  if (folder !== undefined) {
+    return await mountPath({ ...entry, source: join(folder, entry.volume.subpath ?? "") }, draft);
+  }
+  const options = entryOf(definition, "driver_opts"), type = entryOf(options, "type");
+  if (type !== undefined && textOf(type) === "tmpfs") return mountMemory(entry, { draft, options: options! });
   const volume = volumeName(definition, source, draft.project);
   if (externalName(definition, source) !== undefined) draft.service.externalVolumes.push(volume);
-  addMount(draft, entry, { type: "volume", source: volume });
+  addMount(draft, entry, { type: "volume", source: volume, ...entry.volume });
 }
 
 /** Returns the cluster-wide name of a volume that the Compose file defines. */
@@ -106,54 +100,21 @@ function volumeName(definition: Value, key: string, { name, notes }: Project): s
   return externalName(definition, key) ?? (given === undefined ? `${name}_${key}` : textOf(given));
 }
 
-/** Ignored options of the short volume syntax: SELinux labels, consistency, bind propagation, `nocopy` and `U`. */
-const SHARING_OPTIONS = [
-  "z",
-  "Z",
-  "cached",
-  "delegated",
-  "consistent",
-  "rprivate",
-  "private",
-  "rslave",
-  "rshared",
-  "nocopy",
-  "U",
-];
-
-/** Parses an item of a service's `volumes`, in its short or long form. */
-function volumeEntry(item: Value): VolumeEntry {
-  return item.kind === "mapping" ? longForm(item) : shortForm(item);
-}
-
-function shortForm(item: Value): VolumeEntry {
-  const { source, options } = splitVolume(item);
-  const other = options.find((option) => !["ro", "rw", ...SHARING_OPTIONS].includes(option));
-  if (other !== undefined) throw invalid(item, `"${printable(other)}" is no option of a volume, such as ro`);
-  return {
-    item,
-    type: source !== undefined && /^[./~]/.test(source) ? "bind" : "volume",
-    ...(source !== undefined && { source }),
-    target: targetOf(item),
-    isReadOnly: options.includes("ro"),
-    sizeBytes: 0,
-  };
-}
-
-function longForm(item: Value): VolumeEntry {
-  const source = entryOf(item, "source");
-  const readOnly = entryOf(item, "read_only");
-  const size = entryOf(entryOf(item, "tmpfs"), "size");
-  const subpath = entryOf(entryOf(item, "volume"), "subpath");
-  if (subpath !== undefined) throw invalid(subpath, "a part of a volume cannot be mounted");
-  return {
-    item,
-    type: textOf(requiredEntry(item, "type")),
-    ...(source !== undefined && { source: textOf(source) }),
-    target: targetOf(item),
-    isReadOnly: readOnly !== undefined && booleanOf(readOnly),
-    sizeBytes: size === undefined ? 0 : parsedBy(size, parseBytes),
-  };
+/**
+ * Mounts a volume with `driver_opts: {type: tmpfs}`. A tmpfs belongs to one container, so services that share the volume get one on
+ * the disk.
+ */
+function mountMemory(entry: VolumeEntry, { draft, options }: { draft: ServiceDraft; options: Value }): void {
+  const { sections, notes, name } = draft.project;
+  const entries = sections.flatMap((section) => itemsOf(entryOf(section, "volumes"))).map(volumeEntry);
+  if (entries.filter(({ type, source }) => type === "volume" && source === entry.source).length > 1) {
+    notes.add(options, "they have no effect: a volume that is mounted several times is on the node's disk");
+    return addMount(draft, entry, { type: "volume", source: `${name}_${entry.source}`, ...entry.volume });
+  }
+  const given = entryOf(options, "o");
+  const parse = (text: string) => parseTmpfs(`${entry.target}:exec,${text}`);
+  notes.add(options, "the tmpfs begins empty, without the files of the image");
+  addMount(draft, entry, given === undefined ? parse("") : parsedBy(given, parse));
 }
 
 /**
@@ -164,34 +125,10 @@ function boundFolder(definition: Value | undefined): string | undefined {
   const options = entryOf(definition, "driver_opts");
   const mode = entryOf(options, "o");
   const device = entryOf(options, "device");
-  if (mode === undefined || device === undefined || !textOf(mode).split(",").includes("bind")) {
+  if (mode === undefined || device === undefined || !/(^|,) *r?bind *(,|$)/.test(textOf(mode))) {
     return undefined;
   }
   return textOf(device);
-}
-
-/** An entry of `volumes` in its long form. */
-interface VolumeEntry {
-  /** Item of the Compose file that defines the mount. */
-  item: Value;
-  type: string;
-  /** Name of the volume, or path of the mounted file or folder. Absent for an anonymous volume. */
-  source?: string;
-  target: string;
-  isReadOnly: boolean;
-  /** Maximum size of a tmpfs, in bytes. Zero means half of the workload's memory. */
-  sizeBytes: number;
-}
-
-/** Adds a mount to the spawn request. */
-function addMount(
-  { template }: ServiceDraft,
-  { target, isReadOnly: readOnly, sizeBytes }: VolumeEntry,
-  mount: { type: string; source: string },
-): void {
-  template.mounts.push(
-    create(MountSchema, { ...mount, target, readOnly, sizeBytes: BigInt(sizeBytes) }),
-  );
 }
 
 /** Time zone files of this machine. Their content is sent with the application, so that services use the same time zone. */
@@ -209,15 +146,15 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
   const source = entry.source ?? requiredEntry(item, "source").path;
   const { folder } = item.source;
   const path = localPath(source, { item, project: draft.project });
-  if (path.startsWith("/dev/")) return useDevice(path, { entry, draft });
-  if (/\.sock$/.test(path)) {
+  if (isDevice(path, draft)) return void draft.template.devices.push(`${path}:${entry.target}`);
+  if (ENGINE_SOCKET.test(path)) {
     throw invalid(
       item,
       `with the socket ${printable(path)} the service would control its node, which is not supported`,
     );
   }
   const isBeside = !/^[/~]/.test(source) || path.startsWith(`${folder}/`);
-  if (!isBeside && !TIME_ZONE_FILES.includes(path)) return mountFolder({ ...entry, source: path }, draft);
+  if (!isBeside && !TIME_ZONE_FILES.includes(path)) return mountFromNode({ ...entry, source: path }, draft);
   const stat = statOf(path);
   if (stat !== undefined && !TIME_ZONE_FILES.includes(path)) draft.project.reaches.file(path, item.path);
   if (stat?.isFile) return sendFile(path, { entry, stat, draft });
@@ -227,8 +164,14 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
       "there is no such file here, so the service has the time zone of its image",
     );
   }
+  if (stat === undefined && !entry.bind.createSource) {
+    throw invalid(item, `there is no "${printable(source)}", and create_host_path is false`);
+  }
   if (stat === undefined && isFileName(source, entry.target)) {
-    throw invalid(item, `there is no file "${printable(source)}"`);
+    draft.project.notes.add(
+      item,
+      `there is no file "${printable(source)}", so the service gets an empty folder, as in Docker`,
+    );
   }
   if (stat !== undefined && !stat.isDirectory) {
     throw invalid(item, `"${printable(source)}" is neither a file nor a folder`);
@@ -266,46 +209,70 @@ function writtenFolders(project: Project): Set<string> {
 }
 
 /**
- * Reports whether a missing path was probably meant as a file: both the source and the target have a file extension. Docker would
- * create a folder instead.
+ * Reports whether a missing path was probably meant as a file: both the source and the target have a file extension.
  */
 function isFileName(source: string, target: string): boolean {
   return [source, target].every((path) => /\.(?!d$)[a-z0-9]{1,5}$/i.test(path));
 }
 
-/** Gives the service access to a device that the Compose file lists in `volumes` instead of `devices`. */
-function useDevice(path: string, { entry, draft }: { entry: VolumeEntry; draft: ServiceDraft }): void {
-  if (/^\/dev\/(null|zero|u?random|full|shm)$/.test(path)) {
-    draft.project.notes.add(entry.item, "it has no effect: each service has its own");
-  } else draft.template.devices.push(`${path}:${entry.target}`);
+/** Reports whether a path in `volumes` is meant as one of `devices`. A privileged service has them all, and also sees new ones. */
+function isDevice(path: string, { section }: ServiceDraft): boolean {
+  const privileged = entryOf(section, "privileged");
+  return path.startsWith("/dev/") && !NO_DEVICE.test(path) && !isPublicPath(path) &&
+    !(privileged && booleanOf(privileged));
 }
 
-/** Bind-mounts a folder of the service's node. */
-function mountFolder(entry: VolumeEntry & { source: string }, draft: ServiceDraft): void {
-  draft.project.notes.add(
-    entry.item,
-    `it is the folder ${entry.source} of the service's node, whose agent must allow it by --allow-mount`,
-  );
-  addMount(draft, entry, { type: "bind", source: entry.source });
+/** Bind-mounts a folder, file or socket of the service's node. */
+function mountFromNode(entry: VolumeEntry & { source: string }, draft: ServiceDraft): void {
+  const { item, source, bind } = entry;
+  if (!isPublicPath(source)) {
+    draft.project.notes.add(item, `it is ${printable(source)} of the service's node`);
+  }
+  // A folder in the place of a socket would keep its server from starting.
+  const createSource = bind.createSource && !/[._]sock(et)?$/.test(source);
+  addMount(draft, entry, { type: "bind", source, ...bind, createSource });
 }
 
+/** Sends a file with the application. If a service can write to it, it is the first content of a file in a volume. */
 function sendFile(
   path: string,
   { entry, stat, draft }: { entry: VolumeEntry; stat: Deno.FileInfo; draft: ServiceDraft },
 ): void {
   const { project, template } = draft;
+  const writers = project.sections.filter(canKeepFiles);
+  const isKept = !TIME_ZONE_FILES.includes(path) && canKeepFiles(draft.section) &&
+    writtenFolders({ ...project, sections: writers }).has(path);
   try {
     const data = readBytes(path, MAX_CONTENT_BYTES);
-    const target = { path: entry.target, access: accessOf(stat), isDirectory: false };
-    template.files.push(project.contents.add(data, target));
+    const access = isKept
+      ? { uid: stat.uid ?? 0, gid: stat.gid ?? 0, mode: (stat.mode ?? 0o644) & 0o777 }
+      : accessOf(stat);
+    template.files.push(project.contents.add(data, { path: entry.target, access, isDirectory: false }));
   } catch (error) {
     throw invalid(entry.item, `Cannot read "${printable(entry.source!)}": ${fileProblem(error)}`, {
       cause: error,
     });
   }
-  if (!entry.isReadOnly) {
-    project.notes.add(entry.item, "the file is sent with the application; the service cannot change it");
+  if (isKept) {
+    const volume = `${project.name}.${folderName(relative(project.model.source.folder, path))}`;
+    addMount(draft, entry, { type: "volume", source: volume, subpath: "file" });
+    project.notes.add(
+      entry.item,
+      `the file is kept in the volume ${volume}; with :ro the service needs none, and is updated without a gap`,
+    );
+  } else if (!entry.isReadOnly && !TIME_ZONE_FILES.includes(path)) {
+    project.notes.add(entry.item, "the file is sent to each replica; the service cannot change it");
   }
+}
+
+/** Reports whether a service has one replica, so that a volume for a file does not keep others from their nodes. */
+function canKeepFiles(section: Value): boolean {
+  const deploy = entryOf(section, "deploy");
+  const [replicas, mode] = [
+    entryOf(deploy, "replicas") ?? entryOf(section, "scale"),
+    entryOf(deploy, "mode"),
+  ];
+  return !(replicas && Number(textOf(replicas)) > 1) && !(mode && textOf(mode) === "global");
 }
 
 /** Adds a folder's files to those sent with the application. Returns false if the folder is too large. */

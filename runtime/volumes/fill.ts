@@ -1,0 +1,144 @@
+/** The first content of volumes: the files of an image, or a file of the project. */
+
+import { createHash } from "node:crypto";
+import { dirname } from "node:path";
+import type { RamFile } from "../container_options.ts";
+import { runCommand } from "../lib/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { exists, ignoreMissing, removeAll, syncDirectory, syncFile, syncTree } from "../lib/files.ts";
+import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
+import { nameWithTime } from "./names.ts";
+
+const COPY_TIMEOUT_MS = 10 * 60_000;
+/**
+ * Shell script that mounts the layers $2, relative to the directory $1, at $3, and copies their files to $4, with owners, modes and
+ * attributes. It runs in a mount namespace of its own, so the mount ends with the script.
+ *
+ * mount(8) of util-linux 2.39 and later must use mount(2), because fsconfig(2) limits each option to 255 bytes.
+ */
+const COPY =
+  'cd -- "$1" && LIBMOUNT_FORCE_MOUNT2=always mount -t overlay -o "ro,lowerdir=$2" overlay "$3" && ' +
+  'cp -aT -- "$3" "$4"';
+
+/** Options of {@linkcode fillVolume}. */
+export interface FillOptions {
+  /** Directories of the image's layers, topmost first. */
+  layers: readonly string[];
+  /** Path of the directory in the image. */
+  source: string;
+  layerFiles: LayerAccess;
+  signal?: AbortSignal;
+}
+
+/**
+ * Creates the data directory `path` of a volume atomically and durably. It contains a copy of the image's directory `source`, or is empty if
+ * the image has no such directory.
+ */
+export async function fillVolume(path: string, options: FillOptions): Promise<void> {
+  const { layers, source, layerFiles, signal } = options;
+  const [draft, image, links] = [`${path}.new`, `${path}.image`, `${path}.layers`];
+  for (const each of [draft, image, links]) await removeAll(each);
+  const found = await findLayeredDirectory(layers, source, layerFiles);
+  if (found === undefined) await Deno.mkdir(draft, { mode: 0o755 });
+  else {
+    await Deno.mkdir(image);
+    await Deno.mkdir(links);
+    // The kernel limits the length of mount options, so the layers get short names. A read-only overlay needs at least two layers, so an
+    // empty one is added.
+    for (const [index, directory] of [...found, image].entries()) {
+      await Deno.symlink(directory, `${links}/${index}`);
+    }
+    const names = Array.from({ length: found.length + 1 }, (_, index) => index).join(":");
+    const args = ["--mount", "sh", "-c", COPY, "sh", links, names, image, draft];
+    await copy({ program: "unshare", args }, options);
+    await syncTree(draft, signal);
+  }
+  await Deno.rename(draft, path);
+  await syncDirectory(dirname(path));
+  for (const each of [image, links]) await removeAll(each);
+}
+
+/**
+ * If the directory `path` in a volume is empty, gives it the files, owner and mode of the image's directory, as Docker does. It is not
+ * replaced, because other containers may have it mounted. The files wait in `draft`, outside the volume, from where the next call
+ * continues after a crash.
+ */
+export async function fillIfEmpty(
+  path: string,
+  { draft, ...options }: FillOptions & { draft: string },
+): Promise<void> {
+  const { layers, source, layerFiles } = options;
+  if (!await exists(draft)) {
+    if (!(await Deno.stat(path)).isDirectory || !await isEmpty(path)) return;
+    if (await findLayeredDirectory(layers, source, layerFiles) === undefined) return;
+    await fillVolume(draft, options);
+  }
+  const { uid, gid, mode } = await Deno.stat(draft);
+  await Deno.chown(path, uid, gid);
+  await Deno.chmod(path, mode! & 0o7777);
+  const args = [
+    draft,
+    "-mindepth",
+    "1",
+    "-maxdepth",
+    "1",
+    "-exec",
+    "mv",
+    "--no-clobber",
+    "-t",
+    `${path}/`,
+    "{}",
+    "+",
+  ];
+  await copy({ program: "find", args }, options);
+  await syncDirectory(path);
+  await removeAll(draft);
+}
+
+/**
+ * Writes a file of the project to the volume with the data directory `dataPath`, unless that has received this content last: then it
+ * keeps what containers have written. If new content replaces such changes, they remain as `NAME-DATE-TIME`.
+ */
+export async function seedFile(
+  dataPath: string,
+  { name, file }: { name: string; file: RamFile },
+): Promise<void> {
+  // Nothing in the volume is opened, because a container could have made it a link. The mark is the text of a link for that reason.
+  const [path, mark, draft] = [`${dataPath}/${name}`, `${dataPath}/.${name}.deployed`, `${dataPath}.file`];
+  const digest = createHash("sha256").update(file.data).update(`${file.uid}:${file.gid}:${file.mode}`).digest(
+    "hex",
+  );
+  const [lastDigest, lastMs] = (await Deno.readLink(mark).catch(ignoreMissing))?.split("@") ?? [];
+  const present = await Deno.lstat(path).catch(ignoreMissing);
+  if (present !== undefined && lastDigest === digest) return;
+  // In the past, so that each write changes it.
+  const seededAt = new Date((Math.floor(Date.now() / 1000) - 1) * 1000);
+  await removeAll(draft);
+  await Deno.writeFile(draft, file.data, { mode: 0o600 });
+  await Deno.chown(draft, file.uid, file.gid);
+  await Deno.chmod(draft, file.mode);
+  await Deno.utime(draft, seededAt, seededAt);
+  await syncFile(draft);
+  if (present !== undefined && present.mtime!.getTime() !== Number(lastMs)) {
+    await Deno.rename(path, `${dataPath}/${nameWithTime(name, Date.now())}`);
+  }
+  await Deno.rename(draft, path);
+  await Deno.symlink(`${digest}@${seededAt.getTime()}`, draft);
+  await Deno.rename(draft, mark);
+  await syncDirectory(dataPath);
+}
+
+async function copy(
+  command: { program: string; args: string[] },
+  { source, signal }: FillOptions,
+): Promise<void> {
+  const { code, stderr } = await runCommand({ ...command, timeoutMs: COPY_TIMEOUT_MS, signal });
+  if (code !== 0) {
+    throw new RuntimeError("failed", `Cannot copy "${source}" of the image to a volume: ${stderr.trim()}`);
+  }
+}
+
+async function isEmpty(path: string): Promise<boolean> {
+  for await (const _ of Deno.readDir(path)) return false;
+  return true;
+}

@@ -1,0 +1,158 @@
+/** Which files and folders of the node a container can mount. Nothing here changes them. */
+
+import { posix } from "node:path";
+import { allowCommand, type AllowedPath, notAllowed, pathEntry } from "../allowlist.ts";
+import type { BindMount } from "../container_options.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { isArmed, mountsAt } from "./mount_table.ts";
+import { isKernelPath, isPublicPath, isSystemPath, isWithin, PUBLIC_PATHS } from "./names.ts";
+
+/** Number of symbolic links in a path after which the kernel reports a loop. */
+const LINKS_OF_LOOP = 40;
+/** Links that the operating system makes, such as /lib, /var/run and /etc/localtime. */
+const SYSTEM_LINK = /^\/([^/]+|var\/[^/]+|(etc|usr|proc|sys|dev)\/.+)$/;
+
+type Source = Pick<BindMount, "source" | "isReadOnly" | "createsSource">;
+
+/** Why no filter of system calls can keep a container from creating setuid files. */
+export type FilterObstacle = "SYS_ADMIN" | "its seccomp profile" | "its runtime";
+
+/** The properties of a container that decide whether it can write to a folder of the node. */
+export interface Containment {
+  obstacle?: FilterObstacle;
+  hasUserNamespace?: boolean;
+}
+
+/**
+ * Returns bind mounts with sources that have no symbolic links, if all could be mounted now. Leaves out public files that this node
+ * lacks. Throws `precondition`, with one command for all that is not allowed. The paths can change until `FolderMounts` opens them.
+ */
+export async function resolveSources<M extends Source>(
+  mounts: readonly M[],
+  allowed: readonly AllowedPath[],
+): Promise<M[]> {
+  const found = [];
+  for (const mount of mounts) {
+    const { path, isMissing } = await follow(mount.source, allowed);
+    if (isMissing && isPublicPath(mount.source)) continue;
+    const isCreated = isMissing && mount.createsSource && !isKernelPath(path);
+    const access = mount.isReadOnly && !isCreated ? "ro" as const : "rw" as const;
+    found.push({ mount, path, access, isAbsent: isMissing && !isCreated });
+  }
+  const refused = found.filter((each) => allowedFolder(each, allowed) === undefined);
+  if (refused.length > 0) {
+    throw mountRefusal(refused[0].mount.source, notAllowed(...new Set(refused.map(pathEntry))));
+  }
+  const absent = found.find(({ isAbsent }) => isAbsent);
+  if (absent !== undefined) throw mountRefusal(absent.mount.source, "it does not exist on the node");
+  return found.map(({ mount, path }) => ({ ...mount, source: path }));
+}
+
+/**
+ * Returns the outermost allowed path that gives an access to a normalized path, by its text alone. That is safe only if no symbolic
+ * link is followed in either: a workload can replace any directory below an allowed folder, even another allowed one.
+ */
+export function allowedFolder(
+  { path, access }: AllowedPath,
+  allowed: readonly AllowedPath[],
+): string | undefined {
+  const rank = (each: AllowedPath["access"]) => ["ro", "rw", "suid"].indexOf(each);
+  const sufficient = allowed.filter((each) => rank(each.access) >= rank(access)).map((each) => each.path);
+  return [...sufficient, ...access === "ro" ? PUBLIC_PATHS : []].filter((each) => isWithin(path, each))
+    .sort()[0];
+}
+
+/** Reports whether a container could write setuid files through a mount, and the node has not accepted that. */
+export function needsSetuidGuard(
+  { source: path, isReadOnly }: Source,
+  { allowed, obstacle }: { allowed: readonly AllowedPath[]; obstacle: FilterObstacle | undefined },
+): boolean {
+  // Not every runtime locks the options of a mount.
+  return (!isReadOnly || obstacle === "SYS_ADMIN") &&
+    allowedFolder({ path, access: "suid" }, allowed) === undefined;
+}
+
+/** Throws the {@linkcode setuidRefusal} that a start with these results of {@linkcode resolveSources} would meet now. */
+export function checkSetuid(
+  mounts: readonly Source[],
+  options: { allowed: readonly AllowedPath[]; obstacle: FilterObstacle },
+): void {
+  const paths = mounts.filter((mount) => needsSetuidGuard(mount, options)).filter(
+    ({ source: path, isReadOnly }) => {
+      const folder = allowedFolder({ path, access: isReadOnly ? "ro" : "rw" }, options.allowed)!;
+      return [mountsAt(folder)[0], ...mountsAt(path)].some(isArmed);
+    },
+  ).map(({ source }) => source);
+  if (paths.length > 0) throw setuidRefusal(paths, options.obstacle);
+}
+
+/** Reports whether a container creates files through a mount, which must not get the host ids of its user namespace. */
+export function needsOwners({ source, isReadOnly }: Source): boolean {
+  // /run is a tmpfs, which cannot translate owners before Linux 6.3.
+  return !isReadOnly && !isSystemPath(source) && !["/run", "/dev/shm"].some((each) => isWithin(source, each));
+}
+
+/** Throws `precondition` if a container with a user namespace would write to a network file system, which cannot translate owners. */
+export function checkOwners(mounts: readonly Source[]): void {
+  for (const { source } of mounts.filter(needsOwners)) {
+    const remote = mountsAt(source).find(({ type }) => /^(nfs4?|cifs|smb3)$/.test(type));
+    if (remote === undefined) continue;
+    const remedy = "make it readonly, or use --userns host (in Compose, userns_mode: host)";
+    throw mountRefusal(
+      source,
+      `${remote.type} cannot translate the owners of files for a user namespace; ${remedy}`,
+    );
+  }
+}
+
+/** Returns the error for paths in which a container could leave setuid files that work on the node. */
+export function setuidRefusal(paths: readonly string[], obstacle: FilterObstacle): RuntimeError {
+  const command = allowCommand(...paths.map((path) => pathEntry({ path, access: "suid" })));
+  return mountRefusal(
+    paths[0],
+    `with ${obstacle} the workload could leave setuid files there; ${
+      obstacle === "SYS_ADMIN" ? "" : "make it readonly, "
+    }` +
+      `mount the allowed folder on the node with nosuid,nodev, or accept that there: ${command}`,
+  );
+}
+
+/** Returns the error for a source that cannot be mounted. */
+export function mountRefusal(source: string, reason: string, cause?: unknown): RuntimeError {
+  return new RuntimeError("precondition", `Cannot mount "${source.slice(0, 256)}": ${reason}`, { cause });
+}
+
+/** Resolves the symbolic links in a path, whose end may be missing. Throws `precondition` for a link in an allowed folder. */
+export async function follow(
+  source: string,
+  allowed: readonly AllowedPath[],
+): Promise<{ path: string; isMissing: boolean }> {
+  const pending = posix.resolve("/", source).split("/");
+  let path = "/", links = 0;
+  while (pending.length > 0) {
+    const next = posix.join(path, pending.shift()!);
+    const info = await Deno.lstat(next).catch((error) => {
+      if (error instanceof Deno.errors.NotFound) return undefined;
+      const isFile = error instanceof Deno.errors.NotADirectory;
+      throw mountRefusal(source, isFile ? `"${path}" is no directory` : reasonOf(error), error);
+    });
+    if (info === undefined) return { path: posix.join(next, ...pending), isMissing: true };
+    if (!info.isSymlink) {
+      path = next;
+      continue;
+    }
+    if (++links > LINKS_OF_LOOP || !allowed.every((each) => mayFollow(next, each))) {
+      throw mountRefusal(source, `"${next}" is a symbolic link; allow and mount its target`);
+    }
+    const target = await Deno.readLink(next);
+    if (target.startsWith("/")) path = "/";
+    pending.unshift(...target.split("/"));
+  }
+  return { path, isMissing: false };
+}
+
+/** Reports whether an allowed path is no reason to distrust a link. Whoever can write to all of / or /etc controls the node anyway. */
+function mayFollow(link: string, { path, access }: AllowedPath): boolean {
+  if (!isWithin(link, path) || (path === "/" && access === "ro")) return true;
+  return SYSTEM_LINK.test(link) && (access === "ro" || posix.dirname(path) === "/");
+}
