@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { writeTar } from "../../tests/support/tar.ts";
 import { assertClean, EngineBench } from "../container/testing.ts";
-import type { ContainerMount } from "../engine.ts";
+import { Allowlist } from "../allowlist.ts";
+import type { BindMount, VolumeMount } from "../container_options.ts";
+import type { ContainerSpec } from "../engine.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 
 /** Python program that tries each way to give a file a privilege, and prints those that work. */
@@ -40,7 +42,7 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
   }
   bench.allowedMounts = [allowed, source, "/usr"];
   await bench.newAgent();
-  const bind = (source: string, target: string, isReadOnly = true): ContainerMount => {
+  const bind = (source: string, target: string, isReadOnly = true): BindMount => {
     return { type: "bind", source, target, isReadOnly };
   };
   const mounts = [bind(source, "/folder", false)];
@@ -102,6 +104,106 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
     await bench.engine.remove(id, { graceMs: 0 });
     assert.equal(await Deno.readTextFile(`${source}/below/marker`), "outside");
   });
+
+  /** Starts a container that disposal removes. */
+  const started = async (options: Partial<ContainerSpec>) => {
+    const { id } = await bench.engine.create(bench.spec(bench.id(), options));
+    return {
+      id,
+      sh: (script: string) => run(id, "sh", "-c", `exec 2>&1; ${script}`),
+      [Symbol.asyncDispose]: () => bench.engine.remove(id, { graceMs: 0 }),
+    };
+  };
+  const newVolume = async (name: string) => {
+    await bench.volumes.put({ name, createdAtMs: 1, workload: "", target: "" });
+    return (target: string, options: Partial<VolumeMount> = {}): VolumeMount => ({
+      type: "volume",
+      name,
+      target,
+      isReadOnly: false,
+      ...options,
+    });
+  };
+
+  await t.step("new folders, files, sockets and the kernel's files can be mounted", async () => {
+    await Deno.writeTextFile(`${allowed}/file`, "1");
+    using _socket = Deno.listen({ transport: "unix", path: `${allowed}/s` });
+    const allowlist = new Allowlist({ dataDir: bench.containerd.scratch });
+    await allowlist.add(["/:ro"]);
+    await using box = await started({
+      mounts: [
+        { ...bind(`${allowed}/a/b`, "/new", false), createsSource: true },
+        ...["file", "s"].map((name) => bind(`${allowed}/${name}`, `/${name}`, false)),
+        ...["/sys", "/dev", "/proc/diskstats"].map((path) => bind(path, path)),
+        bind("/", "/node"),
+        bind("/proc", "/node-proc"),
+        bind("/dev/null", "/etc/hidden"),
+        { type: "tmpfs", target: "/memory", isReadOnly: false, options: ["exec", "uid=7", "mode=0750"] },
+      ],
+    });
+    await allowlist.remove(["/"]);
+    const script =
+      `printf 2 >>/file; chown 5 /file; stat -c %u:%a /new /memory; test -S /s && cat /etc/hidden /node${allowed}/file
+      cp /bin/busybox /memory/echo; /memory/echo >/dev/null; test -d /node-proc/${Deno.pid} && touch /node${allowed}/file`;
+    assert.match(await box.sh(script), /^0:755\n7:750\n12touch: .*Read-only file system\n$/);
+    assert.equal((await Deno.stat(`${allowed}/file`)).uid, 5);
+  });
+
+  await t.step("with rslave a container keeps the mounts below a folder, and gets later ones", async () => {
+    using mounted = new DisposableStack();
+    calls.share(mounted.adopt(allowed, (path) => calls.unmount(path)));
+    for (const name of ["early", "late"]) await Deno.mkdir(`${source}/${name}`);
+    calls.bind(`${outside}/folder`, `${source}/early`);
+    await using box = await started({
+      mounts: [{ ...bind(source, "/slave"), propagation: "rslave" }, ...mounts],
+    });
+    calls.bind(`${outside}/folder`, `${source}/late`);
+    assert.equal(
+      await box.sh("echo /*/early/marker /*/late/marker"),
+      "/folder/early/marker /slave/early/marker /slave/late/marker\n",
+    );
+  });
+
+  await t.step("an empty volume is filled while it is in use, and no link leads out of it", async () => {
+    const at = await newVolume("filled");
+    await using first = await started({
+      idGroup: "app",
+      mounts: [at("/etc", { isNoCopy: true, subpath: "a/b" }), at("/all"), at("/part", { subpath: "c" })],
+    });
+    assert.equal(
+      await first.sh(`ls /part; test -e /etc/passwd && echo copied; ln -s ${outside} /all/link`),
+      "",
+    );
+    await using second = await started({ idGroup: "app", mounts: [at("/etc", { subpath: "c" })] });
+    assert.match(await first.sh("cat /part/passwd"), /^root:/);
+    assert.equal(await first.sh("cat /proc/self/uid_map"), await second.sh("cat /proc/self/uid_map"));
+    for (const subpath of ["link", "link/new"]) {
+      await assert.rejects(started({ mounts: [at("/part", { subpath })] }), /symbolic link/);
+    }
+    assert.equal(existsSync(`${outside}/new`), false);
+    await bench.engine.end(second.id, { graceMs: 0 });
+    await first.sh("mv /all/c /all/d; mv /all/link /all/c");
+    await assert.rejects(bench.engine.restart(second.id), /symbolic link/);
+  });
+
+  await t.step(
+    "a file in a volume keeps what was written until it is deployed with other content",
+    async () => {
+      const mounts = [(await newVolume("kept"))("/app.db", { subpath: "file" })];
+      for (const [content, expected] of [["a", "a+"], ["a", "a++"], ["b", "b+"]]) {
+        const data = new TextEncoder().encode(content);
+        const files = [{ target: "/app.db", data, uid: 0, gid: 0, mode: 0o644, isDirectory: false }];
+        await using box = await started({ mounts, files });
+        await box.sh("printf + >>/app.db");
+        await bench.engine.end(box.id, { graceMs: 0 });
+        await bench.engine.restart(box.id, { files });
+        assert.equal(await box.sh("cat /app.db"), expected);
+      }
+      const dir = bench.volumes.dataPath("kept");
+      const older = Array.from(Deno.readDirSync(dir)).filter(({ name }) => name.startsWith("file-"));
+      assert.deepEqual(older.map(({ name }) => Deno.readTextFileSync(`${dir}/${name}`)), ["a++"]);
+    },
+  );
 
   await t.step("setuid files are possible only while the node mounts the folder nosuid", async () => {
     const python = ["/usr", "/lib", "/lib64"].filter(existsSync).map((path) =>
