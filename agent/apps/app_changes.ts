@@ -58,7 +58,7 @@ export interface AppChangesOptions {
   uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageChoice: Pick<ImageChoice, "choose">;
-  preflight: Pick<Preflight, "check">;
+  preflight: Pick<Preflight, "check" | "checkRebuilds">;
   nodeId: string;
   newId: () => string;
   /** Returns the current time, in milliseconds since the epoch. */
@@ -310,6 +310,11 @@ export class AppChanges {
       });
       const plan = create(PlanSchema, { revision: revision.number, changes, ...notes });
       plan.warnings.push(...images.warnings);
+      if (options.isDryRun) {
+        plan.warnings.push(
+          ...await this.#options.preflight.checkRebuilds(name, { key, value: revision, changes, ...options }),
+        );
+      }
       if (!isNew) {
         isChanged = !options.isDryRun && await images.commit();
         return { plan, revision: key };

@@ -136,7 +136,7 @@ function changesOf(store: AppStore): AppChanges {
     uniqueness: { lockAll: async function* () {} },
     imageChoice,
     workloadSecrets: { check: () => Promise.resolve() },
-    preflight: { check: () => Promise.resolve({ plannedNodes: {}, warnings: [] }) },
+    preflight: { check: () => Promise.resolve({ plannedNodes: {}, warnings: [] }), checkRebuilds: () => [] },
     nodeId: "n1",
     newId: () => crypto.randomUUID().slice(0, 8),
     nowMs: () => 0,

@@ -1,12 +1,14 @@
 import { create } from "@bufbuild/protobuf";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Plan, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { PreviewRequestSchema, type PreviewResponse } from "../../proto/gen/hypercore/v1/peer_pb.ts";
+import { parseReference } from "../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { isServing } from "../cluster/core/copies.ts";
 import { MAX_ASKED } from "../cluster/core/limits.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
+import { ownerOfImage } from "../images/built_images.ts";
 import type { PeerNetwork } from "../peer/network.ts";
 import { couldTake } from "../placement/offer_ranking.ts";
 import { CALL_WAIT_MS, withoutSecrets } from "../placement/offers.ts";
@@ -14,6 +16,7 @@ import type { Eligibility, Placer } from "../placement/placer.ts";
 import { allocatedBytes } from "../spec/memory_limit.ts";
 import type { Usage } from "../workloads/admission.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
+import { newId } from "../workloads/mod.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import { refusal, specOf } from "./check_application.ts";
 import { type NewReplica, planRoom, type RoomPlan } from "./core/room_plan.ts";
@@ -91,6 +94,31 @@ export class Preflight {
       const plan = planRoom(replicas, { rooms, nameOf: (id) => names.get(id)! });
       if ("plannedNodes" in plan) return { ...plan, warnings: combined(warned) };
       if (unasked.length === 0) throw refusal(subject.action, "exhausted", plan.problem);
+    }
+  }
+
+  /**
+   * Returns a warning if the revision would be refused once a build has changed the images of services that it keeps so far. A dry run
+   * comes before the build, and cannot know.
+   */
+  async checkRebuilds(application: string, subject: Subject & Pick<Plan, "changes">): Promise<string[]> {
+    const { value, changes } = subject;
+    const built = value.services.filter(({ service }) =>
+      ownerOfImage(parseReference(service!.template!.imageRef)) !== undefined &&
+      changes.some((change) =>
+        change.service === service!.name && !["create", "update", "restart"].includes(change.action)
+      )
+    );
+    if (built.length === 0) return [];
+    const services = value.services.map((release) =>
+      built.includes(release) ? { ...release, replicaIds: release.replicaIds.map(() => newId()) } : release
+    );
+    try {
+      await this.check(application, { ...subject, value: { ...value, services } });
+      return [];
+    } catch (error) {
+      if (!(error instanceof RuntimeError)) throw error;
+      return [`if the build changes the images: ${error.message}`];
     }
   }
 

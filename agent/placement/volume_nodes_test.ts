@@ -25,3 +25,14 @@ Deno.test("a copy that was set aside is not of its group, whose failover would n
   const names = [DATA, ASIDE, "pg", nameWithTime("pg", 0)];
   assert.deepEqual(names.filter((name) => isOfGroup(name, group)), [DATA, "pg"]);
 });
+
+Deno.test("a service chooses between two volumes of one name by a constraint, as advised", () => {
+  const nodes = ["n1", "n2"].map((id) => ({ id, name: id, nodeId: id }));
+  const volumes = new VolumeNodes({
+    volumeRecords: { ofSlot: () => [], holders: () => nodes },
+    view: { nodeName: (id: string) => id },
+  } as unknown as VolumeNodesOptions);
+  const request = create(VmSpawnRequestSchema, { replica: {}, mounts: [{ type: "volume", source: "pg" }] });
+  assert.throws(() => volumes.withData(request, nodes), /without the placement constraint/);
+  assert.deepEqual(volumes.withData({ ...request, constraints: ["node.name=n2"] }, nodes), [nodes[1]]);
+});

@@ -289,8 +289,10 @@ Deno.test("an application is deployed, updated and removed through any node", as
     await assert.rejects(first.list({ application: "blog" }), /none has this name/);
     // Spread over all nodes, the small ones would leave no room.
     const large = { ...taking(0.9, 2), dependsOn: [{ service: "small", condition: "started" }] };
-    const small = taking(0.3, 3);
+    const small = { ...taking(0.3, 3), image: "hypercore.internal/blog/small" };
+    for (const { engine } of nodes) engine.images!.add(small.image);
     assert.equal((await blog({ small, large })).problem, "");
+    assert.match((await blog({ small, large }, true)).warnings.join(), /if the build changes .* "small"/);
     await assert.rejects(
       blog({ small, large: { ...large, image: "web:2" } }, true),
       /do not fit.*stop-first/,
@@ -333,15 +335,18 @@ Deno.test("an application is deployed, updated and removed through any node", as
       web: { image: "web:1", template: { health } },
       files: { image: "web:1", template: { health, mounts } },
     };
-    const { problem, outcome } = await blog({ db, ...added });
+    const { problem, steps, outcome } = await blog({ db, ...added });
     assert.equal(problem, "");
     assert.match(
       outcome!.warnings.join(),
       /"db" is down.*"web" serves although its health check has never passed/,
     );
+    // The test engine mounts nothing.
+    const { dataDir } = nodes.find(({ name }) => steps.includes(`files.1 unhealthy on ${name}`))!;
+    await Deno.mkdir(`${dataDir}/volumes/blog_files/data`, { recursive: true });
     for (const id of ["blog/web", "blog/files"]) {
-      const steps = await Array.fromAsync(clientOf(n1, ClusterAdminService).move({ id }));
-      assert.deepEqual(steps.filter(({ step }) => step === "failed"), []);
+      const moved = await Array.fromAsync(clientOf(n1, ClusterAdminService).move({ id }));
+      assert.deepEqual(moved.filter(({ step }) => step === "failed"), []);
     }
   });
 });

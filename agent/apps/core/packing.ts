@@ -2,7 +2,7 @@ import type { Usage } from "../../workloads/admission.ts";
 
 const RESOURCES = ["memoryBytes", "milliCpus", "workloads"] as const;
 /** Maximum number of assignments that one search tries. */
-const MAX_TRIES = 5_000;
+export const MAX_PACKING_TRIES = 5_000;
 
 /** Replicas that must start on one node. */
 export interface Bundle {
@@ -57,7 +57,7 @@ function search(
           : free(a) - free(b)
       );
     for (const id of nodeIds) {
-      if (++tries > MAX_TRIES) return false;
+      if (++tries > MAX_PACKING_TRIES) return false;
       const room = left.get(id)!;
       left.set(id, minus(room, bundle.needs));
       chosen.set(bundle, id);
