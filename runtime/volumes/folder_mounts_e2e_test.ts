@@ -34,7 +34,7 @@ for name, way in dict(
 Deno.test("a container gets only allowed folders, and leaves no privileges there", async (t) => {
   await using bench = await EngineBench.start();
   using calls = new MountCalls();
-  const [allowed, outside] = ["allowed", "outside"].map((name) => `${bench.containerd.scratch}/${name}`);
+  const [allowed, outside] = ["inside", "outside"].map((name) => `${bench.containerd.scratch}/${name}`);
   const source = `${allowed}/parent/folder`;
   for (const [dir, text] of [[source, "allowed"], [`${outside}/folder`, "outside"]]) {
     await Deno.mkdir(dir, { recursive: true });
