@@ -52,7 +52,7 @@ export interface EngineContext {
     | "collectGarbage"
   >;
   mounts: Pick<ContainerMounts, "prepare" | "find" | "writableVolumes">;
-  folders: Pick<FolderMounts, "of" | "isNeeded" | "check" | "mount">;
+  folders: Pick<FolderMounts, "of" | "split" | "isNeeded" | "check" | "mount">;
   ownDisks: OwnDisks;
   userNamespaces: Pick<
     UserNamespaces,

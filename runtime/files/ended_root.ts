@@ -1,9 +1,8 @@
 import { relative } from "node:path";
 import { helperEnvironment, killChild, runCommand } from "../lib/command.ts";
 import { snapshotLayers, type SnapshotMount } from "../oci/rootfs.ts";
-import type { SpecMount } from "../oci/spec.ts";
 import type { ContainerRoot } from "./file_access.ts";
-import type { FileReferences } from "./file_references.ts";
+import { type FileReferences, PathError } from "./file_references.ts";
 import { hostRoot, requireTar } from "./host_root.ts";
 
 /** Where the files are put together: a directory that each machine has, and that contains none of them. */
@@ -14,10 +13,8 @@ const MOUNT_TIMEOUT_MS = 60_000;
 /** What a container's files consist of. */
 interface Parts {
   snapshot: readonly SnapshotMount[];
-  /** Volumes and folders of the node, outer ones first. */
-  mounts: readonly SpecMount[];
-  /** Those of `mounts` whose paths other containers can change. */
-  folders: readonly SpecMount[];
+  /** Volumes and folders of the node, outer ones first. Containers can change `subpath`, but not `base`. */
+  mounts: readonly { base: string; subpath: string; destination: string }[];
 }
 
 /**
@@ -25,7 +22,7 @@ interface Parts {
  * with the agent. Throws an Error with the reason.
  */
 export async function openEndedRoot(
-  { snapshot, mounts, folders }: Parts,
+  { snapshot, mounts }: Parts,
   references: FileReferences,
 ): Promise<ContainerRoot> {
   await requireTar();
@@ -35,11 +32,15 @@ export async function openEndedRoot(
   await mountLayers(pid, snapshot);
   const root = stack.use(references.open(node, STAGE));
   for (const each of mounts) {
-    using source = folders.includes(each)
-      ? references.openWithoutLinks(`.${each.source}`, node)
-      : references.open(node, each.source);
-    using target = references.open(root, each.destination);
-    await mount(pid, ["--rbind", source.path, target.path]);
+    using base = references.open(node, each.base);
+    using source = references.openWithoutLinks(`./${each.subpath}`, base);
+    try {
+      using target = references.open(root, each.destination);
+      await mount(pid, ["--rbind", source.path, target.path]);
+    } catch (error) {
+      // The mount point was in memory, such as below /dev.
+      if (!(error instanceof PathError && error.code === "not-found")) throw error;
+    }
   }
   // From there, `..` leads nowhere else.
   await mount(pid, ["--move", STAGE, "/"]);

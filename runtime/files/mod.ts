@@ -137,8 +137,10 @@ export class ContainerFiles implements FileAccess, Disposable {
       }
       const parts = {
         snapshot: ownDisks.rootOf(id, snapshot),
-        mounts: mountsOf(spec).filter(isDirectoryMount),
-        folders: folders.of(spec),
+        mounts: mountsOf(spec).filter(isDirectoryMount).map((mount) => ({
+          ...mount,
+          ...folders.split(mount),
+        })),
       };
       return { ...await openEndedRoot(parts, this.#references), writesToNode: false };
     } catch (error) {

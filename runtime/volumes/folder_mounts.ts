@@ -45,6 +45,12 @@ export class FolderMounts implements Disposable {
     return mountsOf(spec).filter((mount) => isDirectoryMount(mount) && this.#partOf(mount) === undefined);
   }
 
+  /** Splits a mount's source into a directory that no container can change, and a path beneath it, in which no link may be followed. */
+  split(mount: SpecMount): { base: string; subpath: string } {
+    const { dataPath = "/", subpath = mount.source.slice(1) } = this.#partOf(mount) ?? {};
+    return { base: dataPath, subpath };
+  }
+
   /** Reports whether {@linkcode mount} has anything to do for a spec. */
   isNeeded(spec: Record<string, unknown>): boolean {
     return mountsOf(spec).some((mount) => isDirectoryMount(mount) && this.#partOf(mount)?.subpath !== "");

@@ -182,7 +182,12 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
     }
     assert.equal(existsSync(`${outside}/new`), false);
     await bench.engine.end(second.id, { graceMs: 0 });
+    const copy = async () =>
+      `${Buffer.concat(await Array.fromAsync(bench.engine.files.read(second.id, "/etc")))}`;
+    await first.sh("echo written later >/part/new");
+    assert.match(await copy(), /written later/);
     await first.sh("mv /all/c /all/d; mv /all/link /all/c");
+    await assert.rejects(copy(), /symbolic link/);
     await assert.rejects(bench.engine.restart(second.id), /symbolic link/);
   });
 
