@@ -20,6 +20,9 @@ export interface AllowlistOptions {
   allowedDevices?: readonly string[];
 }
 
+/** Name of the file with the entries, in the data directory. */
+export const ALLOWLIST_FILE = "allowed";
+
 const DEVICE = "device:";
 
 /**
@@ -31,7 +34,7 @@ export class Allowlist {
   readonly #flags: readonly string[];
 
   constructor({ dataDir, allowedMounts = [], allowedDevices = [] }: AllowlistOptions) {
-    this.#file = `${dataDir}/allowed`;
+    this.#file = `${dataDir}/${ALLOWLIST_FILE}`;
     this.#flags = [...allowedMounts.map(parseAllowance), ...allowedDevices.map(deviceEntry)];
   }
 

@@ -110,6 +110,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     owner !== "" && (apps.names.has(owner) || (core.named(owner) ?? schedules.find(owner)) !== undefined);
   const folders = new FolderRecords({ nodeId, records, recordSync, locks, exists });
   const placer = new Placer({
+    manager,
     nodeId,
     identity,
     local,

@@ -100,6 +100,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       }
       return {};
     },
+    findSources: async ({ paths }) => ({ paths: await manager.findSources(paths) }),
     checkNodes: ({ nodeIds }) => ({ unreachableNodeIds: core.unreachable(nodeIds) }),
     async cordon({ cordoned }) {
       await local.setCordoned(cordoned);

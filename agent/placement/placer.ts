@@ -32,6 +32,7 @@ import type { ServiceGroups } from "../volumes/service_groups.ts";
 import type { ClusterPolicies } from "./cluster_policies.ts";
 import { chooseByFolders } from "./folder_choice.ts";
 import type { FolderRecords } from "./folder_records.ts";
+import { creatableSources, nodesWithSources, type SurveyContext } from "./folder_survey.ts";
 import type { LocalNode, LocalStart } from "./local_node.ts";
 import type { Lock } from "./locks.ts";
 import { type PlacementCandidate, placementCandidates } from "./offer_ranking.ts";
@@ -54,6 +55,7 @@ const FINAL: readonly RuntimeError["code"][] = [
 export interface PlacerOptions {
   nodeId: string;
   local: Pick<LocalNode, "offer" | "start">;
+  manager: SurveyContext["manager"];
   core: Pick<ClusterCore, "nodes" | "list">;
   membership: Pick<SerfMember, "ask" | "members">;
   network: Pick<PeerNetwork, "peer">;
@@ -278,15 +280,31 @@ export class Placer {
       : options.lostNodeId !== undefined
       ? volumes.afterFailure(request, others)
       : volumes.withData(request, others);
-    if (pinnedFolders(request).length === 0) return { nodes: all };
+    if (pinnedFolders(request).length === 0) {
+      return { nodes: await this.#withSources(request, { ...options, nodes: all }) };
+    }
     const choice = chooseByFolders(request, { uses: folders.uses(), candidates: all, to: options.to });
-    const { allowed, preferred, reason } = choice;
+    const { reason } = choice;
+    const allowed = await this.#withSources(request, { ...options, nodes: choice.allowed });
+    const preferred = choice.preferred.filter((node) => allowed.includes(node));
     if (preferred.length === 0 || allowed.length === 1 || options.to !== undefined) {
       return { nodes: allowed, reason };
     }
     const probe = await this.#round(request, { ...options, nodes: preferred });
     const hasOffer = await probe.next().then(() => true, () => false);
     return { nodes: hasOffer ? preferred : allowed };
+  }
+
+  /** Leaves out the nodes that would create a folder which another eligible one has. */
+  async #withSources(
+    request: VmSpawnRequest,
+    options: RoundOptions & { nodes: readonly PlacementCandidate[] },
+  ): Promise<readonly PlacementCandidate[]> {
+    const { nodes, to, signal } = options, paths = creatableSources(request);
+    if (paths.length === 0 || nodes.length < 2 || to !== undefined || request.onePerNode) return nodes;
+    const nodeIds = (await this.#round(request, options)).eligible();
+    const best = await nodesWithSources(this.#options, { paths, nodeIds, signal });
+    return nodes.filter(({ id }) => best.includes(id) || !nodeIds.includes(id));
   }
 
   async #round(

@@ -114,7 +114,7 @@ export function containmentOf(
   { runtime, security, hasHostUsers }: Pick<ContainerSpec, "runtime" | "security" | "hasHostUsers">,
 ): Containment {
   const hasUserNamespace = !hasHostUsers;
-  if (isVm({ runtime })) return { hasUserNamespace };
+  if (isVm({ runtime })) return { hasUserNamespace, isVm: true };
   const canRemount = security?.capabilities?.includes("CAP_SYS_ADMIN");
   if (!["runc", "crun"].includes(runtime.name)) return { obstacle: canRemount ? "SYS_ADMIN" : "its runtime" };
   if (!hasUserNamespace) return {};

@@ -3,9 +3,9 @@ import type { ContainerMount } from "../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../runtime/lib/files.ts";
 import {
-  checkOwners,
-  checkSetuid,
+  checkContainment,
   type Containment,
+  findSources,
   resolveSources,
 } from "../../runtime/volumes/node_paths.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
@@ -96,12 +96,18 @@ export class NodeVolumes implements AsyncDisposable {
    */
   async check(
     mounts: readonly ContainerMount[],
-    { obstacle, hasUserNamespace }: Containment = {},
+    containment: Containment = {},
   ): Promise<void> {
     for (const name of namesIn(mounts)) await this.#find(name);
     const binds = (await this.resolve(mounts)).filter((mount) => mount.type === "bind");
-    if (obstacle !== undefined) checkSetuid(binds, { allowed: this.#options.allowlist.paths(), obstacle });
-    if (hasUserNamespace) checkOwners(binds);
+    if (binds.length > 0) {
+      await checkContainment(binds, { ...containment, allowed: this.#options.allowlist.paths() });
+    }
+  }
+
+  /** See {@linkcode findSources}. */
+  findSources(paths: readonly string[]): Promise<string[]> {
+    return findSources(paths, this.#options.allowlist.paths());
   }
 
   /**

@@ -111,7 +111,7 @@ Deno.test("copies of failed moves are deleted after a week, while the agent runs
   assert.deepEqual([...Deno.readDirSync(store.dir)], []);
 });
 
-Deno.test("only directories within the allowed ones can be mounted, and no links", async () => {
+Deno.test("only paths within the allowed ones can be mounted, and no links", async () => {
   await using at = await scene();
   await Deno.mkdir(`${at.dir}/open/www`, { recursive: true });
   await Deno.mkdir(`${at.dir}/opened`);
@@ -127,7 +127,7 @@ Deno.test("only directories within the allowed ones can be mounted, and no links
   for (const path of ["link", "root/etc", "root/missing"]) {
     await assert.rejects(bind(`${at.dir}/open/${path}`), /open\/(link|root)" is a symbolic link/);
   }
-  for (const path of ["open/../opened", "opened", "open/missing", "open/file", "."]) {
-    await assert.rejects(bind(`${at.dir}/${path}`), /it is no directory within/);
+  for (const path of ["open/../opened", "opened", "open/missing", "open/file/a", "."]) {
+    await assert.rejects(bind(`${at.dir}/${path}`), /does not allow it|does not exist|is no directory/);
   }
 });

@@ -62,6 +62,7 @@ export interface WorkloadManagerOptions {
   volumes: Pick<
     NodeVolumes,
     | "check"
+    | "findSources"
     | "acquire"
     | "resolve"
     | "list"

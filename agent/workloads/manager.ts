@@ -85,6 +85,11 @@ export class WorkloadManager implements AsyncDisposable {
     return dryRun(this.#context, request);
   }
 
+  /** Returns those of these paths at which this node has files that workloads may mount. */
+  findSources(paths: readonly string[]): Promise<string[]> {
+    return this.#context.options.volumes.findSources(paths);
+  }
+
   /** Checks several spawn requests at once; see {@linkcode preview}. */
   preview(request: PreviewRequest): Promise<PreviewResponse> {
     return preview(this.#context, request);

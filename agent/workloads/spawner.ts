@@ -128,6 +128,7 @@ async function admit(
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
   await devices.check(spec);
+  await context.options.volumes.check(spec.mounts.filter(({ type }) => type === "bind"), containmentOf(spec));
   const chosen = await policies.choose(request);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   await Promise.all(endingNamesakes(context, spec).map((each) => stopWorkload(context, each)));

@@ -44,13 +44,13 @@ export interface ReadService {
 }
 
 /**
- * Completes the dependencies of all services: adds those implied by `links`, and replaces the services' Compose keys by their names
+ * Completes the dependencies of all services: adds those implied by `links` and `volumes_from`, and replaces the services' Compose keys by their names
  * in the cluster. Throws UsageError if a dependency does not exist or is circular.
  */
 export function linkServices(services: readonly ReadService[]): void {
   const names = new Map(services.map(({ key, service }) => [key, service.name]));
   for (const { section, service } of services) {
-    for (const link of itemsOf(entryOf(section, "links"))) {
+    for (const link of ["links", "volumes_from"].flatMap((key) => itemsOf(entryOf(section, key)))) {
       const [name] = textOf(link).split(":");
       if (service.dependsOn.every((each) => each.service !== name)) {
         service.dependsOn.push(create(DependencySchema, { service: name, condition: "started" }));

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { pinnedFolders } from "../../agent/spec/folders.ts";
 import { errorOf, readFiles, type TestFiles } from "./testing.ts";
+import { parseSpawn } from "../../agent/spec/mod.ts";
 
 /** Returns a service with these volumes. */
 const withVolumes = (...volumes: string[]) =>
@@ -21,15 +22,14 @@ async function mountsOf(files: TestFiles) {
 
 Deno.test("files and folders that a service only reads are sent with the application", async () => {
   const files = {
-    "compose.yaml": withVolumes("./nginx.conf:/etc/nginx/nginx.conf", "./html:/html:ro"),
+    "compose.yaml": withVolumes("./nginx.conf:/etc/nginx/nginx.conf:ro", "./html:/html:ro"),
     "nginx.conf": "events {}",
     "html/index.html": "hello",
     "html/css/a.css": "",
   };
   const { application, mounts, contents, notes } = await mountsOf(files);
   assert.deepEqual(contents, [["/etc/nginx/nginx.conf", "444", false], ["/html", "555", true]]);
-  assert.deepEqual([mounts, notes.length], [[], 1]);
-  assert.match(notes[0], /^compose\.yaml:1:.*volumes\[0\]: .* the service cannot change it/);
+  assert.deepEqual([mounts, notes.length], [[], 0]);
   const [text, archive] = application.contents;
   assert.equal(new TextDecoder().decode(text.data), "events {}");
   assert.equal(application.services[0].template!.files[0].record, `content/shop/${text.digest}`);
@@ -117,13 +117,87 @@ Deno.test("other absolute paths are those of the node", async () => {
   const { mounts, devices, notes } = await mountsOf({
     "compose.yaml": withVolumes("/srv/media:/media", "/dev/dri:/dev/dri", "/dev/urandom:/dev/random"),
   });
-  assert.deepEqual([mounts, devices], [["bind /srv/media /media"], ["/dev/dri:/dev/dri"]]);
-  assert.match(notes[0], /the folder \/srv\/media of the service's node, whose agent must allow it/);
+  assert.deepEqual([mounts, devices], [["bind /srv/media /media", "bind /dev/urandom /dev/random"], [
+    "/dev/dri:/dev/dri",
+  ]]);
+  assert.match(notes[0], /it is \/srv\/media of the service's node/);
   assert.match(
     await errorOf(withVolumes("/var/run/docker.sock:/var/run/docker.sock:ro")),
     /volumes\[0\]: with the socket \/var\/run\/docker\.sock the service would control its node/,
   );
-  assert.match(await errorOf(withVolumes("./a.conf:/a.conf")), /there is no file "\.\/a\.conf"$/);
+  const missing = await mountsOf({ "compose.yaml": withVolumes("./a.conf:/a.conf") });
+  assert.match(missing.notes.join(), /there is no file "\.\/a\.conf", so the service gets an empty folder/);
+});
+
+Deno.test("the options of mounts reach the request, and the system's paths pin nothing", async () => {
+  const { application: { services: [{ template }] } } = await readFiles({
+    "compose.yaml": `
+services:
+  web:
+    image: x
+    volumes:
+      - /:/host:z,rslave
+      - /lib/modules:/lib/modules
+      - /run/php.sock:/php.sock:ro
+      - {type: bind, source: /sys, target: /sys, bind: {create_host_path: false}}
+      - {type: volume, source: data, target: /part, volume: {subpath: ./a/b/, nocopy: true}}
+      - {type: tmpfs, target: /long, tmpfs: {mode: 0750}}
+      - memory:/memory
+    tmpfs: /run:exec,uid=5,ro
+volumes: {data: , memory: {driver_opts: {type: tmpfs, device: tmpfs, o: "size=1m,gid=5"}}}`,
+  });
+  assert.partialDeepStrictEqual(template!.mounts, [
+    { source: "/", propagation: "rslave" },
+    { source: "/lib/modules", createSource: true },
+    { source: "/run/php.sock", createSource: false },
+    { target: "/sys", createSource: false },
+    { source: "shop_data", subpath: "a/b", noCopy: true },
+    { target: "/long", tmpfsOptions: ["mode=750"] },
+    { type: "tmpfs", sizeBytes: 1n << 20n, tmpfsOptions: ["exec", "gid=5"] },
+    { target: "/run", readOnly: true, tmpfsOptions: ["exec", "uid=5"] },
+  ]);
+  assert.deepEqual(pinnedFolders(template!), []);
+  assert.match(
+    await errorOf("services: {a: {image: x, tmpfs: '/a:rbind'}}"),
+    /"rbind" is no option of a tmpfs/,
+  );
+  assert.match(
+    await errorOf("services: {a: {image: x, runtime: vm, volumes: ['/proc:/a']}}"),
+    /a microVM has its own kernel/,
+  );
+});
+
+Deno.test("a file that one replica can write is in a volume, which its readers share", async () => {
+  const { application: { services }, notes } = await readFiles({
+    "compose.yaml": `services:
+      writer: {image: x, volumes: ["./db:/db"]}
+      reader: {image: x, volumes: ["./db:/db:ro"]}
+      many: {image: x, scale: 2, volumes: ["./db:/db"]}`,
+    db: "1",
+  });
+  const parts = services.map(({ template }) =>
+    template!.mounts.map(({ source, subpath }) => `${source}/${subpath}`)
+  );
+  assert.deepEqual(parts, [["shop.db/file"], ["shop.db/file"], []]);
+  assert.match(notes.join("\n"), /many\.volumes\[0\]: .* the service cannot change it/);
+  const template = services[0].template!;
+  template.files[0].record = "secret/key";
+  assert.throws(
+    () => parseSpawn(template, { reservedPorts: new Set(), nodeName: "", isService: true }),
+    /listed twice/,
+  );
+});
+
+Deno.test("volumes_from gives a service the mounts of others, which start before it", async () => {
+  const { application: { services: [last] }, mounts } = await mountsOf({
+    "compose.yaml": `services:
+      last: {image: x, volumes_from: ["middle:ro"], volumes: [/b]}
+      middle: {image: x, volumes_from: [first]}
+      first: {image: x, volumes: [/a, /b]}`,
+  });
+  assert.deepEqual(mounts, ["volume shop.last..b /b", "volume shop.first..a /a"]);
+  assert.deepEqual([last.template!.mounts[1].readOnly, last.dependsOn[0].service], [true, "middle"]);
+  assert.match(await errorOf("services: {a: {image: x, volumes_from: [a]}}"), /wait for each other/);
 });
 
 Deno.test("secrets and configs are files with contents of files, variables or the cluster", async () => {

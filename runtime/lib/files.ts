@@ -167,6 +167,13 @@ export async function exists(path: string): Promise<boolean> {
   return await Deno.stat(path).catch(ignoreMissing) !== undefined;
 }
 
+/** Reports whether a path leads to a directory without entries. */
+export async function isEmptyDirectory(path: string): Promise<boolean> {
+  if (!await isDirectory(path)) return false;
+  for await (const _ of Deno.readDir(path)) return false;
+  return true;
+}
+
 /** Reports whether a path leads to a directory. */
 export async function isDirectory(path: string): Promise<boolean> {
   return (await Deno.stat(path).catch(ignoreMissing))?.isDirectory ?? false;

@@ -41,7 +41,13 @@ Deno.test("directories that a container mounts are replaced, single files are no
   const file = { destination: "/etc/hosts", source: "/c/hosts", options: ["bind"] };
   const volume = { destination: "/data", source: "/v/1", options: ["rbind", "ro"] };
   assert.deepEqual(planDirectoryMounts([file, volume], "/m"), {
-    directories: [{ source: "/v/1", target: "/m/mount-0", isReadOnly: true, isRecursive: true }],
+    directories: [{
+      source: "/v/1",
+      target: "/m/mount-0",
+      isReadOnly: true,
+      isRecursive: true,
+      propagation: "rprivate",
+    }],
     mounts: [file, { ...volume, source: "/m/mount-0" }],
   });
 });

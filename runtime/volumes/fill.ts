@@ -5,7 +5,15 @@ import { dirname } from "node:path";
 import type { RamFile } from "../container_options.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { exists, ignoreMissing, removeAll, syncDirectory, syncFile, syncTree } from "../lib/files.ts";
+import {
+  exists,
+  ignoreMissing,
+  isEmptyDirectory,
+  removeAll,
+  syncDirectory,
+  syncFile,
+  syncTree,
+} from "../lib/files.ts";
 import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
 import { nameWithTime } from "./names.ts";
 
@@ -69,7 +77,7 @@ export async function fillIfEmpty(
 ): Promise<void> {
   const { layers, source, layerFiles } = options;
   if (!await exists(draft)) {
-    if (!(await Deno.stat(path)).isDirectory || !await isEmpty(path)) return;
+    if (!await isEmptyDirectory(path)) return;
     if (await findLayeredDirectory(layers, source, layerFiles) === undefined) return;
     await fillVolume(draft, options);
   }
@@ -136,9 +144,4 @@ async function copy(
   if (code !== 0) {
     throw new RuntimeError("failed", `Cannot copy "${source}" of the image to a volume: ${stderr.trim()}`);
   }
-}
-
-async function isEmpty(path: string): Promise<boolean> {
-  for await (const _ of Deno.readDir(path)) return false;
-  return true;
 }

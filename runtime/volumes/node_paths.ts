@@ -4,8 +4,9 @@ import { posix } from "node:path";
 import { allowCommand, type AllowedPath, notAllowed, pathEntry } from "../allowlist.ts";
 import type { BindMount } from "../container_options.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { isArmed, mountsAt } from "./mount_table.ts";
-import { isKernelPath, isPublicPath, isSystemPath, isWithin, PUBLIC_PATHS } from "./names.ts";
+import { isKernelPath, isPublicPath, isSystemPath, isWithin, MAX_MOUNTS, PUBLIC_PATHS } from "./names.ts";
 
 /** Number of symbolic links in a path after which the kernel reports a loop. */
 const LINKS_OF_LOOP = 40;
@@ -17,10 +18,11 @@ type Source = Pick<BindMount, "source" | "isReadOnly" | "createsSource">;
 /** Why no filter of system calls can keep a container from creating setuid files. */
 export type FilterObstacle = "SYS_ADMIN" | "its seccomp profile" | "its runtime";
 
-/** The properties of a container that decide whether it can write to a folder of the node. */
+/** The properties of a container that decide whether it can use a path of the node. */
 export interface Containment {
   obstacle?: FilterObstacle;
   hasUserNamespace?: boolean;
+  isVm?: boolean;
 }
 
 /**
@@ -48,6 +50,33 @@ export async function resolveSources<M extends Source>(
   return found.map(({ mount, path }) => ({ ...mount, source: path }));
 }
 
+/** Throws `precondition` if a container with this containment cannot use one of these results of {@linkcode resolveSources}. */
+export async function checkContainment(
+  mounts: readonly Source[],
+  { allowed, obstacle, hasUserNamespace, isVm }: Containment & { allowed: readonly AllowedPath[] },
+): Promise<void> {
+  if (obstacle !== undefined) checkSetuid(mounts, { allowed, obstacle });
+  if (hasUserNamespace) checkOwners(mounts);
+  for (const { source } of isVm ? mounts : []) {
+    const info = await Deno.lstat(source).catch(ignoreMissing);
+    if (info === undefined || info.isFile || info.isDirectory) continue;
+    throw mountRefusal(source, "a microVM cannot use a socket, pipe or device of its node; use a container");
+  }
+}
+
+/** Returns those of these paths that can be mounted, and are more than an empty folder. */
+export async function findSources(
+  paths: readonly string[],
+  allowed: readonly AllowedPath[],
+): Promise<string[]> {
+  const found = [];
+  for (const path of paths.slice(0, MAX_MOUNTS)) {
+    const [mount] = await resolveSources([{ source: path, isReadOnly: true }], allowed).catch(() => []); // admission reports why
+    if (mount !== undefined && !await isEmptyDirectory(mount.source)) found.push(path);
+  }
+  return found;
+}
+
 /**
  * Returns the outermost allowed path that gives an access to a normalized path, by its text alone. That is safe only if no symbolic
  * link is followed in either: a workload can replace any directory below an allowed folder, even another allowed one.
@@ -73,7 +102,7 @@ export function needsSetuidGuard(
 }
 
 /** Throws the {@linkcode setuidRefusal} that a start with these results of {@linkcode resolveSources} would meet now. */
-export function checkSetuid(
+function checkSetuid(
   mounts: readonly Source[],
   options: { allowed: readonly AllowedPath[]; obstacle: FilterObstacle },
 ): void {
@@ -93,7 +122,7 @@ export function needsOwners({ source, isReadOnly }: Source): boolean {
 }
 
 /** Throws `precondition` if a container with a user namespace would write to a network file system, which cannot translate owners. */
-export function checkOwners(mounts: readonly Source[]): void {
+function checkOwners(mounts: readonly Source[]): void {
   for (const { source } of mounts.filter(needsOwners)) {
     const remote = mountsAt(source).find(({ type }) => /^(nfs4?|cifs|smb3)$/.test(type));
     if (remote === undefined) continue;
@@ -111,7 +140,7 @@ export function setuidRefusal(paths: readonly string[], obstacle: FilterObstacle
   return mountRefusal(
     paths[0],
     `with ${obstacle} the workload could leave setuid files there; ${
-      obstacle === "SYS_ADMIN" ? "" : "make it readonly, "
+      obstacle === "SYS_ADMIN" ? "" : "make it readonly, or "
     }` +
       `mount the allowed folder on the node with nosuid,nodev, or accept that there: ${command}`,
   );

@@ -86,6 +86,23 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     assert.deepEqual(starts.splice(0), tags.map((tag) => `db:${tag} on ${home}`));
   };
 
+  await t.step("a folder that any node could create is used where it has files", async () => {
+    const mounts = [{
+      type: "bind",
+      source: `${dir}/media`,
+      target: "/media",
+      readOnly: true,
+      createSource: true,
+    }];
+    // The nodes share one disk, so the answers of the others are replaced.
+    await Deno.mkdir(`${dir}/media/films`, { recursive: true });
+    for (const { name, manager } of nodes) {
+      if (name !== home) manager.findSources = () => Promise.resolve([]);
+    }
+    const request = { imageRef: "player:1", memory: 64, mounts, dryRun: true };
+    for (const each of nodes) assert.equal((await clientOf(each, ClusterService).spawn(request)).node, home);
+  });
+
   await t.step("in an update, a restart and a rollback, as the plan says", async () => {
     const { notes } = await follow(apps.deploy({ ...shop(db("2")), dryRun: true }));
     assert.deepEqual(notes, [

@@ -54,7 +54,8 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
   await deploy();
   assert.equal(await page(), "first");
   for (const port of [8081, 8082]) assert.match(await agent.curl(`http://127.0.0.1:${port}/`), /^Hello/);
-  const print = "cat /etc/site.conf /data/row /run/secrets/token; echo changed >/data/row";
+  const print =
+    "cat /etc/site.conf /data/row /run/secrets/token; echo changed | tee /data/row >/etc/site.conf";
   assert.equal(await agent.ok("exec", "shop/web", "sh", "-c", print), "site row token");
   const cgroup = "cat /sys/fs/cgroup/cpu.max /sys/fs/cgroup/cpu/cpu.cfs_quota_us 2>/dev/null; true";
   assert.match(await agent.ok("exec", "shop/web", "sh", "-c", cgroup), /^50000\b/);
@@ -68,7 +69,10 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
   await Deno.writeTextFile(`${cwd}/html/index.html`, "second");
   assert.match(await deploy(), /^~ web +update/m);
   assert.equal(await page(), "second");
-  assert.equal(await agent.ok("exec", "shop/web", "cat", "/data/row"), "changed\n");
+  assert.equal(
+    await agent.ok("exec", "shop/web", "cat", "/data/row", "/etc/site.conf"),
+    "changed\nchanged\n",
+  );
 });
 
 Deno.test("a rollback returns to the earlier version of an image that no registry has", async (t) => {

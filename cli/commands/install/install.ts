@@ -15,7 +15,7 @@ import {
 } from "./machine.ts";
 import { isSameFile, ownExecutable, readCandidate, stage, versionOf } from "./executable.ts";
 import { networkAdvice, networkManagerFiles } from "./host_network.ts";
-import { executablePath, installedFiles, type Layout, SERVICE } from "./layout.ts";
+import { executablePath, firstAllowlist, installedFiles, type Layout, SERVICE } from "./layout.ts";
 import { planInstall, planUninstall, type Step, stepText } from "./plan.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -61,6 +61,10 @@ export async function install(
   const isCurrent = await isSameFile(binary, machine.root + executablePath(options));
   const advice = await networkAdvice(machine, { read, settings: await readAgentSettings(read) });
   const files = [...installedFiles(options, options), ...await networkManagerFiles(machine)];
+  // An upgrade must not allow more than before.
+  if (!existsSync(machine.root + executablePath(options)) || settings === undefined) {
+    files.push(firstAllowlist(await readAgentSettings(read)));
+  }
   const steps = planInstall(files, options, {
     read,
     executable: isCurrent ? undefined : binary,

@@ -18,13 +18,23 @@ Deno.test("mounts are written as in Docker", () => {
   assert.equal(parseMount("type=tmpfs,target=/cache,size=1m").sizeBytes, 1_048_576n);
   for (
     const [text, reason] of [
-      ["/srv:/www", /--mount type=bind/],
+      ["./srv:/www", /neither a volume nor an absolute path/],
       ["pg", /not NAME:\/path/],
-      ["pg:/a:rx", /not NAME:\/path/],
+      ["pg:/a:rx", /"rx" is no option/],
       ["p g:/a", /"p g" is no name of a volume/],
       ["pg:data", /not an absolute path/],
     ] as const
   ) assert.throws(() => parseVolume(text), reason);
+  assert.partialDeepStrictEqual(parseVolume("/srv:/www:z,slave"), {
+    type: "bind",
+    createSource: true,
+    propagation: "rslave",
+  });
+  assert.throws(
+    () => parseMount("src=a,dst=/a,volume-subpath=b/../.."),
+    /no relative path within the volume/,
+  );
+  assert.throws(() => parseVolume("/srv/dev:/dev"), /belongs to the kernel/);
   assert.throws(() => parseMount("type=bind,from=/srv"), /"from" is none of/);
   assert.throws(() => parseMount("type=nfs,source=a,target=/a"), /"nfs" is none of/);
 });

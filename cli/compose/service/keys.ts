@@ -369,7 +369,6 @@ const REFUSED: Readonly<Record<string, string>> = {
   provider: "only services with an image are supported",
   use_api_socket: "a service cannot control its node",
   uts: "a service always has its own host name",
-  volumes_from: "name the volumes of the other service in volumes",
 };
 
 /** Readers for unsupported keys of Compose: they ignore the key with a note, or reject it. */

@@ -21,6 +21,7 @@ import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
 import { entriesOf, entryOf, invalid, isNull, type Value } from "../value.ts";
 import { readTmpfs } from "./volume_entry.ts";
 import { readVolumes } from "./volumes.ts";
+import { inheritVolumes } from "./volumes_from.ts";
 
 /** Readers for the keys of a service in Compose. */
 export const SERVICE_KEYS: KeyReaders = {
@@ -33,6 +34,7 @@ export const SERVICE_KEYS: KeyReaders = {
   ...OTHER_KEYS,
   healthcheck: readHealthCheck,
   volumes: readVolumes,
+  volumes_from() {}, // see inheritVolumes
   tmpfs: readTmpfs,
   depends_on: readDependencies,
   build() {}, // see readApplication
@@ -54,6 +56,7 @@ export async function readService(key: string, { section, project }: { section: 
     if (read === undefined) throw invalid(value, "there is no such key in Compose");
     await read(value, draft);
   }
+  await inheritVolumes(draft, parseServiceName);
   const extension = entryOf(section, "x-hypercore");
   if (extension !== undefined) readExtension(extension, draft);
   completeNetworks(draft, key);

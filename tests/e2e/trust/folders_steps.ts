@@ -30,5 +30,21 @@ export const steps: Steps = async (test, { agents: [n1], allowedFolder }) => {
     assert.match((await n1.cli(["restart", other])).err, /inner" is a symbolic link/);
     await n1.ok("stop", other);
   });
+
+  await test.step("root allows a folder of its own node, without a restart, and takes that back", async () => {
+    const path = `${n1.dir}/later`;
+    const run = (node: string) =>
+      n1.cli(["run", "--rm", "--node", node, "--volume", `${path}:/a`, IMAGE, "touch", "/a/b"]);
+    const refusal = new RegExp(`run there: sudo hypercore node allow ${path}\\b`);
+    assert.match(
+      await n1.ok("node", "allow", "--data-dir", n1.dataDir, path),
+      /later +node allow\n.* agent setting\n/,
+    );
+    assert.match((await run("n2")).err, refusal);
+    assert.equal((await run("n1")).code, 0);
+    await Deno.stat(`${path}/b`);
+    assert.equal((await n1.cli(["node", "disallow", "--data-dir", n1.dataDir, path])).code, 0);
+    assert.match((await run("n1")).err, refusal);
+  });
   await n1.ok("stop", id);
 };

@@ -18,7 +18,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/peer.proto.
  */
 export const file_hypercore_v1_peer: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxInIKDlByZXZpZXdSZXF1ZXN0EjYKCHJlcXVlc3RzGAEgAygLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSFAoMcmVwbGFjZWRfaWRzGAIgAygJEhIKCmVuZGluZ19pZHMYAyADKAkihgEKD1ByZXZpZXdSZXNwb25zZRInCgh2ZXJkaWN0cxgBIAMoCzIVLmh5cGVyY29yZS52MS5WZXJkaWN0EhcKD2ZyZWVfbWlsbGlfY3B1cxgCIAEoDRIZChFmcmVlX21lbW9yeV9ieXRlcxgDIAEoBBIWCg5mcmVlX3dvcmtsb2FkcxgEIAEoDSIwCgdWZXJkaWN0Eg8KB3JlZnVzYWwYASABKAkSFAoMcG9ydF9yZWZ1c2FsGAIgASgJImQKEkluc3RhbGxLZXlzUmVxdWVzdBInCgRrZXlzGAEgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYAiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkIhUKE0luc3RhbGxLZXlzUmVzcG9uc2UiJQoRQ2hlY2tOb2Rlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiMgoSQ2hlY2tOb2Rlc1Jlc3BvbnNlEhwKFHVucmVhY2hhYmxlX25vZGVfaWRzGAEgAygJIjkKEUZldGNoU3RhdGVSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEg8KB3ZlcnNpb24YAiABKAQiFAoSRmV0Y2hTdGF0ZXNSZXF1ZXN0ItsBCgtTdGF0ZVVwZGF0ZRI2CgVzdGF0ZRgBIAEoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlEhQKDGJhc2VfdmVyc2lvbhgCIAEoBBIPCgdyZW1vdmVkGAMgAygJEgwKBGhhc2gYBCABKAYSEwoLc2FtZV9oZWFkZXIYBSABKAgSOQoQa25vd25fdG9tYnN0b25lcxgGIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIPCgdyZWNvcmRzGAcgASgGImEKCUhlYXJ0YmVhdBIPCgdub2RlX2lkGAEgASgJEhMKC2luY2FybmF0aW9uGAIgASgEEg8KB3ZlcnNpb24YAyABKAQSDAoEaGFzaBgEIAEoBhIPCgdyZWNvcmRzGAUgASgGIv4CCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbhIVCg1taW5fdXB0aW1lX21zGBQgASgNEhEKCXJldHVybmluZxgVIAEoCBIsCghzaWJsaW5ncxgWIAEoCzIaLmh5cGVyY29yZS52MS5TaWJsaW5nTGltaXQSKwoKY29tcGFuaW9ucxgeIAMoCzIXLmh5cGVyY29yZS52MS5Db21wYW5pb24SEgoKc2V0X21lbWJlchgfIAEoCCJACglDb21wYW5pb24SCgoCaWQYASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJEhQKDGltYWdlX2RpZ2VzdBgDIAEoCSIoCgxTaWJsaW5nTGltaXQSCwoDaWRzGAEgAygJEgsKA21heBgCIAEoDSKBAQoOU3RhbmRCeVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEiwKB3JlY29yZHMYAyADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbiIiCg9TdGFuZEJ5UmVzcG9uc2USDwoHY3JlYXRlZBgBIAEoCCJiCgxFdmljdFJlcXVlc3QSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIVCghncmFjZV9tcxgDIAEoDUgAiAEBEg4KBnJlYXNvbhgEIAEoCUILCglfZ3JhY2VfbXMiIAoNRXZpY3RSZXNwb25zZRIPCgdzdG9wcGVkGAEgASgIIiEKE0ZldGNoUmVxdWVzdFJlcXVlc3QSCgoCaWQYASABKAkiTQoURmV0Y2hSZXF1ZXN0UmVzcG9uc2USNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0Ip0BCg1SZXF1ZXN0UmVjb3JkEgoKAmlkGAEgASgJEjUKB3JlcXVlc3QYAiABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBISCgpnZW5lcmF0aW9uGAMgASgEEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSCwoDdXJsGAUgASgJEhEKCW5vZGVfbmFtZRgGIAEoCSI8ChFGZXRjaEltYWdlUmVxdWVzdBIRCglpbWFnZV9yZWYYASABKAkSFAoMaW1hZ2VfZGlnZXN0GAIgASgJIhQKEkZldGNoSW1hZ2VSZXNwb25zZSIhCg1Db3Jkb25SZXF1ZXN0EhAKCGNvcmRvbmVkGAEgASgIIhAKDkNvcmRvblJlc3BvbnNlIlwKC0xvY2tSZXF1ZXN0EgsKA2tleRgBIAEoCRINCgV0b2tlbhgCIAEoCRIOCgZob2xkZXIYAyABKAkSEAoIbGVhc2VfbXMYBCABKA0SDwoHbm9kZV9pZBgFIAEoCSJACgxMb2NrUmVzcG9uc2USDwoHZ3JhbnRlZBgBIAEoCBIOCgZob2xkZXIYAiABKAkSDwoHbm9kZV9pZBgDIAEoCTLfBwoLUGVlclNlcnZpY2USSAoKRmV0Y2hTdGF0ZRIfLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZRJMCgtGZXRjaFN0YXRlcxIgLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlc1JlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUwARJUCgVPZmZlchIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GiUuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlc3BvbnNlEkYKB1ByZXZpZXcSHC5oeXBlcmNvcmUudjEuUHJldmlld1JlcXVlc3QaHS5oeXBlcmNvcmUudjEuUHJldmlld1Jlc3BvbnNlEj8KBVBsYWNlEhouaHlwZXJjb3JlLnYxLlBsYWNlUmVxdWVzdBoYLmh5cGVyY29yZS52MS5TcGF3bkV2ZW50MAESRgoHU3RhbmRCeRIcLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVxdWVzdBodLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVzcG9uc2USTwoKRmV0Y2hJbWFnZRIfLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVxdWVzdBogLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVzcG9uc2USQAoFRXZpY3QSGi5oeXBlcmNvcmUudjEuRXZpY3RSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkV2aWN0UmVzcG9uc2USVQoMRmV0Y2hSZXF1ZXN0EiEuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlcXVlc3QaIi5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVzcG9uc2USQwoGQ29yZG9uEhsuaHlwZXJjb3JlLnYxLkNvcmRvblJlcXVlc3QaHC5oeXBlcmNvcmUudjEuQ29yZG9uUmVzcG9uc2USPQoETG9jaxIZLmh5cGVyY29yZS52MS5Mb2NrUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Mb2NrUmVzcG9uc2USTwoKQ2hlY2tOb2RlcxIfLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVxdWVzdBogLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVzcG9uc2USUgoLSW5zdGFsbEtleXMSIC5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxInIKDlByZXZpZXdSZXF1ZXN0EjYKCHJlcXVlc3RzGAEgAygLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSFAoMcmVwbGFjZWRfaWRzGAIgAygJEhIKCmVuZGluZ19pZHMYAyADKAkihgEKD1ByZXZpZXdSZXNwb25zZRInCgh2ZXJkaWN0cxgBIAMoCzIVLmh5cGVyY29yZS52MS5WZXJkaWN0EhcKD2ZyZWVfbWlsbGlfY3B1cxgCIAEoDRIZChFmcmVlX21lbW9yeV9ieXRlcxgDIAEoBBIWCg5mcmVlX3dvcmtsb2FkcxgEIAEoDSIcCgtTb3VyY2VQYXRocxINCgVwYXRocxgBIAMoCSIwCgdWZXJkaWN0Eg8KB3JlZnVzYWwYASABKAkSFAoMcG9ydF9yZWZ1c2FsGAIgASgJImQKEkluc3RhbGxLZXlzUmVxdWVzdBInCgRrZXlzGAEgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYAiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkIhUKE0luc3RhbGxLZXlzUmVzcG9uc2UiJQoRQ2hlY2tOb2Rlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiMgoSQ2hlY2tOb2Rlc1Jlc3BvbnNlEhwKFHVucmVhY2hhYmxlX25vZGVfaWRzGAEgAygJIjkKEUZldGNoU3RhdGVSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEg8KB3ZlcnNpb24YAiABKAQiFAoSRmV0Y2hTdGF0ZXNSZXF1ZXN0ItsBCgtTdGF0ZVVwZGF0ZRI2CgVzdGF0ZRgBIAEoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlEhQKDGJhc2VfdmVyc2lvbhgCIAEoBBIPCgdyZW1vdmVkGAMgAygJEgwKBGhhc2gYBCABKAYSEwoLc2FtZV9oZWFkZXIYBSABKAgSOQoQa25vd25fdG9tYnN0b25lcxgGIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIPCgdyZWNvcmRzGAcgASgGImEKCUhlYXJ0YmVhdBIPCgdub2RlX2lkGAEgASgJEhMKC2luY2FybmF0aW9uGAIgASgEEg8KB3ZlcnNpb24YAyABKAQSDAoEaGFzaBgEIAEoBhIPCgdyZWNvcmRzGAUgASgGIv4CCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbhIVCg1taW5fdXB0aW1lX21zGBQgASgNEhEKCXJldHVybmluZxgVIAEoCBIsCghzaWJsaW5ncxgWIAEoCzIaLmh5cGVyY29yZS52MS5TaWJsaW5nTGltaXQSKwoKY29tcGFuaW9ucxgeIAMoCzIXLmh5cGVyY29yZS52MS5Db21wYW5pb24SEgoKc2V0X21lbWJlchgfIAEoCCJACglDb21wYW5pb24SCgoCaWQYASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJEhQKDGltYWdlX2RpZ2VzdBgDIAEoCSIoCgxTaWJsaW5nTGltaXQSCwoDaWRzGAEgAygJEgsKA21heBgCIAEoDSKBAQoOU3RhbmRCeVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEiwKB3JlY29yZHMYAyADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbiIiCg9TdGFuZEJ5UmVzcG9uc2USDwoHY3JlYXRlZBgBIAEoCCJiCgxFdmljdFJlcXVlc3QSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIVCghncmFjZV9tcxgDIAEoDUgAiAEBEg4KBnJlYXNvbhgEIAEoCUILCglfZ3JhY2VfbXMiIAoNRXZpY3RSZXNwb25zZRIPCgdzdG9wcGVkGAEgASgIIiEKE0ZldGNoUmVxdWVzdFJlcXVlc3QSCgoCaWQYASABKAkiTQoURmV0Y2hSZXF1ZXN0UmVzcG9uc2USNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0Ip0BCg1SZXF1ZXN0UmVjb3JkEgoKAmlkGAEgASgJEjUKB3JlcXVlc3QYAiABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBISCgpnZW5lcmF0aW9uGAMgASgEEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSCwoDdXJsGAUgASgJEhEKCW5vZGVfbmFtZRgGIAEoCSI8ChFGZXRjaEltYWdlUmVxdWVzdBIRCglpbWFnZV9yZWYYASABKAkSFAoMaW1hZ2VfZGlnZXN0GAIgASgJIhQKEkZldGNoSW1hZ2VSZXNwb25zZSIhCg1Db3Jkb25SZXF1ZXN0EhAKCGNvcmRvbmVkGAEgASgIIhAKDkNvcmRvblJlc3BvbnNlIlwKC0xvY2tSZXF1ZXN0EgsKA2tleRgBIAEoCRINCgV0b2tlbhgCIAEoCRIOCgZob2xkZXIYAyABKAkSEAoIbGVhc2VfbXMYBCABKA0SDwoHbm9kZV9pZBgFIAEoCSJACgxMb2NrUmVzcG9uc2USDwoHZ3JhbnRlZBgBIAEoCBIOCgZob2xkZXIYAiABKAkSDwoHbm9kZV9pZBgDIAEoCTKkCAoLUGVlclNlcnZpY2USSAoKRmV0Y2hTdGF0ZRIfLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZRJMCgtGZXRjaFN0YXRlcxIgLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlc1JlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUwARJUCgVPZmZlchIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GiUuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlc3BvbnNlEkYKB1ByZXZpZXcSHC5oeXBlcmNvcmUudjEuUHJldmlld1JlcXVlc3QaHS5oeXBlcmNvcmUudjEuUHJldmlld1Jlc3BvbnNlEkMKC0ZpbmRTb3VyY2VzEhkuaHlwZXJjb3JlLnYxLlNvdXJjZVBhdGhzGhkuaHlwZXJjb3JlLnYxLlNvdXJjZVBhdGhzEj8KBVBsYWNlEhouaHlwZXJjb3JlLnYxLlBsYWNlUmVxdWVzdBoYLmh5cGVyY29yZS52MS5TcGF3bkV2ZW50MAESRgoHU3RhbmRCeRIcLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVxdWVzdBodLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVzcG9uc2USTwoKRmV0Y2hJbWFnZRIfLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVxdWVzdBogLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVzcG9uc2USQAoFRXZpY3QSGi5oeXBlcmNvcmUudjEuRXZpY3RSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkV2aWN0UmVzcG9uc2USVQoMRmV0Y2hSZXF1ZXN0EiEuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlcXVlc3QaIi5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVzcG9uc2USQwoGQ29yZG9uEhsuaHlwZXJjb3JlLnYxLkNvcmRvblJlcXVlc3QaHC5oeXBlcmNvcmUudjEuQ29yZG9uUmVzcG9uc2USPQoETG9jaxIZLmh5cGVyY29yZS52MS5Mb2NrUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Mb2NrUmVzcG9uc2USTwoKQ2hlY2tOb2RlcxIfLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVxdWVzdBogLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVzcG9uc2USUgoLSW5zdGFsbEtleXMSIC5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.PreviewRequest
@@ -86,6 +86,23 @@ export const PreviewResponseSchema: GenMessage<PreviewResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 1);
 
 /**
+ * @generated from message hypercore.v1.SourcePaths
+ */
+export type SourcePaths = Message<"hypercore.v1.SourcePaths"> & {
+  /**
+   * @generated from field: repeated string paths = 1;
+   */
+  paths: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.SourcePaths.
+ * Use `create(SourcePathsSchema)` to create a new message.
+ */
+export const SourcePathsSchema: GenMessage<SourcePaths> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 2);
+
+/**
  * @generated from message hypercore.v1.Verdict
  */
 export type Verdict = Message<"hypercore.v1.Verdict"> & {
@@ -109,7 +126,7 @@ export type Verdict = Message<"hypercore.v1.Verdict"> & {
  * Use `create(VerdictSchema)` to create a new message.
  */
 export const VerdictSchema: GenMessage<Verdict> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 2);
+  messageDesc(file_hypercore_v1_peer, 3);
 
 /**
  * @generated from message hypercore.v1.InstallKeysRequest
@@ -133,7 +150,7 @@ export type InstallKeysRequest = Message<"hypercore.v1.InstallKeysRequest"> & {
  * Use `create(InstallKeysRequestSchema)` to create a new message.
  */
 export const InstallKeysRequestSchema: GenMessage<InstallKeysRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 3);
+  messageDesc(file_hypercore_v1_peer, 4);
 
 /**
  * @generated from message hypercore.v1.InstallKeysResponse
@@ -146,7 +163,7 @@ export type InstallKeysResponse = Message<"hypercore.v1.InstallKeysResponse"> & 
  * Use `create(InstallKeysResponseSchema)` to create a new message.
  */
 export const InstallKeysResponseSchema: GenMessage<InstallKeysResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 4);
+  messageDesc(file_hypercore_v1_peer, 5);
 
 /**
  * @generated from message hypercore.v1.CheckNodesRequest
@@ -163,7 +180,7 @@ export type CheckNodesRequest = Message<"hypercore.v1.CheckNodesRequest"> & {
  * Use `create(CheckNodesRequestSchema)` to create a new message.
  */
 export const CheckNodesRequestSchema: GenMessage<CheckNodesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 5);
+  messageDesc(file_hypercore_v1_peer, 6);
 
 /**
  * @generated from message hypercore.v1.CheckNodesResponse
@@ -180,7 +197,7 @@ export type CheckNodesResponse = Message<"hypercore.v1.CheckNodesResponse"> & {
  * Use `create(CheckNodesResponseSchema)` to create a new message.
  */
 export const CheckNodesResponseSchema: GenMessage<CheckNodesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 6);
+  messageDesc(file_hypercore_v1_peer, 7);
 
 /**
  * @generated from message hypercore.v1.FetchStateRequest
@@ -204,7 +221,7 @@ export type FetchStateRequest = Message<"hypercore.v1.FetchStateRequest"> & {
  * Use `create(FetchStateRequestSchema)` to create a new message.
  */
 export const FetchStateRequestSchema: GenMessage<FetchStateRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 7);
+  messageDesc(file_hypercore_v1_peer, 8);
 
 /**
  * @generated from message hypercore.v1.FetchStatesRequest
@@ -217,7 +234,7 @@ export type FetchStatesRequest = Message<"hypercore.v1.FetchStatesRequest"> & {
  * Use `create(FetchStatesRequestSchema)` to create a new message.
  */
 export const FetchStatesRequestSchema: GenMessage<FetchStatesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 8);
+  messageDesc(file_hypercore_v1_peer, 9);
 
 /**
  * A node's state, or the difference between two versions.
@@ -291,7 +308,7 @@ export type StateUpdate = Message<"hypercore.v1.StateUpdate"> & {
  * Use `create(StateUpdateSchema)` to create a new message.
  */
 export const StateUpdateSchema: GenMessage<StateUpdate> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 9);
+  messageDesc(file_hypercore_v1_peer, 10);
 
 /**
  * Sent by each node every few seconds, so that members detect a missed version.
@@ -332,7 +349,7 @@ export type Heartbeat = Message<"hypercore.v1.Heartbeat"> & {
  * Use `create(HeartbeatSchema)` to create a new message.
  */
 export const HeartbeatSchema: GenMessage<Heartbeat> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 10);
+  messageDesc(file_hypercore_v1_peer, 11);
 
 /**
  * @generated from message hypercore.v1.PlaceRequest
@@ -425,7 +442,7 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
  * Use `create(PlaceRequestSchema)` to create a new message.
  */
 export const PlaceRequestSchema: GenMessage<PlaceRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 11);
+  messageDesc(file_hypercore_v1_peer, 12);
 
 /**
  * @generated from message hypercore.v1.Companion
@@ -452,7 +469,7 @@ export type Companion = Message<"hypercore.v1.Companion"> & {
  * Use `create(CompanionSchema)` to create a new message.
  */
 export const CompanionSchema: GenMessage<Companion> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 12);
+  messageDesc(file_hypercore_v1_peer, 13);
 
 /**
  * @generated from message hypercore.v1.SiblingLimit
@@ -476,7 +493,7 @@ export type SiblingLimit = Message<"hypercore.v1.SiblingLimit"> & {
  * Use `create(SiblingLimitSchema)` to create a new message.
  */
 export const SiblingLimitSchema: GenMessage<SiblingLimit> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 13);
+  messageDesc(file_hypercore_v1_peer, 14);
 
 /**
  * @generated from message hypercore.v1.StandByRequest
@@ -505,7 +522,7 @@ export type StandByRequest = Message<"hypercore.v1.StandByRequest"> & {
  * Use `create(StandByRequestSchema)` to create a new message.
  */
 export const StandByRequestSchema: GenMessage<StandByRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 14);
+  messageDesc(file_hypercore_v1_peer, 15);
 
 /**
  * @generated from message hypercore.v1.StandByResponse
@@ -524,7 +541,7 @@ export type StandByResponse = Message<"hypercore.v1.StandByResponse"> & {
  * Use `create(StandByResponseSchema)` to create a new message.
  */
 export const StandByResponseSchema: GenMessage<StandByResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 15);
+  messageDesc(file_hypercore_v1_peer, 16);
 
 /**
  * @generated from message hypercore.v1.EvictRequest
@@ -560,7 +577,7 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
  * Use `create(EvictRequestSchema)` to create a new message.
  */
 export const EvictRequestSchema: GenMessage<EvictRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 16);
+  messageDesc(file_hypercore_v1_peer, 17);
 
 /**
  * @generated from message hypercore.v1.EvictResponse
@@ -579,7 +596,7 @@ export type EvictResponse = Message<"hypercore.v1.EvictResponse"> & {
  * Use `create(EvictResponseSchema)` to create a new message.
  */
 export const EvictResponseSchema: GenMessage<EvictResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 17);
+  messageDesc(file_hypercore_v1_peer, 18);
 
 /**
  * @generated from message hypercore.v1.FetchRequestRequest
@@ -596,7 +613,7 @@ export type FetchRequestRequest = Message<"hypercore.v1.FetchRequestRequest"> & 
  * Use `create(FetchRequestRequestSchema)` to create a new message.
  */
 export const FetchRequestRequestSchema: GenMessage<FetchRequestRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 18);
+  messageDesc(file_hypercore_v1_peer, 19);
 
 /**
  * @generated from message hypercore.v1.FetchRequestResponse
@@ -613,7 +630,7 @@ export type FetchRequestResponse = Message<"hypercore.v1.FetchRequestResponse"> 
  * Use `create(FetchRequestResponseSchema)` to create a new message.
  */
 export const FetchRequestResponseSchema: GenMessage<FetchRequestResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 19);
+  messageDesc(file_hypercore_v1_peer, 20);
 
 /**
  * Record "request/NODE/N": a workload of that node that can fail over. Sealed, because the request contains secrets.
@@ -659,7 +676,7 @@ export type RequestRecord = Message<"hypercore.v1.RequestRecord"> & {
  * Use `create(RequestRecordSchema)` to create a new message.
  */
 export const RequestRecordSchema: GenMessage<RequestRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 20);
+  messageDesc(file_hypercore_v1_peer, 21);
 
 /**
  * @generated from message hypercore.v1.FetchImageRequest
@@ -683,7 +700,7 @@ export type FetchImageRequest = Message<"hypercore.v1.FetchImageRequest"> & {
  * Use `create(FetchImageRequestSchema)` to create a new message.
  */
 export const FetchImageRequestSchema: GenMessage<FetchImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 21);
+  messageDesc(file_hypercore_v1_peer, 22);
 
 /**
  * @generated from message hypercore.v1.FetchImageResponse
@@ -696,7 +713,7 @@ export type FetchImageResponse = Message<"hypercore.v1.FetchImageResponse"> & {
  * Use `create(FetchImageResponseSchema)` to create a new message.
  */
 export const FetchImageResponseSchema: GenMessage<FetchImageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 22);
+  messageDesc(file_hypercore_v1_peer, 23);
 
 /**
  * @generated from message hypercore.v1.CordonRequest
@@ -713,7 +730,7 @@ export type CordonRequest = Message<"hypercore.v1.CordonRequest"> & {
  * Use `create(CordonRequestSchema)` to create a new message.
  */
 export const CordonRequestSchema: GenMessage<CordonRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 23);
+  messageDesc(file_hypercore_v1_peer, 24);
 
 /**
  * @generated from message hypercore.v1.CordonResponse
@@ -726,7 +743,7 @@ export type CordonResponse = Message<"hypercore.v1.CordonResponse"> & {
  * Use `create(CordonResponseSchema)` to create a new message.
  */
 export const CordonResponseSchema: GenMessage<CordonResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 24);
+  messageDesc(file_hypercore_v1_peer, 25);
 
 /**
  * Serializes operations on one name or one workload across the cluster.
@@ -775,7 +792,7 @@ export type LockRequest = Message<"hypercore.v1.LockRequest"> & {
  * Use `create(LockRequestSchema)` to create a new message.
  */
 export const LockRequestSchema: GenMessage<LockRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 25);
+  messageDesc(file_hypercore_v1_peer, 26);
 
 /**
  * @generated from message hypercore.v1.LockResponse
@@ -806,7 +823,7 @@ export type LockResponse = Message<"hypercore.v1.LockResponse"> & {
  * Use `create(LockResponseSchema)` to create a new message.
  */
 export const LockResponseSchema: GenMessage<LockResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 26);
+  messageDesc(file_hypercore_v1_peer, 27);
 
 /**
  * Calls between nodes, on mutually authenticated connections. Calls are never forwarded to a third node. Nodes also
@@ -855,6 +872,16 @@ export const PeerService: GenService<{
     methodKind: "unary";
     input: typeof PreviewRequestSchema;
     output: typeof PreviewResponseSchema;
+  },
+  /**
+   * Returns those of some paths at which the node has files that workloads may mount.
+   *
+   * @generated from rpc hypercore.v1.PeerService.FindSources
+   */
+  findSources: {
+    methodKind: "unary";
+    input: typeof SourcePathsSchema;
+    output: typeof SourcePathsSchema;
   },
   /**
    * Starts a workload on the callee with the id that the caller chose.

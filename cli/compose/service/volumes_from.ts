@@ -1,0 +1,65 @@
+import { printable } from "../../output/mod.ts";
+import { entriesOf, entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
+import type { ServiceDraft } from "./service_draft.ts";
+import { type VolumeEntry, volumeEntry } from "./volume_entry.ts";
+import { mountEntry } from "./volumes.ts";
+
+/** Mounts by their target. `owner` is the name of the service that lists one. */
+type Inherited = Map<string, { entry: VolumeEntry; owner: string }>;
+
+/**
+ * Adds the mounts of the services in `volumes_from`, except tmpfs and where the service has its own. `nameOf` converts the key of a
+ * service to its name. Call it after all other keys are read.
+ */
+export async function inheritVolumes(
+  draft: ServiceDraft,
+  nameOf: (key: string, section: Value) => string,
+): Promise<void> {
+  const { project, section, template } = draft;
+  const value = entryOf(section, "volumes_from");
+  if (value === undefined) return;
+  const sections = entriesOf(entryOf(project.model, "services"));
+  // A service is entered here before it is read, which ends a cycle. `linkServices` reports that.
+  const known = new Map<string, Inherited>();
+  const mountsOf = (key: string, item: Value): Inherited => {
+    const other = sections.get(key);
+    if (other === undefined) throw invalid(item, `there is no service "${printable(key)}"`);
+    if (known.has(key)) return known.get(key)!;
+    known.set(key, new Map());
+    const mounts = inheritedBy(other);
+    for (const entry of itemsOf(entryOf(other, "volumes")).map(volumeEntry)) {
+      if (entry.type !== "tmpfs") mounts.set(entry.target, { entry, owner: nameOf(key, other) });
+    }
+    known.set(key, mounts);
+    return mounts;
+  };
+  const inheritedBy = (heir: Value): Inherited =>
+    new Map(
+      itemsOf(entryOf(heir, "volumes_from")).flatMap((item) => {
+        const { key, isReadOnly } = sourceOf(item);
+        return Array.from(mountsOf(key, item), ([target, { entry, owner }]) => {
+          const volume = { ...entry.volume, noCopy: true };
+          return [target, {
+            owner,
+            entry: { ...entry, volume, isReadOnly: isReadOnly || entry.isReadOnly },
+          }] as const;
+        });
+      }),
+    );
+  const own = new Set([...template.mounts, ...template.files].map(({ target }) => target));
+  for (const [target, { entry, owner }] of inheritedBy(section)) {
+    if (!own.has(target)) await mountEntry(entry, { draft, owner });
+  }
+  project.notes.add(
+    value,
+    "a path that only the image declares (VOLUME) is not shared; list it in the other service's volumes",
+  );
+}
+
+function sourceOf(item: Value): { key: string; isReadOnly: boolean } {
+  const [, key, mode] = /^([^:]+)(?::(ro|rw))?$/.exec(textOf(item)) ?? [];
+  if (key === undefined) {
+    throw invalid(item, "it must be SERVICE or SERVICE:ro; applications share no volumes");
+  }
+  return { key, isReadOnly: mode === "ro" };
+}
