@@ -202,7 +202,7 @@ const NO_POLICIES: WorkloadManagerOptions["policies"] = {
 };
 
 /** Volumes that always exist and are current. They cannot move. */
-const UNCHECKED_VOLUMES: WorkloadManagerOptions["volumes"] = {
+export const UNCHECKED_VOLUMES: WorkloadManagerOptions["volumes"] = {
   check: done,
   findSources: () => Promise.resolve([]),
   acquire: (mounts) => Promise.resolve({ mounts: [...mounts], undo: done }),

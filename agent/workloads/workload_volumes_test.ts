@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { volumeNames } from "../spec/mounts.ts";
-import { request, startManager } from "./testing.ts";
+import { request, startManager, UNCHECKED_VOLUMES } from "./testing.ts";
 
 const SLOT = "0123456789ab";
 
@@ -44,4 +44,22 @@ Deno.test("a volume has one user, or several services of an application, but not
   await manager.whilePaused(id, () => Promise.resolve(void paused.push(...engine.paused)));
   assert.deepEqual([paused.sort(), [...engine.paused]], [[id, worker.id].sort(), []]);
   await manager[Symbol.asyncDispose]();
+});
+
+Deno.test("anonymous volumes go with a temporary or scheduled run, and with no other workload", async () => {
+  const removed: string[] = [];
+  const { manager } = await startManager({
+    volumes: Object.assign(Object.create(UNCHECKED_VOLUMES), {
+      of: ({ id }: { id: string }) => Promise.resolve([id]),
+      remove: (name: string) => Promise.resolve(void removed.push(name)),
+    }),
+  });
+  await using _manager = manager;
+  const ids = [];
+  for (const job of [{ temporary: true }, { scheduleId: SLOT, dueMs: 1n }, {}, undefined]) {
+    const { id } = await manager.spawn(request({ job, restart: "no", ports: {} }));
+    await manager.stop(id);
+    ids.push(id);
+  }
+  assert.deepEqual(removed, ids.slice(0, 2));
 });

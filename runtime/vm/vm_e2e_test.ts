@@ -44,6 +44,7 @@ Deno.test("a container in a virtual machine works like one on the node", async (
     mode: 0o400,
     isDirectory: false,
   }];
+  await Deno.writeTextFile(`${folder}/single`, "1");
   const { vm, address } = await engine.create(bench.spec(id, {
     args: [
       "sh",
@@ -56,7 +57,7 @@ Deno.test("a container in a virtual machine works like one on the node", async (
     security: {
       capabilities: ["SYS_ADMIN", "SYS_TIME", "MKNOD", "DAC_OVERRIDE"].map((name) => `CAP_${name}`),
     },
-    mounts: ["rw", "ro"].map((name) => (
+    mounts: ["rw", "ro", "single"].map((name) => (
       { type: "bind", source: `${folder}/${name}`, target: `/${name}`, isReadOnly: name === "ro" }
     )),
     files,
@@ -72,6 +73,11 @@ Deno.test("a container in a virtual machine works like one on the node", async (
       const page = await site.host.run("curl", "-fsm5", `http://${address}/hostname`).catch(() => undefined);
       return page?.stdout === `${id}\n`;
     });
+
+  await t.step("it writes to a single file of the node", async () => {
+    await run("printf 2 >>/single");
+    assert.equal(await Deno.readTextFile(`${folder}/single`), "12");
+  });
 
   await t.step("it has its own kernel, its address and its log", async () => {
     assert.ok((await guestKernel()).endsWith(vm!.kernel));

@@ -96,7 +96,7 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     }];
     // The nodes share one disk, so the answers of the others are replaced.
     await Deno.mkdir(`${dir}/media/films`, { recursive: true });
-    for (const { name, manager } of nodes) {
+    for (const { name, running: { manager } } of nodes) {
       if (name !== home) manager.findSources = () => Promise.resolve([]);
     }
     const request = { imageRef: "player:1", memory: 64, mounts, dryRun: true };
