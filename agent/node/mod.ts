@@ -404,7 +404,19 @@ export async function startNode(
     log,
   });
   add(
-    serveVolumes({ nodeId, nodeName, manager, volumes, volumeRecords, core, view, network, locks, backups }),
+    serveVolumes({
+      nodeId,
+      nodeName,
+      records,
+      manager,
+      volumes,
+      volumeRecords,
+      core,
+      view,
+      network,
+      locks,
+      backups,
+    }),
   );
   const forwarding = add(openForwarding({
     nodeName,

@@ -13,6 +13,7 @@ const APP_PARTS = ["content/", "app-revision/"];
 const COPIED = [
   "secret/",
   "registry/",
+  "sent-folder/",
   "acme-account/",
   "domain-certificate/",
   "api-token/",

@@ -4,6 +4,7 @@
  * and leases.ts ends workloads whose node has lost a volume. Moves and backups have their own folders.
  */
 
+import { FolderService } from "../../proto/gen/hypercore/v1/folder_pb.ts";
 import { RegisterService } from "../../proto/gen/hypercore/v1/register_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Log } from "../../runtime/lib/log.ts";
@@ -15,6 +16,7 @@ import type { RecordStore } from "../records/records.ts";
 import { type AccessRule, changes, clientApi, peerApi, READ } from "../rpc/access.ts";
 import type { Feature } from "../rpc/mod.ts";
 import { LEASE_MS } from "./leases.ts";
+import { clusterFolders, type FoldersOptions, localFolders } from "./folder_service.ts";
 import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";
 import { Registers } from "./registers.ts";
 import { VolumeRecords } from "./volume_records.ts";
@@ -88,30 +90,45 @@ export async function openRegisters(
 }
 
 /** Serves the volumes of all nodes to clients, and those of this node to the other members. */
-export function serveVolumes(options: LocalVolumesOptions & ClusterVolumesOptions): Feature {
+export function serveVolumes(options: LocalVolumesOptions & ClusterVolumesOptions & FoldersOptions): Feature {
   const { nodeId, nodeName, manager, volumes, volumeRecords, core, view, network, locks, backups } = options;
   const local = localVolumes({ nodeId, nodeName, manager, volumes, volumeRecords });
+  const folders = localFolders(options);
+  const edit = { fields: ["volume"], isSession: true } as const;
   const transfer: AccessRule = { role: "operate", recorded: { fields: ["name", "node"], isSession: true } };
   return {
-    clientApis: [clientApi(VolumeService, {
-      methods: clusterVolumes(local, { core, view, network, volumeRecords, locks, backups }),
-      // Denied to tokens with a scope, because volume names can reveal workloads outside it.
-      access: {
-        list: READ,
-        remove: changes("operate", "name", "node"),
-        acknowledge: changes("operate", "name"),
-        export: transfer,
-        import: transfer,
-      },
-    })],
-    peerApis: [peerApi(VolumeService, {
-      methods: local,
-      recorded: {
-        remove: { fields: ["name"] },
-        acknowledge: { fields: ["name"] },
-        export: { fields: ["name"], isSession: true },
-        import: { fields: ["name"], isSession: true },
-      },
-    })],
+    clientApis: [
+      clientApi(VolumeService, {
+        methods: clusterVolumes(local, { core, view, network, volumeRecords, locks, backups }),
+        // Denied to tokens with a scope, because volume names can reveal workloads outside it.
+        access: {
+          list: READ,
+          remove: changes("operate", "name", "node"),
+          acknowledge: changes("operate", "name"),
+          export: transfer,
+          import: transfer,
+        },
+      }),
+      clientApi(FolderService, {
+        methods: clusterFolders(folders, options),
+        access: {
+          getSummary: { role: "operate" },
+          listFiles: { role: "operate" },
+          update: { role: "operate", recorded: edit },
+        },
+      }),
+    ],
+    peerApis: [
+      peerApi(FolderService, { methods: folders, recorded: { update: edit } }),
+      peerApi(VolumeService, {
+        methods: local,
+        recorded: {
+          remove: { fields: ["name"] },
+          acknowledge: { fields: ["name"] },
+          export: { fields: ["name"], isSession: true },
+          import: { fields: ["name"], isSession: true },
+        },
+      }),
+    ],
   };
 }

@@ -189,7 +189,7 @@ function messagesOf(backups: readonly ListedBackup[] = []): VolumeBackup[] {
   return backups.map((backup) => create(VolumeBackupSchema, backup));
 }
 
-function notFound(name: string): RuntimeError {
+export function notFound(name: string): RuntimeError {
   return new RuntimeError(
     "not-found",
     `Cannot find volume "${name.slice(0, 128)}": no reachable node has it`,
@@ -319,7 +319,7 @@ async function* dataOf(messages: Messages): AsyncGenerator<Uint8Array> {
  * Yields the data of an import. Calls `check` before the first chunk and then about every {@linkcode CHECK_BYTES}. `check` throws
  * if too little disk space is left for the workloads.
  */
-async function* withRoom(
+export async function* withRoom(
   data: AsyncIterable<Uint8Array>,
   check: () => Promise<void>,
 ): AsyncGenerator<Uint8Array> {
@@ -334,6 +334,6 @@ async function* withRoom(
   }
 }
 
-function refusal(action: string, name: string, reason: string): RuntimeError {
+export function refusal(action: string, name: string, reason: string): RuntimeError {
   return new RuntimeError("precondition", `Cannot ${action} volume "${name.slice(0, 128)}": ${reason}`);
 }

@@ -67,7 +67,17 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     : (variables.setting("COMPOSE_PROFILES") ?? "").split(",").map((profile) => profile.trim());
   const active = activeServices(model, profiles);
   const sections = active.map(([, section]) => section);
-  const project: Project = { name, model, sections, variables, reaches, notes, contents, seeds: new Map() };
+  const project: Project = {
+    name,
+    model,
+    sections,
+    variables,
+    reaches,
+    notes,
+    contents,
+    seeds: new Map(),
+    folderVolumes: [],
+  };
   const services: ReadService[] = [];
   const builds: ImageBuild[] = [];
   for (const [key, section] of active) {
@@ -101,6 +111,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
       contents: contents.all,
     }),
     notes: notes.texts,
+    folderVolumes: project.folderVolumes,
     seeds: [...project.seeds.values()],
     builds,
     folder: reaches.folder,

@@ -43,14 +43,22 @@ Deno.test("folders that a service writes become volumes with their files", async
     "compose.yaml": withVolumes("./data/db:/db", "./new:/new", "../up:/up", "/cache", "/cache"),
     "data/db/rows": "1",
   });
-  assert.deepEqual(seeds, [{ volume: "shop.data.db", folder: "/data/db", services: ["web"] }]);
+  assert.deepEqual(seeds, [{
+    volume: "shop.data.db",
+    folder: "/data/db",
+    services: ["web"],
+    isReadOnly: false,
+  }]);
   assert.deepEqual(mounts, [
     "volume shop.data.db /db",
     "volume shop.new /new",
     "volume shop.up-8c722b8a /up",
     "volume shop.web..cache /cache",
   ]);
-  assert.match(notes[0], /it is the volume shop\.data\.db, which is filled from the folder once$/);
+  assert.match(
+    notes[0],
+    /it is the volume shop\.data\.db, which is filled from the folder and gets its edits$/,
+  );
 });
 
 Deno.test("a service that only reads a folder sees what another one writes to it", async () => {
@@ -83,9 +91,22 @@ services:
   assert.deepEqual([application.services[0].template!.files.length, seeds], [1, []]);
 });
 
-Deno.test("a folder within another one is noted as a volume of its own", async () => {
-  const { notes } = await mountsOf({ "compose.yaml": withVolumes("./app:/app", "./app/logs:/logs") });
-  assert.match(notes.join("\n"), /volumes\[1\]: it is a volume of its own, .* to the volume of app$/m);
+Deno.test("what lies in or around a written folder is a part of the same volume", async () => {
+  const { application } = await mountsOf({
+    "compose.yaml": withVolumes(
+      "./app:/a",
+      "./app/logs:/b:ro",
+      "./app/key:/c:ro",
+      "./site:/d:ro",
+      "./site/new:/e",
+      "./apple:/f:ro",
+    ),
+    ...{ "app/logs/a": "", "app/key": "", "site/a": "", "apple/a": "" },
+  });
+  assert.deepEqual(
+    application.services[0].template!.mounts.map(({ source, subpath }) => `${source}/${subpath}`),
+    ["shop.app/", "shop.app/logs", "shop.app/key", "shop.site/", "shop.site/new"],
+  );
 });
 
 Deno.test("external volumes keep their names, and are not the application's own", async () => {

@@ -26,6 +26,7 @@ export interface ComposeApplication {
   notes: readonly string[];
   /** Volumes to create and fill from a local folder, unless they already exist. */
   seeds: readonly VolumeSeed[];
+  folderVolumes: readonly FolderVolume[];
   /** Images to build and push before the deployment. */
   builds: readonly ImageBuild[];
   /** Real path of the project's folder. */
@@ -62,10 +63,20 @@ export interface Reach {
 /** A volume that is initialized with the files of a local folder. */
 export interface VolumeSeed {
   volume: string;
+  /** Whether all services mount it read-only. */
+  isReadOnly: boolean;
   /** Absolute path of the local folder. */
   folder: string;
   /** Services that mount the volume. They determine its node, because all volumes of a service must be on one node. */
   services: string[];
+}
+
+/** A local folder to which services can write, and the volume from which it is mounted. */
+export interface FolderVolume {
+  folder: string;
+  volume: string;
+  /** Volumes in which earlier deployments may have left its data: its own, then those of the folders around it. */
+  candidates: readonly string[];
 }
 
 /** An image to build from local files. */

@@ -12,6 +12,7 @@ import { BeaconService } from "../../proto/gen/hypercore/v1/beacon_pb.ts";
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { IdentityService } from "../../proto/gen/hypercore/v1/identity_pb.ts";
 import { ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
+import { FolderService } from "../../proto/gen/hypercore/v1/folder_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
@@ -76,6 +77,11 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
       router.service(FileService, fake.files ?? {});
       router.service(ScheduleService, fake.schedules ?? {});
       router.service(AppService, { list: () => ({}), ...fake.apps });
+      router.service(FolderService, {
+        getSummary: () => ({}),
+        async *listFiles() {},
+        update: (requests) => Array.fromAsync(requests).then(() => ({})),
+      });
       router.service(LossService, { check: () => ({}), ...fake.loss });
       router.service(SecretService, fake.secrets ?? {});
     },

@@ -56,6 +56,7 @@ const OPERATE = words(`
   ClusterAdminService/Move
   ClusterService/Logs ClusterService/Spawn ClusterService/Stop
   FileService/Read FileService/Stat FileService/Write
+  FolderService/GetSummary FolderService/ListFiles FolderService/Update
   ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
   OffsiteService/BackUp OffsiteService/Restore
   ScheduleService/Create

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { Receiver } from "../../agent/alerts/testing.ts";
+import { runCli } from "../../cli/testing/run_cli.ts";
 import { AlertService } from "../../proto/gen/hypercore/v1/alert_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { until } from "../support/until.ts";
@@ -27,7 +28,12 @@ Deno.test("a webhook reports once per cluster, also when its sender fails", asyn
     await assert.rejects(alerts.getWebhook({}), /Cannot find a webhook/);
   });
 
-  const status = await alerts.setWebhook({ url: receiver.url, afterSeconds: 1 });
+  const api = `127.0.0.1:${nodes[0].running.apiAddress.port}`;
+  const { out } = await runCli(["webhook", "set", "--after", "1s", "--json", "--api", api], {
+    stdin: new Blob([`${receiver.url}\n`]).stream(),
+  });
+  assert.doesNotMatch(out, /s3cret/);
+  const status = JSON.parse(out);
   const sender = nodes.find(({ name }) => name === status.sender)!;
   const others = nodes.filter((node) => node !== sender);
   const about = (subject: string) => receiver.alerts.filter((alert) => alert.endsWith(subject));

@@ -1,10 +1,12 @@
 import assert from "node:assert/strict";
 import { busyboxImage } from "../support/images.ts";
+import { startRegistry } from "../support/registry.ts";
 import { until } from "../support/until.ts";
 import { LiveAgent } from "./live_agent.ts";
 import { nameSteps } from "./name_steps.ts";
 
 const IMAGE = "test/web:1";
+const REGISTRY = "127.0.0.1:5000";
 
 const COMPOSE = `
 services:
@@ -73,6 +75,10 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
     await agent.ok("exec", "shop/web", "cat", "/data/row", "/etc/site.conf"),
     "changed\nchanged\n",
   );
+  assert.equal(await agent.ok("exec", "shop/web", "cat", "/data/row"), "changed\n");
+  await Deno.writeTextFile(`${cwd}/data/new`, "new");
+  assert.match(await deploy(), /^= web +keep$/m);
+  assert.equal(await agent.ok("exec", "shop/web", "cat", "/data/row", "/data/new"), "changed\nnew");
 });
 
 Deno.test("a rollback returns to the earlier version of an image that no registry has", async (t) => {
@@ -93,5 +99,26 @@ Deno.test("a rollback returns to the earlier version of an image that no registr
   await serves("two");
   await agent.ok("rollback", "shop");
   await serves("one");
+  await t.step("a moved tag arrives by restart, and by pull and deploy", async () => {
+    await using registry = await startRegistry();
+    const push = (text: string) => registry.push(busyboxImage({ text }), "web:latest");
+    const ok = async (command: string) => {
+      const { code, out, err } = await agent.cli([command], { cwd });
+      assert.equal(code, 0, err);
+      return out;
+    };
+    await push("three");
+    await using _served = await registry.serveOn(agent.host, REGISTRY);
+    await Deno.writeTextFile(`${cwd}/compose.yaml`, compose.replace(IMAGE, `${REGISTRY}/web`));
+    await ok("deploy");
+    await push("four");
+    await agent.ok("restart", "shop");
+    assert.equal(await agent.ok("exec", "shop/web", "cat", "/www/index.html"), "four");
+    await push("five");
+    assert.match(await ok("pull"), /web: pulled/);
+    assert.match(await ok("apps"), /a newer .*web exists/);
+    await ok("deploy");
+    await serves("five");
+  });
   await nameSteps(t, { agent, image: IMAGE });
 });

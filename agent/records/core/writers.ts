@@ -32,6 +32,7 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "certificate-request",
     "offsite/progress",
     "offsite/recovery",
+    "sent-folder",
     "subnet",
     "tunnel",
   ]

@@ -1,11 +1,13 @@
+import { resolve } from "node:path";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { readApplication } from "../../compose/mod.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
-import { exitCode } from "../../exit.ts";
+import { exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { printable } from "../../output/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
 import { printForecast } from "../cluster/check.ts";
 import { Consent, reachesText } from "./consent.ts";
@@ -19,6 +21,7 @@ export interface DeployOptions extends ClientOptions {
   profile?: string[];
   envFile?: string[];
   backup?: BackupFields;
+  overwrite?: string[];
   pull?: string;
   dryRun?: true;
   yes?: true;
@@ -31,7 +34,14 @@ export interface DeployOptions extends ClientOptions {
  */
 export async function deploy(options: DeployOptions, io: Io): Promise<number> {
   const project = await readProject(options, io);
-  const { application, notes, seeds, builds } = project;
+  const { application, notes, seeds, folderVolumes, builds } = project;
+  const overwritten = (options.overwrite ?? []).map((folder) => resolve(folder));
+  const unknown = overwritten.find((path) => !seeds.some(({ folder }) => folder === path));
+  if (unknown !== undefined) {
+    throw new UsageError(
+      `--overwrite: "${printable(unknown)}" is no folder with a volume; give the one that a warning names`,
+    );
+  }
   const { backup, pull: pullPolicy } = options;
   const declaring = application.services.filter(({ template }) => backup && template!.backup);
   const kept = declaring.map(({ name }) => `${name} keeps the backup settings of its x-hypercore`);
@@ -47,10 +57,10 @@ export async function deploy(options: DeployOptions, io: Io): Promise<number> {
   if (isDryRun) {
     await io.err(builds.map(({ image }) => `note: the image ${image} will be built here\n`).join(""));
   }
-  if (!isDryRun && builds.length + seeds.length > 0) {
+  if (builds.length + seeds.length + folderVolumes.length > 0) {
     using interrupt = untilInterrupted(io);
     const { prepare } = await import("./prepare.ts");
-    await prepare({ seeds, builds }, { api, action, application, pullPolicy, interrupt, io });
+    await prepare(project, { overwritten, isDryRun, api, action, application, pullPolicy, interrupt, io });
   }
   const code = await followRollout({
     api,

@@ -59,10 +59,8 @@ Deno.test("deploy creates volumes with the files of folders, and then rolls the 
   const deployed = await deploy("--json");
   assert.equal(JSON.parse(deployed.out).revision, 1, deployed.err);
   assert.deepEqual(calls.splice(0), ["check shop nginx:1", "import shop.pages n2", "deploy shop nginx:1"]);
-  assert.doesNotMatch((await deploy()).err, /newer/);
+  assert.doesNotMatch((await deploy()).err, /creating/);
   assert.deepEqual(calls, ["check shop nginx:1", "deploy shop nginx:1"]);
-  await Deno.utime(`${dir}/pages/index.html`, 0, Date.now() / 1000 + 60);
-  assert.match((await deploy()).err, /pages has files that are newer than the volume shop\.pages/);
 
   await Deno.writeTextFile(`${dir}/compose.yaml`, "services: {web: {image: nginx, prots: []}}");
   const refused = await deploy();

@@ -43,6 +43,9 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
           .choices(["always", "missing", "never"]).preset("always"),
       ),
     )
+    .addOption(
+      onlyFlag(collected("--overwrite <folder>", "send its edits even if they delete or replace data", text)),
+    )
     .option("--dry-run", "print the changes, and change nothing")
     .addOption(jsonOption())
     .action(async (options) => {

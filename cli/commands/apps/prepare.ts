@@ -1,34 +1,38 @@
-import { join } from "node:path";
-import { requestedVolumes } from "../../../agent/spec/mounts.ts";
-import { groupWith } from "../../../agent/volumes/service_groups.ts";
-import { type Application, AppService, type Plan } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { type Api, apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
-import type { ComposeApplication, ImageBuild, VolumeSeed } from "../../compose/types.ts";
+import { type Application, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
+import type { ComposeApplication, ImageBuild } from "../../compose/types.ts";
 import { CommandError } from "../../exit.ts";
-import type { Interrupt } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
-import { pack } from "../../local_tar.ts";
 import { isOwnVariable } from "../../options/settings.ts";
 import { printable } from "../../output/mod.ts";
 import { pushImage } from "../images/send_images.ts";
-import { importVolume } from "../volumes/volume.ts";
+import { sendFolders } from "./folders/mod.ts";
+import type { FolderOptions } from "./folders/send_edits.ts";
 
 /** Parameters for preparing an application's rollout. */
-export interface Preparation {
-  api: Api;
+export interface Preparation extends FolderOptions {
   action: string;
   application: Application;
   pullPolicy?: string;
-  interrupt: Interrupt;
   io: Io;
 }
 
-/** Validates the application with a dry run on the agent, then builds images and creates volumes. */
+/** Validates the application with a dry run on the agent, then builds images and sends folders. */
 export async function prepare(
-  { seeds, builds }: Pick<ComposeApplication, "seeds" | "builds">,
+  { seeds, folderVolumes, builds }: Pick<ComposeApplication, "seeds" | "folderVolumes" | "builds">,
   preparation: Preparation,
 ): Promise<void> {
+  const volumeNodes = preparation.isDryRun || seeds.length + builds.length === 0
+    ? {}
+    : await validate(preparation);
+  if (builds.length > 0 && !preparation.isDryRun) await build(builds, preparation);
+  if (seeds.length + folderVolumes.length > 0) {
+    await sendFolders({ seeds, folderVolumes }, { ...preparation, volumeNodes });
+  }
+}
+
+/** Throws if the agent refuses the application. Returns the nodes that it plans for new volumes, by name. */
+async function validate(preparation: Preparation): Promise<Record<string, string>> {
   const { api, action, application, pullPolicy, interrupt } = preparation;
   const call = { signal: interrupt.signal, timeoutMs: CALL_TIMEOUT_MS };
   let volumeNodes = {};
@@ -41,8 +45,7 @@ export async function prepare(
   } catch (error) {
     throw interrupt.error(action, () => apiError(action, api, error));
   }
-  if (builds.length > 0) await build(builds, preparation);
-  if (seeds.length > 0) await fillVolumes(seeds, { ...preparation, volumeNodes });
+  return volumeNodes;
 }
 
 /** Builds and pushes images. Adds their digests to the application, so that services with changed images are updated. */
@@ -124,63 +127,4 @@ export async function buildImage(
   ]);
   const { code } = await child.status;
   if (code !== 0) throw new CommandError(`Cannot build "${image}": ${builder} ended with ${code}`);
-}
-
-/** Maximum number of local files whose time of change is compared with that of their volume. */
-const MAX_CHECKED = 10_000;
-
-/**
- * Creates the volumes that are initialized from local folders, unless they exist. Each volume is created on the node with another
- * volume of its group. If there is none, it is created on the node that the dry run has planned for it.
- */
-async function fillVolumes(
-  seeds: readonly VolumeSeed[],
-  { api, application, interrupt, io, volumeNodes }: Preparation & Pick<Plan, "volumeNodes">,
-): Promise<void> {
-  const { signal } = interrupt;
-  const listed = await api.client(VolumeService).list({}, { signal })
-    .catch(api.failure("Cannot list the volumes"));
-  // A deleted volume whose backups remain is listed without a node.
-  const volumes = listed.volumes.filter(({ node }) => node !== "");
-  const nodes = new Map(volumes.map(({ name, node }) => [name, node]));
-  for (const { volume, folder } of seeds) {
-    const existing = volumes.find(({ name }) => name === volume);
-    if (existing !== undefined) {
-      if (hasNewerFile(folder, Number(existing.createdAtMs))) {
-        await io.err(
-          `note: ${
-            printable(folder)
-          } has files that are newer than the volume ${volume}, which keeps its own; ` +
-            "`hypercore cp` copies files into a service\n",
-        );
-      }
-      continue;
-    }
-    await io.err(`creating volume ${volume} from ${printable(folder)}\n`);
-    const group = groupWith(
-      [volume],
-      application.services.map(({ template }) => template!),
-      requestedVolumes,
-    );
-    const wanted = group.volumes.map((name) => nodes.get(name)).find((node) => node !== undefined) ??
-      volumeNodes[volume];
-    const archive = pack(folder, { name: ".", isDirectory: true, keepsOwners: true, signal });
-    nodes.set(volume, await importVolume({ name: volume, node: wanted, archive }, { api, interrupt }));
-  }
-}
-
-/** Reports whether a folder has a file that was changed after `sinceMs`. Checks up to {@linkcode MAX_CHECKED} files. */
-function hasNewerFile(folder: string, sinceMs: number): boolean {
-  let left = MAX_CHECKED;
-  const visit = (path: string): boolean =>
-    Deno.readDirSync(path).some(({ name, isDirectory }) => {
-      if (left-- <= 0) return false;
-      const entry = join(path, name);
-      return isDirectory ? visit(entry) : (Deno.lstatSync(entry).mtime?.getTime() ?? 0) > sinceMs;
-    });
-  try {
-    return visit(folder);
-  } catch {
-    return false; // another user's folder, or one in which a program deletes files
-  }
 }

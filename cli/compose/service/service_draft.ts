@@ -3,7 +3,7 @@ import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Contents } from "../contents.ts";
 import { invalid, type Mapping, type Notes, type Value } from "../value.ts";
 import type { Reaches } from "../reaches.ts";
-import type { VolumeSeed } from "../types.ts";
+import type { FolderVolume, VolumeSeed } from "../types.ts";
 import type { Variables } from "../model/variables.ts";
 
 /** State that the readers share while they convert the services of an application. */
@@ -17,6 +17,7 @@ export interface Project {
   reaches: Reaches;
   notes: Notes;
   contents: Contents;
+  folderVolumes: FolderVolume[];
   seeds: Map<string, VolumeSeed>;
 }
 

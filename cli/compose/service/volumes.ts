@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { join, relative, resolve } from "node:path";
+import { dirname, join, relative, resolve } from "node:path";
 import { isPublicPath } from "../../../runtime/volumes/names.ts";
 import { printable } from "../../output/mod.ts";
 import { parseTmpfs } from "../../parse/mounts.ts";
@@ -138,13 +138,12 @@ const TIME_ZONE_FILES = ["/etc/localtime", "/etc/timezone"];
  * Mounts a path in the service. A path is local if it is relative or in the Compose file's folder.
  *
  * - Local files, and small local folders that all services only read, are sent with the application.
- * - Other local folders become volumes, initialized with the folder's files.
+ * - Other local folders become volumes, which get the folder's files and its later edits.
  * - Paths that are not local are bind-mounted from the service's node.
  */
 async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void> {
   const { item } = entry;
   const source = entry.source ?? requiredEntry(item, "source").path;
-  const { folder } = item.source;
   const path = localPath(source, { item, project: draft.project });
   if (isDevice(path, draft)) return void draft.template.devices.push(`${path}:${entry.target}`);
   if (ENGINE_SOCKET.test(path)) {
@@ -153,10 +152,13 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
       `with the socket ${printable(path)} the service would control its node, which is not supported`,
     );
   }
-  const isBeside = !/^[/~]/.test(source) || path.startsWith(`${folder}/`);
-  if (!isBeside && !TIME_ZONE_FILES.includes(path)) return mountFromNode({ ...entry, source: path }, draft);
+  if (!isBeside(source, { item, path }) && !TIME_ZONE_FILES.includes(path)) {
+    return mountFromNode({ ...entry, source: path }, draft);
+  }
   const stat = statOf(path);
   if (stat !== undefined && !TIME_ZONE_FILES.includes(path)) draft.project.reaches.file(path, item.path);
+  const root = sharedRoot(path, draft.project);
+  if (stat?.isFile && root !== undefined) return keepFolder(path, { entry, draft, root });
   if (stat?.isFile) return sendFile(path, { entry, stat, draft });
   if (TIME_ZONE_FILES.includes(path)) {
     return draft.project.notes.add(
@@ -176,19 +178,31 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
   if (stat !== undefined && !stat.isDirectory) {
     throw invalid(item, `"${printable(source)}" is neither a file nor a folder`);
   }
-  // A service that only reads a folder needs the same volume as one that writes to it, to see the changes.
-  const written = writtenFolders(draft.project);
-  const isFixed = entry.isReadOnly && !written.has(path);
-  if (stat !== undefined && isFixed && await sendFolder(path, { entry, draft })) return;
-  const parent = written.values().find((folder) => path.startsWith(`${folder}/`));
-  if (parent !== undefined) {
-    const shown = printable(relative(folder, parent) || ".");
-    draft.project.notes.add(
-      item,
-      `it is a volume of its own, without what services write to the volume of ${shown}`,
-    );
-  }
-  keepFolder(path, { entry, draft, hasFiles: stat !== undefined, isTooLarge: isFixed });
+  if (root === undefined && stat !== undefined && await sendFolder(path, { entry, draft })) return;
+  keepFolder(path, { entry, draft, root });
+}
+
+function isBeside(source: string, { item, path }: { item: Value; path: string }): boolean {
+  return !/^[/~]/.test(source) || path.startsWith(`${item.source.folder}/`);
+}
+
+/**
+ * Returns the outermost mounted folder that contains a path, so that all services see what one writes. Undefined if none can write to
+ * a folder at, around or in the path.
+ */
+function sharedRoot(path: string, project: Project): string | undefined {
+  const related = localMounts(project).filter((each) =>
+    (contains(each.path, path) || contains(path, each.path)) && !statOf(each.path)?.isFile
+  );
+  if (related.every(({ isReadOnly }) => isReadOnly)) return undefined;
+  return related.map(({ path }) => path).sort()[0];
+}
+
+/** Reports whether a path is a folder or lies in it. A symbolic link on the way may lead elsewhere, which a volume cannot follow. */
+function contains(folder: string, path: string): boolean {
+  if (!path.startsWith(`${folder}/`)) return path === folder;
+  return statOf(path) === undefined ||
+    Deno.realPathSync(path) === Deno.realPathSync(folder) + path.slice(folder.length);
 }
 
 /** Returns the absolute path of a file or folder that a Compose file names. */
@@ -199,13 +213,20 @@ function localPath(source: string, { item, project }: { item: Value; project: Pr
 
 /** Returns the absolute paths of the folders to which services can write. */
 function writtenFolders(project: Project): Set<string> {
+  return new Set(localMounts(project).filter(({ isReadOnly }) => !isReadOnly).map(({ path }) => path));
+}
+
+/** Returns the mounts of all services that have local files and folders, with absolute paths. */
+function localMounts(project: Project): { path: string; isReadOnly: boolean }[] {
   const items = project.sections.flatMap((section) => itemsOf(entryOf(section, "volumes")));
   const volumes = entriesOf(entryOf(project.model, "volumes"));
-  return new Set(items.flatMap((item) => {
-    const { type, source, isReadOnly } = volumeEntry(item);
+  return items.flatMap((item) => {
+    const { type, source, isReadOnly, volume } = volumeEntry(item);
     const folder = type === "volume" ? boundFolder(volumes.get(source ?? "")) : source;
-    return isReadOnly || folder === undefined ? [] : localPath(folder, { item, project });
-  }));
+    if (folder === undefined) return [];
+    const path = localPath(join(folder, type === "volume" ? volume.subpath ?? "" : ""), { item, project });
+    return isBeside(folder, { item, path }) ? { path, isReadOnly } : [];
+  });
 }
 
 /**
@@ -254,7 +275,7 @@ function sendFile(
     });
   }
   if (isKept) {
-    const volume = `${project.name}.${folderName(relative(project.model.source.folder, path))}`;
+    const volume = volumeOf(path, project);
     addMount(draft, entry, { type: "volume", source: volume, subpath: "file" });
     project.notes.add(
       entry.item,
@@ -295,25 +316,32 @@ async function sendFolder(
   }
 }
 
-/** Mounts a volume that is initialized with the files of a local folder. */
+/** Mounts a local path from the volume of a folder: that of its {@linkcode sharedRoot}, or else its own, which services only read. */
 function keepFolder(
   path: string,
-  { entry, draft, hasFiles, isTooLarge }: {
-    entry: VolumeEntry;
-    draft: ServiceDraft;
-    hasFiles: boolean;
-    isTooLarge: boolean;
-  },
+  { entry, draft, root }: { entry: VolumeEntry; draft: ServiceDraft; root?: string },
 ): void {
-  const { project, service } = draft;
-  // Relative to the project directory, because included files in different folders can have folders of the same name.
-  const volume = `${project.name}.${folderName(relative(project.model.source.folder, path))}`;
-  addMount(draft, entry, { type: "volume", source: volume });
-  if (!hasFiles) return project.notes.add(entry.item, `it is the new volume ${volume}`);
-  const seed = project.seeds.get(volume) ?? { volume, folder: path, services: [] };
+  const { project, service } = draft, folder = root ?? path;
+  const volume = volumeOf(folder, project), subpath = relative(folder, path);
+  addMount(draft, entry, { type: "volume", source: volume, subpath, noCopy: true });
+  const around = (each: string): string[] =>
+    each === "/" ? [] : [volumeOf(each, project), ...around(dirname(each))];
+  if (root !== undefined) project.folderVolumes.push({ folder: path, volume, candidates: around(path) });
+  const part = subpath === "" ? "" : `${printable(subpath)} in `;
+  if (statOf(folder) === undefined) {
+    return project.notes.add(entry.item, `it is ${part}the new volume ${volume}`);
+  }
+  const seed = project.seeds.get(volume) ?? { volume, folder, services: [], isReadOnly: root === undefined };
   project.seeds.set(volume, { ...seed, services: [...seed.services, service.name] });
-  const reason = isTooLarge ? "; the folder is too large to be sent with each deployment" : "";
-  project.notes.add(entry.item, `it is the volume ${volume}, which is filled from the folder once${reason}`);
+  project.notes.add(
+    entry.item,
+    `it is ${part}the volume ${volume}, which is filled from the folder and gets its edits`,
+  );
+}
+
+/** The name is relative to the project directory, because included files in different folders can have folders of the same name. */
+function volumeOf(path: string, project: Project): string {
+  return `${project.name}.${folderName(relative(project.model.source.folder, path))}`;
 }
 
 /**

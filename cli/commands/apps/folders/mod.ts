@@ -1,0 +1,82 @@
+/**
+ * Brings the folders of a project to their volumes: whole at first, and later their edits (send_edits.ts).
+ * edit_plan.ts tells edits from what services have written.
+ * See docs/decisions/edited-folders.md.
+ */
+
+import { Code, ConnectError } from "@connectrpc/connect";
+import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { groupWith } from "../../../../agent/volumes/service_groups.ts";
+import type { Application, Plan } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import type { ComposeApplication, VolumeSeed } from "../../../compose/types.ts";
+import { CommandError } from "../../../exit.ts";
+import { pack } from "../../../local_tar.ts";
+import { printable } from "../../../output/mod.ts";
+import { importVolume } from "../../volumes/volume.ts";
+import { depthFor } from "./edit_plan.ts";
+import { listFolder, summarize } from "./local_folder.ts";
+import { type FolderOptions, sendEdits, updateVolume } from "./send_edits.ts";
+
+/**
+ * Creates or updates the volumes of folders. A new one is created on the node with another volume of its group. If there is none, it is
+ * created on the node that the dry run has planned for it. Throws CommandError if a folder's data is in another volume.
+ */
+export async function sendFolders(
+  { seeds, folderVolumes }: Pick<ComposeApplication, "seeds" | "folderVolumes">,
+  options: FolderOptions & Pick<Plan, "volumeNodes"> & { application: Application },
+): Promise<void> {
+  const { api, application, interrupt, io, volumeNodes } = options;
+  const { volumes } = await api.client(VolumeService).list({}, { signal: interrupt.signal }).catch(
+    (error) => {
+      // A token with a scope sees no volumes, and may still mount folders that begin empty.
+      if (seeds.length === 0 && ConnectError.from(error).code === Code.PermissionDenied) {
+        return { volumes: [] };
+      }
+      return api.failure("Cannot list the volumes")(error);
+    },
+  );
+  // A deleted volume whose backups remain is listed without a node.
+  const nodes = new Map(volumes.filter(({ node }) => node !== "").map(({ name, node }) => [name, node]));
+  const templates = application.services.map(({ template }) => template!);
+  for (const { folder, volume, candidates } of folderVolumes) {
+    const existing = candidates.find((name) => nodes.has(name)) ?? volume;
+    if (existing === volume) continue;
+    throw new CommandError(
+      `Cannot mount "${
+        printable(folder)
+      }" from the volume ${volume}: its data is in the volume ${existing}; mount the folders around it as before, ` +
+        `or bring the data into the project with "hypercore volume export ${existing}" and remove that volume`,
+    );
+  }
+  for (const seed of seeds) {
+    const { volume, folder } = seed;
+    const group = groupWith([volume], templates, requestedVolumes);
+    const node = group.volumes.map((name) => nodes.get(name)).find((node) => node !== undefined) ??
+      volumeNodes[volume];
+    try {
+      if (nodes.has(volume)) await sendEdits(seed, options);
+      else if (!options.isDryRun) nodes.set(volume, await createVolume({ ...seed, node }, options));
+    } catch (error) {
+      if (error instanceof CommandError) throw error;
+      const action = `Cannot send "${printable(folder)}"`,
+        text = `${action}: ${printable((error as Error).message)}`;
+      // A database that has run here leaves files of another user.
+      if (nodes.has(volume) && error instanceof Deno.errors.PermissionDenied) {
+        await io.err(`warning: ${text}\n`);
+      } else throw interrupt.error(action, () => new CommandError(text));
+    }
+  }
+}
+
+/** Returns the name of the new volume's node. */
+async function createVolume(seed: VolumeSeed & { node?: string }, options: FolderOptions): Promise<string> {
+  const { volume, folder } = seed, { signal } = options.interrupt;
+  await options.io.err(`creating volume ${volume} from ${printable(folder)}\n`);
+  const files = listFolder(folder);
+  const summary = await summarize(files, { folder, depth: depthFor(files), signal });
+  const archive = pack(folder, { name: ".", isDirectory: true, keepsOwners: true, signal });
+  const node = await importVolume({ name: volume, node: seed.node, archive }, options);
+  await updateVolume({ ...seed, node, summary }, options);
+  return node;
+}

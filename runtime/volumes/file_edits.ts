@@ -1,0 +1,93 @@
+/** Lists and replaces files of a volume that is in use. All of it runs in the sandbox, so its symbolic links lead nowhere else. */
+
+import type { FolderFile } from "../../proto/gen/hypercore/v1/folder_pb.ts";
+import { FileHelper } from "./file_helper.ts";
+
+/** Directory in the volume for received files. There they are on the same mount, so putting them in place copies nothing. */
+const STAGE = "./.hypercore-update";
+
+/** Returns a script that runs `find` on those paths of the standard input that exist. */
+const find = (actions: string) =>
+  `xargs -0r sh -c 'for p; do if [ -e "$p" ] || [ -L "$p" ]; then printf "%s\\0" "$p"; fi; done' sh |
+xargs -0r sh -c 'find "$@" -ignore_readdir_race -path ${STAGE} -prune -o ${actions}' sh`;
+const LIST = find(String.raw`-type f,d,l -printf "%p\0%y\0%m\0%s %C@\0%l\0"`);
+const HASH = find("-type f -exec sha256sum --zero {} +");
+
+/** Extracts the standard input. What exists keeps its owner, and a directory its mode, because services often set those. */
+const RECEIVE = `rm -rf ${STAGE}; mkdir ${STAGE}; cd ${STAGE}
+tar --extract --preserve-permissions --same-owner --numeric-owner --ignore-zeros --file=-
+find . ! -type l -exec sh -ec 'for p; do
+  if [ -e "../$p" ]; then chown --reference="../$p" "$p"; fi
+  if [ -d "../$p" ] && [ -d "$p" ]; then chmod --reference="../$p" "$p"; fi
+done' sh {} +`;
+
+/** Deletes the files and empty directories of the standard input, and links the received files into place. */
+const APPLY = String.raw`xargs -0r sh -c 'find "$@" -maxdepth 0 \( ! -type d -o -empty \) -delete' sh
+cp --archive --link --remove-destination ${STAGE}/. .`;
+
+interface PathOptions {
+  /** Relative to the volume. */
+  paths: readonly string[];
+  signal: AbortSignal;
+}
+
+/** Returns what exists at and below the paths of the volume in `dir`. The `content` of files is empty. */
+export async function listFiles(
+  dir: string,
+  { paths, signal }: PathOptions,
+): Promise<Omit<FolderFile, "$typeName">[]> {
+  const fields = await run(LIST, { dir, input: pathList(paths), signal });
+  return Array.from({ length: fields.length / 5 }, (_, at) => {
+    const [path, type, mode, stamp, content] = fields.slice(at * 5, at * 5 + 5);
+    return {
+      path: path.slice(2),
+      type,
+      mode: type === "f" ? parseInt(mode, 8) & 0o777 : 0,
+      stamp: type === "d" ? "" : stamp,
+      content,
+    };
+  }).filter(({ path }) => path !== "");
+}
+
+/** Returns the SHA-256 of the files at and below the paths, in hexadecimal, by path. */
+export async function hashFiles(dir: string, { paths, signal }: PathOptions): Promise<Map<string, string>> {
+  const lines = await run(HASH, { dir, input: pathList(paths), signal });
+  return new Map(lines.map((line) => [line.slice(line.indexOf("/") + 1), line.slice(0, 64)]));
+}
+
+/** Stores the files of a tar archive beside those of the volume. End with {@linkcode discardReceived}, also after a failure. */
+export async function receiveFiles(
+  dir: string,
+  { archive, signal }: { archive: AsyncIterable<Uint8Array>; signal: AbortSignal },
+): Promise<void> {
+  await run(RECEIVE, { dir, input: archive, signal });
+}
+
+/** Deletes `paths`, and puts the received files in place. The caller syncs them. */
+export async function applyReceived(dir: string, { paths, signal }: PathOptions): Promise<void> {
+  await run(APPLY, { dir, input: pathList(paths.toSorted().reverse()), signal });
+}
+
+export async function discardReceived(dir: string): Promise<void> {
+  await run(`rm -rf ${STAGE}`, { dir, input: pathList([]), signal: new AbortController().signal });
+}
+
+/** Runs a shell script in `dir`. Returns the fields of its output, each of which ends with a zero byte. */
+async function run(
+  script: string,
+  { dir, input, signal }: { dir: string; input: AsyncIterable<Uint8Array>; signal: AbortSignal },
+): Promise<string[]> {
+  await using shell = new FileHelper("sh", ["-ec", `cd "$0"\n${script}`, dir], { writable: [dir], signal });
+  const [failure, output] = await Promise.all([
+    shell.feed(input),
+    new Response(shell.output).text(),
+    shell.end(),
+  ]);
+  if (failure !== undefined) throw failure;
+  return output.split("\0").slice(0, -1);
+}
+
+/** The prefix keeps a path from being read as an option. */
+async function* pathList(paths: readonly string[]): AsyncGenerator<Uint8Array> {
+  yield new TextEncoder().encode(paths.map((path) => path === "." ? ".\0" : `./${path}\0`).join(""));
+}
