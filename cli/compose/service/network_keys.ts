@@ -115,7 +115,7 @@ function networkOf(value: Value, key: string, { name, model, notes }: Project): 
   const given = entryOf(definition, "name");
   for (const [option, entry] of entriesOf(definition)) {
     if (
-      ["name", "external", "attachable", "labels", "internal"].includes(option) || isNull(entry) ||
+      ["name", "external", "attachable", "internal"].includes(option) || isNull(entry) ||
       option.startsWith("x-")
     ) continue;
     if (option === "driver" && ["bridge", "overlay", "default"].includes(textOf(entry))) continue;
