@@ -21,6 +21,8 @@ export interface Io {
   env(name: string): string | undefined;
   /** Returns all environment variables. */
   environment(): Record<string, string>;
+  /** Returns the absolute path of the working directory. */
+  cwd(): string;
   /** Calls `listener` on a signal. Returns a function that removes it. */
   onSignal(signal: Deno.Signal, listener: () => void): () => void;
   /** Waits for `ms` milliseconds. Rejects when the signal aborts. */
@@ -59,6 +61,13 @@ export function denoIo(): Io {
     setRaw: (raw) => Deno.stdin.setRaw(raw),
     env: (name) => Deno.env.get(name),
     environment: () => Deno.env.toObject(),
+    cwd() {
+      try {
+        return Deno.cwd();
+      } catch {
+        return "/"; // it was deleted
+      }
+    },
     onSignal(signal, listener) {
       Deno.addSignalListener(signal, listener);
       return () => Deno.removeSignalListener(signal, listener);

@@ -8,6 +8,7 @@ import { type Command, CommanderError, type CommandUnknownOpts } from "@commande
 import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
 import { buildProgram } from "./commands/mod.ts";
+import { meantCommand } from "./commands/spellings.ts";
 import { checkCode, CommandError, exitCode } from "./exit.ts";
 import { denoIo, type Io } from "./io.ts";
 import { hideSecretArguments } from "./process_arguments.ts";
@@ -36,11 +37,13 @@ export async function run(args: readonly string[], io: Io): Promise<number> {
   } catch (error) {
     if (error instanceof CommanderError) {
       await Promise.all(pending);
-      return error.exitCode === 0 ? exitCode.ok : usageCode(args);
+      return error.exitCode === 0 ? exitCode.ok : usageCode(program.args);
     }
     if (error instanceof CommandError) {
       await io.err(`hypercore: ${error.message}\n`);
-      return error.code === exitCode.usage || args[0] === "check" ? usageCode(args) : error.code;
+      return error.code === exitCode.usage || program.args[0] === "check"
+        ? usageCode(program.args)
+        : error.code;
     }
     throw error;
   }
@@ -59,28 +62,10 @@ function configure(command: Command | CommandUnknownOpts, pending: Promise<void>
   command.exitOverride().configureOutput({
     writeOut: (text) => void pending.push(io.out(text)),
     writeErr: (text) => void pending.push(io.err(text)),
-    outputError: (text, write) => write(usageError(text)),
+    outputError: (text, write) => write(usageError(text, command)),
   });
   for (const child of command.commands) configure(child, pending, io);
 }
-
-/** Hypercore commands by the name of the equivalent command in Docker, Compose or Kubernetes. */
-const OTHER_NAMES: Readonly<Record<string, string>> = {
-  create: "spawn",
-  delete: "stop",
-  describe: "inspect",
-  down: "remove",
-  get: "list",
-  kill: "stop",
-  load: "image load",
-  nodes: "members",
-  pull: "image pull",
-  push: "image push",
-  rmi: "image rm",
-  start: "spawn",
-  status: "info",
-  up: "deploy",
-};
 
 /** Matches an error message of Commander, with suggested names on an optional second line. */
 const ERROR = /^error: (.*?)(?:\n\(Did you mean (?:one of )?(.*)\?\))?\n$/s;
@@ -93,15 +78,13 @@ const INVALID_VALUE =
   /^(?:option '(?:-\w, )?(--[\w-]+)[^']*' argument|command-argument value) '.*' is invalid(?: for argument '[^']*')?\. (?!Allowed choices)(.*)$/s;
 
 /** Converts an error message of Commander to a one-line message of this program. */
-function usageError(text: string): string {
+function usageError(text: string, parent: CommandUnknownOpts): string {
   const [, message = text.trimEnd(), similar] = ERROR.exec(text) ?? [];
   const [, flag, invalid] = INVALID_VALUE.exec(message) ?? [];
   const error = invalid === undefined ? message : flag === undefined ? invalid : `${flag}: ${invalid}`;
   const command = UNKNOWN_COMMAND.exec(error)?.[1];
   const reason = command === undefined ? error : `unknown command "${command}"`;
-  const name = command !== undefined && Object.hasOwn(OTHER_NAMES, command)
-    ? OTHER_NAMES[command]
-    : similar?.replace(/, (?=[^,]*$)/, " or ");
+  const name = (command && meantCommand(parent, command)) ?? similar?.replace(/, (?=[^,]*$)/, " or ");
   const hint = name !== undefined ? `; did you mean ${name}?` : command !== undefined ? "; see --help" : "";
   return `hypercore: ${reason}${hint}\n`;
 }

@@ -10,7 +10,7 @@ const [ARG_START, ARG_END] = [45, 46];
 /** Returns command-line arguments with each byte of a key or token replaced by `*`. */
 export function maskSecrets(args: readonly string[]): string[] {
   return args.map((arg, i) => {
-    if (isSecret(args[i - 1], arg) || (args[0] === "keys" && WHOLE_KEY.test(arg))) return stars(arg);
+    if (isSecret(args[i - 1], arg) || (args.includes("keys") && WHOLE_KEY.test(arg))) return stars(arg);
     const [, flag, value] = /^(--\w+)=(.*)$/s.exec(arg) ?? [];
     if (isSecret(flag, value)) return `${flag}=${stars(value)}`;
     return arg.replace(JOIN_KEY, stars);

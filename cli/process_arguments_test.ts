@@ -14,12 +14,14 @@ Deno.test("keys and tokens are masked in arguments, and nothing else is", () => 
     [["agent", `${KEY}@n1`, "--token", "söcret"], ["agent", `${hidden}@n1`, "--token", "*******"]],
     [["logs", "-f", "web", "--token=@abc"], ["logs", "-f", "web", "--token=****"]],
     [["events", "--token", "@abc"], ["events", "--token", "****"]],
-    [["keys", "--json", "install", KEY], ["keys", "--json", "install", hidden]],
+    [["gossip", "keys", "--json", "install", KEY], ["gossip", "keys", "--json", "install", hidden]],
   ];
   for (const [args, masked] of table) assert.deepEqual(maskSecrets(args), masked);
   const plain = ["agent", "--encrypt", "@/etc/key", "--encrypt=@key", "--data-dir=/x", "a@sha256:00"];
   const publicKey = ["proof", "verify", "--public-key", KEY, "--tokens"];
-  for (const args of [plain, publicKey, ["keys", "use", "@key"]]) assert.deepEqual(maskSecrets(args), args);
+  for (const args of [plain, publicKey, ["gossip", "keys", "use", "@key"]]) {
+    assert.deepEqual(maskSecrets(args), args);
+  }
 });
 
 Deno.test("the process list does not show the cluster's key once the agent has started", async () => {

@@ -121,7 +121,7 @@ function only(what: string, granted: readonly string[], flag: string): string {
  * name.
  */
 function nameOf(request: VmSpawnRequest | undefined): string | undefined {
-  return request?.replica?.application ?? request?.name;
+  return request?.replica?.application ?? (request?.job?.application || request?.name);
 }
 
 /** Maximum number of domains of a token, of its ports or ranges, and of its image patterns. */

@@ -39,8 +39,10 @@ import {
 } from "./check_application.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
-import { releasesOf, replicaCount, survivorsOf } from "./core/releases.ts";
+import { releasesOf, replicaCount, survivorsOf, withDependencies } from "./core/releases.ts";
 import { isSameBackups, joinProblem, tiedGroups, withBackups } from "./core/service_groups.ts";
+import { desiredReplicas } from "./core/situation.ts";
+import { isSuspended, observe } from "./core/troubles.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
 import type { Preflight } from "./preflight.ts";
 
@@ -71,6 +73,15 @@ export interface ChangeOptions extends OnBehalf {
   isDryRun?: boolean;
 }
 
+/** Options of a deployment. */
+interface DeployOptions extends ChangeOptions, Pick<Next, "backup"> {
+  pullPolicy?: string;
+  /** Names of the services to deploy; the others stay as they are. Empty for the whole application. */
+  only?: readonly string[];
+  /** Names of services whose replicas are replaced even if nothing has changed. */
+  recreated?: readonly string[];
+}
+
 /** Result of a change: the plan, and the key of the revision to roll out. */
 export interface Change {
   plan: Plan;
@@ -90,6 +101,8 @@ interface Next extends Pick<ChoiceRequest, "policyOf"> {
   /** Reports whether all replicas of a service must be replaced. */
   isRenewed?: (service: string) => boolean;
   isUsable?: (id: string) => boolean;
+  /** Reports whether a service is to run. If it was stopped on a node that is lost, it then gets new replicas. */
+  isStarted?: (service: string) => boolean;
 }
 
 /** An application before a change. */
@@ -122,8 +135,7 @@ export class AppChanges {
   /** Deploys an application. Replicas of unchanged services are kept. */
   async deploy(
     application: Application,
-    { backup, pullPolicy = "", ...options }: ChangeOptions & Pick<Next, "backup"> & { pullPolicy?: string } =
-      {},
+    { backup, pullPolicy = "", only = [], recreated = [], ...options }: DeployOptions = {},
   ): Promise<Change> {
     const { name, contents } = application;
     const action = `deploy "${name.slice(0, 64)}"`;
@@ -136,17 +148,22 @@ export class AppChanges {
     checkPullPolicy(pullPolicy);
     const { workloadSecrets } = this.#options;
     await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
-    return await this.#change(
-      name,
-      { action, ...options },
-      () => ({
-        services,
+    for (const service of only) findService(services, service, action);
+    const isChosen = (service: string) => only.length === 0 || only.includes(service);
+    return await this.#change(name, { action, ...options }, (current) => {
+      const others = (current === undefined ? [] : servicesOf(current)).filter(({ name }) => !isChosen(name));
+      const all = [...others, ...services.filter(({ name }) => isChosen(name))];
+      if (only.length > 0) checkApplication({ name, services: all, contents: [] }, action);
+      return {
+        services: all,
         contents,
         backup,
-        cause: "deploy",
-        policyOf: (service) => pullPolicy || service.pullPolicy,
-      }),
-    );
+        cause: ["deploy", ...only].join(" "),
+        policyOf: (service) => isChosen(service.name) ? pullPolicy || service.pullPolicy : undefined,
+        isRenewed: (service) => recreated.includes(service),
+        isStarted: isChosen,
+      };
+    });
   }
 
   /**
@@ -208,6 +225,21 @@ export class AppChanges {
       const fresh = services.map((each) => isRenewed(each.name) ? unpinned(each) : each);
       const policyOf = (each: Service) => isRenewed(each.name) ? updatePolicy(each) : undefined;
       return { services: fresh, policyOf, cause: `restart ${service}`.trim(), isRenewed };
+    });
+  }
+
+  /** Replaces the replicas that cannot start again: failed ones, and stopped ones of lost nodes. `only` is empty for all services. */
+  async revive(name: string, only: readonly string[], options: ChangeOptions = {}): Promise<Change> {
+    const action = `start "${name}"`;
+    return await this.#change(name, { action, ...options }, (current) => {
+      const services = servicesOf(required(current, name));
+      for (const service of only) findService(services, service, action);
+      const needed = withDependencies(services, only);
+      return {
+        services,
+        cause: "start",
+        isStarted: (service) => only.length === 0 || needed.includes(service),
+      };
     });
   }
 
@@ -401,6 +433,11 @@ export class AppChanges {
         .map(({ workload }) => workload.id),
     );
     const bases = current?.bases ?? [];
+    const observed = observe(core.replicas(name), current?.rollout);
+    for (const { id, release } of bases.flatMap((base) => desiredReplicas(base))) {
+      const isLost = isSuspended(id, observed) && !observed.copies.get(id)?.isLive;
+      if (isLost && next.isStarted?.(release.service!.name)) ended.add(id);
+    }
     const releases = releasesOf(services, {
       bases: [...bases, { services: current?.survivors ?? [] }],
       isRenewed,
@@ -482,7 +519,8 @@ function servicesOf({ bases, revision }: Current): Service[] {
   return (bases[0] ?? revision).services.map(({ service }) => service!);
 }
 
-function findService(services: readonly Service[], name: string, action: string): void {
+/** Throws `not-found` unless one of the services has this name. */
+export function findService(services: readonly Service[], name: string, action: string): void {
   if (services.some((service) => service.name === name)) return;
   const known = services.map((service) => service.name).join(", ");
   throw refusal(action, "not-found", `it has no service "${name.slice(0, 64)}", only ${known}`);
@@ -500,7 +538,7 @@ interface Files {
 }
 
 /** Returns the key for the names of an application's contents: that of the previous revision, or a new one. */
-function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined): Uint8Array {
+export function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined): Uint8Array {
   return previous?.contentKey.length ? previous.contentKey : new Uint8Array(randomBytes(KEY_BYTES));
 }
 
@@ -508,7 +546,7 @@ function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined): Uint
  * Replaces the digests by which a request names its contents with their HMAC-SHA-256. The names are published in the states of
  * workloads, where a digest would let anyone test guesses of a password. See docs/decisions/content-names.md.
  */
-function withKeyedNames(
+export function withKeyedNames(
   { services, contents }: Files,
   { application, key }: { application: string; key: Uint8Array },
 ): Files {

@@ -3,7 +3,7 @@ import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { AppService, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppService, Plan, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { SPAWN_FIELDS } from "../forwarding/spawn_scope.ts";
 import { clientName, scopeOf } from "../rpc/principal.ts";
@@ -16,15 +16,19 @@ import type { AppStates } from "./app_states.ts";
 import { checkAppName } from "./check_application.ts";
 import type { ImageUpdates } from "./image_updates.ts";
 import { followRemoval, followRollout, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
+import type { ServiceJobs } from "./service_jobs.ts";
+import type { Suspensions } from "./suspensions.ts";
 
 /** Dependencies of {@linkcode appService}. */
 export interface AppServiceOptions {
-  changes: Pick<AppChanges, "deploy" | "rollback" | "scale" | "restart" | "setImage" | "remove">;
+  changes: Pick<AppChanges, "deploy" | "rollback" | "scale" | "restart" | "revive" | "setImage" | "remove">;
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
   backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge">;
   imageUpdates: Pick<ImageUpdates, "pull">;
   rollouts: RolloutSources;
+  suspensions: Suspensions;
+  jobs: ServiceJobs;
 }
 
 /**
@@ -32,22 +36,27 @@ export interface AppServiceOptions {
  * nodes.
  */
 export function appService(options: AppServiceOptions): ServiceImpl<typeof AppService> {
-  const { changes, adoption, states, backups, rollouts } = options;
-  const follow = (name: string, change: Change, { signal }: HandlerContext) =>
-    followRollout(name, change, { sources: rollouts, signal });
+  const { changes, adoption, states, backups, rollouts, suspensions, jobs } = options;
+  const follow = (name: string, change: Change, context: HandlerContext, named?: readonly string[]) => {
+    const services = servicesToStart(change.plan, named);
+    const starts = suspensions.start(name, { ...optionsOf(context), revision: change.revision, services });
+    return followRollout(name, change, { sources: rollouts, starts, signal: context.signal });
+  };
   return {
-    async *deploy({ application, dryRun, pullPolicy, backup }, context) {
+    async *deploy({ application, dryRun, pullPolicy, backup, services, recreated }, context) {
       if (application === undefined) {
         throw new RuntimeError("invalid", "Cannot deploy: there is no application");
       }
       const change = await changes.deploy(application, {
         ...optionsOf(context),
         isDryRun: dryRun,
+        only: services,
+        recreated,
         pullPolicy,
         backup,
       });
       if (dryRun) yield { event: { case: "plan", value: change.plan } } satisfies RolloutMessage;
-      else yield* follow(application.name, change, context);
+      else yield* follow(application.name, change, context, services);
     },
     async *rollback({ application, revision }, context) {
       const scope = scopeOf(context);
@@ -63,6 +72,20 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     async *restart({ application, service }, context) {
       yield* follow(application, await changes.restart(application, service, optionsOf(context)), context);
     },
+    stop: ({ application, services, graceMs }, context) =>
+      suspensions.stop(application, { ...optionsOf(context), services, graceMs }),
+    async *start({ application, services }, context) {
+      yield* follow(
+        application,
+        await changes.revive(application, services, optionsOf(context)),
+        context,
+        services,
+      );
+    },
+    run({ application, temporary }, context) {
+      if (application === undefined) throw new RuntimeError("invalid", "Cannot run: there is no application");
+      return jobs.run(application, { ...optionsOf(context), isTemporary: temporary });
+    },
     async *update({ id, imageRef }, context) {
       const options = optionsOf(context);
       const { application, service } = await adoption.serviceOf(id, { ...options, imageRef });
@@ -74,6 +97,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     },
     async *remove({ application, removeVolumes: removesVolumes }, context) {
       const removal = await changes.remove(application, { ...optionsOf(context), removesVolumes });
+      await jobs.removeAll(application, optionsOf(context));
       yield* followRemoval(application, removal, { sources: rollouts, signal: context.signal });
     },
     pull(request, context) {
@@ -104,6 +128,14 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       throw new RuntimeError("not-found", `Cannot find application "${name}": none has this name`);
     },
   };
+}
+
+/** Returns the services that run after a change even if they were stopped: the `named` ones (empty for all), or else the changed ones. */
+function servicesToStart({ changes }: Plan, named: readonly string[] | undefined): readonly string[] {
+  if (named?.length) return named;
+  return changes.filter(({ action }) => named !== undefined || action !== "keep").map(({ service }) =>
+    service
+  );
 }
 
 function optionsOf(context: HandlerContext) {

@@ -12,6 +12,7 @@ import {
   ServiceStateSchema,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import { isRunning } from "../cluster/core/copies.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
 import { serviceLabel } from "../cluster/core/service_plan.ts";
 import { pinnedFolders } from "../spec/folders.ts";
@@ -24,7 +25,7 @@ import type { AppStore, StoredRevision } from "./app_store.ts";
 import { specOf } from "./check_application.ts";
 import { changesBetween } from "./core/plan.ts";
 import { replicaCount } from "./core/releases.ts";
-import { isAvailable, type Observed, TROUBLES, troublesOf } from "./core/troubles.ts";
+import { isAvailable, isSuspended, observe, type Observed, TROUBLES, troublesOf } from "./core/troubles.ts";
 import type { ImageChoice } from "./image_choice.ts";
 
 /** Dependencies of {@linkcode AppStates}. */
@@ -62,8 +63,7 @@ export class AppStates {
     if (record === undefined) return undefined;
     const rollout = store.rollout(name)?.value;
     const shown = store.revision(name, rollout?.serving || record.revision);
-    const copies = new Map(core.replicas(name).map((copy) => [copy.workload.id, copy]));
-    const observed = { copies, completedIds: rollout?.completedIds ?? [] };
+    const observed = observe(core.replicas(name), rollout);
     const services = (shown?.services ?? []).map((release) => ({
       ...this.#service(release, observed),
       newerImage: this.#options.imageChoice.newerImage(name, release.service!),
@@ -74,7 +74,7 @@ export class AppStates {
       name,
       revision: BigInt(numberOf(rollout?.serving ?? "")),
       status: status ?? TROUBLES.find((worst) => troubles.some(({ status }) => status === worst)) ??
-        "running",
+        activityOf(services, observed),
       troubles: troubles.map(({ text }) => text),
       problem: rollout?.phase === "failed" ? rollout.problem : "",
       services,
@@ -98,6 +98,7 @@ export class AppStates {
       image: template.imageRef,
       replicas: replicaIds.length,
       ready: replicaIds.filter((id) => isAvailable(id, observed)).length,
+      stopped: replicaIds.filter((id) => isSuspended(id, observed)).length,
       workloadIds: replicaIds,
       volumes: Object.fromEntries([...holders.map(({ name, nodeName }) => [name, nodeName]), ...folders]),
       restoredAtMs: Object.fromEntries(
@@ -129,6 +130,16 @@ export class AppStates {
       });
     });
   }
+}
+
+/** Returns the status of an application without troubles. */
+function activityOf(services: readonly ServiceState[], observed: Observed): string {
+  if (services.every(({ stopped }) => stopped === 0)) return "running";
+  const runs = services.flatMap(({ workloadIds }) => workloadIds).some((id) => {
+    const copy = observed.copies.get(id);
+    return copy !== undefined && isRunning(copy.workload);
+  });
+  return runs ? "partly stopped" : "stopped";
 }
 
 /** Returns the status that an application has whatever its replicas do; undefined if they decide. */

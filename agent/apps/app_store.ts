@@ -209,6 +209,14 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
     { key, value }: StoredRevision,
     contents: readonly Content[],
   ): Promise<void> {
+    await this.addContents(name, contents);
+    // Environment variables can be secrets.
+    const options = { isSecret: true, replaces: NO_VERSION };
+    await this.#records.put(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value), options);
+  }
+
+  /** Stores file contents. They are deleted after the next rollout unless a revision refers to them. */
+  async addContents(name: string, contents: readonly Content[]): Promise<void> {
     // If the application was just removed, the removal of its contents may arrive here later. They are then stored again.
     const isNew = !this.#names.has(name);
     for (const { digest, data } of contents) {
@@ -217,9 +225,6 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
         await this.#records.put(content, data, { isSecret: true });
       }
     }
-    // Environment variables can be secrets.
-    const options = { isSecret: true, replaces: NO_VERSION };
-    await this.#records.put(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value), options);
   }
 
   /**

@@ -15,8 +15,11 @@ import {
   RemoveAppRequestSchema,
   RestartAppRequestSchema,
   RollbackRequestSchema,
+  RunServiceRequestSchema,
   ScaleRequestSchema,
   ServiceSchema,
+  StartAppRequestSchema,
+  StopAppRequestSchema,
   UpdateImageRequestSchema,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -65,6 +68,8 @@ import { IMAGE_CHECK_MS, ImageUpdates } from "./image_updates.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
 import { Preflight } from "./preflight.ts";
 import { ReplicaBackups } from "./replica_backups.ts";
+import { ServiceJobs } from "./service_jobs.ts";
+import { Suspensions } from "./suspensions.ts";
 
 const CHANGE = {
   role: "operate",
@@ -218,6 +223,18 @@ export function openApps(options: AppsOptions): Apps {
       registers,
       volumes,
     }),
+    suspensions: new Suspensions({ store, core, watcher, manager, network, states }),
+    jobs: new ServiceJobs({
+      nodeId,
+      calls: workloadCalls,
+      store,
+      core,
+      states,
+      placer,
+      imageChoice,
+      workloadSecrets,
+      newId,
+    }),
     rollouts: { store, core, watcher, urls },
   });
   const describe: RecordKinds[string] = ({ name }) => ({
@@ -245,6 +262,9 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rollback: CHANGE,
       scale: CHANGE,
       restart: CHANGE,
+      stop: CHANGE,
+      start: CHANGE,
+      run: { ...CHANGE, recorded: { fields: ["application"] } },
       update: { ...CHANGE, recorded: { fields: ["id", "imageRef"], isSession: true } },
       remove: { ...CHANGE, freesSpace: true },
       backup: changes("operate", "application"),
@@ -265,7 +285,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       ...SPAWN_FIELDS,
       rules(DeployRequestSchema, {
         ...all("nested", "application backup"),
-        dryRun: "free",
+        ...all("free", "dryRun services recreated"),
         pullPolicy: "free",
       }),
       rules(ApplicationSchema, {
@@ -282,6 +302,9 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(RollbackRequestSchema, { application: ownApplication, revision: "free" }),
       rules(ScaleRequestSchema, { application: ownApplication, replicas: "free" }),
       rules(RestartAppRequestSchema, { application: ownApplication, service: "free" }),
+      rules(StopAppRequestSchema, { application: ownApplication, ...all("free", "services graceMs") }),
+      rules(StartAppRequestSchema, { application: ownApplication, services: "free" }),
+      rules(RunServiceRequestSchema, { application: "nested", temporary: "free" }),
       rules(RemoveAppRequestSchema, { application: ownApplication, removeVolumes: "free" }),
       rules(UpdateImageRequestSchema, {
         id: ownWorkload,

@@ -15,7 +15,7 @@ import type { AppWatcher } from "./app_watcher.ts";
 import { isNoChange } from "./core/plan.ts";
 import { inOrder } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
-import { troublesOf } from "./core/troubles.ts";
+import { observe, troublesOf } from "./core/troubles.ts";
 
 /** Message of the stream that reports the progress of a change to the client. */
 export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;
@@ -24,7 +24,7 @@ export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;
  * Polling interval for the progress of a rollout, in milliseconds. Polling detects progress that {@linkcode AppWatcher} does not
  * report.
  */
-const POLL_MS = 1_000;
+export const POLL_MS = 1_000;
 /** Time for which a change without effect waits for a service that is down, milliseconds. This node's view may be behind. */
 const RECOVERY_MS = 5_000;
 /** The same while a replica is starting or about to, as after a failed update. */
@@ -40,15 +40,20 @@ export interface RolloutSources {
 
 /**
  * Yields the plan of a change, the progress of its rollout, and the outcome. Aborting the signal ends the stream, but not the
- * rollout.
+ * rollout. `starts` starts the stopped replicas that the change needs.
  */
 export async function* followRollout(
   name: string,
   { plan, revision }: Change,
-  { sources, signal }: { sources: RolloutSources; signal: AbortSignal },
+  { sources, starts, signal }: {
+    sources: RolloutSources;
+    starts?: AsyncIterable<RolloutMessage>;
+    signal: AbortSignal;
+  },
 ): AsyncGenerator<RolloutMessage> {
   const { store, watcher } = sources;
   yield { event: { case: "plan", value: plan } };
+  yield* starts ?? [];
   const known = new Map<string, string>();
   for (;;) {
     const changed = watcher.next(name, { signal, timeoutMs: POLL_MS });
@@ -83,11 +88,8 @@ async function settle(
   };
   const beganMs = performance.now();
   while (store.record(name)?.revision === revision) {
-    const copies = new Map(core.replicas(name).map((copy) => [copy.workload.id, copy]));
-    const troubles = troublesOf(services, {
-      copies,
-      completedIds: store.rollout(name)?.value.completedIds ?? [],
-    });
+    const observed = observe(core.replicas(name), store.rollout(name)?.value), { copies } = observed;
+    const troubles = troublesOf(services, observed);
     const texts = troubles.map(({ text }) => text);
     const isDown = isNoChange(plan.changes) && troubles.some(({ status }) => status === "down");
     if (!isDown && !copies.values().some(isSurplus)) return { warnings: texts, urls: urls.of(name) };
@@ -106,7 +108,7 @@ async function settle(
  * Returns the outcome of a rollout: the problem after a failure, or an empty object after a success. Returns undefined while the
  * rollout is in progress.
  */
-function outcomeOf(
+export function outcomeOf(
   name: string,
   revision: string,
   store: AppStore,

@@ -238,7 +238,7 @@ export class Backups implements AsyncDisposable {
     return this.#options.manager.list().flatMap((workload) => {
       const { id, spec: { backup: plan, mounts }, record, phase } = workload;
       if (plan === undefined || record.outcome !== undefined || volumeNames(mounts).length === 0) return [];
-      if (phase !== "running" && phase !== "sleeping") return [];
+      if (!["running", "sleeping", "stopped"].includes(phase)) return [];
       // Until a move has ended, this node does not hold the volumes, and would find no earlier backups.
       if (record.takenFrom !== undefined) return [];
       return [{ id, everyMs: plan.everySeconds * 1000, workload }];

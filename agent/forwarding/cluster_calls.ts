@@ -87,7 +87,7 @@ export class ClusterCalls {
       throw new RuntimeError(
         "precondition",
         `Cannot stop workload "${id}": it belongs to application "${application}"; ` +
-          `use "hypercore scale ${application}/SERVICE=N" or "hypercore remove ${application}"`,
+          `use "hypercore stop ${application}/${sourceRequest.replica.service}" or "hypercore remove ${application}"`,
       );
     }
     if (isSelf) return await localCalls.stop(id, options);

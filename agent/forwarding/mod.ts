@@ -25,9 +25,13 @@ import {
   AttachStartSchema,
   ExecRequestSchema,
   ExecStartSchema,
+  ForwardPortRequestSchema,
+  ForwardPortStartSchema,
   InspectRequestSchema,
   RestartRequestSchema,
+  ResumeRequestSchema,
   StreamLogsRequestSchema,
+  SuspendRequestSchema,
   WatchEventsRequestSchema,
   WindowSizeSchema,
   WorkloadService,
@@ -63,6 +67,7 @@ const INSPECT: AccessRule = { role: "read", scope: "request" };
 /** Logs and files can contain secrets. */
 const READ_CONTENT: AccessRule = { role: "operate", scope: "request" };
 const SESSION: Recorded = { fields: ["id"], isSession: true };
+const CONNECTION: Recorded = { fields: ["id", "port"], isSession: true };
 const FILE_READ: Recorded = { fields: ["id", "path"] };
 const FILE_WRITE: Recorded = { fields: ["id", "path"], isSession: true };
 
@@ -173,7 +178,14 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
       }),
       peerApi(WorkloadService, {
         methods: workloads,
-        recorded: { restart: { fields: ["id"] }, exec: SESSION, attach: SESSION },
+        recorded: {
+          restart: { fields: ["id"] },
+          suspend: { fields: ["id"] },
+          resume: { fields: ["id"] },
+          forwardPort: CONNECTION,
+          exec: SESSION,
+          attach: SESSION,
+        },
       }),
       peerApi(FileService, { methods: files, recorded: { read: FILE_READ, write: FILE_WRITE } }),
       peerApi(StatsService, { methods: stats }),
@@ -214,6 +226,9 @@ function workloadApi(methods: ServiceImpl<typeof WorkloadService>): ClientApi {
       spawn: { ...SPAWN, isOverridable: true },
       inspect: INSPECT,
       restart: CHANGE,
+      suspend: CHANGE,
+      resume: CHANGE,
+      forwardPort: { role: "operate", scope: "request", recorded: CONNECTION },
       streamLogs: READ_CONTENT,
       exec: { role: "operate", scope: "request", recorded: SESSION },
       attach: { role: "operate", scope: "request", recorded: SESSION },
@@ -223,6 +238,10 @@ function workloadApi(methods: ServiceImpl<typeof WorkloadService>): ClientApi {
       ...SPAWN_FIELDS,
       rules(InspectRequestSchema, { id: ownWorkload }),
       rules(RestartRequestSchema, { id: ownWorkload, graceMs: "free" }),
+      rules(SuspendRequestSchema, { id: ownWorkload, graceMs: "free" }),
+      rules(ResumeRequestSchema, { id: ownWorkload }),
+      rules(ForwardPortRequestSchema, { start: "nested", data: "free" }),
+      rules(ForwardPortStartSchema, { id: ownWorkload, port: "free" }),
       rules(StreamLogsRequestSchema, {
         id: ownWorkload,
         ...all("free", "follow tail after sinceMs untilMs timestamps"),

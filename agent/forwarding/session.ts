@@ -54,9 +54,9 @@ export async function* bridge(
 }
 
 /** Reads the first message of a session. Throws `InvalidArgument` if it is not a `start` message. */
-export async function takeStart<R extends { request: SessionRequest }>(
+export async function takeStart<R extends { request: { case: string | undefined } }>(
   requests: AsyncIterable<R>,
-): Promise<{ first: R["request"]; rest: AsyncIterable<SessionRequest> }> {
+): Promise<{ first: R["request"]; rest: AsyncIterable<R["request"]> }> {
   const iterator = requests[Symbol.asyncIterator]();
   const first = await iterator.next();
   if (first.done || first.value.request.case !== "start") {
@@ -81,7 +81,7 @@ export function windowSize(window: { columns: number; rows: number }): WindowSiz
   return { columns: window.columns, rows: window.rows };
 }
 
-async function* rest(iterator: AsyncIterator<{ request: SessionRequest }>): AsyncGenerator<SessionRequest> {
+async function* rest<T>(iterator: AsyncIterator<{ request: T }>): AsyncGenerator<T> {
   for (let next = await iterator.next(); !next.done; next = await iterator.next()) yield next.value.request;
 }
 

@@ -57,7 +57,10 @@ export const SPAWN_FIELDS: FieldRules = [
       if (type === "volume") scope.requireResource("volume", source);
       else if (type !== "tmpfs") throw denied("mount", source, "no directories of a node can be used");
     },
-    ...all("free", "type target readOnly sizeBytes pinned subpath noCopy createSource propagation tmpfsOptions"),
+    ...all(
+      "free",
+      "type target readOnly sizeBytes pinned subpath noCopy createSource propagation tmpfsOptions",
+    ),
   }),
   rules(api.PublishedPortSchema, {
     hostPort: ({ hostPort }, scope) => scope.requirePort(hostPort, { isShared: false }),
@@ -71,7 +74,10 @@ export const SPAWN_FIELDS: FieldRules = [
     ...all("free", "target uid gid mode isDirectory"),
   }),
   // A job with the id of a schedule would count as one of its runs.
-  rules(api.JobSchema, { ...all("refused", "scheduleId dueMs"), ...all("free", "attached temporary") }),
+  rules(api.JobSchema, {
+    ...all("refused", "scheduleId dueMs application"),
+    ...all("free", "attached temporary"),
+  }),
   rules(api.BackupPolicySchema, all("free", "everySeconds copies keep restoreAfterSeconds")),
   rules(api.HealthCheckSchema, {
     ...all("free", "test httpPath intervalMs timeoutMs retries startPeriodMs startIntervalMs onFailure"),

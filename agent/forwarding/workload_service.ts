@@ -2,6 +2,7 @@ import { Code, ConnectError, type HandlerContext, type ServiceImpl } from "@conn
 import {
   type AttachRequest,
   type ExecRequest,
+  type ForwardPortRequest,
   type InspectRequest,
   type StreamLogsRequest,
   type WatchEventsRequest,
@@ -26,6 +27,7 @@ import { logOwner, type WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
 import type { LocalCalls } from "./cluster_calls.ts";
 import { clusterLogs, type LogSearch } from "./log_search.ts";
+import { forwardPort, MAX_FORWARDED } from "./port_forward.ts";
 import { bridge, takeStart, windowSize } from "./session.ts";
 
 /** Maximum number of concurrent exec and attach sessions. */
@@ -48,6 +50,7 @@ export type LocalWorkloads = Omit<ServiceImpl<typeof WorkloadService>, "spawn">;
 /** Implements the workload service for this node's workloads: inspect, restart, logs, exec, attach and events. */
 export class WorkloadApi {
   readonly #sessions = new Slots("exec and attach sessions", MAX_SESSIONS);
+  readonly #forwarded = new Slots("forwarded connections", MAX_FORWARDED);
   readonly #logStreams = new Slots("log streams", MAX_LOG_STREAMS);
   readonly #eventStreams = new Slots("streams of events", MAX_EVENT_READERS);
   readonly #options: WorkloadApiOptions;
@@ -63,6 +66,15 @@ export class WorkloadApi {
         await this.#options.manager.restart(id, { graceMs: graceMs && Math.min(graceMs, MAX_GRACE_MS) });
         return {};
       },
+      suspend: async ({ id, graceMs }) => {
+        await this.#options.manager.suspend(id, { graceMs });
+        return {};
+      },
+      resume: async ({ id }) => {
+        await this.#options.manager.resume(id);
+        return {};
+      },
+      forwardPort: (requests, context) => this.#forwardPort(requests, context),
       streamLogs: (request, context) => this.#streamLogs(request, context),
       exec: (requests, context) => this.#exec(requests, context),
       attach: (requests, context) => this.#attach(requests, context),
@@ -182,6 +194,16 @@ export class WorkloadApi {
     }
   }
 
+  async *#forwardPort(requests: AsyncIterable<ForwardPortRequest>, context: HandlerContext) {
+    using _slot = this.#forwarded.take(slotHolder(context));
+    const { manager } = this.#options;
+    const { first, rest } = await takeStart(requests);
+    const { id, port } = (first as ForwardPortRequest["request"] & { case: "start" }).value;
+    const workload = manager.get(id);
+    using _awake = await manager.keepAwake(active("connect to", workload));
+    yield* forwardPort(workload, { port, requests: rest, signal: context.signal });
+  }
+
   async *#watchEvents({ id }: WatchEventsRequest, context: HandlerContext) {
     using _slot = this.#eventStreams.take(slotHolder(context));
     const { signal } = context;
@@ -193,8 +215,11 @@ export class WorkloadApi {
   }
 }
 
-/** Returns the workload's id. Throws `precondition` if the workload has ended permanently. */
-function active(verb: string, { id, record: { outcome }, reason }: Workload): string {
+/** Returns the workload's id. Throws `precondition` if the workload is stopped, or has ended permanently. */
+function active(verb: string, { id, record: { outcome }, phase, reason }: Workload): string {
+  if (phase === "stopped") {
+    throw new RuntimeError("precondition", `Cannot ${verb} workload "${id}": it is stopped`);
+  }
   if (outcome === undefined) return id;
   throw new RuntimeError("precondition", `Cannot ${verb} workload "${id}": it has ${outcome}, ${reason}`);
 }
@@ -259,6 +284,16 @@ export function clusterWorkloads(
       if (nodeId === undefined) return local.restart({ ...request, id }, context);
       return remote(nodeId).restart({ ...request, id }, forwarded(context));
     },
+    suspend(request, context) {
+      const { id, nodeId } = view.locate(request.id);
+      if (nodeId === undefined) return local.suspend({ ...request, id }, context);
+      return remote(nodeId).suspend({ ...request, id }, forwarded(context));
+    },
+    resume(request, context) {
+      const { id, nodeId } = view.locate(request.id);
+      if (nodeId === undefined) return local.resume({ ...request, id }, context);
+      return remote(nodeId).resume({ ...request, id }, forwarded(context));
+    },
     streamLogs: (request, context) => clusterLogs(request, context, { logs, core, network, local }),
     async *exec(requests, context) {
       yield* session(requests, context, {
@@ -274,6 +309,13 @@ export function clusterWorkloads(
         remote: (nodeId, sent) => remote(nodeId).attach(sent, forwarded(context)),
       });
     },
+    async *forwardPort(requests, context) {
+      yield* session(requests, context, {
+        view,
+        local: local.forwardPort,
+        remote: (nodeId, sent) => remote(nodeId).forwardPort(sent, forwarded(context)),
+      });
+    },
     async *watchEvents(request, context) {
       const { id, nodeId } = request.id === "" ? { id: "", nodeId: undefined } : view.locate(request.id);
       if (nodeId === undefined) yield* local.watchEvents({ ...request, id }, context);
@@ -282,8 +324,8 @@ export function clusterWorkloads(
   };
 }
 
-/** Forwards an exec or attach session to the workload's node. The first message names the workload. */
-async function* session<R extends ExecRequest | AttachRequest, A>(
+/** Forwards a session to the workload's node. The first message names the workload. */
+async function* session<R extends ExecRequest | AttachRequest | ForwardPortRequest, A>(
   requests: AsyncIterable<R>,
   context: HandlerContext,
   to: {

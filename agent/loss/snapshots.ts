@@ -94,7 +94,7 @@ export class Snapshots {
       const template = replicas.get(id);
       replicas.delete(id);
       if (sourceRequest === undefined || sourceRequest.job !== undefined || !nodes.has(nodeId)) return [];
-      if (hasEnded(state) || status === "stopping") return [];
+      if (hasEnded(state) || status === "stopping" || status === "stopped") return [];
       const move = moves.get(nodeId)?.find((each) => each.id === id);
       const whole = template ?? completeRequest(state) ??
         this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.copies.get(id)?.request;

@@ -456,7 +456,8 @@ export class ClusterMoves {
 }
 
 /** Returns why a workload cannot leave its node; undefined if it can. */
-function obstacleOf({ nodeName, workload: { sourceRequest } }: ListedCopy): string | undefined {
+function obstacleOf({ nodeName, workload: { sourceRequest, status } }: ListedCopy): string | undefined {
+  if (status === "stopped") return `it is stopped; "hypercore start" it first`;
   if (sourceRequest?.job !== undefined) return "it is a job, which would run twice";
   const [folder] = sourceRequest ? pinnedFolders(sourceRequest) : [];
   return folder &&

@@ -80,7 +80,8 @@ async function moveAll(
 /** Returns the ids of this node's workloads that would start elsewhere after its failure. Those of a group have the same settings. */
 function leavingIds({ manager, apps, membership }: HandOverOptions): string[] {
   const isRespawning = membership.self.tags[TAG.respawn] !== undefined;
-  return manager.list().filter(({ id, spec, record: { request } }) => {
+  return manager.list().filter(({ id, spec, record: { request, isSuspended } }) => {
+    if (isSuspended) return false;
     if (!isPortable(request) || request.restart === "no" || request.job !== undefined) return false;
     const isReplica = (request.replica ?? apps.adopted({ id, name: spec.name })) !== undefined;
     const isRestored = (request.backup?.restoreAfterSeconds ?? 0) > 0;

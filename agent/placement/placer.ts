@@ -129,6 +129,9 @@ export class Placer {
     const { uniqueness, newId } = this.#options;
     const { requestId, dryRun } = given;
     if (given.replica !== undefined) throw invalid("replica", "", "only applications have replicas");
+    if (given.job?.application) {
+      throw invalid("job", given.job.application, "only AppService.Run sets its application");
+    }
     // Errors of the request itself are reported immediately.
     const spec = parseSpawn(given, { nodeName: given.node, reservedPorts: new Set() });
     checkClientDigest(given);

@@ -129,6 +129,8 @@ export interface JobSpec {
   isAttached: boolean;
   /** Whether the agent removes the job automatically a minute after its end. */
   isTemporary: boolean;
+  /** Application with whose replicas it may share volumes. */
+  application?: string;
 }
 
 /** Properties of the node that requests are validated against. */
@@ -207,9 +209,12 @@ export function parseStored(request: VmSpawnRequest): WorkloadSpec {
   return parseSpawn(request, { reservedPorts: new Set(), nodeName: request.node, isService: true });
 }
 
-function parseJob({ attached, temporary }: Job, restart: string): JobSpec {
+function parseJob({ attached, temporary, application }: Job, restart: string): JobSpec {
   if (attached && restart !== "no") throw invalid("restart", restart, 'it must be "no" for an attached job');
-  return { isAttached: attached, isTemporary: temporary };
+  if (application !== "" && !NAME.test(application)) {
+    throw invalid("job", application, "it is no name of an application");
+  }
+  return { isAttached: attached, isTemporary: temporary, ...(application !== "" && { application }) };
 }
 
 /** Validates the labels of a workload. */

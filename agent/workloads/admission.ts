@@ -39,6 +39,7 @@ export type Allocation =
     | "mounts"
     | "writtenFolders"
     | "replica"
+    | "job"
   >
   & Partial<Pick<WorkloadSpec, "runtime">>;
 
@@ -114,7 +115,10 @@ export class AdmissionLedger {
         return refuse("already-exists", `the host port "${port}" belongs to ${id}`);
       }
       const volume = volumeNames(allocation.mounts).find((name) => volumeNames(other.mounts).includes(name));
-      if (volume !== undefined && !canShareData(allocation.replica, other.replica)) {
+      if (
+        volume !== undefined && !canShareData(allocation.replica, other.replica) &&
+        !isJobBeside(allocation, other)
+      ) {
         return refuse("already-exists", `the volume "${volume}" belongs to ${id}`);
       }
       // Other workloads may share a folder, as with Docker, but a replica and its successor never do.
@@ -260,6 +264,13 @@ function isSameApplication(
   b: Pick<ReplicaSpec, "application"> | undefined,
 ): boolean {
   return a !== undefined && a.application === b?.application;
+}
+
+/** Reports whether both belong to one application, and at least one is a job of `run SERVICE`. */
+function isJobBeside(a: Allocation, b: Allocation): boolean {
+  const application = a.job?.application ?? b.job?.application;
+  return application !== undefined &&
+    [a, b].every(({ job, replica }) => (replica ?? job)?.application === application);
 }
 
 type Sharer = Pick<ReplicaSpec, "application" | "service" | "slotId" | "sharers">;

@@ -4,13 +4,15 @@ import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
 import { isVm } from "../spec/vm.ts";
 import type { WorkloadContext } from "./context.ts";
-import { HELD_LABELS } from "./labels.ts";
+import { encodeState, HELD_LABELS } from "./labels.ts";
 import { isExposed } from "./routes.ts";
+import { allocationOf } from "./sleep/sleep_plan.ts";
 import { stopWorkload } from "./stopper.ts";
 import type { Workload } from "./workload.ts";
 
 /** Reason shown while a workload is restarted on request. */
 const RESTARTING = "it is being restarted";
+const SUSPENDED = "stopped on request";
 /** Poll interval while the new process starts, milliseconds. */
 const POLL_MS = 50;
 
@@ -31,6 +33,7 @@ export async function restartWorkload(
   await context.queue.run(id, async () => {
     if (context.isShuttingDown) throw refusal(id, "its node is shutting down");
     if (spec.job !== undefined) throw refusal(id, "it is a job, which runs once");
+    if (workload.phase === "stopped") return await leaveStopped(context, workload);
     const isServing = ["running", "sleeping", "backing-off"].includes(workload.phase);
     // During a move, another node may own the workload.
     const isMoving = workload.hold ?? workload.record.takenFrom ?? workload.record.givenTo;
@@ -56,6 +59,58 @@ export async function restartWorkload(
   if (workload.phase === "sleeping") {
     throw new RuntimeError("exhausted", `Cannot restart workload "${id}": its node has no room for it`);
   }
+}
+
+/**
+ * Stops the process of a workload until {@linkcode restartWorkload}, also across reboots. Does nothing if it is stopped or has ended.
+ * Throws `precondition` for a job, and during a move.
+ */
+export function suspendWorkload(
+  context: WorkloadContext,
+  workload: Workload,
+  { graceMs }: { graceMs?: number },
+): Promise<void> {
+  return context.queue.run(workload.id, async () => {
+    if (!["running", "sleeping", "backing-off"].includes(workload.phase)) return;
+    requireSuspendable(workload);
+    const wasRunning = workload.phase === "running";
+    try {
+      await endRun(context, workload, { reason: SUSPENDED, graceMs });
+      const record = { ...workload.record, isSuspended: true, isHeld: false, isAsleep: false };
+      await context.options.engine.setLabels(workload.id, encodeState(record));
+      workload.record = record;
+    } catch (error) {
+      await context.resume(workload);
+      throw error;
+    }
+    if (workload.phase === "stopping") return;
+    enterStopped(context, workload);
+    if (wasRunning) context.emit("exited", workload.id, SUSPENDED);
+    await context.syncRoutes();
+  });
+}
+
+/** Enters the phase "stopped", and releases the workload's CPU and memory. */
+export function enterStopped({ ledger }: WorkloadContext, workload: Workload): void {
+  workload.enter("stopped", SUSPENDED);
+  ledger.adopt(workload.id, allocationOf(workload));
+}
+
+async function leaveStopped(context: WorkloadContext, workload: Workload): Promise<void> {
+  const record = { ...workload.record, isSuspended: false, isHeld: true, failures: 0 };
+  context.ledger.change(workload.id, workload.spec);
+  try {
+    await context.options.engine.setLabels(workload.id, encodeState(record));
+  } catch (error) {
+    context.ledger.adopt(workload.id, allocationOf(workload));
+    throw error;
+  }
+  workload.record = record;
+  if (workload.phase !== "stopped") return; // it is being removed
+  // As after a boot, this start counts as no restart.
+  workload.isBooting = true;
+  workload.enter("backing-off", RESTARTING);
+  await context.resume(workload);
 }
 
 /** Stops the process of a running workload, and starts it again as soon as that is possible, regardless of its restart policy. */

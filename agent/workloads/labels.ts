@@ -40,6 +40,8 @@ export interface WorkloadRecord {
   outcome?: Outcome;
   /** Whether the process is stopped only for a restart or a move. If so, it is started again regardless of the restart policy. */
   isHeld?: boolean;
+  /** True while an operator keeps the process stopped. */
+  isSuspended?: boolean;
   /** True while the workload sleeps until the next request. */
   isAsleep?: boolean;
   /** Id of the node that has taken over the workload with its volumes. This copy never starts again. */
@@ -82,6 +84,7 @@ export function encodeState(record: Omit<WorkloadRecord, "request">): Record<str
     outcome: record.outcome ?? "",
     health: record.health ?? "",
     held: record.isHeld ? "1" : "",
+    suspended: record.isSuspended ? "1" : "",
     asleep: record.isAsleep ? "1" : "",
     "taken-from": record.takenFrom ?? "",
   };
@@ -171,6 +174,7 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
       ...((outcome === "completed" || outcome === "failed") && { outcome }),
       ...(labels[`${LABEL_PREFIX}held`] === "1" && { isHeld: true }),
       ...(labels[`${LABEL_PREFIX}asleep`] === "1" && { isAsleep: true }),
+      ...(labels[`${LABEL_PREFIX}suspended`] === "1" && { isSuspended: true }),
       ...(givenTo !== "" && { givenTo }),
       ...(takenFrom !== "" && { takenFrom }),
       ...((givenTo || takenFrom) !== "" && groupVolumes.length > 0 && { groupVolumes }),

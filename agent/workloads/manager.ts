@@ -20,6 +20,7 @@ import {
   restartWorkload,
   resumeUsers,
   suspendUsers,
+  suspendWorkload,
 } from "./interruptions.ts";
 import { backupLabels, UNNAMED_LABELS } from "./labels.ts";
 import { type PauseWork, whilePaused } from "./pause.ts";
@@ -287,6 +288,18 @@ export class WorkloadManager implements AsyncDisposable {
   /** Restarts a workload in place by id or name; see {@linkcode restartWorkload}. */
   restart(idOrName: string, options: { graceMs?: number } = {}): Promise<void> {
     return restartWorkload(this.#context, this.get(idOrName), options);
+  }
+
+  /** Stops the process of a workload until {@linkcode resume}; see {@linkcode suspendWorkload}. */
+  suspend(idOrName: string, { graceMs }: { graceMs?: number } = {}): Promise<void> {
+    return suspendWorkload(this.#context, this.get(idOrName), {
+      graceMs: graceMs && Math.min(graceMs, MAX_GRACE_MS),
+    });
+  }
+
+  /** Starts a workload unless it runs. Throws like {@linkcode restart}. */
+  async resume(idOrName: string): Promise<void> {
+    if (!["starting", "running", "sleeping"].includes(this.get(idOrName).phase)) await this.restart(idOrName);
   }
 
   /** Returns the names of a workload's volumes, including those that its image declares. */

@@ -28,7 +28,16 @@ const MEBIBYTE = 1_048_576;
 /** Default vCPU limit of a node that has fewer CPUs than this. The original Go implementation has the same default. */
 const DEFAULT_VCPU_LIMIT = 225;
 const SPAWN_BUCKETS = [0.05, 0.1, 0.15, 0.2, 0.3, 0.5, 1, 2, 5, 10, 30, 60, 300];
-const PHASES = ["starting", "running", "sleeping", "backing-off", "stopping", "completed", "failed"];
+const PHASES = [
+  "starting",
+  "running",
+  "sleeping",
+  "backing-off",
+  "stopped",
+  "stopping",
+  "completed",
+  "failed",
+];
 
 /** Options of {@linkcode openWorkloads}. */
 export interface WorkloadsOptions extends

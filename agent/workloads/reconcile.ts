@@ -14,7 +14,7 @@ export interface Belief {
 }
 
 /** Phase of a workload's lifecycle. */
-export type Phase = "starting" | "running" | "sleeping" | "backing-off" | "stopping" | Outcome;
+export type Phase = "starting" | "running" | "sleeping" | "backing-off" | "stopped" | "stopping" | Outcome;
 
 /** Action that corrects a difference between containerd and the agent's view. */
 export type Action =
@@ -66,7 +66,7 @@ function decide(container: ContainerInfo, belief: Belief | undefined): Action | 
   }
   const isSettled = record.outcome !== undefined && container.status === "no-task";
   if (isSettled && belief?.phase === record.outcome) return undefined;
-  return belief?.phase === "backing-off" || belief?.phase === "sleeping"
+  return belief?.phase === "backing-off" || belief?.phase === "sleeping" || belief?.phase === "stopped"
     ? undefined
     : { kind: "ended", container, record };
 }

@@ -35,6 +35,7 @@ async function endProcess(context: WorkloadContext, workload: Workload): Promise
     const { isComplete, outcome } = workload.record;
     // An incomplete spawn was aborted, and rolls itself back.
     if (workloads.get(id) !== workload || !isComplete || outcome !== undefined) return;
+    if (workload.phase === "stopped") return;
     const graceMs = spec.stopGraceMs;
     if (workload.phase !== "stopping") {
       const address = isExposed(spec) ? workload.routable.address : undefined;

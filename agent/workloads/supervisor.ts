@@ -4,6 +4,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { type Outcome, outcomeOf, planRestart } from "../spec/restart_policy.ts";
 import { pendingDependency } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
+import { enterStopped } from "./interruptions.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
@@ -415,6 +416,7 @@ export class Supervisor {
         const { exitCode, exitedAtMs } = action.container;
         const workload = this.#know(action.container, action.record);
         if (workload.record.outcome !== undefined) return await this.#settle(workload);
+        if (workload.record.isSuspended) return enterStopped(context, workload);
         if (workload.record.isHeld) {
           workload.enter("backing-off", "its move was interrupted");
           return await this.#resume(workload);

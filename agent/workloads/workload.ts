@@ -221,7 +221,9 @@ export class Workload {
   get address(): string | undefined {
     const { container, record, phase } = this;
     const hasEnded = record.outcome !== undefined || phase === "completed" || phase === "failed";
-    return hasEnded || container?.status === "no-task" ? undefined : container?.address;
+    return hasEnded || phase === "stopped" || container?.status === "no-task"
+      ? undefined
+      : container?.address;
   }
 
   /**

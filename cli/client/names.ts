@@ -3,6 +3,7 @@ import { parseServiceName, replicaName } from "../../agent/spec/replica_name.ts"
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService, type AppState } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { workloadsJson } from "../output/json.ts";
+import { isWorkloadId } from "../parse/values.ts";
 import { type Api, apiError } from "./mod.ts";
 
 /** Error codes that mean "no such application". Tokens whose scope excludes the application get `PermissionDenied`. */
@@ -21,6 +22,7 @@ export async function findApplication(
   name: string,
   signal?: AbortSignal,
 ): Promise<AppState | undefined> {
+  if (isWorkloadId(name)) return undefined;
   try {
     const { applications } = await api.client(AppService).list({ application: name }, { signal });
     return applications[0];

@@ -12,6 +12,7 @@ const NAME_KINDS = {
   nodes: ["node", "other"],
   images: ["image", "ref"],
   apps: ["app"],
+  services: ["services"],
   contexts: ["context"],
 } as const;
 /** Kind of names that `hypercore names` prints. */

@@ -13,7 +13,7 @@ import { addContextCommands } from "./contexts/mod.ts";
 import { addImageCommands } from "./images/mod.ts";
 import { addInstallCommands } from "./install/mod.ts";
 import type { Io } from "../io.ts";
-import { addClientOptions, jsonOption } from "../options/mod.ts";
+import { addClientOptions, addProjectOptions, jsonOption } from "../options/mod.ts";
 import { addPolicyCommands } from "./policy/mod.ts";
 import { addRunningWorkloadCommands, addWorkloadCommands } from "./workloads/mod.ts";
 import { applySettings } from "../options/settings.ts";
@@ -24,20 +24,29 @@ import { addTrustCommands } from "./trust/mod.ts";
 import { versionInfo, versionText } from "../version.ts";
 import { addVolumeCommands } from "./volumes/mod.ts";
 import { addWebhookCommands } from "./webhook/mod.ts";
+import { HELP } from "./help.ts";
+import { addLifecycleCommands, addStopCommand } from "./lifecycle/mod.ts";
+import { addSpellings } from "./spellings.ts";
 
 /** Creates the command tree of `hypercore`. The code of each command is imported lazily. `finish` receives the exit code. */
 export function buildProgram(io: Io, finish: Finish): Command {
-  const program = new Command("hypercore");
+  const program = addProjectOptions(new Command("hypercore"));
   program.description("Leaderless container orchestrator: every node runs the same agent.")
+    .configureHelp(HELP)
     .enablePositionalOptions()
     .version(versionText(), "-V, --version", "print the version")
     .addHelpText(
       "after",
-      "\nEvery flag is also HYPERCORE_<FLAG> and a key of the TOML file given by --config.",
+      "\nIn the folder of a Compose file, commands take the names of its services.\n" +
+        "Every flag is also HYPERCORE_<FLAG> and a key of the TOML file given by --config.",
     );
 
   const agent = addAgentCommand(program, io, finish);
-  for (const parent of [program, agent]) addWorkloadCommands(parent, io, finish);
+  for (const parent of [program, agent]) {
+    addWorkloadCommands(parent, io, finish);
+    addStopCommand(parent, io, finish);
+  }
+  addLifecycleCommands(program, io, finish);
   addAppCommands(program, io, finish);
   addRunningWorkloadCommands(program, io, finish);
   addImageCommands(program, io, finish);
@@ -69,13 +78,16 @@ export function buildProgram(io: Io, finish: Finish): Command {
   const names = program.command("names", { hidden: true }).description("print names for completion scripts");
   addClientOptions(names)
     .addArgument(
-      new Argument("<kind>").choices(["workloads", "nodes", "images", "apps", "contexts"] as const),
+      new Argument("<kind>").choices(
+        ["workloads", "nodes", "images", "apps", "services", "contexts"] as const,
+      ),
     )
     .action(async (kind, options) => {
       const { names } = await import("./names.ts");
       finish(await names(kind, options, io));
     });
 
+  addSpellings(program);
   program.hook("preAction", (_root, command) => applySettings(command, io));
   return program;
 }

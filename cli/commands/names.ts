@@ -10,6 +10,7 @@ import type { Io } from "../io.ts";
 import { workloadsJson } from "../output/json.ts";
 import type { ClientOptions } from "../options/mod.ts";
 import { printable } from "../output/mod.ts";
+import { findProject, resolveNames } from "./project.ts";
 
 /** Timeout of the API call, milliseconds. Short, because the shell blocks during completion. */
 const TIMEOUT_MS = 2_000;
@@ -18,13 +19,15 @@ const TIMEOUT_MS = 2_000;
 export async function names(kind: NameKind, options: ClientOptions, io: Io): Promise<number> {
   const found = kind === "contexts"
     ? Object.keys(readContexts(io).contexts)
+    : kind === "services"
+    ? (await findProject({ options, io }))?.services.values() ?? []
     : await namesOf(kind, options, io);
   await io.out([...new Set(found)].sort().map((name) => `${printable(name)}\n`).join(""));
   return exitCode.ok;
 }
 
 async function namesOf(
-  kind: Exclude<NameKind, "contexts">,
+  kind: Exclude<NameKind, "contexts" | "services">,
   options: ClientOptions,
   io: Io,
 ): Promise<string[]> {
@@ -34,7 +37,14 @@ async function namesOf(
     switch (kind) {
       case "workloads": {
         const { states } = await api.client(ClusterService).list({}, deadline);
-        return workloadsJson(states).map(({ name, id }) => name || id);
+        const [project] = await resolveNames([], { options, io, isReadOnly: true });
+        const services = states.flatMap(({ workloads }) => workloads).flatMap(({ sourceRequest }) =>
+          sourceRequest?.replica ?? []
+        )
+          .flatMap(({ application, service }) =>
+            application === project ? [application, service] : application
+          );
+        return [...workloadsJson(states).map(({ name, id }) => name || id), ...services];
       }
       case "nodes":
         return (await api.client(ClusterAdminService).members({}, deadline)).members.map(({ name }) => name);

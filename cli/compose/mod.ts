@@ -14,6 +14,7 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
+import { serviceNameOf } from "../parse/values.ts";
 import { buildOf } from "./build.ts";
 import { Contents } from "./contents.ts";
 import { linkServices, type ReadService } from "./dependencies.ts";
@@ -30,7 +31,7 @@ import { settlePorts } from "./service/ports.ts";
 import { readProxyLabels } from "./service/proxy_labels.ts";
 import type { Project } from "./service/service_draft.ts";
 import { addServiceReaches } from "./service_reaches.ts";
-import type { ComposeApplication, ComposeInput, ImageBuild } from "./types.ts";
+import type { ComposeApplication, ComposeInput, ImageBuild, ProjectOutline } from "./types.ts";
 import {
   entriesOf,
   entryOf,
@@ -65,7 +66,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
   const profiles = input.profiles.length > 0
     ? input.profiles
     : (variables.setting("COMPOSE_PROFILES") ?? "").split(",").map((profile) => profile.trim());
-  const active = activeServices(model, profiles);
+  const active = activeServices(model, [...profiles, ...profilesOf(model, input.services ?? [])]);
   const sections = active.map(([, section]) => section);
   const project: Project = {
     name,
@@ -118,6 +119,29 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     reaches: reaches.all,
     ownIfNew,
   };
+}
+
+/** Reads only the names in the Compose files, of all profiles. Throws like {@linkcode readApplication}. */
+export function readOutline(input: ComposeInput): ProjectOutline {
+  const { model, name, isNamedByFiles, reaches } = readModel(input);
+  const sections = [...entriesOf(entryOf(model, "services"))];
+  const services = new Map<string, string>();
+  for (const [key, section] of sections) {
+    const container = entryOf(section, "container_name");
+    if (container !== undefined) services.set(String(plain(container)), serviceNameOf(key));
+  }
+  for (const [key] of sections) {
+    for (const each of [key, serviceNameOf(key)]) services.set(each, serviceNameOf(key));
+  }
+  return { name, services, namingFolder: isNamedByFiles ? reaches.folder : undefined };
+}
+
+/** Returns the profiles of the services with these names. */
+function profilesOf(model: Mapping, names: readonly string[]): string[] {
+  return [...entriesOf(entryOf(model, "services"))].filter(([key]) =>
+    names.map(serviceNameOf).includes(serviceNameOf(key))
+  )
+    .flatMap(([, section]) => entryOf(section, "profiles") ?? []).flatMap((value) => textsOf(value));
 }
 
 /** Finds and merges the Compose files. */

@@ -11,6 +11,8 @@ export interface ComposeInput {
   projectName?: string;
   /** Profiles given with `--profile`. If empty, those of COMPOSE_PROFILES are active. */
   profiles: readonly string[];
+  /** Services that the command names. They are active whatever their profiles. */
+  services?: readonly string[];
   /** Paths given with `--env-file`. If empty, `.env` beside the first Compose file is read, if it exists. */
   envFiles: readonly string[];
   /** Environment variables of the process. They override variables from files. */
@@ -87,4 +89,14 @@ export interface ImageBuild {
   arguments: readonly string[];
   /** Inline Dockerfile (`dockerfile_inline`), passed to the builder on standard input. */
   dockerfile?: string;
+}
+
+/** The names of a project. */
+export interface ProjectOutline {
+  /** Name of its application. */
+  name: string;
+  /** Names of its services in the cluster, by each name that a user may give: that one, the key, and `container_name`. */
+  services: ReadonlyMap<string, string>;
+  /** Real path of its folder, if its files have chosen the application's name. */
+  namingFolder?: string;
 }

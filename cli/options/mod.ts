@@ -8,8 +8,8 @@ import { Argument, type Command, InvalidArgumentError, Option } from "@commander
 import { isPin } from "../../agent/api/tls/key_pin.ts";
 import { UsageError } from "../exit.ts";
 import { formatHostPort, parseHostPort } from "../parse/host_port.ts";
-import { parseWorkloadId } from "../parse/values.ts";
-import { repeatable } from "./settings.ts";
+import { parseStopTimeout, parseWorkloadId } from "../parse/values.ts";
+import { onlyFlag, repeatable } from "./settings.ts";
 
 /** Infers the type of a command's parsed options. `Add` is the type of the function that adds them to the command. */
 export type OptionsOf<Add extends (command: Command) => { opts(): unknown }> = ReturnType<
@@ -87,6 +87,44 @@ export interface ClientOptions {
   token?: string;
   dataDir: string;
   context?: string;
+  /** Flags that stand before the command, as in `hypercore -p shop logs`. */
+  project?: ProjectOptions;
+}
+
+/** Options that select a Compose project. */
+export interface ProjectOptions {
+  file?: string[];
+  projectName?: string;
+  profile?: string[];
+  envFile?: string[];
+}
+
+/** Adds the {@linkcode ProjectOptions}. No HYPERCORE_ variables set them, because Compose defines its own, such as COMPOSE_FILE. */
+export function addProjectOptions(command: Command): Command {
+  command
+    .addOption(onlyFlag(collected("-f, --file <file>", "Compose file (default: compose.yaml)", String)))
+    .addOption(
+      onlyFlag(new Option("-p, --project-name <name>", "name of the application (default: its folder's)")),
+    )
+    .addOption(onlyFlag(collected("--profile <name>", "also the services with this profile", String)))
+    .addOption(
+      onlyFlag(collected("--env-file <file>", "variables of the Compose file (default: .env)", String)),
+    );
+  return command;
+}
+
+/** Creates a flag of Docker's that asks for what Hypercore does anyway. It is accepted, and not shown. */
+export function impliedOption<const Flags extends string>(flags: Flags) {
+  return onlyFlag(new Option(flags).hideHelp());
+}
+
+/** `--grace`: time between the stop signal and SIGKILL, parsed to milliseconds. */
+export function graceOption() {
+  return parsed(
+    "-t, --grace <duration>",
+    "wait before SIGKILL, e.g. 10s (default: the workload's own)",
+    parseStopTimeout,
+  );
 }
 
 /** Default address of the agent's API. */

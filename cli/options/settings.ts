@@ -21,6 +21,7 @@ export function envName(flag: string): string {
  */
 export async function applySettings(command: CommandUnknownOpts, io: Io): Promise<void> {
   inheritFlags(command);
+  command.setOptionValue("project", rootOf(command).opts());
   const { config } = command.opts();
   const path = typeof config === "string" ? config : io.env(envName("config"));
   const file = path === undefined ? {} : await readConfigFile(path, command, io);
@@ -45,6 +46,8 @@ export async function applySettings(command: CommandUnknownOpts, io: Io): Promis
 /** Applies flags that stand before the subcommand, as in `members --api … revoke`. */
 function inheritFlags(command: CommandUnknownOpts): void {
   const { parent } = command;
+  // Those of the program select a project, and can mean something else for a command, as `--profile` does for `agent`.
+  if (parent?.parent === null) return;
   for (const name of command.options.map((option) => option.attributeName())) {
     if (command.getOptionValueSource(name) === "cli" || parent?.getOptionValueSource(name) !== "cli") {
       continue;

@@ -261,3 +261,13 @@ export function parseServiceScale(text: string): ServiceScale {
   const { application, service } = name;
   return { application, service, replicas: parseInteger(text.slice(equals + 1), 0, MAX_REPLICAS) };
 }
+
+/** Returns the name that a service has in the cluster, a DNS label, from its key in a Compose file. */
+export function serviceNameOf(key: string): string {
+  return key.toLowerCase().replace(/[._]+/g, "-");
+}
+
+/** Reports whether a text has the form of a workload's id, which no name can have. */
+export function isWorkloadId(text: string): boolean {
+  return /^[0-9a-f]{12}$/.test(text);
+}

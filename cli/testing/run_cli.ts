@@ -13,6 +13,7 @@ export interface CliResult {
 export interface CliWorld {
   env?: Record<string, string>;
   files?: Record<string, string>;
+  cwd?: string;
   stdin?: ReadableStream<Uint8Array>;
   terminal?: boolean;
   /** Called when the command registers a signal listener. `raise` simulates the signal. */
@@ -45,6 +46,7 @@ export async function runCli(args: readonly string[], world: CliWorld = {}): Pro
     setRaw: (raw) => world.onRaw?.(raw),
     env: (name) => world.env?.[name],
     environment: () => world.env ?? {},
+    cwd: () => world.cwd ?? Deno.cwd(),
     onSignal(signal, listener) {
       world.onListen?.(signal, listener);
       return () => {};

@@ -153,7 +153,14 @@ Deno.test("the build is one self-contained executable", async (t) => {
     });
     await t.step("the process list does not show the token or key of a running command", async () => {
       const key = new Uint8Array(32).toBase64();
-      for (const args of [["events", "--token", key], ["list", `--token=${key}`], ["keys", "install", key]]) {
+      for (
+        const args of [["events", "--token", key], ["list", `--token=${key}`], [
+          "gossip",
+          "keys",
+          "install",
+          key,
+        ]]
+      ) {
         using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
         await using child = new Deno.Command(hypercore, {
           args: [...args, "--api", `127.0.0.1:${listener.addr.port}`],

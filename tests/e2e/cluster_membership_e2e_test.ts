@@ -30,7 +30,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     "an agent that gossips beyond loopback creates keys and does not log them",
     async () => {
       const log = await Deno.readTextFile(n1.logFile);
-      const [, key] = /^(\S+) \(primary\)\n$/.exec(await n1.ok("keys", "show"))!;
+      const [, key] = /^(\S+) \(primary\)\n$/.exec(await n1.ok("gossip", "keys", "show"))!;
       assert.equal(Uint8Array.fromBase64(key).length, 32);
       assert.match(log, /hypercore join-token create/);
       assert(!log.includes(key));
@@ -45,7 +45,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     test,
     "an agent that joins without a valid token exits with 1 and one error",
     async () => {
-      const key = (await n1.ok("keys", "show")).split(" ")[0];
+      const key = (await n1.ok("gossip", "keys", "show")).split(" ")[0];
       const { id, join } = JSON.parse(await n1.ok("join-token", "create", "--ttl", "10m", "--json"));
       assert.match(await n1.ok("join-token", "list"), new RegExp(`^${id} +0/1 `, "m"));
       assert.equal(await n1.ok("join-token", "remove", id), `${id}\n`);
@@ -77,7 +77,9 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
    */
   const facts = async () => {
     const members: ListedMember[] = JSON.parse(await n1.ok("members", "--json"));
-    const rings = await Promise.all([n1, n2].map(async (agent) => await agent.ok("keys", "show", "--json")));
+    const rings = await Promise.all(
+      [n1, n2].map(async (agent) => await agent.ok("gossip", "keys", "show", "--json")),
+    );
     return { members: members.map(({ name, cordoned }) => ({ name, cordoned })), rings };
   };
 
@@ -151,7 +153,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
         err: new RegExp(`"${id}": its node "n3" is unreachable$`, "m"),
       },
       {
-        args: ["rtt", "n2", "n3"],
+        args: ["gossip", "rtt", "n2", "n3"],
         code: 1,
         err: /Cannot tell the round-trip time to "n2": "n3" is failed$/m,
       },
@@ -189,23 +191,29 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     "force-leave marks a failed node as left, --prune removes it, and a restart brings it back",
     async () => {
       await refuses(n1, [
-        { args: ["force-leave", "nobody"], code: 1, err: /Cannot make node "nobody" leave: no member has / },
+        {
+          args: ["gossip", "force-leave", "nobody"],
+          code: 1,
+          err: /Cannot make node "nobody" leave: no member has /,
+        },
         ...["n1", "n2"].map((name) => ({
-          args: ["force-leave", name, "--prune", "--json"],
+          args: ["gossip", "force-leave", name, "--prune", "--json"],
           code: 1 as const,
           err: new RegExp(`Cannot make node "${name}" leave: it is alive; run "hypercore leave" on it$`, "m"),
         })),
       ], facts);
       await n3.end("SIGKILL");
       await until("n1 sees it failed", async () => (await memberOf(n1, "n3"))?.status === "failed");
-      assert.deepEqual(JSON.parse(await n1.ok("force-leave", "n3", "--json")), { node: "n3" });
+      assert.deepEqual(JSON.parse(await n1.ok("gossip", "force-leave", "n3", "--json")), { node: "n3" });
       for (const agent of [n1, n2]) {
         await until(
           `${agent.name} sees it left`,
           async () => (await memberOf(agent, "n3"))?.status === "left",
         );
       }
-      assert.deepEqual(JSON.parse(await n2.ok("force-leave", "n3", "--prune", "--json")), { node: "n3" });
+      assert.deepEqual(JSON.parse(await n2.ok("gossip", "force-leave", "n3", "--prune", "--json")), {
+        node: "n3",
+      });
       for (const agent of [n1, n2]) {
         await until(`${agent.name} has forgotten it`, async () => await memberOf(agent, "n3") === undefined);
       }
@@ -220,43 +228,55 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     async () => {
       await using followers = new AsyncDisposableStack();
       const streams = await Promise.all(agents.map(async (agent) => followers.use(await follow(agent))));
-      assert.deepEqual(JSON.parse(await n1.ok("event", "deploy", "version 7", "--json")), { name: "deploy" });
+      assert.deepEqual(JSON.parse(await n1.ok("gossip", "event", "deploy", "version 7", "--json")), {
+        name: "deploy",
+      });
       for (const { name, shows } of streams) {
         const wanted = { kind: "user", what: "deploy", payload: "version 7" };
         await until(`${name} shows the event`, () => shows(wanted));
       }
       const ask = async (...args: string[]) =>
-        JSON.parse(await n2.ok("query", "anyone", "--timeout", `${ANSWER_MS}`, "--json", ...args));
+        JSON.parse(
+          await n2.ok("gossip", "query", "anyone", "--timeout", `${ANSWER_MS}ms`, "--json", ...args),
+        );
       const [all, one] = await Promise.all([ask(), ask("--node", "n3")]);
       assert.deepEqual(all.acks.toSorted(), ["n1", "n2", "n3"]);
       assert.deepEqual(one, { acks: ["n3"], responses: [] });
       const long = "x".repeat(3_000);
       await refuses(n1, [
         {
-          args: ["event", "hypercore_state_delta", "x"],
+          args: ["gossip", "event", "hypercore_state_delta", "x"],
           code: 1,
           err: /"hypercore_state_delta": .*agents' own/,
         },
-        { args: ["event", "", "x", "--json"], code: 1, err: /Cannot send event "": it needs a name/ },
         {
-          args: ["event", "e", long, "--json"],
+          args: ["gossip", "event", "", "x", "--json"],
+          code: 1,
+          err: /Cannot send event "": it needs a name/,
+        },
+        {
+          args: ["gossip", "event", "e", long, "--json"],
           code: 1,
           err: /event "e": 3001 bytes exceed the limit of 2048/,
         },
-        { args: ["query", "", "--json"], code: 1, err: /Cannot ask "": a query needs a name/ },
+        { args: ["gossip", "query", "", "--json"], code: 1, err: /Cannot ask "": a query needs a name/ },
         {
-          args: ["query", "q", long, "--json"],
+          args: ["gossip", "query", "q", long, "--json"],
           code: 1,
           err: /query "q": \d+ bytes exceed the limit of 1024/,
         },
-        { args: ["query", "q", "--node", "nobody"], code: 1, err: /node "nobody": no member has this name/ },
         {
-          args: ["query", "q", "--tag", "zone=["],
+          args: ["gossip", "query", "q", "--node", "nobody"],
+          code: 1,
+          err: /node "nobody": no member has this name/,
+        },
+        {
+          args: ["gossip", "query", "q", "--tag", "zone=["],
           code: 1,
           err: /tag "zone": "\[" is no regular expression/,
         },
         {
-          args: ["query", "q", "--timeout", "0"],
+          args: ["gossip", "query", "q", "--timeout", "0"],
           code: 2,
           err: /--timeout: "0" is not a whole number from 1/,
         },
@@ -267,22 +287,26 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
 
   await step(test, "rtt, reachability and info describe the cluster", async () => {
     for (const to of [[], ["n3"]]) {
-      const isKnown = async () => (await n1.cli(["rtt", "n2", ...to])).code === 0;
+      const isKnown = async () => (await n1.cli(["gossip", "rtt", "n2", ...to])).code === 0;
       await until("the round-trip time is known", isKnown);
     }
-    const rtt = JSON.parse(await n1.ok("rtt", "n2", "--json"));
+    const rtt = JSON.parse(await n1.ok("gossip", "rtt", "n2", "--json"));
     assert(rtt.rttMs >= 0);
     assert.deepEqual([rtt.from, rtt.to], ["n2", "n1"]);
     await refuses(n1, [
       {
-        args: ["rtt", "nobody", "--json"],
+        args: ["gossip", "rtt", "nobody", "--json"],
         code: 1,
         err: /Cannot find node "nobody": no member has this name/,
       },
-      { args: ["rtt", "n2", "nobody"], code: 1, err: /Cannot find node "nobody": no member has this name/ },
+      {
+        args: ["gossip", "rtt", "n2", "nobody"],
+        code: 1,
+        err: /Cannot find node "nobody": no member has this name/,
+      },
       { args: ["members", "--status", "gone"], code: 2, err: /--status: "gone" is none of alive, leaving, / },
     ], facts);
-    const { members, acked, missing } = JSON.parse(await n1.ok("reachability", "--json"));
+    const { members, acked, missing } = JSON.parse(await n1.ok("gossip", "reachability", "--json"));
     assert.equal(members, 3);
     assert.deepEqual(acked.toSorted(), ["n1", "n2", "n3"]);
     assert.deepEqual(missing, []);
@@ -294,8 +318,8 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     assert.equal(info.gossipEncrypted, true);
     assert.equal(info.membersAlive, 3);
     assert.equal(info.clusterWorkloads, 1);
-    assert.match(await n1.ok("rtt", "n2", "n3"), /^n2 and n3: \d+\.\d{3} ms$/m);
-    assert.match(await n1.ok("reachability"), /^3 of 3 living members answered$/m);
+    assert.match(await n1.ok("gossip", "rtt", "n2", "n3"), /^n2 and n3: \d+\.\d{3} ms$/m);
+    assert.match(await n1.ok("gossip", "reachability"), /^3 of 3 living members answered$/m);
     assert.match(await n2.ok("info"), /^gossip +10\.77\.0\.2:7946, encrypted$/m);
     assert.match(await n2.ok("members"), /^n2\* /m);
   });
@@ -304,13 +328,13 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     test,
     "keys are installed, used and removed in the whole cluster without an interruption",
     async () => {
-      const old = (await n1.ok("keys", "show")).split(" ")[0];
-      const { key } = JSON.parse(await n1.ok("keygen", "--json"));
+      const old = (await n1.ok("gossip", "keys", "show")).split(" ")[0];
+      const { key } = JSON.parse(await n1.ok("gossip", "keygen", "--json"));
       assert.equal(Uint8Array.fromBase64(key).length, 32);
-      const stranger = (await n1.ok("keygen")).trim();
+      const stranger = (await n1.ok("gossip", "keygen")).trim();
       const everyone = { members: 3, answers: 3, errors: {}, keys: [] };
       const keys = async (agent: LiveAgent, ...args: string[]) =>
-        JSON.parse(await agent.ok("keys", ...args, "--json"));
+        JSON.parse(await agent.ok("gossip", "keys", ...args, "--json"));
       assert.deepEqual(await keys(n1, "install", key), everyone);
       const both = [{ key: old, nodes: 3, primaryOn: 3 }, { key, nodes: 3, primaryOn: 0 }];
       const byKey = (a: { key: string }, b: { key: string }) => a.key < b.key ? -1 : 1;
@@ -330,36 +354,36 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
       };
       await refuses(n1, [
         {
-          args: ["keys", "remove", key, "--json"],
+          args: ["gossip", "keys", "remove", key, "--json"],
           code: 1,
           err: /Cannot remove the key everywhere: .*n1: removing the primary key is not allowed/,
           out: everywhere(/^removing the primary key is not allowed$/),
         },
         {
-          args: ["keys", "use", stranger, "--json"],
+          args: ["gossip", "keys", "use", stranger, "--json"],
           code: 1,
           err: /Cannot use the key everywhere: .*n2: requested key is not in the keyring/,
           out: everywhere(/^requested key is not in the keyring$/),
         },
         {
-          args: ["keys", "remove", stranger, "--json"],
+          args: ["gossip", "keys", "remove", stranger, "--json"],
           code: 1,
           err: /no member that answers has this key$/m,
         },
         {
-          args: ["keys", "install", "!", "--json"],
+          args: ["gossip", "keys", "install", "!", "--json"],
           code: 2,
           err: /keys install: the gossip key is not base64$/m,
         },
         {
-          args: ["keys", "use", "c2hvcnQ="],
+          args: ["gossip", "keys", "use", "c2hvcnQ="],
           code: 2,
           err: /keys use: the gossip key has 5 bytes; it must have /,
         },
-        { args: ["keys", "remove", "--json"], code: 2, err: /keys remove: give the key$/m },
-        { args: ["keys", "list", key], code: 2, err: /keys list: takes no key$/m },
+        { args: ["gossip", "keys", "remove", "--json"], code: 2, err: /keys remove: give the key$/m },
+        { args: ["gossip", "keys", "list", key], code: 2, err: /keys list: takes no key$/m },
         {
-          args: ["keys", "turn", key],
+          args: ["gossip", "keys", "turn", key],
           code: 2,
           err: /'turn' is invalid .*show, list, install, use, remove, rotate/,
         },
@@ -367,7 +391,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
       assert.deepEqual(await keys(n3, "remove", old), everyone);
       assert.deepEqual((await keys(n1, "list")).keys, [{ key, nodes: 3, primaryOn: 3 }]);
       assert.match(
-        await n2.ok("keys", "show"),
+        await n2.ok("gossip", "keys", "show"),
         new RegExp(`^${RegExp.escape(key)} \\(primary\\)\n$`),
       );
       for (const agent of agents) assert.match(await agent.page(id), /Hello/);
@@ -488,7 +512,7 @@ async function follow(agent: LiveAgent) {
   };
   // Emits events until one is received; from then on the stream misses none.
   await until(`${agent.name} tells what happens`, async () => {
-    await agent.ok("event", `ready-${agent.name}`);
+    await agent.ok("gossip", "event", `ready-${agent.name}`);
     return stream.shows({ what: `ready-${agent.name}` });
   });
   return stream;

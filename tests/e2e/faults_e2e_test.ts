@@ -95,7 +95,7 @@ Deno.test("kill -9 of any part during a stop leaves nothing", async (t) => {
       `${victim}, once ${artefact === "begun" ? "it has begun" : `its ${artefact} is gone`}`,
       async () => {
         const id = await agent.spawn("--image-ref", IMAGE, "--mem", "64", "--ports", "8080:8080");
-        const stopping = agent.cli(["stop", id, "--grace", "300"]);
+        const stopping = agent.cli(["stop", id, "--grace", "300ms"]);
         if (artefact === "begun") {
           await until("it is stopping", async () => {
             const [workload] = await agent.list();

@@ -69,7 +69,7 @@ Deno.test("an agent runs workloads in microVMs", async (t) => {
     );
     assert.ok((await Deno.stat(`${state}/console`)).size < 1_000);
     await serves();
-    await agent.ok("stop", "--grace", "1", id);
+    await agent.ok("stop", "--grace", "1ms", id);
     assert.deepEqual([await agent.list(), [...Deno.readDirSync(`${agent.stateDir}/vms`)]], [[], []]);
   });
 });

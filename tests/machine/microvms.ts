@@ -46,7 +46,7 @@ async function runNginx(machine: Machine, provider: string): Promise<void> {
   const first = await machine.run(`hypercore exec guest sh -c 'mkdir -p /data; ${bootId} | tee /data/first'`);
   assert.notEqual(first, await machine.run(bootId));
   await assert.rejects(machine.run("hypercore exec guest nothing"), /ended with 127/);
-  await machine.run("hypercore restart --grace 60 guest");
+  await machine.run("hypercore restart --grace 60ms guest");
   assert.equal(await machine.run("hypercore cp guest:/data/first /tmp/first >&2; cat /tmp/first"), first);
   assert.match(await machine.page(PORT), /Welcome to nginx/);
   assert.doesNotMatch(await machine.run("hypercore logs guest"), /^vm: /m);

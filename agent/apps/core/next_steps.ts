@@ -20,6 +20,7 @@ import { failureOf, hasCompleted, isReady, lossOf, neverHealthy, waitOf } from "
 import { survivorsOf } from "./releases.ts";
 import { type AppStep, type DesiredReplica, desiredReplicas, type Situation } from "./situation.ts";
 import { StartPlan } from "./start_plan.ts";
+import { isSuspended } from "./troubles.ts";
 
 /** Returns the next steps for an application, depending on the phase of its rollout. */
 export function nextSteps(situation: Situation): AppStep[] {
@@ -48,6 +49,7 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
     neverHealthy,
     halted: halted.filter(({ id }) => servingIds.includes(id)),
     completedIds,
+    suspendedIds: before?.suspendedIds,
     failures: isAbandoned ? withFailure(failures, before.revision, problem) : failures,
     changedAtMs: BigInt(nowMs),
   });
@@ -82,7 +84,7 @@ function roll(situation: Situation): AppStep[] {
     const { id, release: { service } } = replica;
     if (hasCompleted(situation, id)) continue;
     if (!serving.has(id) && !isReady(situation, replica)) areReady = false;
-    if (copies.has(id)) continue;
+    if (copies.has(id) || rollout.suspendedIds.includes(id)) continue;
     const wait = waitOf(situation, service!);
     if (wait === undefined) starts.start(replica);
     else if (wait.hasLimit && memory.hasHeld(`waiting ${id}`, READY_MS, nowMs)) {
@@ -161,7 +163,7 @@ function keep(
   const stopped: string[] = [];
   for (const replica of desired) {
     const { id } = replica;
-    if (copies.has(id) || hasCompleted(situation, id)) continue;
+    if (copies.has(id) || hasCompleted(situation, id) || rollout.suspendedIds.includes(id)) continue;
     const isHalted = rollout.halted.some((each) => each.id === id);
     if (!isHalted && !memory.hasHeld(`missing ${id}`, MISSING_MS, nowMs)) continue;
     if (isStopped(id)) stopped.push(id);
@@ -170,8 +172,12 @@ function keep(
   steps.push(...starts.finish());
   if (stopped.length > 0) steps.push({ kind: "replace", ids: stopped });
   const completedIds = desired.map(({ id }) => id).filter((id) => hasCompleted(situation, id));
+  const observed = { copies, suspendedIds: rollout.suspendedIds };
+  const suspendedIds = desired.map(({ id }) => id).filter((id) => isSuspended(id, observed));
   if (completedIds.some((id) => !rollout.completedIds.includes(id))) {
     steps.push({ kind: "write", rollout: { ...rollout, completedIds } });
+  } else if (suspendedIds.join() !== rollout.suspendedIds.join()) {
+    steps.push({ kind: "write", rollout: { ...rollout, suspendedIds } });
   } else if (rollout.phase === "done" && rollout.neverHealthy.length > 0) {
     const left = neverHealthy(situation);
     if (left.length < rollout.neverHealthy.length) {

@@ -117,7 +117,7 @@ export function waitOf(situation: Situation, { dependsOn }: Service): Wait | und
 export function failureOf(situation: Situation, replica: DesiredReplica): string | undefined {
   const { copies, memory, nowMs, isStopped } = situation;
   const { id, release: { service } } = replica;
-  if (isStopped(id)) return "it was stopped";
+  if (isStopped(id) || copies.get(id)?.workload.status === "stopped") return "it was stopped";
   for (const step of [`pull ${id}`, `start ${id}`]) {
     const failure = memory.failureOf(step);
     if (failure !== undefined && (failure.isFinal || failure.count >= MAX_STARTS)) return failure.reason;

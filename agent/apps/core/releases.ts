@@ -92,6 +92,22 @@ export function inOrder(services: readonly Service[]): Service[] {
   return [...ordered];
 }
 
+/** Groups services so that each depends only on those of earlier groups. */
+export function inStages(services: readonly Service[]): Service[][] {
+  const stages: Service[][] = [];
+  for (const service of inOrder(services)) {
+    const isNeeded = ({ name }: Service) => service.dependsOn.some((each) => each.service === name);
+    (stages[stages.findLastIndex((stage) => stage.some(isNeeded)) + 1] ??= []).push(service);
+  }
+  return stages;
+}
+
+/** Returns the names of these services, and of all that they depend on. */
+export function withDependencies(services: readonly Service[], names: readonly string[]): string[] {
+  const needed = names.flatMap((name) => allDependencies(services, name)).map(({ service }) => service);
+  return [...new Set([...names, ...needed.filter((name) => services.some((each) => each.name === name))])];
+}
+
 /** Returns the dependencies of the service `name`, followed by theirs, and so on. */
 export function allDependencies(services: readonly Service[], name: string): Dependency[] {
   const names = new Set([name]);

@@ -1,4 +1,4 @@
-import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppRollout, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isHealthy, servesUnchecked } from "../../cluster/core/copies.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
 import { endOf } from "./readiness.ts";
@@ -18,13 +18,15 @@ export interface Observed {
   copies: ReadonlyMap<string, ListedCopy>;
   /** A completed job needs no container, which a later rollout or the loss of its node can remove. */
   completedIds: readonly string[];
+  /** Replicas that were stopped when they were last seen. */
+  suspendedIds?: readonly string[];
 }
 
 /** Returns the troubles of these services, at most one of each. */
 export function troublesOf(services: readonly ServiceRelease[], observed: Observed): Trouble[] {
   return services.flatMap(({ service, replicaIds }): Trouble | [] => {
     const { name } = service!;
-    const absent = replicaIds.filter((id) => !isAvailable(id, observed));
+    const absent = replicaIds.filter((id) => !isAvailable(id, observed) && !isSuspended(id, observed));
     if (absent.length > 0) {
       const reason = absenceOf(observed.copies.get(absent[0]));
       return absent.length === replicaIds.length
@@ -51,6 +53,29 @@ export function isAvailable(id: string, { copies, completedIds }: Observed): boo
   const copy = copies.get(id);
   return completedIds.includes(id) || copy?.workload.status === "completed" ||
     (copy?.isLive === true && (isHealthy(copy.workload) || servesUnchecked(copy.workload)));
+}
+
+/** Reports whether a replica meets a condition of `depends_on` now. */
+export function meets(id: string, { condition, ...observed }: Observed & { condition: string }): boolean {
+  const workload = observed.copies.get(id)?.workload;
+  if (observed.completedIds.includes(id) || workload?.status === "completed") return true;
+  if (workload === undefined || condition === "completed") return false;
+  return condition === "healthy" ? isAvailable(id, observed) : workload.startedAtMs > 0n;
+}
+
+/** Reports whether an operator has stopped a replica. */
+export function isSuspended(
+  id: string,
+  { copies, suspendedIds = [] }: Omit<Observed, "completedIds">,
+): boolean {
+  const copy = copies.get(id);
+  return copy === undefined ? suspendedIds.includes(id) : copy.workload.status === "stopped";
+}
+
+/** Returns what an application's copies and its latest rollout say about its replicas. */
+export function observe(copies: readonly ListedCopy[], rollout: AppRollout | undefined): Observed {
+  const { completedIds = [], suspendedIds } = rollout ?? {};
+  return { copies: new Map(copies.map((copy) => [copy.workload.id, copy])), completedIds, suspendedIds };
 }
 
 function absenceOf(copy: ListedCopy | undefined): string {

@@ -310,7 +310,8 @@ export class Failover implements RescheduleView {
 /** Reports whether a workload is of a kind that another node starts if its node fails. */
 export function canFailOver(state: WorkloadState): boolean {
   const { restart, node } = state.sourceRequest ?? {};
-  return !hasEnded(state) && restart !== "no" && !node && restoreDelay(state) !== undefined;
+  return !hasEnded(state) && state.status !== "stopped" && restart !== "no" && !node &&
+    restoreDelay(state) !== undefined;
 }
 
 /** Reports whether `node lost` could start a workload of `spawn` with the backups of its volumes. A replica's request is in its revision. */

@@ -50,6 +50,8 @@ export function changeOf(
     case "running":
       if (before.status === "sleeping") return { type: "woken", detail: "" };
       return { type: "started", detail: startDetail(before, after) };
+    case "stopped":
+      return { type: "stopped", detail: after.reason };
     case "backing-off":
       return { type: "restart-scheduled", detail: after.reason };
     case "completed":

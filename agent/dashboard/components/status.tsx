@@ -9,6 +9,8 @@ const TONES: Readonly<Record<string, Tone>> = {
   healthy: "good",
   completed: "idle",
   sleeping: "idle",
+  stopped: "idle",
+  "partly stopped": "idle",
   starting: "busy",
   stopping: "busy",
   "backing-off": "warn",

@@ -40,7 +40,7 @@ export const SLEEPING_BYTES = 8 * 1_048_576;
 
 /**
  * Returns the resources to allocate to a workload. A sleeping workload needs no CPU and little memory, also while it is being
- * moved.
+ * moved. A stopped one keeps only its names, ports and volumes.
  */
 export function allocationOf(
   { phase, record: { isAsleep }, spec }: {
@@ -49,6 +49,7 @@ export function allocationOf(
     spec: Allocation;
   },
 ): Allocation {
+  if (phase === "stopped") return { ...spec, runtime: undefined, milliCpus: 0, memoryBytes: 0 };
   if (phase !== "sleeping" && !(phase === "backing-off" && isAsleep)) return spec;
   return {
     ...spec,

@@ -105,9 +105,15 @@ function details(application: AppState, nowMs: number): string {
   ].join("\n");
 }
 
-function serviceRow({ name, image, replicas, ready, workloadIds, volumes }: ServiceState): string[] {
+function serviceRow({ name, image, replicas, ready, stopped, workloadIds, volumes }: ServiceState): string[] {
   const data = Object.entries(volumes).map(([volume, node]) => `${volume} on ${node}`);
-  return [name, image, `${ready}/${replicas}`, workloadIds.join(" "), data.join(", ")];
+  return [
+    name,
+    image,
+    `${ready}/${replicas}${stopped > 0 ? ` (${stopped} stopped)` : ""}`,
+    workloadIds.join(" "),
+    data.join(", "),
+  ];
 }
 
 function revisionRow(revision: RevisionState, nowMs: number): string[] {
@@ -134,13 +140,14 @@ function appJson({ name, revision, status, problem, troubles, services, revision
     troubles: troubles.length > 0 ? troubles : undefined,
     urls,
     services: services.map((
-      { name, image, newerImage, replicas, ready, workloadIds, volumes, restoredAtMs },
+      { name, image, newerImage, replicas, ready, stopped, workloadIds, volumes, restoredAtMs },
     ) => ({
       name,
       image,
       newerImage: newerImage || undefined,
       replicas,
       ready,
+      stopped: stopped || undefined,
       workloadIds,
       volumes,
       ...(Object.keys(restoredAtMs).length > 0 && {

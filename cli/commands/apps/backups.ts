@@ -6,11 +6,13 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
+import { resolveApplication } from "../project.ts";
 
 type Options = ClientOptions & { json?: true };
 
 /** Runs `hypercore backup APP`. */
-export async function backup(application: string, options: Options, io: Io): Promise<number> {
+export async function backup(given: string | undefined, options: Options, io: Io): Promise<number> {
+  const application = await resolveApplication(given, { options, io });
   const { moment, folders } = await call((apps, call) => apps.backup({ application }, call), {
     action: `Cannot back up "${application}"`,
     options,
@@ -27,7 +29,8 @@ export async function backup(application: string, options: Options, io: Io): Pro
 }
 
 /** Runs `hypercore backups APP`. Prints the moments to which it can be restored, oldest first. */
-export async function backups(application: string, options: Options, io: Io): Promise<number> {
+export async function backups(given: string | undefined, options: Options, io: Io): Promise<number> {
+  const application = await resolveApplication(given, { options, io });
   const { moments, unreachable } = await call((apps, call) => apps.listBackups({ application }, call), {
     action: `Cannot list the backups of "${application}"`,
     options,
@@ -50,10 +53,11 @@ export async function backups(application: string, options: Options, io: Io): Pr
 
 /** Runs `hypercore restore APP`. Fails also if the data is restored, but a service does not serve with it. */
 export async function restore(
-  application: string,
+  given: string | undefined,
   options: Options & { at?: number },
   io: Io,
 ): Promise<number> {
+  const application = await resolveApplication(given, { options, io });
   const request = { application, atMs: BigInt(options.at ?? 0) };
   const { atMs, unchanged, problems, ...response } = await call((apps, call) => apps.restore(request, call), {
     // The agent's own errors name their action. This one is for a broken connection and Ctrl-C.
@@ -87,7 +91,8 @@ export async function restore(
 }
 
 /** Runs `hypercore acknowledge APP`. Prints the names of the volumes whose restore was announced. */
-export async function acknowledge(application: string, options: Options, io: Io): Promise<number> {
+export async function acknowledge(given: string | undefined, options: Options, io: Io): Promise<number> {
+  const application = await resolveApplication(given, { options, io });
   const { volumes } = await call((apps, call) => apps.acknowledge({ application }, call), {
     action: `Cannot acknowledge the restore of "${application}"`,
     options,

@@ -4,18 +4,23 @@ import { connectApi } from "../../client/mod.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
-import type { ServiceScale } from "../../parse/values.ts";
+import { parseServiceScale, type ServiceScale } from "../../parse/values.ts";
 import { followRollout } from "./rollout.ts";
+import { findProject, type Lookup, resolveApplication, resolveName } from "../project.ts";
 
 type Options = ClientOptions & { json?: true };
 
-/** Runs `hypercore rollback APP [REVISION]`. */
+/** Runs `hypercore rollback [APP] [REVISION]`. */
 export async function rollback(
-  application: string,
-  revision: number | undefined,
+  given: string | undefined,
+  number: number | undefined,
   options: Options,
   io: Io,
 ): Promise<number> {
+  const isRevision = number === undefined && /^[1-9][0-9]{0,8}$/.test(given ?? "") &&
+    await findProject({ options, io }) !== undefined;
+  const revision = isRevision ? Number(given) : number;
+  const application = await resolveApplication(isRevision ? undefined : given, { options, io });
   const api = connectApi(options, io);
   const request = { application, revision: BigInt(revision ?? 0) };
   return await followRollout({
@@ -27,8 +32,9 @@ export async function rollback(
   }, io);
 }
 
-/** Runs `hypercore scale APP/SERVICE=N…`. */
-export async function scale(services: readonly ServiceScale[], options: Options, io: Io): Promise<number> {
+/** Runs `hypercore scale [APP/]SERVICE=N…`. */
+export async function scale(words: readonly string[], options: Options, io: Io): Promise<number> {
+  const services = await Promise.all(words.map((word) => scaleOf(word, { options, io })));
   const { application } = services[0];
   const other = services.find((each) => each.application !== application);
   if (other !== undefined) {
@@ -47,36 +53,29 @@ export async function scale(services: readonly ServiceScale[], options: Options,
   }, io);
 }
 
+async function scaleOf(word: string, lookup: Lookup): Promise<ServiceScale> {
+  const [name, ...count] = word.split("=");
+  const text = [await resolveName(name, lookup), ...count].join("=");
+  try {
+    return parseServiceScale(text);
+  } catch (cause) {
+    throw new UsageError((cause as Error).message, { cause });
+  }
+}
+
 /** Runs `hypercore update ID --image REF`, which changes the image of a workload or service by a rollout. */
 export async function update(
   given: string | undefined,
   options: Options & { image: string },
   io: Io,
 ): Promise<number> {
-  const id = requireId(given);
+  const id = requireId(await resolveName(given, { options, io }));
   const api = connectApi(options, io);
   return await followRollout({
     api,
     application: parseServiceName(id)?.application ?? id,
     action: `Cannot update "${id}"`,
     call: (callOptions) => api.client(AppService).update({ id, imageRef: options.image }, callOptions),
-    json: options.json,
-  }, io);
-}
-
-/** Runs `hypercore remove APP`. Keeps the volumes unless `--volumes` is given. */
-export async function remove(
-  application: string,
-  options: Options & { volumes?: true },
-  io: Io,
-): Promise<number> {
-  const api = connectApi(options, io);
-  const request = { application, removeVolumes: options.volumes };
-  return await followRollout({
-    api,
-    application,
-    action: `Cannot remove "${application}"`,
-    call: (callOptions) => api.client(AppService).remove(request, callOptions),
     json: options.json,
   }, io);
 }

@@ -96,13 +96,24 @@ export function reachesText(reaches: readonly PlannedReach[]): string {
   }).join("");
 }
 
-function keyOf({ kind, name }: Reach): string {
+/** What identifies a project on this machine. */
+type ProjectKey = { folder: string; application: { name: string } };
+
+/** Reports whether the user has deployed an application from a folder whose files choose its name. */
+export async function isOwnApplication(
+  name: string,
+  { folder, io }: { folder: string; io: Io },
+): Promise<boolean> {
+  return (await readConsent({ folder, application: { name } }, io)).has(keyOf({ kind: "application", name }));
+}
+
+function keyOf({ kind, name }: Pick<Reach, "kind" | "name">): string {
   return `${kind} ${name}`;
 }
 
 /** Returns the file in which this machine remembers something about a project; undefined if the user has no home. */
 export function statePath(
-  { folder, application }: Pick<Project, "folder" | "application">,
+  { folder, application }: ProjectKey,
   { kind, io }: { kind: "consent" | "notes"; io: Io },
 ): string | undefined {
   const home = io.env("HOME");
@@ -113,7 +124,7 @@ export function statePath(
   return `${state}/hypercore/${kind}/${application.name}.${hash}.json`;
 }
 
-async function readConsent(project: Project, io: Io): Promise<Set<string>> {
+async function readConsent(project: ProjectKey, io: Io): Promise<Set<string>> {
   const path = statePath(project, { kind: "consent", io });
   try {
     return new Set(path === undefined ? [] : JSON.parse(io.readTextFile(path)).allowed);

@@ -8,28 +8,32 @@ import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {
+  addClientOptions,
+  addProjectOptions,
   argument,
   clientCommand,
   collected,
+  impliedOption,
   jsonOption,
   parsed,
   workloadCommand,
 } from "../../options/mod.ts";
 import { parseAppBackup, parseTime } from "../../parse/backup.ts";
-import {
-  parseImageRef,
-  parseInteger,
-  parseName,
-  parseServiceScale,
-  type ServiceScale,
-} from "../../parse/values.ts";
+import { parseImageRef, parseInteger, parseName } from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
-
-const text = (text: string) => text;
 
 /** Adds the commands for applications. */
 export function addAppCommands(program: Command, io: Io, finish: Finish): void {
-  composeCommand(program, "deploy").description("create or update an application from its Compose file")
+  composeCommand(program, "deploy").alias("up").description(
+    "create or update an application from its Compose file",
+  )
+    .argument("[services...]", "only these, and those that they depend on")
+    .option("--no-deps", "leave those that they depend on as they are")
+    .addOption(onlyFlag(new Option("--force-recreate", "replace the replicas even if nothing has changed")))
+    .addOption(impliedOption("-d, --detach"))
+    .addOption(impliedOption("--build"))
+    .addOption(impliedOption("--wait"))
+    .addOption(impliedOption("--remove-orphans"))
     .addOption(
       onlyFlag(parsed(
         "--backup <every=…,copies=…,keep=…,restore-after=…>",
@@ -44,13 +48,15 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       ),
     )
     .addOption(
-      onlyFlag(collected("--overwrite <folder>", "send its edits even if they delete or replace data", text)),
+      onlyFlag(
+        collected("--overwrite <folder>", "send its edits even if they delete or replace data", String),
+      ),
     )
     .option("--dry-run", "print the changes, and change nothing")
     .addOption(jsonOption())
-    .action(async (options) => {
+    .action(async (services, options) => {
       const { deploy } = await import("./deploy.ts");
-      finish(await deploy(options, io));
+      finish(await deploy(services, options, io));
     });
   composeCommand(program, "pull").description("download the newest images of services, for the next deploy")
     .argument("[services...]", "all without them")
@@ -67,7 +73,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       finish(await apps(app, options, io));
     });
   clientCommand(program, "rollback").description("return an application to an earlier revision")
-    .addArgument(argument("<app>", "its name", parseName))
+    .addArgument(argument("[app]", "its name; the project's by default", parseName))
     .addArgument(
       argument(
         "[revision]",
@@ -81,12 +87,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       finish(await rollback(app, revision, options, io));
     });
   clientCommand(program, "scale").description("change the number of replicas of services")
-    .addArgument(
-      argument("<services...>", "APP/SERVICE=N", (text, previous: ServiceScale[] | undefined) => [
-        ...(previous ?? []),
-        parseServiceScale(text),
-      ]),
-    )
+    .argument("<services...>", "SERVICE=N in a project, or APP/SERVICE=N")
     .addOption(jsonOption())
     .action(async (services, options) => {
       const { scale } = await import("./changes.ts");
@@ -101,29 +102,12 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       const { update } = await import("./changes.ts");
       finish(await update(id ?? options.id, options, io));
     });
-  clientCommand(program, "remove").description("stop an application and remove it; its volumes stay")
-    .addArgument(argument("<app>", "its name", parseName))
-    .option("--volumes", "also delete its volumes and their data, except the project's folders")
-    .addOption(jsonOption())
-    .action(async (app, options) => {
-      const { remove } = await import("./changes.ts");
-      finish(await remove(app, options, io));
-    });
   addBackupCommands(program, io, finish);
 }
 
 /** Adds a command that reads Compose files. */
 function composeCommand(program: Command, name: string) {
-  return clientCommand(program, name)
-    // Not set by HYPERCORE_ variables, because Compose defines its own for these options, such as COMPOSE_FILE.
-    .addOption(onlyFlag(collected("-f, --file <file>", "Compose file (default: compose.yaml)", text)))
-    .addOption(
-      onlyFlag(new Option("-p, --project-name <name>", "name of the application (default: its folder's)")),
-    )
-    .addOption(onlyFlag(collected("--profile <name>", "also the services with this profile", text)))
-    .addOption(
-      onlyFlag(collected("--env-file <file>", "variables of the Compose file (default: .env)", text)),
-    )
+  return addClientOptions(addProjectOptions(program.command(name)))
     .addOption(
       onlyFlag(new Option("-y, --yes", "allow what it reaches outside the project or the application")),
     );
@@ -132,7 +116,7 @@ function composeCommand(program: Command, name: string) {
 function addBackupCommands(program: Command, io: Io, finish: Finish): void {
   const command = (name: string, description: string) =>
     clientCommand(program, name).description(description)
-      .addArgument(argument("<app>", "its name", parseName))
+      .addArgument(argument("[app]", "its name; the project's by default", parseName))
       .addOption(jsonOption());
   const load = () => import("./backups.ts");
   command("backup", "back up all volumes of an application now, as of one moment")

@@ -13,6 +13,8 @@ import type { FolderOptions } from "./folders/send_edits.ts";
 export interface Preparation extends FolderOptions {
   action: string;
   application: Application;
+  /** Names of the services that are deployed; none for all. */
+  services?: string[];
   pullPolicy?: string;
   io: Io;
 }
@@ -33,12 +35,15 @@ export async function prepare(
 
 /** Throws if the agent refuses the application. Returns the nodes that it plans for new volumes, by name. */
 async function validate(preparation: Preparation): Promise<Record<string, string>> {
-  const { api, action, application, pullPolicy, interrupt } = preparation;
+  const { api, action, application, services, pullPolicy, interrupt } = preparation;
   const call = { signal: interrupt.signal, timeoutMs: CALL_TIMEOUT_MS };
   let volumeNodes = {};
   try {
     for await (
-      const { event } of api.client(AppService).deploy({ application, pullPolicy, dryRun: true }, call)
+      const { event } of api.client(AppService).deploy(
+        { application, services, pullPolicy, dryRun: true },
+        call,
+      )
     ) {
       if (event.case === "plan") volumeNodes = event.value.volumeNodes;
     }

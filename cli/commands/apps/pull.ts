@@ -1,11 +1,11 @@
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
-import { exitCode, UsageError } from "../../exit.ts";
+import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
-import { formatLines, printable } from "../../output/mod.ts";
+import { formatLines } from "../../output/mod.ts";
 import { Consent } from "./consent.ts";
-import { type DeployOptions, readProject } from "./deploy.ts";
+import { type DeployOptions, readProject, selectServices } from "./deploy.ts";
 
 const STATUS_TEXTS: Readonly<Record<string, string>> = {
   pulled: "pulled; the next deploy uses it",
@@ -15,17 +15,9 @@ const STATUS_TEXTS: Readonly<Record<string, string>> = {
 
 /** Runs `hypercore pull [SERVICE…]`. If an image fails, pulls the others, and then fails. */
 export async function pull(names: readonly string[], options: DeployOptions, io: Io): Promise<number> {
-  const project = await readProject(options, io);
-  const { name: application, services } = project.application;
-  const wanted = names.length === 0 ? services : names.map((name) => {
-    const found = services.find((service) => service.name === name.toLowerCase().replace(/[._]+/g, "-"));
-    if (found !== undefined) return found;
-    throw new UsageError(
-      `"${application}" has no service "${printable(name)}", only ${
-        services.map(({ name }) => name).join(", ")
-      }`,
-    );
-  });
+  const project = await readProject({ ...options, services: names }, io);
+  const application = project.application.name;
+  const wanted = selectServices(project.application, names);
   const api = connectApi(options, io);
   // The name of an image can carry a variable to a registry.
   const consent = await Consent.of(project, { api, io });

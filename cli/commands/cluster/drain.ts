@@ -5,6 +5,7 @@ import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { formatBytes } from "../../output/mod.ts";
 import { WorkloadNames } from "../../client/names.ts";
+import { resolveName } from "../project.ts";
 
 type Options = ClientOptions & { json?: true };
 /** `minUptime` is in milliseconds. */
@@ -41,8 +42,8 @@ export function drain(node: string, options: MoveOptions, io: Io): Promise<numbe
 }
 
 /** Runs `hypercore move ID [--to NODE]`. */
-export function move(given: string, options: MoveOptions & { to?: string }, io: Io): Promise<number> {
-  const id = requireId(given);
+export async function move(given: string, options: MoveOptions & { to?: string }, io: Io): Promise<number> {
+  const id = requireId(await resolveName(given, { options, io }));
   const api = connectApi(options, io);
   const request = { id, to: options.to ?? "", minUptimeMs: options.minUptime };
   const stream = api.client(ClusterAdminService).move(request, { timeoutMs: 0 });

@@ -7,16 +7,18 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatTime, printable } from "../../output/mod.ts";
 import { WorkloadNames } from "../../client/names.ts";
+import { resolveNames } from "../project.ts";
 
 /**
  * Runs `hypercore events [ID…]` until it is interrupted. Prints all cluster events, or only those about the given workloads and
  * applications. With `--json`, prints one object per line.
  */
 export async function events(
-  given: readonly string[],
+  words: readonly string[],
   options: ClientOptions & { json?: true },
   io: Io,
 ): Promise<number> {
+  const given = words.length === 0 ? [] : await resolveNames(words, { options, io, isReadOnly: true });
   const api = connectApi(options, io);
   const names = new WorkloadNames(api);
   using interrupt = untilInterrupted(io);

@@ -22,7 +22,7 @@ interface Message {
   payload: string | undefined;
 }
 
-/** Runs `hypercore event NAME [PAYLOAD]`. Sends a user event to all members. */
+/** Runs `hypercore gossip event NAME [PAYLOAD]`. Sends a user event to all members. */
 export async function event(
   message: Message,
   options: ClientOptions & { json?: true; coalesce: boolean },
@@ -37,7 +37,7 @@ export async function event(
   return exitCode.ok;
 }
 
-/** Options of `hypercore query`. */
+/** Options of `hypercore gossip query`. */
 export interface QueryOptions extends ClientOptions {
   json?: true;
   node?: string[];
@@ -47,7 +47,7 @@ export interface QueryOptions extends ClientOptions {
   timeout?: number;
 }
 
-/** Runs `hypercore query NAME [PAYLOAD]`. Prints acks and responses on arrival, or all at the end with `--json`. */
+/** Runs `hypercore gossip query NAME [PAYLOAD]`. Prints acks and responses on arrival, or all at the end with `--json`. */
 export async function query(message: Message, options: QueryOptions, io: Io): Promise<number> {
   const { name } = message;
   const payload = await payloadBytes(message, io);
@@ -87,7 +87,7 @@ export async function query(message: Message, options: QueryOptions, io: Io): Pr
 
 type Options = ClientOptions & { json?: true };
 
-/** Runs `hypercore rtt NODE [OTHER]`. Prints the estimated round-trip time between two members. */
+/** Runs `hypercore gossip rtt NODE [OTHER]`. Prints the estimated round-trip time between two members. */
 export async function rtt(
   pair: { from: string; to: string | undefined },
   options: Options,
@@ -109,7 +109,7 @@ export async function rtt(
   return exitCode.ok;
 }
 
-/** Runs `hypercore reachability`. Exits with 1 if an alive member did not respond. */
+/** Runs `hypercore gossip reachability`. Exits with 1 if an alive member did not respond. */
 export async function reachability(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   const { members, acked, missing } = await api.client(ClusterAdminService).reachability({})

@@ -41,7 +41,7 @@ export async function leave(options: Options, io: Io): Promise<number> {
   return exitCode.ok;
 }
 
-/** Runs `hypercore force-leave NODE`. Removes a failed member. */
+/** Runs `hypercore gossip force-leave NODE`. Removes a failed member. */
 export async function forceLeave(node: string, options: Options & { prune?: true }, io: Io): Promise<number> {
   const api = connectApi(options, io);
   const request = { node, prune: options.prune === true };

@@ -9,7 +9,7 @@ import { formatTable } from "../../output/mod.ts";
 /** Size of a generated gossip key, bytes. */
 const KEY_BYTES = 32;
 
-/** Runs `hypercore keygen`. Prints a new gossip key. */
+/** Runs `hypercore gossip keygen`. Prints a new gossip key. */
 export async function keygen(options: { json: boolean }, io: Io): Promise<number> {
   const key = crypto.getRandomValues(new Uint8Array(KEY_BYTES)).toBase64();
   await io.out(options.json ? `${JSON.stringify({ key })}\n` : `${key}\n`);
@@ -28,7 +28,7 @@ function readKey({ operation, key = "" }: { operation: string; key?: string }, i
   }
 }
 
-/** Runs `hypercore keys show|list|install|use|remove|rotate [KEY|@FILE]`. Prints or changes the cluster's gossip keys. */
+/** Runs `hypercore gossip keys show|list|install|use|remove|rotate [KEY|@FILE]`. Prints or changes the cluster's gossip keys. */
 export async function keys(
   request: { operation: string; key: string | undefined },
   options: ClientOptions & { json?: true },
@@ -75,7 +75,7 @@ export async function keys(
   const reasons = failed.map(([node, reason]) => `${node}: ${reason}`);
   if (answers < members) reasons.push(`${members - answers} gave no answer`);
   const advice = operation === "rotate"
-    ? `; stopped at "${step}", nobody is cut off; see to them, then: hypercore keys rotate ${
+    ? `; stopped at "${step}", nobody is cut off; see to them, then: hypercore gossip keys rotate ${
       answer.keys[0]?.key
     }`
     : "";

@@ -36,11 +36,11 @@ Deno.test("keys rotate replaces the key on all members", async () => {
     await using b = await member(dir, "b");
     await b.join([`127.0.0.1:${a.serf.local.port}`]);
     await using api = await admin(a);
-    const given = await runCli(["keys", "rotate", FRESH.toBase64(), "--api", api.address]);
+    const given = await runCli(["gossip", "keys", "rotate", FRESH.toBase64(), "--api", api.address]);
     assert.equal(given.code, 0, given.err);
     assert.equal(given.out, `new key ${FRESH.toBase64()}\n2 of 2 members answered\n`);
     assert.deepEqual([a.keys, b.keys], [[FRESH], [FRESH]]);
-    const made = await runCli(["keys", "rotate", "--json", "--api", api.address]);
+    const made = await runCli(["gossip", "keys", "rotate", "--json", "--api", api.address]);
     const { keys, step } = JSON.parse(made.out);
     assert.equal(step, "remove");
     assert.notEqual(keys[0].key, FRESH.toBase64());
@@ -62,11 +62,11 @@ Deno.test("keys rotate reports where it stopped and how to resume", async () => 
       }),
     },
   });
-  const { code, err } = await runCli(["keys", "rotate", FRESH.toBase64(), "--api", api.address]);
+  const { code, err } = await runCli(["gossip", "keys", "rotate", FRESH.toBase64(), "--api", api.address]);
   assert.equal(code, 1);
   assert(err.includes(
     `Cannot rotate the key everywhere: 1 gave no answer; stopped at "install", nobody is cut off; see to them, ` +
-      `then: hypercore keys rotate ${FRESH.toBase64()}`,
+      `then: hypercore gossip keys rotate ${FRESH.toBase64()}`,
   ));
 });
 
@@ -77,7 +77,8 @@ Deno.test("keys remove refuses a key that no member has", async () => {
     await using b = await member(dir, "b", [OLD, FRESH]);
     await b.join([`127.0.0.1:${a.serf.local.port}`]);
     await using api = await admin(a);
-    const remove = (key: Uint8Array) => runCli(["keys", "remove", key.toBase64(), "--api", api.address]);
+    const remove = (key: Uint8Array) =>
+      runCli(["gossip", "keys", "remove", key.toBase64(), "--api", api.address]);
     const { code, err } = await remove(new Uint8Array(32).fill(3));
     assert.equal(code, 1);
     assert.equal(err, "hypercore: Cannot remove the gossip key: no member that answers has this key\n");
@@ -93,10 +94,10 @@ Deno.test("keys rotate refuses an invalid key, and a cluster without encryption"
   try {
     await using plain = await member(dir, "plain", []);
     await using api = await admin(plain);
-    const { code, err } = await runCli(["keys", "rotate", "--api", api.address]);
+    const { code, err } = await runCli(["gossip", "keys", "rotate", "--api", api.address]);
     assert.equal(code, 1);
     assert.match(err, /this cluster runs without encryption/);
-    assert.equal((await runCli(["keys", "rotate", "short", "--api", api.address])).code, 2);
+    assert.equal((await runCli(["gossip", "keys", "rotate", "short", "--api", api.address])).code, 2);
   } finally {
     await Deno.remove(dir, { recursive: true });
   }

@@ -12,15 +12,17 @@ import { parseDuration } from "../../parse/duration.ts";
 import { parseInteger, parsePair } from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
 
-/** Maximum value of `--timeout` in `hypercore query`, in milliseconds. */
+/** Maximum value of `--timeout` in `hypercore gossip query`, in milliseconds. */
 const MAX_QUERY_MS = 600_000;
 
 /** Adds the commands for members, join tokens, events, queries, gossip keys and nodes. */
 export function addClusterCommands(program: Command, io: Io, finish: Finish): void {
+  const gossip = program.command("gossip").description("Serf's commands: keys, events, queries, round trips");
   addMemberCommands(program, io, finish);
+  addProbeCommands(gossip, io, finish);
   addJoinTokenCommands(program, io, finish);
-  addMessageCommands(program, io, finish);
-  addKeyCommands(program, io, finish);
+  addMessageCommands(gossip, io, finish);
+  addKeyCommands(gossip, io, finish);
   addNodeCommands(program, io, finish);
 }
 
@@ -54,14 +56,6 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
       const { leave } = await import("./join.ts");
       finish(await leave(options, io));
     });
-  clientCommand(program, "force-leave").description("remove a failed member")
-    .argument("<node>", "its name")
-    .option("--prune", "remove it permanently")
-    .addOption(jsonOption())
-    .action(async (node, options) => {
-      const { forceLeave } = await import("./join.ts");
-      finish(await forceLeave(node, options, io));
-    });
   clientCommand(program, "info").description("print the state of the agent and its cluster")
     .addOption(jsonOption())
     .action(async (options) => {
@@ -73,7 +67,25 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
       const { dashboard } = await import("./dashboard.ts");
       finish(await dashboard(options, io));
     });
-  clientCommand(program, "rtt").description("estimate the round-trip time between two members")
+  clientCommand(program, "events").description("follow the events of the cluster")
+    .argument("[ids...]", "ids or names, APP or APP/SERVICE; everything by default")
+    .addOption(jsonOption())
+    .action(async (ids, options) => {
+      const { events } = await import("./events.ts");
+      finish(await events(ids, options, io));
+    });
+}
+
+function addProbeCommands(gossip: Command, io: Io, finish: Finish): void {
+  clientCommand(gossip, "force-leave").description("remove a failed member")
+    .argument("<node>", "its name")
+    .option("--prune", "remove it permanently")
+    .addOption(jsonOption())
+    .action(async (node, options) => {
+      const { forceLeave } = await import("./join.ts");
+      finish(await forceLeave(node, options, io));
+    });
+  clientCommand(gossip, "rtt").description("estimate the round-trip time between two members")
     .argument("<node>", "name")
     .argument("[other]", "name; this agent's node without it")
     .addOption(jsonOption())
@@ -81,7 +93,7 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
       const { rtt } = await import("./gossip.ts");
       finish(await rtt({ from: node, to: other }, options, io));
     });
-  clientCommand(program, "reachability").description("check which members respond")
+  clientCommand(gossip, "reachability").description("check which members respond")
     .addOption(jsonOption())
     .action(async (options) => {
       const { reachability } = await import("./gossip.ts");
@@ -153,8 +165,8 @@ function addJoinTokenCommands(program: Command, io: Io, finish: Finish): void {
     });
 }
 
-function addMessageCommands(program: Command, io: Io, finish: Finish): void {
-  clientCommand(program, "event").description("send a user event to every member")
+function addMessageCommands(gossip: Command, io: Io, finish: Finish): void {
+  clientCommand(gossip, "event").description("send a user event to every member")
     .argument("<name>", "of the event")
     .argument("[payload]", "text; - reads standard input")
     .option("--no-coalesce", "deliver it separately from other events with this name")
@@ -163,7 +175,7 @@ function addMessageCommands(program: Command, io: Io, finish: Finish): void {
       const { event } = await import("./gossip.ts");
       finish(await event({ name, payload }, options, io));
     });
-  clientCommand(program, "query").description("send a query to the members and print the responses")
+  clientCommand(gossip, "query").description("send a query to the members and print the responses")
     .argument("<name>", "of the query")
     .argument("[payload]", "text; - reads standard input")
     .addOption(collected("--node <name>", "only this member", (text) => text))
@@ -177,40 +189,38 @@ function addMessageCommands(program: Command, io: Io, finish: Finish): void {
       ),
     )
     .addOption(
-      parsed("--timeout <ms>", "maximum wait for responses", (text) => parseInteger(text, 1, MAX_QUERY_MS)),
+      parsed(
+        "--timeout <duration>",
+        "maximum wait for responses, e.g. 5s",
+        (text) => parseDuration(text, { minMs: 1, maxMs: MAX_QUERY_MS }),
+      ),
     )
     .addOption(jsonOption())
     .action(async (name, payload, options) => {
       const { query } = await import("./gossip.ts");
       finish(await query({ name, payload }, options, io));
     });
-  clientCommand(program, "events").description("follow the events of the cluster")
-    .argument("[ids...]", "ids or names, APP or APP/SERVICE; everything by default")
-    .addOption(jsonOption())
-    .action(async (ids, options) => {
-      const { events } = await import("./events.ts");
-      finish(await events(ids, options, io));
-    });
 }
 
-function addKeyCommands(program: Command, io: Io, finish: Finish): void {
-  program.command("keygen").description("print a new gossip key")
+function addKeyCommands(gossip: Command, io: Io, finish: Finish): void {
+  gossip.command("keygen").description("print a new gossip key")
     .addOption(jsonOption())
     .action(async (options) => {
       const { keygen } = await import("./keys.ts");
       finish(await keygen({ json: options.json === true }, io));
     });
-  clientCommand(program, "keys").description(
+  clientCommand(gossip, "keys").description(
     "show, list, install, use or remove gossip keys, or rotate them",
   )
     .addArgument(
       new Argument("<operation>", "what to do").choices(
-        ["show", "list", "install", "use", "remove", "rotate"] as const,
+        ["show", "list", "ls", "install", "use", "remove", "rm", "rotate"] as const,
       ),
     )
     .argument("[key]", "base64, or @file; for install, use and remove; rotate makes one without it")
     .addOption(jsonOption())
-    .action(async (operation, key, options) => {
+    .action(async (word, key, options) => {
+      const operation = word === "ls" ? "list" : word === "rm" ? "remove" : word;
       const { keys } = await import("./keys.ts");
       finish(await keys({ operation, key }, options, io));
     });

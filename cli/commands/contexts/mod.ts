@@ -32,7 +32,7 @@ export function addContextCommands(program: Command, io: Io, finish: Finish): vo
       const { contextAdd } = await import("./context.ts");
       finish(await contextAdd(name, options, io));
     });
-  context.command("list").alias("ls").description("list the contexts; * marks the current one")
+  context.command("list").description("list the contexts; * marks the current one")
     .addOption(jsonOption())
     .action(async (options) => {
       const { contextList } = await import("./context.ts");
@@ -44,7 +44,7 @@ export function addContextCommands(program: Command, io: Io, finish: Finish): vo
       const { contextUse } = await import("./context.ts");
       finish(await contextUse(name, io));
     });
-  context.command("remove").alias("rm").description("forget a context")
+  context.command("remove").description("forget a context")
     .argument("<context>", "its name")
     .action(async (name) => {
       const { contextRemove } = await import("./context.ts");

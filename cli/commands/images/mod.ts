@@ -37,7 +37,7 @@ export function addImageCommands(program: Command, io: Io, finish: Finish): void
       const { imagePush } = await import("./image.ts");
       finish(await imagePush(ref, options, io));
     });
-  for (const list of [clientCommand(image, "list").alias("ls"), clientCommand(program, "images")]) {
+  for (const list of [clientCommand(image, "list"), clientCommand(program, "images")]) {
     list.description("list the node's images")
       .addOption(jsonOption())
       .action(async (options) => {
@@ -45,7 +45,7 @@ export function addImageCommands(program: Command, io: Io, finish: Finish): void
         finish(await imageList(options, io));
       });
   }
-  clientCommand(image, "rm").description("remove an image")
+  clientCommand(image, "remove").description("remove an image")
     .argument("<ref>", "image")
     .addOption(jsonOption())
     .action(async (ref, options) => {

@@ -62,7 +62,7 @@ export function addOffsiteCommands(program: Command, io: Io, finish: Finish): vo
   clientCommand(offsite, "key").description("print the recovery key")
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).offsiteKey(options, io)));
-  clientCommand(offsite, "remove").alias("rm").description("forget the target and the key; its backups stay")
+  clientCommand(offsite, "remove").description("forget the target and the key; its backups stay")
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).offsiteRemove(options, io)));
   clientCommand(program, "recover").description("bring a lost cluster back from its offsite backups")

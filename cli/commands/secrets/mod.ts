@@ -20,13 +20,13 @@ export function addSecretCommands(program: Command, io: Io, finish: Finish): voi
       const { secretSet } = await import("./secret.ts");
       finish(await secretSet(name, options, io));
     });
-  clientCommand(secret, "list").alias("ls").description("list the secrets and their users, without values")
+  clientCommand(secret, "list").description("list the secrets and their users, without values")
     .addOption(jsonOption())
     .action(async (options) => {
       const { secretList } = await import("./secret.ts");
       finish(await secretList(options, io));
     });
-  clientCommand(secret, "remove").alias("rm").description("remove a secret that nothing uses")
+  clientCommand(secret, "remove").description("remove a secret that nothing uses")
     .argument("<name>", "of the secret")
     .addOption(jsonOption())
     .action(async (name, options) => {

@@ -13,7 +13,7 @@ import { parseTime } from "../../parse/backup.ts";
 /** Adds the commands for volumes and their backups. */
 export function addVolumeCommands(program: Command, io: Io, finish: Finish): void {
   const volume = program.command("volume").description("manage volumes, their archives and backups");
-  clientCommand(volume, "list").alias("ls").description("list the volumes of all nodes")
+  clientCommand(volume, "list").description("list the volumes of all nodes")
     .addOption(jsonOption())
     .action(async (options) => {
       const { volumeList } = await import("./volume.ts");
@@ -54,7 +54,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       const { volumeAcknowledge } = await import("./volume.ts");
       finish(await volumeAcknowledge(name, options, io));
     });
-  clientCommand(volume, "remove").alias("rm").description("delete a volume and its data")
+  clientCommand(volume, "remove").description("delete a volume and its data")
     .argument("<name>", "of the volume")
     .option("--node <node>", "its node, if several have a volume with this name")
     .option("--lost", "give it up although its data is missing on its node, so that the name is free")

@@ -29,7 +29,7 @@ export function addWebhookCommands(program: Command, io: Io, finish: Finish): vo
   )
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).webhookStatus(options, io)));
-  clientCommand(webhook, "remove").alias("rm").description("end the reports, and forget the URL")
+  clientCommand(webhook, "remove").description("end the reports, and forget the URL")
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).webhookRemove(options, io)));
 }

@@ -9,6 +9,7 @@ import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { detachKeysOf, runSession, type SessionInput } from "./session.ts";
+import { resolveName } from "../project.ts";
 
 /** Options of `hypercore attach`. */
 export interface AttachCommandOptions extends ClientOptions {
@@ -27,7 +28,7 @@ export async function attach(
   options: AttachCommandOptions,
   io: Io,
 ): Promise<number> {
-  const id = requireId(given);
+  const id = requireId(await resolveName(given, { options, io }));
   const detachKeys = detachKeysOf(options.detachKeys);
   const api = connectApi(options, io);
   try {

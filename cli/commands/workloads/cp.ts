@@ -9,6 +9,7 @@ import type { Io } from "../../io.ts";
 import { extract, pack } from "../../local_tar.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
+import { resolveNames } from "../project.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
 const MESSAGE_BYTES = 128 << 10;
@@ -42,6 +43,8 @@ export async function cp(source: string, target: string, options: CopyOptions, i
   if ((from === undefined) === (to === undefined)) {
     throw new UsageError("one of the two must be in a workload, such as web:/etc/hosts");
   }
+  const place = (from ?? to)!;
+  [place.id] = await resolveNames([place.id], { options, io });
   using interrupt = untilInterrupted(io);
   const { signal } = interrupt;
   const copy = { api: connectApi(options, io), io, keepsOwners: options.archive === true, signal };

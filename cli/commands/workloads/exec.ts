@@ -6,17 +6,18 @@ import {
   WorkloadService,
 } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
-import { detachKeysOf, runSession, type SessionInput } from "./session.ts";
+import { detachKeysOf, runSession, type SessionInput, streamsOf } from "./session.ts";
 import { readEnvironment } from "./environment.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
+import { resolveName } from "../project.ts";
 
 /** Options of `hypercore exec`. */
 export interface ExecCommandOptions extends ClientOptions {
   id?: string;
   interactive?: true;
-  tty?: true;
+  tty?: boolean;
   env?: string[];
   user?: string;
   workdir?: string;
@@ -30,13 +31,12 @@ type ExecMessage = MessageInitShape<typeof ExecRequestSchema>;
  * the user detaches.
  */
 export async function exec(words: readonly string[], options: ExecCommandOptions, io: Io): Promise<number> {
-  const id = requireId(options.id ?? words[0]);
+  const id = requireId(options.id ?? await resolveName(words[0], { options, io }));
+  const isService = options.id === undefined && id.includes("/") && !words[0].includes("/");
   const command = options.id === undefined ? words.slice(1) : words;
   const args = command[0] === "--" ? command.slice(1) : command; // `--` is optional, as for spawn
   if (args.length === 0) throw new UsageError("which command? hypercore exec ID COMMAND [ARGUMENT…]");
-  const stdin = options.interactive === true;
-  const tty = options.tty === true;
-  if (tty && stdin && !io.stdinIsTerminal) throw new UsageError("--tty: standard input is not a terminal");
+  const { stdin, tty } = streamsOf({ stdin: options.interactive, tty: options.tty, isService }, io);
   const detachKeys = detachKeysOf(options.detachKeys);
   const api = connectApi(options, io);
   const start: ExecMessage = {

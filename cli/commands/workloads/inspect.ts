@@ -7,6 +7,7 @@ import { type WorkloadJson, workloadJson } from "../../output/json.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { formatAge, formatAttributes, printable } from "../../output/mod.ts";
 import { portsText, restartsText, statusText } from "./list.ts";
+import { resolveName } from "../project.ts";
 
 /** Maximum length of a value in the output without `--json`. */
 const MAX_VALUE_LENGTH = 2_000;
@@ -17,7 +18,7 @@ export async function inspect(
   options: ClientOptions & { json?: true },
   io: Io,
 ): Promise<number> {
-  const id = requireId(given);
+  const id = requireId(await resolveName(given, { options, io, isReadOnly: true }));
   const api = connectApi(options, io);
   const answer = await api.client(WorkloadService).inspect({ id })
     .catch(api.failure(`Cannot inspect "${id}"`));

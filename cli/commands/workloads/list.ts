@@ -1,17 +1,40 @@
 import { rangeText } from "../../../agent/spec/ports.ts";
-import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { replicaName } from "../../../agent/spec/replica_name.ts";
+import { ClusterService, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { connectApi } from "../../client/mod.ts";
-import { exitCode } from "../../exit.ts";
+import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { type ScheduleJson, type WorkloadJson, workloadsJson } from "../../output/json.ts";
-import { formatAge, formatTable, terminalWidth } from "../../output/mod.ts";
+import { formatAge, formatTable, printable, terminalWidth } from "../../output/mod.ts";
+import { resolveNames } from "../project.ts";
 
-/** Runs `hypercore list`. Prints the workloads of all nodes. */
-export async function list(options: ClientOptions & { json?: true; quiet?: true }, io: Io): Promise<number> {
+/** Runs `hypercore list [NAME…]`. Prints the workloads with these names, or else those of the project, or else all. */
+export async function list(
+  given: readonly string[],
+  options: ClientOptions & { allApps?: true; json?: true; quiet?: true },
+  io: Io,
+): Promise<number> {
+  const names = options.allApps && given.length === 0
+    ? []
+    : await resolveNames(given, { options, io, isReadOnly: true });
   const api = connectApi(options, io);
   const { states } = await api.client(ClusterService).list({}).catch(api.failure("Cannot list workloads"));
-  const workloads = workloadsJson(states);
+  const all = states.flatMap(({ workloads }) => workloads);
+  const unknown = given.length === 0
+    ? undefined
+    : names.find((name) => !all.some((each) => namesOf(each).includes(name)));
+  if (unknown !== undefined) {
+    throw new CommandError(`Cannot list "${printable(unknown)}": no workload has this name or belongs to it`);
+  }
+  const isWanted = (workload: WorkloadState) =>
+    names.length === 0 || namesOf(workload).some((name) => names.includes(name));
+  const workloads = workloadsJson(
+    states.map((state) => ({ ...state, workloads: state.workloads.filter(isWanted) })),
+  );
+  if (given.length === 0 && workloads.length < all.length && io.stdoutIsTerminal) {
+    await io.err(`note: only the workloads of "${names[0]}" are listed; -A lists all\n`);
+  }
   if (options.json) {
     await io.out(`${JSON.stringify(workloads, null, 2)}\n`);
   } else if (options.quiet) {
@@ -36,6 +59,13 @@ export async function list(options: ClientOptions & { json?: true; quiet?: true 
     ));
   }
   return exitCode.ok;
+}
+
+/** Returns the names that select a workload. */
+function namesOf({ id, sourceRequest }: WorkloadState): string[] {
+  const { name = "", replica, job } = sourceRequest ?? {};
+  if (replica === undefined) return [id, name, job?.application ?? ""].filter(Boolean);
+  return [id, replica.application, `${replica.application}/${replica.service}`, replicaName(replica)];
 }
 
 /**

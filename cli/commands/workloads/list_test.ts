@@ -85,7 +85,7 @@ Deno.test("stop takes the id as argument or by --id, and cluster stop is the sam
       return { id: "n1", ip: "" };
     },
   };
-  assert.equal((await against({ cluster }, ["stop", "w1", "--grace", "9"])).out, "w1\n");
+  assert.equal((await against({ cluster }, ["stop", "w1", "--grace", "9ms"])).out, "w1\n");
   assert.equal(
     (await against({ cluster }, ["stop", "--id", "w2", "--json"])).out,
     '{"id":"w2","node":"n1"}\n',

@@ -8,6 +8,7 @@ import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
+import { resolveNames } from "../project.ts";
 
 /** Options of `hypercore logs`. */
 export interface LogsOptions extends ClientOptions {
@@ -17,6 +18,7 @@ export interface LogsOptions extends ClientOptions {
   since?: number;
   until?: number;
   timestamps?: true;
+  logPrefix: boolean;
   json?: true;
 }
 
@@ -55,7 +57,8 @@ interface Output {
  * With `--json`, prints one object per line.
  */
 export async function logs(given: readonly string[], options: LogsOptions, io: Io): Promise<number> {
-  const ids = given.length === 0 ? [requireId(undefined)] : given.map(requireId);
+  const names = await resolveNames(given, { options, io, isReadOnly: true });
+  const ids = names.length === 0 ? [requireId(undefined)] : names.map(requireId);
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   const { signal } = interrupt;
@@ -68,7 +71,7 @@ export async function logs(given: readonly string[], options: LogsOptions, io: I
     const printer = new LogPrinter(io, workloads.map(({ name }) => name), {
       json: options.json === true,
       hasTimes: options.timestamps === true,
-      hasNames: workloads.length > 1 || (isGroup && follow),
+      hasNames: options.logPrefix && (workloads.length > 1 || (isGroup && follow)),
     });
     const missing = new Set<Log>();
     const output = { api, io, printer, signal, isGroup, missing };
@@ -99,7 +102,7 @@ function request(id: string, options: LogsOptions): LogRequest {
   return {
     id,
     follow: options.follow === true,
-    tail: options.tail,
+    tail: options.tail === Infinity ? undefined : options.tail,
     sinceMs: options.since === undefined ? undefined : BigInt(options.since),
     untilMs: options.until === undefined ? undefined : BigInt(options.until),
     timestamps: options.timestamps === true,

@@ -1,5 +1,5 @@
 /**
- * The commands for single workloads, one file each. `logs`, `stats` and `restart` also accept applications.
+ * The commands for single workloads, one file each. `list`, `logs` and `stats` also accept applications.
  * spawn_options.ts declares the flags of `spawn` and `run`.
  * session.ts connects the terminal for `run`, `exec` and `attach`.
  */
@@ -11,6 +11,7 @@ import {
   addClientOptions,
   clientCommand,
   collected,
+  impliedOption,
   jsonOption,
   parsed,
   workloadCommand,
@@ -19,12 +20,10 @@ import { parseEnvEntry, parseInteger, parseWorkloadId } from "../../parse/values
 import { parseMoment } from "../../parse/duration.ts";
 import { addRunOptions, addSpawnOptions } from "./spawn_options.ts";
 
-/** Maximum grace period of a stop, milliseconds: a day. */
-const MAX_GRACE_MS = 86_400_000;
 /** Maximum value of `--tail`, in lines. */
 const MAX_TAIL = 1_000_000;
 
-/** Adds the commands spawn, list, stop and logs to `parent`: the top level or, as in the Go original, `cluster`. */
+/** Adds the commands spawn, list and logs to `parent`: the top level or, as in the Go original, `cluster`. */
 export function addWorkloadCommands(parent: Command, io: Io, finish: Finish): void {
   const spawn = parent.command("spawn").description("start a workload");
   const readSpawnOptions = addSpawnOptions(spawn);
@@ -34,32 +33,32 @@ export function addWorkloadCommands(parent: Command, io: Io, finish: Finish): vo
       const { spawn } = await import("./spawn.ts");
       finish(await spawn(words, { ...options, ...readSpawnOptions() }, io));
     });
-  clientCommand(parent, "list").aliases(["ps", "ls"]).description("list workloads")
+  clientCommand(parent, "list").alias("ps").description("list workloads; in a project's folder, its own")
+    .argument("[ids...]", "only these services, applications or workloads")
+    .option("-A, --all-apps", "those of the whole cluster, also in a project's folder")
+    .addOption(impliedOption("-a, --all"))
     .addOption(jsonOption())
     .option("-q, --quiet", "ids only")
-    .action(async (options) => {
-      const { list } = await import("./list.ts");
-      finish(await list(options, io));
-    });
-  clientCommand(parent, "stop").alias("rm").description("stop and remove workloads")
-    .argument("[ids...]", "ids or names")
-    .addOption(parsed("--id <id>", "id or name, instead of the argument", parseWorkloadId))
-    .addOption(graceOption())
-    .option("--volumes", "also delete its volumes and their data")
-    .addOption(jsonOption())
     .action(async (ids, options) => {
-      const { stop } = await import("./stop.ts");
-      finish(await stop(options.id === undefined ? ids : [options.id, ...ids], options, io));
+      const { list } = await import("./list.ts");
+      finish(await list(ids, options, io));
     });
-  clientCommand(parent, "logs").description("print the logs of workloads")
-    .argument("[ids...]", "ids or names")
+  clientCommand(parent, "logs").description("print the logs of services or workloads")
+    .argument("[ids...]", "services, applications or workloads; the project by default")
     .addOption(parsed("--id <id>", "id or name, instead of the argument", parseWorkloadId))
     .option("-f, --follow", "follow new output, also when a workload restarts or moves")
-    .addOption(parsed("-n, --tail <lines>", "only the last lines", (text) => parseInteger(text, 0, MAX_TAIL)))
+    .addOption(
+      parsed(
+        "-n, --tail <lines>",
+        "only the last lines, or all",
+        (text) => text === "all" ? Infinity : parseInteger(text, 0, MAX_TAIL),
+      ),
+    )
     .addOption(
       parsed("--since <time>", "only lines since a time, or for a duration such as 10m", parseMoment),
     )
     .addOption(parsed("--until <time>", "only lines until a time", parseMoment))
+    .option("--no-log-prefix", "print no names before the lines")
     .option("-t, --timestamps", "print the time of each line")
     .addOption(jsonOption())
     .action(async (ids, options) => {
@@ -94,14 +93,12 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
       const { inspect } = await import("./inspect.ts");
       finish(await inspect(id ?? options.id, options, io));
     });
-  workloadCommand(program, "restart").description(
-    "end a workload's process and start it again, with its files, or replace the replicas of an application",
-  )
-    .addOption(graceOption())
-    .addOption(jsonOption())
-    .action(async (id, options) => {
-      const { restart } = await import("./restart.ts");
-      finish(await restart(id ?? options.id, options, io));
+  clientCommand(program, "port-forward").description("reach ports of a workload at 127.0.0.1 of this machine")
+    .argument("<id>", "service of the project, APP/SERVICE, or a workload")
+    .argument("<ports...>", "PORT, LOCAL:PORT, or :PORT for any free local port")
+    .action(async (id, ports, options) => {
+      const { portForward } = await import("./port_forward.ts");
+      finish(await portForward({ id, ports }, options, io));
     });
   workloadCommand(program, "attach").description("connect to a workload's input and output")
     .option("--no-stdin", "do not connect standard input")
@@ -117,16 +114,17 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
   const run = program.command("run").description("run a command in a new container until its end");
   const readRunOptions = addRunOptions(run);
   addClientOptions(run).passThroughOptions()
-    .argument("[image...]", "the image, and arguments of its command")
-    .usage("[options] IMAGE [ARGUMENT…]")
+    .argument("[image...]", "a service of the project or an image, and the command")
+    .usage("[options] SERVICE|IMAGE [ARGUMENT…]")
     .action(async (words, options) => {
       const { run } = await import("./run.ts");
       finish(await run(words, { ...options, ...readRunOptions() }, io));
     });
-  clientCommand(program, "exec").description("run a command inside a workload")
+  clientCommand(program, "exec").description("run a command inside a service or workload")
     .addOption(parsed("--id <id>", "the workload, instead of the first argument", parseWorkloadId))
     .option("-i, --interactive", "connect standard input")
     .option("-t, --tty", "allocate a terminal")
+    .option("-T, --no-tty", "allocate none, which a service of the project gets on a terminal")
     .addOption(
       collected(
         "-e, --env <K=V|K>",
@@ -144,9 +142,4 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
       const { exec } = await import("./exec.ts");
       finish(await exec(words, options, io));
     });
-}
-
-function graceOption() {
-  const parse = (text: string) => parseInteger(text, 0, MAX_GRACE_MS);
-  return parsed("--grace <ms>", "wait before SIGKILL (default: as spawned)", parse);
 }

@@ -8,11 +8,12 @@ import { readPolicy } from "../policy/policy_file.ts";
 import { attachCall } from "./attach.ts";
 import { readEnvironment } from "./environment.ts";
 import { failureCode } from "./exec.ts";
-import { detachKeysOf, runSession, type SessionEnd } from "./session.ts";
+import { detachKeysOf, runSession, type SessionEnd, streamsOf } from "./session.ts";
 import { imageArgument, startWorkload } from "./spawn.ts";
 import { type RunOptions, securityRequest, spawnRequest } from "./spawn_options.ts";
+import { findProject, type Lookup } from "../project.ts";
 
-/** Runs `hypercore run IMAGE [ARG…]`. Exits with the exit code of the container's process. */
+/** Runs `hypercore run SERVICE|IMAGE [ARG…]`. Exits with the exit code of the container's process. */
 export async function run(
   words: readonly string[],
   options: RunOptions & ClientOptions,
@@ -21,22 +22,30 @@ export async function run(
   const [image, ...rest] = words;
   if (image === undefined) throw new UsageError("which image? hypercore run IMAGE [ARGUMENT…]");
   const args = rest[0] === "--" ? rest.slice(1) : rest; // `--` is optional, as for exec
-  const stdin = options.stdin === true;
-  const tty = options.tty === true;
-  if (tty && stdin && !io.stdinIsTerminal) throw new UsageError("--tty: standard input is not a terminal");
+  const service = await findService(image, { options, io });
+  const { stdin, tty } = streamsOf({ ...options, isService: service !== undefined }, io);
   const detachKeys = detachKeysOf(options.detachKeys);
   const request = {
     ...spawnRequest(args, { ...options, imageRef: imageArgument(image), restart: "no" }, {}),
     env: await readEnvironment(options, io),
     ...securityRequest(options.securityOpt, io),
     ...await readPolicy(options.policy, io),
+    stdin,
+    tty,
     job: create(JobSchema, { attached: true, temporary: options.rm === true }),
   };
   const api = connectApi(options, io);
   let end: SessionEnd;
   let id = "";
   try {
-    id = (await startWorkload(api, request, io)).id;
+    ({ id } = service === undefined
+      ? await startWorkload(api, request, io)
+      : await (await import("../apps/service_job.ts")).startServiceJob(service, {
+        flags: request,
+        options,
+        api,
+        io,
+      }));
     const start = { id, stdin, window: tty ? io.windowSize() : undefined };
     end = await runSession({
       io,
@@ -59,6 +68,15 @@ export async function run(
     });
   }
   return end.code;
+}
+
+/** Returns the project's service with this name; undefined for an image. A mistyped service must not run an image of Docker Hub. */
+async function findService(word: string, lookup: Lookup): Promise<string | undefined> {
+  const project = /[/:@]/.test(word) ? undefined : await findProject(lookup);
+  if (project === undefined || project.services.has(word)) return project?.services.get(word);
+  throw new UsageError(
+    `"${project.name}" has no service "${imageArgument(word)}"; write ${word}:latest for the image`,
+  );
 }
 
 /** Returns the exit code of `hypercore run` for a workload that failed to start. */

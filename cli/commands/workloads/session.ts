@@ -261,3 +261,17 @@ export class DetachScanner {
     return 0;
   }
 }
+
+/**
+ * Returns whether a session has standard input and a terminal. As in Compose, a service of the project needs no flags for them. Throws
+ * {@linkcode UsageError} if there is no terminal to connect.
+ */
+export function streamsOf(
+  given: { stdin?: boolean; tty?: boolean; isService: boolean },
+  io: Io,
+): { stdin: boolean; tty: boolean } {
+  const { isService, stdin = isService, tty = isService && io.stdinIsTerminal && io.stdoutIsTerminal } =
+    given;
+  if (tty && stdin && !io.stdinIsTerminal) throw new UsageError("--tty: standard input is not a terminal");
+  return { stdin, tty };
+}

@@ -8,7 +8,15 @@ import type {
 import { VM_PROVIDERS, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { accumulated, collected, jsonOption, type OptionsOf, parsed } from "../../options/mod.ts";
+import {
+  accumulated,
+  collected,
+  impliedOption,
+  jsonOption,
+  type OptionsOf,
+  parsed,
+} from "../../options/mod.ts";
+import { onlyFlag } from "../../options/settings.ts";
 import { printable } from "../../output/mod.ts";
 import { parseBackupPolicy } from "../../parse/backup.ts";
 import { parseMount, parseTmpfs, parseVolume } from "../../parse/mounts.ts";
@@ -60,7 +68,7 @@ export type RunOptions =
     & OptionsOf<typeof addPlacementOptions>
     & OptionsOf<typeof addResourceOptions>
   >
-  & { rm?: true; detachKeys: string };
+  & { rm?: true; deps: boolean; yes?: true; detachKeys: string };
 
 /** Request to start a workload. */
 export type SpawnMessage = MessageInitShape<typeof VmSpawnRequestSchema> & { imageRef: string };
@@ -147,7 +155,11 @@ export function addRunOptions(command: Command): () => RunOptions {
   addKernelOptions(command);
   addPlacementOptions(command);
   addResourceOptions(command);
+  command.option("-T, --no-tty", "allocate no terminal, which a service gets on one");
   const whole = command.option("--rm", "remove the container after its end")
+    .option("--no-deps", "do not start the services that a service depends on")
+    .addOption(onlyFlag(new Option("-y, --yes", "allow what the project reaches outside itself")))
+    .addOption(impliedOption("--build"))
     .option("--detach-keys <keys>", "key sequence that detaches", "ctrl-p,ctrl-q");
   return () => whole.opts();
 }
@@ -164,6 +176,7 @@ export function addSpawnOptions(command: Command): () => SpawnOptions {
   addResourceOptions(command);
   addRequestOptions(command);
   addHealthOptions(command);
+  command.addOption(impliedOption("-d, --detach"));
   return () => command.opts();
 }
 
@@ -181,7 +194,11 @@ function addImageOptions(command: Command) {
 function addProgramOptions(command: Command) {
   return command
     .addOption(
-      collected("--env <K=V|K>", "environment variable; K alone takes its value from here", parseEnvEntry),
+      collected(
+        "-e, --env <K=V|K>",
+        "environment variable; K alone takes its value from here",
+        parseEnvEntry,
+      ),
     )
     .addOption(
       collected("--env-file <file>", "environment variables as in Docker's env files", (path) => path),
@@ -215,8 +232,8 @@ function addProgramOptions(command: Command) {
 function addProcessOptions(command: Command) {
   return command
     .option("--entrypoint <program>", "replaces the image's entrypoint and command; empty for none")
-    .option("--user <user[:group]>", "user of the main process, by name in the image or by number")
-    .option("--workdir <path>", "working directory of the main process")
+    .option("-u, --user <user[:group]>", "user of the main process, by name in the image or by number")
+    .option("-w, --workdir <path>", "working directory of the main process")
     .option("--init", "run an init process that forwards signals and reaps zombies")
     .option("--stop-signal <signal>", "signal that asks the workload to end, e.g. SIGQUIT")
     .addOption(
@@ -284,7 +301,7 @@ function addKernelOptions(command: Command) {
 function addPlacementOptions(command: Command) {
   return command
     .addOption(parsed("--name <name>", "name, usable wherever an id is", parseName))
-    .addOption(collected("--label <K=V>", "label that policies select by", parsePair))
+    .addOption(collected("-l, --label <K=V>", "label that policies select by", parsePair))
     .addOption(
       new Option(
         "--policy <file|name>",
@@ -326,7 +343,7 @@ function addResourceOptions(command: Command) {
   return command
     .addOption(parsed("--cpu <count>", "vCPUs, e.g. 2 or 0.5 (default: 1)", parseMilliCpus))
     .addOption(
-      parsed("--mem <MiB>", "memory in MiB or with unit, e.g. 512 or 2g (default: 512)", parseMemoryMib),
+      parsed("-m, --mem <MiB>", "memory in MiB or with unit, e.g. 512 or 2g (default: 512)", parseMemoryMib),
     )
     .addOption(
       parsed(
@@ -364,7 +381,7 @@ function addResourceOptions(command: Command) {
       ),
     )
     .addOption(parsed("--shm-size <bytes>", "size of /dev/shm, e.g. 256m (default: 64m)", parseBytes))
-    .addOption(collected("--volume <name:path[:ro]>", "volume, which keeps its data", parseVolume))
+    .addOption(collected("-v, --volume <name:path[:ro]>", "volume, which keeps its data", parseVolume))
     .addOption(
       collected(
         "--mount <type=…,source=…,target=…>",
@@ -388,14 +405,14 @@ function addRequestOptions(command: Command) {
     .addOption(
       accumulated(
         "--ports <host:container[/h2c],…>",
-        "host ports to serve the workload's URL on: HTTP and WebSocket only; /h2c for gRPC",
+        "HTTP ports that workloads share, routed by the host name of their URLs; /h2c for gRPC",
         (text, previous: Map<number, PortTarget> | undefined) => parsePorts(text, previous),
       ),
     )
     .addOption(
       collected(
         "-p, --publish <[ip:]host:port[/udp]>",
-        "TCP or UDP port or range on every node that leads to the workload; /proxy for the PROXY protocol",
+        "as in Docker: a TCP or UDP port or range of its own, on every node; /proxy for the PROXY protocol",
         parsePublished,
       ),
     )

@@ -10,6 +10,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatBytes, formatTable, printable, terminalWidth } from "../../output/mod.ts";
+import { resolveNames } from "../project.ts";
 
 /** Sampling interval for CPU usage, in milliseconds. */
 const INTERVAL_MS = 1_000;
@@ -21,10 +22,11 @@ const [HOME, ERASE_LINE, ERASE_REST] = ["\x1b[H", "\x1b[K", "\x1b[J"];
  * table until interrupted.
  */
 export async function stats(
-  ids: readonly string[],
+  words: readonly string[],
   options: ClientOptions & { stream: boolean; json?: true },
   io: Io,
 ): Promise<number> {
+  const ids = await resolveNames(words, { options, io, isReadOnly: true });
   const api = connectApi(options, io);
   const isLive = options.stream && io.stdoutIsTerminal && !options.json;
   using interrupt = untilInterrupted(io);

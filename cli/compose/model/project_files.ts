@@ -2,18 +2,11 @@ import { basename, dirname, relative, resolve } from "node:path";
 import { UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
 import { type Lookup, parseVariableFile, Variables } from "./variables.ts";
+import { defaultFiles, existing, FILE_NAMES } from "./default_files.ts";
 import { MAX_FILE_BYTES } from "../limits.ts";
-import { readText, statOf } from "../local_files.ts";
+import { readText } from "../local_files.ts";
 import { Reaches } from "../reaches.ts";
 import type { ComposeInput } from "../types.ts";
-
-const FILE_NAMES = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-const OVERRIDE_NAMES = [
-  "compose.override.yml",
-  "compose.override.yaml",
-  "docker-compose.override.yml",
-  "docker-compose.override.yaml",
-];
 
 /** The Compose files of an application with their folder and variables. */
 export interface ProjectFiles {
@@ -86,21 +79,6 @@ export function readVariables(
     }
   }
   return before.withDefaults(variables);
-}
-
-/** Returns the default Compose file and its override file. Searches the working directory first, then its parent directories. */
-function defaultFiles(cwd: string): string[] {
-  for (let folder = cwd;; folder = dirname(folder)) {
-    const file = existing(folder, FILE_NAMES);
-    if (file !== undefined) {
-      return [file, existing(folder, OVERRIDE_NAMES) ?? []].flat().map((path) => relative(cwd, path));
-    }
-    if (folder === dirname(folder)) return [];
-  }
-}
-
-function existing(folder: string, names: readonly string[]): string | undefined {
-  return names.map((name) => resolve(folder, name)).find((path) => statOf(path)?.isFile);
 }
 
 /** Maximum length of an application's name. Leaves room for the service's name, because host names contain both. */

@@ -22,6 +22,7 @@ import { entriesOf, entryOf, invalid, isNull, type Value } from "../value.ts";
 import { readTmpfs } from "./volume_entry.ts";
 import { readVolumes } from "./volumes.ts";
 import { inheritVolumes } from "./volumes_from.ts";
+import { serviceNameOf } from "../../parse/values.ts";
 
 /** Readers for the keys of a service in Compose. */
 export const SERVICE_KEYS: KeyReaders = {
@@ -71,7 +72,7 @@ export async function readService(key: string, { section, project }: { section: 
 
 /** Validates a service's name, and converts it to a DNS label. */
 function parseServiceName(key: string, section: Value): string {
-  const name = key.toLowerCase().replace(/[._]+/g, "-");
+  const name = serviceNameOf(key);
   if (/^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/.test(name)) return name;
   throw invalid(section, `"${printable(key)}" is no name for a service, which has letters, digits, - and _`);
 }

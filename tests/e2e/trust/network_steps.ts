@@ -16,7 +16,7 @@ export const steps: Steps = async (test, trust) => {
 
   await test.step("the gossip key shows members and workloads, but opens no node", async () => {
     const plan: Plan = {
-      key: /^(\S+) \(primary\)/m.exec(await n1.ok("keys", "show"))![1],
+      key: /^(\S+) \(primary\)/m.exec(await n1.ok("gossip", "keys", "show"))![1],
       host: address,
       target: (await memberOf(n1, "n2"))!,
       open: (await memberOf(n1, "n3"))!,

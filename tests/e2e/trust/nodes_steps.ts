@@ -74,7 +74,7 @@ export const steps: Steps = async (test, trust) => {
       const args = ["-rqF", "--exclude-dir=containerd", "--exclude=reserve", "--", text, dataDir];
       return (await host.runCommand({ program: "grep", args, timeoutMs: 30_000 })).code === 0;
     };
-    const [gossipKey] = (await n2.ok("keys", "show")).split(" ");
+    const [gossipKey] = (await n2.ok("gossip", "keys", "show")).split(" ");
     assert(await has(n3, gossipKey));
     assert.equal(read(n3, "cluster.keyring"), read(n2, "cluster.keyring"));
     for (const secret of [read(n2, "token"), read(n2, "identity.key").split("\n")[1]]) {

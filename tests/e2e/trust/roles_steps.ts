@@ -10,7 +10,7 @@ export const steps: Steps = async (test, trust) => {
     const commands = [
       [["list"], ["inspect", id], ["members"], ["stats", "--no-stream"], ["beacon"]],
       [["logs", id], ["exec", id, "true"], ["spawn", "--image", IMAGE, "--dry-run"]],
-      [["keys", "show"], ["uncordon", "n2"], ["audit"], ["join-token", "create"], [
+      [["gossip", "keys", "show"], ["uncordon", "n2"], ["audit"], ["join-token", "create"], [
         "token",
         "create",
         "eve",

@@ -4,7 +4,7 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
-import type { BackupPolicy, VmSpawnRequest, VolumeOutcome } from "../../cluster/services/api/cluster_pb.ts";
+import type { BackupPolicy, VmSpawnRequest, VmSpawnResponseSchema, VolumeOutcome } from "../../cluster/services/api/cluster_pb.ts";
 import { file_cluster_services_api_cluster } from "../../cluster/services/api/cluster_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/app.proto.
  */
 export const file_hypercore_v1_app: GenFile = /*@__PURE__*/
-  fileDesc("ChZoeXBlcmNvcmUvdjEvYXBwLnByb3RvEgxoeXBlcmNvcmUudjEibQoLQXBwbGljYXRpb24SDAoEbmFtZRgBIAEoCRInCghzZXJ2aWNlcxgCIAMoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEicKCGNvbnRlbnRzGAMgAygLMhUuaHlwZXJjb3JlLnYxLkNvbnRlbnQi0gIKB1NlcnZpY2USDAoEbmFtZRgBIAEoCRI2Cgh0ZW1wbGF0ZRgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhAKCHJlcGxpY2FzGAMgASgNEhMKC2lzX2Rpc2FibGVkGAQgASgIEiwKCmRlcGVuZHNfb24YBSADKAsyGC5oeXBlcmNvcmUudjEuRGVwZW5kZW5jeRISCgpzdG9wX2ZpcnN0GAYgASgIEg4KBnN0aWNreRgHIAEoCBITCgtwdWxsX3BvbGljeRgUIAEoCRIcChRwdWxsX3JlZnJlc2hfc2Vjb25kcxgVIAEoDRIYChBleHRlcm5hbF92b2x1bWVzGAggAygJEjsKD2RlY2xhcmVkX2JhY2t1cBgJIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeSJTCgpEZXBlbmRlbmN5Eg8KB3NlcnZpY2UYASABKAkSEQoJY29uZGl0aW9uGAIgASgJEg8KB3Jlc3RhcnQYAyABKAgSEAoIb3B0aW9uYWwYBCABKAgiJwoHQ29udGVudBIOCgZkaWdlc3QYASABKAkSDAoEZGF0YRgCIAEoDCKZAQoNRGVwbG95UmVxdWVzdBIuCgthcHBsaWNhdGlvbhgBIAEoCzIZLmh5cGVyY29yZS52MS5BcHBsaWNhdGlvbhIPCgdkcnlfcnVuGAIgASgIEhMKC3B1bGxfcG9saWN5GAogASgJEjIKBmJhY2t1cBgDIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeSI4Cg9Sb2xsYmFja1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEAoIcmV2aXNpb24YAiABKAQikAEKDFNjYWxlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRI6CghyZXBsaWNhcxgCIAMoCzIoLmh5cGVyY29yZS52MS5TY2FsZVJlcXVlc3QuUmVwbGljYXNFbnRyeRovCg1SZXBsaWNhc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEiOQoRUmVzdGFydEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDwoHc2VydmljZRgCIAEoCSIzChJVcGRhdGVJbWFnZVJlcXVlc3QSCgoCaWQYASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJIj0KE1B1bGxBcHBJbWFnZVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJIi0KC1B1bGxlZEltYWdlEg4KBnN0YXR1cxgBIAEoCRIOCgZkaWdlc3QYAiABKAkiPwoQUmVtb3ZlQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIWCg5yZW1vdmVfdm9sdW1lcxgCIAEoCCInChBCYWNrdXBBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIk0KEUJhY2t1cEFwcFJlc3BvbnNlEicKBm1vbWVudBgBIAEoCzIXLmh5cGVyY29yZS52MS5BcHBNb21lbnQSDwoHZm9sZGVycxgCIAMoCSI6CglBcHBNb21lbnQSDQoFYXRfbXMYASABKAMSDwoHdm9sdW1lcxgCIAMoCRINCgVub2RlcxgDIAMoCSIsChVMaXN0QXBwQmFja3Vwc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiVwoWTGlzdEFwcEJhY2t1cHNSZXNwb25zZRIoCgdtb21lbnRzGAEgAygLMhcuaHlwZXJjb3JlLnYxLkFwcE1vbWVudBITCgt1bnJlYWNoYWJsZRgCIAMoCSI3ChFSZXN0b3JlQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRINCgVhdF9tcxgCIAEoAyJ3ChJSZXN0b3JlQXBwUmVzcG9uc2USDQoFYXRfbXMYASABKAMSLQoHdm9sdW1lcxgCIAMoCzIcLmh5cGVyY29yZS52MS5SZXBsYWNlZFZvbHVtZRIRCgl1bmNoYW5nZWQYAyADKAkSEAoIcHJvYmxlbXMYBCADKAkiPQoOUmVwbGFjZWRWb2x1bWUSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEg8KB2tlcHRfYXMYAyABKAkiLAoVQWNrbm93bGVkZ2VBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIikKFkFja25vd2xlZGdlQXBwUmVzcG9uc2USDwoHdm9sdW1lcxgBIAMoCSKXAQoMUm9sbG91dEV2ZW50EiIKBHBsYW4YASABKAsyEi5oeXBlcmNvcmUudjEuUGxhbkgAEikKBHN0ZXAYAiABKAsyGS5oeXBlcmNvcmUudjEuUm9sbG91dFN0ZXBIABIvCgdvdXRjb21lGAMgASgLMhwuaHlwZXJjb3JlLnYxLlJvbGxvdXRPdXRjb21lSABCBwoFZXZlbnQi1gEKBFBsYW4SEAoIcmV2aXNpb24YASABKAQSLAoHY2hhbmdlcxgCIAMoCzIbLmh5cGVyY29yZS52MS5TZXJ2aWNlQ2hhbmdlEg0KBW5vdGVzGAMgAygJEhAKCHdhcm5pbmdzGAQgAygJEjkKDHZvbHVtZV9ub2RlcxgIIAMoCzIjLmh5cGVyY29yZS52MS5QbGFuLlZvbHVtZU5vZGVzRW50cnkaMgoQVm9sdW1lTm9kZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIlsKDVNlcnZpY2VDaGFuZ2USDwoHc2VydmljZRgBIAEoCRIOCgZhY3Rpb24YAiABKAkSKQoGZmllbGRzGAMgAygLMhkuaHlwZXJjb3JlLnYxLkZpZWxkQ2hhbmdlIjsKC0ZpZWxkQ2hhbmdlEg0KBWZpZWxkGAEgASgJEg4KBmJlZm9yZRgCIAEoCRINCgVhZnRlchgDIAEoCSI6CgtSb2xsb3V0U3RlcBIPCgdzZXJ2aWNlGAEgASgJEgwKBHNsb3QYAiABKA0SDAoEdGV4dBgDIAEoCSKXAQoOUm9sbG91dE91dGNvbWUSEAoIcmV2aXNpb24YASABKAQSDwoHcHJvYmxlbRgCIAEoCRIMCgRsb2dzGAMgASgJEgwKBHVybHMYBCADKAkSNAoHdm9sdW1lcxgFIAMoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZvbHVtZU91dGNvbWUSEAoId2FybmluZ3MYBiADKAkiJgoPTGlzdEFwcHNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIkAKEExpc3RBcHBzUmVzcG9uc2USLAoMYXBwbGljYXRpb25zGAEgAygLMhYuaHlwZXJjb3JlLnYxLkFwcFN0YXRlIskBCghBcHBTdGF0ZRIMCgRuYW1lGAEgASgJEhAKCHJldmlzaW9uGAIgASgEEg4KBnN0YXR1cxgDIAEoCRIPCgdwcm9ibGVtGAQgASgJEiwKCHNlcnZpY2VzGAUgAygLMhouaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZRIuCglyZXZpc2lvbnMYBiADKAsyGy5oeXBlcmNvcmUudjEuUmV2aXNpb25TdGF0ZRIMCgR1cmxzGAcgAygJEhAKCHRyb3VibGVzGAogAygJItwCCgxTZXJ2aWNlU3RhdGUSDAoEbmFtZRgBIAEoCRINCgVpbWFnZRgCIAEoCRITCgtuZXdlcl9pbWFnZRgPIAEoCRIQCghyZXBsaWNhcxgDIAEoDRINCgVyZWFkeRgEIAEoDRIUCgx3b3JrbG9hZF9pZHMYBSADKAkSOAoHdm9sdW1lcxgGIAMoCzInLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUuVm9sdW1lc0VudHJ5EkQKDnJlc3RvcmVkX2F0X21zGAcgAygLMiwuaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZS5SZXN0b3JlZEF0TXNFbnRyeRouCgxWb2x1bWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARozChFSZXN0b3JlZEF0TXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAM6AjgBIqgBCg1SZXZpc2lvblN0YXRlEg4KBm51bWJlchgBIAEoBBIVCg1jcmVhdGVkX2F0X21zGAIgASgDEhIKCmNyZWF0ZWRfYnkYAyABKAkSDQoFY2F1c2UYBCABKAkSDgoGc3RhdHVzGAUgASgJEg8KB3Byb2JsZW0YBiABKAkSLAoHY2hhbmdlcxgHIAMoCzIbLmh5cGVyY29yZS52MS5TZXJ2aWNlQ2hhbmdlIocBCglBcHBSZWNvcmQSEAoIcmV2aXNpb24YASABKAkSEwoLaXNfcmVtb3ZpbmcYAiABKAgSFwoPcmVtb3Zlc192b2x1bWVzGAMgASgIEhMKC2J5X21pbm9yaXR5GAQgASgIEhEKCWFkZHJlc3NlcxgFIAMoCRISCgphZG9wdGVkX2lkGAYgASgJItsCCgtBcHBSZXZpc2lvbhIOCgZudW1iZXIYASABKAQSLgoIc2VydmljZXMYAiADKAsyHC5oeXBlcmNvcmUudjEuU2VydmljZVJlbGVhc2USFQoNY3JlYXRlZF9hdF9tcxgDIAEoAxISCgpjcmVhdGVkX2J5GAQgASgJEg0KBWNhdXNlGAUgASgJEhAKCHByZXZpb3VzGAYgASgJEjIKBmJhY2t1cBgHIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeRITCgtjb250ZW50X2tleRgIIAEoDBJCCg1wbGFubmVkX25vZGVzGAwgAygLMisuaHlwZXJjb3JlLnYxLkFwcFJldmlzaW9uLlBsYW5uZWROb2Rlc0VudHJ5GjMKEVBsYW5uZWROb2Rlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiTQoOU2VydmljZVJlbGVhc2USJgoHc2VydmljZRgBIAEoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEhMKC3JlcGxpY2FfaWRzGAIgAygJIq4CCgpBcHBSb2xsb3V0EhAKCHJldmlzaW9uGAEgASgJEg0KBXBoYXNlGAIgASgJEg8KB3Byb2JsZW0YAyABKAkSDAoEbG9ncxgEIAEoCRIPCgdzZXJ2aW5nGAUgASgJEhMKC3NlcnZpbmdfaWRzGAYgAygJEhUKDWNoYW5nZWRfYXRfbXMYByABKAMSKwoGaGFsdGVkGAggAygLMhsuaHlwZXJjb3JlLnYxLkhhbHRlZFJlcGxpY2ESFQoNY29tcGxldGVkX2lkcxgJIAMoCRIuCghmYWlsdXJlcxgKIAMoCzIcLmh5cGVyY29yZS52MS5GYWlsZWRSZXZpc2lvbhIYChBzZXJ2aW5nX3NlcnZpY2VzGAsgAygJEhUKDW5ldmVyX2hlYWx0aHkYDyADKAkiQAoNSGFsdGVkUmVwbGljYRIKCgJpZBgBIAEoCRISCgpnZW5lcmF0aW9uGAIgASgEEg8KB25vZGVfaWQYAyABKAkiMwoORmFpbGVkUmV2aXNpb24SEAoIcmV2aXNpb24YASABKAkSDwoHcHJvYmxlbRgCIAEoCSI5CglBcHBJbWFnZXMSLAoIdmVyc2lvbnMYASADKAsyGi5oeXBlcmNvcmUudjEuSW1hZ2VWZXJzaW9uInIKDEltYWdlVmVyc2lvbhIRCglpbWFnZV9yZWYYASABKAkSDgoGZGlnZXN0GAIgASgJEhQKDHB1bGxlZF9hdF9tcxgDIAEoAxISCgppc19wZW5kaW5nGAQgASgIEhUKDWxhdGVzdF9kaWdlc3QYBSABKAkykwcKCkFwcFNlcnZpY2USQwoGRGVwbG95EhsuaHlwZXJjb3JlLnYxLkRlcGxveVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRwoIUm9sbGJhY2sSHS5oeXBlcmNvcmUudjEuUm9sbGJhY2tSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkEKBVNjYWxlEhouaHlwZXJjb3JlLnYxLlNjYWxlUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJICgdSZXN0YXJ0Eh8uaHlwZXJjb3JlLnYxLlJlc3RhcnRBcHBSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkgKBlVwZGF0ZRIgLmh5cGVyY29yZS52MS5VcGRhdGVJbWFnZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRgoGUmVtb3ZlEh4uaHlwZXJjb3JlLnYxLlJlbW92ZUFwcFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRQoETGlzdBIdLmh5cGVyY29yZS52MS5MaXN0QXBwc1JlcXVlc3QaHi5oeXBlcmNvcmUudjEuTGlzdEFwcHNSZXNwb25zZRJECgRQdWxsEiEuaHlwZXJjb3JlLnYxLlB1bGxBcHBJbWFnZVJlcXVlc3QaGS5oeXBlcmNvcmUudjEuUHVsbGVkSW1hZ2USSQoGQmFja3VwEh4uaHlwZXJjb3JlLnYxLkJhY2t1cEFwcFJlcXVlc3QaHy5oeXBlcmNvcmUudjEuQmFja3VwQXBwUmVzcG9uc2USWAoLTGlzdEJhY2t1cHMSIy5oeXBlcmNvcmUudjEuTGlzdEFwcEJhY2t1cHNSZXF1ZXN0GiQuaHlwZXJjb3JlLnYxLkxpc3RBcHBCYWNrdXBzUmVzcG9uc2USTAoHUmVzdG9yZRIfLmh5cGVyY29yZS52MS5SZXN0b3JlQXBwUmVxdWVzdBogLmh5cGVyY29yZS52MS5SZXN0b3JlQXBwUmVzcG9uc2USWAoLQWNrbm93bGVkZ2USIy5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VBcHBSZXF1ZXN0GiQuaHlwZXJjb3JlLnYxLkFja25vd2xlZGdlQXBwUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster]);
+  fileDesc("ChZoeXBlcmNvcmUvdjEvYXBwLnByb3RvEgxoeXBlcmNvcmUudjEibQoLQXBwbGljYXRpb24SDAoEbmFtZRgBIAEoCRInCghzZXJ2aWNlcxgCIAMoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEicKCGNvbnRlbnRzGAMgAygLMhUuaHlwZXJjb3JlLnYxLkNvbnRlbnQi0gIKB1NlcnZpY2USDAoEbmFtZRgBIAEoCRI2Cgh0ZW1wbGF0ZRgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhAKCHJlcGxpY2FzGAMgASgNEhMKC2lzX2Rpc2FibGVkGAQgASgIEiwKCmRlcGVuZHNfb24YBSADKAsyGC5oeXBlcmNvcmUudjEuRGVwZW5kZW5jeRISCgpzdG9wX2ZpcnN0GAYgASgIEg4KBnN0aWNreRgHIAEoCBITCgtwdWxsX3BvbGljeRgUIAEoCRIcChRwdWxsX3JlZnJlc2hfc2Vjb25kcxgVIAEoDRIYChBleHRlcm5hbF92b2x1bWVzGAggAygJEjsKD2RlY2xhcmVkX2JhY2t1cBgJIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeSJTCgpEZXBlbmRlbmN5Eg8KB3NlcnZpY2UYASABKAkSEQoJY29uZGl0aW9uGAIgASgJEg8KB3Jlc3RhcnQYAyABKAgSEAoIb3B0aW9uYWwYBCABKAgiJwoHQ29udGVudBIOCgZkaWdlc3QYASABKAkSDAoEZGF0YRgCIAEoDCK+AQoNRGVwbG95UmVxdWVzdBIuCgthcHBsaWNhdGlvbhgBIAEoCzIZLmh5cGVyY29yZS52MS5BcHBsaWNhdGlvbhIPCgdkcnlfcnVuGAIgASgIEhAKCHNlcnZpY2VzGAQgAygJEhEKCXJlY3JlYXRlZBgFIAMoCRITCgtwdWxsX3BvbGljeRgKIAEoCRIyCgZiYWNrdXAYAyABKAsyIi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5CYWNrdXBQb2xpY3kiOAoPUm9sbGJhY2tSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhAKCHJldmlzaW9uGAIgASgEIpABCgxTY2FsZVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSOgoIcmVwbGljYXMYAiADKAsyKC5oeXBlcmNvcmUudjEuU2NhbGVSZXF1ZXN0LlJlcGxpY2FzRW50cnkaLwoNUmVwbGljYXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIjkKEVJlc3RhcnRBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEg8KB3NlcnZpY2UYAiABKAkiWwoOU3RvcEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEAoIc2VydmljZXMYAiADKAkSFQoIZ3JhY2VfbXMYAyABKA1IAIgBAUILCglfZ3JhY2VfbXMiOAoPU3RhcnRBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhAKCHNlcnZpY2VzGAIgAygJIlYKEVJ1blNlcnZpY2VSZXF1ZXN0Ei4KC2FwcGxpY2F0aW9uGAEgASgLMhkuaHlwZXJjb3JlLnYxLkFwcGxpY2F0aW9uEhEKCXRlbXBvcmFyeRgCIAEoCCIzChJVcGRhdGVJbWFnZVJlcXVlc3QSCgoCaWQYASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJIj0KE1B1bGxBcHBJbWFnZVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJIi0KC1B1bGxlZEltYWdlEg4KBnN0YXR1cxgBIAEoCRIOCgZkaWdlc3QYAiABKAkiPwoQUmVtb3ZlQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIWCg5yZW1vdmVfdm9sdW1lcxgCIAEoCCInChBCYWNrdXBBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIk0KEUJhY2t1cEFwcFJlc3BvbnNlEicKBm1vbWVudBgBIAEoCzIXLmh5cGVyY29yZS52MS5BcHBNb21lbnQSDwoHZm9sZGVycxgCIAMoCSI6CglBcHBNb21lbnQSDQoFYXRfbXMYASABKAMSDwoHdm9sdW1lcxgCIAMoCRINCgVub2RlcxgDIAMoCSIsChVMaXN0QXBwQmFja3Vwc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiVwoWTGlzdEFwcEJhY2t1cHNSZXNwb25zZRIoCgdtb21lbnRzGAEgAygLMhcuaHlwZXJjb3JlLnYxLkFwcE1vbWVudBITCgt1bnJlYWNoYWJsZRgCIAMoCSI3ChFSZXN0b3JlQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRINCgVhdF9tcxgCIAEoAyJ3ChJSZXN0b3JlQXBwUmVzcG9uc2USDQoFYXRfbXMYASABKAMSLQoHdm9sdW1lcxgCIAMoCzIcLmh5cGVyY29yZS52MS5SZXBsYWNlZFZvbHVtZRIRCgl1bmNoYW5nZWQYAyADKAkSEAoIcHJvYmxlbXMYBCADKAkiPQoOUmVwbGFjZWRWb2x1bWUSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEg8KB2tlcHRfYXMYAyABKAkiLAoVQWNrbm93bGVkZ2VBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIikKFkFja25vd2xlZGdlQXBwUmVzcG9uc2USDwoHdm9sdW1lcxgBIAMoCSKXAQoMUm9sbG91dEV2ZW50EiIKBHBsYW4YASABKAsyEi5oeXBlcmNvcmUudjEuUGxhbkgAEikKBHN0ZXAYAiABKAsyGS5oeXBlcmNvcmUudjEuUm9sbG91dFN0ZXBIABIvCgdvdXRjb21lGAMgASgLMhwuaHlwZXJjb3JlLnYxLlJvbGxvdXRPdXRjb21lSABCBwoFZXZlbnQi1gEKBFBsYW4SEAoIcmV2aXNpb24YASABKAQSLAoHY2hhbmdlcxgCIAMoCzIbLmh5cGVyY29yZS52MS5TZXJ2aWNlQ2hhbmdlEg0KBW5vdGVzGAMgAygJEhAKCHdhcm5pbmdzGAQgAygJEjkKDHZvbHVtZV9ub2RlcxgIIAMoCzIjLmh5cGVyY29yZS52MS5QbGFuLlZvbHVtZU5vZGVzRW50cnkaMgoQVm9sdW1lTm9kZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIlsKDVNlcnZpY2VDaGFuZ2USDwoHc2VydmljZRgBIAEoCRIOCgZhY3Rpb24YAiABKAkSKQoGZmllbGRzGAMgAygLMhkuaHlwZXJjb3JlLnYxLkZpZWxkQ2hhbmdlIjsKC0ZpZWxkQ2hhbmdlEg0KBWZpZWxkGAEgASgJEg4KBmJlZm9yZRgCIAEoCRINCgVhZnRlchgDIAEoCSI6CgtSb2xsb3V0U3RlcBIPCgdzZXJ2aWNlGAEgASgJEgwKBHNsb3QYAiABKA0SDAoEdGV4dBgDIAEoCSKXAQoOUm9sbG91dE91dGNvbWUSEAoIcmV2aXNpb24YASABKAQSDwoHcHJvYmxlbRgCIAEoCRIMCgRsb2dzGAMgASgJEgwKBHVybHMYBCADKAkSNAoHdm9sdW1lcxgFIAMoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZvbHVtZU91dGNvbWUSEAoId2FybmluZ3MYBiADKAkiJgoPTGlzdEFwcHNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIkAKEExpc3RBcHBzUmVzcG9uc2USLAoMYXBwbGljYXRpb25zGAEgAygLMhYuaHlwZXJjb3JlLnYxLkFwcFN0YXRlIskBCghBcHBTdGF0ZRIMCgRuYW1lGAEgASgJEhAKCHJldmlzaW9uGAIgASgEEg4KBnN0YXR1cxgDIAEoCRIPCgdwcm9ibGVtGAQgASgJEiwKCHNlcnZpY2VzGAUgAygLMhouaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZRIuCglyZXZpc2lvbnMYBiADKAsyGy5oeXBlcmNvcmUudjEuUmV2aXNpb25TdGF0ZRIMCgR1cmxzGAcgAygJEhAKCHRyb3VibGVzGAogAygJIu0CCgxTZXJ2aWNlU3RhdGUSDAoEbmFtZRgBIAEoCRINCgVpbWFnZRgCIAEoCRITCgtuZXdlcl9pbWFnZRgPIAEoCRIQCghyZXBsaWNhcxgDIAEoDRINCgVyZWFkeRgEIAEoDRIPCgdzdG9wcGVkGAggASgNEhQKDHdvcmtsb2FkX2lkcxgFIAMoCRI4Cgd2b2x1bWVzGAYgAygLMicuaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZS5Wb2x1bWVzRW50cnkSRAoOcmVzdG9yZWRfYXRfbXMYByADKAsyLC5oeXBlcmNvcmUudjEuU2VydmljZVN0YXRlLlJlc3RvcmVkQXRNc0VudHJ5Gi4KDFZvbHVtZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGjMKEVJlc3RvcmVkQXRNc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAzoCOAEiqAEKDVJldmlzaW9uU3RhdGUSDgoGbnVtYmVyGAEgASgEEhUKDWNyZWF0ZWRfYXRfbXMYAiABKAMSEgoKY3JlYXRlZF9ieRgDIAEoCRINCgVjYXVzZRgEIAEoCRIOCgZzdGF0dXMYBSABKAkSDwoHcHJvYmxlbRgGIAEoCRIsCgdjaGFuZ2VzGAcgAygLMhsuaHlwZXJjb3JlLnYxLlNlcnZpY2VDaGFuZ2UihwEKCUFwcFJlY29yZBIQCghyZXZpc2lvbhgBIAEoCRITCgtpc19yZW1vdmluZxgCIAEoCBIXCg9yZW1vdmVzX3ZvbHVtZXMYAyABKAgSEwoLYnlfbWlub3JpdHkYBCABKAgSEQoJYWRkcmVzc2VzGAUgAygJEhIKCmFkb3B0ZWRfaWQYBiABKAki2wIKC0FwcFJldmlzaW9uEg4KBm51bWJlchgBIAEoBBIuCghzZXJ2aWNlcxgCIAMoCzIcLmh5cGVyY29yZS52MS5TZXJ2aWNlUmVsZWFzZRIVCg1jcmVhdGVkX2F0X21zGAMgASgDEhIKCmNyZWF0ZWRfYnkYBCABKAkSDQoFY2F1c2UYBSABKAkSEAoIcHJldmlvdXMYBiABKAkSMgoGYmFja3VwGAcgASgLMiIuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQmFja3VwUG9saWN5EhMKC2NvbnRlbnRfa2V5GAggASgMEkIKDXBsYW5uZWRfbm9kZXMYDCADKAsyKy5oeXBlcmNvcmUudjEuQXBwUmV2aXNpb24uUGxhbm5lZE5vZGVzRW50cnkaMwoRUGxhbm5lZE5vZGVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJNCg5TZXJ2aWNlUmVsZWFzZRImCgdzZXJ2aWNlGAEgASgLMhUuaHlwZXJjb3JlLnYxLlNlcnZpY2USEwoLcmVwbGljYV9pZHMYAiADKAkixQIKCkFwcFJvbGxvdXQSEAoIcmV2aXNpb24YASABKAkSDQoFcGhhc2UYAiABKAkSDwoHcHJvYmxlbRgDIAEoCRIMCgRsb2dzGAQgASgJEg8KB3NlcnZpbmcYBSABKAkSEwoLc2VydmluZ19pZHMYBiADKAkSFQoNY2hhbmdlZF9hdF9tcxgHIAEoAxIrCgZoYWx0ZWQYCCADKAsyGy5oeXBlcmNvcmUudjEuSGFsdGVkUmVwbGljYRIVCg1jb21wbGV0ZWRfaWRzGAkgAygJEhUKDXN1c3BlbmRlZF9pZHMYDCADKAkSLgoIZmFpbHVyZXMYCiADKAsyHC5oeXBlcmNvcmUudjEuRmFpbGVkUmV2aXNpb24SGAoQc2VydmluZ19zZXJ2aWNlcxgLIAMoCRIVCg1uZXZlcl9oZWFsdGh5GA8gAygJIkAKDUhhbHRlZFJlcGxpY2ESCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIPCgdub2RlX2lkGAMgASgJIjMKDkZhaWxlZFJldmlzaW9uEhAKCHJldmlzaW9uGAEgASgJEg8KB3Byb2JsZW0YAiABKAkiOQoJQXBwSW1hZ2VzEiwKCHZlcnNpb25zGAEgAygLMhouaHlwZXJjb3JlLnYxLkltYWdlVmVyc2lvbiJyCgxJbWFnZVZlcnNpb24SEQoJaW1hZ2VfcmVmGAEgASgJEg4KBmRpZ2VzdBgCIAEoCRIUCgxwdWxsZWRfYXRfbXMYAyABKAMSEgoKaXNfcGVuZGluZxgEIAEoCBIVCg1sYXRlc3RfZGlnZXN0GAUgASgJMuwICgpBcHBTZXJ2aWNlEkMKBkRlcGxveRIbLmh5cGVyY29yZS52MS5EZXBsb3lSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkcKCFJvbGxiYWNrEh0uaHlwZXJjb3JlLnYxLlJvbGxiYWNrUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJBCgVTY2FsZRIaLmh5cGVyY29yZS52MS5TY2FsZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESSAoHUmVzdGFydBIfLmh5cGVyY29yZS52MS5SZXN0YXJ0QXBwUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJICgZVcGRhdGUSIC5oeXBlcmNvcmUudjEuVXBkYXRlSW1hZ2VSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkIKBFN0b3ASHC5oeXBlcmNvcmUudjEuU3RvcEFwcFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRAoFU3RhcnQSHS5oeXBlcmNvcmUudjEuU3RhcnRBcHBSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEk0KA1J1bhIfLmh5cGVyY29yZS52MS5SdW5TZXJ2aWNlUmVxdWVzdBolLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXNwb25zZRJGCgZSZW1vdmUSHi5oeXBlcmNvcmUudjEuUmVtb3ZlQXBwUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJFCgRMaXN0Eh0uaHlwZXJjb3JlLnYxLkxpc3RBcHBzUmVxdWVzdBoeLmh5cGVyY29yZS52MS5MaXN0QXBwc1Jlc3BvbnNlEkQKBFB1bGwSIS5oeXBlcmNvcmUudjEuUHVsbEFwcEltYWdlUmVxdWVzdBoZLmh5cGVyY29yZS52MS5QdWxsZWRJbWFnZRJJCgZCYWNrdXASHi5oeXBlcmNvcmUudjEuQmFja3VwQXBwUmVxdWVzdBofLmh5cGVyY29yZS52MS5CYWNrdXBBcHBSZXNwb25zZRJYCgtMaXN0QmFja3VwcxIjLmh5cGVyY29yZS52MS5MaXN0QXBwQmFja3Vwc1JlcXVlc3QaJC5oeXBlcmNvcmUudjEuTGlzdEFwcEJhY2t1cHNSZXNwb25zZRJMCgdSZXN0b3JlEh8uaHlwZXJjb3JlLnYxLlJlc3RvcmVBcHBSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLlJlc3RvcmVBcHBSZXNwb25zZRJYCgtBY2tub3dsZWRnZRIjLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZUFwcFJlcXVlc3QaJC5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VBcHBSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster]);
 
 /**
  * What `hypercore deploy` creates from a Compose file.
@@ -210,6 +210,20 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
   dryRun: boolean;
 
   /**
+   * Deploys only these services, and leaves all others as they are. Empty for the whole application.
+   *
+   * @generated from field: repeated string services = 4;
+   */
+  services: string[];
+
+  /**
+   * Services whose replicas are replaced even if nothing has changed.
+   *
+   * @generated from field: repeated string recreated = 5;
+   */
+  recreated: string[];
+
+  /**
    * Replaces the pull policies of the services for this deployment.
    *
    * @generated from field: string pull_policy = 10;
@@ -302,6 +316,87 @@ export const RestartAppRequestSchema: GenMessage<RestartAppRequest> = /*@__PURE_
   messageDesc(file_hypercore_v1_app, 7);
 
 /**
+ * @generated from message hypercore.v1.StopAppRequest
+ */
+export type StopAppRequest = Message<"hypercore.v1.StopAppRequest"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+
+  /**
+   * Empty for all.
+   *
+   * @generated from field: repeated string services = 2;
+   */
+  services: string[];
+
+  /**
+   * Time between stop signal and SIGKILL; that of each service by default.
+   *
+   * @generated from field: optional uint32 grace_ms = 3;
+   */
+  graceMs?: number | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.StopAppRequest.
+ * Use `create(StopAppRequestSchema)` to create a new message.
+ */
+export const StopAppRequestSchema: GenMessage<StopAppRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 8);
+
+/**
+ * @generated from message hypercore.v1.StartAppRequest
+ */
+export type StartAppRequest = Message<"hypercore.v1.StartAppRequest"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+
+  /**
+   * Empty for all.
+   *
+   * @generated from field: repeated string services = 2;
+   */
+  services: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.StartAppRequest.
+ * Use `create(StartAppRequestSchema)` to create a new message.
+ */
+export const StartAppRequestSchema: GenMessage<StartAppRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 9);
+
+/**
+ * @generated from message hypercore.v1.RunServiceRequest
+ */
+export type RunServiceRequest = Message<"hypercore.v1.RunServiceRequest"> & {
+  /**
+   * Has one service, whose template is that of the job. An application of this name must exist.
+   *
+   * @generated from field: hypercore.v1.Application application = 1;
+   */
+  application?: Application | undefined;
+
+  /**
+   * See Job.temporary.
+   *
+   * @generated from field: bool temporary = 2;
+   */
+  temporary: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.RunServiceRequest.
+ * Use `create(RunServiceRequestSchema)` to create a new message.
+ */
+export const RunServiceRequestSchema: GenMessage<RunServiceRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 10);
+
+/**
  * @generated from message hypercore.v1.UpdateImageRequest
  */
 export type UpdateImageRequest = Message<"hypercore.v1.UpdateImageRequest"> & {
@@ -323,7 +418,7 @@ export type UpdateImageRequest = Message<"hypercore.v1.UpdateImageRequest"> & {
  * Use `create(UpdateImageRequestSchema)` to create a new message.
  */
 export const UpdateImageRequestSchema: GenMessage<UpdateImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 8);
+  messageDesc(file_hypercore_v1_app, 11);
 
 /**
  * @generated from message hypercore.v1.PullAppImageRequest
@@ -345,7 +440,7 @@ export type PullAppImageRequest = Message<"hypercore.v1.PullAppImageRequest"> & 
  * Use `create(PullAppImageRequestSchema)` to create a new message.
  */
 export const PullAppImageRequestSchema: GenMessage<PullAppImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 9);
+  messageDesc(file_hypercore_v1_app, 12);
 
 /**
  * @generated from message hypercore.v1.PulledImage
@@ -369,7 +464,7 @@ export type PulledImage = Message<"hypercore.v1.PulledImage"> & {
  * Use `create(PulledImageSchema)` to create a new message.
  */
 export const PulledImageSchema: GenMessage<PulledImage> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 10);
+  messageDesc(file_hypercore_v1_app, 13);
 
 /**
  * @generated from message hypercore.v1.RemoveAppRequest
@@ -393,7 +488,7 @@ export type RemoveAppRequest = Message<"hypercore.v1.RemoveAppRequest"> & {
  * Use `create(RemoveAppRequestSchema)` to create a new message.
  */
 export const RemoveAppRequestSchema: GenMessage<RemoveAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 11);
+  messageDesc(file_hypercore_v1_app, 14);
 
 /**
  * @generated from message hypercore.v1.BackupAppRequest
@@ -410,7 +505,7 @@ export type BackupAppRequest = Message<"hypercore.v1.BackupAppRequest"> & {
  * Use `create(BackupAppRequestSchema)` to create a new message.
  */
 export const BackupAppRequestSchema: GenMessage<BackupAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 12);
+  messageDesc(file_hypercore_v1_app, 15);
 
 /**
  * @generated from message hypercore.v1.BackupAppResponse
@@ -434,7 +529,7 @@ export type BackupAppResponse = Message<"hypercore.v1.BackupAppResponse"> & {
  * Use `create(BackupAppResponseSchema)` to create a new message.
  */
 export const BackupAppResponseSchema: GenMessage<BackupAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 13);
+  messageDesc(file_hypercore_v1_app, 16);
 
 /**
  * Backups of an application's volumes as of one time.
@@ -465,7 +560,7 @@ export type AppMoment = Message<"hypercore.v1.AppMoment"> & {
  * Use `create(AppMomentSchema)` to create a new message.
  */
 export const AppMomentSchema: GenMessage<AppMoment> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 14);
+  messageDesc(file_hypercore_v1_app, 17);
 
 /**
  * @generated from message hypercore.v1.ListAppBackupsRequest
@@ -482,7 +577,7 @@ export type ListAppBackupsRequest = Message<"hypercore.v1.ListAppBackupsRequest"
  * Use `create(ListAppBackupsRequestSchema)` to create a new message.
  */
 export const ListAppBackupsRequestSchema: GenMessage<ListAppBackupsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 15);
+  messageDesc(file_hypercore_v1_app, 18);
 
 /**
  * @generated from message hypercore.v1.ListAppBackupsResponse
@@ -508,7 +603,7 @@ export type ListAppBackupsResponse = Message<"hypercore.v1.ListAppBackupsRespons
  * Use `create(ListAppBackupsResponseSchema)` to create a new message.
  */
 export const ListAppBackupsResponseSchema: GenMessage<ListAppBackupsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 16);
+  messageDesc(file_hypercore_v1_app, 19);
 
 /**
  * @generated from message hypercore.v1.RestoreAppRequest
@@ -532,7 +627,7 @@ export type RestoreAppRequest = Message<"hypercore.v1.RestoreAppRequest"> & {
  * Use `create(RestoreAppRequestSchema)` to create a new message.
  */
 export const RestoreAppRequestSchema: GenMessage<RestoreAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 17);
+  messageDesc(file_hypercore_v1_app, 20);
 
 /**
  * @generated from message hypercore.v1.RestoreAppResponse
@@ -570,7 +665,7 @@ export type RestoreAppResponse = Message<"hypercore.v1.RestoreAppResponse"> & {
  * Use `create(RestoreAppResponseSchema)` to create a new message.
  */
 export const RestoreAppResponseSchema: GenMessage<RestoreAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 18);
+  messageDesc(file_hypercore_v1_app, 21);
 
 /**
  * @generated from message hypercore.v1.ReplacedVolume
@@ -599,7 +694,7 @@ export type ReplacedVolume = Message<"hypercore.v1.ReplacedVolume"> & {
  * Use `create(ReplacedVolumeSchema)` to create a new message.
  */
 export const ReplacedVolumeSchema: GenMessage<ReplacedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 19);
+  messageDesc(file_hypercore_v1_app, 22);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeAppRequest
@@ -616,7 +711,7 @@ export type AcknowledgeAppRequest = Message<"hypercore.v1.AcknowledgeAppRequest"
  * Use `create(AcknowledgeAppRequestSchema)` to create a new message.
  */
 export const AcknowledgeAppRequestSchema: GenMessage<AcknowledgeAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 20);
+  messageDesc(file_hypercore_v1_app, 23);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeAppResponse
@@ -635,7 +730,7 @@ export type AcknowledgeAppResponse = Message<"hypercore.v1.AcknowledgeAppRespons
  * Use `create(AcknowledgeAppResponseSchema)` to create a new message.
  */
 export const AcknowledgeAppResponseSchema: GenMessage<AcknowledgeAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 21);
+  messageDesc(file_hypercore_v1_app, 24);
 
 /**
  * @generated from message hypercore.v1.RolloutEvent
@@ -676,7 +771,7 @@ export type RolloutEvent = Message<"hypercore.v1.RolloutEvent"> & {
  * Use `create(RolloutEventSchema)` to create a new message.
  */
 export const RolloutEventSchema: GenMessage<RolloutEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 22);
+  messageDesc(file_hypercore_v1_app, 25);
 
 /**
  * Differences between the desired and the current revision.
@@ -723,7 +818,7 @@ export type Plan = Message<"hypercore.v1.Plan"> & {
  * Use `create(PlanSchema)` to create a new message.
  */
 export const PlanSchema: GenMessage<Plan> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 23);
+  messageDesc(file_hypercore_v1_app, 26);
 
 /**
  * @generated from message hypercore.v1.ServiceChange
@@ -752,7 +847,7 @@ export type ServiceChange = Message<"hypercore.v1.ServiceChange"> & {
  * Use `create(ServiceChangeSchema)` to create a new message.
  */
 export const ServiceChangeSchema: GenMessage<ServiceChange> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 24);
+  messageDesc(file_hypercore_v1_app, 27);
 
 /**
  * A changed setting. Values of environment variables are not included.
@@ -781,7 +876,7 @@ export type FieldChange = Message<"hypercore.v1.FieldChange"> & {
  * Use `create(FieldChangeSchema)` to create a new message.
  */
 export const FieldChangeSchema: GenMessage<FieldChange> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 25);
+  messageDesc(file_hypercore_v1_app, 28);
 
 /**
  * @generated from message hypercore.v1.RolloutStep
@@ -810,7 +905,7 @@ export type RolloutStep = Message<"hypercore.v1.RolloutStep"> & {
  * Use `create(RolloutStepSchema)` to create a new message.
  */
 export const RolloutStepSchema: GenMessage<RolloutStep> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 26);
+  messageDesc(file_hypercore_v1_app, 29);
 
 /**
  * @generated from message hypercore.v1.RolloutOutcome
@@ -862,7 +957,7 @@ export type RolloutOutcome = Message<"hypercore.v1.RolloutOutcome"> & {
  * Use `create(RolloutOutcomeSchema)` to create a new message.
  */
 export const RolloutOutcomeSchema: GenMessage<RolloutOutcome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 27);
+  messageDesc(file_hypercore_v1_app, 30);
 
 /**
  * @generated from message hypercore.v1.ListAppsRequest
@@ -881,7 +976,7 @@ export type ListAppsRequest = Message<"hypercore.v1.ListAppsRequest"> & {
  * Use `create(ListAppsRequestSchema)` to create a new message.
  */
 export const ListAppsRequestSchema: GenMessage<ListAppsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 28);
+  messageDesc(file_hypercore_v1_app, 31);
 
 /**
  * @generated from message hypercore.v1.ListAppsResponse
@@ -898,7 +993,7 @@ export type ListAppsResponse = Message<"hypercore.v1.ListAppsResponse"> & {
  * Use `create(ListAppsResponseSchema)` to create a new message.
  */
 export const ListAppsResponseSchema: GenMessage<ListAppsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 29);
+  messageDesc(file_hypercore_v1_app, 32);
 
 /**
  * @generated from message hypercore.v1.AppState
@@ -918,7 +1013,7 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
 
   /**
    * "running", "unhealthy" (all replicas serve, some despite their health check), "degraded" (some do not serve), "down" (no replica of
-   * a service does), "failed" (no rollout has succeeded yet), "rolling out" or "removing".
+   * a service does), "failed" (no rollout has succeeded yet), "stopped", "partly stopped", "rolling out" or "removing".
    *
    * @generated from field: string status = 3;
    */
@@ -963,7 +1058,7 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
  * Use `create(AppStateSchema)` to create a new message.
  */
 export const AppStateSchema: GenMessage<AppState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 30);
+  messageDesc(file_hypercore_v1_app, 33);
 
 /**
  * @generated from message hypercore.v1.ServiceState
@@ -997,6 +1092,13 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
   ready: number;
 
   /**
+   * Replicas that an operator has stopped.
+   *
+   * @generated from field: uint32 stopped = 8;
+   */
+  stopped: number;
+
+  /**
    * Ids of the replicas' workloads.
    *
    * @generated from field: repeated string workload_ids = 5;
@@ -1023,7 +1125,7 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
  * Use `create(ServiceStateSchema)` to create a new message.
  */
 export const ServiceStateSchema: GenMessage<ServiceState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 31);
+  messageDesc(file_hypercore_v1_app, 34);
 
 /**
  * @generated from message hypercore.v1.RevisionState
@@ -1074,7 +1176,7 @@ export type RevisionState = Message<"hypercore.v1.RevisionState"> & {
  * Use `create(RevisionStateSchema)` to create a new message.
  */
 export const RevisionStateSchema: GenMessage<RevisionState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 32);
+  messageDesc(file_hypercore_v1_app, 35);
 
 /**
  * Record "app/NAME", written by each change. Removed with the application.
@@ -1128,7 +1230,7 @@ export type AppRecord = Message<"hypercore.v1.AppRecord"> & {
  * Use `create(AppRecordSchema)` to create a new message.
  */
 export const AppRecordSchema: GenMessage<AppRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 33);
+  messageDesc(file_hypercore_v1_app, 36);
 
 /**
  * Record "app-revision/NAME/NUMBER-RANDOM"; sealed, because environment variables can be secrets. Never
@@ -1198,7 +1300,7 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
  * Use `create(AppRevisionSchema)` to create a new message.
  */
 export const AppRevisionSchema: GenMessage<AppRevision> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 34);
+  messageDesc(file_hypercore_v1_app, 37);
 
 /**
  * @generated from message hypercore.v1.ServiceRelease
@@ -1222,7 +1324,7 @@ export type ServiceRelease = Message<"hypercore.v1.ServiceRelease"> & {
  * Use `create(ServiceReleaseSchema)` to create a new message.
  */
 export const ServiceReleaseSchema: GenMessage<ServiceRelease> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 35);
+  messageDesc(file_hypercore_v1_app, 38);
 
 /**
  * Record "app-rollout/NAME", written by the application's controller. Not sealed, because every node reads it at each change.
@@ -1288,6 +1390,13 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
   completedIds: string[];
 
   /**
+   * Workload ids of replicas that were stopped when they were last seen. They do not start elsewhere if their node is lost.
+   *
+   * @generated from field: repeated string suspended_ids = 12;
+   */
+  suspendedIds: string[];
+
+  /**
    * Earlier revisions that never received requests, newest first.
    *
    * @generated from field: repeated hypercore.v1.FailedRevision failures = 10;
@@ -1314,7 +1423,7 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
  * Use `create(AppRolloutSchema)` to create a new message.
  */
 export const AppRolloutSchema: GenMessage<AppRollout> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 36);
+  messageDesc(file_hypercore_v1_app, 39);
 
 /**
  * @generated from message hypercore.v1.HaltedReplica
@@ -1343,7 +1452,7 @@ export type HaltedReplica = Message<"hypercore.v1.HaltedReplica"> & {
  * Use `create(HaltedReplicaSchema)` to create a new message.
  */
 export const HaltedReplicaSchema: GenMessage<HaltedReplica> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 37);
+  messageDesc(file_hypercore_v1_app, 40);
 
 /**
  * @generated from message hypercore.v1.FailedRevision
@@ -1365,7 +1474,7 @@ export type FailedRevision = Message<"hypercore.v1.FailedRevision"> & {
  * Use `create(FailedRevisionSchema)` to create a new message.
  */
 export const FailedRevisionSchema: GenMessage<FailedRevision> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 38);
+  messageDesc(file_hypercore_v1_app, 41);
 
 /**
  * Record "app-images/NAME". It outlives the application.
@@ -1386,7 +1495,7 @@ export type AppImages = Message<"hypercore.v1.AppImages"> & {
  * Use `create(AppImagesSchema)` to create a new message.
  */
 export const AppImagesSchema: GenMessage<AppImages> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 39);
+  messageDesc(file_hypercore_v1_app, 42);
 
 /**
  * @generated from message hypercore.v1.ImageVersion
@@ -1429,7 +1538,7 @@ export type ImageVersion = Message<"hypercore.v1.ImageVersion"> & {
  * Use `create(ImageVersionSchema)` to create a new message.
  */
 export const ImageVersionSchema: GenMessage<ImageVersion> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 40);
+  messageDesc(file_hypercore_v1_app, 43);
 
 /**
  * Applications: services that are deployed, updated and removed together. Implemented in agent/apps/.
@@ -1486,6 +1595,36 @@ export const AppService: GenService<{
     methodKind: "server_streaming";
     input: typeof UpdateImageRequestSchema;
     output: typeof RolloutEventSchema;
+  },
+  /**
+   * Ends the processes of services, each before its dependencies. Their replicas keep their files, and stay stopped until Start or Deploy.
+   *
+   * @generated from rpc hypercore.v1.AppService.Stop
+   */
+  stop: {
+    methodKind: "server_streaming";
+    input: typeof StopAppRequestSchema;
+    output: typeof RolloutEventSchema;
+  },
+  /**
+   * Starts stopped and failed services, with their dependencies.
+   *
+   * @generated from rpc hypercore.v1.AppService.Start
+   */
+  start: {
+    methodKind: "server_streaming";
+    input: typeof StartAppRequestSchema;
+    output: typeof RolloutEventSchema;
+  },
+  /**
+   * Starts a job with the settings of a service, beside the replicas of its application. The client then attaches to it.
+   *
+   * @generated from rpc hypercore.v1.AppService.Run
+   */
+  run: {
+    methodKind: "unary";
+    input: typeof RunServiceRequestSchema;
+    output: typeof VmSpawnResponseSchema;
   },
   /**
    * @generated from rpc hypercore.v1.AppService.Remove

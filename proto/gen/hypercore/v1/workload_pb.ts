@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/workload.proto.
  */
 export const file_hypercore_v1_workload: GenFile = /*@__PURE__*/
-  fileDesc("ChtoeXBlcmNvcmUvdjEvd29ya2xvYWQucHJvdG8SDGh5cGVyY29yZS52MSKKAQoKU3Bhd25FdmVudBIqCgRwdWxsGAEgASgLMhouaHlwZXJjb3JlLnYxLlB1bGxQcm9ncmVzc0gAEg4KBHN0ZXAYAiABKAlIABI3CgZyZXN1bHQYAyABKAsyJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2VIAEIHCgVldmVudCIcCg5JbnNwZWN0UmVxdWVzdBIKCgJpZBgBIAEoCSKGAgoPSW5zcGVjdFJlc3BvbnNlEjUKCHdvcmtsb2FkGAEgASgLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRTdGF0ZRIoCgRub2RlGAIgASgLMhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZRIPCgdhZGRyZXNzGAMgASgJEgsKA3BpZBgEIAEoDRIUCgxpbWFnZV9kaWdlc3QYBSABKAkSDwoHcnVudGltZRgGIAEoCRIQCghsb2dfcGF0aBgHIAEoCRIRCglzcGVjX2pzb24YCCABKAkSKAoCdm0YCSABKAsyHC5oeXBlcmNvcmUudjEuVmlydHVhbE1hY2hpbmUiRwoOVmlydHVhbE1hY2hpbmUSEAoIcHJvdmlkZXIYASABKAkSEwoLYWNjZWxlcmF0b3IYAiABKAkSDgoGa2VybmVsGAMgASgJIkAKDlJlc3RhcnRSZXF1ZXN0EgoKAmlkGAEgASgJEhUKCGdyYWNlX21zGAIgASgNSACIAQFCCwoJX2dyYWNlX21zIhEKD1Jlc3RhcnRSZXNwb25zZSK2AQoRU3RyZWFtTG9nc1JlcXVlc3QSCgoCaWQYASABKAkSDgoGZm9sbG93GAIgASgIEhEKBHRhaWwYAyABKA1IAIgBARINCgVhZnRlchgEIAEoCRIVCghzaW5jZV9tcxgFIAEoA0gBiAEBEhUKCHVudGlsX21zGAYgASgDSAKIAQESEgoKdGltZXN0YW1wcxgHIAEoCEIHCgVfdGFpbEILCglfc2luY2VfbXNCCwoJX3VudGlsX21zIlIKCExvZ0NodW5rEgwKBGRhdGEYASABKAwSEAoIcG9zaXRpb24YAiABKAkSFwoKd3JpdHRlbl9tcxgDIAEoA0gAiAEBQg0KC193cml0dGVuX21zIisKCldpbmRvd1NpemUSDwoHY29sdW1ucxgBIAEoDRIMCgRyb3dzGAIgASgNIqEBCglFeGVjU3RhcnQSCgoCaWQYASABKAkSDAoEYXJncxgCIAMoCRILCgNlbnYYAyADKAkSGQoRd29ya2luZ19kaXJlY3RvcnkYBCABKAkSDAoEdXNlchgFIAEoCRILCgN0dHkYBiABKAgSDQoFc3RkaW4YByABKAgSKAoGd2luZG93GAggASgLMhguaHlwZXJjb3JlLnYxLldpbmRvd1NpemUiuwEKC0V4ZWNSZXF1ZXN0EigKBXN0YXJ0GAEgASgLMhcuaHlwZXJjb3JlLnYxLkV4ZWNTdGFydEgAEg8KBXN0ZGluGAIgASgMSAASFgoMc3RkaW5fY2xvc2VkGAMgASgISAASKgoGcmVzaXplGAQgASgLMhguaHlwZXJjb3JlLnYxLldpbmRvd1NpemVIABIQCgZzaWduYWwYBSABKA1IABIQCgZkZXRhY2gYBiABKAhIAEIJCgdyZXF1ZXN0ImYKDEV4ZWNSZXNwb25zZRIQCgZzdGRvdXQYASABKAxIABIQCgZzdGRlcnIYAiABKAxIABITCglleGl0X2NvZGUYAyABKA1IABIRCgdzdGFydGVkGAQgASgNSABCCgoIcmVzcG9uc2UiJQoQRXhlY1N0YXJ0RmFpbHVyZRIRCglleGl0X2NvZGUYASABKA0iYAoLQXR0YWNoU3RhcnQSCgoCaWQYASABKAkSDQoFc3RkaW4YAiABKAgSKAoGd2luZG93GAMgASgLMhguaHlwZXJjb3JlLnYxLldpbmRvd1NpemUSDAoEdGFpbBgEIAEoDSK/AQoNQXR0YWNoUmVxdWVzdBIqCgVzdGFydBgBIAEoCzIZLmh5cGVyY29yZS52MS5BdHRhY2hTdGFydEgAEg8KBXN0ZGluGAIgASgMSAASFgoMc3RkaW5fY2xvc2VkGAMgASgISAASKgoGcmVzaXplGAQgASgLMhguaHlwZXJjb3JlLnYxLldpbmRvd1NpemVIABIQCgZzaWduYWwYBSABKA1IABIQCgZkZXRhY2gYBiABKAhIAEIJCgdyZXF1ZXN0ImoKDkF0dGFjaFJlc3BvbnNlEhAKBm91dHB1dBgBIAEoDEgAEhMKCWV4aXRfY29kZRgCIAEoDUgAEg0KA3R0eRgDIAEoCEgAEhYKDGVycm9yX291dHB1dBgEIAEoDEgAQgoKCHJlc3BvbnNlIiAKEldhdGNoRXZlbnRzUmVxdWVzdBIKCgJpZBgBIAEoCSJICg1Xb3JrbG9hZEV2ZW50Eg0KBWF0X21zGAEgASgDEgoKAmlkGAIgASgJEgwKBHR5cGUYAyABKAkSDgoGZGV0YWlsGAQgASgJMpEECg9Xb3JrbG9hZFNlcnZpY2USSQoFU3Bhd24SJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBoYLmh5cGVyY29yZS52MS5TcGF3bkV2ZW50MAESRgoHSW5zcGVjdBIcLmh5cGVyY29yZS52MS5JbnNwZWN0UmVxdWVzdBodLmh5cGVyY29yZS52MS5JbnNwZWN0UmVzcG9uc2USRgoHUmVzdGFydBIcLmh5cGVyY29yZS52MS5SZXN0YXJ0UmVxdWVzdBodLmh5cGVyY29yZS52MS5SZXN0YXJ0UmVzcG9uc2USRwoKU3RyZWFtTG9ncxIfLmh5cGVyY29yZS52MS5TdHJlYW1Mb2dzUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Mb2dDaHVuazABEkEKBEV4ZWMSGS5oeXBlcmNvcmUudjEuRXhlY1JlcXVlc3QaGi5oeXBlcmNvcmUudjEuRXhlY1Jlc3BvbnNlKAEwARJHCgZBdHRhY2gSGy5oeXBlcmNvcmUudjEuQXR0YWNoUmVxdWVzdBocLmh5cGVyY29yZS52MS5BdHRhY2hSZXNwb25zZSgBMAESTgoLV2F0Y2hFdmVudHMSIC5oeXBlcmNvcmUudjEuV2F0Y2hFdmVudHNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLldvcmtsb2FkRXZlbnQwAWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_image]);
+  fileDesc("ChtoeXBlcmNvcmUvdjEvd29ya2xvYWQucHJvdG8SDGh5cGVyY29yZS52MSKKAQoKU3Bhd25FdmVudBIqCgRwdWxsGAEgASgLMhouaHlwZXJjb3JlLnYxLlB1bGxQcm9ncmVzc0gAEg4KBHN0ZXAYAiABKAlIABI3CgZyZXN1bHQYAyABKAsyJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2VIAEIHCgVldmVudCIcCg5JbnNwZWN0UmVxdWVzdBIKCgJpZBgBIAEoCSKGAgoPSW5zcGVjdFJlc3BvbnNlEjUKCHdvcmtsb2FkGAEgASgLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRTdGF0ZRIoCgRub2RlGAIgASgLMhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZRIPCgdhZGRyZXNzGAMgASgJEgsKA3BpZBgEIAEoDRIUCgxpbWFnZV9kaWdlc3QYBSABKAkSDwoHcnVudGltZRgGIAEoCRIQCghsb2dfcGF0aBgHIAEoCRIRCglzcGVjX2pzb24YCCABKAkSKAoCdm0YCSABKAsyHC5oeXBlcmNvcmUudjEuVmlydHVhbE1hY2hpbmUiRwoOVmlydHVhbE1hY2hpbmUSEAoIcHJvdmlkZXIYASABKAkSEwoLYWNjZWxlcmF0b3IYAiABKAkSDgoGa2VybmVsGAMgASgJIkAKDlJlc3RhcnRSZXF1ZXN0EgoKAmlkGAEgASgJEhUKCGdyYWNlX21zGAIgASgNSACIAQFCCwoJX2dyYWNlX21zIhEKD1Jlc3RhcnRSZXNwb25zZSJACg5TdXNwZW5kUmVxdWVzdBIKCgJpZBgBIAEoCRIVCghncmFjZV9tcxgCIAEoDUgAiAEBQgsKCV9ncmFjZV9tcyIRCg9TdXNwZW5kUmVzcG9uc2UiGwoNUmVzdW1lUmVxdWVzdBIKCgJpZBgBIAEoCSIQCg5SZXN1bWVSZXNwb25zZSIsChBGb3J3YXJkUG9ydFN0YXJ0EgoKAmlkGAEgASgJEgwKBHBvcnQYAiABKA0iYAoSRm9yd2FyZFBvcnRSZXF1ZXN0Ei8KBXN0YXJ0GAEgASgLMh4uaHlwZXJjb3JlLnYxLkZvcndhcmRQb3J0U3RhcnRIABIOCgRkYXRhGAIgASgMSABCCQoHcmVxdWVzdCIjChNGb3J3YXJkUG9ydFJlc3BvbnNlEgwKBGRhdGEYASABKAwitgEKEVN0cmVhbUxvZ3NSZXF1ZXN0EgoKAmlkGAEgASgJEg4KBmZvbGxvdxgCIAEoCBIRCgR0YWlsGAMgASgNSACIAQESDQoFYWZ0ZXIYBCABKAkSFQoIc2luY2VfbXMYBSABKANIAYgBARIVCgh1bnRpbF9tcxgGIAEoA0gCiAEBEhIKCnRpbWVzdGFtcHMYByABKAhCBwoFX3RhaWxCCwoJX3NpbmNlX21zQgsKCV91bnRpbF9tcyJSCghMb2dDaHVuaxIMCgRkYXRhGAEgASgMEhAKCHBvc2l0aW9uGAIgASgJEhcKCndyaXR0ZW5fbXMYAyABKANIAIgBAUINCgtfd3JpdHRlbl9tcyIrCgpXaW5kb3dTaXplEg8KB2NvbHVtbnMYASABKA0SDAoEcm93cxgCIAEoDSKhAQoJRXhlY1N0YXJ0EgoKAmlkGAEgASgJEgwKBGFyZ3MYAiADKAkSCwoDZW52GAMgAygJEhkKEXdvcmtpbmdfZGlyZWN0b3J5GAQgASgJEgwKBHVzZXIYBSABKAkSCwoDdHR5GAYgASgIEg0KBXN0ZGluGAcgASgIEigKBndpbmRvdxgIIAEoCzIYLmh5cGVyY29yZS52MS5XaW5kb3dTaXplIrsBCgtFeGVjUmVxdWVzdBIoCgVzdGFydBgBIAEoCzIXLmh5cGVyY29yZS52MS5FeGVjU3RhcnRIABIPCgVzdGRpbhgCIAEoDEgAEhYKDHN0ZGluX2Nsb3NlZBgDIAEoCEgAEioKBnJlc2l6ZRgEIAEoCzIYLmh5cGVyY29yZS52MS5XaW5kb3dTaXplSAASEAoGc2lnbmFsGAUgASgNSAASEAoGZGV0YWNoGAYgASgISABCCQoHcmVxdWVzdCJmCgxFeGVjUmVzcG9uc2USEAoGc3Rkb3V0GAEgASgMSAASEAoGc3RkZXJyGAIgASgMSAASEwoJZXhpdF9jb2RlGAMgASgNSAASEQoHc3RhcnRlZBgEIAEoDUgAQgoKCHJlc3BvbnNlIiUKEEV4ZWNTdGFydEZhaWx1cmUSEQoJZXhpdF9jb2RlGAEgASgNImAKC0F0dGFjaFN0YXJ0EgoKAmlkGAEgASgJEg0KBXN0ZGluGAIgASgIEigKBndpbmRvdxgDIAEoCzIYLmh5cGVyY29yZS52MS5XaW5kb3dTaXplEgwKBHRhaWwYBCABKA0ivwEKDUF0dGFjaFJlcXVlc3QSKgoFc3RhcnQYASABKAsyGS5oeXBlcmNvcmUudjEuQXR0YWNoU3RhcnRIABIPCgVzdGRpbhgCIAEoDEgAEhYKDHN0ZGluX2Nsb3NlZBgDIAEoCEgAEioKBnJlc2l6ZRgEIAEoCzIYLmh5cGVyY29yZS52MS5XaW5kb3dTaXplSAASEAoGc2lnbmFsGAUgASgNSAASEAoGZGV0YWNoGAYgASgISABCCQoHcmVxdWVzdCJqCg5BdHRhY2hSZXNwb25zZRIQCgZvdXRwdXQYASABKAxIABITCglleGl0X2NvZGUYAiABKA1IABINCgN0dHkYAyABKAhIABIWCgxlcnJvcl9vdXRwdXQYBCABKAxIAEIKCghyZXNwb25zZSIgChJXYXRjaEV2ZW50c1JlcXVlc3QSCgoCaWQYASABKAkiSAoNV29ya2xvYWRFdmVudBINCgVhdF9tcxgBIAEoAxIKCgJpZBgCIAEoCRIMCgR0eXBlGAMgASgJEg4KBmRldGFpbBgEIAEoCTL2BQoPV29ya2xvYWRTZXJ2aWNlEkkKBVNwYXduEiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QaGC5oeXBlcmNvcmUudjEuU3Bhd25FdmVudDABEkYKB0luc3BlY3QSHC5oeXBlcmNvcmUudjEuSW5zcGVjdFJlcXVlc3QaHS5oeXBlcmNvcmUudjEuSW5zcGVjdFJlc3BvbnNlEkYKB1Jlc3RhcnQSHC5oeXBlcmNvcmUudjEuUmVzdGFydFJlcXVlc3QaHS5oeXBlcmNvcmUudjEuUmVzdGFydFJlc3BvbnNlEkYKB1N1c3BlbmQSHC5oeXBlcmNvcmUudjEuU3VzcGVuZFJlcXVlc3QaHS5oeXBlcmNvcmUudjEuU3VzcGVuZFJlc3BvbnNlEkMKBlJlc3VtZRIbLmh5cGVyY29yZS52MS5SZXN1bWVSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLlJlc3VtZVJlc3BvbnNlEkcKClN0cmVhbUxvZ3MSHy5oeXBlcmNvcmUudjEuU3RyZWFtTG9nc1JlcXVlc3QaFi5oeXBlcmNvcmUudjEuTG9nQ2h1bmswARJBCgRFeGVjEhkuaHlwZXJjb3JlLnYxLkV4ZWNSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkV4ZWNSZXNwb25zZSgBMAESRwoGQXR0YWNoEhsuaHlwZXJjb3JlLnYxLkF0dGFjaFJlcXVlc3QaHC5oeXBlcmNvcmUudjEuQXR0YWNoUmVzcG9uc2UoATABElYKC0ZvcndhcmRQb3J0EiAuaHlwZXJjb3JlLnYxLkZvcndhcmRQb3J0UmVxdWVzdBohLmh5cGVyY29yZS52MS5Gb3J3YXJkUG9ydFJlc3BvbnNlKAEwARJOCgtXYXRjaEV2ZW50cxIgLmh5cGVyY29yZS52MS5XYXRjaEV2ZW50c1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuV29ya2xvYWRFdmVudDABYgZwcm90bzM", [file_cluster_services_api_cluster, file_hypercore_v1_image]);
 
 /**
  * @generated from message hypercore.v1.SpawnEvent
@@ -206,6 +206,141 @@ export const RestartResponseSchema: GenMessage<RestartResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_workload, 5);
 
 /**
+ * @generated from message hypercore.v1.SuspendRequest
+ */
+export type SuspendRequest = Message<"hypercore.v1.SuspendRequest"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * As in RestartRequest.
+   *
+   * @generated from field: optional uint32 grace_ms = 2;
+   */
+  graceMs?: number | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.SuspendRequest.
+ * Use `create(SuspendRequestSchema)` to create a new message.
+ */
+export const SuspendRequestSchema: GenMessage<SuspendRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_workload, 6);
+
+/**
+ * @generated from message hypercore.v1.SuspendResponse
+ */
+export type SuspendResponse = Message<"hypercore.v1.SuspendResponse"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.SuspendResponse.
+ * Use `create(SuspendResponseSchema)` to create a new message.
+ */
+export const SuspendResponseSchema: GenMessage<SuspendResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_workload, 7);
+
+/**
+ * @generated from message hypercore.v1.ResumeRequest
+ */
+export type ResumeRequest = Message<"hypercore.v1.ResumeRequest"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ResumeRequest.
+ * Use `create(ResumeRequestSchema)` to create a new message.
+ */
+export const ResumeRequestSchema: GenMessage<ResumeRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_workload, 8);
+
+/**
+ * @generated from message hypercore.v1.ResumeResponse
+ */
+export type ResumeResponse = Message<"hypercore.v1.ResumeResponse"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.ResumeResponse.
+ * Use `create(ResumeResponseSchema)` to create a new message.
+ */
+export const ResumeResponseSchema: GenMessage<ResumeResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_workload, 9);
+
+/**
+ * @generated from message hypercore.v1.ForwardPortStart
+ */
+export type ForwardPortStart = Message<"hypercore.v1.ForwardPortStart"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * @generated from field: uint32 port = 2;
+   */
+  port: number;
+};
+
+/**
+ * Describes the message hypercore.v1.ForwardPortStart.
+ * Use `create(ForwardPortStartSchema)` to create a new message.
+ */
+export const ForwardPortStartSchema: GenMessage<ForwardPortStart> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_workload, 10);
+
+/**
+ * @generated from message hypercore.v1.ForwardPortRequest
+ */
+export type ForwardPortRequest = Message<"hypercore.v1.ForwardPortRequest"> & {
+  /**
+   * @generated from oneof hypercore.v1.ForwardPortRequest.request
+   */
+  request: {
+    /**
+     * @generated from field: hypercore.v1.ForwardPortStart start = 1;
+     */
+    value: ForwardPortStart;
+    case: "start";
+  } | {
+    /**
+     * @generated from field: bytes data = 2;
+     */
+    value: Uint8Array;
+    case: "data";
+  } | { case: undefined; value?: undefined };
+};
+
+/**
+ * Describes the message hypercore.v1.ForwardPortRequest.
+ * Use `create(ForwardPortRequestSchema)` to create a new message.
+ */
+export const ForwardPortRequestSchema: GenMessage<ForwardPortRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_workload, 11);
+
+/**
+ * @generated from message hypercore.v1.ForwardPortResponse
+ */
+export type ForwardPortResponse = Message<"hypercore.v1.ForwardPortResponse"> & {
+  /**
+   * @generated from field: bytes data = 1;
+   */
+  data: Uint8Array;
+};
+
+/**
+ * Describes the message hypercore.v1.ForwardPortResponse.
+ * Use `create(ForwardPortResponseSchema)` to create a new message.
+ */
+export const ForwardPortResponseSchema: GenMessage<ForwardPortResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_workload, 12);
+
+/**
  * @generated from message hypercore.v1.StreamLogsRequest
  */
 export type StreamLogsRequest = Message<"hypercore.v1.StreamLogsRequest"> & {
@@ -258,7 +393,7 @@ export type StreamLogsRequest = Message<"hypercore.v1.StreamLogsRequest"> & {
  * Use `create(StreamLogsRequestSchema)` to create a new message.
  */
 export const StreamLogsRequestSchema: GenMessage<StreamLogsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 6);
+  messageDesc(file_hypercore_v1_workload, 13);
 
 /**
  * @generated from message hypercore.v1.LogChunk
@@ -292,7 +427,7 @@ export type LogChunk = Message<"hypercore.v1.LogChunk"> & {
  * Use `create(LogChunkSchema)` to create a new message.
  */
 export const LogChunkSchema: GenMessage<LogChunk> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 7);
+  messageDesc(file_hypercore_v1_workload, 14);
 
 /**
  * @generated from message hypercore.v1.WindowSize
@@ -314,7 +449,7 @@ export type WindowSize = Message<"hypercore.v1.WindowSize"> & {
  * Use `create(WindowSizeSchema)` to create a new message.
  */
 export const WindowSizeSchema: GenMessage<WindowSize> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 8);
+  messageDesc(file_hypercore_v1_workload, 15);
 
 /**
  * @generated from message hypercore.v1.ExecStart
@@ -370,7 +505,7 @@ export type ExecStart = Message<"hypercore.v1.ExecStart"> & {
  * Use `create(ExecStartSchema)` to create a new message.
  */
 export const ExecStartSchema: GenMessage<ExecStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 9);
+  messageDesc(file_hypercore_v1_workload, 16);
 
 /**
  * @generated from message hypercore.v1.ExecRequest
@@ -427,7 +562,7 @@ export type ExecRequest = Message<"hypercore.v1.ExecRequest"> & {
  * Use `create(ExecRequestSchema)` to create a new message.
  */
 export const ExecRequestSchema: GenMessage<ExecRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 10);
+  messageDesc(file_hypercore_v1_workload, 17);
 
 /**
  * @generated from message hypercore.v1.ExecResponse
@@ -470,7 +605,7 @@ export type ExecResponse = Message<"hypercore.v1.ExecResponse"> & {
  * Use `create(ExecResponseSchema)` to create a new message.
  */
 export const ExecResponseSchema: GenMessage<ExecResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 11);
+  messageDesc(file_hypercore_v1_workload, 18);
 
 /**
  * Error detail of an Exec whose command could not be started.
@@ -491,7 +626,7 @@ export type ExecStartFailure = Message<"hypercore.v1.ExecStartFailure"> & {
  * Use `create(ExecStartFailureSchema)` to create a new message.
  */
 export const ExecStartFailureSchema: GenMessage<ExecStartFailure> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 12);
+  messageDesc(file_hypercore_v1_workload, 19);
 
 /**
  * @generated from message hypercore.v1.AttachStart
@@ -525,7 +660,7 @@ export type AttachStart = Message<"hypercore.v1.AttachStart"> & {
  * Use `create(AttachStartSchema)` to create a new message.
  */
 export const AttachStartSchema: GenMessage<AttachStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 13);
+  messageDesc(file_hypercore_v1_workload, 20);
 
 /**
  * @generated from message hypercore.v1.AttachRequest
@@ -580,7 +715,7 @@ export type AttachRequest = Message<"hypercore.v1.AttachRequest"> & {
  * Use `create(AttachRequestSchema)` to create a new message.
  */
 export const AttachRequestSchema: GenMessage<AttachRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 14);
+  messageDesc(file_hypercore_v1_workload, 21);
 
 /**
  * @generated from message hypercore.v1.AttachResponse
@@ -628,7 +763,7 @@ export type AttachResponse = Message<"hypercore.v1.AttachResponse"> & {
  * Use `create(AttachResponseSchema)` to create a new message.
  */
 export const AttachResponseSchema: GenMessage<AttachResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 15);
+  messageDesc(file_hypercore_v1_workload, 22);
 
 /**
  * @generated from message hypercore.v1.WatchEventsRequest
@@ -647,7 +782,7 @@ export type WatchEventsRequest = Message<"hypercore.v1.WatchEventsRequest"> & {
  * Use `create(WatchEventsRequestSchema)` to create a new message.
  */
 export const WatchEventsRequestSchema: GenMessage<WatchEventsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 16);
+  messageDesc(file_hypercore_v1_workload, 23);
 
 /**
  * @generated from message hypercore.v1.WorkloadEvent
@@ -685,7 +820,7 @@ export type WorkloadEvent = Message<"hypercore.v1.WorkloadEvent"> & {
  * Use `create(WorkloadEventSchema)` to create a new message.
  */
 export const WorkloadEventSchema: GenMessage<WorkloadEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 17);
+  messageDesc(file_hypercore_v1_workload, 24);
 
 /**
  * Workloads, beyond the four calls of the Go original. An id field accepts an id or a name. Implemented in
@@ -723,6 +858,26 @@ export const WorkloadService: GenService<{
     output: typeof RestartResponseSchema;
   },
   /**
+   * Ends the workload's process until Resume or Restart, whatever its restart policy. It keeps its files, and has the status "stopped".
+   *
+   * @generated from rpc hypercore.v1.WorkloadService.Suspend
+   */
+  suspend: {
+    methodKind: "unary";
+    input: typeof SuspendRequestSchema;
+    output: typeof SuspendResponseSchema;
+  },
+  /**
+   * Starts a stopped workload. Does nothing if it runs.
+   *
+   * @generated from rpc hypercore.v1.WorkloadService.Resume
+   */
+  resume: {
+    methodKind: "unary";
+    input: typeof ResumeRequestSchema;
+    output: typeof ResumeResponseSchema;
+  },
+  /**
    * @generated from rpc hypercore.v1.WorkloadService.StreamLogs
    */
   streamLogs: {
@@ -749,6 +904,16 @@ export const WorkloadService: GenService<{
     methodKind: "bidi_streaming";
     input: typeof AttachRequestSchema;
     output: typeof AttachResponseSchema;
+  },
+  /**
+   * Carries one TCP connection to a port of the workload. The first request carries start; the end of the requests closes that direction.
+   *
+   * @generated from rpc hypercore.v1.WorkloadService.ForwardPort
+   */
+  forwardPort: {
+    methodKind: "bidi_streaming";
+    input: typeof ForwardPortRequestSchema;
+    output: typeof ForwardPortResponseSchema;
   },
   /**
    * Events of workloads on this node, from the time of the call.

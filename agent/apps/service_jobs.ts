@@ -1,0 +1,121 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  JobSchema,
+  type VmSpawnRequest,
+  type VmSpawnResponse,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Application, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import type { ListedCopy } from "../cluster/core/reads.ts";
+import type { Cluster } from "../cluster/mod.ts";
+import type { Placer } from "../placement/placer.ts";
+import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
+import { commonFolder, pinnedFolders } from "../spec/folders.ts";
+import { type ChangeOptions, contentKeyAfter, withKeyedNames } from "./app_changes.ts";
+import type { WorkloadCalls } from "./app_controller.ts";
+import type { AppStore } from "./app_store.ts";
+import { checkApplication, checkImages, checkSecrets, notFound, refusal } from "./check_application.ts";
+import type { ImageChoice } from "./image_choice.ts";
+
+/** Dependencies of {@linkcode ServiceJobs}. */
+export interface ServiceJobsOptions {
+  nodeId: string;
+  store: AppStore;
+  core: Pick<ClusterCore, "replicas" | "list">;
+  calls: Pick<WorkloadCalls, "stopReplica">;
+  states: Pick<Cluster["states"], "catchUp">;
+  placer: Pick<Placer, "place">;
+  imageChoice: Pick<ImageChoice, "choose">;
+  workloadSecrets: Pick<WorkloadSecrets, "check">;
+  newId: () => string;
+}
+
+/** Starts the jobs of `run SERVICE`: workloads with the settings and data of a service, which are no replicas of it. */
+export class ServiceJobs {
+  readonly #options: ServiceJobsOptions;
+
+  constructor(options: ServiceJobsOptions) {
+    this.#options = options;
+  }
+
+  /** Starts a job of the only service of `application`, which is validated like a deployment. Throws `not-found` before the first one. */
+  async run(
+    application: Application,
+    { isTemporary, ...options }: ChangeOptions & { isTemporary: boolean },
+  ): Promise<VmSpawnResponse> {
+    const { store, core, states, placer, imageChoice, workloadSecrets, newId } = this.#options;
+    const { name } = application, action = `run a service of "${name.slice(0, 64)}"`;
+    if (checkApplication(application, action).length > 1) {
+      throw refusal(action, "invalid", "several are given");
+    }
+    checkImages(application, action);
+    await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
+    const record = store.record(name);
+    if (record === undefined || record.isRemoving) throw notFound(name);
+    const revision = store.revision(name, store.rollout(name)?.value.serving || record.revision);
+    const keyed = withKeyedNames(application, { application: name, key: contentKeyAfter(revision) });
+    const { services: [service], warnings } = await imageChoice.choose(name, {
+      ...options,
+      action,
+      services: keyed.services,
+      before: (revision?.services ?? []).map(({ service }) => service!),
+      policyOf: ({ pullPolicy }) => pullPolicy,
+    });
+    await store.addContents(name, keyed.contents);
+    const id = newId();
+    const request = jobRequest(service, {
+      id,
+      application: name,
+      isTemporary,
+      replicas: core.replicas(name),
+    });
+    const { nodeId, response } = await placer.place(request, { ...options, id });
+    if (nodeId !== this.#options.nodeId) await states.catchUp(nodeId);
+    return { ...response, warnings: [...warnings, ...response.warnings] };
+  }
+
+  /** Removes the jobs of an application, also those that still run. */
+  async removeAll(application: string, { by }: ChangeOptions): Promise<void> {
+    const { core, calls } = this.#options;
+    const jobs = core.list().filter(({ workload }) =>
+      workload.sourceRequest?.job?.application === application
+    );
+    await Promise.all(jobs.map(({ workload }) => calls.stopReplica(workload.id, { by })));
+  }
+}
+
+/** Returns the request for a job of a service. It gets none of the service's requests, and runs where its folders are. */
+function jobRequest(
+  service: Service,
+  { id, application, isTemporary, replicas }: {
+    id: string;
+    application: string;
+    isTemporary: boolean;
+    replicas: readonly ListedCopy[];
+  },
+): VmSpawnRequest {
+  const template = service.template!;
+  const sharer = replicas.find(({ workload }) =>
+    commonFolder(pinnedFolders(template), pinnedFolders(workload.sourceRequest!)) !== undefined
+  );
+  return {
+    ...template,
+    name: `${`${application}-${service.name}`.slice(0, 50)}-run-${id.slice(0, 6)}`.toLowerCase().replace(
+      /[._-]+/g,
+      "-",
+    ),
+    job: create(JobSchema, { attached: true, temporary: isTemporary, application }),
+    node: template.node || (sharer?.nodeId ?? ""),
+    restart: "no",
+    ports: {},
+    ownPorts: [],
+    http2Ports: [],
+    publish: [],
+    domains: [],
+    aliases: [],
+    sleepAfterMs: 0,
+    onePerNode: false,
+    health: undefined,
+    backup: undefined,
+  };
+}

@@ -1,0 +1,116 @@
+import { clone, create, merge } from "@bufbuild/protobuf";
+import { withDependencies } from "../../../agent/apps/core/releases.ts";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type VmSpawnResponse,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Api } from "../../client/mod.ts";
+import { findApplication } from "../../client/names.ts";
+import type { ComposeApplication } from "../../compose/types.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { untilInterrupted } from "../../interrupt.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { formatLines } from "../../output/mod.ts";
+import type { RunOptions, SpawnMessage } from "../workloads/spawn_options.ts";
+import { Consent } from "./consent.ts";
+import { type DeployOptions, deployProject, neededBy, readProject, selectServices } from "./deploy.ts";
+import { prepare } from "./prepare.ts";
+import { followRollout } from "./rollout.ts";
+
+/**
+ * Starts the job of `hypercore run SERVICE` as the project's files describe it now, after the services that it depends on. `flags` has
+ * what the command line changes.
+ */
+export async function startServiceJob(
+  name: string,
+  { flags, options: given, api, io: streams }: {
+    flags: SpawnMessage;
+    options: RunOptions & ClientOptions;
+    api: Api;
+    io: Io;
+  },
+): Promise<VmSpawnResponse> {
+  if (given.name !== undefined) throw new UsageError("--name: the job of a service is named after it");
+  // Standard output belongs to the job.
+  const io = { ...streams, out: streams.err };
+  const options = { ...given, envFile: given.project?.envFile, backup: undefined };
+  const project = await readProject({ ...options, services: [name] }, io);
+  const { application } = project, action = `Cannot run "${application.name}/${name}"`;
+  const consent = await Consent.of(project, { api, io });
+  if (consent.isNeeded && !options.yes) await consent.ask(action, io);
+  await consent.remember(io);
+  const [service] = selectServices(application, [name]);
+  const dependencies = options.deps ? withDependencies(application.services, [name]).slice(1) : [];
+  // The application gets a new service without replicas, so that it owns the job's volumes.
+  Object.assign(service, { isDisabled: true, dependsOn: [] });
+  if (await provide(project, { name, dependencies, action, options, api, io }) !== exitCode.ok) {
+    throw new CommandError(`${action}: a service that it needs does not run; --no-deps runs it alone`);
+  }
+  using interrupt = untilInterrupted(io);
+  const needed = neededBy([name], project);
+  if (needed.builds.length + needed.seeds.length + needed.folderVolumes.length > 0) {
+    await prepare(needed, {
+      overwritten: [],
+      isDryRun: false,
+      api,
+      action,
+      application,
+      services: [name],
+      interrupt,
+      io,
+    });
+  }
+  const services = [{ ...service, template: withFlags(service.template!, flags) }];
+  const job = await api.client(AppService)
+    .run({ application: { ...application, services }, temporary: options.rm }, interrupt.callOptions)
+    .catch(api.failure(action, interrupt));
+  await io.err(formatLines(job.warnings.map((text) => `warning: ${text}`)));
+  return job;
+}
+
+/** Deploys what the cluster lacks of a service and its dependencies, and starts stopped ones. Updates none. Returns an exit code. */
+async function provide(
+  project: ComposeApplication,
+  { name, dependencies, action, options, api, io }: {
+    name: string;
+    dependencies: string[];
+    action: string;
+    options: DeployOptions;
+    api: Api;
+    io: Io;
+  },
+): Promise<number> {
+  const application = project.application.name;
+  const present = (await findApplication(api, application))?.services ?? [];
+  const missing = [name, ...dependencies].filter((each) =>
+    !present.some((other) => other.name === each && (each === name || other.replicas > 0))
+  );
+  const code = missing.length === 0
+    ? exitCode.ok
+    : await deployProject(project, { ...options, yes: true, services: missing }, io);
+  const services = present.filter(({ name, ready, replicas }) =>
+    dependencies.includes(name) && ready < replicas
+  ).map(({ name }) => name);
+  if (code !== exitCode.ok || services.length === 0) return code;
+  return await followRollout({
+    api,
+    application,
+    action,
+    call: (call) => api.client(AppService).start({ application, services }, call),
+  }, io);
+}
+
+/** Returns a template with the settings of flags. Lists are extended, except for the command. */
+function withFlags(template: VmSpawnRequest, flags: SpawnMessage): VmSpawnRequest {
+  const given = { ...create(VmSpawnRequestSchema, flags), imageRef: "", restart: "", job: undefined };
+  const result = clone(VmSpawnRequestSchema, template);
+  if (given.entrypoint.length > 0) result.entrypoint = [];
+  if (given.entrypoint.length + given.args.length > 0) result.args = [];
+  result.mounts = result.mounts.filter(({ target }) => !given.mounts.some((each) => each.target === target));
+  merge(VmSpawnRequestSchema, result, given);
+  const env = new Map(result.env.map((entry) => [entry.split("=", 1)[0], entry]));
+  return { ...result, env: [...env.values()], tty: given.tty };
+}

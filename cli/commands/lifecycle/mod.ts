@@ -1,0 +1,52 @@
+/**
+ * The commands that stop, start and remove applications, services and workloads alike.
+ * targets.ts finds out which of these each argument is, and performs the command on all of them.
+ * `stop` of a single workload removes it, as in the Go original; of anything else it keeps everything.
+ */
+
+import { type Command, Option } from "@commander-js/extra-typings";
+import type { Finish } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { clientCommand, graceOption, impliedOption, jsonOption, parsed } from "../../options/mod.ts";
+import { onlyFlag } from "../../options/settings.ts";
+import { parseWorkloadId } from "../../parse/values.ts";
+
+/** Adds `stop` to `parent`: the top level or, as in the Go original, `cluster`. */
+export function addStopCommand(parent: Command, io: Io, finish: Finish): void {
+  targetCommand(parent, "stop").description("stop services until start; stop and remove single workloads")
+    .addOption(graceOption())
+    .option("-v, --volumes", "also delete the volumes of a single workload")
+    .action(async (ids, options) => finish(await (await import("./stop.ts")).stop(ids, options, io)));
+}
+
+/** Adds the other commands of this folder. */
+export function addLifecycleCommands(program: Command, io: Io, finish: Finish): void {
+  targetCommand(program, "start").description("start what is stopped")
+    .action(async (ids, options) => finish(await (await import("./restart.ts")).start(ids, options, io)));
+  targetCommand(program, "restart").description(
+    "replace the replicas of services; restart workloads in place",
+  )
+    .addOption(graceOption())
+    .action(async (ids, options) => finish(await (await import("./restart.ts")).restart(ids, options, io)));
+  targetCommand(program, "kill").description("stop at once until start, or send a signal")
+    .addOption(onlyFlag(new Option("-s, --signal <signal>", "such as HUP").default("KILL")))
+    .action(async (ids, options) => finish(await (await import("./kill.ts")).kill(ids, options, io)));
+  const removals = {
+    down: "remove the project's application; its volumes stay",
+    remove: "remove applications, replicas of services, or workloads",
+  };
+  for (const verb of ["down", "remove"] as const) {
+    targetCommand(program, verb).description(removals[verb])
+      .addOption(graceOption())
+      .option("-v, --volumes", "also delete its volumes and their data, except the project's folders")
+      .addOption(impliedOption(verb === "down" ? "--remove-orphans" : "-f, --force"))
+      .action(async (ids, options) => finish(await (await import("./stop.ts"))[verb](ids, options, io)));
+  }
+}
+
+function targetCommand(parent: Command, name: string) {
+  return clientCommand(parent, name)
+    .argument("[ids...]", "services of the project, APP, APP/SERVICE, or workloads")
+    .addOption(parsed("--id <id>", "id or name, instead of the argument", parseWorkloadId))
+    .addOption(jsonOption());
+}

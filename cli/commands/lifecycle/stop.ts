@@ -1,0 +1,94 @@
+import { MAX_GRACE_MS } from "../../../agent/spec/limits.ts";
+import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
+import { ambiguity, resolveApplication } from "../project.ts";
+import { findTargets, perform, type TargetOptions, type Targets } from "./targets.ts";
+
+/** Runs `hypercore stop`. Services and replicas keep everything; single workloads are removed. */
+export async function stop(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
+  const targets = await findTargets(given, { verb: "stop", options, io });
+  const { api, selections, ids } = targets, graceMs = options.grace;
+  const isReplica = (id: string) => id.includes("/");
+  if (options.volumes && (selections.length > 0 || ids.some(isReplica))) {
+    throw new UsageError(
+      '--volumes: stopped services keep their data; "hypercore down --volumes" deletes it',
+    );
+  }
+  return await perform(targets, {
+    onServices: (selection, call) => api.client(AppService).stop({ ...selection, graceMs }, call),
+    async onWorkload(id) {
+      if (!isReplica(id)) return await removeWorkload(id, targets);
+      await api.client(WorkloadService).suspend({ id, graceMs }, { timeoutMs: stopTimeoutMs(options) });
+    },
+  });
+}
+
+/** Runs `hypercore down`: `remove`, by default of the project's application. As in Compose, that need not exist. */
+export async function down(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
+  if (given.length > 0 || options.id !== undefined) return await remove(given, options, io);
+  const name = await resolveApplication(undefined, { options, io });
+  const api = connectApi(options, io);
+  const { applications } = await api.client(AppService).list({}).catch(
+    api.failure(`Cannot remove "${name}"`),
+  );
+  if (applications.some((each) => each.name === name)) return await remove([`${name}/`], options, io);
+  if (options.volumes) {
+    throw new CommandError(
+      `Cannot delete the volumes of "${name}": it is not deployed; use "hypercore volume list" and "hypercore volume remove"`,
+    );
+  }
+  await io.err(`note: there is no application "${name}"\n`);
+  return exitCode.ok;
+}
+
+/** Runs `hypercore remove`. A service loses its replicas until the next deployment. Volumes stay without `--volumes`. */
+export async function remove(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
+  if (given.length === 0 && options.id === undefined) {
+    throw new UsageError(`remove what? Give a name; "hypercore down" removes the project's application`);
+  }
+  const targets = await findTargets(given, { verb: "remove", options, io });
+  for (const { application: name, services } of targets.selections) {
+    if (given.includes(name) && services.includes(name)) {
+      throw ambiguity(name, { service: `${name}/${name}`, application: `${name}/` });
+    }
+    if (options.volumes && services.length > 0) {
+      throw new UsageError(
+        '--volumes is for whole applications; "hypercore volume remove" deletes one volume',
+      );
+    }
+  }
+  const apps = targets.api.client(AppService);
+  return await perform(targets, {
+    async *onServices({ application, services }, call) {
+      if (options.grace !== undefined) {
+        await Array.fromAsync(apps.stop({ application, services, graceMs: options.grace }, call));
+      }
+      const replicas = Object.fromEntries(services.map((name) => [name, 0]));
+      yield* services.length > 0
+        ? apps.scale({ application, replicas }, call)
+        : apps.remove({ application, removeVolumes: options.volumes }, call);
+    },
+    onWorkload: (id) => removeWorkload(id, targets),
+  });
+}
+
+/** Returns the timeout of a call that ends a process. Without `--grace`, the workload's own grace period applies. */
+export function stopTimeoutMs({ grace = MAX_GRACE_MS }: TargetOptions): number {
+  return CALL_TIMEOUT_MS + grace;
+}
+
+async function removeWorkload(id: string, { api, options, io }: Targets): Promise<object> {
+  const request = { id, graceMs: options.grace, removeVolumes: options.volumes };
+  const node = await api.client(ClusterService).stop(request, { timeoutMs: stopTimeoutMs(options) });
+  // Standard output has only ids, for scripts.
+  if (!options.json) await io.err(volumesText(node.volumes));
+  return {
+    node: node.name || node.id,
+    volumes: node.volumes.length > 0 ? volumesJson(node.volumes) : undefined,
+  };
+}

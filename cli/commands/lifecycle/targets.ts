@@ -1,0 +1,95 @@
+import { parseServiceName } from "../../../agent/spec/replica_name.ts";
+import { type Api, apiError, connectApi } from "../../client/mod.ts";
+import { findApplication } from "../../client/names.ts";
+import { CommandError, exitCode } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { type ClientOptions, requireId } from "../../options/mod.ts";
+import { followRollout, type Rollout } from "../apps/rollout.ts";
+import { resolveNames } from "../project.ts";
+
+/** Maximum number of workloads that are changed at the same time. */
+const MAX_PARALLEL = 16;
+
+/** Options of the commands in this folder. `grace` is in milliseconds. */
+export type TargetOptions = ClientOptions & { id?: string; grace?: number; volumes?: true; json?: true };
+
+/** Services of an application; none for all of it. */
+export interface Selection {
+  application: string;
+  services: string[];
+}
+
+/** What a command's arguments name. */
+export interface Targets {
+  selections: Selection[];
+  /** Single workloads and replicas. */
+  ids: string[];
+  /** What the command does, for messages. */
+  verb: string;
+  api: Api;
+  io: Io;
+  options: TargetOptions;
+}
+
+/** Sorts a command's arguments by their kind. Without any, it is about the project's application. Throws `UsageError`. */
+export async function findTargets(
+  given: readonly string[],
+  { verb, options, io }: Pick<Targets, "verb" | "options" | "io">,
+): Promise<Targets> {
+  const names = options.id !== undefined && given.length === 0
+    ? []
+    : await resolveNames(given, { options, io });
+  if (options.id !== undefined || names.length === 0) names.unshift(requireId(options.id));
+  const api = connectApi(options, io);
+  const ids: string[] = [], parts: { application: string; service?: string }[] = [];
+  for (const text of names.map(requireId)) {
+    const name = parseServiceName(text);
+    if (name !== undefined && name.slot === undefined) parts.push(name);
+    else if (name === undefined && await findApplication(api, text)) parts.push({ application: text });
+    else ids.push(text);
+  }
+  const selections = [...Map.groupBy(parts, ({ application }) => application)].map(([application, own]) => ({
+    application,
+    services: own.every(({ service }) => service) ? own.map(({ service }) => service!) : [],
+  }));
+  return { selections, ids, verb, api, io, options };
+}
+
+/**
+ * Performs a command on all its targets, also if some fail, and prints the id of each workload. `onWorkload` can return further fields
+ * for `--json`. Returns the exit code.
+ */
+export async function perform(
+  { selections, ids, verb, api, io, options: { json } }: Targets,
+  { onServices, onWorkload }: {
+    onServices(selection: Selection, ...call: Parameters<Rollout["call"]>): ReturnType<Rollout["call"]>;
+    onWorkload(id: string): Promise<object | void>;
+  },
+): Promise<number> {
+  let code: number = exitCode.ok;
+  const report = async (error: unknown) => {
+    if (!(error instanceof CommandError) || error.code === exitCode.interrupted) throw error;
+    await io.err(`hypercore: ${error.message}\n`);
+    return exitCode.failed;
+  };
+  for (const selection of selections) {
+    const { application, services } = selection;
+    const action = `Cannot ${verb} "${
+      services.length === 1 ? `${application}/${services[0]}` : application
+    }"`;
+    const call: Rollout["call"] = (options) => onServices(selection, options);
+    code = await followRollout({ api, application, action, call, json }, io).catch(report) || code;
+  }
+  const pending = ids.values();
+  await Promise.all(Array.from({ length: MAX_PARALLEL }, async () => {
+    for (const id of pending) {
+      try {
+        const fields = await onWorkload(id);
+        await io.out(`${json ? JSON.stringify({ id, ...fields }) : id}\n`);
+      } catch (error) {
+        code = await report(apiError(`Cannot ${verb} "${id}"`, api, error));
+      }
+    }
+  }));
+  return code;
+}

@@ -1,0 +1,129 @@
+/**
+ * The Compose project of the working directory, in which commands take the names of services and need no application.
+ * Commands receive names that mean the same everywhere: `APP`, `APP/SERVICE[.N]`, or a workload's.
+ * The reader of Compose files is loaded only if there is a project, and a name could belong to it.
+ */
+
+import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { connectApi } from "../client/mod.ts";
+import { defaultFiles } from "../compose/model/default_files.ts";
+import type { ComposeInput, ProjectOutline } from "../compose/types.ts";
+import { UsageError } from "../exit.ts";
+import type { Io } from "../io.ts";
+import type { ClientOptions, ProjectOptions } from "../options/mod.ts";
+import { isWorkloadId, serviceNameOf } from "../parse/values.ts";
+
+/** The command for which names are resolved. */
+export interface Lookup {
+  options: ClientOptions;
+  io: Io;
+  /** Whether it changes nothing. It then works despite broken Compose files, and trusts the name that they give. */
+  isReadOnly?: boolean;
+}
+
+/** Returns the input for the Compose reader. Flags after the command take precedence over those before it. */
+export function composeInput(options: ClientOptions & ProjectOptions, io: Io): ComposeInput {
+  const { file = [], projectName, profile = [], envFile = [] } = { ...options.project, ...options };
+  return {
+    files: file,
+    projectName,
+    profiles: profile,
+    envFiles: envFile,
+    environment: io.environment(),
+    cwd: io.cwd(),
+  };
+}
+
+/** Returns the project; undefined if there is none. With `-p`, it needs no files. Throws {@linkcode UsageError} for invalid ones. */
+export async function findProject({ options, io }: Lookup): Promise<ProjectOutline | undefined> {
+  const { grpcBindAddr, dataDir, project } = options;
+  const input = composeInput({ grpcBindAddr, dataDir, project }, io);
+  if (input.files.length > 0 || io.env("COMPOSE_FILE") || hasDefaultFile(input.cwd)) {
+    return (await import("../compose/mod.ts")).readOutline(input);
+  }
+  const given = input.projectName ?? io.env("COMPOSE_PROJECT_NAME");
+  if (!given) return undefined;
+  const name = serviceNameOf(given);
+  const { findApplication } = await import("../client/names.ts");
+  const { services = [] } = await findApplication(connectApi(options, io), name) ?? {};
+  return { name, services: new Map(services.map(({ name }) => [name, name])) };
+}
+
+/**
+ * Replaces the names of the project's services by `APP/SERVICE`, and `APP/` by `APP`. Without names, returns the project's
+ * application, if there is a project. Throws {@linkcode UsageError} for a name that fits something else too.
+ */
+export async function resolveNames(given: readonly string[], lookup: Lookup): Promise<string[]> {
+  const plain = given.map((text) => text.replace(/(?<=.)\/$/, ""));
+  if (given.length > 0 && given.every((text) => text.includes("/") || isWorkloadId(text))) return plain;
+  const project = await findProject(lookup).catch(async (error) => {
+    if (!lookup.isReadOnly || !(error instanceof UsageError)) throw error;
+    await lookup.io.err(`warning: the project of this folder is ignored: ${error.message}\n`);
+  });
+  if (project === undefined) return plain;
+  const services = await Promise.all(given.map((text) => resolveService(text, { ...lookup, project })));
+  if (given.length === 0 || services.some(Boolean)) await requireOwn(project, lookup);
+  return given.length === 0 ? [project.name] : services.map((service, i) => service ?? plain[i]);
+}
+
+/** Like {@linkcode resolveNames}, for the one workload of a command. */
+export async function resolveName(given: string | undefined, lookup: Lookup): Promise<string | undefined> {
+  return given === undefined ? undefined : (await resolveNames([given], lookup))[0];
+}
+
+/** Returns the given application, or else the project's. Throws {@linkcode UsageError} if there is neither. */
+export async function resolveApplication(given: string | undefined, lookup: Lookup): Promise<string> {
+  const name = given ?? (await resolveNames([], lookup)).at(0);
+  if (name !== undefined) return name;
+  throw new UsageError("which application? Give its name, or run this in the folder of its Compose file");
+}
+
+function hasDefaultFile(cwd: string): boolean {
+  try {
+    return defaultFiles(cwd).length > 0;
+  } catch (error) {
+    if (error instanceof Deno.errors.PermissionDenied) return false; // as in another user's home, after `sudo -u`
+    throw error;
+  }
+}
+
+/** Returns `APP/SERVICE[.N]`; undefined if the text means no service of the project. */
+async function resolveService(
+  text: string,
+  { project: { name, services }, options, io }: Lookup & { project: ProjectOutline },
+): Promise<string | undefined> {
+  const slot = services.has(text) ? "" : /\.[0-9]+$/.exec(text)?.[0] ?? "";
+  const service = services.get(text.slice(0, text.length - slot.length));
+  if (service === undefined) return undefined;
+  const full = `${name}/${service}${slot}`;
+  const api = connectApi(options, io);
+  const { states } = await api.client(ClusterService).list({}).catch(api.failure(`Cannot find "${text}"`));
+  const workloads = states.flatMap(({ workloads }) => workloads);
+  const isDeployed = (name: string) =>
+    workloads.some(({ sourceRequest }) => sourceRequest?.replica?.application === name);
+  const namesake = workloads.find(({ sourceRequest }) => sourceRequest?.name === text);
+  // The project's own application needs no name.
+  if (namesake === undefined && (text === name || !isDeployed(text))) return full;
+  const [kind, other] = namesake === undefined ? ["application", `${text}/`] : ["workload", namesake.id];
+  throw ambiguity(text, { service: full, [kind]: other });
+}
+
+/** Returns the error for a name that fits several things. `spellings` has an unambiguous one for each kind. */
+export function ambiguity(text: string, spellings: Readonly<Record<string, string>>): UsageError {
+  const choices = Object.entries(spellings).map(([kind, spelling]) => `${spelling} for the ${kind}`);
+  return new UsageError(`"${text}" is ambiguous: write ${choices.join(", or ")}`);
+}
+
+/** Keeps a stranger's Compose file from directing a command such as `down -v` at another application. */
+async function requireOwn(
+  { name, namingFolder: folder }: ProjectOutline,
+  { io, isReadOnly }: Lookup,
+): Promise<void> {
+  if (isReadOnly || folder === undefined) return;
+  const { isOwnApplication } = await import("./apps/consent.ts");
+  if (await isOwnApplication(name, { folder, io })) return;
+  throw new UsageError(
+    `the files of this folder name the application "${name}", which you have not deployed from here; ` +
+      `"hypercore -p ${name} COMMAND" selects it`,
+  );
+}

@@ -1,0 +1,59 @@
+import type { EventEmitter } from "node:events";
+import { type CommandUnknownOpts, Option } from "@commander-js/extra-typings";
+import { onlyFlag } from "../options/settings.ts";
+
+const COMMAND_ALIASES = new Map([["list", "ls"], ["remove", "rm"]]);
+/** Docker's names of flags, by ours. */
+const FLAG_ALIASES = new Map([["--cpu", "cpus"], ["--mem", "memory"], ["--grace", "timeout"], [
+  "--stdin",
+  "interactive",
+]]);
+
+/** Gives all commands and flags of a tree their second spellings, so that these work everywhere. */
+export function addSpellings(command: CommandUnknownOpts): void {
+  const alias = COMMAND_ALIASES.get(command.name());
+  if (alias !== undefined) command.alias(alias);
+  for (const option of [...command.options]) {
+    const name = FLAG_ALIASES.get(option.long ?? "");
+    if (name === undefined) continue;
+    option.description += `; also --${name}`;
+    command.addOption(onlyFlag(new Option(option.required ? `--${name} <value>` : `--${name}`).hideHelp()));
+    // Commander sets an option by an event, but its types omit `emit`.
+    command.on(
+      `option:${name}`,
+      (value) => (command as unknown as EventEmitter).emit(`option:${option.name()}`, value),
+    );
+  }
+  command.commands.forEach(addSpellings);
+}
+
+/** Commands by the name that users of Docker, Kubernetes or Serf try. */
+const OTHER_NAMES = new Map(Object.entries({
+  "build": "deploy, which builds",
+  "compose": "the same without it, such as up",
+  "config": "deploy --dry-run",
+  "create": "spawn",
+  "delete": "remove",
+  "describe": "inspect",
+  "event": "events, or gossip event",
+  "get": "list",
+  "load": "image load",
+  "node list": "members",
+  "node ls": "members",
+  "nodes": "members",
+  "pause": "stop",
+  "push": "image push",
+  "rmi": "image rm",
+  "status": "info",
+  "unpause": "start",
+  "volume create": "volume import, or just to mount it",
+  "volume move": '"hypercore move ID --to NODE", which moves a workload with its volumes',
+  ...Object.fromEntries(
+    ["force-leave", "keygen", "keys", "query", "reachability", "rtt"].map((name) => [name, `gossip ${name}`]),
+  ),
+}));
+
+/** Returns what a user probably means by an unknown subcommand of `parent`; undefined if it is no known habit. */
+export function meantCommand(parent: CommandUnknownOpts, word: string): string | undefined {
+  return OTHER_NAMES.get(parent.parent === null ? word : `${parent.name()} ${word}`);
+}

@@ -1,0 +1,99 @@
+import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { type Api, apiError, connectApi } from "../../client/mod.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { untilInterrupted } from "../../interrupt.ts";
+import type { Io } from "../../io.ts";
+import { type ClientOptions, requireId } from "../../options/mod.ts";
+import { printable } from "../../output/mod.ts";
+import { resolveName } from "../project.ts";
+
+/** Maximum size of a message, bytes. */
+const CHUNK_BYTES = 64 << 10;
+
+/** A port of a workload, and how to reach it. */
+interface Destination {
+  id: string;
+  port: number;
+  api: Api;
+  io: Io;
+  signal: AbortSignal;
+}
+
+/**
+ * Runs `hypercore port-forward ID PORT…` until it is interrupted. Each connection is a call of its own, so new ones follow a service
+ * through updates and moves.
+ */
+export async function portForward(
+  given: { id: string; ports: readonly string[] },
+  options: ClientOptions,
+  io: Io,
+): Promise<number> {
+  const pairs = given.ports.map(parsePortPair);
+  const id = requireId(await resolveName(given.id, { options, io }));
+  const api = connectApi(options, io);
+  await api.client(WorkloadService).inspect({ id }).catch(api.failure(`Cannot forward to "${id}"`));
+  using interrupt = untilInterrupted(io);
+  const { signal } = interrupt;
+  using opened = new DisposableStack();
+  const listeners = pairs.map(({ local }) => opened.use(listen(local)));
+  signal.addEventListener("abort", () => opened.dispose());
+  await io.out(pairs.map(({ port }, i) => `127.0.0.1:${listeners[i].addr.port} -> ${id}:${port}\n`).join(""));
+  await Promise.all(pairs.map(({ port }, i) => serve(listeners[i], { id, port, api, io, signal })));
+  return exitCode.interrupted;
+}
+
+async function serve(listener: Deno.TcpListener, destination: Destination): Promise<void> {
+  const open = new Set<Promise<void>>();
+  for await (const connection of listener) {
+    const done: Promise<void> = carry(connection, destination).finally(() => open.delete(done));
+    open.add(done);
+  }
+  await Promise.all(open);
+}
+
+/** Carries one connection. Prints its failure, which does not concern the others. */
+async function carry(connection: Deno.TcpConn, { id, port, api, io, signal }: Destination): Promise<void> {
+  using _connection = connection;
+  const ended = new AbortController();
+  async function* messages() {
+    yield { request: { case: "start", value: { id, port } } } as const;
+    const buffer = new Uint8Array(CHUNK_BYTES);
+    // Not `readable`, whose end would close both directions.
+    for (let count; (count = await connection.read(buffer).catch(() => ended.abort()));) {
+      yield { request: { case: "data", value: buffer.slice(0, count) } } as const;
+    }
+  }
+  const call = { signal: AbortSignal.any([signal, ended.signal]), timeoutMs: 0 };
+  try {
+    connection.setNoDelay(true);
+    for await (const { data } of api.client(WorkloadService).forwardPort(messages(), call)) {
+      for (let at = 0; at < data.length;) at += await connection.write(data.subarray(at));
+    }
+  } catch (error) {
+    if (!call.signal.aborted) {
+      await io.err(`hypercore: ${apiError(`Cannot forward to "${id}"`, api, error).message}\n`);
+    }
+  } finally {
+    ended.abort();
+  }
+}
+
+function listen(port: number): Deno.TcpListener {
+  try {
+    return Deno.listen({ hostname: "127.0.0.1", port });
+  } catch (cause) {
+    throw new CommandError(
+      `Cannot listen on 127.0.0.1:${port}: ${reasonOf(cause)}; LOCAL:PORT selects another port`,
+      exitCode.failed,
+      { cause },
+    );
+  }
+}
+
+function parsePortPair(text: string): { local: number; port: number } {
+  const [, first, second] = /^(?:([0-9]{0,5}):)?([0-9]{1,5})$/.exec(text) ?? [];
+  const local = Number(first ?? second), port = Number(second);
+  if (port >= 1 && Math.max(local, port) <= 65_535) return { local, port };
+  throw new UsageError(`"${printable(text)}" is not PORT or LOCAL:PORT, with ports from 1 to 65535`);
+}

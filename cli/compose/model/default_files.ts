@@ -1,0 +1,27 @@
+import { dirname, relative, resolve } from "node:path";
+import { statOf } from "../local_files.ts";
+
+/** Default names of a Compose file, in order of preference. */
+export const FILE_NAMES = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+const OVERRIDE_NAMES = [
+  "compose.override.yml",
+  "compose.override.yaml",
+  "docker-compose.override.yml",
+  "docker-compose.override.yaml",
+];
+
+/** Returns the default Compose file and its override file. Searches the working directory first, then its parent directories. */
+export function defaultFiles(cwd: string): string[] {
+  for (let folder = cwd;; folder = dirname(folder)) {
+    const file = existing(folder, FILE_NAMES);
+    if (file !== undefined) {
+      return [file, existing(folder, OVERRIDE_NAMES) ?? []].flat().map((path) => relative(cwd, path));
+    }
+    if (folder === dirname(folder)) return [];
+  }
+}
+
+/** Returns the path of the first of these files that a folder has. */
+export function existing(folder: string, names: readonly string[]): string | undefined {
+  return names.map((name) => resolve(folder, name)).find((path) => statOf(path)?.isFile);
+}
