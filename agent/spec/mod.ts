@@ -22,7 +22,6 @@ import { checkFileTarget, parseMounts } from "./mounts.ts";
 import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
 import { checkVm, isVm } from "./vm.ts";
-import { isVolumeName } from "../../runtime/volumes/names.ts";
 
 const MEBIBYTE = 1_048_576;
 const ID = /^[0-9a-f]{12}$/;
@@ -416,7 +415,7 @@ function parseSecrets({ files, secretEnv, env, mounts }: VmSpawnRequest): Secret
     { target },
   ) => target);
   const targets = new Set(
-    mounts.filter(({ subpath, target }) => !(isVolumeName(subpath) && seeded.includes(target))).map((
+    mounts.filter(({ subpath, target }) => !(/^[^/]+$/.test(subpath) && seeded.includes(target))).map((
       { target },
     ) => target),
   );

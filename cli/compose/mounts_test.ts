@@ -199,7 +199,7 @@ Deno.test("a file that one replica can write is in a volume, which its readers s
   const parts = services.map(({ template }) =>
     template!.mounts.map(({ source, subpath }) => `${source}/${subpath}`)
   );
-  assert.deepEqual(parts, [["shop.db/file"], ["shop.db/file"], []]);
+  assert.deepEqual(parts, [["shop.db/db"], ["shop.db/db"], []]);
   assert.match(notes.join("\n"), /many\.volumes\[0\]: .* the service cannot change it/);
   const template = services[0].template!;
   template.files[0].record = "secret/key";

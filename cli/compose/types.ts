@@ -69,6 +69,8 @@ export interface VolumeSeed {
   isReadOnly: boolean;
   /** Absolute path of the local folder. */
   folder: string;
+  /** Name of the only file of the folder that belongs in the volume; absent for all. */
+  file?: string;
   /** Services that mount the volume. They determine its node, because all volumes of a service must be on one node. */
   services: string[];
 }

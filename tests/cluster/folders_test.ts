@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { fromJson, type JsonObject } from "@bufbuild/protobuf";
+import { NodeVolumes } from "../../agent/volumes/node_volumes.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema, AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
@@ -96,9 +97,12 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     }];
     // The nodes share one disk, so the answers of the others are replaced.
     await Deno.mkdir(`${dir}/media/films`, { recursive: true });
-    for (const { name, running: { manager } } of nodes) {
-      if (name !== home) manager.findSources = () => Promise.resolve([]);
-    }
+    const { prototype } = NodeVolumes, { findSources } = prototype;
+    const { dataDir } = nodes.find(({ name }) => name === home)!;
+    using _restore = { [Symbol.dispose]: () => void (prototype.findSources = findSources) };
+    prototype.findSources = function (paths) {
+      return findSources.call(this, this.taken.dataPath("a").startsWith(`${dataDir}/`) ? paths : []);
+    };
     const request = { imageRef: "player:1", memory: 64, mounts, dryRun: true };
     for (const each of nodes) assert.equal((await clientOf(each, ClusterService).spawn(request)).node, home);
   });

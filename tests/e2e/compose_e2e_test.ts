@@ -14,7 +14,7 @@ services:
     image: ${IMAGE}
     command: httpd -f -p 80 -h /html
     ports: ["8080:80"]
-    volumes: ["./html:/html:ro", "./site.conf:/etc/site.conf", "./data:/data"]
+    volumes: ["./html:/html:ro", "./site.conf:/etc/site.conf", "./data:/data", "./app.jar:/app.jar:ro"]
     secrets: [token]
     cpus: 0.5
     healthcheck: {test: wget -qO- http://127.0.0.1/, interval: 1s}
@@ -41,6 +41,7 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
     "compose.yaml": COMPOSE,
     "html/index.html": "first",
     "site.conf": "site ",
+    "app.jar": "1".repeat(1 << 20),
     "data/row": "row ",
   };
   for (const folder of ["html", "data"]) await Deno.mkdir(`${cwd}/${folder}`, { recursive: true });
@@ -69,8 +70,10 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
 
   assert.match(await deploy(), /^= web +keep$/m);
   await Deno.writeTextFile(`${cwd}/html/index.html`, "second");
+  await Deno.writeTextFile(`${cwd}/app.jar`, "2", { append: true });
   assert.match(await deploy(), /^~ web +update/m);
   assert.equal(await page(), "second");
+  assert.equal(await agent.ok("exec", "shop/web", "tail", "-c2", "/app.jar"), "12");
   assert.equal(
     await agent.ok("exec", "shop/web", "cat", "/data/row", "/etc/site.conf"),
     "changed\nchanged\n",

@@ -17,6 +17,7 @@ import { printForecast } from "../cluster/check.ts";
 import { Consent, reachesText } from "./consent.ts";
 import { ProjectNotes } from "./notes.ts";
 import { followRollout } from "./rollout.ts";
+import { sourceOf } from "./folders/local_folder.ts";
 
 /** Options of `hypercore deploy`. */
 export interface DeployOptions extends ClientOptions, ProjectOptions {
@@ -55,7 +56,7 @@ export async function deployProject(
   const { application, notes } = project;
   const { seeds, folderVolumes, builds } = neededBy(services, project);
   const overwritten = (options.overwrite ?? []).map((folder) => resolve(folder));
-  const unknown = overwritten.find((path) => !seeds.some(({ folder }) => folder === path));
+  const unknown = overwritten.find((path) => !seeds.some((seed) => sourceOf(seed) === path));
   if (unknown !== undefined) {
     throw new UsageError(
       `--overwrite: "${printable(unknown)}" is no folder with a volume; give the one that a warning names`,

@@ -28,6 +28,8 @@ export interface VolumeEntry {
   source?: string;
   target: string;
   isReadOnly: boolean;
+  /** Options that would have an effect in Docker or Podman on Linux, but have none here. */
+  ignored: readonly string[];
   /** Options for each type. Those of the other types are ignored. */
   volume: Pick<MountFields, "subpath" | "noCopy">;
   bind: Pick<MountFields, "createSource" | "propagation">;
@@ -62,6 +64,7 @@ function shortForm(item: Value): VolumeEntry {
     ...(source !== undefined && { source }),
     target: targetOf(item),
     isReadOnly: readOnly,
+    ignored: options.filter((each) => ["z", "Z", "U"].includes(each)),
     volume: { noCopy },
     bind: { createSource: true, propagation },
     tmpfs: {},
@@ -79,6 +82,7 @@ function longForm(item: Value): VolumeEntry {
     source: read("source", textOf),
     target: targetOf(item),
     isReadOnly: read("read_only", booleanOf) ?? false,
+    ignored: ["bind.selinux", "bind.recursive", "volume.labels"].filter((path) => read(path, () => true)),
     volume: { subpath: read("volume.subpath", subpathOf), noCopy: read("volume.nocopy", booleanOf) },
     bind: {
       createSource: read("bind.create_host_path", booleanOf) ?? true,

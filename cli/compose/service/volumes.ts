@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { dirname, join, relative, resolve } from "node:path";
+import { basename, dirname, join, relative, resolve } from "node:path";
 import { isPublicPath } from "../../../runtime/volumes/names.ts";
 import { printable } from "../../output/mod.ts";
 import { parseTmpfs } from "../../parse/mounts.ts";
@@ -39,6 +39,9 @@ export async function mountEntry(
   entry: VolumeEntry,
   { draft, owner }: { draft: ServiceDraft; owner: string },
 ): Promise<void> {
+  for (const option of entry.ignored) {
+    draft.project.notes.add(entry.item, `the option ${option} has no effect`);
+  }
   switch (entry.type) {
     case "tmpfs":
       return addMount(draft, entry, { type: "tmpfs", ...entry.tmpfs });
@@ -159,6 +162,7 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
   if (stat !== undefined && !TIME_ZONE_FILES.includes(path)) draft.project.reaches.file(path, item.path);
   const root = sharedRoot(path, draft.project);
   if (stat?.isFile && root !== undefined) return keepFolder(path, { entry, draft, root });
+  if (stat?.isFile && stat.size > MAX_CONTENT_BYTES) return keepLargeFile(path, { entry, draft });
   if (stat?.isFile) return sendFile(path, { entry, stat, draft });
   if (TIME_ZONE_FILES.includes(path)) {
     return draft.project.notes.add(
@@ -276,7 +280,7 @@ function sendFile(
   }
   if (isKept) {
     const volume = volumeOf(path, project);
-    addMount(draft, entry, { type: "volume", source: volume, subpath: "file" });
+    addMount(draft, entry, { type: "volume", source: volume, subpath: basename(path) });
     project.notes.add(
       entry.item,
       `the file is kept in the volume ${volume}; with :ro the service needs none, and is updated without a gap`,
@@ -284,6 +288,21 @@ function sendFile(
   } else if (!entry.isReadOnly && !TIME_ZONE_FILES.includes(path)) {
     project.notes.add(entry.item, "the file is sent to each replica; the service cannot change it");
   }
+}
+
+/** Mounts a file that is too large to be sent with each deployment. It reaches its volume like the files of a folder. */
+function keepLargeFile(path: string, { entry, draft }: { entry: VolumeEntry; draft: ServiceDraft }): void {
+  const { project, service } = draft, real = Deno.realPathSync(path);
+  const volume = volumeOf(path, project), file = basename(real);
+  addMount(draft, entry, { type: "volume", source: volume, subpath: file, noCopy: true });
+  const seed = project.seeds.get(volume) ??
+    { volume, folder: dirname(real), file, services: [], isReadOnly: true };
+  const isReadOnly = seed.isReadOnly && entry.isReadOnly;
+  project.seeds.set(volume, { ...seed, services: [...seed.services, service.name], isReadOnly });
+  project.notes.add(
+    entry.item,
+    `the file is kept in the volume ${volume}; the service sees a deployed edit after a restart`,
+  );
 }
 
 /** Reports whether a service has one replica, so that a volume for a file does not keep others from their nodes. */

@@ -3,12 +3,13 @@ import { join } from "node:path";
 import { digestOfFiles, type FolderFile } from "../../../../agent/volumes/core/folder_files.ts";
 import { type Part, partsOf, type Summary } from "./edit_plan.ts";
 
-/** Lists a folder recursively, without sockets and the like. Follows no link. The `content` of files is empty. */
-export function listFolder(folder: string, below = ""): FolderFile[] {
-  return [...Deno.readDirSync(join(folder, below))].flatMap(({ name }) => {
+/** Lists a folder recursively, or only its `file`, without sockets and the like. Follows no link. The `content` of files is empty. */
+export function listFolder({ folder, file }: { folder: string; file?: string }, below = ""): FolderFile[] {
+  const entries = file === undefined ? [...Deno.readDirSync(join(folder, below))] : [{ name: file }];
+  return entries.flatMap(({ name }) => {
     const path = join(below, name), stat = Deno.lstatSync(join(folder, path));
     if (stat.isDirectory) {
-      return [{ path, type: "d", mode: 0, stamp: "", content: "" }, ...listFolder(folder, path)];
+      return [{ path, type: "d", mode: 0, stamp: "", content: "" }, ...listFolder({ folder }, path)];
     }
     const stamp = [stat.size, stat.mode, stat.ino, stat.mtime?.getTime(), stat.ctime?.getTime()].join();
     if (stat.isSymlink) {
@@ -16,6 +17,11 @@ export function listFolder(folder: string, below = ""): FolderFile[] {
     }
     return stat.isFile ? { path, type: "f", mode: stat.mode! & 0o777, stamp, content: "" } : [];
   });
+}
+
+/** Returns the path that the Compose file mounts. */
+export function sourceOf({ folder, file = "" }: { folder: string; file?: string }): string {
+  return join(folder, file);
 }
 
 /** Summarizes listed files. Reads only those of parts whose stamps differ from `known`, and sets their `content`. */

@@ -15,7 +15,7 @@ import { pack } from "../../../local_tar.ts";
 import { printable } from "../../../output/mod.ts";
 import { importVolume } from "../../volumes/volume.ts";
 import { depthFor } from "./edit_plan.ts";
-import { listFolder, summarize } from "./local_folder.ts";
+import { listFolder, sourceOf, summarize } from "./local_folder.ts";
 import { type FolderOptions, sendEdits, updateVolume } from "./send_edits.ts";
 
 /**
@@ -72,10 +72,15 @@ export async function sendFolders(
 /** Returns the name of the new volume's node. */
 async function createVolume(seed: VolumeSeed & { node?: string }, options: FolderOptions): Promise<string> {
   const { volume, folder } = seed, { signal } = options.interrupt;
-  await options.io.err(`creating volume ${volume} from ${printable(folder)}\n`);
-  const files = listFolder(folder);
+  await options.io.err(`creating volume ${volume} from ${printable(sourceOf(seed))}\n`);
+  const files = listFolder(seed);
   const summary = await summarize(files, { folder, depth: depthFor(files), signal });
-  const archive = pack(folder, { name: ".", isDirectory: true, keepsOwners: true, signal });
+  const archive = pack(sourceOf(seed), {
+    name: seed.file ?? ".",
+    isDirectory: seed.file === undefined,
+    keepsOwners: true,
+    signal,
+  });
   const node = await importVolume({ name: volume, node: seed.node, archive }, options);
   await updateVolume({ ...seed, node, summary }, options);
   return node;

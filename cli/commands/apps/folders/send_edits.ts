@@ -7,7 +7,7 @@ import type { Io } from "../../../io.ts";
 import { packPaths } from "../../../local_tar.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { coveringPaths, depthFor, editedParts, planEdits, type Summary } from "./edit_plan.ts";
-import { listFolder, summarize } from "./local_folder.ts";
+import { listFolder, sourceOf, summarize } from "./local_folder.ts";
 
 const SHOWN_PATHS = 3;
 
@@ -30,7 +30,7 @@ export async function sendEdits(seed: VolumeSeed, options: FolderOptions): Promi
     failure = api.failure(`Cannot update volume "${volume}"`, interrupt);
   const stored = await client.getSummary({ volume }, { signal }).catch(failure);
   const base = { depth: stored.depth, parts: new Map(Object.entries(stored.parts)) };
-  const local = listFolder(folder);
+  const local = listFolder(seed), source = sourceOf(seed);
   const now = await summarize(local, { folder, depth: base.depth, known: base, signal });
   const edited = editedParts(base, now);
   if (edited.size === 0) return;
@@ -45,10 +45,10 @@ export async function sendEdits(seed: VolumeSeed, options: FolderOptions): Promi
       pathsText(removed.map(({ path }) => path))
     }, of which the volume ${volume} may have the only copy`
     : undefined;
-  if (risk !== undefined && !options.overwritten.includes(folder)) {
+  if (risk !== undefined && !options.overwritten.includes(source)) {
     return await io.err(
       formatLines([
-        `warning: the edits of ${folder} are not sent: ${risk}; to send them, deploy with --overwrite ${folder}`,
+        `warning: the edits of ${source} are not sent: ${risk}; to send them, deploy with --overwrite ${source}`,
       ]),
     );
   }
@@ -62,7 +62,7 @@ export async function sendEdits(seed: VolumeSeed, options: FolderOptions): Promi
   await io.err(formatLines([
     `${
       isDryRun ? "would update" : "updated"
-    } volume ${volume} from ${folder}: ${sent.length} new or edited, ${removed.length} deleted; this restarts no service`,
+    } volume ${volume} from ${source}: ${sent.length} new or edited, ${removed.length} deleted; this restarts no service`,
   ]));
 }
 
